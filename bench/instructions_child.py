@@ -36,7 +36,7 @@ from worker.batch.runs import ComputeLimits
 from worker.batch.settling import AnswerPolicy, Settler
 from worker.batch.shadow import Shadow
 from worker.batch.trial import Trial
-from worker.memory import collect_rarely
+from worker.memory import tune_memory
 from worker.rollout.files import MODEL_NAME, file_digest
 from worker.rollout.loading import LoadOptions, load_version
 from worker.rollout.plan import Rollout, VersionRecord
@@ -136,7 +136,7 @@ async def _run(workload: Workload, batches: int, directory: Path) -> None:
     numbered = enumerate(bodies * (_WARM_UP + batches))
     # Not counted: the broker's work.
     deliveries = [(*_frames(number, workload.sigmf(number), body), body) for number, body in numbered]
-    collect_rarely()
+    tune_memory()
     for batch in range(_WARM_UP + batches):
         if batch == _WARM_UP:
             _count_from_here()

@@ -21,11 +21,11 @@ from schemas.job import DEFAULT_CONFIDENCE
 from schemas.sigmf import Datatype
 from schemas.time import format_datetime_ns, parse_datetime_ns
 from worker.dsp.arrival import arrivals
-from worker.dsp.datatypes import decode, full_scale_fraction
+from worker.dsp.datatypes import decode_scaled
 from worker.dsp.log_mel import LogMel
 from worker.geo.ellipse import ErrorEllipse, error_ellipses, principal_axes
 from worker.geo.geojson import FixIdentity, feature_collections
-from worker.memory import collect_rarely
+from worker.memory import tune_memory
 from worker.model.admission import Admission
 from worker.model.contract import METADATA_KEY, ModelContract
 from worker.model.contract_inputs import LogMelInput, ReceiverFeaturesInput, ReceiverMaskInput
@@ -66,8 +66,8 @@ class Answer(NamedTuple):
 class Recipe:
     """A loaded model.
 
-    Not thread-safe: each call overwrites measurements that the next step reads. Configures the garbage collector of the
-    process like the worker does.
+    Not thread-safe: each call overwrites measurements that the next step reads. Configures garbage collector and
+    allocator like the worker does.
 
     Args:
         model_path: ONNX file with an embedded contract. Supported inputs are log-mel spectrograms, receiver masks, and
@@ -89,7 +89,7 @@ class Recipe:
         self._origin = _origin(self.contract)
         self._slots = _slots(self.contract)
         self._admission = Admission(self.contract)
-        collect_rarely()
+        tune_memory()
         digest = hashlib.sha256(model_path.read_bytes()).hexdigest()
         self._model = {"name": "heimdall", "version": "1", "digest": f"sha256:{digest}", "alias": "production"}
         self._metadata: list[dict[str, Any]] = []
@@ -166,7 +166,7 @@ class Recipe:
         sitting: list[int] = []
         for job, metadata in zip(jobs, self._metadata, strict=True):
             iq, seats = self._decode(job, metadata["global"])
-            if handful and (seats != sitting or len(handful) * iq.size >= TOGETHER_IQ):
+            if handful and (seats != sitting or (len(handful) + 1) * iq.size > TOGETHER_IQ):
                 yield _stacked(handful), sitting
                 handful = []
             handful.append(iq)
@@ -175,12 +175,11 @@ class Recipe:
 
     def _decode(self, job: RawJob, info: dict[str, Any]) -> tuple[NDArray[np.complex64], list[int]]:
         datatype = Datatype.parse(info["core:datatype"])
-        iq = decode(job.body, datatype, info.get("core:num_channels", 1))
-        self._clipped.append(full_scale_fraction(iq, datatype) > _CLIPPED)
-        receivers = info["heimdall:receivers"]
+        receivers, gains = info["heimdall:receivers"], None
         if self.contract.level == "dbm":
-            gains = [10 ** (receiver["full_scale_dbm"] / 20) for receiver in receivers]
-            iq.view(np.float32)[...] *= np.array(gains, np.float32)[:, np.newaxis]
+            gains = np.array([[10 ** (receiver["full_scale_dbm"] / 20)] for receiver in receivers], np.float32)
+        iq, at_full_scale = decode_scaled(job.body, datatype, info.get("core:num_channels", 1), gains)
+        self._clipped.append(at_full_scale > _CLIPPED)
         return iq, [self._slots.get(receiver["id"], channel) for channel, receiver in enumerate(receivers)]
 
     def _fill(self, tensors: Tensors, iq: NDArray[np.complex64], seats: list[int]) -> None:
@@ -237,7 +236,7 @@ class Recipe:
 
 
 def _stacked(handful: Sequence[NDArray[np.complex64]]) -> NDArray[np.complex64]:
-    return handful[0][np.newaxis] if len(handful) == 1 else np.stack(handful)  # Avoids copying a single job.
+    return handful[0][np.newaxis] if len(handful) == 1 else np.array(handful)  # Avoids copying a single job.
 
 
 def _origin(contract: ModelContract) -> tuple[float, float] | None:

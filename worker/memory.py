@@ -1,7 +1,7 @@
 """Memory limit of the machine, garbage collection, and release of memory after a model retires.
 
 Registry calls and loaded versions leave reference cycles behind, which only a full garbage collection frees. These are
-rare in a worker (see `collect_rarely`). In addition, the allocator keeps freed pages until it is told to return them.
+rare in a worker (see `tune_memory`). In addition, the allocator keeps freed pages until it is told to return them.
 """
 
 import asyncio
@@ -22,6 +22,12 @@ _COLLECT_AFTER: Final = 20_000
 
 A batch creates thousands, nearly none of them in cycles. With the default of 700, a collection would interrupt every
 few jobs.
+"""
+_M_TRIM_THRESHOLD, _M_MMAP_THRESHOLD = -1, -3
+_MALLOC_THRESHOLDS: Final = {_M_MMAP_THRESHOLD: 32 << 20, _M_TRIM_THRESHOLD: 64 << 20}
+"""The highest values to which glibc would raise them by itself, bytes; see mallopt(3).
+
+With lower ones, the arrays of a batch are returned to the system, and the next batch has a page fault every 4 KiB.
 """
 _CGROUPS: Final = Path("/sys/fs/cgroup")
 _OWN_CGROUP: Final = Path("/proc/self/cgroup")
@@ -46,12 +52,15 @@ def memory_limit() -> int:
     return min([installed, *(int(limit) for limit in limits if limit.isdecimal())])
 
 
-def collect_rarely() -> None:
-    """Exclude existing objects from garbage collection, and collect less often. Call it when everything is loaded."""
+def tune_memory() -> None:
+    """Collect garbage less often, and keep freed buffers for reuse. Call it when everything is loaded."""
     # Imported modules and the model are never freed, but a full collection would traverse them for 70 ms each time.
     gc.collect()
     gc.freeze()
     gc.set_threshold(_COLLECT_AFTER)
+    with suppress(AttributeError, OSError):  # Only glibc has mallopt.
+        for parameter, size in _MALLOC_THRESHOLDS.items():
+            ctypes.CDLL(None).mallopt(parameter, size)
 
 
 def return_memory_soon() -> None:

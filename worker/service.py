@@ -17,7 +17,7 @@ from worker.batch.shadow import Shadow
 from worker.batch.trial import Trial
 from worker.config import Settings
 from worker.errors import HeimdallError
-from worker.memory import collect_rarely, return_memory_soon
+from worker.memory import return_memory_soon, tune_memory
 from worker.operate.control import Control
 from worker.operate.health import Probes
 from worker.operate.http import HttpServer, Pages
@@ -62,7 +62,7 @@ class Service:
         self._address = address
         self._metrics = metrics = Metrics()
         self._performance = Performance()
-        self._readiness = Readiness(before_first=collect_rarely)  # A full collection would delay a job.
+        self._readiness = Readiness(before_first=tune_memory)  # A full collection would delay a job.
         self._models = Models(self._on_retired, self._on_serving)
         self._store = build_store(settings, metrics, self._readiness.on_store)
         self._locator = build_locator(settings, self._store, metrics)

@@ -15,8 +15,11 @@ from worker.model.items import TOGETHER_IQ, Item
 from worker.rollout.versions import ModelVersion
 from worker.store.cache import row_key
 
-TURN_IQ: Final = 1 << 21
-"""Complex numbers computed in one turn, before other jobs get theirs; about 30 ms of work."""
+TURN_IQ: Final = 2_250_000
+"""Complex numbers computed in one turn, before other jobs get theirs.
+
+This is about 30 ms of work, and a full batch of the usual job: 7 receivers of 10,000 samples.
+"""
 _DECODED_BYTES: Final = 16
 """Bytes per complex number of a sample that is being decoded: its reordered bytes, and the decoded value."""
 _TENSOR_COPIES: Final = 2

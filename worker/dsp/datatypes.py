@@ -48,13 +48,37 @@ def decode(body: bytes | memoryview, datatype: Datatype, channels: int) -> npt.N
         NonFiniteIq: a component is NaN, infinite, or (cf64) outside the range of float32.
         ValueError: fewer than one channel.
     """
+    return decode_scaled(body, datatype, channels)[0]
+
+
+def decode_scaled(
+    body: bytes | memoryview, datatype: Datatype, channels: int, gains: npt.NDArray[np.float32] | None = None
+) -> tuple[npt.NDArray[np.complex64], float]:
+    """Decode a dataset like `decode`, measure its clipping, and apply gains, in as few passes as possible.
+
+    Args:
+        body: the dataset alone.
+        datatype: datatype of all channels.
+        channels: number of channels, 1 or more.
+        gains: factor of each channel, (channels, 1).
+
+    Returns:
+        complex64 (channels, samples), and its `full_scale_fraction` before the gains.
+
+    Raises:
+        MalformedIq, NonFiniteIq, ValueError: see `decode`.
+    """
     if channels < 1:
         raise ValueError(f"channels must be 1 or more, not {channels}")
-    components = _deinterleave(body, datatype, channels).view(datatype.numpy_name)
-    iq: npt.NDArray[np.complex64] = _to_float32(components, datatype).view(np.complex64)
-    if datatype.kind == "f":
+    components = _to_float32(_deinterleave(body, datatype, channels).view(datatype.numpy_name), datatype)
+    iq: npt.NDArray[np.complex64] = components.view(np.complex64)
+    clipped = 0.0
+    if not _below_full_scale(components, datatype):
         _require_finite(iq)
-    return iq
+        clipped = full_scale_fraction(iq, datatype)
+    if gains is not None:
+        components *= gains
+    return iq, clipped
 
 
 def full_scale_fraction(iq: npt.NDArray[np.complex64], datatype: Datatype) -> float:
@@ -72,13 +96,15 @@ def full_scale_fraction(iq: npt.NDArray[np.complex64], datatype: Datatype) -> fl
     """
     if iq.size == 0:
         return 0.0
-    full_scale = _full_scale(datatype)
-    components = iq.view(np.float32)
-    # Most recordings are not clipped, and two reductions are cheaper than a mask.
-    if components.max() < full_scale and components.min() > -full_scale:
-        return 0.0
-    at_limit = np.abs(components) >= full_scale
+    at_limit = np.abs(iq.view(np.float32)) >= _full_scale(datatype)
     return float(np.mean(at_limit[..., 0::2] | at_limit[..., 1::2]))
+
+
+def _below_full_scale(components: npt.NDArray[np.float32], datatype: Datatype) -> bool:
+    """Whether all components are finite and none is clipped, as in most recordings. NaN fails both comparisons."""
+    limit, flat = _full_scale(datatype), components.ravel()
+    # For short recordings, `argmax` takes a fraction of the time of `max`.
+    return not flat.size or bool(flat[flat.argmax()] < limit and flat[flat.argmin()] > -limit)
 
 
 def _deinterleave(body: bytes | memoryview, datatype: Datatype, channels: int) -> npt.NDArray[np.generic]:
@@ -91,7 +117,7 @@ def _deinterleave(body: bytes | memoryview, datatype: Datatype, channels: int) -
             f"{sample_bytes} ({octets % sample_bytes} left over)"
         )
     words = np.frombuffer(body, _WORD[datatype.sample_bytes]).reshape(-1, channels)
-    return np.array(words.T, order="C", copy=True)
+    return words.T.copy()
 
 
 def _to_float32(components: npt.NDArray[np.generic], datatype: Datatype) -> npt.NDArray[np.float32]:

@@ -23,8 +23,8 @@ from worker.dsp.stft import (
     transform_window,
 )
 
-_TOGETHER: Final = 1 << 15
-"""Complex numbers transformed at once: 256 KiB, which stay in the CPU cache from the window to the logarithm."""
+_TOGETHER: Final = 1 << 18
+"""Complex numbers transformed at once: 2 MiB. Smaller parts fit a faster cache, but their calls cost more."""
 _LONGEST: Final = 1 << 20
 """Maximum number of complex numbers of one receiver that are transformed at once: 8 MiB."""
 _STD_FLOOR: Final = 1e-8

@@ -100,11 +100,12 @@ def frame_power(
         sides: `one` (real frames only) keeps 0 … fs/2.
         power: float32 (…, frames, bins), overwritten with the result.
     """
-    windowed = frames * window
+    windowed = np.multiply(frames, window, order="C")
     spectrum = (
         scipy.fft.rfft(windowed, axis=-1, overwrite_x=True)
         if sides == "one"
         else scipy.fft.fft(windowed, axis=-1, overwrite_x=True)
     )
-    np.abs(spectrum, out=power)  # One vectorised pass; re² + im² would need strided ones.
-    np.square(power, out=power)
+    components = spectrum.view(np.float32)
+    np.square(components, out=components)
+    np.add(spectrum.real, spectrum.imag, out=power)

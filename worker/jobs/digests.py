@@ -15,5 +15,5 @@ def input_digest(publisher: str | None, content_type: str | None, sigmf: str | b
     metadata = sigmf.encode() if isinstance(sigmf, str) else sigmf or b""
     parts = ((publisher or "").encode(), (content_type or "").encode(), metadata, body_digest)
     # The lengths keep different inputs from concatenating to the same bytes.
-    described = b"".join(len(part).to_bytes(8, "big") + part for part in parts)
+    described = b"".join([len(part).to_bytes(8, "big") + part for part in parts])
     return f"blake3:{blake3(described).hexdigest()}"

@@ -59,9 +59,10 @@ def read_envelope(message: Message, max_body_bytes: int) -> tuple[JobHeaders, Jo
 
 def job_id_of(message: Message) -> str | None:
     """The job id; None if not valid. RabbitMQ writes UUIDs of AMQP 1.0 as `urn:uuid:…`, which is removed."""
-    said = message.message_id or ""
-    job_id = said.removeprefix("urn:uuid:") if _UUID_URN.fullmatch(said) else said
-    return job_id if JOB_ID.fullmatch(job_id) else None
+    message_id = message.message_id or ""
+    if JOB_ID.fullmatch(message_id):
+        return message_id
+    return message_id.removeprefix("urn:uuid:") if _UUID_URN.fullmatch(message_id) else None
 
 
 def earlier_deliveries(message: Message) -> int:
@@ -91,19 +92,19 @@ def _read_headers(raw: dict[str, Any]) -> JobHeaders:
         raise MalformedEnvelope(
             f"the headers cannot be read ({raw[UNREADABLE]}): they are nested too deep, or not valid AMQP"
         )
-    asked = {name: _plain(name, raw[name]) for name in _READ & raw.keys()}
-    if not asked:
+    values = {name: _plain(name, raw[name]) for name in _READ & raw.keys()}
+    if not values:
         return _DEFAULTS
-    sigmf = asked.get("sigmf")
+    sigmf = values.get("sigmf")
     if isinstance(sigmf, str) and len(sigmf.encode(errors="replace")) > MAX_SIGMF_HEADER_BYTES:
         raise TooLarge(f"the header `sigmf` is longer than {MAX_SIGMF_HEADER_BYTES} bytes")
-    claim = asked.get("claim")
+    claim = values.get("claim")
     if isinstance(claim, str) and len(claim.encode(errors="replace")) > MAX_CLAIM_HEADER_BYTES:
         raise TooLarge(f"the header `claim` is longer than {MAX_CLAIM_HEADER_BYTES} bytes")
-    if asked.keys() == _METADATA and isinstance(sigmf, str):  # It is read where the job is.
+    if values.keys() == _METADATA and isinstance(sigmf, str):  # It is read where the job is.
         return _DEFAULTS
     try:
-        return JobHeaders.model_validate(asked)
+        return JobHeaders.model_validate(values)
     except ValidationError as error:
         raise MalformedEnvelope.explaining(error, "headers/") from None
 

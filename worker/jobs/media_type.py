@@ -14,7 +14,7 @@ def media_type(content_type: str | None) -> str:
     """Return one of `TYPES`, or the value unchanged if it is none of them."""
     if content_type in TYPES:
         return content_type
-    said = content_type or ""
-    if said.lower() in TYPES:
-        return said.lower()
-    return JSON_CONTENT_TYPE if _UTF_8.fullmatch(said) else said
+    text = content_type or ""
+    if text.lower() in TYPES:
+        return text.lower()
+    return JSON_CONTENT_TYPE if _UTF_8.fullmatch(text) else text

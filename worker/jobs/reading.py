@@ -1,6 +1,8 @@
 """Read a job's SigMF metadata or JSON body, and check that body and metadata match."""
 
+import re
 from collections.abc import Sequence
+from contextlib import suppress
 from functools import lru_cache
 from itertools import chain
 from typing import Any, Final, TypeVar
@@ -22,11 +24,14 @@ from schemas.sigmf import (
     SigmfGlobal,
     SigmfMetadata,
 )
+from schemas.time import parse_datetime_ns
 from worker.errors import MalformedIq, MalformedMetadata, NonFiniteIq, TooLarge, UnsupportedDatatype
 from worker.jobs.recording import Recording
 
 MAX_KNOWN_BYTES: Final = 16 * 1024
-"""Maximum size of a cached global object; enough for more than a hundred receivers."""
+"""Maximum size of a cached header or global object; enough for more than a hundred receivers."""
+_TIME: Final = re.compile(r'datetime": ?"([^"]*)"')
+_ANY_TIME: Final = "1970-01-01T00:00:00Z"
 _PAIR: Final = 2  # [i, q]
 
 Model = TypeVar("Model", SigmfMetadata, JsonJob)
@@ -45,7 +50,7 @@ def read_sigmf(header: str | bytes | None, body: bytes) -> Recording:
         raise MalformedMetadata("the header `sigmf` is missing: it holds the recording's metadata as JSON text")
     if len(header) > MAX_SIGMF_HEADER_BYTES:
         raise TooLarge(f"the header `sigmf` has {len(header)} bytes; the limit is {MAX_SIGMF_HEADER_BYTES}")
-    metadata = _validate(SigmfMetadata, _with_known_global(_parse_json(header, "the header `sigmf`")))
+    metadata, capture_time = _read_metadata(header)
     info = metadata.global_
     try:
         datatype = Datatype.parse(info.datatype)
@@ -62,7 +67,7 @@ def read_sigmf(header: str | bytes | None, body: bytes) -> Recording:
         batch=info.samples is not None,
         sample_rate=info.sample_rate,
         center_frequency_hz=metadata.center_frequency_hz,
-        capture_time=metadata.capture_time,
+        capture_time=capture_time,
         receivers=info.named,
     )
 
@@ -106,6 +111,35 @@ def read_json(body: bytes) -> Recording:
         session_id=job.session_id,
         cache_enabled=job.cache_enabled,
     )
+
+
+def _read_metadata(header: str | bytes) -> tuple[SigmfMetadata, str | None]:
+    """Validate a header. Returns its metadata, whose own time may be a placeholder, and the capture time.
+
+    The headers of a source usually differ only in their time, so the rest of the text is validated once.
+    """
+    if found := _only_time(header):
+        with suppress(ValueError, MalformedMetadata):  # Reported below, with the place in the original text.
+            parse_datetime_ns(found[1])
+            metadata = _known_metadata(found.string[: found.start(1)] + _ANY_TIME + found.string[found.end(1) :])
+            if metadata.capture_time == _ANY_TIME:
+                return metadata, found[1]
+    metadata = _parse_metadata(header)
+    return metadata, metadata.capture_time
+
+
+def _only_time(header: str | bytes) -> re.Match[str] | None:
+    """Find the time in a short header that cannot contain a second one, not even under an escaped name."""
+    if not isinstance(header, str) or len(header) > MAX_KNOWN_BYTES or "\\" in header or header.count("datetime") != 1:
+        return None
+    return _TIME.search(header)
+
+
+def _parse_metadata(header: str | bytes) -> SigmfMetadata:
+    return _validate(SigmfMetadata, _with_known_global(_parse_json(header, "the header `sigmf`")))
+
+
+_known_metadata = lru_cache(maxsize=64)(_parse_metadata)
 
 
 def _parse_json(text: str | bytes, what: str) -> Any:

@@ -1,8 +1,7 @@
 """A job's recording, and the captures decoded from it."""
 
-from collections.abc import Sequence
-from dataclasses import dataclass
-from typing import Final, Literal
+from functools import lru_cache
+from typing import Final, Literal, NamedTuple
 
 import numpy as np
 import orjson
@@ -11,7 +10,7 @@ from pydantic import TypeAdapter
 
 from schemas.geo import Receiver
 from schemas.sigmf import Datatype
-from worker.dsp.datatypes import decode, full_scale_fraction
+from worker.dsp.datatypes import decode_scaled
 
 CLIPPED_FRACTION: Final = 0.01
 _RECEIVERS: Final = TypeAdapter(tuple[Receiver, ...])
@@ -20,8 +19,7 @@ _JSON_DATATYPE: Final = Datatype.parse("cf32_le")  # JSON numbers are decoded to
 Level = Literal["dbfs", "dbm"]
 
 
-@dataclass(frozen=True, slots=True)
-class IqCapture:
+class IqCapture(NamedTuple):
     """One sample to locate: the simultaneous recordings of all receivers.
 
     Attributes:
@@ -41,8 +39,7 @@ class IqCapture:
     level: Level = "dbfs"
 
 
-@dataclass(frozen=True, slots=True)
-class Recording:
+class Recording(NamedTuple):
     """A job's dataset before it is decoded.
 
     Attributes:
@@ -88,23 +85,15 @@ def decode_capture(recording: Recording, index: int, level: Level = "dbfs") -> I
         start, count = recording.ranges[index]
         frame = datatype.sample_bytes * recording.channels
         body = memoryview(recording.body)[start * frame : (start + count) * frame]
-        samples = decode(body, datatype, recording.channels)
     else:
-        samples = recording.body[index].copy()
-    clipped = full_scale_fraction(samples, datatype) > CLIPPED_FRACTION
-    if level == "dbm":
-        samples.view(np.float32)[...] *= _gains(recording.receivers)  # Four times faster than with complex numbers.
-    return IqCapture(
-        samples=samples,
-        sample_rate=recording.sample_rate,
-        center_frequency_hz=recording.center_frequency_hz,
-        receivers=recording.receivers,
-        clipped=clipped,
-        level=level,
-    )
+        body = memoryview(recording.body[index].T.tobytes())
+    gains = _gains(*[receiver.full_scale_dbm for receiver in recording.receivers]) if level == "dbm" else None
+    samples, at_full_scale = decode_scaled(body, datatype, recording.channels, gains)
+    clipped = at_full_scale > CLIPPED_FRACTION
+    return IqCapture(samples, recording.sample_rate, recording.center_frequency_hz, recording.receivers, clipped, level)
 
 
-def _gains(receivers: Sequence[Receiver]) -> NDArray[np.float32]:
+@lru_cache(maxsize=256)
+def _gains(*full_scales_dbm: float) -> NDArray[np.float32]:
     """Factor of each receiver, (R, 1). Admission has checked that all of them state their full scale."""
-    gains = [10 ** (r.full_scale_dbm / 20) for r in receivers if r.full_scale_dbm is not None]
-    return np.array(gains, np.float32)[:, np.newaxis]
+    return np.array([[10 ** (dbm / 20)] for dbm in full_scales_dbm], np.float32)

@@ -51,6 +51,7 @@ class FeaturePlan:
 
     def __init__(self, contract: ModelContract) -> None:
         self._contract = contract
+        self._needs_arrivals = contract.needs_arrivals
         self.seating = Seating(contract)
         """Assigns receivers to rows."""
         self._measures = Measures(contract)
@@ -102,13 +103,13 @@ class FeaturePlan:
             ValueError: a capture has another level than the contract, or the items differ in layout.
         """
         alike = Alike.of(items, self._contract.level)
-        timed = self._columns.timed(alike) if self._contract.needs_arrivals else None
+        timed = self._columns.timed(alike) if self._needs_arrivals else None
         for name, bound in self._contract.inputs.items():
             target = tensors[name][first : first + len(items)]
             self._write(name, target, alike, timed)
             if isinstance(bound, LogMelInput) and bound.receiver_padding == "repeat":
                 _repeat(target, alike.rows)
-            if target.dtype.kind == "f" and not _finite(target):
+            if target.dtype.kind == "f" and not np.isfinite(target).all():
                 raise NonFiniteIq(f"the features of input {name} overflow: samples lie far beyond full scale (±1)")
         heard = None if timed is None else [columns["arrival_heard"] for columns in timed]
         self._measures.fill(tensors, first, alike, heard)
@@ -172,11 +173,6 @@ class FeaturePlan:
     def _fill_value(self, name: str) -> float | bool:
         bound = self._contract.inputs[name]
         return bound.true_means == "absent" if isinstance(bound, ReceiverMaskInput) else bound.fill
-
-
-def _finite(values: NDArray[np.generic]) -> bool:
-    # Fast path: a sum is finite only if every term is.
-    return bool(np.isfinite(values.sum()) or np.isfinite(values).all())
 
 
 def row_digest(tensors: Mapping[str, NDArray[np.generic]], index: int, seats: Seats) -> bytes:

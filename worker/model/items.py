@@ -2,7 +2,7 @@
 
 from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import Final
+from typing import Final, NamedTuple
 
 import numpy as np
 from numpy.typing import NDArray
@@ -11,12 +11,11 @@ from worker.dsp.receiver_features import ReceiverFeatures
 from worker.jobs.recording import IqCapture, Level
 from worker.model.seating import Seats
 
-TOGETHER_IQ: Final = 1 << 15
-"""Number of complex samples whose features are computed at once: 256 KiB."""
+TOGETHER_IQ: Final = 1 << 17
+"""Number of complex samples whose features are computed at once: 1 MiB."""
 
 
-@dataclass(frozen=True, slots=True)
-class Item:
+class Item(NamedTuple):
     """A capture and the seats of its receivers.
 
     Attributes:
@@ -65,6 +64,6 @@ class Alike:
                 raise ValueError(f"items of the layouts {layout} and {item.layout} are not alike")
         rows, channels = items[0].seats.occupied
         recorded = [item.capture.samples for item in items]
-        samples = recorded[0][np.newaxis] if len(recorded) == 1 else np.stack(recorded)
+        samples = recorded[0][np.newaxis] if len(recorded) == 1 else np.array(recorded)
         in_order = channels.tolist() == list(range(samples.shape[1]))
         return cls(items, rows, channels, samples if in_order else samples[:, channels])

@@ -1,0 +1,46 @@
+"""Headers that differ only in their capture time are validated once, with the same result as without the cache."""
+
+import pytest
+
+from schemas.sigmf import SigmfMetadata
+from worker.errors import MalformedMetadata
+from worker.jobs.reading import read_sigmf
+
+GLOBAL = '"global": {"core:datatype": "ci8", "core:sample_rate": 48000, "core:version": "1.2.0"}'
+EPOCH = "1970-01-01T00:00:00Z"
+
+
+def read(header: str | bytes) -> object:
+    """The recording, or the text of the error."""
+    try:
+        return read_sigmf(header, bytes(8))
+    except MalformedMetadata as error:
+        return error.detail
+
+
+@pytest.mark.parametrize("time", ["2026-01-02T03:04:05.123456789Z", EPOCH, "2026-13-01T00:00:00Z", "", "noon"])
+@pytest.mark.parametrize(
+    "rest",
+    [
+        '"captures": [{"core:datetime": "TIME"}]',
+        '"captures": [{"core:datetime" :  "TIME"}]',
+        '"captures": [{"core:datetime": "TIME", "core:frequency": "high"}]',
+        '"captures": [{"core:datetime": "TIME"}], not JSON',
+        '"captures": [{"other:datetime": "TIME"}]',
+        '"captures": [{"core:datetime": "TIME"}], "captures": []',
+        f'"annotations": [{{"core:datetime": "TIME"}}], "captures": [{{"core:datetime": "{EPOCH}"}}]',
+        f'"annotations": [{{"core:datetime": "TIME"}}], "captures": [{{"core:\\u0064atetime": "{EPOCH}"}}]',
+    ],
+)
+def test_the_cache_changes_no_result(rest: str, time: str) -> None:
+    """Headers given as bytes bypass the cache, and serve as the reference."""
+    header = f"{{{GLOBAL}, {rest}}}".replace("TIME", time)
+    assert read(header) == read(header.encode())
+
+
+def test_a_new_time_needs_no_validation(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The second header is read without the schema, and has its own time."""
+    header = f'{{{GLOBAL}, "captures": [{{"core:datetime": "2026-01-02T03:04:05Z"}}]}}'
+    read_sigmf(header, bytes(8))
+    monkeypatch.setattr(SigmfMetadata, "model_validate", None)
+    assert read_sigmf(header.replace("2026", "2027"), bytes(8)).capture_time == "2027-01-02T03:04:05Z"

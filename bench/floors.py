@@ -11,6 +11,7 @@ import sys
 import time
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
+from itertools import cycle
 from pathlib import Path
 from statistics import median
 from typing import Final
@@ -22,7 +23,9 @@ import redis
 
 from bench.latency import LONE_PAUSES_S
 from bench.recipe import RawJob, Recipe
+from bench.scipy_features import ScipyFeatures
 from bench.workloads import WORKLOADS
+from worker.model.contract_inputs import LogMelInput
 
 BATCH_SIZES: Final = (1, 2, 4, 8, 16, 32)
 BODIES: Final = 64
@@ -44,6 +47,7 @@ class Floors:
         lone_compute_ms, lone_redis_ms: duration for a single job: features and ONNX; one SET.
         result_bytes: size of a result.
         stored_bytes: memory that Redis needs for it.
+        scipy_features_us: CPU time per job of the same features in plain scipy; 0 for times of arrival.
     """
 
     features_us: float
@@ -55,6 +59,7 @@ class Floors:
     lone_redis_ms: float
     result_bytes: int
     stored_bytes: int
+    scipy_features_us: float
 
     @property
     def compute_us(self) -> float:
@@ -88,6 +93,7 @@ def measure(workload: str, model: Path, redis_url: str, seconds: float) -> Floor
             _wall_ms(lambda index: store.set(f"heimdall:floor:{index}", result, nx=True, ex=TTL_S), each),
             len(result),
             int(store.memory_usage("heimdall:floor:0") or 0),
+            _scipy_us(workload, recipe, jobs, each),
         )
 
 
@@ -103,6 +109,14 @@ def _compute_us(recipe: Recipe, jobs: Sequence[RawJob], size: int, seconds: floa
     features = _cpu_us(lambda: recipe.features(batches[next(turn) % len(batches)]), seconds)
     tensors = recipe.features(batches[0])
     return features / size, _cpu_us(lambda: recipe.infer(tensors), seconds) / size
+
+
+def _scipy_us(workload: str, recipe: Recipe, jobs: Sequence[RawJob], seconds: float) -> float:
+    specs = [bound.spec for bound in recipe.contract.inputs.values() if isinstance(bound, LogMelInput)]
+    if not specs:
+        return 0.0
+    features, bodies = ScipyFeatures(WORKLOADS[workload], specs[0]), cycle(job.body for job in jobs)
+    return _cpu_us(lambda: features(next(bodies)), seconds)
 
 
 def _cpu_us(step: Callable[[], object], seconds: float) -> float:

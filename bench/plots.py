@@ -75,8 +75,10 @@ def _load(report: Mapping[str, Any]) -> bool:
     upper, lower = plt.subplots(2, 1, figsize=(WIDTH_IN, 6.4), sharex=True)[1]
     for colour, (subject, steps) in zip(COLOURS, document["subjects"].items(), strict=False):
         offered = [step["offered_jobs_per_s"] for step in steps]
-        upper.plot(offered, [step["answered_jobs_per_s"] for step in steps], "o-", color=colour, label=subject)
-        lower.plot(offered, [step["p95_ms"] for step in steps], "o-", color=colour, label=subject)
+        upper.plot(
+            offered, [step["answered_jobs_per_s"]["median"] for step in steps], "o-", color=colour, label=subject
+        )
+        lower.plot(offered, [step["p95_ms"]["median"] for step in steps], "o-", color=colour, label=subject)
     ends = [0, max(step["offered_jobs_per_s"] for steps in document["subjects"].values() for step in steps)]
     upper.plot(ends, ends, color=GREY, linestyle=":", linewidth=1, label="all that is offered")
     lower.axhline(_TARGETS_MS["p95"], color=GREY, linestyle=":", linewidth=1)

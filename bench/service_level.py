@@ -1,6 +1,7 @@
 """Measure latency in an open loop: at 70 % of capacity, and at increasing loads."""
 
 import time
+from collections import defaultdict
 from collections.abc import Sequence
 from statistics import median
 from typing import Final
@@ -41,15 +42,17 @@ def service_level(given: Setting) -> Document:
 
 def sweep(given: Setting, subjects: Sequence[Subject]) -> Document:
     """Measure throughput and latency of several subjects at increasing loads, relative to the worker's capacity."""
-    found: Document = {}
     with running(HEIMDALL, Conditions(given.place, given.workload, f"heimdall.bench-{HEIMDALL.name}-capacity")) as it:
         capacity = _capacity(it, given.traffic, given.options)["jobs_per_s"]
-    for subject in subjects:
+    rates = [share * capacity for share in given.options.sweep]
+    runs: dict[tuple[str, float], list[OpenLoop]] = defaultdict(list)
+    for subject in [*subjects] * given.options.repeats:
         with running(subject, Conditions(given.place, given.workload, f"heimdall.bench-{subject.name}-sweep")) as it:
-            steps = [_step(it, given.traffic, share * capacity, given.options.sweep_s) for share in given.options.sweep]
-        found[subject.name] = steps
-        brief = ", ".join(_brief(step) for step in steps)
-        say(f"{given.workload.name:8} {subject.name:16} p95 at rising loads: {brief}")
+            for rate in rates:
+                runs[subject.name, rate].append(_open_loop(it, given.traffic, rate, given.options.sweep_s))
+    found = {subject.name: [_step(rate, runs[subject.name, rate]) for rate in rates] for subject in subjects}
+    for name, steps in found.items():
+        say(f"{given.workload.name:8} {name:16} p95 at rising loads: {', '.join(map(_brief, steps))}")
     return {"capacity_jobs_per_s": capacity, "connections": CONNECTIONS, "subjects": found}
 
 
@@ -80,33 +83,28 @@ def _open_loop(it: Running, traffic: Traffic, rate: float, seconds: float) -> Op
     return one
 
 
-def _step(it: Running, traffic: Traffic, rate: float, seconds: float) -> Document:
-    one = _open_loop(it, traffic, rate, seconds)
-    histogram = merged([one.histogram])
-    percentiles = {f"p{percent}_ms": percentile_ms(histogram, percent) for percent in (50, 95, 99)}
-    return {
-        "offered_jobs_per_s": rate,
-        "answered_jobs_per_s": one.on_time / seconds,
-        "success": one.answered / one.sent,
-        **percentiles,
-    }
-
-
-def _document(rate: float, runs: Sequence[OpenLoop]) -> Document:
+def _step(rate: float, runs: Sequence[OpenLoop]) -> Document:
+    """Throughput and latency of repeated runs at one offered load."""
     histograms = [merged([one.histogram]) for one in runs]
-    together = merged([one.histogram for one in runs])
-    latency_ms, fraction = curve(together)
     percentiles = {
         f"p{percent:g}_ms": spread(percentile_ms(histogram, percent) for histogram in histograms)
         for percent in (50, 95, 99, 99.9)
     }
     return {
-        "connections": CONNECTIONS,
         "offered_jobs_per_s": rate,
-        "seconds": runs[0].seconds,
-        "sent": sum(one.sent for one in runs),
+        "answered_jobs_per_s": spread(one.on_time / one.seconds for one in runs),
         "success": sum(one.answered for one in runs) / sum(one.sent for one in runs),
         **percentiles,
+    }
+
+
+def _document(rate: float, runs: Sequence[OpenLoop]) -> Document:
+    together = merged([one.histogram for one in runs])
+    latency_ms, fraction = curve(together)
+    return _step(rate, runs) | {
+        "connections": CONNECTIONS,
+        "seconds": runs[0].seconds,
+        "sent": sum(one.sent for one in runs),
         "generator_late_p99_ms": spread(one.late_p99_ms for one in runs),
         "histogram": together.encode().decode(),
         "curve": {"latency_ms": latency_ms, "fraction": fraction},
@@ -125,4 +123,4 @@ def _until_empty(it: Running) -> None:
 
 
 def _brief(step: Document) -> str:
-    return f"{step['offered_jobs_per_s']:.0f}/s {step['p95_ms']:.0f} ms"
+    return f"{step['offered_jobs_per_s']:.0f}/s {step['p95_ms']['median']:.0f} ms"

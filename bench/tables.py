@@ -119,6 +119,8 @@ def contest(name: str, document: Mapping[str, Any]) -> Sheet:
         f"Floors, µs per job: {', '.join(parts)}; together {_figure(floors_us(floors, subjects))}. "
         f"A lone job, each step alone: {_figure(lone_floor_ms(floors, subjects), 2)} ms."
     )
+    if scipy_us := middle(floors, "scipy_features_us"):
+        note += f" Decode and features in plain scipy: {_figure(scipy_us)} µs."
     return Sheet(f"{name}: {document['title']} ({document['body_bytes']:,} bytes)", columns, rows, note)
 
 
@@ -191,8 +193,8 @@ def _sweep(name: str, document: Mapping[str, Any]) -> Sheet:
         [
             subject,
             _figure(step["offered_jobs_per_s"]),
-            _figure(step["answered_jobs_per_s"]),
-            *(_figure(step[f"p{percent}_ms"], 1) for percent in (50, 95, 99)),
+            _spread(step["answered_jobs_per_s"]),
+            *(_spread(step[f"p{percent}_ms"], 1) for percent in (50, 95, 99)),
         ]
         for subject, steps in document["subjects"].items()
         for step in steps
@@ -200,10 +202,9 @@ def _sweep(name: str, document: Mapping[str, Any]) -> Sheet:
     return Sheet(f"Rising offered load, {name}, 100 connections, open loop", columns, rows)
 
 
-def _depths(documents: Sequence[Mapping[str, Any]]) -> Sheet:
-    rows = [[f"{one['waiting']:,}", *(_figure(one[name]) for name in DRAIN_FIGURES)] for one in documents]
-    note = "A job is published for every answer, so that the number stays; no batch is larger than what waits."
-    return Sheet("Cost of a job by the number that wait", ["Waiting jobs", *_COSTS], rows, note)
+def _depths(documents: Mapping[str, Mapping[str, Any]]) -> Sheet:
+    note = "A job is published for every answer, so the depth stays constant. It also limits the size of a batch."
+    return Sheet("Cost of a job by queue depth", ["Waiting jobs", *_COSTS], _costs(documents), note)
 
 
 def _bound(target: Mapping[str, Any]) -> str:

@@ -60,26 +60,28 @@ def workers(given: Setting) -> Document:
     return {"workload": given.workload.name, "cores": cores(), "workers": found}
 
 
-def depths(given: Setting) -> list[Document]:
-    """Measure the cost of a job by the number of waiting jobs.
+def depths(given: Setting) -> Document:
+    """Measure the cost of a job by the number of waiting jobs, in turns.
 
     A new job is published for each answer, so the number stays constant.
     """
-    found = []
-    for depth in given.options.depths:
-        conditions = Conditions(given.place, given.workload, f"heimdall.bench-depth-{depth}")
-        given.place.declare(conditions.queue)
-        given.traffic.fill(Address(conditions.queue, given.workload.name), depth)
-        with running(HEIMDALL, conditions) as it:
-            one = kept_full(it, given.traffic, 4 * given.options.drain_s)
-        given.place.purge(conditions.queue)
-        given.place.forget_results()
-        found.append({"waiting": depth, **{name: getattr(one, name) for name in DRAIN_FIGURES}})
-        say(
-            f"{given.workload.name:8} {depth:7} waiting: {one.jobs_per_s:.0f} jobs/s, {one.cpu_us:.0f} µs "
-            f"in the worker and {one.broker_cpu_us:.0f} µs in the broker per job"
-        )
-    return found
+    repeats = [{depth: _at_depth(given, depth) for depth in given.options.depths} for _ in range(given.options.repeats)]
+    return {str(depth): spreads([drains[depth] for drains in repeats], DRAIN_FIGURES) for depth in given.options.depths}
+
+
+def _at_depth(given: Setting, depth: int) -> Drain:
+    conditions = Conditions(given.place, given.workload, f"heimdall.bench-depth-{depth}")
+    given.place.declare(conditions.queue)
+    given.traffic.fill(Address(conditions.queue, given.workload.name), depth)
+    with running(HEIMDALL, conditions) as it:
+        one = kept_full(it, given.traffic, 4 * given.options.drain_s)
+    given.place.purge(conditions.queue)
+    given.place.forget_results()
+    say(
+        f"{given.workload.name:8} {depth:7} waiting: {one.jobs_per_s:.0f} jobs/s, {one.cpu_us:.0f} µs "
+        f"in the worker and {one.broker_cpu_us:.0f} µs in the broker per job"
+    )
+    return one
 
 
 def _in_turns(given: Setting, ways: dict[int, dict[str, Any]]) -> dict[int, list[Drain]]:

@@ -21,7 +21,8 @@ MODELS: Final = Path("out/bench/models")
 FULL_SCALE_DBM: Final = -40.0
 _NOW: Final = "(now)"
 _MOVED_EVERY: Final = 8
-_PLACES, _STEP_DEG = 10_000, 1e-5
+_PLACES, _STEP_DEG = 10_000, 1e-7
+"""80 m in all: a model with slots refuses receivers that have moved by more than 200 m."""
 _FIRST_DEG: Final = NORTHWEST.sites[0].longitude_deg
 Datatype = Literal["cf32_le", "ci16_le"]
 
@@ -63,7 +64,7 @@ class Workload:
         text = _template(self).replace(_NOW, format_datetime_ns(time.time_ns()))
         if number % _MOVED_EVERY == 0 and number:
             moved_deg = _FIRST_DEG + number // _MOVED_EVERY % _PLACES * _STEP_DEG
-            text = text.replace(f"[{_FIRST_DEG}, ", f"[{moved_deg:.6f}, ", 1)
+            text = text.replace(f"[{_FIRST_DEG}, ", f"[{moved_deg:.7f}, ", 1)
         return text
 
     def make_bodies(self, count: int, seed: int = 1) -> list[bytes]:

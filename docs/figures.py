@@ -31,7 +31,7 @@ class Part:
 
 
 PARTS: Final = {
-    "benchmarks": Part("docs/benchmarks.md", ("bench --repeats 2", "bench.publish")),
+    "benchmarks": Part("docs/benchmarks.md", ("bench", "bench.publish")),
     "reliability": Part("docs/reliability.md", ("tests.chaos", "tests.chaos.publish")),
     "evaluation": Part(
         "examples/models/torino.card.md",

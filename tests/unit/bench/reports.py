@@ -23,6 +23,7 @@ def report() -> dict[str, Any]:
     """Build a report with one workload and all measurements; peer `broken` failed."""
     figures = {
         "features_us": 60.0,
+        "scipy_features_us": 300.0,
         "onnx_us": 10.0,
         "compute_us": 70.0,
         "answers_us": 50.0,
@@ -57,10 +58,10 @@ def report() -> dict[str, Any]:
                 "heimdall": [
                     {
                         "offered_jobs_per_s": 100.0,
-                        "answered_jobs_per_s": 100.0,
-                        "p50_ms": 1.0,
-                        "p95_ms": 2.0,
-                        "p99_ms": 3.0,
+                        "answered_jobs_per_s": spread([100.0]),
+                        "p50_ms": spread([1.0]),
+                        "p95_ms": spread([2.0]),
+                        "p99_ms": spread([3.0]),
                     }
                 ]
             }
@@ -84,7 +85,7 @@ def report() -> dict[str, Any]:
         "batching": {"heavy": {"gain": spread([5.0]), "max_batch": {"1": costs, "32": costs}}},
         "hits": {"network": {"cpu_over_miss": spread([0.4]), "hit_rate": spread([0.995]), "hit": costs, "miss": costs}},
         "scale": {"workload": "narrow", "cores": 2, "workers": {"1": costs, "2": costs}},
-        "depth": {"depths": [{"waiting": 10, "jobs_per_s": 1.0, "cpu_us": 1.0, "broker_cpu_us": 1, "store_cpu_us": 1}]},
+        "depth": {"depths": {"10": costs}},
     }
     document["ratios"] = ratios(document)
     document["targets"] = judged(document)

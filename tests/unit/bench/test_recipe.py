@@ -8,9 +8,11 @@ import pytest
 
 from bench.models import build, graph
 from bench.recipe import RawJob, Recipe
+from bench.scipy_features import ScipyFeatures
 from bench.workloads import WORKLOADS, Workload
 from schemas.result import LocalizationResult
 from worker.jobs.reading import read_sigmf
+from worker.model.admission import Admission
 from worker.model.model import Model
 from worker.model.session import OnnxSession, SessionOptions
 
@@ -44,6 +46,22 @@ def test_an_answer_is_a_result_of_the_wire(workload: Workload, recipe: Recipe) -
         assert [r.id for r in result.receivers_used] == [
             r["id"] for r in orjson.loads(job.sigmf)["global"]["heimdall:receivers"]
         ]
+
+
+def test_moved_receivers_are_admitted(workload: Workload, recipe: Recipe) -> None:
+    """However long a run is, its receivers stay within the model's tolerance."""
+    admission, body = Admission(recipe.contract), bytes(workload.body_bytes)
+    for number in range(0, 200_000, 7_992):
+        admission.check(read_sigmf(workload.sigmf(number), body))
+
+
+@pytest.mark.parametrize("workload", [WORKLOADS[name] for name in ("tiny", "narrow", "network")])
+def test_plain_scipy_computes_the_same_features(workload: Workload, recipe: Recipe) -> None:
+    """The costs in the report are those of equal work, in equal precision."""
+    [job] = jobs_of(workload, 1)
+    [(name, bound)] = [entry for entry in recipe.contract.inputs.items() if entry[1].feature == "log_mel"]
+    found = ScipyFeatures(workload, bound.spec)(job.body)
+    np.testing.assert_allclose(found, recipe.features([job])[name][0], atol=1e-4, strict=True)
 
 
 def test_the_event_holds_the_result(workload: Workload, recipe: Recipe) -> None:

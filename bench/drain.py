@@ -19,8 +19,8 @@ FIRST, LAST = 0.15, 0.95
 """The range of a drain's jobs that counts, as fractions."""
 KEPT_FIRST: Final = 0.25
 """Fraction of the time that is skipped when a queue is kept full."""
-LEAST_JOBS: Final = 96
-LEAST_KEPT: Final = 32
+MIN_JOBS: Final = 96
+MIN_KEPT: Final = 32
 _POLL_S: Final = 0.02
 _TRIAL_JOBS: Final = 96
 _TRIAL_S: Final = 0.4
@@ -93,17 +93,17 @@ def kept_full(it: Running, traffic: Traffic, seconds: float) -> Drain:
     it.check()
     at = np.array(answers.at)
     first = int(np.searchsorted(at, began + KEPT_FIRST * seconds))
-    if answers.errors or len(at) - first < LEAST_KEPT:
+    if answers.errors or len(at) - first < MIN_KEPT:
         raise MeasurementFailed(f"{it.subject.name}: {len(at)} answers in {seconds:g} s, {answers.errors} failed")
     return _steady(answers, samples, first, len(at) - 1)
 
 
 def fitting_count(it: Running, traffic: Traffic, seconds: float) -> int:
     """Number of jobs that keep the subject busy for about this long, limited by the workload."""
-    most = it.conditions.workload.drained
+    limit = it.conditions.workload.drained
     trial = drain(it, traffic, _TRIAL_JOBS)
-    again = drain(it, traffic, min(most, max(LEAST_JOBS, int(trial.jobs_per_s * _TRIAL_S))))
-    return min(most, max(LEAST_JOBS, int(again.jobs_per_s * seconds / (LAST - FIRST))))
+    again = drain(it, traffic, min(limit, max(MIN_JOBS, int(trial.jobs_per_s * _TRIAL_S))))
+    return min(limit, max(MIN_JOBS, int(again.jobs_per_s * seconds / (LAST - FIRST))))
 
 
 def _watched(it: Running, traffic: Traffic) -> tuple[Drained, NDArray[np.float64]]:

@@ -30,8 +30,8 @@ from worker.model.contract_inputs import LogMelInput
 BATCH_SIZES: Final = (1, 2, 4, 8, 16, 32)
 BODIES: Final = 64
 TTL_S: Final = 3600
-_LEAST_ROUNDS: Final = 5
-_LEAST_CALLS: Final = 25
+_MIN_ROUNDS: Final = 5
+_MIN_CALLS: Final = 25
 _SEED: Final = 5
 
 
@@ -124,7 +124,7 @@ def _cpu_us(step: Callable[[], object], seconds: float) -> float:
     step()
     used: list[float] = []
     ends = time.monotonic() + seconds
-    while len(used) < _LEAST_ROUNDS or time.monotonic() < ends:
+    while len(used) < _MIN_ROUNDS or time.monotonic() < ends:
         before = time.process_time_ns()
         step()
         used.append((time.process_time_ns() - before) / 1000)
@@ -140,7 +140,7 @@ def _wall_ms(step: Callable[[int], object], seconds: float) -> float:
     taken: list[float] = []
     rng = np.random.default_rng(_SEED)
     ends = time.monotonic() + seconds
-    while len(taken) < _LEAST_CALLS or time.monotonic() < ends:
+    while len(taken) < _MIN_CALLS or time.monotonic() < ends:
         time.sleep(rng.uniform(*LONE_PAUSES_S))
         before = time.perf_counter()
         step(len(taken))

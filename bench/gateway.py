@@ -129,18 +129,18 @@ async def compare(ways: Sequence[Way], numbers: Iterator[int], turns: int, count
         count: number of jobs per turn under load.
     """
     for way in ways:
-        await asked(way.ask, numbers, count, UNDER_LOAD)
+        await send_jobs(way.ask, numbers, count, UNDER_LOAD)
     for _ in range(turns):
         for way in ways:
             before = way.clock()
-            await asked(way.ask, numbers, count, UNDER_LOAD)
+            await send_jobs(way.ask, numbers, count, UNDER_LOAD)
             way.cpu_us.append(_US * (way.clock() - before) / count)
     for _ in range(turns * LONE_JOBS):
         for way in ways:
-            way.lone_ms.extend(_MS * one for one in await asked(way.ask, numbers, 1, 1))
+            way.lone_ms.extend(_MS * one for one in await send_jobs(way.ask, numbers, 1, 1))
 
 
-async def asked(ask: Ask, numbers: Iterator[int], count: int, at_once: int) -> list[float]:
+async def send_jobs(ask: Ask, numbers: Iterator[int], count: int, at_once: int) -> list[float]:
     """Send jobs with limited concurrency. Returns the latencies in seconds of those that returned a position."""
     places = asyncio.Semaphore(at_once)
     seconds: list[float] = []
@@ -170,7 +170,7 @@ async def measure(url: str, gateway: ServiceProcess, jobs: Jobs, turns: int, cou
         ways = {"client": Way(directly, time.process_time), "gateway": Way(browser.ask, lambda: cpu_s(gateway.pid))}
         await compare(list(ways.values()), numbers, turns, count)
     await browser.connect(AT_ONCE)
-    bursts = [await asked(browser.ask, numbers, AT_ONCE, AT_ONCE) for _ in range(turns)]
+    bursts = [await send_jobs(browser.ask, numbers, AT_ONCE, AT_ONCE) for _ in range(turns)]
     browser.close()
     return [costs(ways), burst(bursts)]
 

@@ -51,9 +51,9 @@ def _latency(report: Mapping[str, Any]) -> bool:
         tail = [max(1 - fraction, 1 / level["sent"]) for fraction in level["curve"]["fraction"]]
         label = f"{name}, {level['offered_jobs_per_s']:.0f} jobs/s"
         axes.step(level["curve"]["latency_ms"], [1 / t for t in tail], color=colour, label=label, where="post")
-    for name, most_ms in _TARGETS_MS.items():
-        axes.axvline(most_ms, color=GREY, linestyle=":", linewidth=1)
-        axes.annotate(f"{name} target", (most_ms, 1.1), rotation=90, color=GREY, fontsize=8, ha="right", va="bottom")
+    for name, limit_ms in _TARGETS_MS.items():
+        axes.axvline(limit_ms, color=GREY, linestyle=":", linewidth=1)
+        axes.annotate(f"{name} target", (limit_ms, 1.1), rotation=90, color=GREY, fontsize=8, ha="right", va="bottom")
     axes.set(
         xscale="log", yscale="log", xlabel="latency from when a job was due to its answer, ms", ylabel="percentile"
     )

@@ -67,14 +67,14 @@ class Meter:
         return sum(self._last.values()) - self._before
 
 
-def await_rest(roots: Iterable[int], most_s: float) -> None:
+def await_rest(roots: Iterable[int], timeout_s: float) -> None:
     """Wait until these processes and their descendants are almost idle.
 
     Args:
         roots: the processes; returns after one interval if empty.
-        most_s: time limit, seconds.
+        timeout_s: time limit, seconds.
     """
-    meter, ends = Meter(roots), time.monotonic() + most_s
+    meter, ends = Meter(roots), time.monotonic() + timeout_s
     before = meter.read()
     while time.monotonic() < ends:
         time.sleep(_REST_S)

@@ -80,14 +80,14 @@ class Target:
     Attributes:
         workload: workload of the ratio, or empty.
         ratio: name of the ratio, or of another figure.
-        least: lower limit, or None.
-        most: upper limit, or None.
+        minimum: lower limit, or None.
+        maximum: upper limit, or None.
     """
 
     workload: str
     ratio: str
-    least: float | None = None
-    most: float | None = None
+    minimum: float | None = None
+    maximum: float | None = None
 
     @property
     def name(self) -> str:
@@ -98,15 +98,15 @@ class Target:
         """Whether the value meets the target; None if it was not measured."""
         if value is None:
             return None
-        return (self.least is None or value >= self.least) and (self.most is None or value <= self.most)
+        return (self.minimum is None or value >= self.minimum) and (self.maximum is None or value <= self.maximum)
 
 
 def _at_most(ratio: str, **limits: float) -> list[Target]:
-    return [Target(workload, ratio, most=limit) for workload, limit in limits.items()]
+    return [Target(workload, ratio, maximum=limit) for workload, limit in limits.items()]
 
 
 def _at_least(ratio: str, **limits: float) -> list[Target]:
-    return [Target(workload, ratio, least=limit) for workload, limit in limits.items()]
+    return [Target(workload, ratio, minimum=limit) for workload, limit in limits.items()]
 
 
 TARGETS: Final[tuple[Target, ...]] = (
@@ -119,10 +119,10 @@ TARGETS: Final[tuple[Target, ...]] = (
     *_at_least("success", narrow=1.0, network=1.0),
     *_at_most("p95_ms_at_70_percent", narrow=60.0, network=60.0),
     *_at_most("p99_ms_at_70_percent", narrow=90.0, network=90.0),
-    Target("heavy", "batching_gain", least=3.0),
-    Target("network", "hit_rate", least=0.99),
-    Target("network", "hit_cpu_over_miss", most=0.5),
-    Target("", "two_workers", least=1.0),
+    Target("heavy", "batching_gain", minimum=3.0),
+    Target("network", "hit_rate", minimum=0.99),
+    Target("network", "hit_cpu_over_miss", maximum=0.5),
+    Target("", "two_workers", minimum=1.0),
 )
 
 
@@ -131,7 +131,7 @@ def judged(report: Mapping[str, Any]) -> list[Document]:
     found = []
     for target in TARGETS:
         value = _value(report, target)
-        bounds = {"least": target.least, "most": target.most}
+        bounds = {"minimum": target.minimum, "maximum": target.maximum}
         found.append({"name": target.name, **bounds, "value": value, "held": target.judge(value)})
     return found
 
@@ -145,8 +145,8 @@ def _value(report: Mapping[str, Any], target: Target) -> float | None:
     return None if value is None else float(value)
 
 
-LEAST_SPEEDUP: Final = 1.7
-MOST_CPU_GROWTH: Final = 1.1
+MIN_SPEEDUP: Final = 1.7
+MAX_CPU_GROWTH: Final = 1.1
 
 
 def two_workers(scale: Mapping[str, Any]) -> float | None:
@@ -161,7 +161,7 @@ def two_workers(scale: Mapping[str, Any]) -> float | None:
     if speedup is None or growth is None:
         return None
     allowed = scale["cores"] >= CORES_FOR_TWO
-    return float(speedup >= LEAST_SPEEDUP if allowed else growth <= MOST_CPU_GROWTH)
+    return float(speedup >= MIN_SPEEDUP if allowed else growth <= MAX_CPU_GROWTH)
 
 
 CORES_FOR_TWO: Final = 6

@@ -107,7 +107,7 @@ class Recipe:
         self._clipped = []
         tensors: Tensors = {}
         first = 0
-        for iq, seats in self._handfuls(jobs):
+        for iq, seats in self._groups(jobs):
             if not tensors:
                 tensors = self._allocate(len(jobs), iq.shape[-1])
             self._fill({name: tensor[first : first + len(iq)] for name, tensor in tensors.items()}, iq, seats)
@@ -160,18 +160,18 @@ class Recipe:
             tensors[name] = np.full((count, self.contract.capacity, len(timed.columns)), timed.fill, np.float32)
         return tensors
 
-    def _handfuls(self, jobs: Sequence[RawJob]) -> Iterator[tuple[NDArray[np.complex64], list[int]]]:
+    def _groups(self, jobs: Sequence[RawJob]) -> Iterator[tuple[NDArray[np.complex64], list[int]]]:
         """Decode jobs (B, R, N) in groups with equal seats that fit into the CPU cache. Yields groups and seats."""
-        handful: list[NDArray[np.complex64]] = []
+        group: list[NDArray[np.complex64]] = []
         sitting: list[int] = []
         for job, metadata in zip(jobs, self._metadata, strict=True):
             iq, seats = self._decode(job, metadata["global"])
-            if handful and (seats != sitting or (len(handful) + 1) * iq.size > TOGETHER_IQ):
-                yield _stacked(handful), sitting
-                handful = []
-            handful.append(iq)
+            if group and (seats != sitting or (len(group) + 1) * iq.size > TOGETHER_IQ):
+                yield _stacked(group), sitting
+                group = []
+            group.append(iq)
             sitting = seats
-        yield _stacked(handful), sitting
+        yield _stacked(group), sitting
 
     def _decode(self, job: RawJob, info: dict[str, Any]) -> tuple[NDArray[np.complex64], list[int]]:
         datatype = Datatype.parse(info["core:datatype"])
@@ -235,8 +235,8 @@ class Recipe:
         }
 
 
-def _stacked(handful: Sequence[NDArray[np.complex64]]) -> NDArray[np.complex64]:
-    return handful[0][np.newaxis] if len(handful) == 1 else np.array(handful)  # Avoids copying a single job.
+def _stacked(group: Sequence[NDArray[np.complex64]]) -> NDArray[np.complex64]:
+    return group[0][np.newaxis] if len(group) == 1 else np.array(group)  # Avoids copying a single job.
 
 
 def _origin(contract: ModelContract) -> tuple[float, float] | None:

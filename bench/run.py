@@ -82,14 +82,14 @@ def _swept(subjects: Sequence[Subject], about: Document) -> list[Subject]:
 
 def _worker_only(report: Document, options: Options, on: Callable[[str], Setting]) -> None:
     """Measure what only concerns the worker, each part on the workload that shows it best."""
-    asked = options.parts if HEIMDALL.name in options.subjects or not options.subjects else ()
-    if "batching" in asked and BATCHED in options.workloads:
+    parts = options.parts if HEIMDALL.name in options.subjects or not options.subjects else ()
+    if "batching" in parts and BATCHED in options.workloads:
         report["batching"] = {BATCHED: _part(lambda: batching(on(BATCHED)))}
-    if "hits" in asked and REPEATED in options.workloads:
+    if "hits" in parts and REPEATED in options.workloads:
         report["hits"] = {REPEATED: _part(lambda: hits(on(REPEATED)))}
-    if "scale" in asked and SCALED in options.workloads:
+    if "scale" in parts and SCALED in options.workloads:
         report["scale"] = _part(lambda: workers(on(SCALED)))
-    if "depth" in asked and DEEPENED in options.workloads:
+    if "depth" in parts and DEEPENED in options.workloads:
         report["depth"] = _part(lambda: {"depths": depths(on(DEEPENED))})
 
 

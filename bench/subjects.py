@@ -37,12 +37,12 @@ class Program:
     Attributes:
         argv: command line.
         env: variables in addition to the current environment.
-        says: line in its output after which the next process may start; empty = do not wait.
+        ready_line: line in its output after which the next process may start; empty = do not wait.
     """
 
     argv: Sequence[str]
     env: Mapping[str, str] = field(default_factory=dict)
-    says: str = ""
+    ready_line: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -145,9 +145,9 @@ def running(subject: Subject, conditions: Conditions) -> Iterator[Running]:
         try:
             for process, program in zip(processes, programs, strict=True):
                 process.start()
-                if program.says:
-                    said = partial(_said, process.log, program.says)
-                    process.wait_ready(said, READY_TIMEOUT_S, f"line `{program.says}`")
+                if program.ready_line:
+                    ready = partial(_logged, process.log, program.ready_line)
+                    process.wait_ready(ready, READY_TIMEOUT_S, f"line `{program.ready_line}`")
             _await_consumers(it)
             yield it
         finally:
@@ -155,7 +155,7 @@ def running(subject: Subject, conditions: Conditions) -> Iterator[Running]:
                 process.stop(STOP_TIMEOUT_S)
 
 
-def _said(log: Path, line: str) -> bool:
+def _logged(log: Path, line: str) -> bool:
     return line in log.read_text(errors="replace").splitlines()
 
 

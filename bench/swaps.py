@@ -89,7 +89,7 @@ def measure(swaps: int, rate: float = RATE, pause_s: float = 2.0) -> SwapFigures
         try:
             asyncio.run(_swap_all(stack, workers, swaps, pause_s, run))
         except LocalStackError as error:
-            tails = [f"--- {worker.http_url}\n{_told(worker)}" for worker in workers]
+            tails = [f"--- {worker.http_url}\n{_log_tail(worker)}" for worker in workers]
             raise LocalStackError("\n".join([str(error), *tails])) from error
         run.sent = load.stop()
     return figures(run)
@@ -237,7 +237,7 @@ def _rss(workers: Sequence[ServiceProcess]) -> tuple[int, ...]:
     return tuple(psutil.Process(worker.pid).memory_info().rss for worker in workers)
 
 
-def _told(worker: ServiceProcess) -> str:
+def _log_tail(worker: ServiceProcess) -> str:
     """The end of a worker's log, without events of single jobs."""
     lines = [line for line in worker.log_text().splitlines() if '"job_id"' not in line]
     return "\n".join(lines)[-TAIL:]

@@ -208,15 +208,15 @@ def _depths(documents: Mapping[str, Mapping[str, Any]]) -> Sheet:
 
 
 def _bound(target: Mapping[str, Any]) -> str:
-    least, most = target["least"], target["most"]
-    return f"≥ {least:g}" if least is not None else f"≤ {most:g}"
+    minimum, maximum = target["minimum"], target["maximum"]
+    return f"≥ {minimum:g}" if minimum is not None else f"≤ {maximum:g}"
 
 
 def _spread(document: Mapping[str, Any] | None, digits: int = 0) -> str:
     if document is None:
         return ABSENT
-    least, middle_, most = (_figure(document[key], digits) for key in ("min", "median", "max"))
-    return middle_ if least == most else f"{middle_} ({least}-{most})"
+    minimum, median, maximum = (_figure(document[key], digits) for key in ("min", "median", "max"))
+    return median if minimum == maximum else f"{median} ({minimum}-{maximum})"
 
 
 def _figure(value: float | None, digits: int = 0) -> str:

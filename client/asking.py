@@ -18,7 +18,7 @@ _FIRST_ATTEMPT: Final = 0.6
 """Fraction of the timeout after which an unanswered job is published again; leaves time for one repeat."""
 _FIRST_WAIT_S: Final = 0.05
 _LONGEST_WAIT_S: Final = 2.0
-_LEAST_CONFIRM_S: Final = 5.0
+_MIN_CONFIRM_S: Final = 5.0
 """Minimum wait for a confirm; giving up earlier would end the link for all its users."""
 
 
@@ -109,7 +109,7 @@ async def _publish(link: Link, call: _Call) -> None:
     call.publishes += 1
     call.trouble = "the broker has not confirmed it: is it blocked by an alarm?"
     try:
-        await link.publish(call.job, max(call.attempt_timeout, _LEAST_CONFIRM_S))
+        await link.publish(call.job, max(call.attempt_timeout, _MIN_CONFIRM_S))
         call.confirmed = True
         call.trouble = "it is waiting in the queue, or no worker is running"
     except PublishRefused as error:

@@ -68,11 +68,11 @@ class Connection:
                 self._link = None
             if self._link is None:
                 # While this call waited for others, their attempts took of its time: it must not wait for all of them.
-                left_s, least_s = self._timeout - (time.monotonic() - began), self._timeout / 10
+                left_s, min_s = self._timeout - (time.monotonic() - began), self._timeout / 10
                 failure = None if self._failure is known else self._failure
-                if failure is not None and (failure.final or left_s < least_s):
+                if failure is not None and (failure.final or left_s < min_s):
                     raise copy(failure)
-                self._link = await self._new_link(max(left_s, least_s))
+                self._link = await self._new_link(max(left_s, min_s))
             return self._link
 
     async def _new_link(self, timeout: float) -> Link:

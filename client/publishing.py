@@ -96,7 +96,7 @@ class Publishing:
         self._confirmed = confirmed
         self._accepted: dict[float, float] = {}
         """Recording's rate → rate that a worker asked for."""
-        self._unasked_until = 0.0
+        self._next_query_at = 0.0
 
     def todo(self, source: Source) -> list[Stretch]:
         """The windows of a recording that have not been published yet."""
@@ -135,7 +135,7 @@ class Publishing:
     async def _rate(self, source: Source, first: Stretch) -> float:
         """The rate that the workers accept for a recording; its own rate if unknown."""
         own = source.sample_rate
-        if self._how.ask_s and own not in self._accepted and time.monotonic() >= self._unasked_until:
+        if self._how.ask_s and own not in self._accepted and time.monotonic() >= self._next_query_at:
             wanted = await self._ask(source, first)
             if wanted is not None:
                 self._accepted[own] = wanted
@@ -170,7 +170,7 @@ class Publishing:
         except LocalizationTimeout:
             own = f"publishing at the recording's {source.sample_rate:.12g} S/s"
             logger.info("%s: no reply from a worker within %g s; %s", source.name, self._how.ask_s, own)
-            self._unasked_until = time.monotonic() + ASK_AGAIN_S
+            self._next_query_at = time.monotonic() + ASK_AGAIN_S
             return None
         except (PublishRefused, BrokerUnreachable) as error:  # The sender handles both by waiting.
             logger.info("%s: cannot ask a worker for its sample rate: %s", source.name, error)

@@ -53,9 +53,9 @@ class Graph:
         """Sum over an axis, and keep the axis."""
         return self("ReduceSum", tensor, self.constant([axis], np.int64), keepdims=1)
 
-    def at_least(self, tensor: str, least: float) -> str:
+    def at_least(self, tensor: str, minimum: float) -> str:
         """Clamp from below. Adding a tiny number instead could be removed by an optimiser."""
-        return self("Max", tensor, self.constant(least))
+        return self("Max", tensor, self.constant(minimum))
 
     def model(
         self, name: str, inputs: Mapping[str, Sequence[int | str]], outputs: Mapping[str, Sequence[int | str]]

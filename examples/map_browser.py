@@ -16,7 +16,7 @@ WINDOW: Final = "1500,950"
 OFFLINE: Final = "MAP * ~NOTFOUND, EXCLUDE 127.0.0.1"
 """Disable name resolution, so that the page can only load from its own server."""
 POLL_S: Final = 0.1
-_TOLD: Final = re.compile(r": results (\d+) .*, errors (\d+)$")
+_COUNTS: Final = re.compile(r": results (\d+) .*, errors (\d+)$")
 
 
 @contextmanager
@@ -62,14 +62,14 @@ def memory(driver: webdriver.Chrome) -> dict[str, float]:
 def counts(driver: webdriver.Chrome) -> dict[str, int]:
     """Numbers of receivers, sessions, fixes and ellipses that the page reports; 0 before it does."""
     text: str = driver.execute_script("return document.querySelector('.map-counts')?.textContent ?? ''")
-    said = {name: int(count) for count, name in (part.split() for part in text.split(" · ") if part)}
-    return {"receivers": 0, "sessions": 0, "fixes": 0, "ellipses": 0} | said
+    counts = {name: int(count) for count, name in (part.split() for part in text.split(" · ") if part)}
+    return {"receivers": 0, "sessions": 0, "fixes": 0, "ellipses": 0} | counts
 
 
-def results_told(driver: webdriver.Chrome) -> int | None:
+def results_shown(driver: webdriver.Chrome) -> int | None:
     """Number of results and errors that the page reports; None before it is connected."""
     text: str = driver.execute_script("return document.querySelector('.map-link')?.textContent ?? ''")
-    found = _TOLD.search(text)
+    found = _COUNTS.search(text)
     return int(found[1]) + int(found[2]) if found else None
 
 

@@ -28,7 +28,7 @@ from client import Capture, HeimdallClient
 from deploy.local import ServiceProcess, Stack
 from deploy.local.command import run_command
 from examples.demo import register_demo_model
-from examples.map_browser import browser, counts, memory, results_told, screenshot, until
+from examples.map_browser import browser, counts, memory, results_shown, screenshot, until
 from examples.map_demo import RunningMap, running_map
 from examples.map_sources import capture_of, moving_sources, too_short
 from examples.network import TORINO
@@ -155,14 +155,14 @@ def endure(driver: webdriver.Chrome, amqp_url: str, seconds: float, log: Path) -
     session_s = min(LONGEST_SESSION_S, seconds / 6)
     with running_map(amqp_url, log, "--port", 0, "--keep", KEEP, "--forget", max(1.0, session_s)) as live_map:
         driver.get(live_map.url)
-        until(lambda: results_told(driver) is not None, LAST_ARRIVE_S)
+        until(lambda: results_shown(driver) is not None, LAST_ARRIVE_S)
         publisher = _Publisher(amqp_url, seconds, session_s)
         figures = Figures(seconds)
         with _running(publisher):
             _watch(driver, live_map, publisher, figures, WARM_SESSIONS * session_s)
         figures.published = publisher.published
-        until(lambda: (results_told(driver) or 0) >= figures.published, LAST_ARRIVE_S)
-        figures.results = results_told(driver) or 0
+        until(lambda: (results_shown(driver) or 0) >= figures.published, LAST_ARRIVE_S)
+        figures.results = results_shown(driver) or 0
         screenshot(driver, OUT / "endurance.png")
     return figures
 

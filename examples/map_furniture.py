@@ -21,7 +21,7 @@ _FOOT_INCHES: Final = 0.95
 _SIDE_INCHES: Final = 0.65
 _MARGIN: Final = 0.05
 _STEPS_DEG: Final = (0.05, 0.1, 0.2, 0.25, 0.5, 1.0, 2.0, 5.0)
-_MOST_LINES: Final = 8
+_MAX_LINES: Final = 8
 _BARS_KM: Final = (1, 2, 5, 10, 20, 50, 100, 200)
 
 
@@ -99,7 +99,7 @@ def north_arrow(axes: Axes) -> None:
 
 def _round_degrees(low: Array, high: Array) -> tuple[Array, Array]:
     """Longitudes and latitudes at the finest round step that gives few lines."""
-    step = next((s for s in _STEPS_DEG if np.ptp([low, high], axis=0).max() < _MOST_LINES * s), _STEPS_DEG[-1])
+    step = next((s for s in _STEPS_DEG if np.ptp([low, high], axis=0).max() < _MAX_LINES * s), _STEPS_DEG[-1])
     first, last = np.ceil(low / step), np.floor(high / step)
     return np.arange(first[0], last[0] + 1) * step, np.arange(first[1], last[1] + 1) * step
 

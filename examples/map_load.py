@@ -14,7 +14,7 @@ from typing import Final
 
 from selenium import webdriver
 
-from examples.map_browser import browser, counts, emulate, results_told, until
+from examples.map_browser import browser, counts, emulate, results_shown, until
 from examples.map_demo import running_map
 
 FRAMES: Final = 60
@@ -84,7 +84,7 @@ def main() -> int:
     ):
         emulate(driver, 1440, 900)
         driver.get(live_map.url)
-        if not until(lambda: results_told(driver) is not None, READY_S):
+        if not until(lambda: results_shown(driver) is not None, READY_S):
             print(f"the page does not connect\n{live_map.process.log_tail()}", file=sys.stderr)
             return 1
         fill(driver, sessions=50, each=1000)

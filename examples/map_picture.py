@@ -26,7 +26,7 @@ BORDER: Final = "#b3a98f"
 TRUTH: Final = "#1b1b1e"
 RECEIVER: Final = "#2f6b3f"
 # Maximum opacity of all overlapping ellipses together, so that they do not hide the map.
-MOST_OPACITY: Final = 0.45
+MAX_OPACITY: Final = 0.45
 POWERS: Final = "from received powers"
 # Width of a one-point line on a map of 40 km.
 SMALLEST_ON_MAP_KM: Final = 0.4
@@ -119,7 +119,7 @@ def _overlap(rings: list[Array]) -> float:
 
 def _ellipse_style(rank: int, overlap: float) -> tuple[tuple[float, ...], tuple[float, ...], float]:
     """Face and edge colour and line width of the ellipses of one confidence, the largest being rank 0."""
-    face = 1.0 - (1.0 - MOST_OPACITY) ** (1.0 / (3.0 * overlap + 1.0))
+    face = 1.0 - (1.0 - MAX_OPACITY) ** (1.0 / (3.0 * overlap + 1.0))
     edge = min(0.8, (0.5, 0.85)[min(rank, 1)] / overlap**0.35)
     return to_rgba(ELLIPSE, face), to_rgba(ELLIPSE, edge), (0.6, 0.8)[min(rank, 1)]
 

@@ -21,7 +21,7 @@ from shapely.geometry.base import BaseGeometry
 TOLERANCE_DEG: Final = 0.03
 """Tolerance of the simplification, about 3 km: the map is for orientation only."""
 DECIMALS: Final = 2
-LEAST_ISLAND_DEG2: Final = 3e-3
+MIN_ISLAND_DEG2: Final = 3e-3
 SOURCE: Final = "Natural Earth 4.1, Admin 0 countries 1:50m, by the npm package world-atlas 2.0.2; simplified to 0.03°"
 LICENCE: Final = "Natural Earth is in the public domain (naturalearthdata.com); world-atlas: ISC, Michael Bostock"
 
@@ -64,7 +64,7 @@ def land(topology: dict[str, Any], arcs: Sequence[Sequence[tuple[float, float]]]
         for outline, *holes in polygons:
             outlines.append(whole_world(unwrapped(stitched(outline, arcs))))
             lakes += [shapely.Polygon(stitched(hole, arcs)) for hole in holes]
-    islands = [island for island in outlines if island.area > LEAST_ISLAND_DEG2]
+    islands = [island for island in outlines if island.area > MIN_ISLAND_DEG2]
     return shapely.union_all(islands).difference(shapely.union_all(lakes))
 
 

@@ -26,7 +26,7 @@ WINDOW_ENERGY: Final = 0.375 * N_FFT
 # Powers are computed relative to this level: 1e-12 mW is far from where float32 is at its best.
 REFERENCE_DBM: Final = -90.0
 # Below this share of its noise a signal's level is not measured, only bounded.
-LEAST_SNR: Final = 0.03
+MIN_SNR: Final = 0.03
 
 KM: Final = 1e-3
 HIDDEN: Final = 192
@@ -34,7 +34,7 @@ MEMBERS: Final = 3
 LEVEL_SCALE_DB: Final = 12.0
 CENTROID_POWERS: Final = (0.2, 0.4, 0.8)
 OUTPUTS: Final = 5
-LEAST_SIGMA_KM: Final = 0.02
+MIN_SIGMA_KM: Final = 0.02
 
 
 class BandPowers(nn.Module):
@@ -63,7 +63,7 @@ def received_level(powers: Tensor) -> Tensor:
         [np.sum(np.abs(BAND_CENTRES_HZ) <= SIGNAL_BAND_HZ), np.sum(np.abs(BAND_CENTRES_HZ) >= NOISE_BAND_HZ)]
     )
     noise = powers[..., 1] * float(width[0] / width[1])
-    signal = torch.maximum(powers[..., 0] - noise, LEAST_SNR * noise)
+    signal = torch.maximum(powers[..., 0] - noise, MIN_SNR * noise)
     return 10.0 / float(np.log(10.0)) * torch.log(signal + 1e-9)
 
 
@@ -111,7 +111,7 @@ class Locator(nn.Module):
         features = torch.cat([level * mask / LEVEL_SCALE_DB, mask, *centroids], dim=1)
         raw = self.geometry(features)
         mean = centroids[1] + raw[..., :2]
-        diagonal = nn.functional.softplus(raw[..., 2:4]) + LEAST_SIGMA_KM / self.size_km
+        diagonal = nn.functional.softplus(raw[..., 2:4]) + MIN_SIGMA_KM / self.size_km
         factor = torch.stack([diagonal[..., 0], raw[..., 4], diagonal[..., 1]], dim=-1)
         return mean * self.size_km, factor * self.size_km
 
@@ -136,7 +136,7 @@ def mixture(means: Tensor, factors: Tensor) -> tuple[Tensor, Tensor]:
     first = torch.sqrt(c11)
     below = c21 / first
     # By Cauchy-Schwarz the difference is positive; rounding must not make it zero.
-    second = torch.sqrt(torch.clamp_min(c22 - below * below, LEAST_SIGMA_KM**2))
+    second = torch.sqrt(torch.clamp_min(c22 - below * below, MIN_SIGMA_KM**2))
     return mean, torch.stack([first, below, second], dim=-1)
 
 

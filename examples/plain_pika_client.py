@@ -83,12 +83,12 @@ def main() -> int:
     parser.add_argument("--url", default="amqp://guest:guest@localhost:5672/", help="URL of RabbitMQ")
     parser.add_argument("--timeout", type=float, default=10.0, help="seconds to wait for the reply")
     parser.add_argument("recording", type=Path, help="a .sigmf-meta file")
-    asked = parser.parse_args()
-    sigmf, body = read_recording(asked.recording)
+    arguments = parser.parse_args()
+    sigmf, body = read_recording(arguments.recording)
     try:
-        connection = pika.BlockingConnection(pika.URLParameters(asked.url))
+        connection = pika.BlockingConnection(pika.URLParameters(arguments.url))
         try:
-            content_type, answer = locate(connection, sigmf, body, asked.timeout)
+            content_type, answer = locate(connection, sigmf, body, arguments.timeout)
         finally:
             connection.close()
     except (pika.exceptions.AMQPError, TimeoutError) as error:

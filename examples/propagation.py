@@ -28,7 +28,7 @@ SHADOWING_SIGMA_DB: Final = 4.0
 PATH_LOSS_EXPONENT: Final = 2.3
 REFERENCE_DISTANCE_M: Final = 1_000.0
 # The log-distance model is not valid at shorter distances.
-LEAST_DISTANCE_M: Final = 100.0
+MIN_DISTANCE_M: Final = 100.0
 NOISE_FIGURE_DB: Final = 6.0
 
 
@@ -54,7 +54,7 @@ def free_space_loss_db(distance_m: Array | float, frequency_hz: float) -> Array:
 
 def path_loss_db(distance_m: Array, frequency_hz: float, exponent: float = PATH_LOSS_EXPONENT) -> Array:
     """Log-distance path loss, dB: free space to 1 km, 10·n dB per decade beyond."""
-    distance_m = np.maximum(distance_m, LEAST_DISTANCE_M)
+    distance_m = np.maximum(distance_m, MIN_DISTANCE_M)
     beyond = np.maximum(distance_m / REFERENCE_DISTANCE_M, 1.0)
     near_m = np.minimum(distance_m, REFERENCE_DISTANCE_M)
     return free_space_loss_db(near_m, frequency_hz) + 10.0 * exponent * np.log10(beyond)

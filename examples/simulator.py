@@ -32,7 +32,7 @@ GAIN_ERROR_SIGMA_DB: Final = 0.3
 # Automatic gain: steps of a switched attenuator that keep the input this far below full scale.
 GAIN_STEP_DB: Final = 6.0
 HEADROOM_DB: Final = 10.0
-LEAST_FULL_SCALE_DBM: Final = -96.0
+MIN_FULL_SCALE_DBM: Final = -96.0
 
 Datatype = Literal["ci16_le", "ci8"]
 _FULL_SCALE: Final[dict[Datatype, tuple[int, str]]] = {"ci16_le": (32_768, "<i2"), "ci8": (128, "i1")}
@@ -120,7 +120,7 @@ def white_noise(shape: tuple[int, ...], rng: np.random.Generator) -> Complex:
 def automatic_full_scale_dbm(received_dbm: Array) -> Array:
     """Full scale after automatic gain control, dBm: the next attenuator step above input plus headroom."""
     wanted = np.ceil((received_dbm + HEADROOM_DB) / GAIN_STEP_DB) * GAIN_STEP_DB
-    return np.maximum(wanted, LEAST_FULL_SCALE_DBM)
+    return np.maximum(wanted, MIN_FULL_SCALE_DBM)
 
 
 def quantised(

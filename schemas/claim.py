@@ -47,7 +47,7 @@ class Claim(BaseModel):
     )
 
     @model_validator(mode="after")
-    def _says_both_or_none(self) -> Self:
+    def _has_both_or_neither(self) -> Self:
         if (self.size is None) != (self.sha256 is None):
             raise ValueError("give both size and sha256, or neither")
         return self

@@ -102,8 +102,8 @@ class Bridge:
             )
             for result, (m, _) in zip(results, group, strict=True)
         ]
-        told = [self._events.publish(event_message(answer), EVENT_KEY, mandatory=False) for _, answer in group]
-        await asyncio.gather(*replies, *told)
+        events = [self._events.publish(event_message(answer), EVENT_KEY, mandatory=False) for _, answer in group]
+        await asyncio.gather(*replies, *events)
         messages = {m.delivery_tag or 0: m for m, _ in group}
         for tag, multiple in self._ledger.finish(set(messages)):
             await messages[tag].ack(multiple=multiple)

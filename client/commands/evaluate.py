@@ -100,8 +100,8 @@ def _ask(url: str, labelled: list[Labelled], timeout: float, concurrency: int, m
 
         async def run() -> list[Scene]:
             async with HeimdallClient(url, connect_timeout=min(timeout, 10.0)) as client:
-                asked: JobOptions = {"timeout": timeout, "resample": True}
-                return await ask_all(client, labelled, asked, concurrency=concurrency, done=done)
+                job_options: JobOptions = {"timeout": timeout, "resample": True}
+                return await ask_all(client, labelled, job_options, concurrency=concurrency, done=done)
 
         scenes = asyncio.run(run()) if labelled else []
     _print_some(all_notes, "", messages, "dim")

@@ -80,9 +80,9 @@ def locate(  # noqa: PLR0913 - a command's options
         )
         sigma_ns = described.time_sigma_ns()
         loaded = [_prepared(one, sigma_ns, messages, compact=ci16) for one in _loaded(files, reading)]
-        asked = _job_options(job_id, session, confidence, timeout)
-        _check_sendable(loaded, asked)
-        results = _run(url, loaded, asked, messages)
+        job_options = _job_options(job_id, session, confidence, timeout)
+        _check_sendable(loaded, job_options)
+        results = _run(url, loaded, job_options, messages)
     _print(results, messages, geojson=geojson, json=json)
     raise typer.Exit(max(_exit_code(one) for one in results))
 

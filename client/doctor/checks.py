@@ -61,7 +61,7 @@ async def examine_client(url: str, redis_url: str | None, timeout_s: float) -> F
     try:
         await connection.open()
     except BrokerUnreachable as error:
-        yield _BROKER.wrong("connection", str(error), _cure_of_connection(error))
+        yield _BROKER.wrong("connection", str(error), _connection_remedy(error))
         yield _WORKER.skipped("answer", "no connection")
     else:
         yield _BROKER.well("connection", "the login is accepted")
@@ -84,7 +84,7 @@ async def _sent(asker: Asker, connection: Connection, job: Job, timeout_s: float
             yield _BROKER.well(published, "the job queue accepts jobs")
             yield _WORKER.wrong(answered, str(error), _NO_ANSWER)
         else:
-            yield _BROKER.wrong(published, str(error), _cure_of_publish(error))
+            yield _BROKER.wrong(published, str(error), _publish_remedy(error))
             yield _WORKER.skipped(answered, "jobs cannot be published")
         return
     yield _BROKER.well(published, "the job queue accepts jobs")
@@ -132,15 +132,15 @@ async def _stored(redis_url: str) -> Finding:
     return _STORE.well(what, "outcomes can be read")
 
 
-def _cure_of_connection(error: BrokerUnreachable) -> str:
+def _connection_remedy(error: BrokerUnreachable) -> str:
     if error.final:
         return "correct user and password in the URL, or create the login"
     return "correct host, port and virtual host in the URL; a TLS port needs amqps://"
 
 
-def _cure_of_publish(error: PublishRefused | BrokerUnreachable | LocalizationTimeout) -> str:
+def _publish_remedy(error: PublishRefused | BrokerUnreachable | LocalizationTimeout) -> str:
     if isinstance(error, BrokerUnreachable):
-        return _cure_of_connection(error)
+        return _connection_remedy(error)
     if isinstance(error, LocalizationTimeout):
         return "free memory or disk if `rabbitmq-diagnostics alarms` shows an alarm: it blocks publishers"
     if error.retriable:

@@ -20,7 +20,7 @@ _HELD, _MISSED, _TRUTH, _FIX = "#2a7f62", "#c1442d", "#222222", "#3a6ea5"
 _PIT_BINS: Final = 20
 _RING: Final = np.linspace(0.0, 2.0 * np.pi, 73)
 _ELLIPSE: Final = 0.9
-_MOST_DRAWN: Final = 200
+_MAX_DRAWN: Final = 200
 """Maximum number of ellipses, as more would hide each other; they are taken evenly from all scenes."""
 
 
@@ -112,7 +112,7 @@ def _ellipse_map(evaluation: Evaluation) -> "Figure":
     figure, axes = _figure(8, 7.5)
     truth, fix = _places(evaluation)
     held = evaluation.scores.covered(_ELLIPSE)
-    chosen = np.unique(np.linspace(0, len(fix) - 1, min(len(fix), _MOST_DRAWN)).round().astype(int))
+    chosen = np.unique(np.linspace(0, len(fix) - 1, min(len(fix), _MAX_DRAWN)).round().astype(int))
     rings = _rings(fix, evaluation.scores.covariance_m2)
     for inside, colour, label in ((True, _HELD, "truth inside"), (False, _MISSED, "truth outside")):
         rows = chosen[held[chosen] == inside]

@@ -15,7 +15,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from client.errors import CaptureError, reason_of
-from client.files.foreign import Contents, one_array, read_apart
+from client.files.foreign import Contents, one_array, read_in_child
 from client.files.instants import read_instant
 from client.files.magic import HDF5, head
 from client.files.reading import ReadOptions, file_or_option
@@ -60,12 +60,12 @@ def open_mat(path: Path, options: ReadOptions) -> list[Recording]:
     """Open a `.mat` file with one complex array; raises what `open_npy` raises."""
     if head(path).startswith(HDF5) or head(path, _USER_BLOCK_BYTES).startswith(HDF5):
         return open_hdf5(path, options)
-    return [_of(path, read_apart(path, "mat", "MATLAB file", options.unpacked_bytes), options)]
+    return [_of(path, read_in_child(path, "mat", "MATLAB file", options.unpacked_bytes), options)]
 
 
 def open_hdf5(path: Path, options: ReadOptions) -> list[Recording]:
     """Open an HDF5 file with one complex dataset; raises what `open_npy` raises."""
-    return [_of(path, read_apart(path, "hdf5", "HDF5 file", options.unpacked_bytes), options)]
+    return [_of(path, read_in_child(path, "hdf5", "HDF5 file", options.unpacked_bytes), options)]
 
 
 def _load_npz(path: Path) -> dict[str, Any]:

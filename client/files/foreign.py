@@ -38,7 +38,7 @@ class Contents:
     numbers: Mapping[str, float]
 
 
-def read_apart(path: Path, kind: str, what: str, unpacked_bytes: int) -> Contents:
+def read_in_child(path: Path, kind: str, what: str, unpacked_bytes: int) -> Contents:
     """Read a file in a subprocess, so that a damaged file can only crash the subprocess.
 
     Args:

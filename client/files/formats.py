@@ -34,7 +34,7 @@ class Format:
         name: for display.
         files: typical file names, for display.
         suffixes: identify the format in a folder; empty if another entry has the same suffixes.
-        says: the metadata that the file contains; the user gives the rest as options.
+        metadata: the metadata that the file contains; the user gives the rest as options.
         open: opens a file.
         extra: the package extra that it needs, or None.
     """
@@ -42,7 +42,7 @@ class Format:
     name: str
     files: str
     suffixes: frozenset[str]
-    says: str
+    metadata: str
     open: Opener
     extra: str | None = None
 

@@ -7,7 +7,7 @@ from typing import Any, Final
 from client.errors import CaptureError
 from client.files.samples import FileBytes
 
-UNASKED_BYTES: Final = 64 * 1024 * 1024
+ALWAYS_VERIFIED_BYTES: Final = 64 * 1024 * 1024
 """Files up to this size are always checked, because that takes a fraction of a second; larger ones with `--verify`."""
 _CHUNK: Final = 1024 * 1024
 
@@ -29,7 +29,7 @@ def check_hash(data: FileBytes, expected: Any, where: str, *, verify: bool) -> s
     """
     if expected is None:
         return f"{where} is missing: nothing to verify" if verify else None
-    if not verify and data.size > UNASKED_BYTES:
+    if not verify and data.size > ALWAYS_VERIFIED_BYTES:
         return f"{where}: not checked ({data.size / 2**20:.0f} MiB): --verify checks it"
     if isinstance(expected, str) and _sha512(data, data.changed_ns()) == expected.strip().lower():
         return None

@@ -77,7 +77,7 @@ def stream_receivers(streams: Sequence[Recording]) -> tuple[Receiver, ...]:
 def _open_stream(path: Path, stream: Stream, options: ReadOptions) -> tuple[list[Recording], list[str]]:
     """Open a stream's captures and check its hash; returns the captures and notes."""
     meta = stream_path(path, stream)
-    captures = open_sigmf(meta, options, apart=True)  # They are aligned by their times.
+    captures = open_sigmf(meta, options, separate=True)  # They are aligned by their times.
     if captures[0].channels != 1:
         raise CaptureError(
             f"{path}: stream {captures[0].title} has {captures[0].channels} channels; a stream is one receiver"

@@ -52,7 +52,7 @@ class SigmfPair:
     files: tuple[Path, ...]
 
 
-def open_sigmf(path: Path, options: ReadOptions, *, apart: bool = False) -> list[Recording]:
+def open_sigmf(path: Path, options: ReadOptions, *, separate: bool = False) -> list[Recording]:
     """Open a recording, given either of its files; arguments and result are those of `captures_of`.
 
     Raises:
@@ -63,7 +63,9 @@ def open_sigmf(path: Path, options: ReadOptions, *, apart: bool = False) -> list
         raise CaptureError(f"{meta}: no such file; a SigMF recording is {META_SUFFIX} and {DATA_SUFFIX} side by side")
     document = read_as(MetadataOnDisk, meta)
     data = _dataset(meta, document.global_)
-    return captures_of(SigmfPair(meta.stem, str(meta), document, whole_file(data), (meta, data)), options, apart=apart)
+    return captures_of(
+        SigmfPair(meta.stem, str(meta), document, whole_file(data), (meta, data)), options, separate=separate
+    )
 
 
 def dataset_path(meta: Path, info: GlobalOnDisk) -> Path:
@@ -77,18 +79,18 @@ def dataset_path(meta: Path, info: GlobalOnDisk) -> Path:
     return sibling(meta, DATA_SUFFIX)
 
 
-def captures_of(found: SigmfPair, options: ReadOptions, *, apart: bool = False) -> list[Recording]:
+def captures_of(found: SigmfPair, options: ReadOptions, *, separate: bool = False) -> list[Recording]:
     """Make a recording of each capture that holds samples, or one of all if the file lists samples to locate.
 
     Args:
         found: the recording.
         options: what the file itself does not say.
-        apart: make a recording of each capture in any case.
+        separate: make a recording of each capture in any case.
 
     Raises:
         CaptureError: the metadata are not valid, or no capture contains samples.
     """
-    if found.document.global_.samples and not apart:
+    if found.document.global_.samples and not separate:
         found = _joined(found)
     info, where = found.document.global_, found.where
     datatype, assumed = normal_datatype(info.datatype, f"{where}: core:datatype")

@@ -14,7 +14,7 @@ from client.link import check_url, user_of
 from schemas.validation import explain
 
 _SCHEME: Final = b"bearer "
-_LEAST_TOKEN: Final = 16
+_MIN_TOKEN: Final = 16
 """Minimum length in characters; shorter tokens could be guessed."""
 
 
@@ -56,7 +56,7 @@ class _Token(BaseModel):
     role: Annotated[str, Field(pattern="^(read|submit|operate)$")]
     user: Annotated[str, Field(min_length=1)]
     password: str
-    token: Annotated[str, Field(min_length=_LEAST_TOKEN, pattern=r"^[!-~]+$")] | None = None
+    token: Annotated[str, Field(min_length=_MIN_TOKEN, pattern=r"^[!-~]+$")] | None = None
     sha256: Annotated[str, Field(pattern="^[0-9a-f]{64}$")] | None = None
 
     @model_validator(mode="after")

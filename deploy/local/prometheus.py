@@ -66,7 +66,7 @@ def promtool(arguments: Sequence[str], directory: Path) -> str:
     """
     command = [apt.program("promtool", PACKAGE), *arguments]
     done = subprocess.run(command, cwd=directory, check=False, capture_output=True, text=True, timeout=TOOL_TIMEOUT_S)
-    said = done.stdout + done.stderr
+    output = done.stdout + done.stderr
     if done.returncode != 0:
-        raise LocalStackError(f"promtool {' '.join(arguments)} ended with code {done.returncode}:\n{said}")
-    return said
+        raise LocalStackError(f"promtool {' '.join(arguments)} ended with code {done.returncode}:\n{output}")
+    return output

@@ -25,7 +25,7 @@ CENTROID_POWERS: Final = (0.1, 0.3, 1.0)
 ANCHOR: Final = 1
 """Index of the centroid that the offset is relative to."""
 OUTPUTS: Final = 5
-LEAST_SIGMA_KM: Final = 0.02
+MIN_SIGMA_KM: Final = 0.02
 NEPER_PER_DB: Final = float(np.log(10.0) / 10.0)
 
 
@@ -150,7 +150,7 @@ class Gaussians:
 
 def gaussians(raw: Floats, anchor: Floats) -> Gaussians:
     """Decode raw outputs (…, 5): offset east and north, two diagonal entries through softplus, and l21."""
-    diagonal = np.logaddexp(0.0, raw[..., 2:4]) + np.float32(LEAST_SIGMA_KM)
+    diagonal = np.logaddexp(0.0, raw[..., 2:4]) + np.float32(MIN_SIGMA_KM)
     return Gaussians(anchor + raw[..., :2], np.stack([diagonal[..., 0], raw[..., 4], diagonal[..., 1]], axis=-1))
 
 

@@ -12,9 +12,9 @@ from examples.powder.cells import FOLDS
 from examples.powder.ensemble import (
     ANCHOR,
     CENTROID_POWERS,
-    LEAST_SIGMA_KM,
     LEVEL_OFFSET_DB,
     LEVEL_SCALE_DB,
+    MIN_SIGMA_KM,
     NEPER_PER_DB,
     Ensemble,
     Floats,
@@ -22,7 +22,7 @@ from examples.powder.ensemble import (
 
 # Σ w² of a periodic Hann window over n_fft: power of a signal to the sum of its |X|²/n_fft over all bins.
 _HANN_ENERGY: Final = 0.375
-_LEAST_POWER: Final = 1e-13
+_MIN_POWER: Final = 1e-13
 
 
 class _Graph(Graph):
@@ -71,7 +71,7 @@ def _level_db(graph: _Graph, log_mel: str, mean_db: float, std_db: float, n_fft:
     power = graph("Exp", graph.scaled(log_mel, std_db * NEPER_PER_DB, mean_db * NEPER_PER_DB))
     of_frames = graph("ReduceMean", power, axes=[3], keepdims=0)
     total = graph("ReduceSum", of_frames, graph.constant([2], np.int64), keepdims=0)
-    return graph.scaled(graph("Log", graph.scaled(total, 1.0 / (_HANN_ENERGY * n_fft), _LEAST_POWER)), 1 / NEPER_PER_DB)
+    return graph.scaled(graph("Log", graph.scaled(total, 1.0 / (_HANN_ENERGY * n_fft), _MIN_POWER)), 1 / NEPER_PER_DB)
 
 
 def _features(graph: _Graph, level: str, mask: str, sites_km: Floats) -> tuple[str, str]:
@@ -101,7 +101,7 @@ def _networks(graph: _Graph, ensemble: Ensemble, inputs: str) -> str:
 def _mixture(graph: _Graph, raw: str, anchor: str, members: int) -> None:
     """`ensemble.gaussians` and their mixture, a group per fold, into the outputs."""
     offset_east, offset_north, raw11, raw22, l21 = (graph.column(raw, index) for index in range(5))
-    l11, l22 = (graph.scaled(graph("Softplus", one), 1.0, LEAST_SIGMA_KM) for one in (raw11, raw22))
+    l11, l22 = (graph.scaled(graph("Softplus", one), 1.0, MIN_SIGMA_KM) for one in (raw11, raw22))
     east, north = (graph.less_group_mean(one, members) for one in (offset_east, offset_north))
 
     def moment(*pairs: tuple[str, str]) -> str:

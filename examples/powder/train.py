@@ -38,10 +38,10 @@ def train_one(campus: Campus, survey: Survey, recipe: Recipe, part: Part | None,
         seed = [SEED, round(part.cell_m), part.fold]
     locator, unseen = train(samples, recipe, np.random.default_rng(seed))
     export(locator, campus, _card(survey, samples, part, recipe, unseen), path)
-    told = (
+    summary = (
         f"{path.name}: {len(samples)} samples, {_median_m(samples, unseen):.1f} m inner median, scale {locator.scale}"
     )
-    return f"{told}, {path.stat().st_size / 1e3:.0f} kB, {time.monotonic() - started:.0f} s"
+    return f"{summary}, {path.stat().st_size / 1e3:.0f} kB, {time.monotonic() - started:.0f} s"
 
 
 def _card(survey: Survey, samples: Samples, part: Part | None, recipe: Recipe, unseen: Gaussians) -> dict[str, Any]:
@@ -79,8 +79,8 @@ def main() -> int:
         wanted |= {part.model: part for part in PARTS}
     one = partial(train_one, campus, survey, Recipe(steps=arguments.steps))
     with ProcessPoolExecutor(PROCESSES) as pool:
-        for told in pool.map(one, wanted.values(), wanted.keys()):
-            print(told, flush=True)
+        for summary in pool.map(one, wanted.values(), wanted.keys()):
+            print(summary, flush=True)
     return 0
 
 

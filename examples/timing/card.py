@@ -70,8 +70,8 @@ def _queued(queue: dict[str, Any] | None) -> str:
 
 
 def _accuracy_row(row: dict[str, Any]) -> str:
-    least = row["bound_median_m"]
-    bound, ratio = ("", "") if least is None else (f"{least:.1f}", f"{row['median_m'] / least:.2f}")
+    bound_m = row["bound_median_m"]
+    bound, ratio = ("", "") if bound_m is None else (f"{bound_m:.1f}", f"{row['median_m'] / bound_m:.2f}")
     margin = 196 * (row["coverage90"] * (1 - row["coverage90"]) / row["scenes"]) ** 0.5
     return (
         f"| {row['conditions']} | {row['median_m']:.1f} | {bound} | {ratio} | {row['p90_m']:.0f} | "

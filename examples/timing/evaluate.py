@@ -133,15 +133,15 @@ def through_the_queue(model: Model, network: Network, count: int) -> dict[str, f
         register_demo_model(stack.tracking_uri, network=network.name, kind="timing")
         with ServiceProcess([sys.executable, "-m", "worker"], stack.worker_env()), Progress(disable=True) as progress:
             queued = asyncio.run(locate_all(stack.broker.url, scenes, progress))
-    apart_m, differ = 0.0, 0
+    max_distance_m, differ = 0.0, 0
     for one, here in zip(queued, locate(model, scenes).each, strict=True):
         position = one.result.position
-        apart = geodesic_distance_m(
+        distance_m = geodesic_distance_m(
             position.latitude, position.longitude, here.fix.latitude_deg, here.fix.longitude_deg
         )
-        apart_m = max(apart_m, float(apart))
+        max_distance_m = max(max_distance_m, float(distance_m))
         differ += set(one.result.flags) & set(FLAGS) != set(here.flags)
-    return {"scenes": count, "apart_m": apart_m, "flags_differ": differ}
+    return {"scenes": count, "apart_m": max_distance_m, "flags_differ": differ}
 
 
 def run(network: Network, counts: argparse.Namespace, console: Console) -> int:

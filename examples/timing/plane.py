@@ -10,7 +10,7 @@ from examples.network import Array
 from examples.timing.ranges import LONGEST_STEP_CELLS, Pair
 
 CELLS: Final = 24
-_LEAST_KM2: Final = 1e-6
+_MIN_KM2: Final = 1e-6
 
 
 class Plane:
@@ -61,7 +61,7 @@ class Plane:
         )
         height = graph.constant(self._sites_km[np.newaxis, :, 2] ** 2)
         square = graph("Sum", graph("Mul", east, east), graph("Mul", north, north), height)
-        distance = graph("Sqrt", graph.at_least(square, _LEAST_KM2))
+        distance = graph("Sqrt", graph.at_least(square, _MIN_KM2))
         return distance, graph("Div", east, distance), graph("Div", north, distance)
 
     def longest_step(self, position: Pair) -> str:  # noqa: ARG002 - the grid covers the whole area

@@ -34,7 +34,7 @@ _SHAPES: Final = {"position": ["batch", 2], "cholesky": ["batch", 3], "consisten
 COLUMNS: Final = ("arrival_ns", "arrival_sigma_ns", "arrival_tilt_ns", "time_sigma_ns", "arrival_heard")
 
 STEPS: Final = 6
-LEAST_VARIANCE_KM2: Final = 1e-7
+MIN_VARIANCE_KM2: Final = 1e-7
 NOT_TESTED: Final = -1.0
 """Consistency with three receivers or fewer, where no redundancy is left to test."""
 UNKNOWNS: Final = 3
@@ -42,7 +42,7 @@ UNKNOWNS: Final = 3
 OUTLIER_SHARE: Final = 0.02
 OUTLIER_KM: Final = 3.0
 SUSPICIOUS: Final = 0.01
-LEAST_FOR_OUTLIERS: Final = 6.0
+MIN_FOR_OUTLIERS: Final = 6.0
 _LARGEST_EXPONENT: Final = 60.0
 _TINY: Final = 1e-20
 
@@ -105,7 +105,7 @@ class Solver:
         suspicious = graph(
             "And",
             graph("And", graph("Less", consistency, graph.constant(SUSPICIOUS)), self._tested()),
-            graph("Greater", self._count, graph.constant(LEAST_FOR_OUTLIERS - 0.5)),
+            graph("Greater", self._count, graph.constant(MIN_FOR_OUTLIERS - 0.5)),
         )
         pairs = zip(robust.position, plain.position, strict=True)
         first, second = (graph("Where", suspicious, *both) for both in pairs)
@@ -124,7 +124,7 @@ class Solver:
         shared = graph("Div", graph.total(graph("Mul", echo, heard)), count)
         share = self._noise.shared_echo
         echoes = graph("Add", graph.scaled(echo, 1 - share), graph.scaled(shared, share))
-        return graph.at_least(graph("Sum", noise, self._square(clock), echoes), LEAST_VARIANCE_KM2)
+        return graph.at_least(graph("Sum", noise, self._square(clock), echoes), MIN_VARIANCE_KM2)
 
     def _iterate(self, start: tuple[str, str], weight: str) -> _State:
         position = start

@@ -25,7 +25,7 @@ from tests.support.traps import control_queues, hostile_addresses, properties_of
 HOSTILE = 10_000
 AT_ONCE = 500
 NEIGHBOURS = 5
-MOST_MORE_BYTES = 400 * 1024 * 1024
+MAX_MORE_BYTES = 400 * 1024 * 1024
 QUIET = {"HEIMDALL_LOG_LEVEL": "WARNING", "HEIMDALL_EVENTS_ENABLED": "false"}
 
 
@@ -42,10 +42,10 @@ async def neighbours(jobs: Publisher) -> list[str | None]:
     return [(await jobs.reply(correlation_id)).code for correlation_id in sent]
 
 
-async def shows(station: Station, name: str, most: float, **labels: str) -> None:
+async def shows(station: Station, name: str, peak: float, **labels: str) -> None:
     """Wait until a metric of the worker has a value."""
     async with asyncio.timeout(3 * PATIENCE_S):
-        while await asyncio.to_thread(value, station.workers[0], name, **labels) < most:
+        while await asyncio.to_thread(value, station.workers[0], name, **labels) < peak:
             await asyncio.sleep(0.2)
 
 
@@ -209,12 +209,12 @@ async def test_bombs(shared_station: Station) -> None:
     async with publisher(shared_station.amqp_url) as jobs:
         await neighbours(jobs)
         process = psutil.Process(worker.pid)
-        before = most = process.memory_info().rss
+        before = peak = process.memory_info().rss
         for name, (code, make) in BOMBS.items():
             assert (await jobs.locate(**make())).code == code, name
-            most = max(most, process.memory_info().rss)
+            peak = max(peak, process.memory_info().rss)
             assert await neighbours(jobs) == [None] * NEIGHBOURS, name
-    assert most - before < MOST_MORE_BYTES
+    assert peak - before < MAX_MORE_BYTES
     assert '"broker.lost"' not in worker.log_text()
 
 

@@ -131,13 +131,13 @@ async def refused(station: Station, jobs: Publisher) -> str:
 @pytest.mark.parametrize("kind", BAD)
 async def test_a_bad_version_never_serves(kind: str, own_station: Station, tmp_path: Path) -> None:
     """If any check of a version fails under load, the previous one keeps serving, and no job fails."""
-    spoil, changes, said = BAD[kind]
+    spoil, changes, phrase = BAD[kind]
     own_station.worker(HEIMDALL_PROOF_TIMEOUT_S="2" if kind == "too slow" else "60")
     model = write_model(tmp_path / "bad.onnx", **changes)
     spoil(model)
     own_station.registry.register(model)
     async with publisher(own_station.amqp_url) as jobs:
-        assert said in await refused(own_station, jobs)
+        assert phrase in await refused(own_station, jobs)
 
 
 async def test_another_file_than_was_registered(own_station: Station, tmp_path: Path) -> None:

@@ -67,8 +67,8 @@ def test_an_operator_promotes(composed: Room) -> None:
     (file,) = re.findall(r"/models/\S+", register.argv[-1])
     composed.run(["heimdall", "model", "register", file], register.env)
     tracking = ["--tracking-uri", "http://mlflow:5000", "--name", "heimdall"]
-    said = composed.run(["heimdall", "ctl", "promote", "2", *tracking, *OPERATOR])
-    assert "2" in said
+    output = composed.run(["heimdall", "ctl", "promote", "2", *tracking, *OPERATOR])
+    assert "2" in output
     located = composed.run(["heimdall", "locate", "--json", *CLIENT, "/examples/scene.sigmf-meta"])
     assert json.loads(located)["model_version"] == "2"
 
@@ -89,5 +89,5 @@ def test_a_failed_job_is_read_and_dropped(composed: Room) -> None:
 def test_prometheus_sees_every_target(composed: Room) -> None:
     """By name, as it will in compose: workers by DNS, the broker by its plugin."""
     query = "http://127.0.0.1:9090/api/v1/query?query=up"
-    said = composed.until(["wget", "-q", "-O", "-", query], r'"value":\[[\d.]+,"1"\].*"value":\[[\d.]+,"1"\]')
-    assert {found["value"][1] for found in json.loads(said)["data"]["result"]} == {"1"}
+    output = composed.until(["wget", "-q", "-O", "-", query], r'"value":\[[\d.]+,"1"\].*"value":\[[\d.]+,"1"\]')
+    assert {found["value"][1] for found in json.loads(output)["data"]["result"]} == {"1"}

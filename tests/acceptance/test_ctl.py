@@ -75,10 +75,10 @@ def test_refusals(fleet: Station, tmp_path: Path) -> None:
     outside = write_model(tmp_path / "outside.onnx")
     external_data(outside)
     wrong = write_model(tmp_path / "wrong.onnx", golden_error=0.1)
-    for model, said in ((outside, "cannot load"), (wrong, "golden[0]")):
+    for model, output in ((outside, "cannot load"), (wrong, "golden[0]")):
         version = fleet.registry.register(model, alias=None)
         document = ctl(fleet, "promote", version, code=1)
-        assert all(said in worker["complaint"] for worker in document["workers"])
+        assert all(output in worker["complaint"] for worker in document["workers"])
         assert fleet.registry.view().aliases["production"] == "1"
     assert ctl(fleet, "promote", "2", *PATIENT)["agreed"]
     fleet.worker(HEIMDALL_INSTANCE="late")

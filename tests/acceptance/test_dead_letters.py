@@ -128,8 +128,8 @@ async def check_explanations(world: Station) -> None:
     """Causes in the job and the model are reproduced; a cause in the worker's settings is not."""
     steps = {}
     for cause in ("inference_failed", "too_large"):
-        told = await asyncio.to_thread(dead, world, "explain", f"{cause}-7")
-        steps[cause] = (told["steps"][-1]["step"], told["code_now"], told["reproduced"])
+        reported = await asyncio.to_thread(dead, world, "explain", f"{cause}-7")
+        steps[cause] = (reported["steps"][-1]["step"], reported["code_now"], reported["reproduced"])
     assert steps == {
         "inference_failed": ("inference", "inference_failed", True),
         "too_large": ("fix", None, False),

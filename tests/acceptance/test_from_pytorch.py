@@ -17,7 +17,7 @@ pytestmark = pytest.mark.slow
 ROOT = Path(__file__).resolve().parents[2]
 PAGE = ROOT / "docs/model-contract.md"
 BLOCKS = {match["name"]: match.groupdict() for match in BLOCK.finditer(PAGE.read_text(encoding="utf-8"))}
-SAID = {
+EXPECTED = {
     "export": [],
     "draft": ["inputs/features/columns: the columns in order"],
     "answer": [],
@@ -28,7 +28,7 @@ SAID = {
 
 def test_every_block_is_told_what_it_must_print() -> None:
     """Every block has an expected output, in the order of the page."""
-    assert list(BLOCKS) == list(SAID)
+    assert list(BLOCKS) == list(EXPECTED)
 
 
 @pytest.mark.skipif(not (find_spec("torch") and find_spec("onnxscript")), reason="PyTorch: `make torch` installs it")
@@ -53,5 +53,5 @@ def test_from_pytorch_to_production(own_station: Station, tmp_path: Path) -> Non
         line = ["bash", "-euc", block["text"]] if block["kind"] == "sh" else [sys.executable, "-c", block["text"]]
         done = subprocess.run(line, cwd=folder, env=environment, capture_output=True, text=True, check=False)
         assert done.returncode == 0, (name, done.stdout, done.stderr)
-        missing = [words for words in SAID[name] if not re.search(words, done.stderr + done.stdout)]
+        missing = [words for words in EXPECTED[name] if not re.search(words, done.stderr + done.stdout)]
         assert missing == [], (name, done.stdout, done.stderr)

@@ -27,7 +27,7 @@ from selenium.webdriver.common.by import By
 from selenium.webdriver.common.keys import Keys
 
 from deploy.local import Broker, rabbitmq
-from examples.map_browser import counts, emulate, results_told, screenshot, until
+from examples.map_browser import counts, emulate, results_shown, screenshot, until
 from examples.map_demo import RunningMap, running_map
 from examples.map_endurance import endure
 from examples.map_load import fill, seconds_per_frame
@@ -40,7 +40,7 @@ from tests.unit.client import fakes
 
 OUT = Path("out/map")
 KEEP = 4
-SAID_WITHIN_S = 10.0
+SHOWN_WITHIN_S = 10.0
 AWAY_S = 6.0
 HOSTILE = "<img src=x onerror='window.hacked=1'>"
 
@@ -77,7 +77,7 @@ class Page:
         """
         assert until(lambda: self.driver.execute_script(script, selector, holding), PATIENCE_S), (selector, holding)
 
-    def until_told(self, selector: str, *words: str) -> str:
+    def until_contains(self, selector: str, *words: str) -> str:
         """Wait until an element's text has all the words; the text."""
         assert until(lambda: all(word in self.text(selector) for word in words), PATIENCE_S), self.text(selector)
         return self.text(selector)
@@ -170,7 +170,7 @@ class Page:
 def loaded(driver: webdriver.Chrome, live_map: RunningMap) -> Page:
     """A map in the browser, as soon as it tells something."""
     driver.get(live_map.url)
-    assert until(lambda: results_told(driver) is not None, PATIENCE_S), live_map.process.log_tail()
+    assert until(lambda: results_shown(driver) is not None, PATIENCE_S), live_map.process.log_tail()
     return Page(driver, live_map)
 
 
@@ -212,21 +212,21 @@ async def test_what_a_worker_tells_is_shown(page: Page, jobs: Publisher) -> None
     page.until_shown(receivers=3, sessions=2, fixes=3, ellipses=4)
 
     page.click_at(**_place(first))
-    details = page.until_told(".fix-details", "Session walk", first["job_id"])
+    details = page.until_contains(".fix-details", "Session walk", first["job_id"])
     assert "2026-01-01T00:00:00.123456789Z" in details
     assert re.search("^Age .* when located; .* now$", details, re.MULTILINE)
     assert f"Model {first['model']['name']} version 1 (production)" in details
     assert "95 % ellipse" in details
     page.close_details()
     page.click_at(**_place(last))
-    page.until_told(".fix-details", last["job_id"])
+    page.until_contains(".fix-details", last["job_id"])
 
     refused = (await jobs.locate(tone(n=100))).json
-    assert "too_few_samples" in page.until_told(".map-errors", refused["job_id"])
-    page.until_told(".map-workers", "serving", "production 1")
+    assert "too_few_samples" in page.until_contains(".map-errors", refused["job_id"])
+    page.until_contains(".map-workers", "serving", "production 1")
     screenshot(page.driver, OUT / "map.png")
     page.press(".map-errors tbody button", refused["job_id"])
-    page.until_told(".map-problem", "What to do: Record longer")
+    page.until_contains(".map-problem", "What to do: Record longer")
 
     page.driver.refresh()
     page.until_shown(receivers=3, sessions=2, fixes=3, ellipses=4)
@@ -253,9 +253,9 @@ async def test_only_the_last_fixes_stay(
 async def test_names_are_text(page: Page, jobs: Publisher) -> None:
     """A session whose name is HTML is shown by its name, beside the map and on it; nothing of it is run."""
     await located(jobs, HOSTILE, 0)
-    page.until_told(".map-sessions", HOSTILE)
+    page.until_contains(".map-sessions", HOSTILE)
     page.press(".map-sessions tbody button", HOSTILE)
-    page.until_told(".fix-details", HOSTILE)
+    page.until_contains(".fix-details", HOSTILE)
     assert page.driver.execute_script("return window.hacked") is None
 
 
@@ -286,7 +286,7 @@ def test_a_login_that_may_not_command(
     url = _login_of_a_client(broker, shared_station.amqp_url)
     with running_map(url, tmp_path / "map.log", "--port", 0) as live_map:
         page = loaded(driver, live_map)
-        page.until_told(".map-workers .map-note", "known only from their results", "publish to heimdall.control")
+        page.until_contains(".map-workers .map-note", "known only from their results", "publish to heimdall.control")
 
 
 @pytest.mark.slow
@@ -298,7 +298,7 @@ def test_tiles_are_asked_for_where_a_server_is_named(
         options = ("--port", 0, "--tiles", url + "/{z}/{x}/{y}.png", "--attribution", "Tiles by somebody")
         with running_map(shared_station.amqp_url, tmp_path / "map.log", *options) as live_map:
             page = loaded(driver, live_map)
-            page.until_told(".leaflet-control-attribution", "Tiles by somebody")
+            page.until_contains(".leaflet-control-attribution", "Tiles by somebody")
             assert until(lambda: "/2/2/1.png" in asked, PATIENCE_S), asked
             assert set(asked.values()) == {live_map.url}  # OpenStreetMap refuses requests without it.
             live_map.process.stop(PATIENCE_S)
@@ -312,7 +312,7 @@ async def test_everybody_can_read_it(page: Page, jobs: Publisher, tmp_path: Path
     source = axe_source(tmp_path)
     await located(jobs, "readable", 0)
     refused = (await jobs.locate(tone(n=100))).json
-    page.until_told(".map-errors", refused["job_id"])
+    page.until_contains(".map-errors", refused["job_id"])
     page.press(".map-legend summary")
     try:
         for width, height, phone in ((1440, 900, False), (820, 1180, True), (390, 844, True)):
@@ -336,7 +336,7 @@ async def test_everybody_can_read_it(page: Page, jobs: Publisher, tmp_path: Path
 async def test_a_phone_shows_the_map(page: Page, jobs: Publisher) -> None:
     """The map fills the screen; what stands beside it on a desktop is a drawer over it."""
     await located(jobs, "mobile", 0)
-    page.until_told(".map-sessions", "mobile")
+    page.until_contains(".map-sessions", "mobile")
     emulate(page.driver, 390, 844, phone=True)
     try:
         page.at_rest()
@@ -348,7 +348,7 @@ async def test_a_phone_shows_the_map(page: Page, jobs: Publisher) -> None:
         assert page.visible("#map-side")
         assert page.box("#map-side")[0] == 390
         page.press(".map-sessions tbody button", "mobile")
-        page.until_told(".fix-details", "Session mobile")
+        page.until_contains(".fix-details", "Session mobile")
         page.at_rest()
         assert not page.visible("#map-side")
     finally:
@@ -360,13 +360,13 @@ async def test_all_of_it_by_keyboard(page: Page, jobs: Publisher) -> None:
     """From the start of the page by Tab to a session, by Enter to its newest fix, and on to the one before."""
     first = await located(jobs, "typed", 0)
     second = await located(jobs, "typed", 2)
-    page.until_told(".map-sessions", "typed")
+    page.until_contains(".map-sessions", "typed")
     assert page.tab_to(lambda: page.focused() == "typed"), page.focused()
     ActionChains(page.driver).send_keys(Keys.ENTER).perform()
-    page.until_told(".fix-details", second["job_id"])
+    page.until_contains(".fix-details", second["job_id"])
     assert page.tab_to(lambda: page.focused() == "Earlier", backwards=True), page.focused()
     ActionChains(page.driver).send_keys(Keys.ENTER).perform()
-    page.until_told(".fix-details", first["job_id"])
+    page.until_contains(".fix-details", first["job_id"])
 
 
 @pytest.mark.slow
@@ -374,7 +374,7 @@ async def test_what_is_hidden_or_filtered_is_not_drawn(page: Page, jobs: Publish
     """One session hidden, then all but one by name; then all of it again."""
     await located(jobs, "seen-a", 0)
     await located(jobs, "seen-b", 1)
-    page.until_told(".map-sessions", "seen-a", "seen-b")
+    page.until_contains(".map-sessions", "seen-a", "seen-b")
     shown = counts(page.driver)["sessions"]
     page.press("input[aria-label='Show seen-a']")
     page.until_shown(sessions=shown - 1)
@@ -396,10 +396,10 @@ async def test_what_was_kept_and_files_are_replayed(page: Page, jobs: Publisher,
     (tmp_path / "tape.geojsonl").write_text(text, encoding="utf-8")
     page.driver.find_element(By.CSS_SELECTOR, ".map-file input").send_keys(str(tmp_path / "tape.geojsonl"))
     page.until_shown(sessions=1, fixes=3)
-    page.until_told(".map-banner", "Replaying tape.geojsonl")
+    page.until_contains(".map-banner", "Replaying tape.geojsonl")
     page.slide(".map-time input", 600)
     page.until_shown(fixes=2)
-    page.until_told(".map-time", "2026-01-01 00:00:12")
+    page.until_contains(".map-time", "2026-01-01 00:00:12")
     page.slide(".map-time input", 0)
     page.until_shown(fixes=1)
     page.press(".map-time button[aria-label^=Speed]")  # Ten times as fast.
@@ -418,7 +418,7 @@ def test_a_file_that_cannot_be_read(page: Page, tmp_path: Path) -> None:
     ):
         (tmp_path / name).write_text(text, encoding="utf-8")
         page.driver.find_element(By.CSS_SELECTOR, ".map-file input").send_keys(str(tmp_path / name))
-        page.until_told("#map-side .map-note[role=status]", name, said)
+        page.until_contains("#map-side .map-note[role=status]", name, said)
     assert not page.text(".map-banner").startswith("Replaying")
 
 
@@ -426,7 +426,7 @@ def test_a_file_that_cannot_be_read(page: Page, tmp_path: Path) -> None:
 async def test_what_is_seen_is_saved(page: Page, jobs: Publisher, tmp_path: Path) -> None:
     """As GeoJSON, CSV and Cursor on Target: the fixes that are seen, and no others."""
     result = await located(jobs, "saved", 0)
-    page.until_told(".map-sessions", "saved")
+    page.until_contains(".map-sessions", "saved")
     page.type("input[aria-label='Filter sessions by name']", "saved")
     page.until_shown(sessions=1)
     page.driver.execute_cdp_cmd("Browser.setDownloadBehavior", {"behavior": "allow", "downloadPath": str(tmp_path)})
@@ -446,7 +446,7 @@ def test_a_link_to_the_view_is_copied(page: Page) -> None:
     """Also without the clipboard interface, which browsers only offer with HTTPS."""
     page.driver.execute_script("Object.defineProperty(navigator, 'clipboard', { value: undefined })")
     page.driver.find_element(By.XPATH, "//button[text()='Link to this view']").click()
-    page.until_told(".map-side", "Copied")
+    page.until_contains(".map-side", "Copied")
     page.driver.find_element(By.CSS_SELECTOR, "[placeholder='Find a place']").send_keys(Keys.CONTROL, "v")
     pasted = "return document.querySelector(\"[placeholder='Find a place']\").value"
     assert page.driver.execute_script(pasted) == page.driver.current_url
@@ -456,9 +456,9 @@ async def test_places_are_found_offline(page: Page) -> None:
     """Without accents and case; Enter goes there."""
     page.type("input[aria-label='Find a place']", "torino")
     page.type("input[aria-label='Find a place']", "zuri")
-    page.until_told(".map-found", "CH")
+    page.until_contains(".map-found", "CH")
     page.press(".map-found button")
-    page.until_told(".place-name", "Z")
+    page.until_contains(".place-name", "Z")
 
 
 @pytest.mark.slow
@@ -468,17 +468,17 @@ def test_silence_is_said(driver: webdriver.Chrome, tmp_path: Path) -> None:
         declare(own.url)
         with running_map(own.url, tmp_path / "map.log", "--port", 0) as live_map:
             page = loaded(driver, live_map)
-            page.until_told(".map-banner", "No results for")
+            page.until_contains(".map-banner", "No results for")
             own.pause()
             said = time.monotonic()
-            page.until_told(".map-banner", "does not respond")
-            assert time.monotonic() - said <= SAID_WITHIN_S
+            page.until_contains(".map-banner", "does not respond")
+            assert time.monotonic() - said <= SHOWN_WITHIN_S
             own.resume()
-            page.until_told(".map-banner", "No results for")
+            page.until_contains(".map-banner", "No results for")
             own.kill()
             said = time.monotonic()
-            page.until_told(".map-banner.ill", own.url.rpartition("@")[2].rstrip("/"))
-            assert time.monotonic() - said <= SAID_WITHIN_S
+            page.until_contains(".map-banner.ill", own.url.rpartition("@")[2].rstrip("/"))
+            assert time.monotonic() - said <= SHOWN_WITHIN_S
 
 
 @pytest.mark.slow
@@ -488,7 +488,7 @@ def test_a_silent_server_of_the_page_is_said(driver: webdriver.Chrome, shared_st
         page = loaded(driver, live_map)
         os.kill(live_map.process.pid, signal.SIGSTOP)
         try:
-            page.until_told(".map-banner.ill", "The server of this page has been silent")
+            page.until_contains(".map-banner.ill", "The server of this page has been silent")
         finally:
             os.kill(live_map.process.pid, signal.SIGCONT)
 
@@ -502,7 +502,7 @@ async def test_a_page_that_was_away_goes_on(driver: webdriver.Chrome, told_broke
         await asyncio.sleep(AWAY_S)
         await tell(told_broker, range(1))
         driver.execute_script("window.socket.connect()")
-        page.until_told(".map-sessions", "session-0")
+        page.until_contains(".map-sessions", "session-0")
         assert driver.execute_script("return window.same")
 
 

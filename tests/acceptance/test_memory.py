@@ -41,12 +41,12 @@ async def test_bad_jobs_do_not_keep_their_neighbours(own_station: Station) -> No
     async with publisher(own_station.amqp_url) as jobs:
         for _ in range(3 * BATCHES):  # What a worker needs for itself, it has then.
             await batch(jobs, {"body": tone(1, n=SAMPLES)})
-        before = most = process.memory_info().rss
+        before = peak = process.memory_info().rss
         for make in BAD_JOBS.values():
             for _ in range(BATCHES):
                 await batch(jobs, make())
-                most = max(most, process.memory_info().rss)
-    assert most - before < BODIES_BYTES / 40
+                peak = max(peak, process.memory_info().rss)
+    assert peak - before < BODIES_BYTES / 40
 
 
 @pytest.mark.timeout(1200)
@@ -56,15 +56,15 @@ async def test_a_serving_worker_is_small(own_station: Station, tmp_path: Path) -
     bodies = tiny.make_bodies(BATCH)
     own_station.registry.register(build(tiny.plan, tmp_path, RawJob("golden", tiny.sigmf(), bodies[0])))
     process = psutil.Process(own_station.patient_worker(HEIMDALL_REGISTRY_POLL_S="2", **AS_IN_SERVICE).pid)
-    sigmf, most = json.loads(tiny.sigmf()), 0
+    sigmf, peak = json.loads(tiny.sigmf()), 0
     async with publisher(own_station.amqp_url) as jobs:
         for first in range(0, TINY_JOBS, 4 * BATCH):
             numbers = range(first, first + 4 * BATCH)
             sent = [await jobs.publish(tiny.marked(bodies[n % BATCH], n), sigmf=sigmf) for n in numbers]
             assert {(await jobs.reply(correlation_id)).code for correlation_id in sent} == {None}
-            most = max(most, process.memory_info().rss)
+            peak = max(peak, process.memory_info().rss)
     deadline = time.monotonic() + PATIENCE_S
     while process.children():  # What asked the registry goes when it is not needed.
         assert time.monotonic() < deadline
         await asyncio.sleep(0.1)
-    assert most < SERVING_BYTES
+    assert peak < SERVING_BYTES

@@ -32,8 +32,8 @@ def environment(tmp_path: Path) -> Iterator[dict[str, str]]:
     process = OwnedProcess("make run", argv, {**os.environ, "PYTHONUNBUFFERED": "1"}, log)
     printed = "heimdall locate"
     with process.serving(lambda: printed in log.read_text(), STARTS_WITHIN_S, f"the line `{printed}`", stop_s=60):
-        said = dict(re.findall(r"export (\w+)=(\S+)", log.read_text()))
-        yield {**os.environ, **said, "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}"}
+        output = dict(re.findall(r"export (\w+)=(\S+)", log.read_text()))
+        yield {**os.environ, **output, "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}"}
 
 
 @pytest.mark.slow

@@ -24,7 +24,7 @@ BLOCK = re.compile(
 )
 PAGES = (ROOT / "README.md", ROOT / "docs/quickstart.md")
 BLOCKS = [match.groupdict() for page in PAGES for match in BLOCK.finditer(page.read_text(encoding="utf-8"))]
-SAID = {
+EXPECTED = {
     "readme": r"latitude=.*semi_major_m=",
     "publish": r"published: jobs=\d+ in",
     "collection": r"published: jobs=5 in .* session drive",
@@ -108,7 +108,7 @@ def reader(
 
 def test_every_block_is_told_what_it_must_print() -> None:
     """Every block has an expected output, and no expectation is left over."""
-    assert {block["name"] for block in BLOCKS} == set(SAID)
+    assert {block["name"] for block in BLOCKS} == set(EXPECTED)
 
 
 @pytest.mark.slow
@@ -126,10 +126,10 @@ def test_it_runs_as_it_is_written(reader: Station, folder: Path) -> None:
         "MLFLOW_DISABLE_TELEMETRY": "true",
     }
     for block in BLOCKS:
-        code, said = run(block, folder, environment)
-        told = f"{block['name']}: exit code {code}\n{said}"
-        assert re.search(SAID[block["name"]], said), told
-        assert code == 0 or (block["kind"] == "python" and "KeyboardInterrupt" in said), told
+        code, output = run(block, folder, environment)
+        reported = f"{block['name']}: exit code {code}\n{output}"
+        assert re.search(EXPECTED[block["name"]], output), reported
+        assert code == 0 or (block["kind"] == "python" and "KeyboardInterrupt" in output), reported
 
 
 def run(block: dict[str, str], folder: Path, environment: dict[str, str]) -> tuple[int, str]:

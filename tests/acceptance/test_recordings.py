@@ -19,7 +19,7 @@ ISM_AND_ADSB = [
     ("ism-433/esaver.complex16s", "ci8"),
     ("adsb-1090/modes1.cu8", "cu8"),
 ]
-MOST_SAMPLES = 131_072
+MAX_SAMPLES = 131_072
 
 
 @pytest.fixture
@@ -41,7 +41,7 @@ def raw_metadata(datatype: str, rate: float) -> dict[str, Any]:
 async def test_raw_recordings(name: str, datatype: str, recordings: Path, any_rate_station: Station) -> None:
     """ISM and ADS-B recordings in cf32, ci8 and cu8 give finite, valid results."""
     frame = {"cf32_le": 8, "ci8": 2, "cu8": 2}[datatype]
-    body = (recordings / name).read_bytes()[: frame * MOST_SAMPLES]
+    body = (recordings / name).read_bytes()[: frame * MAX_SAMPLES]
     async with publisher(any_rate_station.amqp_url) as jobs:
         answer = await jobs.locate(body[: len(body) // frame * frame], sigmf=raw_metadata(datatype, 2e6))
     result = LocalizationResult.model_validate_json(answer.body)

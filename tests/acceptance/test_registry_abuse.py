@@ -21,21 +21,21 @@ from worker.rollout.registry import DIGEST_TAG
 @pytest.fixture
 def visited() -> Iterator[list[str]]:
     """Run a web server that records requested paths; the first element is its address."""
-    asked: list[str] = []
+    requested: list[str] = []
 
     class Note(BaseHTTPRequestHandler):
         def do_GET(self) -> None:
-            asked.append(self.path)
+            requested.append(self.path)
             self.send_error(404)
 
         def log_message(self, *_: Any) -> None:
             """Do nothing."""
 
     server = ThreadingHTTPServer(("127.0.0.1", 0), Note)
-    asked.append(f"http://127.0.0.1:{server.server_port}")
+    requested.append(f"http://127.0.0.1:{server.server_port}")
     thread = threading.Thread(target=server.serve_forever)
     thread.start()
-    yield asked
+    yield requested
     server.shutdown()
     thread.join()
     server.server_close()
@@ -128,9 +128,9 @@ async def test_sources_that_lead_elsewhere(own_station: Station, visited: list[s
         f"{tmp_path}/%2e%2e/x": "path contains",
     }
     async with publisher(own_station.amqp_url) as jobs:
-        for source, said in sources.items():
+        for source, output in sources.items():
             detail = await refused(jobs, own_station, source, "sha256:0")
-            assert said in detail, (source, detail)
+            assert output in detail, (source, detail)
             assert "c4nary" not in detail
     assert visited[1:] == []
 
@@ -139,14 +139,14 @@ async def test_files_that_are_not_what_they_seem(own_station: Station, tmp_path:
     """Links, second graphs, external data and pickles are refused despite a right digest; nothing is read or run."""
     worker = own_station.worker()
     async with publisher(own_station.amqp_url) as jobs:
-        for number, (make, said) in enumerate(FILES.values()):
+        for number, (make, output) in enumerate(FILES.values()):
             directory = tmp_path / str(number)
             directory.mkdir()
             make(directory)
             graph = directory / "model.onnx"
             digest = file_digest(graph) if graph.exists() else "sha256:0"
             detail = await refused(jobs, own_station, directory.as_uri(), digest)
-            assert said in detail, (make.__name__, detail)
+            assert output in detail, (make.__name__, detail)
     assert "root:" not in worker.log_text()
     assert not any(name.name == "was-here" for name in files_in(tmp_path))
 

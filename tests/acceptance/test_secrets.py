@@ -83,15 +83,15 @@ def login(own_station: Station, broker: Broker) -> Iterator[Login]:
     management(broker, "DELETE", f"/users/{it.name}")
 
 
-def assert_silent(what: str, said: str) -> None:
+def assert_silent(what: str, output: str) -> None:
     """Check that the password appears nowhere, neither plain nor in Basic authentication."""
-    assert said, f"{what} says nothing at all"
+    assert output, f"{what} says nothing at all"
     forms = {CANARY, quote(CANARY), *(base64.b64encode(f"{user}:{CANARY}".encode()).decode() for user in ("op", "w"))}
     forms |= {base64.b64encode(CANARY.encode()).decode().rstrip("=")}
-    found = next((form for form in forms if form in said), None)
+    found = next((form for form in forms if form in output), None)
     if found is not None:
-        at = said.index(found)
-        pytest.fail(f"{what} holds a password: …{said[max(0, at - 200) : at]}[HERE]…")
+        at = output.index(found)
+        pytest.fail(f"{what} holds a password: …{output[max(0, at - 200) : at]}[HERE]…")
 
 
 async def all_answers(jobs: Publisher) -> str:
@@ -99,20 +99,20 @@ async def all_answers(jobs: Publisher) -> str:
     sent = [await jobs.publish(tone(1))]
     sent += [await jobs.publish(**make()) for make in BAD_JOBS.values()]
     replies = [await jobs.reply(correlation_id) for correlation_id in sent]
-    said = await command(jobs, command="info")
+    output = await command(jobs, command="info")
     await jobs.until(lambda: bool(jobs.dead) and bool(jobs.events))
-    return repr([said, replies, jobs.dead, jobs.events])
+    return repr([output, replies, jobs.dead, jobs.events])
 
 
 def pages(worker: ServiceProcess) -> str:
     """Read all pages of its HTTP server."""
-    said = ""
+    output = ""
     for path in PAGES:
         try:
-            said += get(worker, path)[1]
+            output += get(worker, path)[1]
         except (OSError, http.client.HTTPException):
             continue
-    return said
+    return output
 
 
 def command_lines(worker: ServiceProcess) -> list[str]:
@@ -131,8 +131,8 @@ async def test_a_worker_that_works_and_one_that_is_locked_out(login: Login, log_
     assert_silent("a page", pages(worker))
     assert_silent("the process list", " ".join(command_lines(worker)))
     login.lock_out()
-    await until_said(worker, "broker.unavailable")
-    await until_said(worker, "store.")
+    await until_printed(worker, "broker.unavailable")
+    await until_printed(worker, "store.")
     await asyncio.sleep(FAILS_S)
     assert_silent("a page", pages(worker))
     assert_silent("the log", worker.log_text())
@@ -154,8 +154,8 @@ async def test_a_worker_that_reaches_nothing(own_station: Station, log_format: s
         try:
             worker.start()
             worker.wait_ready(path="/health/live")
-            await until_said(worker, "broker.unavailable")
-            await until_said(worker, "registry")
+            await until_printed(worker, "broker.unavailable")
+            await until_printed(worker, "registry")
             worker_line, *children = command_lines(worker)
             assert_silent("the worker's command line", worker_line)
             assert_silent("the command line of the process that asks the registry", " ".join(children))
@@ -185,7 +185,7 @@ def test_settings_that_are_refused(settings: dict[str, str]) -> None:
     assert_silent("the refusal", ended.stderr)
 
 
-async def until_said(worker: ServiceProcess, text: str, patience_s: float = 60.0) -> None:
+async def until_printed(worker: ServiceProcess, text: str, patience_s: float = 60.0) -> None:
     """Wait for a line of the log."""
     async with asyncio.timeout(patience_s):
         while text not in worker.log_text():

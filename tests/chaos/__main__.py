@@ -22,12 +22,14 @@ OUT: Final = Path("out/chaos")
 
 def main(argv: Sequence[str] | None = None) -> int:
     """Run the command."""
-    asked = _parser().parse_args(argv)
-    default = Scale(jobs=400, rate=100.0, quick=True) if asked.quick else Scale()
-    scale = Scale(asked.jobs or default.jobs, asked.rate or default.rate, asked.quick, asked.soak_minutes)
-    numbers = asked.scenarios or (QUICK if asked.quick else sorted(SCENARIOS))
-    kept = finished(asked.out, scale) if asked.resume else []
-    return run_command(lambda: _break(numbers, scale, asked.out, _command(argv), kept))
+    arguments = _parser().parse_args(argv)
+    default = Scale(jobs=400, rate=100.0, quick=True) if arguments.quick else Scale()
+    scale = Scale(
+        arguments.jobs or default.jobs, arguments.rate or default.rate, arguments.quick, arguments.soak_minutes
+    )
+    numbers = arguments.scenarios or (QUICK if arguments.quick else sorted(SCENARIOS))
+    kept = finished(arguments.out, scale) if arguments.resume else []
+    return run_command(lambda: _break(numbers, scale, arguments.out, _command(argv), kept))
 
 
 def _break(numbers: Sequence[int], scale: Scale, out: Path, command: str, kept: Sequence[Row]) -> int:

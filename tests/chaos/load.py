@@ -48,7 +48,7 @@ class Options:
         rate: jobs per second; if the broker delays some, they follow as fast as possible.
         prefix: start of the job ids.
         queue_type: type of the reply and event queues.
-        most: number of jobs; 0 = no limit.
+        limit: number of jobs; 0 = no limit.
         loud: number of the one job that is much louder than the others; -1 = none.
         no_reply_queue: share of jobs with a reply queue that does not exist.
         direct: use direct reply-to, and record no replies.
@@ -61,7 +61,7 @@ class Options:
     rate: float
     prefix: str
     queue_type: str = "classic"
-    most: int = 0
+    limit: int = 0
     loud: int = -1
     no_reply_queue: float = 0.0
     direct: bool = False
@@ -134,7 +134,7 @@ class Load:
     async def _publish_all(self, recorder: Recorder) -> None:
         await recorder.listening.wait()
         number, due = 0, time.monotonic()
-        while not self._stopping.is_set() and number != (self._options.most or None):
+        while not self._stopping.is_set() and number != (self._options.limit or None):
             await self._window.acquire()
             task = asyncio.create_task(self._publish(number))
             self._publishing.add(task)
@@ -234,14 +234,14 @@ def main(argv: Sequence[str] | None = None) -> None:
     parser.add_argument("--rate", type=float, required=True)
     parser.add_argument("--prefix", required=True)
     parser.add_argument("--queue-type", default="classic")
-    parser.add_argument("--most", type=int, default=0)
+    parser.add_argument("--limit", type=int, default=0)
     parser.add_argument("--loud", type=int, default=-1)
     parser.add_argument("--no-reply-queue", type=float, default=0.0)
     parser.add_argument("--direct", action="store_true")
     parser.add_argument("--mixed", type=Path)
-    asked = vars(parser.parse_args(argv))
-    asked["bodies"] = Bodies.read(asked["bodies"])
-    asyncio.run(Load(Options(**asked)).run())
+    arguments = vars(parser.parse_args(argv))
+    arguments["bodies"] = Bodies.read(arguments["bodies"])
+    asyncio.run(Load(Options(**arguments)).run())
 
 
 if __name__ == "__main__":

@@ -1,6 +1,6 @@
 """The oracle: decides what became of every confirmed job, from recorded evidence only. Pure.
 
-lost = confirmed, but without an outcome in Redis, a reply or a dead letter, and not in the scenario's `apart`
+lost = confirmed, but without an outcome in Redis, a reply or a dead letter, and not in the scenario's `excluded`
 """
 
 from bisect import bisect_left
@@ -40,7 +40,7 @@ class Evidence:
         dead: dead letters, (job id, code); letters made by the broker have no code.
         inferred: number of job items in all model runs of all workers, including killed ones.
         left: messages remaining in the queue.
-        apart: jobs that the scenario itself accounts for, such as those in a deleted queue.
+        excluded: jobs that the scenario itself accounts for, such as those in a deleted queue.
         foreign: items in `inferred` beyond one for each job of the load; None if that is not known.
         store_emptied: whether outcomes may be missing because the scenario emptied Redis.
         replies_lost: whether replies may be missing because the scenario lost them, or jobs had nobody to reply to.
@@ -55,7 +55,7 @@ class Evidence:
     dead: Sequence[tuple[str, str | None]] = ()
     inferred: int = 0
     left: int = 0
-    apart: frozenset[str] = frozenset()
+    excluded: frozenset[str] = frozenset()
     foreign: int | None = 0
     store_emptied: bool = False
     replies_lost: bool = False
@@ -109,10 +109,10 @@ def judge(evidence: Evidence, errors: Mapping[str, str] | None = None) -> Verdic
     answered = evidence.stored.keys() | evidence.replies.keys()
     located = {job for job in answered if any(answer.code is None for answer in _answers(evidence, job))}
     surplus = None if evidence.foreign is None else evidence.inferred - evidence.foreign - len(located)
-    silent = (evidence.stored.keys() & evidence.confirmed) - evidence.replies.keys() - evidence.apart
+    silent = (evidence.stored.keys() & evidence.confirmed) - evidence.replies.keys() - evidence.excluded
     return Verdict(
         confirmed=len(evidence.confirmed),
-        lost=tuple(sorted(evidence.confirmed - answered - {job for job, _ in evidence.dead} - evidence.apart)),
+        lost=tuple(sorted(evidence.confirmed - answered - {job for job, _ in evidence.dead} - evidence.excluded)),
         unexpected=tuple(sorted(_unexpected(evidence, expected))),
         differing=tuple(sorted(job for job in answered if len({a.digest for a in _answers(evidence, job)}) > 1)),
         re_inferred=None if surplus is None else max(0, surplus),
@@ -142,8 +142,8 @@ def recovery_s(disturbances: Iterable[tuple[float, float]], answered: Sequence[f
 
 
 def _ours(evidence: Evidence, answered: AbstractSet[str]) -> AbstractSet[str]:
-    """The answered jobs that the load published and that are not in `apart`."""
-    return (answered & evidence.published) - evidence.apart
+    """The answered jobs that the load published and that are not in `excluded`."""
+    return (answered & evidence.published) - evidence.excluded
 
 
 def _answers(evidence: Evidence, job: str) -> list[Answer]:

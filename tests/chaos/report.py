@@ -116,13 +116,13 @@ def read_row(found: dict[str, Any]) -> Row:
 @cache
 def _commit() -> str:
     """The tested commit, and whether files differ from it. Cached, because files may change during the run."""
-    said = subprocess.run(
+    output = subprocess.run(
         ["git", "describe", "--always", "--abbrev=10", "--exclude=*", "--dirty"],
         check=False,
         capture_output=True,
         text=True,
     )
-    return said.stdout.strip() or "unknown"
+    return output.stdout.strip() or "unknown"
 
 
 def table(rows: Sequence[Row]) -> str:

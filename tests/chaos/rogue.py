@@ -139,8 +139,8 @@ def main(argv: Sequence[str] | None = None) -> None:
     parser.add_argument("--kind", choices=[*KINDS, EVERYTHING], required=True)
     parser.add_argument("--jobs", type=int, required=True)
     parser.add_argument("--rate", type=float, required=True)
-    asked = parser.parse_args(argv)
-    asyncio.run(publish(asked.url, asked.kind, asked.jobs, asked.rate))
+    arguments = parser.parse_args(argv)
+    asyncio.run(publish(arguments.url, arguments.kind, arguments.jobs, arguments.rate))
 
 
 if __name__ == "__main__":

@@ -70,7 +70,7 @@ class World:
     Attributes:
         amqp_url, redis_url: the servers, without a proxy.
         expected: jobs that must end with an error, and its code.
-        apart: jobs that the scenario accounts for itself.
+        excluded: jobs that the scenario accounts for itself.
         checks: the scenario's own bounds.
         foreign: inferred items beyond one for each job of the load; None if that is not known.
         dead, foreign_dead: dead letters of the load's jobs, and of a rogue's.
@@ -91,7 +91,7 @@ class World:
     replies_lost: bool = False
     events_lost: bool = False
     expected: dict[str, str] = field(default_factory=dict)
-    apart: set[str] = field(default_factory=set)
+    excluded: set[str] = field(default_factory=set)
     checks: list[Check] = field(default_factory=list)
     disturbances: list[tuple[float, float]] = field(default_factory=list)
     notes: list[str] = field(default_factory=list)
@@ -152,9 +152,9 @@ class World:
         """Publish while the block runs and until enough jobs are confirmed, then wait for all outcomes."""
         name = f"load{len(self.journals)}"
         directory = self.directory / name
-        asked = {"url": self.amqp_url, "directory": directory, "bodies": self.site.bodies, "prefix": name}
-        asked |= {"rate": rate or self.scale.rate, **options}
-        argv = [sys.executable, "-m", "tests.chaos.load", *_words(asked)]
+        arguments = {"url": self.amqp_url, "directory": directory, "bodies": self.site.bodies, "prefix": name}
+        arguments |= {"rate": rate or self.scale.rate, **options}
+        argv = [sys.executable, "-m", "tests.chaos.load", *_words(arguments)]
         process = OwnedProcess(name, argv, os.environ, self.directory / f"{name}.log")
         self.journals.append(directory)
         process.start()
@@ -218,7 +218,7 @@ class World:
         return gathering.stored(self.redis_url, Bodies.read(self.site.bodies), jobs)
 
     def _has_end(self, jobs: set[str]) -> set[str]:
-        return self.stored(jobs).keys() | self.apart
+        return self.stored(jobs).keys() | self.excluded
 
     def settle(self) -> Verdict:
         """Drain the workers, count what is left, and judge."""
@@ -238,7 +238,7 @@ class World:
             dead=self.dead,
             inferred=self.inferred(),
             left=broker_side.ready(self.amqp_url, broker_side.JOBS),
-            apart=frozenset(self.apart),
+            excluded=frozenset(self.excluded),
             foreign=self.foreign,
             store_emptied=self.store_emptied,
             replies_lost=self.replies_lost,

@@ -243,8 +243,8 @@ def test_secrets_of_the_topology_operator_have_its_label(manifests: tuple[Manife
 
 def test_the_topology_operator_trusts_rabbitmq_s_certificate() -> None:
     """It uses HTTPS if the cluster has TLS; the page mounts the authority where it looks for those it trusts."""
-    said = kubectl_of_page()
-    patch = yaml.safe_load(said.split("patch deployment messaging-topology-operator --patch ")[1].split("\n-n ")[0])
+    stated = kubectl_of_page()
+    patch = yaml.safe_load(stated.split("patch deployment messaging-topology-operator --patch ")[1].split("\n-n ")[0])
     pod = patch["spec"]["template"]["spec"]
     ((mount,), (volume,)) = pod["containers"][0]["volumeMounts"], pod["volumes"]
     assert mount["name"] == volume["name"]
@@ -252,7 +252,7 @@ def test_the_topology_operator_trusts_rabbitmq_s_certificate() -> None:
     created = (
         f"-n rabbitmq-system create secret generic {volume['secret']['secretName']} --from-file={mount['subPath']}="
     )
-    assert created in said
+    assert created in stated
 
 
 def test_tunnels_lead_to_services() -> None:
@@ -261,7 +261,7 @@ def test_tunnels_lead_to_services() -> None:
     ports = {name: {port["port"] for port in found} for name, found in services.items()} | {"rabbitmq": {5672, 15672}}
     tunnels = re.findall(r"port-forward service/(\w+) ([\d ]+)", PAGE)
     assert {name for name, _ in tunnels} == {"mlflow", "rabbitmq"}
-    assert all({int(port) for port in said.split()} <= ports[name] for name, said in tunnels)
+    assert all({int(port) for port in stated.split()} <= ports[name] for name, stated in tunnels)
 
 
 @cache
@@ -346,8 +346,8 @@ def test_rabbitmq_s_users_are_those_of_the_definitions(manifests: tuple[Manifest
 
 def test_rabbitmq_is_configured_as_on_a_laptop(manifests: tuple[Manifest, ...]) -> None:
     """But for the definitions, which the operator makes, and what holds for a node by itself alone."""
-    said = only(manifests, "RabbitmqCluster", "rabbitmq")["spec"]["rabbitmq"]["additionalConfig"]
-    lines = dict(line.split(" = ") for line in said.strip().splitlines())
+    stated = only(manifests, "RabbitmqCluster", "rabbitmq")["spec"]["rabbitmq"]["additionalConfig"]
+    lines = dict(line.split(" = ") for line in stated.strip().splitlines())
     laptop = settings_of(ROOT / "deploy/rabbitmq/rabbitmq.conf", "=")
     assert lines == {name: value for name, value in laptop.items() if name not in {"load_definitions", *ALONE}}
 

@@ -20,7 +20,7 @@ PROSE = [ROOT / "README.md", ROOT / "CONTRIBUTING.md", *PAGES, *sorted((ROOT / "
 SOURCES = sorted(path for package in PACKAGES for path in (ROOT / package).rglob("*.py"))
 
 
-def said_in(source: str) -> Iterator[str]:
+def prose_in(source: str) -> Iterator[str]:
     """Read the docstrings and comments of a module."""
     for node in ast.walk(ast.parse(source)):
         if isinstance(node, ast.Module | ast.ClassDef | ast.FunctionDef | ast.AsyncFunctionDef):
@@ -54,7 +54,7 @@ def found(pattern: re.Pattern[str]) -> Iterator[tuple[str, str]]:
     for file in SOURCES:
         source = file.read_text(encoding="utf-8")
         if pattern.search(source):  # Parsing takes longer.
-            for match in pattern.findall("\n".join(said_in(source))):
+            for match in pattern.findall("\n".join(prose_in(source))):
                 yield str(file.relative_to(ROOT)), match
 
 

@@ -19,20 +19,22 @@ from tests.fuzz.targets import TARGETS
 
 def main(argv: Sequence[str] | None = None) -> int:
     """Run the command, and return the exit code."""
-    asked = _arguments(argv)
+    arguments = _arguments(argv)
     os.chdir(Path(__file__).resolve().parents[2])
-    names: list[str] = asked.targets
+    names: list[str] = arguments.targets
     quiet()
     tallies = {name: _replayed(name) for name in names}
-    for name, tally in run_structured(names, asked.inputs, asked.processes).items():
+    for name, tally in run_structured(names, arguments.inputs, arguments.processes).items():
         tallies[name].merge(tally)
     guided = dict.fromkeys(names, 0)
-    if asked.minutes_per_target > 0:
-        for name, hunt in hunt_all(names, round(60 * asked.minutes_per_target), asked.processes, asked.seed).items():
+    if arguments.minutes_per_target > 0:
+        for name, hunt in hunt_all(
+            names, round(60 * arguments.minutes_per_target), arguments.processes, arguments.seed
+        ).items():
             guided[name] = hunt.inputs
             if hunt.failure is not None:
                 tallies[name].add(hunt.failure)
-    if asked.save:
+    if arguments.save:
         save(names)
     return _report(tallies, guided)
 
@@ -77,7 +79,7 @@ def _report(tallies: dict[str, Tally], guided: dict[str, int]) -> int:
 
 def _show(failure: Failure) -> None:
     place = keep(failure.target, failure.data, failure.kind) if failure.data else "no input"
-    print(f"{failure.target}: {failure.kind}: {failure.said}; {place}")
+    print(f"{failure.target}: {failure.kind}: {failure.message}; {place}")
 
 
 if __name__ == "__main__":

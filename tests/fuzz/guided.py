@@ -21,7 +21,7 @@ TIMEOUT_S: Final = 25
 MEMORY_MIB: Final = 2048
 _GRACE_S: Final = 120.0
 _EXECUTED: Final = re.compile(r"stat::number_of_executed_units:\s*(\d+)")
-_SAID: Final = re.compile(r"=== Uncaught Python exception: ===\s*(.*)")
+_UNCAUGHT: Final = re.compile(r"=== Uncaught Python exception: ===\s*(.*)")
 _KINDS: Final = {"crash": "crash", "timeout": "hang", "oom": "memory"}
 
 
@@ -94,8 +94,8 @@ class Hunt:
         for path in sorted(self._artifacts.iterdir()):
             kind = _KINDS.get(path.name.split("-")[0])
             if kind is not None:
-                said = _SAID.search(text)
-                return Failure(kind, self._target, path.read_bytes(), said[1] if said else f"see {self._log}")  # type: ignore[arg-type]
+                message = _UNCAUGHT.search(text)
+                return Failure(kind, self._target, path.read_bytes(), message[1] if message else f"see {self._log}")  # type: ignore[arg-type]
         return None
 
 

@@ -35,13 +35,13 @@ class Failure:
         kind: `crash`: an undocumented exception, or a wrong result; `hang`: too slow; `memory`: too much memory.
         target: name of the target.
         data: the input.
-        said: the error and where it was raised, in a line.
+        message: the error and where it was raised, in a line.
     """
 
     kind: Literal["crash", "hang", "memory"]
     target: str
     data: bytes
-    said: str
+    message: str
 
 
 class TooSlow(BaseException):
@@ -67,10 +67,10 @@ def attempt(target: Target, data: bytes, *, measure: bool) -> str | Failure:
                 with processor_time(CPU_S + CPU_S_PER_BYTE * len(data)):
                     return target.run(data)
             except TooSlow as slow:
-                said = _said(slow)
+                message = _message(slow)
     except Exception as error:  # Every undocumented exception is a finding.
-        return Failure("crash", target.name, data, _said(error))
-    return Failure("hang", target.name, data, said)
+        return Failure("crash", target.name, data, _message(error))
+    return Failure("hang", target.name, data, message)
 
 
 @contextmanager
@@ -111,7 +111,7 @@ def _too_slow(_signal: int, _frame: FrameType | None) -> None:
     raise TooSlow("too much processor time")
 
 
-def _said(error: BaseException) -> str:
+def _message(error: BaseException) -> str:
     frames = traceback.extract_tb(error.__traceback__)[-_SHOWN_FRAMES:]
     where = " < ".join(f"{Path(frame.filename).name}:{frame.lineno}" for frame in reversed(frames))
     return f"{type(error).__name__}: {' '.join(str(error).split())[:200]} ({where})"

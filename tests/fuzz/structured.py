@@ -118,14 +118,14 @@ class _Lane:
         elif time.monotonic() - self._since > STALLED_S:
             self._give_up(tallies, f"no progress for {STALLED_S:g} s", "hang")
 
-    def _give_up(self, tallies: dict[str, Tally], said: str, kind: Any) -> None:
+    def _give_up(self, tallies: dict[str, Tally], message: str, kind: Any) -> None:
         assert self._process is not None
         self._process.kill()
         self._process.join()
         name, first, end = self._spans[0]
         number = max(first, self._at.value)
         tallies[name].merge(run_inputs(name, iter(range(first, number))))
-        tallies[name].add(Failure(kind, name, input_of(name, number), said))
+        tallies[name].add(Failure(kind, name, input_of(name, number), message))
         self._spans[0] = (name, number + 1, end)
         self._start()
 

@@ -51,7 +51,7 @@ def test_a_broken_reader_is_found(run, kind, monkeypatch):
     failure = attempt(target(run), b"12345678", measure=kind == "memory")
     assert isinstance(failure, Failure)
     assert (failure.kind, failure.target, failure.data) == (kind, "broken", b"12345678")
-    assert failure.said
+    assert failure.message
 
 
 def test_a_crash_is_reported_and_kept(monkeypatch, capsys, tmp_path):

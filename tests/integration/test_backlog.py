@@ -48,7 +48,7 @@ async def test_a_stream_resumed_after_a_lost_connection_has_a_gap(amqp_url: str,
         await eventually(lambda: hub.trouble is None, timeout=20)
         await teller.locate("after")
         frames = (await hub.open(everybody, None, "before/0")).frames()
-        told = [await anext(frames) for _ in range(3)]
+        reported = [await anext(frames) for _ in range(3)]
         running.cancel()
         await asyncio.gather(running, return_exceptions=True)
-    assert [frame.splitlines()[0] for frame in told[1:]] == [b"event: gap", b"id: after/0"]
+    assert [frame.splitlines()[0] for frame in reported[1:]] == [b"event: gap", b"id: after/0"]

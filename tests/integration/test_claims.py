@@ -70,8 +70,8 @@ async def claims(claim_station: Station) -> AsyncIterator[Publisher]:
 
 def claim(url: str, body: bytes, **changes: object) -> dict[str, str]:
     """The header of a reference."""
-    said = {"url": url, "size": len(body), "sha256": hashlib.sha256(body).hexdigest()} | changes
-    return {"claim": json.dumps(said)}
+    stated = {"url": url, "size": len(body), "sha256": hashlib.sha256(body).hexdigest()} | changes
+    return {"claim": json.dumps(stated)}
 
 
 async def test_an_object_is_located_like_a_body(claims: Publisher, store: ObjectStore) -> None:
@@ -179,12 +179,12 @@ def saved(array: np.ndarray) -> bytes:
 
 def listed(store: ObjectStore, name: str, files: list[bytes], **changes: object) -> dict[str, str]:
     """Store files, and the header that lists them; the changes are the last one's."""
-    said = []
+    stated = []
     for index, file in enumerate(files):
         store.client.put_object(Bucket="jobs", Key=f"iq/{name}/{index}.npy", Body=file)
-        said.append(json.loads(claim(f"s3://jobs/iq/{name}/{index}.npy", file)["claim"]))
-    said[-1] |= changes
-    return {"claim": json.dumps(said)}
+        stated.append(json.loads(claim(f"s3://jobs/iq/{name}/{index}.npy", file)["claim"]))
+    stated[-1] |= changes
+    return {"claim": json.dumps(stated)}
 
 
 async def test_a_file_per_receiver(claims: Publisher, store: ObjectStore) -> None:
@@ -204,8 +204,8 @@ async def test_a_file_per_receiver(claims: Publisher, store: ObjectStore) -> Non
 async def test_files_that_never_change(claims: Publisher, store: ObjectStore) -> None:
     """Under a prefix that the operator declares immutable, the URLs are enough; elsewhere they are refused."""
     for name, code in (("kept", None), ("mutable", "claim_refused")):
-        said = json.loads(listed(store, name, arrays(14, receivers=7))["claim"])
-        headers = {"claim": json.dumps([{"url": one["url"]} for one in said])}
+        stated = json.loads(listed(store, name, arrays(14, receivers=7))["claim"])
+        headers = {"claim": json.dumps([{"url": one["url"]} for one in stated])}
         answer = await claims.locate(b"", headers=headers, sigmf=metadata(7))
         assert answer.code == code, answer.json
 

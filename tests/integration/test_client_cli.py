@@ -130,7 +130,7 @@ async def test_no_worker_is_a_timeout(locate: Locate, worker: FakeWorker, record
     assert "no answer to job lost" in ran.stderr
 
 
-async def test_no_broker_is_said_once(locate: Locate, recording: Path) -> None:
+async def test_no_broker_is_reported_once(locate: Locate, recording: Path) -> None:
     """The exit code is 3, and the message has the URL without its password."""
     ran = await locate(recording, "--rate", "1M", "--url", "amqp://me:s3cret@localhost:1/", "--timeout", 0.5)
     assert ran.exit_code == 3

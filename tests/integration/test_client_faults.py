@@ -33,7 +33,7 @@ async def worker(amqp_url: str) -> AsyncIterator[FakeWorker]:
         yield running
 
 
-async def test_lost_reply_is_asked_for_again(amqp_url: str, worker: FakeWorker) -> None:
+async def test_lost_reply_is_requested_again(amqp_url: str, worker: FakeWorker) -> None:
     """Without a reply, the job is published again with the same id, body and headers."""
     worker.answer = lambda message: result(message.message_id or "") if len(worker.jobs) == 2 else None
     async with HeimdallClient(amqp_url) as client:

@@ -160,8 +160,8 @@ def test_dead_letters_fire_their_alert(server: str) -> None:
 
 def test_the_variable_of_the_dashboard_lists_the_workers(server: str, world: Station) -> None:
     """Metric and label in `label_values(metric, label)` exist."""
-    asked = VARIABLES["instance"]["query"]["query"]
-    metric, label = re.fullmatch(r"label_values\((\w+), (\w+)\)", asked).groups()
+    requested = VARIABLES["instance"]["query"]["query"]
+    metric, label = re.fullmatch(r"label_values\((\w+), (\w+)\)", requested).groups()
     values = ask(server, f"label/{label}/values", **{"match[]": metric})
     assert values == [f"127.0.0.1:{urlsplit(world.workers[0].http_url).port}"]
 

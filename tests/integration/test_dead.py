@@ -57,12 +57,12 @@ class World:
         self, job_id: str, *, body: bytes = BODY, encoding: str = "", publisher: str | None = None, **headers: Any
     ) -> None:
         """Publish a dead letter as a worker does."""
-        said = {"heimdall-job-id": job_id, "heimdall-code": "inference_failed", "heimdall-reason": "it failed"}
-        said |= {"sigmf": SIGMF, "deadline_ms": 1, "session_id": "s"} | headers
-        said |= {"heimdall-publisher": publisher} if publisher else {}
+        stated = {"heimdall-job-id": job_id, "heimdall-code": "inference_failed", "heimdall-reason": "it failed"}
+        stated |= {"sigmf": SIGMF, "deadline_ms": 1, "session_id": "s"} | headers
+        stated |= {"heimdall-publisher": publisher} if publisher else {}
         message = aio_pika.Message(
             body,
-            headers=said,
+            headers=stated,
             content_type="application/octet-stream",
             content_encoding=encoding or None,
             correlation_id="c1",
@@ -355,14 +355,14 @@ if "worker.commands.dead.rerun" in sys.orig_argv:
 
 
 @pytest.mark.parametrize(
-    ("action", "told"),
+    ("action", "reported"),
     [
         ("os.kill(os.getpid(), signal.SIGSEGV)", "crashes the process that runs it (SIGSEGV)"),
         ("time.sleep(3600)", "does not end within"),
     ],
 )
 async def test_a_job_that_kills_or_hangs_is_explained(
-    action: str, told: str, world: World, registry_file: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    action: str, reported: str, world: World, registry_file: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """If the child process dies or is killed, the step is named, and the letter stays."""
     (tmp_path / "sitecustomize.py").write_text(DEADLY.format(action=action))
@@ -371,7 +371,7 @@ async def test_a_job_that_kills_or_hangs_is_explained(
     await world.die("a", body=tone(1, amplitude=1e3), **crash)
     # A process that sleeps is killed after ten times its limit, which is one of CPU time.
     done = await world.json("explain", "a", "--tracking-uri", f"sqlite:///{registry_file}", "--timeout", "1")
-    assert told in done["died"]
+    assert reported in done["died"]
     assert done["steps"][-1] == {"step": "inference"}
     assert done["reproduced"]
     assert await world.listed() == ["a"]
@@ -406,10 +406,10 @@ async def test_an_explanation_without_a_model(world: World, registry_file: Path,
     await world.die("a", **{"heimdall-model-version": "7"})
     await world.die("b", **{"heimdall-model-version": "7", "heimdall-code": "malformed_metadata"}, sigmf="{")
     here, nowhere = (f"--tracking-uri=sqlite:///{file}" for file in (registry_file, tmp_path / "nowhere.db"))
-    told = await world.run("explain", "a", here)
-    assert re.search("fail +model +no model to try it with: the registry refuses", told.stdout)
-    assert "undecided" in told.stdout
-    assert told.exit_code == 1
+    reported = await world.run("explain", "a", here)
+    assert re.search("fail +model +no model to try it with: the registry refuses", reported.stdout)
+    assert "undecided" in reported.stdout
+    assert reported.exit_code == 1
     assert (await world.run("explain", "a", nowhere)).exit_code == 3
     assert (await world.run("explain", "a", here, "--version", "latest")).exit_code == 2
     needless = await world.run("explain", "b", nowhere)

@@ -28,7 +28,7 @@ NOBODY = "127.0.0.1:9"
 
 
 @dataclass
-class Said:
+class Diagnosis:
     """What the command said."""
 
     code: int
@@ -51,20 +51,20 @@ class Said:
         return self.wrong()[name]
 
 
-def doctor(*arguments: str, environment: dict[str, str] | None = None) -> Said:
+def doctor(*arguments: str, environment: dict[str, str] | None = None) -> Diagnosis:
     """Run `heimdall doctor --json`."""
     done = CliRunner().invoke(app, [*arguments, "--json"], env=environment or {})
     assert done.exception is None or isinstance(done.exception, SystemExit), done.exc_info
     if done.exit_code not in {0, 1}:
-        return Said(done.exit_code, text=done.stderr)
-    return Said(done.exit_code, json.loads(done.stdout)["findings"])
+        return Diagnosis(done.exit_code, text=done.stderr)
+    return Diagnosis(done.exit_code, json.loads(done.stdout)["findings"])
 
 
 @pytest.fixture
-def examine(own_station: Station, tmp_path: Path) -> Callable[..., Said]:
+def examine(own_station: Station, tmp_path: Path) -> Callable[..., Diagnosis]:
     """Examine a worker's settings, of which some are given."""
 
-    def run(*arguments: str, **settings: str) -> Said:
+    def run(*arguments: str, **settings: str) -> Diagnosis:
         env = {
             "HEIMDALL_AMQP_URL": own_station.amqp_url,
             "HEIMDALL_REDIS_URL": own_station.redis_url,
@@ -82,11 +82,11 @@ def examine(own_station: Station, tmp_path: Path) -> Callable[..., Said]:
 # --- A worker's settings --------------------------------------------------------------------------------------------
 
 
-def test_where_all_is_well_nothing_is_wrong(examine: Callable[..., Said]) -> None:
+def test_where_all_is_well_nothing_is_wrong(examine: Callable[..., Diagnosis]) -> None:
     """Each part has its findings; the exit code is 0."""
-    said = examine()
-    assert said.code == 0, said.wrong()
-    assert {one["part"] for one in said.findings} == {
+    diagnosis = examine()
+    assert diagnosis.code == 0, diagnosis.wrong()
+    assert {one["part"] for one in diagnosis.findings} == {
         "machine",
         "RabbitMQ",
         "name",
@@ -95,12 +95,12 @@ def test_where_all_is_well_nothing_is_wrong(examine: Callable[..., Said]) -> Non
         "registry",
         "model",
     }
-    assert not said.of("note")
+    assert not diagnosis.of("note")
 
 
 def test_the_logins_of_deploy_are_enough(secured: Secured, registry_file: Path, tmp_path: Path) -> None:
     """With the worker's own permissions, which declare nothing, every trial but that of a namesake is made."""
-    said = doctor(
+    diagnosis = doctor(
         environment={
             "HEIMDALL_AMQP_URL": secured.amqp("worker"),
             "HEIMDALL_REDIS_URL": secured.redis("worker"),
@@ -112,24 +112,24 @@ def test_the_logins_of_deploy_are_enough(secured: Secured, registry_file: Path, 
             "HEIMDALL_REGISTRY_TIMEOUT_S": "120",
         }
     )
-    assert said.code == 0, said.wrong()
-    assert list(said.of("note")) == ["name: another worker of this name"]
-    assert "--operator-url" in said.of("note")["name: another worker of this name"]["cure"]
+    assert diagnosis.code == 0, diagnosis.wrong()
+    assert list(diagnosis.of("note")) == ["name: another worker of this name"]
+    assert "--operator-url" in diagnosis.of("note")["name: another worker of this name"]["cure"]
 
 
-def test_what_was_tried_in_redis_is_gone_in_seconds(own_station: Station, examine: Callable[..., Said]) -> None:
+def test_what_was_tried_in_redis_is_gone_in_seconds(own_station: Station, examine: Callable[..., Diagnosis]) -> None:
     """No key of a trial is for ever, or of a job."""
     assert examine("--only", "redis").code == 0
     keys = [key for key in own_station.redis.scan_iter() if own_station.redis.ttl(key) == -1]
     assert keys == []
 
 
-def test_settings_that_cannot_be_read(examine: Callable[..., Said], own_station: Station) -> None:
+def test_settings_that_cannot_be_read(examine: Callable[..., Diagnosis], own_station: Station) -> None:
     """As the worker says it; exit code 2."""
-    said = examine(REDIS_URL=f"{own_station.redis_url}?foo=bar", PREFETCH_COUNT="0")
-    assert said.code == 2
-    assert "HEIMDALL_REDIS_URL" in said.text
-    assert "HEIMDALL_PREFETCH_COUNT" in said.text
+    diagnosis = examine(REDIS_URL=f"{own_station.redis_url}?foo=bar", PREFETCH_COUNT="0")
+    assert diagnosis.code == 2
+    assert "HEIMDALL_REDIS_URL" in diagnosis.text
+    assert "HEIMDALL_PREFETCH_COUNT" in diagnosis.text
 
 
 # --- RabbitMQ -------------------------------------------------------------------------------------------------------
@@ -143,25 +143,27 @@ def test_settings_that_cannot_be_read(examine: Callable[..., Said], own_station:
         ("amqp://guest:guest@HOST/nowhere", "virtual host"),
     ],
 )
-def test_a_broker_that_lets_nobody_in(examine: Callable[..., Said], broker: Broker, url: str, cure: str) -> None:
+def test_a_broker_that_lets_nobody_in(examine: Callable[..., Diagnosis], broker: Broker, url: str, cure: str) -> None:
     """Nobody there, a wrong login, a virtual host that is missing."""
-    said = examine("--only", "rabbitmq", AMQP_URL=url.replace("HOST", urlsplit(broker.url).netloc.rpartition("@")[2]))
-    fault = said.one_fault("RabbitMQ: connection")
+    diagnosis = examine(
+        "--only", "rabbitmq", AMQP_URL=url.replace("HOST", urlsplit(broker.url).netloc.rpartition("@")[2])
+    )
+    fault = diagnosis.one_fault("RabbitMQ: connection")
     assert cure in fault["cure"]
     assert "OpenOk" not in fault["found"]
-    assert list(said.of("skipped")) == ["RabbitMQ: exchanges, queues and rights"]
+    assert list(diagnosis.of("skipped")) == ["RabbitMQ: exchanges, queues and rights"]
 
 
-def test_a_broker_that_takes_no_more_connections(examine: Callable[..., Said], broker: Broker, vhost: str) -> None:
+def test_a_broker_that_takes_no_more_connections(examine: Callable[..., Diagnosis], broker: Broker, vhost: str) -> None:
     """Login and virtual host are right, and are not blamed."""
     management(broker, "PUT", f"/vhost-limits/{vhost}/max-connections", {"value": 0})
     assert "limit" in examine("--only", "rabbitmq").one_fault("RabbitMQ: connection")["cure"]
 
 
-def test_a_broker_without_queues(examine: Callable[..., Said]) -> None:
+def test_a_broker_without_queues(examine: Callable[..., Diagnosis]) -> None:
     """Where the worker declares nothing each that is missing is named, and each right that it cannot have."""
-    said = examine("--only", "rabbitmq", DECLARE_TOPOLOGY="false")
-    assert said.code == 1
+    diagnosis = examine("--only", "rabbitmq", DECLARE_TOPOLOGY="false")
+    assert diagnosis.code == 1
     missing = [
         "exchange heimdall.dead",
         "exchange heimdall.events",
@@ -173,15 +175,15 @@ def test_a_broker_without_queues(examine: Callable[..., Said]) -> None:
         "consume heimdall.inference",
         "hear commands",
     ]
-    assert list(said.wrong()) == [f"RabbitMQ: {what}" for what in missing]
-    assert all("definitions.json" in fault["cure"] for fault in said.wrong().values())
+    assert list(diagnosis.wrong()) == [f"RabbitMQ: {what}" for what in missing]
+    assert all("definitions.json" in fault["cure"] for fault in diagnosis.wrong().values())
 
 
-def test_a_queue_of_another_kind(examine: Callable[..., Said], broker: Broker, vhost: str) -> None:
+def test_a_queue_of_another_kind(examine: Callable[..., Diagnosis], broker: Broker, vhost: str) -> None:
     """It was declared by hand; only it is wrong."""
     management(broker, "PUT", f"/queues/{vhost}/heimdall.inference", {"durable": True})
-    said = examine("--only", "rabbitmq")
-    assert "inequivalent arg" in said.one_fault("RabbitMQ: queue heimdall.inference")["found"]
+    diagnosis = examine("--only", "rabbitmq")
+    assert "inequivalent arg" in diagnosis.one_fault("RabbitMQ: queue heimdall.inference")["found"]
 
 
 @pytest.mark.parametrize(
@@ -197,24 +199,24 @@ def test_a_queue_of_another_kind(examine: Callable[..., Said], broker: Broker, v
     ],
 )
 def test_a_right_that_is_missing(
-    examine: Callable[..., Said], broker: Broker, vhost: str, permissions: dict[str, str], faults: list[str]
+    examine: Callable[..., Diagnosis], broker: Broker, vhost: str, permissions: dict[str, str], faults: list[str]
 ) -> None:
     """Each right is tried for itself, on exchanges and queues that are there."""
     assert examine("--only", "rabbitmq").code == 0
     user = urlsplit(broker.url).username
     own = {"configure": "^amq\\.gen.*$", "write": "^(amq\\..*|heimdall\\.(events|dead))$", "read": ".*"} | permissions
     management(broker, "PUT", f"/permissions/{vhost}/{user}", own)
-    said = examine("--only", "rabbitmq", DECLARE_TOPOLOGY="false")
-    assert faults[0] in [name.removeprefix("RabbitMQ: ") for name in said.wrong()]
-    assert all("permissions.md" in fault["cure"] for fault in said.wrong().values())
-    rights = {name for name in said.wrong() if name.startswith(("RabbitMQ: publish", "RabbitMQ: consume"))}
+    diagnosis = examine("--only", "rabbitmq", DECLARE_TOPOLOGY="false")
+    assert faults[0] in [name.removeprefix("RabbitMQ: ") for name in diagnosis.wrong()]
+    assert all("permissions.md" in fault["cure"] for fault in diagnosis.wrong().values())
+    rights = {name for name in diagnosis.wrong() if name.startswith(("RabbitMQ: publish", "RabbitMQ: consume"))}
     assert rights <= {f"RabbitMQ: {fault}" for fault in faults}
 
 
 # --- Another worker of the same name --------------------------------------------------------------------------------
 
 
-def test_two_workers_of_one_name(own_station: Station, examine: Callable[..., Said]) -> None:
+def test_two_workers_of_one_name(own_station: Station, examine: Callable[..., Diagnosis]) -> None:
     """Their answers are counted; one alone is noted, as it may be the worker of these settings."""
     assert examine("--only", "name", INSTANCE="twin").of("well")["name: another worker of this name"]
     own_station.worker(HEIMDALL_INSTANCE="twin")
@@ -230,22 +232,24 @@ def test_two_workers_of_one_name(own_station: Station, examine: Callable[..., Sa
 # --- Redis ----------------------------------------------------------------------------------------------------------
 
 
-def test_no_redis(examine: Callable[..., Said]) -> None:
+def test_no_redis(examine: Callable[..., Diagnosis]) -> None:
     """Nobody there."""
-    said = examine("--only", "redis", REDIS_URL=f"redis://{NOBODY}/0")
-    assert "HEIMDALL_REDIS_URL" in said.one_fault("Redis: connection")["cure"]
+    diagnosis = examine("--only", "redis", REDIS_URL=f"redis://{NOBODY}/0")
+    assert "HEIMDALL_REDIS_URL" in diagnosis.one_fault("Redis: connection")["cure"]
 
 
-def test_a_redis_that_takes_no_more_connections(examine: Callable[..., Said], start_redis: Callable[..., Any]) -> None:
+def test_a_redis_that_takes_no_more_connections(
+    examine: Callable[..., Diagnosis], start_redis: Callable[..., Any]
+) -> None:
     """Somebody else holds them all: the address is right, and is not blamed."""
     server = start_redis()
     with redis_client.Redis.from_url(server.url) as admin:
         admin.config_set("maxclients", 1)
-        said = examine("--only", "redis", REDIS_URL=server.url)
-    assert "maxclients" in said.one_fault("Redis: connection")["cure"]
+        diagnosis = examine("--only", "redis", REDIS_URL=server.url)
+    assert "maxclients" in diagnosis.one_fault("Redis: connection")["cure"]
 
 
-def test_a_replica(examine: Callable[..., Said], start_redis: Callable[..., Any]) -> None:
+def test_a_replica(examine: Callable[..., Diagnosis], start_redis: Callable[..., Any]) -> None:
     """It answers, and takes no writes."""
     server = start_redis()
     with redis_client.Redis.from_url(server.url) as admin:
@@ -256,19 +260,19 @@ def test_a_replica(examine: Callable[..., Said], start_redis: Callable[..., Any]
         )
 
 
-def test_a_cluster(examine: Callable[..., Said], start_redis: Callable[..., Any]) -> None:
+def test_a_cluster(examine: Callable[..., Diagnosis], start_redis: Callable[..., Any]) -> None:
     """One that the worker does not use."""
     server = start_redis(cluster_enabled="yes", databases="1")
     with redis_client.Redis.from_url(server.url) as admin:
         admin.execute_command("CLUSTER", "ADDSLOTSRANGE", 0, 16383)
-    said = examine("--only", "redis", REDIS_URL=server.url)
-    faults = {"Redis Cluster" in fault["cure"] + fault["found"] for fault in said.wrong().values()}
+    diagnosis = examine("--only", "redis", REDIS_URL=server.url)
+    faults = {"Redis Cluster" in fault["cure"] + fault["found"] for fault in diagnosis.wrong().values()}
     assert faults == {True}
 
 
 @pytest.mark.parametrize("missing", ["evalsha", "mget", "incrby"])
 def test_a_login_that_may_not_do_the_work(
-    examine: Callable[..., Said], start_redis: Callable[..., Any], missing: str
+    examine: Callable[..., Diagnosis], start_redis: Callable[..., Any], missing: str
 ) -> None:
     """The command is named, and where the grants stand."""
     server = start_redis()
@@ -281,7 +285,7 @@ def test_a_login_that_may_not_do_the_work(
     assert "users.acl" in fault["cure"]
 
 
-def test_a_redis_that_evicts(examine: Callable[..., Said], start_redis: Callable[..., Any]) -> None:
+def test_a_redis_that_evicts(examine: Callable[..., Diagnosis], start_redis: Callable[..., Any]) -> None:
     """Its policy drops what is still wanted."""
     fault = examine("--only", "redis", REDIS_URL=start_redis(maxmemory_policy="allkeys-lru").url).one_fault(
         "Redis: eviction policy"
@@ -293,13 +297,13 @@ def test_a_redis_that_evicts(examine: Callable[..., Said], start_redis: Callable
 # --- The registry and the models ------------------------------------------------------------------------------------
 
 
-def test_no_registry(examine: Callable[..., Said]) -> None:
+def test_no_registry(examine: Callable[..., Diagnosis]) -> None:
     """Nobody there."""
     fault = examine("--only", "models", MLFLOW_TRACKING_URI=f"http://{NOBODY}").one_fault("registry: answer")
     assert "HEIMDALL_MLFLOW_TRACKING_URI" in fault["cure"]
 
 
-def test_a_registry_that_stays_silent(examine: Callable[..., Said]) -> None:
+def test_a_registry_that_stays_silent(examine: Callable[..., Diagnosis]) -> None:
     """The look has its time, as the worker's has."""
     with socket.create_server(("127.0.0.1", 0)) as silent:
         uri = f"http://127.0.0.1:{silent.getsockname()[1]}"
@@ -309,18 +313,18 @@ def test_a_registry_that_stays_silent(examine: Callable[..., Said]) -> None:
     assert "HEIMDALL_REGISTRY_TIMEOUT_S" in fault["cure"]
 
 
-def test_a_model_that_is_not_registered(examine: Callable[..., Said]) -> None:
+def test_a_model_that_is_not_registered(examine: Callable[..., Diagnosis]) -> None:
     """The name is wrong."""
     assert "'elsewhere'" in examine("--only", "models", MODEL_NAME="elsewhere").one_fault("registry: answer")["cure"]
 
 
-def test_no_alias(own_station: Station, examine: Callable[..., Said]) -> None:
+def test_no_alias(own_station: Station, examine: Callable[..., Diagnosis]) -> None:
     """No version is named for production."""
     own_station.registry._client().delete_registered_model_alias("heimdall", "production")
     assert "promote" in examine("--only", "models").one_fault("registry: aliases")["cure"]
 
 
-def test_an_alias_to_a_deleted_version(own_station: Station, examine: Callable[..., Said], tmp_path: Path) -> None:
+def test_an_alias_to_a_deleted_version(own_station: Station, examine: Callable[..., Diagnosis], tmp_path: Path) -> None:
     """Deleting a version takes its alias with it."""
     own_station.registry._client().delete_model_version("heimdall", "1")
     assert "production" in examine("--only", "models").one_fault("registry: aliases")["found"]
@@ -344,20 +348,20 @@ def second_version(station: Station, source: str, **tags: str) -> None:
     ],
 )
 def test_a_store_that_gives_no_files(
-    own_station: Station, examine: Callable[..., Said], monkeypatch: pytest.MonkeyPatch, source: str, cure: str
+    own_station: Station, examine: Callable[..., Diagnosis], monkeypatch: pytest.MonkeyPatch, source: str, cure: str
 ) -> None:
     """Without credentials, without the store's client, or where no files come from."""
     for name in LOGIN:
         monkeypatch.delenv(name, raising=False)
     monkeypatch.setenv("AWS_EC2_METADATA_DISABLED", "true")
     second_version(own_station, source)
-    said = examine("--only", "models")
-    assert cure in said.one_fault("model: files of production 2")["cure"]
-    assert list(said.of("skipped")) == ["model: load production 2"]
+    diagnosis = examine("--only", "models")
+    assert cure in diagnosis.one_fault("model: files of production 2")["cure"]
+    assert list(diagnosis.of("skipped")) == ["model: load production 2"]
 
 
 def test_a_store_that_is_away(
-    own_station: Station, examine: Callable[..., Said], monkeypatch: pytest.MonkeyPatch
+    own_station: Station, examine: Callable[..., Diagnosis], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The endpoint does not answer."""
     for name, value in (LOGIN | {"AWS_ENDPOINT_URL_S3": f"http://{NOBODY}", "AWS_MAX_ATTEMPTS": "1"}).items():
@@ -366,7 +370,7 @@ def test_a_store_that_is_away(
     assert "artifact store" in examine("--only", "models").one_fault("model: files of production 2")["cure"]
 
 
-def test_a_version_that_is_not_what_was_registered(own_station: Station, examine: Callable[..., Said]) -> None:
+def test_a_version_that_is_not_what_was_registered(own_station: Station, examine: Callable[..., Diagnosis]) -> None:
     """Its digest is another."""
     client = own_station.registry._client()
     client.set_model_version_tag("heimdall", "1", "heimdall.digest", "sha256:0")
@@ -378,17 +382,17 @@ def test_a_version_that_is_not_what_was_registered(own_station: Station, examine
 # --- Claims, and this machine ---------------------------------------------------------------------------------------
 
 
-def test_places_of_claims(examine: Callable[..., Said], tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_places_of_claims(examine: Callable[..., Diagnosis], tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """A folder that is there, one that is not, and a store that does not answer."""
     for name, value in (LOGIN | {"AWS_ENDPOINT_URL_S3": f"http://{NOBODY}"}).items():
         monkeypatch.setenv(name, value)
     sources = f"file://{tmp_path},file://{tmp_path}/missing,s3://recordings"
-    said = examine("--only", "claims", CLAIM_SOURCES=sources, MAX_BODY_BYTES="1048576")
-    assert list(said.wrong()) == [f"claims: file://{tmp_path}/missing/", "claims: s3://recordings/"]
-    assert f"claims: file://{tmp_path}/" in said.of("well")
+    diagnosis = examine("--only", "claims", CLAIM_SOURCES=sources, MAX_BODY_BYTES="1048576")
+    assert list(diagnosis.wrong()) == [f"claims: file://{tmp_path}/missing/", "claims: s3://recordings/"]
+    assert f"claims: file://{tmp_path}/" in diagnosis.of("well")
 
 
-def test_a_collector_that_never_answers(examine: Callable[..., Said], monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_collector_that_never_answers(examine: Callable[..., Diagnosis], monkeypatch: pytest.MonkeyPatch) -> None:
     """It takes the connection, and would hold up each exit."""
     with socket.create_server(("127.0.0.1", 0)) as silent:
         monkeypatch.setenv("OTEL_EXPORTER_OTLP_ENDPOINT", f"http://127.0.0.1:{silent.getsockname()[1]}")
@@ -406,26 +410,26 @@ def few_descriptors() -> Iterator[None]:
         resource.setrlimit(resource.RLIMIT_NOFILE, (soft, hard))
 
 
-def test_too_few_open_files(examine: Callable[..., Said]) -> None:
+def test_too_few_open_files(examine: Callable[..., Diagnosis]) -> None:
     """The limit and how to raise it."""
     with few_descriptors():
         assert "ulimit -n" in examine("--only", "machine").one_fault("machine: open files")["cure"]
 
 
-def test_more_memory_than_there_is(examine: Callable[..., Said]) -> None:
+def test_more_memory_than_there_is(examine: Callable[..., Diagnosis]) -> None:
     """A budget that the machine does not have."""
     fault = examine("--only", "machine", MEMORY_BUDGET_BYTES=str(1 << 50)).one_fault("machine: memory")
     assert "HEIMDALL_MEMORY_BUDGET_BYTES" in fault["cure"]
 
 
-def test_a_provider_that_is_not_installed(examine: Callable[..., Said]) -> None:
+def test_a_provider_that_is_not_installed(examine: Callable[..., Diagnosis]) -> None:
     """Those that are here are named; the worker refuses the model for the same reason."""
-    said = examine("--only", "machine", PROVIDERS="CUDAExecutionProvider")
-    assert "CPUExecutionProvider" in said.wrong()["machine: ONNX Runtime providers"]["cure"]
-    assert said.code == 1
+    diagnosis = examine("--only", "machine", PROVIDERS="CUDAExecutionProvider")
+    assert "CPUExecutionProvider" in diagnosis.wrong()["machine: ONNX Runtime providers"]["cure"]
+    assert diagnosis.code == 1
 
 
-def test_a_folder_that_cannot_be(examine: Callable[..., Said], tmp_path: Path) -> None:
+def test_a_folder_that_cannot_be(examine: Callable[..., Diagnosis], tmp_path: Path) -> None:
     """A file stands in its place."""
     (tmp_path / "file").touch()
     assert (
@@ -434,7 +438,7 @@ def test_a_folder_that_cannot_be(examine: Callable[..., Said], tmp_path: Path) -
     )
 
 
-def test_no_folder_for_temporary_files(examine: Callable[..., Said], monkeypatch: pytest.MonkeyPatch) -> None:
+def test_no_folder_for_temporary_files(examine: Callable[..., Diagnosis], monkeypatch: pytest.MonkeyPatch) -> None:
     """On a full or read-only disk, Python finds none; the folder that it should be is named."""
     monkeypatch.setenv("TMPDIR", "/proc/none")
     monkeypatch.setattr("tempfile._get_default_tempdir", Mock(side_effect=FileNotFoundError))
@@ -442,13 +446,13 @@ def test_no_folder_for_temporary_files(examine: Callable[..., Said], monkeypatch
     assert "/proc/none" in examine("--only", "machine").one_fault("machine: temporary folder")["found"]
 
 
-def test_what_is_to_be_known(examine: Callable[..., Said]) -> None:
+def test_what_is_to_be_known(examine: Callable[..., Diagnosis]) -> None:
     """A misspelt setting, an address in use, and a start that needs the registry: noted, and no fault."""
     with socket.create_server(("127.0.0.1", 0)) as taken:
-        said = examine("--only", "machine", HTTP_PORT=str(taken.getsockname()[1]), STATE_DIR_="x")
-    assert said.code == 0
-    assert set(said.of("note")) == {"machine: HTTP address", "machine: settings"}
-    assert "HEIMDALL_STATE_DIR" in said.of("note")["machine: settings"]["cure"]
+        diagnosis = examine("--only", "machine", HTTP_PORT=str(taken.getsockname()[1]), STATE_DIR_="x")
+    assert diagnosis.code == 0
+    assert set(diagnosis.of("note")) == {"machine: HTTP address", "machine: settings"}
+    assert "HEIMDALL_STATE_DIR" in diagnosis.of("note")["machine: settings"]["cure"]
 
 
 # --- A client's settings --------------------------------------------------------------------------------------------
@@ -457,11 +461,11 @@ def test_what_is_to_be_known(examine: Callable[..., Said]) -> None:
 async def test_a_client_where_a_worker_answers(shared_station: Station) -> None:
     """The trial goes the whole way, costs no inference, and leaves no dead letter."""
     async with publisher(shared_station.amqp_url) as jobs:
-        said = await asyncio.to_thread(
+        diagnosis = await asyncio.to_thread(
             doctor, "--client", "--url", shared_station.amqp_url, "--redis-url", shared_station.redis_url
         )
-        assert said.code == 0, said.findings
-        assert [one["state"] for one in said.findings] == ["well"] * 5
+        assert diagnosis.code == 0, diagnosis.findings
+        assert [one["state"] for one in diagnosis.findings] == ["well"] * 5
         await jobs.until(lambda: bool(jobs.events))
         assert [event.json["data"]["code"] for event in jobs.events] == ["expired"]
         assert jobs.dead == []
@@ -480,8 +484,8 @@ def test_a_client_without_a_worker(own_station: Station) -> None:
 def test_clients_with_the_logins_of_deploy(secured: Secured) -> None:
     """The acquisition publishes and follows nothing; the operator's queues are none of a client's business."""
     where = ("--client", "--timeout", "1", "--url")
-    said = doctor(*where, secured.amqp("acquisition"))
-    assert list(said.of("note")) == ["RabbitMQ: follow heimdall.events"]
+    diagnosis = doctor(*where, secured.amqp("acquisition"))
+    assert list(diagnosis.of("note")) == ["RabbitMQ: follow heimdall.events"]
     assert doctor(*where, secured.amqp("client")).of("note") == {}
     refused = doctor(*where, secured.amqp("monitor"))
     assert "acquisition" in refused.wrong()["RabbitMQ: publish to heimdall.iq"]["cure"]
@@ -489,8 +493,10 @@ def test_clients_with_the_logins_of_deploy(secured: Secured) -> None:
 
 def test_a_client_with_a_wrong_redis(own_station: Station) -> None:
     """Outcomes cannot be looked up."""
-    said = doctor("--client", "--timeout", "1", "--url", own_station.amqp_url, "--redis-url", f"redis://{NOBODY}/0")
-    assert "Redis: look up an outcome" in said.wrong()
+    diagnosis = doctor(
+        "--client", "--timeout", "1", "--url", own_station.amqp_url, "--redis-url", f"redis://{NOBODY}/0"
+    )
+    assert "Redis: look up an outcome" in diagnosis.wrong()
 
 
 @pytest.mark.parametrize(
@@ -511,6 +517,6 @@ def test_an_option_that_would_have_no_effect(arguments: str) -> None:
 
 def test_no_url_at_all() -> None:
     """Exit code 2, and no traceback."""
-    said = doctor("--client", "--url", "http://example.org")
-    assert said.code == 2
-    assert "amqp://" in said.text
+    diagnosis = doctor("--client", "--url", "http://example.org")
+    assert diagnosis.code == 2
+    assert "amqp://" in diagnosis.text

@@ -58,7 +58,7 @@ async def test_a_swapped_position_is_told_that_longitude_comes_first(jobs: Publi
     assert "longitude comes first" in (await jobs.locate(**BAD_JOBS["receiver_mismatch"]())).json["detail"]
 
 
-async def test_the_wanted_rate_is_said_for_programs(jobs: Publisher) -> None:
+async def test_the_wanted_rate_is_reported_for_programs(jobs: Publisher) -> None:
     """The error for a wrong sample rate has the right one in machine-readable form."""
     errors = (await jobs.locate(**BAD_JOBS["sample_rate_mismatch"]())).json["errors"]
     assert errors[0]["pointer"] == "global/core:sample_rate"

@@ -201,9 +201,9 @@ def test_powder_evaluates_an_unseen_file_through_the_queue(
         lines.append(",".join([f"t{number}", *map(str, powers), "40.766", "-111.841"]))
     (tmp_path / "unseen.csv").write_text("\n".join(lines))
     assert main(["--data", str(tmp_path / "unseen.csv"), "--out", str(tmp_path / "out")]) == 0
-    told = capfd.readouterr().out
-    assert "1 of 6 samples have fewer receivers than the model takes" in told
-    assert told.splitlines()[-1].startswith("evaluate: n=5 median_m=")
+    reported = capfd.readouterr().out
+    assert "1 of 6 samples have fewer receivers than the model takes" in reported
+    assert reported.splitlines()[-1].startswith("evaluate: n=5 median_m=")
     assert json.loads((tmp_path / "out" / "report.json").read_bytes())["models"][0]["scenes"] == 5
 
 

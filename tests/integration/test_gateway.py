@@ -319,17 +319,17 @@ async def test_events_go_on_after_the_last(http: httpx.AsyncClient) -> None:
         ]
         await http.post(PREDICT, json={"iq_data": iq(8)}, params={"session_id": "another"})
         await http.post(PREDICT, json={"iq_data": iq(8, n=9)}, params={"session_id": session})
-        told = await frames(stream, 4)
-    assert [one["event"] for one in told] == ["localization.complete"] * 3 + ["localization.failed"]
-    assert [json.loads(one["data"])["data"] for one in told[:3]] == answers
-    headers = {"Last-Event-ID": told[1]["id"]}
+        reported = await frames(stream, 4)
+    assert [one["event"] for one in reported] == ["localization.complete"] * 3 + ["localization.failed"]
+    assert [json.loads(one["data"])["data"] for one in reported[:3]] == answers
+    headers = {"Last-Event-ID": reported[1]["id"]}
     async with http.stream("GET", "/api/v1/events", params={"session_id": session}, headers=headers) as stream:
-        assert [one["id"] for one in await frames(stream, 2)] == [one["id"] for one in told[2:]]
+        assert [one["id"] for one in await frames(stream, 2)] == [one["id"] for one in reported[2:]]
     headers = {"Last-Event-ID": "unknown/0"}
     async with http.stream("GET", "/api/v1/events", params={"session_id": session}, headers=headers) as stream:
         again = await frames(stream, 5)
     assert [one["event"] for one in again[:1]] == ["gap"]
-    assert again[1:] == told
+    assert again[1:] == reported
 
 
 async def test_tokens_say_who_may_do_what(secured: RunningGateway) -> None:

@@ -75,10 +75,10 @@ async def test_a_batch_job_answers_sample_by_sample(jobs: Publisher) -> None:
     assert isinstance(problem, Problem)
     assert (problem.code, problem.sample) == ("inference_failed", 1)
     await jobs.until(lambda: sum(e.json["data"]["job_id"] == result.job_id for e in jobs.events) == 3)
-    told = [e for e in jobs.events if e.json["data"]["job_id"] == result.job_id]
-    assert [e.routing_key.split(".")[1] for e in told] == ["complete", "failed", "complete"]
-    CompleteEvent.model_validate_json(told[0].body)
-    FailedEvent.model_validate_json(told[1].body)
+    reported = [e for e in jobs.events if e.json["data"]["job_id"] == result.job_id]
+    assert [e.routing_key.split(".")[1] for e in reported] == ["complete", "failed", "complete"]
+    CompleteEvent.model_validate_json(reported[0].body)
+    FailedEvent.model_validate_json(reported[1].body)
 
 
 async def test_a_batch_job_that_must_not_go_on_fails_whole(jobs: Publisher) -> None:
@@ -108,7 +108,7 @@ async def test_a_hundred_samples_flow_through_several_runs(jobs: Publisher) -> N
     assert len(BatchResult.model_validate_json(answer.body).predictions) == 100
 
 
-async def test_confidences_are_as_asked(jobs: Publisher) -> None:
+async def test_confidences_are_as_requested(jobs: Publisher) -> None:
     """The header `confidence` selects the ellipses and their order."""
     answer = await jobs.locate(tone(9), headers={"confidence": [0.9, 0.5]})
     assert [ellipse["confidence"] for ellipse in answer.json["ellipses"]] == [0.9, 0.5]

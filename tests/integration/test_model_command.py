@@ -129,9 +129,9 @@ def test_a_mistyped_registry_is_noticed(run: Run, model: Path, name: str, tmp_pa
     ran = run("check", f"models:/{name}@production", *there)
     assert (ran.exit_code, file.parent.exists()) == (2, False)
     assert f"there is no registry: the file {file} does not exist" in ran.stderr
-    told = f"There was no registry {file}: it was created."
-    assert told in run("register", model, "--no-check", "--alias", "production", *there).stdout
-    assert told not in run("register", model, "--no-check", *there).stdout
+    reported = f"There was no registry {file}: it was created."
+    assert reported in run("register", model, "--no-check", "--alias", "production", *there).stdout
+    assert reported not in run("register", model, "--no-check", *there).stdout
 
 
 def test_a_registered_contract_is_the_one_given(
@@ -340,11 +340,11 @@ def test_weights_in_another_file_have_a_cure(run: Run, model: Path, tmp_path: Pa
     """`check`, `init` and `golden` suggest the simplest remedy."""
     outside = with_weights_beside(model, tmp_path / "outside")
     for ran, code in [(run("check", outside), 1), (run("init", outside), 0), (run("golden", outside, SCENE), 2)]:
-        said = " ".join(ran.output.split())
+        text = " ".join(ran.output.split())
         assert ran.exit_code == code, ran.output
-        assert "in other files: outside.onnx.data" in said
-        assert "external_data=False (torch.onnx.export)" in said
-        assert "save_as_external_data=False" in said
+        assert "in other files: outside.onnx.data" in text
+        assert "external_data=False (torch.onnx.export)" in text
+        assert "save_as_external_data=False" in text
 
 
 def test_weights_are_put_inside(run: Run, model: Path, tmp_path: Path, tracking_uri: str, name: str) -> None:

@@ -277,7 +277,7 @@ def test_redis_lets_a_user_do_what_the_table_says(secured: Secured, cell: Cell) 
             try:
                 REDIS_ACTIONS[cell.action](client)
             except redis_client.ResponseError as error:
-                if not isinstance(error, NoPermissionError) and not any(said in str(error) for said in IN_SCRIPT):
+                if not isinstance(error, NoPermissionError) and not any(output in str(error) for output in IN_SCRIPT):
                     raise
                 raise Refused(str(error)) from error
 

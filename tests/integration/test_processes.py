@@ -109,12 +109,12 @@ def test_health_without_servers(away: ServiceProcess) -> None:
     assert [get(away, f"/health/{probe}")[0] for probe in ("ready", "startup")] == [503, 503]
 
 
-@pytest.mark.parametrize("said", ["", '"process":"front"', "http.listening", "store.down"])
-def test_sigterm_at_any_time_of_a_start(away: ServiceProcess, said: str) -> None:
+@pytest.mark.parametrize("message", ["", '"process":"front"', "http.listening", "store.down"])
+def test_sigterm_at_any_time_of_a_start(away: ServiceProcess, message: str) -> None:
     """While it imports, forks, or its processes begin: it ends with 0, and leaves none."""
     away.start()
     deadline = time.monotonic() + PATIENCE_S
-    while not _imports(away.pid) or said not in away.log_text():
+    while not _imports(away.pid) or message not in away.log_text():
         assert time.monotonic() < deadline
     children = psutil.Process(away.pid).children(recursive=True)
     away.terminate()
@@ -128,7 +128,7 @@ def _imports(pid: int) -> bool:
 
 
 @pytest.mark.parametrize(
-    ("processes", "settings", "said"),
+    ("processes", "settings", "message"),
     [
         ("0", {}, "HEIMDALL_PROCESSES: must be a number from 1 to 1024, or `auto`"),
         ("many", {}, "HEIMDALL_PROCESSES: must be a number from 1 to 1024, or `auto`"),
@@ -140,7 +140,7 @@ def _imports(pid: int) -> bool:
         ("2", {}, "address already in use"),
     ],
 )
-def test_what_cannot_be_started_is_refused(processes: str, settings: dict[str, str], said: str) -> None:
+def test_what_cannot_be_started_is_refused(processes: str, settings: dict[str, str], message: str) -> None:
     """With exit code 2 and one line that names the variable; no process is left."""
     with socket.create_server(("127.0.0.1", 0)) as taken:
         ours = {"HEIMDALL_HTTP_PORT": str(taken.getsockname()[1]), "HEIMDALL_LOG_LEVEL": "ERROR"}
@@ -149,5 +149,5 @@ def test_what_cannot_be_started_is_refused(processes: str, settings: dict[str, s
             command, env=os.environ | ours | settings, capture_output=True, text=True, check=False, timeout=PATIENCE_S
         )
     assert done.returncode == 2
-    assert [line for line in done.stderr.splitlines() if said in line]
+    assert [line for line in done.stderr.splitlines() if message in line]
     assert "Traceback" not in done.stderr

@@ -87,7 +87,7 @@ def times(jobs: Iterable[AbstractIncomingMessage]) -> list[str]:
     return [metadata(job)["captures"][0]["core:datetime"] for job in jobs]
 
 
-async def test_windows_are_cut_as_asked(publish: Publish, worker: FakeWorker, drive: Path) -> None:
+async def test_windows_are_cut_as_requested(publish: Publish, worker: FakeWorker, drive: Path) -> None:
     """Length, hop, capture time and samples of each window are right; the first is sent as a question, none twice."""
     options = ("--window-ms", 200, "--windows-per-s", 10, "--rate", "10k", "--time", "2026-01-01T00:00:00Z")
     ran = await publish(drive, *options, "--rx", "A=45,7", "--rx", "B=45,8", "--json")
@@ -208,14 +208,14 @@ async def test_publish_returns_when_the_broker_has_it(amqp_url: str, worker: Fak
 
 async def test_many_arrays_in_order(amqp_url: str, worker: FakeWorker) -> None:
     """Ids have the order of the captures, and each is returned when confirmed."""
-    told: list[str] = []
+    reported: list[str] = []
     whole = Capture(
         samples=np.arange(5000).astype(np.complex64), sample_rate=1000.0, capture_time="2026-01-01T00:00:00Z"
     )
     async with HeimdallClient(amqp_url) as client:
-        ids = await client.publish_many(cut(whole, window_s=0.1), outstanding=4, confirmed=told.append)
+        ids = await client.publish_many(cut(whole, window_s=0.1), outstanding=4, confirmed=reported.append)
     await eventually(lambda: len(worker.jobs) == 50)
-    assert sorted(told) == sorted(ids)
+    assert sorted(reported) == sorted(ids)
     by_id = {job.message_id: job for job in worker.jobs}
     assert times(by_id[one] for one in ids) == sorted(times(worker.jobs))
 
@@ -241,11 +241,11 @@ async def test_no_more_than_so_many_are_outstanding(amqp_url: str, worker: FakeW
 
 async def test_a_cut_connection_loses_nothing(amqp_url: str, worker: FakeWorker) -> None:
     """Every job arrives at least once under its returned id, despite lost connections."""
-    proxy, told = Proxy(amqp_url), itertools.count(1)
+    proxy, reported = Proxy(amqp_url), itertools.count(1)
     async with proxy.running() as url, HeimdallClient(url) as client:
 
         def cutting(_: str) -> None:
-            if next(told) in (20, 60):
+            if next(reported) in (20, 60):
                 proxy.cut()
 
         ids = await client.publish_many((capture() for _ in range(100)), outstanding=8, confirmed=cutting)

@@ -93,10 +93,10 @@ def test_every_line_is_json_while_the_broker_refuses(broker: Broker) -> None:
             time.sleep(0.1)
         worker.terminate()
         assert worker.wait(PATIENCE_S) == 0
-        said = [json.loads(line) for line in worker.log_text().splitlines()]
+        output = [json.loads(line) for line in worker.log_text().splitlines()]
     finally:
         worker.close()
-    assert any("ACCESS_REFUSED" in line.get("error", "") for line in said)
+    assert any("ACCESS_REFUSED" in line.get("error", "") for line in output)
 
 
 def test_a_vhost_that_is_missing_is_named(broker: Broker) -> None:

@@ -30,7 +30,7 @@ ATTEMPTS = 3
 
 PROBLEMS = {"Redis does not take writes", "no connection to RabbitMQ"}
 CASES = ("wrong CA", "wrong host name", "plaintext server", "plaintext client")
-SAID = {
+EXPECTED = {
     ("RabbitMQ", "wrong CA"): "self-signed certificate in certificate chain",
     ("RabbitMQ", "wrong host name"): "certificate is not valid for '127.0.0.1'",
     ("RabbitMQ", "plaintext server"): "[SSL: WRONG_VERSION_NUMBER]",
@@ -131,14 +131,14 @@ async def test_an_operator_commands_workers_on_tls(secured: Secured, secure_stat
     assert [answer.ok for answer in answers.values()] == [True]
 
 
-@pytest.mark.parametrize(("server", "case"), SAID)
+@pytest.mark.parametrize(("server", "case"), EXPECTED)
 def test_a_worker_that_cannot_trust_a_server_says_why(
     refused: dict[str, ServiceProcess], case: str, server: str
 ) -> None:
     """The log names the server and what is wrong in words; at the level that operators have."""
     event = {"RabbitMQ": "broker.unavailable", "Redis": "store.down"}[server]
     errors = _wait(lambda: [entry["error"] for entry in _log(refused[case]) if entry["event"] == event])
-    assert any(SAID[server, case] in error for error in errors), errors
+    assert any(EXPECTED[server, case] in error for error in errors), errors
 
 
 @pytest.mark.parametrize("case", CASES)
@@ -152,7 +152,7 @@ def test_a_worker_that_cannot_trust_a_server_is_never_ready(refused: dict[str, S
     status, body = _get(worker, "/health/ready")
     assert (status, {problem.partition(": ")[0] for problem in body["problems"]}) == (503, PROBLEMS)
     for server in ("RabbitMQ", "Redis"):
-        assert any(SAID[server, case] in problem for problem in body["problems"])
+        assert any(EXPECTED[server, case] in problem for problem in body["problems"])
     assert not [e for e in _log(worker) if e["event"] in {"broker.connected", "store.up", "consumer.started"}]
 
 
@@ -163,13 +163,13 @@ def test_no_password_is_logged_when_a_server_is_refused(refused: dict[str, Servi
 
 
 @pytest.mark.parametrize(
-    ("case", "said"),
+    ("case", "text"),
     [("wrong CA", "certificate verify failed"), ("wrong host name", "not valid for"), ("plaintext server", "SSL")],
 )
-async def test_a_client_refuses_what_it_cannot_trust(secured: Secured, case: str, said: str) -> None:
+async def test_a_client_refuses_what_it_cannot_trust(secured: Secured, case: str, text: str) -> None:
     """`heimdall locate` and the Python client end with the reason, and without the password."""
     url = urls(secured, case)[0].replace("worker:worker", "client:client")
-    with pytest.raises(BrokerUnreachable, match=said) as caught:
+    with pytest.raises(BrokerUnreachable, match=text) as caught:
         async with asyncio.timeout(PATIENCE_S), HeimdallClient(url, connect_timeout=0.5):
             pass
     assert "client:client" not in str(caught.value)

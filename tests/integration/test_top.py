@@ -68,7 +68,7 @@ def test_without_metrics_and_management(shared_station: Station) -> None:
     assert row == ["heimdall.inference", "0", "-", "1", "-", "-"]
 
 
-def test_what_cannot_be_asked_is_said(shared_station: Station) -> None:
+def test_what_cannot_be_asked_is_reported(shared_station: Station) -> None:
     """A wrong worker URL or a missing queue is reported, the rest is shown, and the exit code is 1."""
     text = top(shared_station, "--worker", "http://127.0.0.1:9", "--queue", "heimdall.other", code=1)
     assert "http://127.0.0.1:9" in text

@@ -71,14 +71,14 @@ class Service:
     @classmethod
     def of(cls, name: str) -> "Service":
         """Read a service from docker-compose.yml and the Dockerfile."""
-        said = SERVICES[name]
+        output = SERVICES[name]
         stage = _stage(STAGES[name]) if name in STAGES else ""
-        entrypoint = said.get("entrypoint") or ENTRYPOINTS.get(name) or _instruction(stage, "ENTRYPOINT")
+        entrypoint = output.get("entrypoint") or ENTRYPOINTS.get(name) or _instruction(stage, "ENTRYPOINT")
         path = f"{PATHS.get(name, '/opt/heimdall/bin')}:/usr/sbin:/usr/bin:/sbin:/bin"
-        env = OF_IMAGE.get(name, {}) | _variables(stage) | said.get("environment", {}) | {"PATH": path}
-        test = said.get("healthcheck", {}).get("test") or ["CMD", *_instruction(stage, "CMD")]
+        env = OF_IMAGE.get(name, {}) | _variables(stage) | output.get("environment", {}) | {"PATH": path}
+        test = output.get("healthcheck", {}).get("test") or ["CMD", *_instruction(stage, "CMD")]
         health = ["sh", "-c", test[1]] if test[0] == "CMD-SHELL" else test[1:]
-        return cls(name, [*entrypoint, *said.get("command", [])], env, health)
+        return cls(name, [*entrypoint, *output.get("command", [])], env, health)
 
 
 class Room:
@@ -143,10 +143,10 @@ class Room:
     def until(self, argv: Sequence[str], wanted: str) -> str:
         """Repeat a command until its output matches a pattern."""
         deadline = time.monotonic() + START_S
-        while not re.search(wanted, said := self.ask(argv, {}).stdout):
-            assert time.monotonic() < deadline, f"{' '.join(argv)} never said {wanted!r}, but:\n{said}"
+        while not re.search(wanted, output := self.ask(argv, {}).stdout):
+            assert time.monotonic() < deadline, f"{' '.join(argv)} never said {wanted!r}, but:\n{output}"
             time.sleep(0.5)
-        return said
+        return output
 
     def _inside(self, argv: Sequence[str], env: dict[str, str], folder: str) -> list[str]:
         enter = ["nsenter", "--target", self._inhabitant, "--mount", "--net", "--uts", "--pid", "--root"]

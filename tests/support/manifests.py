@@ -55,8 +55,8 @@ def _kustomize_version() -> int:
     kubectl = shutil.which("kubectl")
     if kubectl is None:
         return 0
-    said = subprocess.run([kubectl, "version", "--client"], check=False, capture_output=True, text=True).stdout
-    found = re.search(r"Kustomize Version: v(\d+)", said)
+    output = subprocess.run([kubectl, "version", "--client"], check=False, capture_output=True, text=True).stdout
+    found = re.search(r"Kustomize Version: v(\d+)", output)
     return int(found[1]) if found else 0
 
 

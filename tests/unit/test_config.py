@@ -131,7 +131,7 @@ def test_a_database_of_redis_is_a_number_or_left_out(url):
 
 
 @pytest.mark.parametrize(
-    ("url", "said"),
+    ("url", "message"),
     [
         ("redis://h/abc", "must end in a database number"),
         ("redis://h/0/1", "must end in a database number"),
@@ -141,11 +141,11 @@ def test_a_database_of_redis_is_a_number_or_left_out(url):
         ("redis://h/0?ssl_check_hostname=true", r"its parameters \(ssl_check_hostname\)"),
     ],
 )
-def test_a_url_that_the_redis_client_cannot_use(url, said):
+def test_a_url_that_the_redis_client_cannot_use(url, message):
     """Detected at start; the client itself would fail at its first connection, or silently use database 0."""
     (error,) = refusal(redis_url=url).errors()
     assert error["loc"] == ("redis_url",)
-    assert re.search(said, error["msg"])
+    assert re.search(message, error["msg"])
 
 
 @pytest.mark.parametrize(
@@ -166,7 +166,7 @@ def test_registries_that_mlflow_knows(uri):
 
 
 @pytest.mark.parametrize(
-    ("uri", "said"),
+    ("uri", "message"),
     [
         ("", "must be http://HOST"),
         (" ", "must be http://HOST"),
@@ -180,11 +180,11 @@ def test_registries_that_mlflow_knows(uri):
         (f"postgresql+nosuch://u:{SECRET}@h/db", "is not a database URL"),
     ],
 )
-def test_a_registry_that_mlflow_does_not_know(uri, said):
+def test_a_registry_that_mlflow_does_not_know(uri, message):
     """An empty URL would create a database in the working directory; others would be retried for ever."""
     (error,) = refusal(mlflow_tracking_uri=uri).errors()
     assert error["loc"] == ("mlflow_tracking_uri",)
-    assert re.search(said, error["msg"])
+    assert re.search(message, error["msg"])
     assert SECRET not in error["msg"]
 
 
@@ -295,7 +295,7 @@ def test_what_kubernetes_says_of_a_service_is_no_port(monkeypatch):
 
 
 @pytest.mark.parametrize(
-    ("variables", "said"),
+    ("variables", "message"),
     [
         ({"REDIS_CACHE_TTL_SECONDS": "0"}, "REDIS_CACHE_TTL_SECONDS: Input should be greater"),
         ({"RABBITMQ_URL": "http://h"}, "RABBITMQ_URL: must start with amqp://"),
@@ -304,12 +304,12 @@ def test_what_kubernetes_says_of_a_service_is_no_port(monkeypatch):
         ({"HEIMDALL_PREFETCH_COUNT": "1"}, "HEIMDALL_PREFETCH_COUNT 1 is less"),
     ],
 )
-def test_a_refusal_names_the_variable_that_was_set(monkeypatch, variables, said):
+def test_a_refusal_names_the_variable_that_was_set(monkeypatch, variables, message):
     """The operator may not know the setting by another name."""
     for name, value in variables.items():
         monkeypatch.setenv(name, value)
     (explained,) = refusals(refusal())
-    assert explained.startswith(said)
+    assert explained.startswith(message)
 
 
 @pytest.mark.parametrize(("name", "value"), [("MLFLOW_MODEL_STAGE", "Staging"), ("RABBITMQ_PORT", "x")])

@@ -70,17 +70,17 @@ async def test_batches_that_cannot_finish_end_while_redis_can_be_told(tmp_path):
     """They are cancelled at the end of the grace period, before the connection to Redis is closed."""
     worker = Service(Settings(state_dir=tmp_path / "state", grace_s=5.01, http_port=0))
     worker._steps = list
-    told = []
+    reported = []
 
     async def run_batch(*_):
         try:
             await asyncio.Event().wait()
         finally:
             await asyncio.sleep(0.01)
-            told.append("batch")
+            reported.append("batch")
 
     async def close():
-        told.append("closed")
+        reported.append("closed")
 
     batcher = worker._intake._batcher
     batcher._run_batch = run_batch
@@ -88,7 +88,7 @@ async def test_batches_that_cannot_finish_end_while_redis_can_be_told(tmp_path):
     worker._store.close = close
     worker.stop()
     assert await worker.run() == 0
-    assert told == ["batch", "closed"]
+    assert reported == ["batch", "closed"]
 
 
 @pytest.mark.parametrize("draining", [False, True])

@@ -75,7 +75,7 @@ def certificate_error(message: str) -> ssl.SSLCertVerificationError:
         (IncompleteReadError(b"", 131595), False, "does this port require TLS?"),  # Alert 10, unexpected message.
     ],
 )
-def test_what_a_failure_means_is_said_after_it(*, cause: Exception, encrypted: bool, meaning: str) -> None:
+def test_what_a_failure_means_is_reported_after_it(*, cause: Exception, encrypted: bool, meaning: str) -> None:
     """Also if a library has wrapped the error."""
     wrapped = ConnectionError("connecting failed")
     wrapped.__cause__ = cause

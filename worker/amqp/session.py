@@ -119,7 +119,7 @@ class AmqpSession:
             self.idle.clear()  # Before any request: a drain that begins now must wait for what will be delivered.
             full = self._full_prefetch.is_set()
             await self._jobs.set_qos(prefetch_count=self._prefetch_count if full else 1, timeout=STEP_TIMEOUT_S)
-            consumer = await self._inbox.basic_consume(self._queue, _diverted, timeout=STEP_TIMEOUT_S)
+            consumer = await self._inbox.basic_consume(self._queue, _intercepted, timeout=STEP_TIMEOUT_S)
             assert consumer.consumer_tag is not None
             log.info("consumer.started", queue=self._queue, one_by_one=not full)
             await self._until_consumer_changes(flow)
@@ -257,7 +257,7 @@ async def open_session(
     return session
 
 
-async def _diverted(_: aiormq.abc.DeliveredMessage) -> None:
+async def _intercepted(_: aiormq.abc.DeliveredMessage) -> None:
     raise AssertionError("a delivery reached the library; the reader takes them all")
 
 

@@ -70,8 +70,8 @@ def event_bodies(outcome: Outcome) -> Iterator[tuple[str, bytes]]:
     shared = {name: document.get(name) for name in _JOB_FIELDS}
     for prediction in document["predictions"]:
         if "code" in prediction:
-            whose = {name: shared[name] for name in ("session_id", "publisher")}
-            yield events.FAILED, _event(events.FAILED, timestamp, prediction | whose)
+            origin = {name: shared[name] for name in ("session_id", "publisher")}
+            yield events.FAILED, _event(events.FAILED, timestamp, prediction | origin)
         else:
             yield events.COMPLETE, _event(events.COMPLETE, timestamp, shared | prediction)
 

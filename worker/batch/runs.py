@@ -79,12 +79,12 @@ class Run:
 
     def fill(self, rows: range) -> None:
         """Decode samples and compute their features."""
-        for handful in self._handfuls(rows):
-            items = [(row, _decode(self.samples[row])) for row in handful]
+        for group in self._groups(rows):
+            items = [(row, _decode(self.samples[row])) for row in group]
             for _, alike in groupby(items, key=_layout):
                 self._fill([(row, item) for row, item in alike if item is not None])
 
-    def _handfuls(self, rows: range) -> Iterator[range]:
+    def _groups(self, rows: range) -> Iterator[range]:
         """Group rows that are decoded before their features are computed.
 
         Small samples are grouped, because the overhead of numpy's calls exceeds the work on one of them. Large samples

@@ -24,7 +24,7 @@ TUKEY_SHARE: Final = 0.25
 """Fraction of a recording that lies in the tapers at both ends."""
 TINY: Final = 1e-30
 """Avoids division by zero."""
-_LEAST_SUMS: Final = 24
+_MIN_SUMS: Final = 24
 """Minimum number of sums over all bands; the phase slope over fewer would be coarse."""
 
 
@@ -66,7 +66,7 @@ class BandBins:
         if not sum(runs):
             raise ValueError(f"no bin of {n_fft} samples at {sample_rate_hz:g} Hz lies within the bands {list(bands)}")
         together = int(_TURNS_IN_SUM / (max_lag_s * spacing_hz)) if max_lag_s > 0 else n_fft
-        together = max(1, min(together, sum(runs) // _LEAST_SUMS))
+        together = max(1, min(together, sum(runs) // _MIN_SUMS))
         starts = np.cumsum([0, *runs[:-1]])
         first = np.concatenate(
             [start + np.arange(0, run, together) for start, run in zip(starts, runs, strict=True)]

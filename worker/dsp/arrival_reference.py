@@ -10,12 +10,12 @@ import scipy.fft
 from worker.dsp.arrival_bins import TINY, BandBins, Floats, arrival_window
 from worker.dsp.arrival_spec import ArrivalSpec
 
-_LEAST_SAMPLES: Final = 512
-_LEAST_BANDWIDTH_TIMES: Final = 40
+_MIN_SAMPLES: Final = 512
+_MIN_BANDWIDTH_TIMES: Final = 40
 _FLOOR_QUANTILE: Final = 0.15
 REFERENCES: Final = 3
 """Maximum number of receivers to try as the reference."""
-_LEAST_SHARE: Final = 0.04
+_MIN_SHARE: Final = 0.04
 """Least share of a difference's variance for either receiver; a thousand bins do not resolve less."""
 
 
@@ -36,8 +36,8 @@ class SignalToNoise:
     @classmethod
     def of(cls, spec: ArrivalSpec, n_samples: int, sample_rate_hz: float) -> "SignalToNoise":
         """Prepare for recordings of `n_samples`."""
-        resolving = int(np.ceil(_LEAST_BANDWIDTH_TIMES * sample_rate_hz / spec.bandwidth_hz))
-        size = min(scipy.fft.next_fast_len(max(_LEAST_SAMPLES, resolving)), n_samples)
+        resolving = int(np.ceil(_MIN_BANDWIDTH_TIMES * sample_rate_hz / spec.bandwidth_hz))
+        size = min(scipy.fft.next_fast_len(max(_MIN_SAMPLES, resolving)), n_samples)
         first = (n_samples - size) // 2
         bins = BandBins.of(spec.bands, size, sample_rate_hz, spec.max_lag_s)
         return cls(slice(first, first + size), arrival_window("hann", size).astype(np.float32), bins)
@@ -75,13 +75,13 @@ def own_sigma(covariance_s2: Floats, heard: npt.NDArray[np.bool_], reference: in
         reference: index of the reference.
         unknown_s: the reference's sigma if no other receiver hears the transmission, and the greatest of all.
     """
-    apart = np.diagonal(covariance_s2)
-    weight = heard / np.maximum(apart, TINY)
+    pair_variance_s2 = np.diagonal(covariance_s2)
+    weight = heard / np.maximum(pair_variance_s2, TINY)
     weight[reference] = 0.0
     if not weight.any():
         return np.full(heard.size, unknown_s)
-    shared = max(_shared(covariance_s2, weight), _LEAST_SHARE / weight.max())
-    variance = np.maximum(apart - shared, _LEAST_SHARE * apart)
+    shared = max(_shared(covariance_s2, weight), _MIN_SHARE / weight.max())
+    variance = np.maximum(pair_variance_s2 - shared, _MIN_SHARE * pair_variance_s2)
     variance[reference] = shared
     return np.asarray(np.minimum(np.sqrt(variance), unknown_s))
 

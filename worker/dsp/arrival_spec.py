@@ -7,10 +7,10 @@ Band = tuple[float, float]
 ArrivalWindow = Literal["hann", "tukey", "boxcar"]
 Weighting = Literal["none", "phat"]
 
-LEAST_SEGMENT: Final = 32
+MIN_SEGMENT: Final = 32
 """Minimum length of a segment in samples; shorter ones do not resolve any band."""
 _CYCLES: Final = 0.45
-_LEAST_BANDWIDTH_TIMES: Final = 40
+_MIN_BANDWIDTH_TIMES: Final = 40
 """Minimum product of bandwidth and duration. Below this, noise alone may be as coherent as a signal."""
 
 
@@ -48,7 +48,7 @@ class ArrivalSpec:
     def required_s(self) -> float:
         """Minimum duration of a recording, seconds."""
         width = self.bandwidth_hz
-        return max(4 * (self.max_lag_s + 1 / width), _LEAST_BANDWIDTH_TIMES / width)
+        return max(4 * (self.max_lag_s + 1 / width), _MIN_BANDWIDTH_TIMES / width)
 
     def refuse_rate(self, sample_rate_hz: float) -> str | None:
         """Why recordings with this sample rate cannot be measured, or None if they can."""
@@ -57,12 +57,12 @@ class ArrivalSpec:
                 return f"the band [{low:g}, {high:g}] Hz lies beyond ±{sample_rate_hz / 2:g} Hz, half the sample rate"
         if self.max_offset_hz > 0:
             segment = segment_length(sample_rate_hz, self.max_offset_hz)
-            least = max(LEAST_SEGMENT, int(2 * self.max_lag_s * sample_rate_hz))
-            if segment < least:
+            minimum = max(MIN_SEGMENT, int(2 * self.max_lag_s * sample_rate_hz))
+            if segment < minimum:
                 return (
-                    f"max_offset_hz {self.max_offset_hz:g} leaves segments of {segment} samples, and {least} are "
+                    f"max_offset_hz {self.max_offset_hz:g} leaves segments of {segment} samples, and {minimum} are "
                     f"needed (32, and twice max_lag_s): at {sample_rate_hz:g} Hz it may be "
-                    f"{_CYCLES * sample_rate_hz / least:.4g}"
+                    f"{_CYCLES * sample_rate_hz / minimum:.4g}"
                 )
         return None
 

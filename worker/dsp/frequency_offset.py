@@ -118,6 +118,6 @@ def take_out_rest(
     q0, q1, _ = late @ moments
     mean = p1 / max(p0, TINY)
     slope = (q1 - mean * q0) / max(p2 - mean * p1, TINY)
-    apart = delay - q0 / max(p0, TINY) - slope * (moments[:, 1] - mean)
-    turns = imaginary @ apart / max(float(late @ apart), TINY)
+    residual = delay - q0 / max(p0, TINY) - slope * (moments[:, 1] - mean)
+    turns = imaginary @ residual / max(float(late @ residual), TINY)
     imaginary -= turns[:, None] * late

@@ -50,9 +50,9 @@ CURRENT: Final = tuple(name for name in STATISTICS if not name.startswith(("entr
 SEGMENT: Final = 128
 _SEGMENTS: Final = 16
 _FLOOR_SHARE: Final = 0.3
-_LEAST_POWER: Final = 1e-30
-_LEAST_SPREAD: Final = 1e-6
-_LEAST_SHARE: Final = 1e-4
+_MIN_POWER: Final = 1e-30
+_MIN_SPREAD: Final = 1e-6
+_MIN_SHARE: Final = 1e-4
 
 
 def job_statistics(samples: npt.NDArray[np.complex64]) -> Floats:
@@ -66,17 +66,17 @@ def signal_figures(samples: npt.NDArray[np.complex64]) -> Floats:
     """Figures of each receiver, float64 (R, len(FIGURES)), from complex64 (R, N) with at least `SEGMENT` samples."""
     segments = _segments(samples)
     power = np.square(np.abs(segments))
-    mean = np.maximum(power.mean(axis=(1, 2), dtype=np.float64), _LEAST_POWER)
+    mean = np.maximum(power.mean(axis=(1, 2), dtype=np.float64), _MIN_POWER)
     fourth = np.square(power / mean[:, None, None].astype(np.float32)).mean(axis=(1, 2), dtype=np.float64)
     steps = np.abs((segments[:, :, 1:] * segments[:, :, :-1].conj()).mean(axis=(1, 2), dtype=np.complex128))
     density = np.square(np.abs(scipy.fft.fft(segments, axis=-1))).mean(axis=1, dtype=np.float64)
     lowest = np.sort(density, axis=-1)[:, : int(_FLOOR_SHARE * SEGMENT)].mean(axis=-1)
-    snr = np.maximum(density.mean(axis=-1), _LEAST_POWER) / np.maximum(lowest, _LEAST_POWER)
+    snr = np.maximum(density.mean(axis=-1), _MIN_POWER) / np.maximum(lowest, _MIN_POWER)
     entropy, centroid, bandwidth = _shape(density)
     correlation = steps / mean
     kurtosis = np.log(np.maximum(fourth, 1.0))
     level_db, snr_db = 10 * np.log10([mean, snr])
-    entropy_db, decorrelation_db = 10 * np.log10(np.maximum([entropy, 1 - correlation], _LEAST_SHARE))
+    entropy_db, decorrelation_db = 10 * np.log10(np.maximum([entropy, 1 - correlation], _MIN_SHARE))
     linear = [kurtosis, entropy, centroid, bandwidth, correlation]
     return np.stack([level_db, snr_db, *linear, entropy_db, decorrelation_db], axis=-1)
 
@@ -90,9 +90,9 @@ def _segments(samples: npt.NDArray[np.complex64]) -> npt.NDArray[np.complex64]:
 
 def _shape(density: Floats) -> tuple[Floats, Floats, Floats]:
     """Entropy, centroid and log of the rms bandwidth of spectra (R, n), each (R,)."""
-    share = density / np.maximum(density.sum(axis=-1, keepdims=True), _LEAST_POWER)
+    share = density / np.maximum(density.sum(axis=-1, keepdims=True), _MIN_POWER)
     frequency = scipy.fft.fftfreq(SEGMENT)
-    entropy = -(share * np.log(np.maximum(share, _LEAST_POWER))).sum(axis=-1) / np.log(SEGMENT)
+    entropy = -(share * np.log(np.maximum(share, _MIN_POWER))).sum(axis=-1) / np.log(SEGMENT)
     centroid = share @ frequency
     variance = share @ np.square(frequency) - np.square(centroid)
-    return entropy, centroid, 0.5 * np.log(np.maximum(variance, _LEAST_SPREAD))
+    return entropy, centroid, 0.5 * np.log(np.maximum(variance, _MIN_SPREAD))

@@ -144,8 +144,8 @@ def error_ellipses(axes: PrincipalAxes, confidences: Sequence[Sequence[float]]) 
     """
     rows = zip(axes.sigma_major_m.tolist(), axes.sigma_minor_m.tolist(), axes.azimuth_deg.tolist(), strict=True)
     return [
-        [ErrorEllipse(major * (k := _scale(p)), minor * k, azimuth, float(p)) for p in asked]
-        for (major, minor, azimuth), asked in zip(rows, confidences, strict=True)
+        [ErrorEllipse(major * (k := _scale(p)), minor * k, azimuth, float(p)) for p in requested]
+        for (major, minor, azimuth), requested in zip(rows, confidences, strict=True)
     ]
 
 

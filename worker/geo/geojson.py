@@ -117,13 +117,13 @@ def _collection(
     """One document from serialised parts: position and box of the fix; geometry, box and figures of each ellipse."""
     name = orjson.dumps(f"{identity.job_id}/{identity.sample}")[:-1]
     texts = (identity.job_id, identity.session_id, identity.capture_time, identity.model_version)
-    whose = [orjson.dumps(text) for text in texts]
+    properties = [orjson.dumps(text) for text in texts]
     features = []
     for geometry, box, figures in shapes:
         major, minor, azimuth, confidence = figures.split(b",")
         feature_id = b'%b/ellipse-%b"' % (name, _percent(confidence))
-        features.append(_ELLIPSE % (feature_id, box, geometry, *whose, confidence, major, minor, azimuth))
-    features.append(_FIX % (name + b'/fix"', point, *whose))
+        features.append(_ELLIPSE % (feature_id, box, geometry, *properties, confidence, major, minor, azimuth))
+    features.append(_FIX % (name + b'/fix"', point, *properties))
     return _COLLECTION % (bbox, b",".join(features))
 
 

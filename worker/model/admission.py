@@ -20,8 +20,8 @@ from worker.model.seating import slot_rows
 RATE_TOLERANCE: Final = 1e-3
 SLOT_TOLERANCE_M: Final = 200.0
 AREA_TOLERANCE_M: Final = 500_000.0
-_MOST_APPROVED: Final = 4096
-_MOST_APPROVED_TOGETHER: Final = 256
+_MAX_APPROVED: Final = 4096
+_MAX_APPROVED_TOGETHER: Final = 256
 """Each combination keeps up to 64 receivers of its own in memory, 1 KB each."""
 
 
@@ -95,9 +95,9 @@ class Admission:
     def _check_receivers(self, recording: Recording) -> None:
         if recording.receivers and recording.receivers in self._approved_together:
             return
-        least = self._contract.receivers.min_present
-        if recording.channels < least:
-            raise ReceiverMismatch(f"the model needs at least {least} receivers, the job has {recording.channels}")
+        minimum = self._contract.receivers.min_present
+        if recording.channels < minimum:
+            raise ReceiverMismatch(f"the model needs at least {minimum} receivers, the job has {recording.channels}")
         if not recording.receivers:
             if self._contract.needs_positions:
                 raise ReceiverMismatch("the model needs the receivers: list them in heimdall:receivers")
@@ -110,9 +110,9 @@ class Admission:
 
     def _approve(self, receivers: tuple[Receiver, ...]) -> None:
         """Cache valid receivers, because the same ones come with every job and geodesics are slow."""
-        if len(self._approved) >= _MOST_APPROVED:
+        if len(self._approved) >= _MAX_APPROVED:
             self._approved.clear()
-        if len(self._approved_together) >= _MOST_APPROVED_TOGETHER:
+        if len(self._approved_together) >= _MAX_APPROVED_TOGETHER:
             self._approved_together.clear()
         self._approved.update(receivers)
         self._approved_together.add(receivers)

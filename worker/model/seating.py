@@ -62,7 +62,7 @@ class Seating:
         self._contract = contract
         self._needs_signals = contract.needs_signals
         self._rows = slot_rows(contract)
-        self._seat_all = lru_cache(maxsize=256)(partial(self._seat, powers=_unasked, silent=None))
+        self._seat_all = lru_cache(maxsize=256)(partial(self._seat, powers=_never_needed, silent=None))
         """Cached seats of jobs whose receivers all have a row: in a fixed network, every job has the same."""
 
     def seat(
@@ -151,7 +151,7 @@ def slot_rows(contract: ModelContract) -> dict[str, int]:
     return {slot.id: row for row, slot in enumerate(receivers.slots)} if isinstance(receivers, Slots) else {}
 
 
-def _unasked() -> NDArray[np.float64]:
+def _never_needed() -> NDArray[np.float64]:
     raise AssertionError("powers decide only where there are more receivers than seats")
 
 

@@ -57,7 +57,7 @@ class OnnxSession:
     """
 
     def __init__(self, path: Path, options: SessionOptions) -> None:
-        asked = _available(options)
+        requested = _available(options)
         settings = ort.SessionOptions()
         settings.intra_op_num_threads = options.intra_op_threads
         settings.inter_op_num_threads = 1
@@ -65,7 +65,7 @@ class OnnxSession:
         # Spinning threads would occupy the core that decodes the next batch.
         settings.add_session_config_entry("session.intra_op.allow_spinning", "0")
         try:
-            self._session = ort.InferenceSession(str(path), settings, providers=asked)
+            self._session = ort.InferenceSession(str(path), settings, providers=requested)
         except Exception as error:
             raise ModelRejected(f"onnxruntime cannot load the model: {_brief(error)}") from error
         self.providers: tuple[str, ...] = tuple(self._session.get_providers())
@@ -122,10 +122,10 @@ def _available(options: SessionOptions) -> list[str]:
     missing = [name for name in options.providers if name not in known]
     if missing and not options.fallback:
         raise ModelRejected(f"this onnxruntime has no {sorted(missing)}; it has {known}")
-    asked = [name for name in options.providers if name in known]
-    if _CUDA in asked:
+    requested = [name for name in options.providers if name in known]
+    if _CUDA in requested:
         ort.preload_dlls()
-    return asked
+    return requested
 
 
 def _tensor(node: ort.NodeArg) -> Tensor:

@@ -59,7 +59,7 @@ class RegistryProcess:
         self._child: subprocess.Popen[bytes] | None = None
         self._words: IO[bytes] | None = None
         self._closed = False
-        self._asked_at = 0.0
+        self._requested_at = 0.0
         self._last = LastView(kept)
 
     def view(self) -> RegistryView:
@@ -120,7 +120,7 @@ class RegistryProcess:
     def _rest(self) -> None:
         """Kill a child that has been idle for `REST_S`."""
         with self._one_at_a_time:
-            if self._child is not None and time.monotonic() - self._asked_at > REST_S:
+            if self._child is not None and time.monotonic() - self._requested_at > REST_S:
                 self._child.kill()
                 _bury(self._child)
                 self._child = None
@@ -133,7 +133,7 @@ class RegistryProcess:
                 answer = self._converse({"call": call, "arguments": arguments}, limit_s)
             except OSError as error:  # Such as too many open files.
                 raise Unavailable(f"the process that queries the registry cannot be started: {error}") from error
-            self._asked_at = time.monotonic()
+            self._requested_at = time.monotonic()
         if "rejected" in answer:
             raise ModelRejected(answer["rejected"])
         if "unavailable" in answer:

@@ -23,7 +23,7 @@ STAMP_S: Final = 2.0
 _SQLITE: Final = "sqlite:///"
 _HEADER: Final = 100
 """Size of the headers of an SQLite database and of its log's index, bytes. Both have a counter of transactions."""
-_MOST_VERSIONS: Final = 1000
+_MAX_VERSIONS: Final = 1000
 
 
 def registry_stamp(tracking_uri: str, name: str) -> str | None:
@@ -86,7 +86,7 @@ def _of_file(link: Path) -> str | None:
 async def _of_server(address: str, name: str) -> str | None:
     queries: tuple[tuple[str, dict[str, str]], ...] = (
         ("registered-models/get", {"name": name}),
-        ("model-versions/search", {"filter": f"name='{name}'", "max_results": str(_MOST_VERSIONS)}),
+        ("model-versions/search", {"filter": f"name='{name}'", "max_results": str(_MAX_VERSIONS)}),
     )
     found = hashlib.sha256()
     try:

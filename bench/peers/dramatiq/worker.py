@@ -64,9 +64,9 @@ def locate(job_id: str, sigmf: str, body: bytes) -> None:
         mine.recipe = Recipe(settings.model, settings.threads)
     [answer] = mine.recipe.locate([RawJob(job_id, sigmf, body)])
     [result] = store_now(client, [(job_id, answer.result)])
-    asked = reply_to.pop(job_id)
-    about = pika.BasicProperties(content_type=JSON, correlation_id=asked.correlation_id)
-    broker.channel.basic_publish("", asked.reply_to, result, about)
+    requester = reply_to.pop(job_id)
+    about = pika.BasicProperties(content_type=JSON, correlation_id=requester.correlation_id)
+    broker.channel.basic_publish("", requester.reply_to, result, about)
     broker.channel.basic_publish(settings.events_exchange, EVENT_KEY, answer.event, pika.BasicProperties(JSON))
 
 

@@ -28,7 +28,7 @@ app = FastStream(broker, logger=None)
 events = RabbitExchange(settings.events_exchange, declare=False)
 
 
-class Asked(NamedTuple):
+class Request(NamedTuple):
     """A job with the address of its reply."""
 
     job: RawJob
@@ -36,22 +36,22 @@ class Asked(NamedTuple):
     correlation_id: str
 
 
-async def read_job(message: Any) -> Asked:
+async def read_job(message: Any) -> Request:
     """Decode a delivery."""
     job = RawJob(message.message_id, str(message.headers["sigmf"]), message.body)
-    return Asked(job, message.reply_to, message.correlation_id)
+    return Request(job, message.reply_to, message.correlation_id)
 
 
 @broker.subscriber(
     RabbitQueue(settings.queue, declare=False), decoder=read_job, ack_policy=AckPolicy.NACK_ON_ERROR, no_reply=True
 )
-async def locate(asked: Asked) -> None:
+async def locate(request: Request) -> None:
     """Store the result, and publish reply and event. FastStream acknowledges afterwards."""
-    answer = recipe.locate([asked.job])[0]
-    result = (await store(client, [(asked.job.job_id, answer.result)]))[0]
+    answer = recipe.locate([request.job])[0]
+    result = (await store(client, [(request.job.job_id, answer.result)]))[0]
     options = {"mandatory": False, "content_type": JSON}
     await asyncio.gather(
-        broker.publish(result, queue=asked.reply_to, correlation_id=asked.correlation_id, **options),
+        broker.publish(result, queue=request.reply_to, correlation_id=request.correlation_id, **options),
         broker.publish(answer.event, exchange=events, routing_key=EVENT_KEY, **options),
     )
 

@@ -41,30 +41,30 @@ def main(argv: Sequence[str] | None = None) -> int:
     parser.add_argument("--steps", nargs="+", choices=STEPS, default=STEPS, help="steps to run; default: all of a row")
     parser.add_argument("--pytest-args", default="", help="run pytest with these arguments instead of `make test`")
     parser.add_argument("--again", action="store_true", help="repeat steps that already succeeded on this commit")
-    asked = parser.parse_args(argv)
-    return run_command(lambda: _run(chosen(asked.rows), asked))
+    arguments = parser.parse_args(argv)
+    return run_command(lambda: _run(chosen(arguments.rows), arguments))
 
 
-def _run(rows: Sequence[Row], asked: argparse.Namespace) -> int:
+def _run(rows: Sequence[Row], arguments: argparse.Namespace) -> int:
     if os.geteuid() != 0:
         raise LocalStackError("creating and entering the root directories needs root: run this as root")
     if roots.uncommitted(ROOT):
         print("uncommitted changes are not tested", file=sys.stderr)
-    results = [_row(row, asked) for row in rows]
+    results = [_row(row, arguments) for row in rows]
     print(table(results))
     return 0 if all(result.passed for result in results) else 1
 
 
-def _row(row: Row, asked: argparse.Namespace) -> RowResult:
+def _row(row: Row, arguments: argparse.Namespace) -> RowResult:
     root = roots.make(row.suite)
     roots.configure(root)
     commit = roots.copy_tree(ROOT, root)
-    result = _kept(row, commit, asked.pytest_args)
-    for step in steps(row, asked.pytest_args):
+    result = _kept(row, commit, arguments.pytest_args)
+    for step in steps(row, arguments.pytest_args):
         before = result.step.get(step.name)
-        if step.name not in asked.steps:
+        if step.name not in arguments.steps:
             continue
-        if before is not None and before.code == 0 and not asked.again:
+        if before is not None and before.code == 0 and not arguments.again:
             print(f"{row.name}: {step.name}: already succeeded on this commit", flush=True)
             continue
         result = result.having(_step(row, root, step))
@@ -101,12 +101,12 @@ def _versions(row: Row, root: Path) -> dict[str, str]:
         "store": f"{row.store_program} --version",
         "Python": ".venv/bin/python --version",
     }
-    found = {name: version_in(_said(row, root, name, command)) for name, command in commands.items()}
+    found = {name: version_in(_output(row, root, name, command)) for name, command in commands.items()}
     kind = "Valkey" if "valkey" in row.store_program else "Redis"
     return found | {"store": f"{kind} {found['store']}"}
 
 
-def _said(row: Row, root: Path, name: str, command: str) -> str:
+def _output(row: Row, root: Path, name: str, command: str) -> str:
     log = _KEPT / row.name / f"version-{name}.log"
     inside.run(root, f"/{roots.TREE}", command, row.env, log=log, limit_s=_VERSION_LIMIT_S)
     return log.read_text(encoding="utf-8", errors="replace")

@@ -79,9 +79,9 @@ def step_result(name: str, code: int | None, seconds: float, report: Path | None
     return StepResult(name, code, seconds, passed, failed, skipped)
 
 
-def version_in(said: str) -> str:
+def version_in(output: str) -> str:
     """Find a version number in a program's output; `?` if there is none."""
-    found = re.search(r"\d+\.\d+(?:\.\d+)?", said)
+    found = re.search(r"\d+\.\d+(?:\.\d+)?", output)
     return found[0] if found else "?"
 
 

@@ -57,8 +57,8 @@ def configure(root: Path) -> None:
         if source.is_file():
             inside = source if source.is_relative_to("/etc") else Path("/root") / source.relative_to(home)
             _copy(source, root / inside.relative_to("/"))
-    said = debian.run(["apt-config", "dump"], timeout_s=_GIT_TIMEOUT_S)
-    lines = [line for line in said.splitlines() if _APT_REACHES.fullmatch(line)]
+    output = debian.run(["apt-config", "dump"], timeout_s=_GIT_TIMEOUT_S)
+    lines = [line for line in output.splitlines() if _APT_REACHES.fullmatch(line)]
     (root / "etc/apt/apt.conf.d/90machine").write_text("\n".join([*lines, ""]))
 
 

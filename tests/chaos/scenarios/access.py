@@ -23,12 +23,12 @@ class Case:
     """A URL that must not work.
 
     Attributes:
-        says: the log must contain one of these.
+        phrases: the log must contain one of these.
     """
 
     name: str
     url: str
-    says: tuple[str, ...]
+    phrases: tuple[str, ...]
 
 
 def wrong_access(world: World) -> None:
@@ -60,12 +60,12 @@ def wrong_access(world: World) -> None:
 def _check(world: World, case: Case, worker: Worker) -> None:
     wait_for(lambda: len(worker.events("broker.unavailable")) >= _TRIED, _LIVE_S, 0.5)
     ever = any(worker.events("broker.connected")) or worker.ready()
-    said = [str(line["error"]) for line in worker.events("broker.unavailable")]
-    clear = len(said) >= _TRIED and all(any(word in text for word in case.says) for text in said)
+    output = [str(line["error"]) for line in worker.events("broker.unavailable")]
+    clear = len(output) >= _TRIED and all(any(word in text for word in case.phrases) for text in output)
     world.check(f"{case.name}: ready", not ever, "yes" if ever else "never", "never")
-    world.check(f"{case.name}: says", clear, said[0][:160] if said else "nothing", " or ".join(case.says))
-    told = PASSWORD in worker.process.log_text()
-    world.check(f"{case.name}: password in its log", not told, "yes" if told else "no", "no")
+    world.check(f"{case.name}: says", clear, output[0][:160] if output else "nothing", " or ".join(case.phrases))
+    reported = PASSWORD in worker.process.log_text()
+    world.check(f"{case.name}: password in its log", not reported, "yes" if reported else "no", "no")
 
 
 @contextmanager

@@ -144,13 +144,13 @@ def deleted_queue(world: World) -> None:
             world.within("it takes jobs again", worker.ready, CONSUMING_S + 10.0)
         moved = broker_side.reroute(world.amqp_url)
         record = journal.read(*world.journals)
-        world.apart = {job for job, at in record.published.items() if at < frozen_at}
+        world.excluded = {job for job, at in record.published.items() if at < frozen_at}
     gathering.until_recorded(world.journals)
-    world.apart -= world.replies().keys()  # Without their queue, jobs that are stored but not answered stay so.
+    world.excluded -= world.replies().keys()  # Without their queue, jobs that are stored but not answered stay so.
     world.settle()
-    most = waiting + PREFETCH
-    gone = len(world.apart)
-    world.check("jobs gone with the queue", 0 < gone <= most, gone, f"≤ {waiting} waiting + {PREFETCH} held")
+    limit = waiting + PREFETCH
+    gone = len(world.excluded)
+    world.check("jobs gone with the queue", 0 < gone <= limit, gone, f"≤ {waiting} waiting + {PREFETCH} held")
     world.check("jobs that landed in heimdall.unrouted meanwhile", len(moved) > 0, len(moved), "> 0, published again")
 
 

@@ -77,7 +77,7 @@ def _lone_job(world: World, worker: Worker, point: Point, armed: Path) -> None:
     """Kill the worker at a point during a single job, restart it, and compare inferences and replies with `ROWS`."""
     before, deaths = world.inferred(), len(worker.codes)
     injection.arm(armed, point)
-    with world.load(most=1, jobs=1):
+    with world.load(limit=1, jobs=1):
         died = wait_for(lambda: len(worker.codes) > deaths, 30.0)
         armed.unlink(missing_ok=True)
         wait_for(worker.ready, READY_S)

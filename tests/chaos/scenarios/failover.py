@@ -66,11 +66,14 @@ def evicting_store(world: World) -> None:
     with redis_server({"maxmemory": "512mb", "maxmemory-policy": "allkeys-lru"}) as server:
         world.redis_url = server.url
         (worker,) = world.fleet(1, wait=False)
-        told = wait_for(
+        reported = wait_for(
             lambda: any("maxmemory-policy" in str(e.get("error")) for e in worker.events("store.down")), 60.0
         )
         world.check(
-            "it says which policy is needed", told is not None, "yes" if told is not None else "no", "noeviction"
+            "it says which policy is needed",
+            reported is not None,
+            "yes" if reported is not None else "no",
+            "noeviction",
         )
         world.check("and takes no jobs", not worker.ready(), worker.page("/health/ready")[1], "not ready")
         _do(server.url, "CONFIG", "SET", "maxmemory-policy", "noeviction")

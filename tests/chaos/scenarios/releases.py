@@ -28,13 +28,13 @@ def two_releases(world: World) -> None:
     (old,) = world.fleet(1, argv=("env", f"--chdir={source}", f"PYTHONPATH={paths}", *WORKER))
     (new,) = world.fleet(1)
     jobs = world.scale.jobs
-    with world.load(prefix="same", most=jobs):
+    with world.load(prefix="same", limit=jobs):
         pass
     settled = [int(worker.metric("heimdall_jobs_total")) for worker in (old, new)]
     for times, (paused, answering) in enumerate([(old, new), (new, old)], start=2):
         broker_side.command(world.amqp_url, "pause", to=paused.instance)
         broker_side.command(world.amqp_url, "resume", to=answering.instance)
-        with world.load(prefix="same", most=jobs):
+        with world.load(prefix="same", limit=jobs):
             world.within("all repeats are answered", partial(_has_replies, world, times * jobs), PATIENCE_S)
     verdict = world.settle()
     world.check("jobs computed by the old and the new", min(settled) > 0, settled, "both > 0")

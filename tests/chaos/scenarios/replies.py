@@ -33,7 +33,7 @@ def _requester_leaves(world: World, worker: Worker, jobs: int) -> None:
     """Publish jobs with direct reply-to, and close the requester's connection before they are computed."""
     paused = broker_side.command(world.amqp_url, "pause", to=worker.instance)
     world.check("the command pause", paused.get("ok") is True, paused.get("detail"), "obeyed")
-    with world.load(direct=True, most=jobs, jobs=jobs, until_answered=False) as requester:
+    with world.load(direct=True, limit=jobs, jobs=jobs, until_answered=False) as requester:
         wait_for((world.journals[-1] / journal.DONE).exists, 60.0)
         requester.kill()
     broker_side.command(world.amqp_url, "resume", to=worker.instance)

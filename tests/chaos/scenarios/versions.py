@@ -64,8 +64,8 @@ def changed_artifact(world: World) -> None:
         with world.disturbance():
             _refused(world, "a reload to a version whose file changed")
             (second,) = world.fleet(1, wait=False)
-            told = wait_for(lambda: any(second.events("model.swap_failed")), _READY_S)
-            world.check("a start with it says why", told is not None, _said(second), "its digest")
+            reported = wait_for(lambda: any(second.events("model.swap_failed")), _READY_S)
+            world.check("a start with it says why", reported is not None, _message(second), "its digest")
             world.check("and serves the one before, or nothing", "2" not in _serving(second), _serving(second), "not 2")
             world.answers(20)
         _promote(world, "1")
@@ -80,8 +80,10 @@ def kept_disk_full(world: World) -> None:
     with world.load():
         world.answers(50)
     world.settle()
-    told = worker.events("model.not_kept") + worker.events("model.swap_failed")
-    world.check("it says that nothing is kept", bool(told), told[0].get("error", "") if told else "nothing", "yes")
+    reported = worker.events("model.not_kept") + worker.events("model.swap_failed")
+    world.check(
+        "it says that nothing is kept", bool(reported), reported[0].get("error", "") if reported else "nothing", "yes"
+    )
 
 
 def deadly_proofs(world: World) -> None:
@@ -141,7 +143,7 @@ def _promote(world: World, version: str) -> None:
     client.set_registered_model_alias("heimdall", "production", version)
 
 
-def _said(worker: Worker) -> str:
+def _message(worker: Worker) -> str:
     events = worker.events("model.swap_failed")
     return str(events[-1].get("error")) if events else "nothing"
 

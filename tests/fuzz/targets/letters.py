@@ -24,7 +24,7 @@ from worker.commands.dead.replay import ReplayOptions, unwritable
 from worker.commands.dead.selection import Selection
 from worker.commands.dead.view import show_letter, show_list
 
-_SAID: Final = tuple(
+_HEADER_NAMES: Final = tuple(
     f"heimdall-{name}".encode()
     for name in (
         "job-id",
@@ -75,9 +75,9 @@ def _check_shown(letter: Letter) -> None:
 
 def valid(rng: Random) -> bytes:
     """Generate a letter of the worker or the broker."""
-    said = [(name, wire.long_text(b"2026-01-01T00:00:00Z")) for name in _SAID if rng.random() < 0.8]
+    stated = [(name, wire.long_text(b"2026-01-01T00:00:00Z")) for name in _HEADER_NAMES if rng.random() < 0.8]
     death = [(name, wire.long_text(b"expired")) for name in _DEATH]
-    own = said if rng.random() < 0.7 else [(b"x-death", wire.array([b"F" + wire.table(death)]))]
+    own = stated if rng.random() < 0.7 else [(b"x-death", wire.array([b"F" + wire.table(death)]))]
     return wire.content(amqp.properties(rng, [*own, *amqp.headers(rng)]))
 
 
@@ -91,7 +91,7 @@ def make(rng: Random) -> bytes:
         case 2:
             return amqp.make(rng)
         case _:
-            names = (*_SAID, b"sigmf", b"claim", b"session_id", b"x-death")
+            names = (*_HEADER_NAMES, b"sigmf", b"claim", b"session_id", b"x-death")
             odd = [(rng.choice(names), wire.value(rng)) for _ in range(rng.randrange(1, 5))]
             death = [(name, wire.value(rng)) for name in _DEATH if rng.random() < 0.5]
             forged = [(b"x-death", wire.array([b"F" + wire.table(death)]))] if rng.random() < 0.5 else []

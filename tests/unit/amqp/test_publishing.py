@@ -58,7 +58,7 @@ async def test_messages_arrive_in_order_with_their_properties(channel, way):
     assert {message.content_type for message in messages} == {"application/json"}
 
 
-async def test_what_no_queue_takes_is_told_apart(channel, way):
+async def test_what_no_queue_takes_is_distinguished(channel, way):
     """A returned message does not affect the others, nor later batches."""
     queue = await channel.declare_queue(exclusive=True)
     nobody = to(f"nobody-{uuid4().hex}")
@@ -72,7 +72,7 @@ async def test_what_no_queue_takes_is_told_apart(channel, way):
     assert await bodies(queue, 3) == [b"1", b"2", b"3"]
 
 
-async def test_what_a_full_queue_refuses_is_told_apart(channel, way):
+async def test_what_a_full_queue_refuses_is_distinguished(channel, way):
     """A queue that rejects publishes refuses only the messages beyond its length."""
     full = {"x-max-length": 2, "x-overflow": "reject-publish"}
     queue = await channel.declare_queue(exclusive=True, arguments=full)

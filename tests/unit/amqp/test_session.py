@@ -66,17 +66,17 @@ async def test_a_silent_broker_is_named_as_such():
 
 async def test_a_drain_waits_for_a_consumer_that_is_about_to_start():
     """Its jobs arrive a moment later. A drain that saw nothing held would leave them to be delivered again."""
-    asked = asyncio.Event()
+    requested = asyncio.Event()
 
     async def set_qos(**_):
-        asked.set()
+        requested.set()
         await asyncio.Event().wait()
 
     starting = AmqpSession(SilentConnection(), SilentConnection(), ReplyNodes(SilentConnection), 0.01)
     starting.consumer.reader = SimpleNamespace(intercept=lambda *_: None)
     starting._inbox, starting._jobs = SimpleNamespace(number=1), SimpleNamespace(set_qos=set_qos)
     consuming = asyncio.ensure_future(starting.consume(Flow(), lambda _: None))
-    await asked.wait()
+    await requested.wait()
     assert not starting.idle.is_set()
     consuming.cancel()
 

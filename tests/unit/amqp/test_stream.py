@@ -125,7 +125,7 @@ def test_a_broker_of_another_protocol_is_left_to_the_library():
     assert read(b"AMQP\x00\x01\x00\x00") == ([], b"AMQP\x00\x01\x00\x00")
 
 
-def test_content_of_a_method_that_was_not_asked_for_passes():
+def test_content_of_a_method_that_was_not_requested_passes():
     """A returned message on the same channel has header and body, too, and belongs to the library."""
     returned = content(pamqp.commands.Basic.Return(312, "NO_ROUTE", "", "q"), b"body", 9)
     assert read(b"".join(returned)) == ([], b"".join(returned))

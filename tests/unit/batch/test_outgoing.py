@@ -105,7 +105,7 @@ def test_errors_die_once_unless_the_broker_is_not_sure(error, fresh, redelivered
 @pytest.mark.parametrize(
     ("fresh", "redelivered", "count"), [(True, False, 1), (False, False, 0), (False, True, 1), (True, True, 1)]
 )
-def test_events_are_told_once_unless_the_broker_is_not_sure(fresh, redelivered, count):
+def test_events_are_reported_once_unless_the_broker_is_not_sure(fresh, redelivered, count):
     """A repeated job has no new event; a redelivered one may have."""
     job = job_of(outcome=RESULT if fresh else stored(RESULT), redelivered=redelivered)
     publications = event_publications(job)

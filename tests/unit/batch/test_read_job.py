@@ -106,9 +106,9 @@ def test_the_content_type_is_one_of_two(content_type):
 )
 def test_the_content_type_may_say_that_json_is_utf_8(content_type):
     """Many HTTP libraries add it; the job has the same digest."""
-    said, plain = read(Message(content_type=content_type)), read(Message(content_type="application/json"))
-    assert said.content_type == plain.content_type == "application/json"
-    assert "content_type" not in (said.problem.detail if said.problem else "")
+    stated, plain = read(Message(content_type=content_type)), read(Message(content_type="application/json"))
+    assert stated.content_type == plain.content_type == "application/json"
+    assert "content_type" not in (stated.problem.detail if stated.problem else "")
 
 
 def test_long_texts_of_a_publisher_are_cut():

@@ -238,7 +238,7 @@ def test_one_bad_sample_does_not_harm_its_neighbour(version):
     assert (second.code, second.sample, second.job_id) == (ErrorCode.NON_FINITE_IQ, 1, "job-1")
 
 
-def test_the_first_error_fails_the_job_that_asked_for_that(version):
+def test_the_first_error_fails_the_job_that_requested_that(version):
     """continue_on_error false: one bad sample is the answer to all."""
     job = located(version, half_broken(headers={"continue_on_error": False}))[0]
     problem = Problem.model_validate_json(job.outcome.body)

@@ -6,15 +6,15 @@ from bench.__main__ import _options, _parser
 from bench.options import FULL, QUICK, Options
 
 
-def asked(*words: str) -> Options:
+def arguments(*words: str) -> Options:
     """Parse a command line."""
     return _options(_parser().parse_args(words))
 
 
 def test_full_and_quick() -> None:
     """The default is everything; the quick form is shorter and has no peers."""
-    assert asked() == FULL
-    assert asked("--quick") == QUICK
+    assert arguments() == FULL
+    assert arguments("--quick") == QUICK
     assert QUICK.drain_s < FULL.drain_s
     assert FULL.peers
     assert not QUICK.peers
@@ -22,7 +22,7 @@ def test_full_and_quick() -> None:
 
 def test_parts_of_it() -> None:
     """Workloads, subjects, parts and repeats can be selected; the others keep their defaults."""
-    options = asked("--workloads", "tiny,heavy", "--subjects", "heimdall", "--parts", "drain", "--repeats", "7")
+    options = arguments("--workloads", "tiny,heavy", "--subjects", "heimdall", "--parts", "drain", "--repeats", "7")
     assert (options.workloads, options.subjects, options.parts, options.repeats) == (
         ("tiny", "heavy"),
         ("heimdall",),
@@ -34,13 +34,13 @@ def test_parts_of_it() -> None:
 
 def test_peers_in_either_form() -> None:
     """Peers can be included and excluded in both forms."""
-    assert asked("--quick", "--with-peers").peers
-    assert not asked("--without-peers").peers
+    assert arguments("--quick", "--with-peers").peers
+    assert not arguments("--without-peers").peers
 
 
 @pytest.mark.parametrize("words", [["--workloads", "huge"], ["--parts", "everything"], ["--workloads", ","]])
 def test_unknown_names_are_refused(words: list[str], capsys: pytest.CaptureFixture[str]) -> None:
     """The message lists the known names."""
     with pytest.raises(SystemExit):
-        asked(*words)
+        arguments(*words)
     assert "known are" in capsys.readouterr().err

@@ -81,10 +81,10 @@ def test_processes_are_told_what_the_run_is(peer: Peer, settings: RunSettings, m
         with monkeypatch.context() as patch:
             for name, value in variables.items():
                 patch.setenv(name, value)
-            told = RunSettings.from_environment()
-        assert (told.amqp_url, told.redis_url, told.queue) == ("amqp://broker/", "redis://store/0", "jobs")
-        assert (told.max_batch, told.window_ms, told.threads, told.prefetch) == (16, 2.5, 2, 64)
-        assert told.model == settings.model
+            reported = RunSettings.from_environment()
+        assert (reported.amqp_url, reported.redis_url, reported.queue) == ("amqp://broker/", "redis://store/0", "jobs")
+        assert (reported.max_batch, reported.window_ms, reported.threads, reported.prefetch) == (16, 2.5, 2, 64)
+        assert reported.model == settings.model
 
 
 @pytest.mark.parametrize("peer", SERVING, ids=lambda peer: peer.name)

@@ -44,9 +44,9 @@ def test_a_failed_worker_holds_no_target() -> None:
 
 def test_targets_are_judged_on_their_own_side() -> None:
     """There are lower and upper bounds, which are inclusive."""
-    most, least = Target("tiny", "x", most=1.0), Target("tiny", "x", least=2.0)
-    assert [most.judge(value) for value in (0.9, 1.0, 1.01, None)] == [True, True, False, None]
-    assert [least.judge(value) for value in (1.99, 2.0, 3.0, None)] == [False, True, True, None]
+    upper, lower = Target("tiny", "x", maximum=1.0), Target("tiny", "x", minimum=2.0)
+    assert [upper.judge(value) for value in (0.9, 1.0, 1.01, None)] == [True, True, False, None]
+    assert [lower.judge(value) for value in (1.99, 2.0, 3.0, None)] == [False, True, True, None]
 
 
 def test_every_target_names_a_ratio_that_is_computed() -> None:

@@ -94,7 +94,7 @@ def test_stored_and_not_answered() -> None:
     assert judge(evidence("a", "b", **found)).unanswered == ("a",)
     assert not judge(evidence("a", "b", **found)).clean
     assert judge(evidence("a", "b", **found, replies_lost=True)).clean
-    assert judge(evidence("a", "b", **found, apart=frozenset("a"))).clean
+    assert judge(evidence("a", "b", **found, excluded=frozenset("a"))).clean
 
 
 def test_events_that_never_came() -> None:
@@ -128,15 +128,15 @@ def test_what_is_left_is_not_clean() -> None:
 def test_lost_is_exact(jobs: set[str], data: st.DataObject) -> None:
     """Whatever is found where, exactly the confirmed jobs found nowhere are lost."""
     some = st.sets(st.sampled_from(sorted(jobs))) if jobs else st.just(set())
-    stored, replied, dead, apart = (data.draw(some) for _ in range(4))
+    stored, replied, dead, excluded = (data.draw(some) for _ in range(4))
     found = evidence(
         *jobs,
         stored=dict.fromkeys(stored, RESULT),
         replies={job: [RESULT] for job in replied},
         dead=[(job, "internal") for job in dead],
-        apart=frozenset(apart),
+        excluded=frozenset(excluded),
     )
-    assert set(judge(found).lost) == jobs - stored - replied - dead - apart
+    assert set(judge(found).lost) == jobs - stored - replied - dead - excluded
 
 
 def test_recovery_is_the_longest_wait() -> None:

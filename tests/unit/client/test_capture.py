@@ -62,7 +62,7 @@ def test_resampling_keeps_windows_within_the_capture() -> None:
     assert resampled.length == 50
 
 
-def test_confidence_arrives_as_it_was_asked_for() -> None:
+def test_confidence_arrives_as_it_was_requested() -> None:
     """AMQP floats would have 32 bits only, so confidences are sent as decimals."""
     job = make_job(capture(), user_id=None, confidence=[0.9, 0.95, 1e-6])
     assert JobHeaders.model_validate(dict(job.headers)).confidences == (0.9, 0.95, 1e-6)
@@ -101,7 +101,7 @@ def test_repeat_is_the_same_message() -> None:
     assert orjson.loads(str((first.headers or {})["sigmf"]))["global"]["core:datatype"] == "cf32_le"
 
 
-def test_a_compact_answer_is_asked_for_by_a_header() -> None:
+def test_a_compact_answer_is_requested_by_a_header() -> None:
     """And by none where the whole one is wanted, which workers before it know."""
     compact, full = (make_job(capture(), user_id=None, compact=compact) for compact in (True, False))
     assert (compact.headers["answer"], "answer" in full.headers) == ("compact", False)

@@ -85,7 +85,7 @@ def test_spaces_around_a_variable_are_ignored() -> None:
     assert "Redis at redis://127.0.0.1:9/0: " in done.stderr
 
 
-def test_what_is_ignored_is_said(folder: Path) -> None:
+def test_what_is_ignored_is_reported(folder: Path) -> None:
     """Notes on the table of receivers come before any later error."""
     (folder / "rx.csv").write_text("name,lat,lon,Altitude (ft)\na,45,7,3000\n")
     ran = CliRunner().invoke(

@@ -105,7 +105,7 @@ def test_the_annotated_part_is_located(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(
-    ("annotations", "said"),
+    ("annotations", "message"),
     [
         ([], "no annotation with heimdall:truth; give it one such as"),
         ([truth(), truth(GENOA)], "2 different labels"),
@@ -113,12 +113,12 @@ def test_the_annotated_part_is_located(tmp_path: Path) -> None:
         ([truth({"type": "Polygon", "coordinates": []})], "heimdall:truth"),
     ],
 )
-def test_a_bad_label_is_named(tmp_path: Path, annotations: list[dict[str, Any]], said: str) -> None:
+def test_a_bad_label_is_named(tmp_path: Path, annotations: list[dict[str, Any]], message: str) -> None:
     """The message names the file and the fault, and shows a valid value."""
     write(tmp_path / "drive.sigmf-meta", annotations)
     with pytest.raises(CaptureError, match=r"drive\.sigmf-meta") as caught:
         find_labelled(tmp_path)
-    assert said in str(caught.value)
+    assert message in str(caught.value)
 
 
 def test_an_empty_or_missing_directory_is_refused(tmp_path: Path) -> None:

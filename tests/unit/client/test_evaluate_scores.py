@@ -134,7 +134,7 @@ def test_condition_holds(text: str, coverage90: float, *, fails: bool) -> None:
 
 
 @pytest.mark.parametrize(
-    ("text", "said"),
+    ("text", "message"),
     [
         ("coverage90", "METRIC COMPARATOR NUMBER"),
         ("coverage90<p90_m", "METRIC COMPARATOR NUMBER"),
@@ -143,8 +143,8 @@ def test_condition_holds(text: str, coverage90: float, *, fails: bool) -> None:
         ("coverage<0.8", "unknown metric 'coverage'; known are n, failed, median_m"),
     ],
 )
-def test_other_conditions_are_refused(text: str, said: str) -> None:
+def test_other_conditions_are_refused(text: str, message: str) -> None:
     """The message shows a valid condition."""
     with pytest.raises(CaptureError) as caught:
         parse_gate(text, METRICS)
-    assert said in str(caught.value)
+    assert message in str(caught.value)

@@ -9,7 +9,7 @@ def reply(instance, process):
     )
 
 
-def test_two_processes_of_one_name_are_told_apart():
+def test_two_processes_of_one_name_are_distinguished():
     """Each process has its own entry; repeated replies count once, also from workers of an older release."""
     sent = SentCommand("c")
     for answer in (reply("a", "1"), reply("a", "1"), reply("b", "1"), reply("old", None), reply("old", None)):

@@ -39,7 +39,7 @@ def test_integers_scale_to_one(body: bytes, datatype: str, expected: complex) ->
     assert decode(body, datatype, 1)[0, 0] == np.complex64(expected)
 
 
-def test_clipping_is_said(caplog: pytest.LogCaptureFixture) -> None:
+def test_clipping_is_reported(caplog: pytest.LogCaptureFixture) -> None:
     """Values beyond full scale are clipped for integers, with a warning."""
     with caplog.at_level(logging.WARNING):
         body = encode(np.array([[2 - 3j]], dtype=np.complex64), "ci16_le")

@@ -134,9 +134,9 @@ def silent_at_once(_: ssl.SSLSocket) -> None:
 def silent_when_open(peer: ssl.SSLSocket) -> None:
     """A peer that opens a connection, and then hangs."""
     start = commands.Connection.Start(server_properties={"capabilities": {"publisher_confirms": True}})
-    for said in (start, commands.Connection.Tune(2047, 131_072, 10), commands.Connection.OpenOk()):
+    for output in (start, commands.Connection.Tune(2047, 131_072, 10), commands.Connection.OpenOk()):
         peer.recv(4096)
-        peer.sendall(frame.marshal(said, 0))
+        peer.sendall(frame.marshal(output, 0))
 
 
 @pytest.mark.parametrize("talk", [silent_at_once, silent_when_open])
@@ -264,8 +264,8 @@ async def test_callers_share_a_failed_attempt_to_connect(monkeypatch: pytest.Mon
     monkeypatch.setattr("client.connection.open_link", open_link)
     connection = Connection("amqp://localhost", 0.2, lambda *_: None)
     for begun in (1, 2):
-        told = await asyncio.gather(*(connection.open() for _ in range(10)), return_exceptions=True)
-        assert [(str(error), getattr(error, "final", None)) for error in told] == [("it is down", final)] * 10
+        reported = await asyncio.gather(*(connection.open() for _ in range(10)), return_exceptions=True)
+        assert [(str(error), getattr(error, "final", None)) for error in reported] == [("it is down", final)] * 10
         assert len(attempts) == begun
 
 

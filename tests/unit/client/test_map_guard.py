@@ -7,7 +7,7 @@ import pytest
 from client.map.guard import Guard
 
 
-async def asked(kind: str, *headers: tuple[str, str], host: str = "127.0.0.1", names: tuple[str, ...] = ()) -> Any:
+async def status_of(kind: str, *headers: tuple[str, str], host: str = "127.0.0.1", names: tuple[str, ...] = ()) -> Any:
     """Return the status of a request, or the fate of a websocket."""
     sent: list[Any] = []
 
@@ -30,7 +30,7 @@ async def asked(kind: str, *headers: tuple[str, str], host: str = "127.0.0.1", n
 )
 async def test_it_answers_to_addresses_and_its_names(host: str) -> None:
     """IP addresses are always allowed, host names only if configured."""
-    assert await asked("http", ("Host", host), names=("map.lan",)) == 200
+    assert await status_of("http", ("Host", host), names=("map.lan",)) == 200
 
 
 @pytest.mark.parametrize(
@@ -38,28 +38,28 @@ async def test_it_answers_to_addresses_and_its_names(host: str) -> None:
 )
 async def test_a_foreign_name_is_refused(host: str) -> None:
     """Protects against DNS rebinding, for HTTP and websockets."""
-    assert await asked("http", ("Host", host)) == 403
-    assert await asked("websocket", ("Host", host)) == "websocket.close"
+    assert await status_of("http", ("Host", host)) == 403
+    assert await status_of("websocket", ("Host", host)) == "websocket.close"
 
 
 async def test_the_name_that_it_listens_on_is_its_own() -> None:
     """Only for its own page; one on another port of that name is foreign."""
     address = ("Host", "radio.lan:8080")
     for port, fate in (("8080", "accept"), ("9090", "close")):
-        assert await asked("websocket", address, ("Origin", f"http://radio.lan:{port}"), host="Radio.lan") == (
+        assert await status_of("websocket", address, ("Origin", f"http://radio.lan:{port}"), host="Radio.lan") == (
             f"websocket.{fate}"
         )
 
 
 async def test_no_host_at_all_is_refused() -> None:
     """HTTP/1.0 allows such requests, but they are refused."""
-    assert await asked("http") == 403
+    assert await status_of("http") == 403
 
 
 @pytest.mark.parametrize("origin", ["http://evil.example", "null", "http://127.0.0.1:9090", "https://198.51.100.1"])
 async def test_a_foreign_page_is_refused(origin: str) -> None:
     """This includes pages on other ports of the same machine."""
-    assert await asked("websocket", ("Host", "127.0.0.1:8080"), ("Origin", origin)) == "websocket.close"
+    assert await status_of("websocket", ("Host", "127.0.0.1:8080"), ("Origin", origin)) == "websocket.close"
 
 
 @pytest.mark.parametrize(
@@ -72,4 +72,4 @@ async def test_a_foreign_page_is_refused(origin: str) -> None:
 )
 async def test_its_own_page_is_answered(host: str, origin: str) -> None:
     """The origin must match the requested address or, behind a proxy, a configured name."""
-    assert await asked("websocket", ("Host", host), ("Origin", origin), names=("map.lan",)) == "websocket.accept"
+    assert await status_of("websocket", ("Host", host), ("Origin", origin), names=("map.lan",)) == "websocket.accept"

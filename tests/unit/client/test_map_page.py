@@ -18,7 +18,7 @@ async def test_a_page_that_loads_slowly_is_asked_again(monkeypatch: pytest.Monke
     leaflet = SimpleNamespace(initialized=AsyncMock())
     drawing: Any = _Drawing()
     await page._keep_drawing(leaflet, drawing, Heard("amqp://localhost/", LiveState(Limits())))  # type: ignore[arg-type]
-    assert (drawing.asked, len(timers)) == (["start", "start", "start"], 1)
+    assert (drawing.requested, len(timers)) == (["start", "start", "start"], 1)
 
 
 class _Drawing:
@@ -28,11 +28,11 @@ class _Drawing:
     parent_slot = None
 
     def __init__(self) -> None:
-        self.asked: list[str] = []
+        self.requested: list[str] = []
 
     async def run_method(self, name: str, *, timeout: float) -> bool:
-        self.asked.append(name)
-        if len(self.asked) < 3:
+        self.requested.append(name)
+        if len(self.requested) < 3:
             raise TimeoutError(timeout)
         return True
 

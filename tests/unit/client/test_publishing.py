@@ -26,11 +26,11 @@ class Client:
     """Replies with a given error or not at all, and prepares jobs."""
 
     answers: list[Exception | None]
-    asked: list[str] = field(default_factory=list)
+    requested: list[str] = field(default_factory=list)
 
     async def request(self, capture: Any, *, job_id: str, session_id: str, **_: Any) -> None:
         """Reply as configured."""
-        self.asked.append(session_id if session_id == TRIAL_SESSION else job_id)
+        self.requested.append(session_id if session_id == TRIAL_SESSION else job_id)
         error = self.answers.pop(0)
         if error is not None:
             raise error
@@ -92,7 +92,7 @@ async def test_a_broker_that_takes_no_question_is_left_to_the_sender(tmp_path: P
     desk = Desk([error, None])
     assert await desk.publish(recording(tmp_path, "one")) == [RATE] * 5
     assert await desk.publish(recording(tmp_path, "two")) == [RATE] * 4
-    assert len(desk.client.asked) == 2
+    assert len(desk.client.requested) == 2
 
 
 async def test_silence_is_no_word(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -100,11 +100,11 @@ async def test_silence_is_no_word(tmp_path: Path, monkeypatch: pytest.MonkeyPatc
     desk = Desk([LocalizationTimeout("j", "no worker"), other_rate(500.0)])
     for name in ("one", "two"):
         assert await desk.publish(recording(tmp_path, name)) == [RATE] * 5
-    assert len(desk.client.asked) == 1
-    desk.publishing._unasked_until = 0.0
+    assert len(desk.client.requested) == 1
+    desk.publishing._next_query_at = 0.0
     for name in ("three", "four"):
         assert await desk.publish(recording(tmp_path, name)) == [500.0] * 5
-    assert len(desk.client.asked) == 2
+    assert len(desk.client.requested) == 2
 
 
 @pytest.mark.parametrize(("above", "trial"), [(100, True), (10_000, False)])
@@ -112,7 +112,7 @@ async def test_what_will_be_a_reference_is_not_asked_about_by_its_body(tmp_path:
     """The same job id with the body instead of a claim would be a conflict."""
     desk = Desk([None], {"store": SimpleNamespace(above_bytes=above)})
     sent = await desk.publish(recording(tmp_path, "one"))
-    assert (desk.client.asked == [TRIAL_SESSION]) == trial
+    assert (desk.client.requested == [TRIAL_SESSION]) == trial
     assert len(sent) == (5 if trial else 4)
 
 

@@ -68,6 +68,6 @@ def test_anything_else_is_a_bad_reply(content_type: str | None, body: bytes, mes
         ([ProblemError(detail="x"), *(rate_mismatch("j", 48000.5).errors or [])], 48000.5),
     ],
 )
-def test_model_rate_is_taken_only_where_it_is_said(errors: list[ProblemError] | None, rate: float | None) -> None:
+def test_model_rate_is_taken_only_where_it_is_reported(errors: list[ProblemError] | None, rate: float | None) -> None:
     """Only a positive number with the pointer of the sample rate counts."""
     assert model_rate(problem("j", ErrorCode.SAMPLE_RATE_MISMATCH, errors)) == rate

@@ -31,7 +31,7 @@ def test_pins_are_read_over_continued_lines() -> None:
 
 
 @pytest.mark.parametrize(
-    ("line", "said"),
+    ("line", "message"),
     [
         ("numpy>=2", "not pinned"),
         ("numpy==2.4.6", "has no hash"),
@@ -43,9 +43,9 @@ def test_pins_are_read_over_continued_lines() -> None:
         ("-e git+ssh://somewhere/numpy", "names a place"),
     ],
 )
-def test_what_is_wrong_with_a_lock_file_is_said(line: str, said: str) -> None:
+def test_what_is_wrong_with_a_lock_file_is_reported(line: str, message: str) -> None:
     """A version range, a missing or short hash, and a registry's host, also in a comment."""
-    assert any(said in problem for problem in problems(f"{GOOD}{line}\n"))
+    assert any(message in problem for problem in problems(f"{GOOD}{line}\n"))
 
 
 def test_an_empty_lock_file_locks_nothing() -> None:
@@ -91,14 +91,14 @@ HOLED = {"name": "yarl", "version": "1.0", "vulns": [{"id": "PYSEC-0000-1", "fix
 
 
 @pytest.mark.parametrize(
-    ("packages", "said"),
+    ("packages", "message"),
     [([SOUND], "clean"), ([SOUND, SKIPPED], "unchecked(1-of-2)"), ([SOUND, SKIPPED, HOLED], "1-vulnerable")],
 )
-def test_a_package_that_was_not_asked_about_is_not_clean(packages: list[dict[str, object]], said: str) -> None:
+def test_a_package_that_was_not_asked_about_is_not_clean(packages: list[dict[str, object]], message: str) -> None:
     """pip-audit exits with 0 and `No known vulnerabilities` even if the database did not respond."""
     found = Advisories()
     read_advisories(json.dumps({"dependencies": packages, "fixes": []}), found)
-    assert str(found) == said
+    assert str(found) == message
 
 
 @pytest.mark.parametrize(
@@ -123,9 +123,9 @@ def test_the_exit_code_says_what_is_known(
     monkeypatch.setattr(audit, "ask_advisories", lambda _: found)
     monkeypatch.setattr(audit, "write_bill", lambda *_: 1)
     assert main(options) == code
-    said = capsys.readouterr()
-    assert f"advisories={found} " in said.out
-    assert ("they may be vulnerable" in said.err) == (SKIPPED in packages)
+    message = capsys.readouterr()
+    assert f"advisories={found} " in message.out
+    assert ("they may be vulnerable" in message.err) == (SKIPPED in packages)
 
 
 def test_a_bill_of_materials_holds_every_package(tmp_path) -> None:

@@ -42,7 +42,7 @@ def test_a_signal_unwinds_it(number: signal.Signals, capsys: pytest.CaptureFixtu
     assert "interrupted" in capsys.readouterr().err
 
 
-def test_a_server_that_fails_is_said(capsys: pytest.CaptureFixture[str]) -> None:
+def test_a_server_that_fails_is_reported(capsys: pytest.CaptureFixture[str]) -> None:
     """There is one line, without a traceback."""
 
     def command() -> int:

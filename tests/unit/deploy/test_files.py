@@ -53,5 +53,5 @@ def test_the_dashboard_and_alerts_ask_for_known_metrics() -> None:
     """Each `heimdall_*` name in a query is in the worker's catalogue."""
     catalogue = set(re.findall(r'"(heimdall_\w+)"', (ROOT / "worker/telemetry/metrics.py").read_text()))
     for file in ("deploy/grafana/dashboards/worker.json", "deploy/prometheus/alerts.yml"):
-        asked = set(re.findall(r"heimdall_[a-z_]+", (ROOT / file).read_text()))
-        assert {re.sub(r"_(total|bucket)$", "", name) for name in asked} <= catalogue
+        requested = set(re.findall(r"heimdall_[a-z_]+", (ROOT / file).read_text()))
+        assert {re.sub(r"_(total|bucket)$", "", name) for name in requested} <= catalogue

@@ -102,11 +102,11 @@ def test_a_row_that_failed_did_not_pass(broken: RowResult) -> None:
 
 
 @pytest.mark.parametrize(
-    ("said", "version"), [("4.3.6\n", "4.3.6"), ("Redis server v=8.0.2 sha=0", "8.0.2"), ("not found", "?")]
+    ("message", "version"), [("4.3.6\n", "4.3.6"), ("Redis server v=8.0.2 sha=0", "8.0.2"), ("not found", "?")]
 )
-def test_versions_are_found(said: str, version: str) -> None:
+def test_versions_are_found(message: str, version: str) -> None:
     """In what programs say of themselves."""
-    assert version_in(said) == version
+    assert version_in(message) == version
 
 
 def test_the_table() -> None:

@@ -129,7 +129,7 @@ def test_children_die_with_their_parent(tmp_path: Path) -> None:
     assert wait_until(lambda: not alive(pid))
 
 
-def test_a_child_outlives_the_thread_that_asked_for_it(tmp_path: Path) -> None:
+def test_a_child_outlives_the_thread_that_requested_it(tmp_path: Path) -> None:
     """The kernel's parent-death signal depends on the thread, so it must not be a short-lived one."""
     process = python(tmp_path, "import time; time.sleep(60)")
     thread = threading.Thread(target=process.start)

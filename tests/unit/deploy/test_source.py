@@ -88,7 +88,7 @@ def test_only_servers_of_others_excuse_a_test(monkeypatch: pytest.MonkeyPatch) -
         ("HEIMDALL_TEST_REDIS_URL", "redis://u:secret@127.0.0.1:1/0", redis),
     ],
 )
-def test_a_dead_url_is_said_at_once_without_its_password(monkeypatch, variable, url, opened) -> None:
+def test_a_dead_url_is_reported_at_once_without_its_password(monkeypatch, variable, url, opened) -> None:
     """The error comes before the first test, and has only host and port."""
     monkeypatch.setenv(variable, url)
     with pytest.raises(LocalStackError, match=r"127\.0\.0\.1:1") as caught, opened():

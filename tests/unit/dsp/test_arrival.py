@@ -208,7 +208,7 @@ def test_a_carrier_between_two_bands_does_not_matter() -> None:
     assert np.abs(errors_s(whole, truth)).max() > 2e-6
 
 
-def test_receivers_that_hear_only_noise_are_told() -> None:
+def test_receivers_that_hear_only_noise_are_reported() -> None:
     """Their lag and tilt are 0 and sigma is the greatest lag; the others' mean is without them."""
     truth = scene(5, receivers=5, snr_db=[20, -60, 20, -60, 20])
     found = arrivals(truth.iq, RATE_HZ, SPEC)

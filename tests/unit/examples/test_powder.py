@@ -83,19 +83,19 @@ def test_reads_samples_with_latitude_first(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(
-    ("row", "columns", "said"),
+    ("row", "columns", "message"),
     [
         ("t,-101,-50,loud,40.7,-111.8", "tx_x_coord,tx_y_coord", "column roof-1 holds 'loud'"),
         ("t,-101,-50,nan,40.7,-111.8", "tx_x_coord,tx_y_coord", "not a finite number"),
         ("t,-101,-50,-80,40.7,-111.8", "latitude,longitude", "columns timestamp, tx_x_coord, tx_y_coord"),
     ],
 )
-def test_a_wrong_file_is_named(tmp_path: Path, row: str, columns: str, said: str) -> None:
+def test_a_wrong_file_is_named(tmp_path: Path, row: str, columns: str, message: str) -> None:
     """The message names the file and the place, and shows valid content."""
     path = write_csv(tmp_path / "tx.csv", row, columns=columns)
     with pytest.raises(SurveyError, match=r"tx\.csv") as caught:
         read_survey(path, ["roof-0", "roof-1"])
-    assert said in str(caught.value)
+    assert message in str(caught.value)
 
 
 def test_reads_sites_and_noise_floors(tmp_path: Path) -> None:
@@ -271,8 +271,8 @@ def test_card_says_what_is_real_and_where_the_figures_are_from() -> None:
     figures = {name: {"value": 0.9, "low": 0.8, "high": 0.95} for name in METRICS[2:]}
     near = {"n": 4_184, "failed": 0, "figures": figures | {"median_m": {"value": 112.4, "low": 101.2, "high": 123.9}}}
     page = markdown(read_contract(FINAL)["card"], near, near)
-    for said in ("112 m (101 to 124)", "90.0 % (80.0 to 95.0)", "10.5281/zenodo.7259895", "MIT License"):
-        assert said in page
+    for message in ("112 m (101 to 124)", "90.0 % (80.0 to 95.0)", "10.5281/zenodo.7259895", "MIT License"):
+        assert message in page
     assert "Received powers, geometry and truth (GPS) are real; the waveforms are not." in page
 
 

@@ -128,7 +128,7 @@ def test_plane_uses_its_own_degree_lengths():
     assert longitude.tolist() == pytest.approx([8.0, -179.9])
 
 
-def test_invalid_positions_are_told_apart():
+def test_invalid_positions_are_distinguished():
     """Non-finite positions and latitudes beyond a pole are invalid; any finite longitude is valid."""
     latitude = [45, 90, 90.0001, math.nan, 0, 0]
     longitude = [7, 361, 0, 0, math.inf, math.nan]

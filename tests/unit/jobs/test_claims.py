@@ -51,20 +51,20 @@ class SlowStore:
 
     body: bytes = BODY
     delay_s: float = 0.0
-    asked: list[str] = field(default_factory=list)
+    requested: list[str] = field(default_factory=list)
 
     @contextmanager
     def opened(self, url: str) -> Iterator[tuple[int, Chunks]]:
         """The body, after a while."""
-        self.asked.append(url)
+        self.requested.append(url)
         time.sleep(self.delay_s)
         yield len(self.body), iter([self.body])
 
 
 def referring(url: str = "s3://jobs/iq/x", body: bytes = BODY, **changes: object) -> Delivered:
     """A delivery with a claim."""
-    said = Claim.model_validate({"url": url, "size": len(body), "sha256": hashlib.sha256(body).hexdigest()} | changes)
-    return Delivered(JobHeaders.model_validate({"claim": said.model_dump_json()}))
+    stated = Claim.model_validate({"url": url, "size": len(body), "sha256": hashlib.sha256(body).hexdigest()} | changes)
+    return Delivered(JobHeaders.model_validate({"claim": stated.model_dump_json()}))
 
 
 def claims(store: object, *, memory_bytes: int = 10_000, timeout_s: float = 5.0) -> Claims[Delivered]:
@@ -123,8 +123,8 @@ async def test_a_claim_without_a_digest(source: str, code: ErrorCode | None, fol
     """Where the operator says that nothing changes, the URL is enough; elsewhere size and digest are asked for."""
     stores = ClaimStores.of([f"file://{folder}/iq"], [f"file://{folder}/{source}"])
     under_test: Claims[Delivered] = Claims(stores, max_bytes=10_000, memory_bytes=10_000, timeout_s=5.0)
-    said = json.dumps({"url": f"file://{folder}/iq/deep/x"})
-    delivery = Delivered(JobHeaders.model_validate({"claim": said}))
+    stated = json.dumps({"url": f"file://{folder}/iq/deep/x"})
+    delivery = Delivered(JobHeaders.model_validate({"claim": stated}))
     await under_test.redeem(delivery)
     assert (delivery.problem and delivery.problem.code) == code
     assert delivery.fetched == (None if code else BODY)
@@ -183,13 +183,13 @@ def test_a_disk_that_fails_while_it_is_read_is_unavailable(folder: Path, monkeyp
 @pytest.mark.parametrize(
     "url", ["s3://jobs/iq-secret/x", "s3://jobs/iq/../x", "s3://jobs/iq/./x", "s3://jobs/iq//x", "s3://other/iq/x"]
 )
-async def test_objects_that_are_not_asked_for(url: str) -> None:
+async def test_objects_that_are_not_requested(url: str) -> None:
     """A key outside the prefix, or one that a proxy could shorten, is refused before the store hears of it."""
     store = SlowStore()
     delivery = referring(url)
     await claims(store).redeem(delivery)
     assert isinstance(delivery.problem, ClaimRefused)
-    assert not store.asked
+    assert not store.requested
 
 
 @pytest.mark.parametrize(
@@ -218,14 +218,14 @@ async def test_who_guesses_a_reference_learns_nothing() -> None:
     wrong_size, wrong_digest = referring(size=999), referring(sha256="0" * 64)
     for delivery in (wrong_size, wrong_digest):
         await claims(SlowStore()).redeem(delivery)
-    told = [delivery.problem.detail for delivery in (wrong_size, wrong_digest) if delivery.problem]
-    assert len(told) == 2
+    reported = [delivery.problem.detail for delivery in (wrong_size, wrong_digest) if delivery.problem]
+    assert len(reported) == 2
     true = (str(len(BODY)), hashlib.sha256(BODY).hexdigest())
-    assert told[0].replace("999 bytes", "N").replace(true[1], "D") == told[1].replace("1000 bytes", "N").replace(
-        "0" * 64, "D"
-    )
-    assert true[0] not in told[0]
-    assert true[1] not in told[1]
+    assert reported[0].replace("999 bytes", "N").replace(true[1], "D") == reported[1].replace(
+        "1000 bytes", "N"
+    ).replace("0" * 64, "D")
+    assert true[0] not in reported[0]
+    assert true[1] not in reported[1]
 
 
 @pytest.mark.parametrize(
@@ -300,14 +300,14 @@ async def test_a_silent_s3_is_unavailable(monkeypatch: pytest.MonkeyPatch) -> No
     assert isinstance(delivery.problem, ClaimUnavailable)
 
 
-async def test_a_size_that_was_asked_for_is_progress() -> None:
+async def test_a_size_that_was_requested_is_progress() -> None:
     """A claim without its size asks the store twice, and each time may take as long as one fetch."""
     store, place = SlowStore(delay_s=0.1), ("s3://jobs/iq/",)
     stores = ClaimStores(place, {"s3://": store}, immutable=place)  # type: ignore[dict-item]
     under_test = Claims[Delivered](stores, max_bytes=10_000, memory_bytes=10_000, timeout_s=5.0)
     before, delivery = under_test.progress_at, referring(size=None, sha256=None)
     fetching = asyncio.create_task(under_test.redeem(delivery))
-    await _until(lambda: len(store.asked) == 2)
+    await _until(lambda: len(store.requested) == 2)
     assert under_test.progress_at > before
     await fetching
     assert delivery.fetched == BODY
@@ -373,11 +373,11 @@ async def test_what_was_lost_is_not_fetched() -> None:
     deliveries = [referring() for _ in range(3 * FETCHES_AT_ONCE)]
     for delivery in deliveries:
         under_test.take(delivery, done.append)
-    await _until(lambda: len(store.asked) == FETCHES_AT_ONCE)
+    await _until(lambda: len(store.requested) == FETCHES_AT_ONCE)
     for delivery in deliveries:
         delivery.held = False
     await under_test.drain()
-    assert len(store.asked) == FETCHES_AT_ONCE
+    assert len(store.requested) == FETCHES_AT_ONCE
     assert sum(isinstance(delivery.problem, ClaimUnavailable) for delivery in done) == 2 * FETCHES_AT_ONCE
 
 

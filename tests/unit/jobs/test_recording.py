@@ -79,7 +79,7 @@ def test_one_named_sample_is_a_batch_job():
 
 
 @pytest.mark.parametrize(
-    ("header", "body", "error", "said"),
+    ("header", "body", "error", "message"),
     [
         (None, b"", MalformedMetadata, "the header `sigmf` is missing"),
         ("", b"", MalformedMetadata, "is not valid JSON"),
@@ -116,11 +116,11 @@ def test_one_named_sample_is_a_batch_job():
         (" " * 65_537, b"", TooLarge, "65537 bytes"),
     ],
 )
-def test_what_is_wrong_with_a_recording_is_told(header, body, error, said):
+def test_what_is_wrong_with_a_recording_is_reported(header, body, error, message):
     """Each fault has its error code and a text that locates it."""
     with pytest.raises(error) as caught:
         read_sigmf(header, body)
-    assert said in caught.value.detail
+    assert message in caught.value.detail
 
 
 def test_a_hundred_samples_are_taken():
@@ -196,7 +196,7 @@ def test_a_json_batch_may_have_samples_of_different_lengths():
 
 
 @pytest.mark.parametrize(
-    ("body", "error", "said"),
+    ("body", "error", "message"),
     [
         (b"{", MalformedMetadata, "the body is not valid JSON"),
         (b"\xff\xfe", MalformedMetadata, "the body is not valid JSON"),
@@ -229,11 +229,11 @@ def test_a_json_batch_may_have_samples_of_different_lengths():
         (b'{"iq_data": [[' + b"9" * 400 + b", 0]]}", JobError, ""),
     ],
 )
-def test_what_is_wrong_with_a_json_job_is_told(body, error, said):
+def test_what_is_wrong_with_a_json_job_is_reported(body, error, message):
     """Each fault has its error code and a text that names the field."""
     with pytest.raises(error) as caught:
         read_json(body)
-    assert said in caught.value.detail
+    assert message in caught.value.detail
 
 
 json_values = st.recursive(

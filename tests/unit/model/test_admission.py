@@ -103,7 +103,7 @@ def test_a_model_in_dbm_needs_the_level_of_each_receiver():
         strict.check(recording([receiver("a", full_scale_dbm=-20), receiver("b")]))
 
 
-def test_swapped_coordinates_are_told_apart():
+def test_swapped_coordinates_are_distinguished():
     """For a receiver far from the model's area, the error suggests that latitude and longitude are swapped."""
     admission().check(recording([receiver("a", 7.6, 45.0)]))
     with pytest.raises(ReceiverMismatch, match="longitude comes first"):

@@ -194,7 +194,7 @@ def test_an_unknown_key_is_an_error(path):
 
 
 @pytest.mark.parametrize(
-    ("path", "value", "said"),
+    ("path", "value", "message"),
     [
         ("version", "2", "version"),
         ("sample_rate", 0, "sample_rate"),
@@ -234,9 +234,9 @@ def test_an_unknown_key_is_an_error(path):
         ("uncertainty", {"output": "u", "kind": "sigma_rho", "of": "total"}, "no meaning"),
     ],
 )
-def test_a_wrong_field_is_refused_with_the_reason(path, value, said):
+def test_a_wrong_field_is_refused_with_the_reason(path, value, message):
     """Impossible values are found when the contract is read."""
-    assert said in refusal(changed(path, value))
+    assert message in refusal(changed(path, value))
 
 
 @pytest.mark.parametrize(

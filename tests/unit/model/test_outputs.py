@@ -208,7 +208,7 @@ def test_a_diagonal_has_no_negative_zero():
         ([0, 0], {"kind": "sigma"}, [1, 1], math.nan, "not within 0..1"),
     ],
 )
-def test_what_is_no_fix_is_told_per_item(raw, uncertainty, uncertain, confidence, fault):
+def test_what_is_no_fix_is_reported_per_item(raw, uncertainty, uncertain, confidence, fault):
     """An invalid item has its reason, and the others have a fix."""
     good = {"cholesky": [1, 0, 1], "sigma_rho": [1, 1, 0]}.get(uncertainty["kind"], [1, 1])
     fixes = read(METRES, uncertainty, [raw, [0, 0]], [uncertain, good], confidence=[confidence, 0.5])

@@ -106,7 +106,7 @@ def test_a_fitting_graph_passes(tmp_path, shape):
 
 
 @pytest.mark.parametrize(
-    ("shape", "changes", "said"),
+    ("shape", "changes", "message"),
     [
         (Shape(mel="spectrogram"), {}, "no input 'mel'; it has .*spectrogram"),
         (Shape(mask=""), {}, "no input 'mask'; it has mel"),
@@ -132,9 +132,9 @@ def test_a_fitting_graph_passes(tmp_path, shape):
         (Shape(uncertainty=(1, 2, 3)), {}, "3 numbers per item where 1 or 2 belong"),
     ],
 )
-def test_a_graph_that_differs_is_rejected_with_both_sides(tmp_path, shape, changes, said):
+def test_a_graph_that_differs_is_rejected_with_both_sides(tmp_path, shape, changes, message):
     """The error names the input or output, and has the values of both graph and contract."""
-    with pytest.raises(ModelRejected, match=said):
+    with pytest.raises(ModelRejected, match=message):
         check(tmp_path, shape, **changes)
 
 

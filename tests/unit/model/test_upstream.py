@@ -164,7 +164,7 @@ def test_each_detail_shows_in_the_golden_vectors(path, value, tmp_path):
 
 
 @pytest.mark.parametrize(
-    ("changes", "said"),
+    ("changes", "message"),
     [
         ({"measurement": {"chunk_s": 0.2}}, "signal_above_db"),
         ({"measurement": {"max_chunks": 5, "signal_above_db": 3}}, "give both, or neither"),
@@ -173,9 +173,9 @@ def test_each_detail_shows_in_the_golden_vectors(path, value, tmp_path):
         ({"measurement": {"epsilom": 1e-12}}, "Extra inputs"),
     ],
 )
-def test_what_cannot_be_is_refused_at_load(changes, said):
+def test_what_cannot_be_is_refused_at_load(changes, message):
     """The whole contract is validated before anything is computed."""
-    with pytest.raises(ValidationError, match=said):
+    with pytest.raises(ValidationError, match=message):
         ModelContract.model_validate(triangulation_model().contract | changes)
 
 

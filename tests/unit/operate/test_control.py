@@ -194,7 +194,7 @@ async def test_an_answer_that_cannot_be_sent_is_no_failure(desk):
     assert (await desk.send({"command": "info", "command_id": "3"})).ok
 
 
-async def test_an_answer_that_no_queue_takes_is_told(desk):
+async def test_an_answer_that_no_queue_takes_is_reported(desk):
     """If the requester has gone, there is a log event."""
     desk.session.taken = False
     with capture_logs() as logs:

@@ -79,7 +79,7 @@ async def test_a_worker_that_takes_jobs_serves(parts):
         ("fleet_paused", "the fleet is paused by an operator"),
     ],
 )
-async def test_every_reason_is_said_in_words(parts, reason, text):
+async def test_every_reason_is_reported_in_words(parts, reason, text):
     """Operators see them in replies and at the health page."""
     parts.flow.stop(reason)
     assert parts.operations.state() == text

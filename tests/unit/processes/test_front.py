@@ -103,15 +103,15 @@ async def test_figures_are_those_of_all():
 
 async def test_each_process_is_asked_once_for_the_figures_of_all_versions():
     """However many versions serve."""
-    process, asked = Process(), []
+    process, requested = Process(), []
     process.serving = [{"version": "1", "alias": "production"}, {"version": "2", "alias": "canary"}]
     process.performance.record("2", 0.001, 7)
     for path in (SNAPSHOT, LATENCIES):
         page = process.pages[path]
-        process.pages[path] = lambda path=path, page=page: asked.append(path) or page()
+        process.pages[path] = lambda path=path, page=page: requested.append(path) or page()
     async with answered(one=process) as them:
         assert [version["inference_count"] for version in await them.performance()] == [0, 7]
-    assert sorted(asked) == sorted((SNAPSHOT, LATENCIES))
+    assert sorted(requested) == sorted((SNAPSHOT, LATENCIES))
 
 
 async def test_versions_are_shown_once():
@@ -147,9 +147,9 @@ async def test_metrics_that_arrive_late(monkeypatch):
         return {"a": {"pid": pid, "families": snapshot(metrics.registry).families}}
 
     monkeypatch.setattr(them, "_ask", ask)
-    asked = [asyncio.create_task(them.render()) for _ in range(2)]
+    requested = [asyncio.create_task(them.render()) for _ in range(2)]
     for _ in range(10):
         await asyncio.sleep(0)
     late.set()
-    await asyncio.gather(*asked)
+    await asyncio.gather(*requested)
     assert b'heimdall_jobs_total{outcome="result"} 6.0' in await them.render()

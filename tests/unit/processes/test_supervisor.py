@@ -186,7 +186,7 @@ def test_a_front_that_dies_in_the_drain_is_not_started_again_at_once():
     assert those._code == 0
 
 
-def test_a_worker_that_fails_in_the_drain_is_told_by_the_exit_code():
+def test_a_worker_that_fails_in_the_drain_is_reported_by_the_exit_code():
     """As one process alone would end."""
     with running("one", "bad") as it:
         it.until("front", "one", "bad")

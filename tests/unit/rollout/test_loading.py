@@ -132,7 +132,7 @@ def test_a_model_without_contract_is_rejected(tmp_path, beside):
 
 
 @pytest.mark.parametrize(
-    ("text", "said"),
+    ("text", "message"),
     [
         ("{", "not valid JSON"),
         ("null", "the contract is not valid"),
@@ -141,9 +141,9 @@ def test_a_model_without_contract_is_rejected(tmp_path, beside):
         (json.dumps(contract(min_samples=-1)), "min_samples"),
     ],
 )
-def test_a_contract_that_cannot_be_read_is_rejected(tmp_path, text, said):
+def test_a_contract_that_cannot_be_read_is_rejected(tmp_path, text, message):
     """The error names the field."""
-    assert said in refusal(tmp_path, LINEAR, text)
+    assert message in refusal(tmp_path, LINEAR, text)
 
 
 def test_an_impossible_spectrogram_is_rejected(tmp_path):
@@ -164,7 +164,7 @@ def test_golden_vectors_are_required(tmp_path):
 
 
 @pytest.mark.parametrize(
-    ("number", "path", "value", "said"),
+    ("number", "path", "value", "message"),
     [
         (0, "expected/position", [45.0, 7.6], "golden[0], output position"),
         (1, "expected/position", [[45.0, 7.6]], "golden[1], output position"),
@@ -182,7 +182,7 @@ def test_golden_vectors_are_required(tmp_path):
         (1, "tensors", {"mel": [[0.0]]}, "golden[1] cannot be run: 'mask'"),
     ],
 )
-def test_a_golden_vector_that_is_not_met_is_rejected(tmp_path, number, path, value, said):
+def test_a_golden_vector_that_is_not_met_is_rejected(tmp_path, number, path, value, message):
     """Wrong values, shapes, names and inputs: the error names the vector and the difference."""
     document = proven()
     *parents, last = path.split("/")
@@ -190,7 +190,7 @@ def test_a_golden_vector_that_is_not_met_is_rejected(tmp_path, number, path, val
     for part in parents:
         node = node[part]
     node[last] = value
-    assert said in refusal(tmp_path, LINEAR, document)
+    assert message in refusal(tmp_path, LINEAR, document)
 
 
 def test_a_tolerance_is_kept(tmp_path):

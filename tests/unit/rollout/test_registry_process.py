@@ -29,16 +29,16 @@ def uri(registry_file, tmp_path):
 
 
 @pytest.fixture
-def asked(uri):
+def child_registry(uri):
     """That registry, asked by a child."""
     made = RegistryProcess(uri, "heimdall", look_s=PATIENCE_S, download_s=PATIENCE_S)
     yield made
     made.close()
 
 
-def pid(asked):
+def pid(child_registry):
     """Of the child."""
-    return asked._child.pid
+    return child_registry._child.pid
 
 
 @contextmanager
@@ -68,12 +68,12 @@ def dripping():
         ended.set()
 
 
-def test_the_child_says_what_the_registry_says(asked, uri):
+def test_the_child_says_what_the_registry_says(child_registry, uri):
     """View and files are those that the registry gives in this process."""
-    view = asked.view()
+    view = child_registry.view()
     assert view == Registry(uri, "heimdall").view()
     record = plan_rollout(view).primary
-    with asked.download(record) as directory:
+    with child_registry.download(record) as directory:
         assert (directory / "model.onnx").is_file()
         assert directory.stat().st_mode & 0o777 == 0o700
     assert not directory.exists()
@@ -86,60 +86,60 @@ def test_a_mark_arrives(tmp_path):
     write(directory, beside=contract())
     registry = Registry(f"sqlite:///{tmp_path}/mlflow.db", "m")
     version = registry.register(directory / "model.onnx")
-    asked = RegistryProcess(f"sqlite:///{tmp_path}/mlflow.db", "m", look_s=PATIENCE_S, download_s=PATIENCE_S)
-    asked.mark_failed(version, "drifts")
-    asked.close()
+    child_registry = RegistryProcess(f"sqlite:///{tmp_path}/mlflow.db", "m", look_s=PATIENCE_S, download_s=PATIENCE_S)
+    child_registry.mark_failed(version, "drifts")
+    child_registry.close()
     assert registry.view().records[version].tags["heimdall.failed"] == "drifts"
 
 
 def test_what_the_registry_refuses_is_refused_here(uri):
     """A refusal is no failure of the registry."""
-    asked = RegistryProcess(uri, "nobody", look_s=PATIENCE_S, download_s=PATIENCE_S)
+    child_registry = RegistryProcess(uri, "nobody", look_s=PATIENCE_S, download_s=PATIENCE_S)
     with pytest.raises(ModelRejected, match="nobody"):
-        asked.view()
-    asked.close()
+        child_registry.view()
+    child_registry.close()
 
 
-def test_one_child_answers_many_questions(asked):
+def test_one_child_answers_many_questions(child_registry):
     """MLflow is imported once."""
-    asked.view()
-    first = pid(asked)
-    assert asked.find("1").version == "1"
-    assert pid(asked) == first
+    child_registry.view()
+    first = pid(child_registry)
+    assert child_registry.find("1").version == "1"
+    assert pid(child_registry) == first
 
 
-def test_what_has_not_changed_is_not_asked_for(asked, uri, monkeypatch):
+def test_what_has_not_changed_is_not_requested(child_registry, uri, monkeypatch):
     """MLflow's hundred megabytes go when nobody has needed them for a while, and come back with the next change."""
     monkeypatch.setattr(registry_process, "REST_S", 0.0)
-    view = asked.view()
-    assert asked._child is not None
-    assert asked.view() == view
-    assert asked._child is None
+    view = child_registry.view()
+    assert child_registry._child is not None
+    assert child_registry.view() == view
+    assert child_registry._child is None
     Registry(uri, "heimdall")._client().set_registered_model_tag("heimdall", "heimdall.paused", "me")
-    assert asked.view().paused == "me"
-    assert asked._child is not None
+    assert child_registry.view().paused == "me"
+    assert child_registry._child is not None
 
 
 def test_a_start_asks_only_after_a_change(uri, tmp_path):
     """What another worker has read and kept on this disk is enough until then."""
     kept = tmp_path / STATE / "heimdall" / "registry.json"
-    asked = RegistryProcess(uri, "heimdall", look_s=PATIENCE_S, download_s=PATIENCE_S, kept=kept)
-    assert asked.view() == Registry(uri, "heimdall").view()
-    assert asked._child is None
+    child_registry = RegistryProcess(uri, "heimdall", look_s=PATIENCE_S, download_s=PATIENCE_S, kept=kept)
+    assert child_registry.view() == Registry(uri, "heimdall").view()
+    assert child_registry._child is None
     Registry(uri, "heimdall")._client().set_registered_model_tag("heimdall", "heimdall.paused", "me")
-    assert asked.view().paused == "me"
-    asked.close()
+    assert child_registry.view().paused == "me"
+    child_registry.close()
 
 
-def test_a_child_that_died_is_replaced(asked):
+def test_a_child_that_died_is_replaced(child_registry):
     """Whether it died between two questions or under one, the next is answered."""
-    asked.find("1")
-    first = pid(asked)
+    child_registry.find("1")
+    first = pid(child_registry)
     os.kill(first, signal.SIGKILL)
     with suppress(Unavailable):  # Its end may not have been seen yet.
-        asked.find("1")
-    assert asked.find("1").version == "1"
-    assert pid(asked) != first
+        child_registry.find("1")
+    assert child_registry.find("1").version == "1"
+    assert pid(child_registry) != first
 
 
 @pytest.mark.parametrize("answer", ["", '{"answer"'])
@@ -148,27 +148,27 @@ def test_a_child_that_dies_before_it_has_answered_is_named(tmp_path, monkeypatch
     (tmp_path / "dying.py").write_text(f"print('{{}}', flush=True)\nprint({answer!r}, end='')\n")
     monkeypatch.setenv("PYTHONPATH", str(tmp_path))
     monkeypatch.setattr(registry_process, "_CHILD", "dying")
-    asked = RegistryProcess("other://registry", "m", look_s=PATIENCE_S, download_s=PATIENCE_S)
-    start = asked._started
+    child_registry = RegistryProcess("other://registry", "m", look_s=PATIENCE_S, download_s=PATIENCE_S)
+    start = child_registry._started
 
     def start_and_lose():
         child = start()
         os.waitid(os.P_PID, child.pid, os.WEXITED | os.WNOWAIT)
         return child
 
-    monkeypatch.setattr(asked, "_started", start_and_lose)
+    monkeypatch.setattr(child_registry, "_started", start_and_lose)
     for _ in range(3):
         with pytest.raises(Unavailable, match="the process that queries the registry ended"):
-            asked.view()
+            child_registry.view()
 
 
 def test_a_registry_that_drips_is_away():
     """A byte every now and then is no answer: the whole look has a limit, and its child is ended."""
     with dripping() as address:
-        asked = RegistryProcess(address, "heimdall", look_s=5.0, download_s=5.0)
+        child_registry = RegistryProcess(address, "heimdall", look_s=5.0, download_s=5.0)
         with pytest.raises(Unavailable, match="did not answer within 5 s"):
-            asked.view()
-        assert asked._child.poll() is not None
+            child_registry.view()
+        assert child_registry._child.poll() is not None
 
 
 def test_the_time_that_the_child_takes_to_start_is_not_the_registrys(uri, monkeypatch):
@@ -180,51 +180,51 @@ def test_the_time_that_the_child_takes_to_start_is_not_the_registrys(uri, monkey
         return killed_after(child, limit_s)
 
     monkeypatch.setattr(registry_process, "killed_after", noted)
-    asked = RegistryProcess(uri, "heimdall", look_s=PATIENCE_S - 1, download_s=PATIENCE_S)
-    asked.view()
-    asked.close()
+    child_registry = RegistryProcess(uri, "heimdall", look_s=PATIENCE_S - 1, download_s=PATIENCE_S)
+    child_registry.view()
+    child_registry.close()
     assert limits == [registry_process._START_S, PATIENCE_S - 1]
 
 
 def test_close_ends_a_call_that_waits():
     """An exit waits for no registry."""
     with dripping() as address:
-        asked = RegistryProcess(address, "heimdall", look_s=3600.0, download_s=3600.0)
+        child_registry = RegistryProcess(address, "heimdall", look_s=3600.0, download_s=3600.0)
         ended = []
 
         def ask():
             try:
-                asked.view()
+                child_registry.view()
             except Unavailable as error:
                 ended.append(str(error))
 
         asking = threading.Thread(target=ask, daemon=True)
         asking.start()
         deadline = time.monotonic() + PATIENCE_S
-        while asked._child is None:
+        while child_registry._child is None:
             assert time.monotonic() < deadline
             time.sleep(0.01)
-        asked.close()
+        child_registry.close()
         asking.join(PATIENCE_S)
         assert len(ended) == 1
         with pytest.raises(Unavailable, match="the worker is stopping"):
-            asked.view()
-        assert asked._child.poll() is not None
+            child_registry.view()
+        assert child_registry._child.poll() is not None
 
 
-def test_close_ends_a_child_that_is_being_started(asked, monkeypatch):
+def test_close_ends_a_child_that_is_being_started(child_registry, monkeypatch):
     """An exit at this moment would wait for MLflow's import, and for the registry."""
 
     def start(*arguments, **options):
-        asked.close()
+        child_registry.close()
         return subprocess.Popen(*arguments, **options)
 
     monkeypatch.setattr(registry_process, "subprocess", SimpleNamespace(Popen=start))
     with pytest.raises(Unavailable):
-        asked.view()
+        child_registry.view()
 
 
-def test_a_child_that_cannot_be_started_is_no_answer(asked, monkeypatch):
+def test_a_child_that_cannot_be_started_is_no_answer(child_registry, monkeypatch):
     """As with too many open files; the next call tries again."""
 
     def start(*_, **__):
@@ -234,8 +234,8 @@ def test_a_child_that_cannot_be_started_is_no_answer(asked, monkeypatch):
         full.setattr(registry_process, "subprocess", SimpleNamespace(Popen=start))
         for _ in range(2):
             with pytest.raises(Unavailable, match=r"cannot be started: .*Too many open files"):
-                asked.view()
-    assert asked.view().aliases
+                child_registry.view()
+    assert child_registry.view().aliases
 
 
 @pytest.mark.parametrize(
@@ -257,8 +257,8 @@ def test_a_store_without_its_client_is_named(tmp_path, source, cure):
     made = registry._client().create_model_version("m", source)
     registry._client().set_model_version_tag("m", made.version, "heimdall.digest", "sha256:0")
     registry._client().set_registered_model_alias("m", "production", made.version)
-    asked = RegistryProcess(uri, "m", look_s=PATIENCE_S, download_s=PATIENCE_S)
-    record = plan_rollout(asked.view()).primary
-    with pytest.raises((Unavailable, ModelRejected), match=cure), asked.download(record):
+    child_registry = RegistryProcess(uri, "m", look_s=PATIENCE_S, download_s=PATIENCE_S)
+    record = plan_rollout(child_registry.view()).primary
+    with pytest.raises((Unavailable, ModelRejected), match=cure), child_registry.download(record):
         pass
-    asked.close()
+    child_registry.close()

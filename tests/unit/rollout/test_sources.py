@@ -26,7 +26,7 @@ def test_stores_and_the_registry_itself_are_taken(source):
 
 
 @pytest.mark.parametrize(
-    ("source", "said"),
+    ("source", "message"),
     [
         ("http://evil.example/model", "evil.example"),
         ("https://mlflow:5000/model", "mlflow"),
@@ -44,9 +44,9 @@ def test_stores_and_the_registry_itself_are_taken(source):
         ("http://mlflow:99999/x", "not a valid URL"),
     ],
 )
-def test_other_servers_and_ways_out_are_refused(source, said):
+def test_other_servers_and_ways_out_are_refused(source, message):
     """Other web servers, unknown schemes and paths with `..` are refused, without repeating a password."""
-    with pytest.raises(ModelRejected, match=said) as refused:
+    with pytest.raises(ModelRejected, match=message) as refused:
         check_source(source, REGISTRY)
     assert "secret" not in refused.value.reason
 

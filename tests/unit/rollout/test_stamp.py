@@ -41,26 +41,26 @@ async def server():
         yield it
 
 
-async def asked(server):
+async def read_stamp(server):
     """The stamp of its model."""
     return await stamp._of_server(str(server.http.make_url("/mlflow")), "m")
 
 
 async def test_a_server_that_says_the_same_has_the_same_stamp(server):
     """And another one after any change of aliases, tags or versions."""
-    before = await asked(server)
+    before = await read_stamp(server)
     assert before is not None
-    assert await asked(server) == before
+    assert await read_stamp(server) == before
     server.model["registered_model"]["tags"] = [{"key": "heimdall.paused", "value": "me"}]
-    paused = await asked(server)
+    paused = await read_stamp(server)
     server.versions["model_versions"][0]["tags"] = [{"key": "heimdall.canary_weight", "value": "5"}]
-    assert len({before, paused, await asked(server)}) == 3
+    assert len({before, paused, await read_stamp(server)}) == 3
 
 
 async def test_a_server_that_does_not_say_all_has_none(server):
     """More versions than fit one answer, a refusal, silence: MLflow's client must be asked."""
     server.versions["next_page_token"] = "more"
-    assert await asked(server) is None
+    assert await read_stamp(server) is None
     assert await stamp._of_server(str(server.http.make_url("/elsewhere")), "m") is None
     address = str(server.http.make_url("/mlflow"))
     await server.http.close()
@@ -81,14 +81,14 @@ async def test_the_login_is_that_of_the_client(server, monkeypatch, login, heade
         monkeypatch.delenv(f"MLFLOW_TRACKING_{name}", raising=False)
     for name, value in login.items():
         monkeypatch.setenv(f"MLFLOW_TRACKING_{name}", value)
-    await asked(server)
+    await read_stamp(server)
     assert [seen.get("Authorization") for seen in server.seen] == [header, header]
 
 
 async def test_the_workspace_is_that_of_the_client(server, monkeypatch):
     """The default workspace may have a model of the same name, which would hide all changes of the one that serves."""
     monkeypatch.setenv("MLFLOW_WORKSPACE", "radio")
-    await asked(server)
+    await read_stamp(server)
     assert [seen.get("X-MLFLOW-WORKSPACE") for seen in server.seen] == ["radio", "radio"]
 
 

@@ -142,11 +142,11 @@ class World:
         self.library = Library()
         self.refused = {}
         self.retired = []
-        self.told = []
+        self.reported = []
         self.models = Models(self.retired.append)
         self.metrics = Metrics()
         source = VersionSource(self.registry, self.library, lambda *wanted: self.load(*wanted))  # noqa: PLW0108 - tests replace it
-        self.swapper = Swapper(source, self.models, self.metrics, self.told.append)
+        self.swapper = Swapper(source, self.models, self.metrics, self.reported.append)
 
     def load(self, directory, wanted):
         """Load a version, or fail as configured."""
@@ -367,7 +367,7 @@ async def test_a_bug_in_loading_is_a_rejected_version():
     assert world.count("failed") == 1
 
 
-async def test_a_disk_that_keeps_nothing_is_told():
+async def test_a_disk_that_keeps_nothing_is_reported():
     """The versions serve, and the operator is told that they could not be saved."""
     world = World(production=V1)
     world.library.error = OSError("read-only")
@@ -401,7 +401,7 @@ async def test_a_failed_canary_is_no_part_of_what_is_kept():
 
 
 @pytest.mark.parametrize("broken", [False, True])
-async def test_a_pause_is_told_whatever_becomes_of_the_versions(broken):
+async def test_a_pause_is_reported_whatever_becomes_of_the_versions(broken):
     """Workers that are paused because of a bad version must pause."""
     world = World(production=V1)
     await world.swapper.sync()
@@ -413,7 +413,7 @@ async def test_a_pause_is_told_whatever_becomes_of_the_versions(broken):
             await world.swapper.sync()
     else:
         await world.swapper.sync()
-    assert world.told == [None, "alice"]
+    assert world.reported == [None, "alice"]
 
 
 async def test_one_swap_at_a_time():
@@ -560,13 +560,13 @@ async def test_a_start_without_the_registry_pauses_where_the_fleet_did(paused):
     world.registry.away = Unavailable("away")
     world.registry.last = RegistryView({"production": "1"}, {"1": V1}, paused)
     world.library.known = Rollout(V1)
-    world.models._on_replaced = lambda: world.told.append("serves")
+    world.models._on_replaced = lambda: world.reported.append("serves")
     await world.swapper.first()
-    assert world.told == [paused, "serves"]
+    assert world.reported == [paused, "serves"]
     world.registry.away = None
     world.registry.point(production=V1)
     await world.swapper.sync()
-    assert world.told[2:] == [None]
+    assert world.reported[2:] == [None]
 
 
 async def test_a_registry_that_never_answered_names_nothing_else():
@@ -700,7 +700,7 @@ async def test_what_the_registry_named_just_now_serves_before_it_is_asked():
     world = World(production=V2)
     world.library.known, world.library.confirmed = Rollout(V1), True
     served = []
-    world.models._on_replaced = lambda: served.append((world.serving, list(world.told)))
+    world.models._on_replaced = lambda: served.append((world.serving, list(world.reported)))
     await world.swapper.first(30.0)
     assert served == [(("1", None, None), []), (("2", None, None), [None])]
     assert world.library.confirmed
@@ -720,7 +720,7 @@ async def test_a_start_asks_first_where_a_running_worker_would_know_better(doubt
     again = World(production=V2)
     again.library = world.library
     source = VersionSource(again.registry, again.library, again.load)
-    again.swapper = Swapper(source, again.models, again.metrics, again.told.append)
+    again.swapper = Swapper(source, again.models, again.metrics, again.reported.append)
     served = []
     again.models._on_replaced = lambda: served.append(again.serving)
     await again.swapper.first(0.0 if doubt == "old" else 30.0)

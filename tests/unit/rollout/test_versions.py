@@ -112,15 +112,15 @@ def test_a_dropped_version_plays_no_part(models, retired, version, left):
 
 def test_production_is_never_dropped(retired):
     """No change is reported either, as waiting jobs would be computed by the same version."""
-    told = []
-    models = Models(retired.append, lambda: told.append(models.current))
+    reported = []
+    models = Models(retired.append, lambda: reported.append(models.current))
     models.drop(A)
     models.replace(Rollout(A, B, 10.0))
     before = models.current
     models.drop(A)
     models.drop(C)
     assert models.current is before
-    assert told == [before]
+    assert reported == [before]
     assert retired == []
 
 

@@ -22,13 +22,13 @@ def test_foreign_headers_are_ignored():
 
 
 @given(st.lists(st.floats(1e-9, 0.999), min_size=1, max_size=8))
-def test_confidences_keep_their_order_and_come_once(asked):
+def test_confidences_keep_their_order_and_come_once(requested):
     """Ellipses come in the requested order, without duplicates."""
-    confidences = JobHeaders(confidence=asked).confidences
-    assert set(confidences) == set(asked)
+    confidences = JobHeaders(confidence=requested).confidences
+    assert set(confidences) == set(requested)
     assert len(set(confidences)) == len(confidences)
-    assert confidences[0] == asked[0]
-    assert [asked.index(c) for c in confidences] == sorted(asked.index(c) for c in confidences)
+    assert confidences[0] == requested[0]
+    assert [requested.index(c) for c in confidences] == sorted(requested.index(c) for c in confidences)
 
 
 def test_one_confidence_may_be_a_number():

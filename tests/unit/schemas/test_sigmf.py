@@ -44,7 +44,7 @@ def test_complex_datatypes_are_read(name, numpy_name, sample_bytes):
 
 
 @pytest.mark.parametrize(
-    ("name", "said"),
+    ("name", "message"),
     [
         ("rf32_le", "real-valued"),
         ("ri16_le", "real-valued"),
@@ -59,9 +59,9 @@ def test_complex_datatypes_are_read(name, numpy_name, sample_bytes):
         ("", "unknown"),
     ],
 )
-def test_other_datatypes_are_refused_with_the_reason(name, said):
+def test_other_datatypes_are_refused_with_the_reason(name, message):
     """Real, unknown and incomplete datatypes have different messages."""
-    with pytest.raises(DatatypeError, match=said):
+    with pytest.raises(DatatypeError, match=message):
         Datatype.parse(name)
 
 
@@ -133,7 +133,7 @@ def test_an_offset_is_refused():
 
 
 @pytest.mark.parametrize(
-    ("changes", "said"),
+    ("changes", "message"),
     [
         ({"core:datatype": None}, "core:datatype"),
         ({"core:sample_rate": None}, "core:sample_rate"),
@@ -148,9 +148,9 @@ def test_an_offset_is_refused():
         ({"heimdall:samples": [{"sample_start": 0, "sample_count": 1, "label": "x"}]}, "label"),
     ],
 )
-def test_a_wrong_field_is_named(changes, said):
+def test_a_wrong_field_is_named(changes, message):
     """The error names the field."""
-    assert said in refusal(metadata(**changes))
+    assert message in refusal(metadata(**changes))
 
 
 def test_heimdall_fields_need_their_extension_declared():
@@ -177,7 +177,7 @@ def test_the_extension_is_compatible_within_its_major_version(version, taken):
 
 
 @pytest.mark.parametrize(
-    ("receivers", "said"),
+    ("receivers", "message"),
     [
         ([{"id": "a", "geolocation": POINT}], "1 entries for 2 channels"),
         ([{"id": "a", "geolocation": POINT}, {"id": "a", "geolocation": POINT}], "share an id"),
@@ -186,9 +186,9 @@ def test_the_extension_is_compatible_within_its_major_version(version, taken):
         ([{"id": "a", "geolocation": POINT, "gain": 1}, {"id": "b", "geolocation": POINT}], "gain"),
     ],
 )
-def test_receivers_are_one_per_channel_each_with_its_own_id(receivers, said):
+def test_receivers_are_one_per_channel_each_with_its_own_id(receivers, message):
     """Number, ids and positions of the receivers are checked before any computation."""
-    assert said in refusal(metadata(**{"core:num_channels": 2, "heimdall:receivers": receivers}))
+    assert message in refusal(metadata(**{"core:num_channels": 2, "heimdall:receivers": receivers}))
 
 
 @pytest.mark.parametrize("coordinates", [[181.0, 0.0], [0.0, 91.0], [7.6], [7.6, 45.0, 0.0, 1.0], [7.6, None]])

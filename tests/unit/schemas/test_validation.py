@@ -57,15 +57,15 @@ def test_the_value_is_not_repeated():
 
 
 @pytest.mark.parametrize(
-    ("confidence", "said"),
+    ("confidence", "message"),
     [
         ([0.1] * 9, "confidence: List should have at most 8 items after validation, not 9"),
         ([0.5, 2.0], "confidence/1: Input should be less than or equal to 0.999"),
         ("much", "confidence: Input should be a valid number, unable to parse string as a number"),
     ],
 )
-def test_only_the_fault_of_the_matching_type(confidence: object, said: str) -> None:
+def test_only_the_fault_of_the_matching_type(confidence: object, message: str) -> None:
     """Where a number or a list is allowed, a list is not called a wrong number."""
     with pytest.raises(ValidationError) as caught:
         JobHeaders.model_validate({"confidence": confidence})
-    assert explain(caught.value, 5) == said
+    assert explain(caught.value, 5) == message

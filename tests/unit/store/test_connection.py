@@ -121,13 +121,13 @@ async def test_an_attempt_is_none_while_redis_is_away(server, station):
         assert station.changes == [True], "an attempt says nothing about jobs"
         calling = asyncio.create_task(station.set(b"x"))
         await station.until(True, False)
-        asked = []
+        requested = []
 
         async def ask():
-            asked.append(1)
+            requested.append(1)
 
         assert await station.connection.attempt(ask) is None
-        assert asked == []
+        assert requested == []
         assert await station.connection.memory_bytes() == 0
     finally:
         server.resume()

@@ -93,16 +93,16 @@ class Rerun:
         try:
             yield
         except JobError as error:
-            said, code = error.detail, str(error.code)
+            detail, code = error.detail, str(error.code)
         except ModelRejected as error:
-            said, code = error.reason, _BROKEN
+            detail, code = error.reason, _BROKEN
         except MemoryError:
-            said, code = "more memory is needed than this process may use", _BROKEN
+            detail, code = "more memory is needed than this process may use", _BROKEN
         except Exception as error:  # A bug, which a worker would answer as `internal`.
-            said, code = f"{type(error).__name__}: {error}", "internal"
+            detail, code = f"{type(error).__name__}: {error}", "internal"
         else:
             return
-        self.tell(where | {"ok": False, "code": code, "found": said, "took_ms": _since(started)})
+        self.tell(where | {"ok": False, "code": code, "found": detail, "took_ms": _since(started)})
         raise Failed
 
     def _check_envelope(self) -> JobHeaders:

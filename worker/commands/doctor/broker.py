@@ -50,8 +50,8 @@ async def examine_broker(settings: Settings) -> Findings:
     try:
         connection = await connect(url, f"heimdall doctor {settings.instance}")
     except LOST as error:
-        said = str(unavailable(url, error))
-        yield BROKER.wrong("connection", said, _cure_of_connection(said))
+        message = str(unavailable(url, error))
+        yield BROKER.wrong("connection", message, _connection_remedy(message))
         yield BROKER.skipped("exchanges, queues and rights", "no connection")
         return
     try:
@@ -117,11 +117,11 @@ def _named(route: Route) -> str:
     return route.exchange or "the reply queues (the default exchange)"
 
 
-def _cure_of_connection(said: str) -> str:
-    if "ACCESS_REFUSED" in said:
+def _connection_remedy(message: str) -> str:
+    if "ACCESS_REFUSED" in message:
         return "correct user and password in HEIMDALL_AMQP_URL, or create the login"
-    if "connection limit" in said:
+    if "connection limit" in message:
         return "close unused connections, or raise the limit (`rabbitmqctl list_vhost_limits`)"
-    if "NOT_ALLOWED" in said:
+    if "NOT_ALLOWED" in message:
         return "correct the virtual host (the path) in HEIMDALL_AMQP_URL, or create it and give the login access"
     return "correct host and port in HEIMDALL_AMQP_URL; a TLS port needs amqps://"

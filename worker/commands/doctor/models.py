@@ -28,7 +28,7 @@ async def examine_models(settings: Settings) -> Findings:
         try:
             view = await asyncio.to_thread(registry.view)
         except HeimdallError as error:
-            yield REGISTRY.wrong("answer", str(error), _cure_of_registry(error, settings.model_name))
+            yield REGISTRY.wrong("answer", str(error), _registry_remedy(error, settings.model_name))
             yield MODEL.skipped("load", "the registry names no version")
             return
         yield REGISTRY.well("answer", f"it has {settings.model_name}")
@@ -62,7 +62,7 @@ async def _version(registry: RegistryProcess, record: VersionRecord, alias: str,
         try:
             directory = await asyncio.to_thread(kept.enter_context, registry.download(record))
         except HeimdallError as error:
-            yield MODEL.wrong(files, str(error), _cure_of_files(error))
+            yield MODEL.wrong(files, str(error), _files_remedy(error))
             yield MODEL.skipped(load, "its files are not available")
             return
         yield MODEL.well(files, f"{_size(directory)} bytes from {_scheme(record.source)}")
@@ -77,13 +77,13 @@ async def _loaded(directory: Path, record: VersionRecord, what: str, settings: S
     return MODEL.well(what, f"proven; a full batch takes {version.model.session.full_batch_s * 1000:.0f} ms")
 
 
-def _cure_of_registry(error: HeimdallError, name: str) -> str:
+def _registry_remedy(error: HeimdallError, name: str) -> str:
     if isinstance(error, ModelRejected):
         return f"HEIMDALL_MODEL_NAME must be a registered model; {name!r} is not: `heimdall model register` creates it"
     return "HEIMDALL_MLFLOW_TRACKING_URI must be MLflow's, and respond within HEIMDALL_REGISTRY_TIMEOUT_S"
 
 
-def _cure_of_files(error: HeimdallError) -> str:
+def _files_remedy(error: HeimdallError) -> str:
     _, _, cure = str(error).partition(" - ")
     if cure:
         return cure

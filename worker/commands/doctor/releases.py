@@ -6,9 +6,9 @@ from typing import Final
 _NUMBER: Final = re.compile(r"\d+")
 
 
-def older(version: str, least: str) -> bool:
+def older(version: str, minimum: str) -> bool:
     """Whether a release, such as `3.10.8`, is older than another."""
-    return _numbers(version) < _numbers(least)
+    return _numbers(version) < _numbers(minimum)
 
 
 def _numbers(version: str) -> tuple[int, ...]:

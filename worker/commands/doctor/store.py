@@ -38,7 +38,7 @@ async def examine_store(settings: Settings) -> Findings:
             return
         yield await _calls(store)
         yield await _eviction(store)
-        async for finding in _told(await _info(store)):
+        async for finding in _check_info(await _info(store)):
             yield finding
     finally:
         await store.close()
@@ -75,7 +75,7 @@ async def _info(store: StoreConnection) -> dict[str, Any] | None:
         return None
 
 
-async def _told(info: dict[str, Any] | None) -> Findings:
+async def _check_info(info: dict[str, Any] | None) -> Findings:
     """Check Redis's release, memory and clock."""
     if info is None:
         yield STORE.note("release", "the login may not read it", "grant it +info, as deploy/redis/users.acl does")

@@ -89,7 +89,7 @@ def _report(document: dict[str, Any], error: ValidationError, report: Report) ->
     open_: dict[str, list[str]] = {}
     for place, (wrong, value) in _errors(document, error).items():
         if value is None and wrong != _MISSING:
-            open_.setdefault(_asked(questions, place), []).append(place)
+            open_.setdefault(_question(questions, place), []).append(place)
         else:
             report.fail(CHECK, f"{place}: {wrong}", f"see {_PAGE}", place=place)
     for asked, places in open_.items():
@@ -102,7 +102,7 @@ def _questions(card: Any) -> dict[str, str]:
     return {str(k): str(v) for k, v in questions.items()} if isinstance(questions, dict) else {}
 
 
-def _asked(questions: dict[str, str], place: str) -> str:
+def _question(questions: dict[str, str], place: str) -> str:
     """The place whose question covers this one: itself or a parent; itself if there is no question."""
     holder = place
     while holder and holder not in questions:

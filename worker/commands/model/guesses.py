@@ -121,8 +121,8 @@ def _log_mel(tensor: Tensor, common: Document, rows: int | None) -> Guess:
         "frames": {"count": count, "place": None, "pad": None} if count else None,
         "receiver_padding": None,
     }
-    asked = {place: text for place, text in _LOG_MEL_QUESTIONS.items() if count or not place.startswith("frames")}
-    return Guess(document, asked)
+    relevant = {place: text for place, text in _LOG_MEL_QUESTIONS.items() if count or not place.startswith("frames")}
+    return Guess(document, relevant)
 
 
 _LOG_MEL_QUESTIONS: Final = {

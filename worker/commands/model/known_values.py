@@ -34,10 +34,10 @@ def apply_known_values(document: Document, questions: Questions, known: Mapping[
     document["receivers"] = _receivers(document["receivers"], known.get("receivers"))
     others = {key: value for key, value in known.items() if key not in {*_READ, "inputs", "receivers", "card"}}
     document |= deepcopy(others)
-    asked = known.get("card", {}).get(OPEN_QUESTIONS, {})
+    open_questions = known.get("card", {}).get(OPEN_QUESTIONS, {})
     _drop_answered(document, questions, known)
     renamed = {f"inputs/{other}/": f"inputs/{name}/" for name, other in names.items()}
-    for place, question in asked.items():
+    for place, question in open_questions.items():
         prefix = next((old for old in renamed if place.startswith(old)), "")
         questions[renamed.get(prefix, "") + place.removeprefix(prefix)] = question
     for place in [place for place in questions if value_at(document, place, _ABSENT) is _ABSENT]:
@@ -88,8 +88,8 @@ def is_draft(known: Any) -> bool:
     parts = ("inputs", "position", "uncertainty", "receivers", "card")
     if not all(isinstance(known.get(part, {}), dict) for part in parts):
         return False
-    asked = known.get("card", {}).get(OPEN_QUESTIONS, {})
-    if not isinstance(asked, dict) or not all(isinstance(text, str) for text in asked.values()):
+    open_questions = known.get("card", {}).get(OPEN_QUESTIONS, {})
+    if not isinstance(open_questions, dict) or not all(isinstance(text, str) for text in open_questions.values()):
         return False
     return all(isinstance(bound, dict) for bound in known.get("inputs", {}).values())
 

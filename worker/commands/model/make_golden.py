@@ -70,9 +70,9 @@ def golden_contract(wanted: Wanted, messages: Console) -> tuple[Document, bool]:
     vectors = [_vector(meta, wanted, contract) for meta in metas]
     computed = _run(wanted, document, vectors, metas)
     met = True
-    for vector, meta, got, told in zip(vectors, metas, computed, expected, strict=True):
-        vector["expected"] = got if told is None else told
-        met &= _explain(meta, Golden.model_validate(vector), got, given=told is not None, messages=messages)
+    for vector, meta, got, stated in zip(vectors, metas, computed, expected, strict=True):
+        vector["expected"] = got if stated is None else stated
+        met &= _explain(meta, Golden.model_validate(vector), got, given=stated is not None, messages=messages)
     if wanted.expected is None:
         messages.print(
             "The expected outputs are the model's own. They prove that workers compute the same, but not that "
@@ -88,17 +88,17 @@ def _expected(file: Path | None, count: int, contract: ModelContract) -> list[di
     if file is None:
         return [None] * count
     try:
-        told = orjson.loads(file.read_bytes())
+        stated = orjson.loads(file.read_bytes())
     except orjson.JSONDecodeError as error:
         raise NoSuchModel(f"{file}: not valid JSON: {error}") from None
-    if not isinstance(told, list) or len(told) != count or not all(isinstance(one, dict) and one for one in told):
+    if not isinstance(stated, list) or len(stated) != count or not all(isinstance(one, dict) and one for one in stated):
         raise NoSuchModel(f"{file}: must be a list of {count} objects, one per recording: output name → numbers")
-    if not all(isinstance(values, list) for one in told for values in one.values()):
+    if not all(isinstance(values, list) for one in stated for values in one.values()):
         raise NoSuchModel(f"{file}: each output must be a list of numbers")
-    unknown = {name for one in told for name in one} - set(contract.outputs)
+    unknown = {name for one in stated for name in one} - set(contract.outputs)
     if unknown:
         raise NoSuchModel(f"{file}: {sorted(unknown)} are not among the contract's outputs, {list(contract.outputs)}")
-    return told
+    return stated
 
 
 def _vector(meta: Path, wanted: Wanted, contract: ModelContract) -> dict[str, Any]:

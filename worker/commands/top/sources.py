@@ -198,8 +198,8 @@ class Sources:
     async def _measure(self, http: aiohttp.ClientSession, problems: list[str]) -> dict[str, Figures]:
         found = await asyncio.gather(*(self._measure_one(http, url) for url in self._worker_urls))
         names = [without_password(URL(url)) for url in self._worker_urls]
-        problems += [f"{name}: {said}" for name, said in zip(names, found, strict=True) if isinstance(said, str)]
-        return {name: said for name, said in zip(names, found, strict=True) if isinstance(said, Figures)}
+        problems += [f"{name}: {result}" for name, result in zip(names, found, strict=True) if isinstance(result, str)]
+        return {name: result for name, result in zip(names, found, strict=True) if isinstance(result, Figures)}
 
     async def _measure_one(self, http: aiohttp.ClientSession, url: str) -> Figures | str:
         try:

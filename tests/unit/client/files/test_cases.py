@@ -95,7 +95,7 @@ def test_sigmf(cases: Path, name: str, time: str | None, note: str | None) -> No
 
 
 @pytest.mark.parametrize("path", ["sigmf/sha_bad.sigmf-meta", "coll/hashwrong.sigmf-collection"])
-def test_a_wrong_hash_is_an_error_where_it_is_asked_for(cases: Path, path: str) -> None:
+def test_a_wrong_hash_is_an_error_where_it_is_requested(cases: Path, path: str) -> None:
     """`--verify` takes nobody's word."""
     with pytest.raises(CaptureError, match="does not match it"):
         load(cases / path, ReadOptions(verify=True))

@@ -281,14 +281,14 @@ def test_a_size_may_have_wrapped(tmp_path: Path) -> None:
     assert recording.length == LENGTH + (2 << 32) // 4
 
 
-@pytest.mark.parametrize("said", [0, 0xFFFFFFFF, 1 << 30])
-def test_a_wav_file_that_was_never_finished(tmp_path: Path, said: int) -> None:
+@pytest.mark.parametrize("stated", [0, 0xFFFFFFFF, 1 << 30])
+def test_a_wav_file_that_was_never_finished(tmp_path: Path, stated: int) -> None:
     """The samples that are there are read."""
-    path = written(tmp_path / "x.wav", riff(fmt(), chunk(b"data", components("<i2")[:-2], said)))
+    path = written(tmp_path / "x.wav", riff(fmt(), chunk(b"data", components("<i2")[:-2], stated)))
     loaded = load(path)
     assert loaded.capture.length == LENGTH - 1
     assert any("an incomplete sample" in note for note in loaded.notes)
-    assert any("its header says" in note for note in loaded.notes) == (said == 1 << 30)
+    assert any("its header says" in note for note in loaded.notes) == (stated == 1 << 30)
 
 
 def test_an_unfinished_file_of_more_than_four_gigabytes(tmp_path: Path) -> None:
@@ -512,7 +512,7 @@ def test_the_page_lists_what_the_command_lists() -> None:
     for one in FORMATS:
         assert f"{one.name}  " in ran.stdout
         needs = f"`pip install 'heimdall-worker[{one.extra}]'`" if one.extra else ""
-        assert f"| {one.name} | `{one.files}` | {one.says} | {needs} |".replace("|  |", "| |") in page
+        assert f"| {one.name} | `{one.files}` | {one.metadata} | {needs} |".replace("|  |", "| |") in page
     assert set(MADE) == {one.name for one in FORMATS}
 
 

@@ -58,7 +58,7 @@ def test_last_incomplete_sample_is_left_out(tmp_path: Path) -> None:
     assert len(load(tmp_path / "iq.cf32", RATE).capture.body()) == 16
 
 
-def test_long_recordings_are_cut_and_that_is_said(tmp_path: Path) -> None:
+def test_long_recordings_are_cut_and_that_is_reported(tmp_path: Path) -> None:
     """Without a word about length, a job takes what fits, and says how to take more."""
     (tmp_path / "iq.cu8").write_bytes(b"\x80" * (DEFAULT_BODY_BYTES + 2))
     loaded = load(tmp_path / "iq.cu8", RATE)
@@ -167,7 +167,7 @@ def test_real_recordings(recordings: Path, name: str, datatype: str, samples: in
         ("iq.csv", b"0.1,0.2\r\n0.3,0.4\r\n", "it is text, not raw IQ"),
     ],
 )
-def test_all_that_is_missing_is_said_at_once(tmp_path: Path, name: str, content: bytes, message: str) -> None:
+def test_all_that_is_missing_is_reported_at_once(tmp_path: Path, name: str, content: bytes, message: str) -> None:
     """And nobody is asked for the rate of a file that holds no IQ."""
     (tmp_path / name).write_bytes(content)
     with pytest.raises(CaptureError, match=message):

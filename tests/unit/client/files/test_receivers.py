@@ -87,7 +87,7 @@ def test_names_of_columns_as_words(tmp_path: Path, caplog: pytest.LogCaptureFixt
         ("name,lat,lon\n" + "a" * 200_000, "line 2|not a valid table"),
     ],
 )
-def test_what_is_wrong_is_said(tmp_path: Path, text: str | bytes, message: str) -> None:
+def test_what_is_wrong_is_reported(tmp_path: Path, text: str | bytes, message: str) -> None:
     """With the file, the line, and what would be right; nothing ambiguous is guessed."""
     with pytest.raises(CaptureError, match=message) as refused:
         read(tmp_path / "rx.csv", text)

@@ -279,7 +279,7 @@ def test_files_that_are_left_out_of_a_folder_are_named(tmp_path: Path) -> None:
     assert note.endswith("and 3 more")
 
 
-def test_what_could_not_be_sent_is_said_by_name(tmp_path: Path) -> None:
+def test_what_could_not_be_sent_is_reported_by_name(tmp_path: Path) -> None:
     """The check comes before anything of a folder is published."""
     required = [{"name": "other", "version": "1.0.0", "optional": False}]
     (source,) = open_sources(write(tmp_path, "b", core__extensions=required), ReadOptions())

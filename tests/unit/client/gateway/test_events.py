@@ -19,7 +19,7 @@ from client.gateway.tokens import Caller, Role
 CALLER = Caller("everybody", Role.OPERATE, "amqp://localhost", None)
 
 
-async def told(listener: Listener, count: int) -> list[bytes]:
+async def reported(listener: Listener, count: int) -> list[bytes]:
     """The first lines of a stream's frames, after the one that opens it."""
     frames = listener.frames()
     await anext(frames)
@@ -33,9 +33,9 @@ async def test_a_stream_opened_before_there_is_a_broker_has_a_gap() -> None:
     hub._on_ready(backlog)
     new, resumed = await hub.open(CALLER, None, None), await hub.open(CALLER, None, "unknown/0")
     hub.take(RawEvent("localization.complete", b'{"data": {"job_id": "a"}}'))
-    assert await told(early, 2) == [b"event: gap", b"id: a/0"]
-    assert await told(new, 1) == [b"id: a/0"]
-    assert await told(resumed, 2) == [b"event: gap", b"id: a/0"]
+    assert await reported(early, 2) == [b"event: gap", b"id: a/0"]
+    assert await reported(new, 1) == [b"id: a/0"]
+    assert await reported(resumed, 2) == [b"event: gap", b"id: a/0"]
 
 
 async def test_a_stream_is_resumed_after_the_first_copy_of_its_last_event() -> None:
@@ -44,7 +44,7 @@ async def test_a_stream_is_resumed_after_the_first_copy_of_its_last_event() -> N
     for job_id in (b"a", b"b", b"a", b"c"):
         hub.take(RawEvent("localization.complete", b'{"data": {"job_id": "%s"}}' % job_id))
     async with asyncio.timeout(10):
-        assert await told(await hub.open(CALLER, None, "a/0"), 2) == [b"id: b/0", b"id: c/0"]
+        assert await reported(await hub.open(CALLER, None, "a/0"), 2) == [b"id: b/0", b"id: c/0"]
 
 
 async def test_the_end_of_a_gateway_reaches_a_failed_connection(monkeypatch: pytest.MonkeyPatch) -> None:

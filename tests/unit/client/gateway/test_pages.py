@@ -53,13 +53,13 @@ def test_a_page_is_allowed_by_its_address(option: str, origin: str, given: list[
 
 async def test_a_public_page_may_call_a_gateway_in_a_private_network() -> None:
     """Some browsers ask for it before the request, and refuse to send it otherwise."""
-    asked = {
+    requested = {
         "Origin": "https://map.example",
         "Access-Control-Request-Method": "POST",
         "Access-Control-Request-Private-Network": "true",
     }
     async with served("https://map.example") as http:
-        answer = await http.options("/api/v1/inference/predict", headers=asked)
+        answer = await http.options("/api/v1/inference/predict", headers=requested)
     assert (answer.status_code, answer.headers["access-control-allow-private-network"]) == (200, "true")
 
 

@@ -63,7 +63,7 @@ def answer(instance: str, *, ok: bool = True, state: str = "serving", **parts: s
     """Build a worker's reply."""
     serving = [ServedVersion(name="heimdall", version=v, alias=a, digest="sha256:0") for a, v in parts.items()]
     return CommandReply(
-        command_id="c", command="reload", instance=instance, ok=ok, detail="said", state=state, serving=serving
+        command_id="c", command="reload", instance=instance, ok=ok, detail="message", state=state, serving=serving
     )
 
 
@@ -277,20 +277,20 @@ def test_a_registry_that_names_something_else() -> None:
         for name, version in (("a", "2"), ("b", "3"))
     )
     assert set(status("info", differs, follows).complaints) == {"a"}
-    asked = status("info", differs)
-    assert asked.complaints == {"a": "the registry names production 3; it serves production 2"}
-    assert exit_code(asked) == ExitCode.FAILED
+    requested = status("info", differs)
+    assert requested.complaints == {"a": "the registry names production 3; it serves production 2"}
+    assert exit_code(requested) == ExitCode.FAILED
 
 
 def test_one_that_refuses_the_user_hides_nobody() -> None:
     """The others are still asked, and the refusing worker is named; commands that would change the registry stop."""
-    asked = status("info", answer("a", production="2"))
-    asked.called["b"] = answer("b", ok=False, production="2")
-    assert asked.complaints == {"b": "said"}
-    assert (asked.missing, asked.stopped, exit_code(asked)) == ([], False, ExitCode.FAILED)
-    assert {worker["instance"] for worker in asked.document()["workers"]} == {"a", "b"}
+    requested = status("info", answer("a", production="2"))
+    requested.called["b"] = answer("b", ok=False, production="2")
+    assert requested.complaints == {"b": "said"}
+    assert (requested.missing, requested.stopped, exit_code(requested)) == ([], False, ExitCode.FAILED)
+    assert {worker["instance"] for worker in requested.document()["workers"]} == {"a", "b"}
     order = Order("pause", "pause", "heimdall", change=lambda: Change((), {}))
-    assert OrderStatus(order, asked.called).stopped
+    assert OrderStatus(order, requested.called).stopped
 
 
 def test_who_has_not_answered() -> None:
@@ -331,10 +331,10 @@ def test_the_line_of_figures() -> None:
 async def test_live_figures(monkeypatch: pytest.MonkeyPatch) -> None:
     """Events before the promotion are the baseline for those after it; samples of batch jobs have no latency."""
     monkeypatch.setattr("worker.commands.ctl.live_report.AFTERMATH_S", 0.0)
-    said = {"data": {"model_version": "1", "model": {"version": "1"}, "timings_ms": {"total": 4.0}}}
-    good = read_event("localization.complete", json.dumps(said).encode())
-    said["data"]["model"] = {"version": "2"}
-    mixed = read_event("localization.complete", json.dumps(said).encode())
+    message = {"data": {"model_version": "1", "model": {"version": "1"}, "timings_ms": {"total": 4.0}}}
+    good = read_event("localization.complete", json.dumps(message).encode())
+    message["data"]["model"] = {"version": "2"}
+    mixed = read_event("localization.complete", json.dumps(message).encode())
     sample = read_event("localization.complete", b'{"data": {"model_version": "1", "model": {"version": "1"}}}')
     failed = read_event("localization.failed", b'{"data": {"code": "inference_failed"}}')
     figures = await LiveReport([good, good, mixed, sample, failed]).figures(mixed.at, {"1", "2"})

@@ -35,7 +35,7 @@ def printed(status: OrderStatus, *, terminal: bool = False) -> str:
 
 
 @pytest.mark.parametrize(
-    ("status", "said"),
+    ("status", "message"),
     [
         (AGREED, ["registry: production is version 2, was 1", "production 2", "promote 2: 2 of 2 workers agree"]),
         (replace(AGREED, replies={"a": reply("a")}), ["b missing", "no answer", "workers disagree; see b"]),
@@ -66,10 +66,10 @@ def printed(status: OrderStatus, *, terminal: bool = False) -> str:
         ),
     ],
 )
-def test_the_final_status(status: OrderStatus, said: list[str]) -> None:
+def test_the_final_status(status: OrderStatus, message: list[str]) -> None:
     """It tells what changed, what each worker answered, and the verdict."""
     text = " ".join(printed(status).split())
-    for part in said:
+    for part in message:
         assert part in text
 
 

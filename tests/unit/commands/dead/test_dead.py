@@ -24,7 +24,12 @@ from worker.commands.dead.view import show_letter, show_list
 from worker.jobs.digests import input_digest
 
 NS = 1_000_000_000
-SAID = {"heimdall-job-id": "a", "heimdall-code": "internal", "heimdall-reason": "a bug", "heimdall-publisher": "alice"}
+HEADERS = {
+    "heimdall-job-id": "a",
+    "heimdall-code": "internal",
+    "heimdall-reason": "a bug",
+    "heimdall-publisher": "alice",
+}
 
 
 def letter(body: bytes = b"iq", headers: dict[str, Any] | None = None, **properties: Any) -> Any:
@@ -33,12 +38,12 @@ def letter(body: bytes = b"iq", headers: dict[str, Any] | None = None, **propert
         dict.fromkeys(("message_id", "content_type", "content_encoding", "correlation_id", "user_id", "reply_to"))
         | properties
     )
-    return read_letter(SimpleNamespace(body=body, headers=SAID if headers is None else headers, **fields))
+    return read_letter(SimpleNamespace(body=body, headers=HEADERS if headers is None else headers, **fields))
 
 
 def test_headers_that_came_as_bytes_are_text() -> None:
     """Some clients send text as bytes."""
-    read = letter(headers={name: value.encode() for name, value in SAID.items()})
+    read = letter(headers={name: value.encode() for name, value in HEADERS.items()})
     assert (read.job_id, read.code, read.publisher) == ("a", "internal", "alice")
 
 
@@ -78,15 +83,15 @@ def test_a_claim_of_a_letter_of_the_broker() -> None:
 @given(st.text(max_size=200), st.binary(max_size=50))
 def test_a_new_id_is_valid_and_always_the_same(job_id: str, body: bytes) -> None:
     """Any id of a message gives a valid new id, which depends on the body."""
-    first = letter(body, headers=SAID | {"heimdall-job-id": job_id}).new_id()
+    first = letter(body, headers=HEADERS | {"heimdall-job-id": job_id}).new_id()
     assert is_job_id(first)
-    assert letter(body, headers=SAID | {"heimdall-job-id": job_id}).new_id() == first
-    assert letter(body + b"!", headers=SAID | {"heimdall-job-id": job_id}).new_id() != first
+    assert letter(body, headers=HEADERS | {"heimdall-job-id": job_id}).new_id() == first
+    assert letter(body + b"!", headers=HEADERS | {"heimdall-job-id": job_id}).new_id() != first
 
 
 def test_where_a_replay_goes() -> None:
     """The requested key, else the job's own, else the default one."""
-    own = letter(headers=SAID | {"heimdall-routing-key": "localize.other"})
+    own = letter(headers=HEADERS | {"heimdall-routing-key": "localize.other"})
     assert ReplayOptions(False, "op", "localize.asked").key(own) == "localize.asked"
     assert ReplayOptions(False, "op").key(own) == "localize.other"
     assert ReplayOptions(False, "op").key(letter()) == "localize"
@@ -110,7 +115,7 @@ def test_since_neither(text: str) -> None:
 
 def test_every_condition_must_hold() -> None:
     """A letter without a time matches no time."""
-    dated = letter(headers=SAID | {"heimdall-failed-at": "2026-01-01T00:00:00Z"})
+    dated = letter(headers=HEADERS | {"heimdall-failed-at": "2026-01-01T00:00:00Z"})
     assert dated in Selection(frozenset({"a"}), frozenset({"internal"}), dated.failed_ns)
     assert dated not in Selection(frozenset({"a"}), frozenset({"malformed_iq"}))
     assert dated not in Selection(since_ns=dated.failed_ns + 1)
@@ -131,7 +136,7 @@ def test_a_code_that_no_letter_has(command: str, code: str) -> None:
 def test_every_letter_can_be_chosen_by_its_code() -> None:
     """Codes of workers and of the broker are known."""
     deaths = [{"x-death": [{"reason": reason}]} for reason in ("expired", "delivery_limit", "maxlen", "rejected")]
-    read = [letter(headers=headers) for headers in (SAID, {}, *deaths)]
+    read = [letter(headers=headers) for headers in (HEADERS, {}, *deaths)]
     assert {one.code for one in read} <= set(CODES)
 
 

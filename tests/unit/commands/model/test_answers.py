@@ -16,7 +16,7 @@ from tests.unit.commands.models import (
 from worker.commands.model.findings import Status
 
 
-def test_golden_vectors_are_asked_for(tmp_path):
+def test_golden_vectors_are_requested(tmp_path):
     """Workers refuse models without golden vectors."""
     names = [name for name, _ in failures(report_on(tmp_path, document=contract()))]
     assert names == ["golden", "worker"]
@@ -36,8 +36,8 @@ def test_golden_vectors_are_asked_for(tmp_path):
 def test_a_golden_vector_that_is_not_met_fails(tmp_path, golden, found):
     """The deviation is given as a multiple of the tolerance; values that cannot be compared are reported, too."""
     document = contract(golden=[tensor_golden() | ABSOLUTE | golden])
-    said = [said for name, said in failures(report_on(tmp_path, document=document)) if name == "golden"]
-    assert any(found in one for one in said), said
+    output = [output for name, output in failures(report_on(tmp_path, document=document)) if name == "golden"]
+    assert any(found in one for one in output), output
 
 
 def test_a_golden_recording_that_no_job_could_be_fails(tmp_path):
@@ -45,11 +45,11 @@ def test_a_golden_recording_that_no_job_could_be_fails(tmp_path):
     document = contract()
     vector = iq_golden(document)
     vector["sigmf"]["global"]["core:sample_rate"] = 1e6
-    said = failures(report_on(tmp_path, document=document | {"golden": [vector]}))[0][1]
-    assert "golden[0] cannot be run: the model takes 48000 Hz" in said
+    output = failures(report_on(tmp_path, document=document | {"golden": [vector]}))[0][1]
+    assert "golden[0] cannot be run: the model takes 48000 Hz" in output
 
 
-def test_the_margin_of_a_golden_vector_is_told(tmp_path):
+def test_the_margin_of_a_golden_vector_is_reported(tmp_path):
     """A deviation within the tolerance is given as a fraction of it."""
     vector = tensor_golden() | ABSOLUTE
     vector["expected"]["position"][0][0] += 5e-5
@@ -81,9 +81,9 @@ def test_a_model_that_answers_nan_fails(tmp_path):
 def test_a_model_that_fails_on_silence_fails(tmp_path):
     """Only silent recordings have no fix, with the fewest and with the most receivers."""
     report = report_on(tmp_path, change=nan_in_silence)
-    [(name, said)] = failures(report)
+    [(name, output)] = failures(report)
     assert name == "answers"
-    assert "not finite, with silence, 1 receiver; silence, 3 receivers (2 of 32 recordings)" in said
+    assert "not finite, with silence, 1 receiver; silence, 3 receivers (2 of 32 recordings)" in output
 
 
 @pytest.mark.parametrize(
@@ -96,7 +96,7 @@ def test_a_covariance_that_is_not_positive_definite_fails(tmp_path, uncertainty,
     document = proven(shape, uncertainty={"output": "uncertainty", "kind": kind})
     found = failures(report_on(tmp_path, shape, document))
     assert [name for name, _ in found] == ["golden", "answers"]
-    assert all("not positive definite" in said for _, said in found)
+    assert all("not positive definite" in output for _, output in found)
 
 
 def test_a_confidence_beyond_one_fails(tmp_path):
@@ -134,9 +134,9 @@ def test_a_model_that_mixes_its_items_fails(tmp_path):
     document = proven()
     document["golden"] = [tensor_golden(level=0.0) | ABSOLUTE]
     report = report_on(tmp_path, document=document, change=against_the_batch)
-    [(name, said)] = failures(report)
+    [(name, output)] = failures(report)
     assert name == "batch"
-    assert "positions differ by at most" in said
+    assert "positions differ by at most" in output
     assert only(report, "batch").figures["shift_m"] > 100
     assert "eval mode" in only(report, "batch").remedy
 
@@ -145,10 +145,10 @@ def test_jobs_that_a_contract_itself_refuses_fail(tmp_path):
     """No job can have receivers at slots that are far from the area."""
     slots = [{"id": f"rx{i}", "geolocation": {"type": "Point", "coordinates": [100 + 0.1 * i, 45]}} for i in range(3)]
     document = contract(receivers={"slots": slots, "min_present": 1}, golden=[tensor_golden() | ABSOLUTE])
-    name, said = failures(report_on(tmp_path, document=document))[0]
+    name, output = failures(report_on(tmp_path, document=document))[0]
     assert name == "answers"
-    assert "would be refused (receiver_mismatch)" in said
-    assert "km from the model's area" in said
+    assert "would be refused (receiver_mismatch)" in output
+    assert "km from the model's area" in output
 
 
 def test_positions_outside_the_area_are_a_warning(tmp_path):

@@ -104,8 +104,8 @@ def test_nothing_is_filled_in_that_the_graph_does_not_tell(tmp_path):
     """Known names do not show how the model was trained, so these values are null, with a question for each."""
     found = drafted(tmp_path, UPSTREAM["localization_net"]().graph)
     mel = found.document["inputs"]["mel_spectrogram"]
-    told = {key for key, value in mel.items() if value is not None}
-    assert told == {"feature", "dtype", "axes", "n_mels", "frames", "floor", "normalise"}
+    reported = {key for key, value in mel.items() if value is not None}
+    assert reported == {"feature", "dtype", "axes", "n_mels", "frames", "floor", "normalise"}
     assert (mel["floor"], mel["normalise"]) == ({"kind": None, "value": None}, {"kind": None})
     assert mel["frames"] == {"count": 32, "place": None, "pad": None}
     assert (found.document["level"], found.document["receivers"]["min_present"]) == (None, None)
@@ -119,8 +119,8 @@ def test_one_question_is_asked_once(tmp_path):
     found = drafted(tmp_path, family("heimdall_net").graph)
     (tmp_path / "contract.json").write_text(json.dumps(found.document))
     report = examined(Candidate("heimdall_net", tmp_path / "model.onnx", tmp_path / "contract.json"), 2)
-    asked = [f.remedy for f in report.findings if f.check == "contract" and f.status is Status.FAIL]
-    assert len(set(asked)) == len(asked) == len(found.missing)
+    requested = [f.remedy for f in report.findings if f.check == "contract" and f.status is Status.FAIL]
+    assert len(set(requested)) == len(requested) == len(found.missing)
     columns = next(f for f in report.findings if f.figures.get("place") == "inputs/features/columns")
     assert columns.found == "inputs/features/columns (6 places) is not filled in"
 
@@ -157,7 +157,7 @@ def test_the_demo_model_is_drafted_from_its_graph():
 
 
 @pytest.mark.parametrize("name", [*SET_FAMILIES, "slot_net"])
-def test_every_null_that_stops_a_draft_is_asked_for(tmp_path, name):
+def test_every_null_that_stops_a_draft_is_requested(tmp_path, name):
     """`model check` repeats the draft's questions for all nulls, and asks nothing else."""
     found = drafted(tmp_path, family(name).graph)
     (tmp_path / "contract.json").write_text(json.dumps(found.document))
@@ -197,7 +197,7 @@ def test_features_are_guessed_by_name_rank_and_type(name, dtype, shape, feature,
 
 
 @pytest.mark.parametrize(
-    ("outputs", "kind", "asked"),
+    ("outputs", "kind", "requested"),
     [
         ([("position", 2), ("log_variance", 1)], "log_variance", False),
         ([("xy", 2), ("chol", 3)], "cholesky", False),
@@ -206,7 +206,7 @@ def test_features_are_guessed_by_name_rank_and_type(name, dtype, shape, feature,
         ([("out", 2)], None, False),
     ],
 )
-def test_outputs_are_guessed_by_name_and_size(outputs, kind, asked):
+def test_outputs_are_guessed_by_name_and_size(outputs, kind, requested):
     """The kind of an uncertainty follows from its name, or is asked for."""
     file = OnnxFile(
         inputs=[Tensor("mel", "float32", ("b", 4, 8, 8))],
@@ -215,7 +215,7 @@ def test_outputs_are_guessed_by_name_and_size(outputs, kind, asked):
     found = draft(file)
     assert found.document["position"]["output"] == outputs[0][0]
     assert found.document["uncertainty"]["kind"] == kind
-    assert ("uncertainty/kind" in found.missing) == asked
+    assert ("uncertainty/kind" in found.missing) == requested
     assert ("uncertainty/output" in found.missing) == (len(outputs) == 1)
 
 

@@ -159,9 +159,9 @@ def test_an_operator_that_no_worker_has_fails(tmp_path):
 )
 def test_a_contract_that_is_no_document_fails(tmp_path, text, found):
     """The message gives line and column of the JSON error."""
-    [(check_name, said)] = failures(report_on(tmp_path, document=text))
+    [(check_name, output)] = failures(report_on(tmp_path, document=text))
     assert check_name == "contract"
-    assert found in said
+    assert found in output
 
 
 def test_a_model_without_contract_fails(tmp_path):
@@ -192,7 +192,7 @@ def test_every_error_of_a_contract_is_named_with_its_place(tmp_path):
     }
 
 
-def test_what_a_draft_leaves_open_is_asked_for(tmp_path):
+def test_what_a_draft_leaves_open_is_requested(tmp_path):
     """A null is reported with the question that the draft has for it."""
     card = {"open_questions": {"inputs/mel/hop": "distance between frames in samples"}}
     document = contract(inputs={"mel": mel_input(hop=None), "mask": mask_input()}, card=card)
@@ -227,12 +227,12 @@ def test_open_questions_are_a_warning(tmp_path):
 def test_a_contract_that_does_not_fit_its_graph_fails(tmp_path, shape, changes, found):
     """Names, types, ranks, fixed dimensions and components are compared; each difference has its own line."""
     report = report_on(tmp_path, shape, contract(**changes))
-    graph = [said for name, said in failures(report) if name == "graph"]
-    assert any(found in said for said in graph), graph
+    graph = [output for name, output in failures(report) if name == "graph"]
+    assert any(found in output for output in graph), graph
     assert statuses(report)["golden"] == "skip"
 
 
-def test_several_differences_are_told_at_once(tmp_path):
+def test_several_differences_are_reported_at_once(tmp_path):
     """All of them can then be fixed with one export."""
     report = report_on(tmp_path, Shape(mel_type=onnx.TensorProto.DOUBLE, position_columns=4), contract())
     assert len(failures(report)) == 2
@@ -243,9 +243,9 @@ def test_several_differences_are_told_at_once(tmp_path):
 )
 def test_an_export_that_cannot_be_batched_or_fed_fails(tmp_path, change, found):
     """A fixed batch size and an input without a feature are found before any run."""
-    [(name, said)] = failures(report_on(tmp_path, change=change))
+    [(name, output)] = failures(report_on(tmp_path, change=change))
     assert name == "graph"
-    assert found in said
+    assert found in output
 
 
 @pytest.mark.parametrize(
@@ -258,9 +258,9 @@ def test_an_export_that_cannot_be_batched_or_fed_fails(tmp_path, change, found):
 )
 def test_features_that_cannot_be_computed_fail(tmp_path, changes, found):
     """Empty mel filters and invalid areas are found from the contract alone."""
-    [(name, said)] = failures(report_on(tmp_path, document=contract(**changes)))
+    [(name, output)] = failures(report_on(tmp_path, document=contract(**changes)))
     assert name == "features"
-    assert found in said
+    assert found in output
 
 
 @pytest.mark.parametrize("digest", [None, "sha256:" + "0" * 64])

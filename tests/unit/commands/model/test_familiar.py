@@ -97,7 +97,7 @@ def test_wrong_input_ends_with_a_line(model: Path, tmp_path: Path, wrong: str) -
     assert "heimdall:" in done.output
 
 
-def test_too_few_jobs_are_told(model: Path, recordings: Path) -> None:
+def test_too_few_jobs_are_reported(model: Path, recordings: Path) -> None:
     """Thirty jobs are too few for a limit of one in a hundred."""
     (one, *_) = sorted(recordings.glob("*.sigmf-meta"))
     done = CliRunner().invoke(

@@ -217,5 +217,5 @@ def _tls(url: URL) -> ssl.SSLContext | None:
 def _condition(fields: Any) -> str:
     """The peer's error, which is the last field of close, detach and end."""
     error = next((value.value for value in fields if isinstance(value, Described)), None)
-    said = " ".join(str(word) for word in error[:2] if word) if isinstance(error, list) else ""
-    return said or "the broker closed it"
+    description = " ".join(str(word) for word in error[:2] if word) if isinstance(error, list) else ""
+    return description or "the broker closed it"

@@ -99,9 +99,9 @@ powder-train: $(READY) ## Train the models of `make powder` again (numpy, minute
 # --- Check -------------------------------------------------------------------------------------------------------------
 
 # Two processes per core, because quick tests mostly wait for servers. Slow tests put load on theirs, and some measure
-# under it, so they have one per core. Each process has its own servers.
+# under it, so they have three per two cores. Each process has its own servers.
 WORKERS ?= $(shell expr 2 \* $$(nproc))
-SLOW_WORKERS ?= $(shell nproc)
+SLOW_WORKERS ?= $(shell expr 3 \* $$(nproc) / 2)
 # Coverage takes half as much time again, because it traces every line of every library, so it is optional.
 PYTEST := $(BIN)/$(if $(COVERAGE),coverage run -m )pytest -q
 # Exit code 1 means that every test was run and some failed, so `make test-failed` may follow. After any other, pytest was

@@ -13,6 +13,10 @@ from hypothesis import HealthCheck, settings
 
 # Idle threads of OpenBLAS spin, which takes the cores from tests in other processes.
 os.environ.setdefault("OPENBLAS_NUM_THREADS", "1")
+# librosa, a reference of some tests, would compile functions that they never call.
+os.environ.setdefault("NUMBA_DISABLE_JIT", "1")
+# With every library and thousands of tests in one process, garbage collection is a large part of the work.
+gc.set_threshold(20_000)
 
 # A busy machine makes inputs slowly; that says nothing of the code.
 settings.register_profile("busy machine", deadline=None, suppress_health_check=[HealthCheck.too_slow])
@@ -44,6 +48,11 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
         return marker.args[0] if marker else 0.0
 
     items.sort(key=limit_s, reverse=True)
+
+
+def pytest_collection_finish() -> None:
+    """Exclude the modules and tests from garbage collection."""
+    gc.freeze()
 
 
 @pytest.fixture

@@ -6,6 +6,7 @@ writes each result as a line of JSON as soon as it is known, so that results bef
 marks the end of the work. Without it, the child died, whatever its exit code.
 """
 
+import gc
 import json
 import os
 import signal
@@ -159,6 +160,7 @@ def carry_out(work: Callable[[Line, Callable[[Line], None]], None]) -> None:
     Args:
         work: receives the order, and a function that sends a line to the parent.
     """
+    gc.freeze()  # Otherwise the exit, which the parent waits for, would traverse all imported objects.
     answers = os.fdopen(os.dup(1), "w")
     os.dup2(2, 1)  # Native libraries may print to standard output.
     document = json.load(sys.stdin)

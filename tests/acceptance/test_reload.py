@@ -4,14 +4,18 @@ import asyncio
 import os
 import signal
 import time
+from collections.abc import Iterator
 from pathlib import Path
 
 import numpy as np
 import pytest
 
+from deploy.local import Broker
 from tests.support.metrics import page, value
 from tests.support.models import DEGREES_PER_DB, LATITUDE, tone, write_model
-from tests.support.station import AS_IN_SERVICE, Publisher, Station, command, publisher
+from tests.support.stack import fresh_vhost
+from tests.support.station import AS_IN_SERVICE, Publisher, Station, command, publisher, station
+from tests.support.worlds import copied_registry
 
 JOBS = 500
 LONE_JOBS = 100
@@ -59,28 +63,42 @@ def p99(load: list[tuple[str, float]]) -> float:
     return float(np.percentile([latency for _, latency in load], 99))
 
 
+@pytest.fixture
+def reference_station(
+    broker: Broker, redis_url: str, registry_file: Path, tmp_path_factory: pytest.TempPathFactory
+) -> Iterator[Station]:
+    """A worker with a queue and a registry of its own."""
+    uri = copied_registry(registry_file, tmp_path_factory.mktemp("reference"))
+    with fresh_vhost(broker) as amqp_url, station(amqp_url, redis_url, uri) as it:
+        it.worker(HEIMDALL_CACHE_ENABLED="false", **AS_IN_SERVICE)
+        yield it
+
+
 @pytest.mark.slow
-async def test_reload_under_load(own_station: Station, tmp_path: Path) -> None:
-    """Hundreds of jobs during reloads are located by the version they name, with at most twice the p99 latency."""
+async def test_reload_under_load(own_station: Station, reference_station: Station, tmp_path: Path) -> None:
+    """Hundreds of jobs during reloads are located by the version they name, with at most twice the p99 latency.
+
+    The reference is a worker that gets the same load at the same time and does not reload, so that other work on the
+    machine delays both.
+    """
     worker = own_station.worker(HEIMDALL_CACHE_ENABLED="false", **AS_IN_SERVICE)
     ratios = []
-    async with publisher(own_station.amqp_url) as jobs:
-        nothing = asyncio.get_running_loop().create_future()
-        nothing.set_result(None)
+    async with publisher(own_station.amqp_url) as jobs, publisher(reference_station.amqp_url) as reference:
         interval = await moderate_interval(jobs)
         latitude = {"1": LATITUDE}
         for attempt in range(3):  # A stall of this machine in one of them says nothing of the worker.
-            before = await steady_load(jobs, interval, JOBS, nothing)
             model = write_model(tmp_path / f"{attempt}.onnx", latitude=NEW_LATITUDE + attempt)
             version = await asyncio.to_thread(own_station.registry.register, model)
             latitude[version] = NEW_LATITUDE + attempt
             reloading = asyncio.create_task(command(jobs, command="reload", expect=version))
-            during = await steady_load(jobs, interval, JOBS // 2, reloading)
+            during, beside = await asyncio.gather(
+                *(steady_load(to, interval, JOBS // 2, reloading) for to in (jobs, reference))
+            )
             reply = await reloading
             assert (reply["ok"], reply["serving"][0]["version"]) == (True, version)  # type: ignore[index]
             seen = {assert_one_version(jobs, correlation_id, latitude) for correlation_id, _ in during}
             assert version in seen
-            ratios.append(p99(during) / p99(before))
+            ratios.append(p99(during) / p99(beside))
             if ratios[-1] <= 2.0:
                 break
         assert jobs.dead == []

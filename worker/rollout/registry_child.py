@@ -1,5 +1,6 @@
 """The child process that talks to the registry; see `worker.rollout.registry_process`."""
 
+import gc
 import json
 import os
 import sys
@@ -23,7 +24,10 @@ def main() -> None:
     settings = json.loads(sys.stdin.readline())
     die_with(settings["parent"])
     registry = Registry(settings["tracking_uri"], settings["name"])
+    gc.disable()  # Imported objects are never freed, and MLflow has hundreds of thousands.
     registry.prepare()
+    gc.freeze()
+    gc.enable()
     print("{}", file=answers, flush=True)
     for line in sys.stdin:
         json.dump(_answer(registry, json.loads(line)), answers)

@@ -64,8 +64,10 @@ def per_job(workload: str) -> float:
         workload: one of `WORKLOADS`.
 
     Raises:
-        RuntimeError: the child process failed; the message contains its output.
+        RuntimeError: valgrind is missing, or the child process failed; the message contains its output.
     """
+    if reason := unavailable():
+        raise RuntimeError(reason)
     with tempfile.TemporaryDirectory() as folder:
         directory = Path(folder) / "model"
         directory.mkdir()

@@ -5,7 +5,7 @@ from typing import Final
 
 from bench.workloads import WORKLOADS
 
-PARTS: Final = ("drain", "sla", "sweep", "batching", "hits", "scale", "depth")
+PARTS: Final = ("drain", "sla", "sweep", "batching", "hits", "scale", "depth", "instructions")
 """The parts of a run. `drain` measures throughput, CPU time and the latency of a lone job."""
 
 

@@ -8,6 +8,7 @@ from typing import Any, Final
 
 from bench.contest import FAILURES, contest, reply_file
 from bench.figures import Document
+from bench.instructions import per_job
 from bench.machine import describe
 from bench.options import Options
 from bench.peers import PEERS
@@ -32,6 +33,7 @@ BATCHED: Final = "heavy"
 REPEATED: Final = "network"
 SCALED: Final = "narrow"
 DEEPENED: Final = "tiny"
+COUNTED: Final = "tiny"
 
 
 def run(options: Options, command: Sequence[str]) -> Document:
@@ -91,6 +93,8 @@ def _worker_only(report: Document, options: Options, on: Callable[[str], Setting
         report["scale"] = _part(lambda: workers(on(SCALED)))
     if "depth" in parts and DEEPENED in options.workloads:
         report["depth"] = _part(lambda: {"depths": depths(on(DEEPENED))})
+    if "instructions" in parts and COUNTED in options.workloads:
+        report["instructions"] = _part(lambda: {"workload": COUNTED, "per_job": per_job(COUNTED)})
 
 
 def _part(measure: Callable[[], Any]) -> Any:

@@ -92,6 +92,8 @@ def sheets(report: Mapping[str, Any]) -> Iterator[Sheet]:
         if "subjects" in document:
             yield contest(name, document)
     yield from _beside(report)
+    if "per_job" in (counted := report.get("instructions", {})):
+        yield Sheet("Instructions", ["Workload", "per job"], [[counted["workload"], _figure(counted["per_job"])]])
 
 
 def targets(report: Mapping[str, Any]) -> Sheet:

@@ -85,6 +85,7 @@ def report() -> dict[str, Any]:
         "batching": {"heavy": {"gain": spread([5.0]), "max_batch": {"1": costs, "32": costs}}},
         "hits": {"network": {"cpu_over_miss": spread([0.4]), "hit_rate": spread([0.995]), "hit": costs, "miss": costs}},
         "scale": {"workload": "narrow", "cores": 2, "workers": {"1": costs, "2": costs}},
+        "instructions": {"workload": "tiny", "per_job": 1e6},
         "depth": {"depths": {"10": costs}},
     }
     document["ratios"] = ratios(document)

@@ -88,6 +88,7 @@ def test_refusals(fleet: Station, tmp_path: Path) -> None:
     assert served(fleet) == 3 * [{"production": "1"}]
 
 
+@pytest.mark.slow
 def test_a_registry_that_names_what_nobody_serves(fleet: Station, tmp_path: Path) -> None:
     """If something else changed the registry, `info`, `top` and the metric show it, and a rollback corrects it."""
     bad = write_model(tmp_path / "bad.onnx", golden_error=0.1)
@@ -108,6 +109,7 @@ def test_a_registry_that_names_what_nobody_serves(fleet: Station, tmp_path: Path
     assert [value(worker, "heimdall_registry_differs") for worker in fleet.workers] == [0, 0]
 
 
+@pytest.mark.slow
 def test_one_worker_that_refuses_the_user_hides_nobody(fleet: Station) -> None:
     """The other workers' replies are shown, nothing is changed, and the exit code is an error."""
     fleet.worker(HEIMDALL_INSTANCE="stern", HEIMDALL_CONTROL_USERS="somebody-else")

@@ -316,6 +316,7 @@ def served(folder: Path) -> Iterator[str]:
         thread.join()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("host", ["evil.example", "127.0.0.1.evil.example", "127.0.0.1:80@evil.example"])
 def test_a_link_cannot_send_the_page_elsewhere(driver: webdriver.Chrome, host: str) -> None:
     """The page sends the token that is typed in to the gateway that it names."""

@@ -49,6 +49,7 @@ async def test_raw_recordings(name: str, datatype: str, recordings: Path, any_ra
     assert_rfc7946(result.geojson)
 
 
+@pytest.mark.slow
 async def test_the_kiwi_collection(recordings: Path, any_rate_station: Station) -> None:
     """Three receivers' recordings of DCF77, cut to their common time, are one job with one result."""
     loaded = load(recordings / "kiwi-dcf77-2020" / "dcf77.sigmf-collection", ReadOptions())

@@ -13,8 +13,6 @@ from hypothesis import HealthCheck, settings
 
 # Idle threads of OpenBLAS spin, which takes the cores from tests in other processes.
 os.environ.setdefault("OPENBLAS_NUM_THREADS", "1")
-# librosa, a reference of some tests, would compile functions that they never call.
-os.environ.setdefault("NUMBA_DISABLE_JIT", "1")
 # With every library and thousands of tests in one process, garbage collection is a large part of the work.
 gc.set_threshold(20_000)
 

@@ -31,7 +31,7 @@ class Part:
 
 
 PARTS: Final = {
-    "benchmarks": Part("docs/benchmarks.md", ("bench", "bench.publish")),
+    "benchmarks": Part("docs/benchmarks.md", ("bench --workloads tiny,narrow,network,heavy", "bench.publish")),
     "reliability": Part("docs/reliability.md", ("tests.chaos", "tests.chaos.publish")),
     "evaluation": Part(
         "examples/models/torino.card.md",

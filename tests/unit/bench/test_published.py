@@ -25,7 +25,7 @@ def test_tables_show_every_part() -> None:
 def test_tables_of_a_partial_report() -> None:
     """Parts that are missing or failed have no table, and cause no error."""
     partial = report()
-    for part in ("batching", "hits", "scale", "depth"):
+    for part in ("batching", "hits", "scale", "depth", "instructions"):
         del partial[part]
     partial["workloads"]["network"] = {"title": "", "body_bytes": 1, "sla": {"failed": "gone"}}
     assert markdown(partial).count("**") == 2

@@ -24,8 +24,8 @@ def evidence(*jobs: str, **found: Any) -> Evidence:
 
 @pytest.mark.parametrize(
     "found",
-    [{"stored": {"a": RESULT}, "replies": {}}, {"replies": {"a": [RESULT]}, "stored": {}}, {"apart": frozenset("a")}],
-    ids=["in Redis", "answered", "apart"],
+    [{"stored": {"a": RESULT}, "replies": {}}, {"replies": {"a": [RESULT]}, "stored": {}}, {"excluded": frozenset("a")}],
+    ids=["in Redis", "answered", "excluded"],
 )
 def test_one_trace_is_enough(found: Any) -> None:
     """A job with an outcome in Redis, a reply, or an account of its own is not lost."""

@@ -259,7 +259,7 @@ def test_agreement_on_versions() -> None:
     assert differs.complaints == {"b": "serves production 1, not production 2, canary 3"}
     assert exit_code(differs) == ExitCode.FAILED
     refuses = status("reload", good, answer("b", ok=False, production="1"), parts=wanted)
-    assert refuses.complaints == {"b": "said"}
+    assert refuses.complaints == {"b": "message"}
 
 
 def test_agreement_without_a_change() -> None:
@@ -286,7 +286,7 @@ def test_one_that_refuses_the_user_hides_nobody() -> None:
     """The others are still asked, and the refusing worker is named; commands that would change the registry stop."""
     requested = status("info", answer("a", production="2"))
     requested.called["b"] = answer("b", ok=False, production="2")
-    assert requested.complaints == {"b": "said"}
+    assert requested.complaints == {"b": "message"}
     assert (requested.missing, requested.stopped, exit_code(requested)) == ([], False, ExitCode.FAILED)
     assert {worker["instance"] for worker in requested.document()["workers"]} == {"a", "b"}
     order = Order("pause", "pause", "heimdall", change=lambda: Change((), {}))

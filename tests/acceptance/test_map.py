@@ -412,13 +412,13 @@ async def test_what_was_kept_and_files_are_replayed(page: Page, jobs: Publisher,
 @pytest.mark.slow
 def test_a_file_that_cannot_be_read(page: Page, tmp_path: Path) -> None:
     """It is said what is wrong and where; nothing else changes."""
-    for name, text, said in (
+    for name, text, reported_at in (
         ("a.geojsonl", '{"type": "Feature"}\n{"', "line 2"),
         ("b.geojson", "{}", "contains no fixes"),
     ):
         (tmp_path / name).write_text(text, encoding="utf-8")
         page.driver.find_element(By.CSS_SELECTOR, ".map-file input").send_keys(str(tmp_path / name))
-        page.until_contains("#map-side .map-note[role=status]", name, said)
+        page.until_contains("#map-side .map-note[role=status]", name, reported_at)
     assert not page.text(".map-banner").startswith("Replaying")
 
 
@@ -470,15 +470,15 @@ def test_silence_is_said(driver: webdriver.Chrome, tmp_path: Path) -> None:
             page = loaded(driver, live_map)
             page.until_contains(".map-banner", "No results for")
             own.pause()
-            said = time.monotonic()
+            reported_at = time.monotonic()
             page.until_contains(".map-banner", "does not respond")
-            assert time.monotonic() - said <= SHOWN_WITHIN_S
+            assert time.monotonic() - reported_at <= SHOWN_WITHIN_S
             own.resume()
             page.until_contains(".map-banner", "No results for")
             own.kill()
-            said = time.monotonic()
+            reported_at = time.monotonic()
             page.until_contains(".map-banner.ill", own.url.rpartition("@")[2].rstrip("/"))
-            assert time.monotonic() - said <= SHOWN_WITHIN_S
+            assert time.monotonic() - reported_at <= SHOWN_WITHIN_S
 
 
 @pytest.mark.slow

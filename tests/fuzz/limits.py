@@ -93,7 +93,7 @@ def confine() -> None:
 
 
 def _measured(target: Target, data: bytes) -> str | Failure:
-    most = PEAK_BYTES + PEAK_PER_BYTE * len(data)
+    max_bytes = PEAK_BYTES + PEAK_PER_BYTE * len(data)
     peaks = []
     for _ in range(ATTEMPTS):
         tracemalloc.start()
@@ -102,9 +102,9 @@ def _measured(target: Target, data: bytes) -> str | Failure:
             peaks.append(tracemalloc.get_traced_memory()[1])
         finally:
             tracemalloc.stop()
-        if peaks[-1] <= most:
+        if peaks[-1] <= max_bytes:
             return verdict
-    return Failure("memory", target.name, data, f"{min(peaks)} bytes at its peak; {most} are allowed")
+    return Failure("memory", target.name, data, f"{min(peaks)} bytes at its peak; {max_bytes} are allowed")
 
 
 def _too_slow(_signal: int, _frame: FrameType | None) -> None:

@@ -191,14 +191,14 @@ async def test_a_file_per_receiver(claims: Publisher, store: ObjectStore) -> Non
     """Seven arrays in S3 are located as the one dataset that they are together; a repeat needs none of them."""
     headers = listed(store, "seven", arrays(11, receivers=7))
     whole = await claims.locate(tone(11, channels=7), sigmf=metadata(7))
-    apart = await claims.locate(b"", job_id="seven", headers=headers, sigmf=metadata(7))
-    assert apart.code is None, apart.json
-    assert apart.json["position"] == whole.json["position"]
-    assert apart.json["receivers_used"] == whole.json["receivers_used"]
+    separate = await claims.locate(b"", job_id="seven", headers=headers, sigmf=metadata(7))
+    assert separate.code is None, separate.json
+    assert separate.json["position"] == whole.json["position"]
+    assert separate.json["receivers_used"] == whole.json["receivers_used"]
     for index in range(7):
         store.client.delete_object(Bucket="jobs", Key=f"iq/seven/{index}.npy")
     again = await claims.locate(b"", job_id="seven", headers=headers, sigmf=metadata(7))
-    assert again.body == apart.body
+    assert again.body == separate.body
 
 
 async def test_files_that_never_change(claims: Publisher, store: ObjectStore) -> None:

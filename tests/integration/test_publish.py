@@ -154,9 +154,9 @@ async def test_a_killed_run_goes_on_where_it_stopped(amqp_url: str, worker: Fake
     before = len(worker.jobs)
     assert before < 90
     second = started(amqp_url, *options, *journal)
-    _, said = await asyncio.to_thread(second.communicate)
-    assert second.returncode == 0, said
-    assert "confirmed before" in said
+    _, error_output = await asyncio.to_thread(second.communicate)
+    assert second.returncode == 0, error_output
+    assert "confirmed before" in error_output
     await eventually(lambda: len({job.message_id for job in worker.jobs}) == 100)
     assert len(set(times(worker.jobs))) == 100
     assert len(worker.jobs) <= 100 + before
@@ -175,8 +175,8 @@ async def test_a_folder_is_watched(amqp_url: str, worker: FakeWorker, tmp_path: 
     (tmp_path / "late.cs16").write_bytes(bytes(400))
     await eventually(lambda: len(worker.jobs) == 2, timeout=60)
     watching.send_signal(signal.SIGINT)
-    _, said = await asyncio.to_thread(watching.communicate)
-    assert watching.returncode == 0, said
+    _, error_output = await asyncio.to_thread(watching.communicate)
+    assert watching.returncode == 0, error_output
     assert [len(job.body) for job in worker.jobs] == [4800, 400]
     assert [job.headers["session_id"] for job in worker.jobs] == ["slow", "late"]
 

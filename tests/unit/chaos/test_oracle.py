@@ -24,7 +24,11 @@ def evidence(*jobs: str, **found: Any) -> Evidence:
 
 @pytest.mark.parametrize(
     "found",
-    [{"stored": {"a": RESULT}, "replies": {}}, {"replies": {"a": [RESULT]}, "stored": {}}, {"excluded": frozenset("a")}],
+    [
+        {"stored": {"a": RESULT}, "replies": {}},
+        {"replies": {"a": [RESULT]}, "stored": {}},
+        {"excluded": frozenset("a")},
+    ],
     ids=["in Redis", "answered", "excluded"],
 )
 def test_one_trace_is_enough(found: Any) -> None:

@@ -9,6 +9,7 @@ from worker.dsp.mel import bin_frequencies_hz, hz_to_mel, mel_filterbank, mel_to
 SCALES = ["htk", "slaney", "linear"]
 
 
+@pytest.mark.slow  # Importing librosa's filters compiles for ten seconds.
 @pytest.mark.parametrize("scale", ["htk", "slaney"])
 @pytest.mark.parametrize("norm", ["slaney", "none"])
 @pytest.mark.parametrize(("n_fft", "n_mels", "band_hz"), [(2048, 128, (0, 24_000)), (1024, 40, (300, 9_000))])

@@ -342,17 +342,17 @@ async def test_a_delivery_goes_with_who_held_it(body: bytes) -> None:
 async def test_the_budget_is_never_exceeded() -> None:
     """Many claims at once: reservations never come to more than the limit, and all have their turn."""
     budget, held = ClaimBudget(100), [True] * 8
-    most = 0
+    peak = 0
 
     async def one(index: int) -> None:
-        nonlocal most
+        nonlocal peak
         await budget.reserve(40, lambda: held[index])
-        most = max(most, budget.used_bytes)
+        peak = max(peak, budget.used_bytes)
         await asyncio.sleep(0.01)
         held[index] = False
 
     await asyncio.gather(*map(one, range(8)))
-    assert most == 80
+    assert peak == 80
 
 
 async def test_the_budget_gives_nothing_to_what_was_lost() -> None:

@@ -420,13 +420,13 @@ async def test_one_swap_at_a_time():
     """A second poll waits for the first, and has nothing left to do."""
     world = World(production=V1)
     counting = threading.Lock()
-    under_way, most = 0, 0
+    under_way, peak = 0, 0
 
     def load(_, wanted):
-        nonlocal under_way, most
+        nonlocal under_way, peak
         with counting:
             under_way += 1
-            most = max(most, under_way)
+            peak = max(peak, under_way)
         time.sleep(0.05)
         with counting:
             under_way -= 1
@@ -434,7 +434,7 @@ async def test_one_swap_at_a_time():
 
     world.load = load
     answers = await asyncio.gather(world.swapper.sync(), world.swapper.sync())
-    assert most == 1
+    assert peak == 1
     assert world.library.fetched == ["1"]
     assert answers[1] == "version 1 is already serving"
 

@@ -190,12 +190,12 @@ MADE: dict[str, tuple[Callable[[Path], Path], str]] = {
 @pytest.mark.parametrize("name", [one.name for one in FORMATS])
 def test_every_format_is_read(tmp_path: Path, name: str) -> None:
     """The tone is at its frequency and level, on the right side; what the file says needs no option."""
-    make, says = MADE[name]
+    make, contained = MADE[name]
     path = make(tmp_path)
     options = ReadOptions(
-        sample_rate=None if "r" in says else RATE,
-        center_frequency=None if "f" in says else FREQUENCY,
-        capture_time=None if "t" in says else TIME,
+        sample_rate=None if "r" in contained else RATE,
+        center_frequency=None if "f" in contained else FREQUENCY,
+        capture_time=None if "t" in contained else TIME,
     )
     capture = load(path, options).capture
     assert capture.sample_rate == pytest.approx(RATE, rel=1e-8)  # Stamps are whole nanoseconds.

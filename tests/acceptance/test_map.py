@@ -412,13 +412,13 @@ async def test_what_was_kept_and_files_are_replayed(page: Page, jobs: Publisher,
 @pytest.mark.slow
 def test_a_file_that_cannot_be_read(page: Page, tmp_path: Path) -> None:
     """It is said what is wrong and where; nothing else changes."""
-    for name, text, reported_at in (
+    for name, text, message in (
         ("a.geojsonl", '{"type": "Feature"}\n{"', "line 2"),
         ("b.geojson", "{}", "contains no fixes"),
     ):
         (tmp_path / name).write_text(text, encoding="utf-8")
         page.driver.find_element(By.CSS_SELECTOR, ".map-file input").send_keys(str(tmp_path / name))
-        page.until_contains("#map-side .map-note[role=status]", name, reported_at)
+        page.until_contains("#map-side .map-note[role=status]", name, message)
     assert not page.text(".map-banner").startswith("Replaying")
 
 

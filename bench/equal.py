@@ -26,7 +26,7 @@ _TIMEOUT_S: Final = 60.0
 class _Heard:
     """Received replies and events by job id."""
 
-    def __init__(self, wanted: int) -> None:
+    def __init__(self, wanted: set[str]) -> None:
         self.replies: dict[str, bytes] = {}
         self.events: dict[str, dict[str, Any]] = {}
         self.all = asyncio.Event()
@@ -42,7 +42,7 @@ class _Heard:
         self._look()
 
     def _look(self) -> None:
-        if len(self.replies) == len(self.events) == self._wanted:
+        if self._wanted <= self.replies.keys() & self.events.keys():  # Jobs of an earlier turn have events as well.
             self.all.set()
 
 
@@ -85,7 +85,7 @@ def require_acknowledged(conditions: Conditions) -> None:
 
 
 async def _done(it: Running, jobs: Sequence[RawJob]) -> _Heard:
-    heard = _Heard(len(jobs))
+    heard = _Heard({job.job_id for job in jobs})
     async with await aio_pika.connect(it.conditions.place.amqp_url) as connection:
         channel = await connection.channel()
         await (await channel.get_queue(REPLY_TO, ensure=False)).consume(heard.on_reply, no_ack=True)

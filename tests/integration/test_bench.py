@@ -16,6 +16,7 @@ from bench.equal import _done, check_outcomes
 from bench.floors import measure
 from bench.models import build
 from bench.place import Place
+from bench.processes import paused
 from bench.recipe import RawJob, Recipe
 from bench.requests import Address
 from bench.source import JobSource
@@ -72,6 +73,14 @@ def located(it: Running, jobs: list[RawJob]) -> dict[str, dict[str, Any]]:
     """Map job ids to results."""
     heard = asyncio.run(_done(it, jobs))
     return {job_id: json.loads(reply) for job_id, reply in heard.replies.items()}
+
+
+def test_a_leftover_job_does_not_disturb_the_check(where: Place, workload: SmallWorkload, source: Traffic) -> None:
+    """Events of jobs from an earlier turn do not count as those of the check."""
+    with running(PLAIN_SCRIPT, Conditions(where, workload, "heimdall.bench-leftover", max_batch=1)) as it:
+        with paused(it.pids, where.amqp_port):
+            source.fill(it.address, 300)
+        check_outcomes(it)
 
 
 def recorded_long_ago(sigmf: str) -> str:

@@ -96,10 +96,10 @@ def main() -> None:
     parser.add_argument("--workload", choices=WORKLOADS, default="tiny")
     parser.add_argument("--record", action="store_true", help="write the figure to instructions.json, for the test")
     arguments = parser.parse_args()
-    reason = unavailable()
-    if reason is not None:
-        sys.exit(f"bench.instructions: {reason}")
-    found = per_job(arguments.workload)
+    try:
+        found = per_job(arguments.workload)
+    except RuntimeError as error:
+        sys.exit(f"bench.instructions: {error}")
     print(f"{arguments.workload}: {found:,.0f} instructions per job, in batches of {BATCH} ({environment()})")
     if arguments.record:
         _record(arguments.workload, found)

@@ -21,7 +21,7 @@ from schemas.job import DEFAULT_CONFIDENCE
 from schemas.sigmf import Datatype
 from schemas.time import format_datetime_ns, parse_datetime_ns
 from worker.dsp.arrival import arrivals
-from worker.dsp.datatypes import decode_scaled
+from worker.dsp.datatypes import decode
 from worker.dsp.log_mel import LogMel
 from worker.geo.ellipse import ErrorEllipse, error_ellipses, principal_axes
 from worker.geo.geojson import FixIdentity, feature_collections
@@ -175,10 +175,9 @@ class Recipe:
 
     def _decode(self, job: RawJob, info: dict[str, Any]) -> tuple[NDArray[np.complex64], list[int]]:
         datatype = Datatype.parse(info["core:datatype"])
-        receivers, gains = info["heimdall:receivers"], None
-        if self.contract.level == "dbm":
-            gains = np.array([[10 ** (receiver["full_scale_dbm"] / 20)] for receiver in receivers], np.float32)
-        iq, at_full_scale = decode_scaled(job.body, datatype, info.get("core:num_channels", 1), gains)
+        receivers = info["heimdall:receivers"]
+        full_scales_dbm = tuple([r["full_scale_dbm"] for r in receivers]) if self.contract.level == "dbm" else ()
+        iq, at_full_scale = decode(job.body, datatype, info.get("core:num_channels", 1), full_scales_dbm)
         self._clipped.append(at_full_scale > _CLIPPED)
         return iq, [self._slots.get(receiver["id"], channel) for channel, receiver in enumerate(receivers)]
 

@@ -7,8 +7,8 @@ import scipy.signal
 from numpy.typing import NDArray
 
 from bench.workloads import FULL_SCALE_DBM, Workload
+from worker.dsp.log_mel import scaled_filters
 from worker.dsp.log_mel_spec import LogMelSpec
-from worker.dsp.mel import mel_filterbank
 
 
 class ScipyFeatures:
@@ -25,18 +25,8 @@ class ScipyFeatures:
         self._dtype, full_scale = ("<f4", 1) if workload.datatype == "cf32_le" else ("<i2", 32_768)
         self._gain = np.float32(10 ** (FULL_SCALE_DBM / 20) / full_scale)
         self._window = scipy.signal.get_window(spec.window, spec.n_fft)
-        filters = mel_filterbank(
-            sample_rate_hz=spec.sample_rate_hz,
-            n_fft=spec.n_fft,
-            n_mels=spec.n_mels,
-            fmin_hz=spec.fmin_hz,
-            fmax_hz=spec.fmax_hz,
-            scale=spec.mel_scale,
-            norm=spec.filter_norm,
-            sides=spec.sides,
-        )
-        # scipy starts at 0 Hz, and divides by the energy of the window instead of its length.
-        self._filters = np.fft.ifftshift(filters, axes=-1) * np.float32(np.mean(self._window**2))
+        # scipy starts at 0 Hz, and divides by the energy of the window.
+        self._filters = np.fft.ifftshift(scaled_filters(spec), axes=-1) * np.float32(np.sum(self._window**2))
 
     def __call__(self, body: bytes) -> NDArray[Any]:
         """Compute the features of a body: float32 (receivers, n_mels, frames)."""

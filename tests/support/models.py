@@ -131,7 +131,7 @@ def graph(latitude: float, poison_above_db: float) -> onnx.ModelProto:
 
 def expected_position(body: bytes, channels: int) -> tuple[float, float]:
     """Compute the model's position for a body of cf32_le independently of the worker's pipeline."""
-    iq = decode(body, Datatype.parse("cf32_le"), channels)
+    iq = decode(body, Datatype.parse("cf32_le"), channels)[0]
     mel = LogMel(ModelContract.model_validate(contract()).inputs["mel"].spec)(iq)
     padded = np.concatenate([mel, mel[np.arange(4 - channels) % channels]]) if channels < 4 else mel
     shift = float(padded.mean()) * DEGREES_PER_DB
@@ -168,7 +168,7 @@ def metadata(channels: int = 1, datatype: str = "cf32_le", **changes: Any) -> di
 def _golden(document: dict[str, Any], latitude: float) -> dict[str, Any]:
     body = tone(1, channels=2)
     spec = ModelContract.model_validate(document).inputs["mel"].spec
-    mel = LogMel(spec)(decode(body, Datatype.parse("cf32_le"), 2))
+    mel = LogMel(spec)(decode(body, Datatype.parse("cf32_le"), 2)[0])
     shift = float(np.concatenate([mel, mel]).mean()) * DEGREES_PER_DB
     sigmf = metadata(2)
     if document["sample_rate"] is not None:

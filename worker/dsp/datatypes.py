@@ -11,6 +11,7 @@ A dataset of C channels and N samples is laid out sample by sample (SigMF specif
 | cu8/16/32     | offset binary         | (code - c) / c, c = (2^bits-1)/2  |
 """
 
+from functools import lru_cache
 from typing import Any, Final, cast
 
 import numpy as np
@@ -29,8 +30,10 @@ _WORD: Final[dict[int, np.dtype[Any]]] = {
 }
 
 
-def decode(body: bytes | memoryview, datatype: Datatype, channels: int) -> npt.NDArray[np.complex64]:
-    """Decode an interleaved dataset.
+def decode(
+    body: bytes | memoryview, datatype: Datatype, channels: int, full_scales_dbm: tuple[float, ...] = ()
+) -> tuple[npt.NDArray[np.complex64], float]:
+    """Decode an interleaved dataset, and measure its clipping.
 
     Integers are scaled to ±1 as in the table of this module; floating-point values are unchanged. An empty body is
     valid and has no samples.
@@ -39,34 +42,16 @@ def decode(body: bytes | memoryview, datatype: Datatype, channels: int) -> npt.N
         body: the dataset alone.
         datatype: datatype of all channels.
         channels: number of channels, 1 or more.
+        full_scales_dbm: power of a full-scale tone in each channel. If given, |x|² of the result is in milliwatts.
 
     Returns:
-        complex64 (channels, samples), C-contiguous, writable, not sharing memory with `body`.
+        complex64 (channels, samples), C-contiguous, writable, not sharing memory with `body`; and the
+        `full_scale_fraction` of the dataset.
 
     Raises:
         MalformedIq: the length is not a multiple of one sample of all channels.
         NonFiniteIq: a component is NaN, infinite, or (cf64) outside the range of float32.
         ValueError: fewer than one channel.
-    """
-    return decode_scaled(body, datatype, channels)[0]
-
-
-def decode_scaled(
-    body: bytes | memoryview, datatype: Datatype, channels: int, gains: npt.NDArray[np.float32] | None = None
-) -> tuple[npt.NDArray[np.complex64], float]:
-    """Decode a dataset like `decode`, measure its clipping, and apply gains, in as few passes as possible.
-
-    Args:
-        body: the dataset alone.
-        datatype: datatype of all channels.
-        channels: number of channels, 1 or more.
-        gains: factor of each channel, (channels, 1).
-
-    Returns:
-        complex64 (channels, samples), and its `full_scale_fraction` before the gains.
-
-    Raises:
-        MalformedIq, NonFiniteIq, ValueError: see `decode`.
     """
     if channels < 1:
         raise ValueError(f"channels must be 1 or more, not {channels}")
@@ -76,8 +61,8 @@ def decode_scaled(
     if not _below_full_scale(components, datatype):
         _require_finite(iq)
         clipped = full_scale_fraction(iq, datatype)
-    if gains is not None:
-        components *= gains
+    if full_scales_dbm:
+        components *= _gains(full_scales_dbm)
     return iq, clipped
 
 
@@ -98,6 +83,12 @@ def full_scale_fraction(iq: npt.NDArray[np.complex64], datatype: Datatype) -> fl
         return 0.0
     at_limit = np.abs(iq.view(np.float32)) >= _full_scale(datatype)
     return float(np.mean(at_limit[..., 0::2] | at_limit[..., 1::2]))
+
+
+@lru_cache(maxsize=256)
+def _gains(full_scales_dbm: tuple[float, ...]) -> npt.NDArray[np.float32]:
+    """Factor of each channel, (channels, 1)."""
+    return np.array([[10 ** (dbm / 20)] for dbm in full_scales_dbm], np.float32)
 
 
 def _below_full_scale(components: npt.NDArray[np.float32], datatype: Datatype) -> bool:

@@ -63,7 +63,7 @@ class LogMel:
     def __init__(self, spec: LogMelSpec) -> None:
         self.spec = spec
         self._window = transform_window(spec.window, spec.n_fft, spec.sides)
-        self._filterbank = Filterbank(_scaled_filters(spec))
+        self._filterbank = Filterbank(scaled_filters(spec))
         per_neper = _DB_PER_NEPER if spec.log == "db" else 1.0
         fixed = spec.normalise == "fixed"
         # Decibels and fixed normalisation are a single affine map of the natural logarithm.
@@ -169,7 +169,7 @@ class LogMel:
         return frames[:, kept(frames.shape[1], spec.n_frames, spec.place)]
 
 
-def _scaled_filters(spec: LogMelSpec) -> npt.NDArray[np.float32]:
+def scaled_filters(spec: LogMelSpec) -> npt.NDArray[np.float32]:
     """The filterbank multiplied by the power scale; float32 (n_mels, bins)."""
     filters = mel_filterbank(
         sample_rate_hz=spec.sample_rate_hz,

@@ -1,6 +1,5 @@
 """A job's recording, and the captures decoded from it."""
 
-from functools import lru_cache
 from typing import Final, Literal, NamedTuple
 
 import numpy as np
@@ -10,7 +9,7 @@ from pydantic import TypeAdapter
 
 from schemas.geo import Receiver
 from schemas.sigmf import Datatype
-from worker.dsp.datatypes import decode_scaled
+from worker.dsp.datatypes import decode
 
 CLIPPED_FRACTION: Final = 0.01
 _RECEIVERS: Final = TypeAdapter(tuple[Receiver, ...])
@@ -87,13 +86,8 @@ def decode_capture(recording: Recording, index: int, level: Level = "dbfs") -> I
         body = memoryview(recording.body)[start * frame : (start + count) * frame]
     else:
         body = memoryview(recording.body[index].T.tobytes())
-    gains = _gains(*[receiver.full_scale_dbm for receiver in recording.receivers]) if level == "dbm" else None
-    samples, at_full_scale = decode_scaled(body, datatype, recording.channels, gains)
+    calibrated = recording.receivers if level == "dbm" else ()  # Admission has checked that all state a full scale.
+    full_scales_dbm = tuple([r.full_scale_dbm for r in calibrated if r.full_scale_dbm is not None])
+    samples, at_full_scale = decode(body, datatype, recording.channels, full_scales_dbm)
     clipped = at_full_scale > CLIPPED_FRACTION
     return IqCapture(samples, recording.sample_rate, recording.center_frequency_hz, recording.receivers, clipped, level)
-
-
-@lru_cache(maxsize=256)
-def _gains(*full_scales_dbm: float) -> NDArray[np.float32]:
-    """Factor of each receiver, (R, 1). Admission has checked that all of them state their full scale."""
-    return np.array([[10 ** (dbm / 20)] for dbm in full_scales_dbm], np.float32)

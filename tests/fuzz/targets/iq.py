@@ -56,7 +56,7 @@ def run(data: bytes) -> str:
     datatype, channels = DATATYPES[data[0] % len(DATATYPES)], data[1] % MAX_CHANNELS + 1
     body = memoryview(data)[_HEADER:]
     try:
-        samples = decode(body, datatype, channels)
+        samples = decode(body, datatype, channels)[0]
     except (MalformedIq, NonFiniteIq):
         return REFUSED
     assert samples.shape == (channels, len(body) // (datatype.sample_bytes * channels)), samples.shape

@@ -49,7 +49,7 @@ def recordings(draw: st.DrawFn):
 def test_decode_inverts_interleaving(recording):
     """Every component of every channel has its scaled value, for all datatypes and byte orders."""
     datatype, codes = recording
-    iq = decode(interleave(codes, datatype), datatype, len(codes))
+    iq = decode(interleave(codes, datatype), datatype, len(codes))[0]
     want = [[[component_value(part, datatype) for part in pair] for pair in channel] for channel in codes]
     assert iq.dtype == np.complex64
     assert iq.flags.c_contiguous
@@ -66,7 +66,7 @@ def test_truncated_body_is_malformed_and_nothing_else(recording, data):
     cut = data.draw(st.integers(0, len(body) - 1))
     step = datatype.sample_bytes * len(codes)
     if cut % step == 0:
-        assert decode(body[:cut], datatype, len(codes)).shape == (len(codes), cut // step)
+        assert decode(body[:cut], datatype, len(codes))[0].shape == (len(codes), cut // step)
     else:
         with pytest.raises(MalformedIq, match=rf"has {cut} bytes.* multiple of {step} "):
             decode(memoryview(body)[:cut], datatype, len(codes))
@@ -77,7 +77,7 @@ def test_integer_limits_map_to_unit_range(name):
     """The lowest code is -1; the highest is 1 for unsigned types, and one step below for signed ones."""
     datatype = Datatype.parse(name)
     limits = np.iinfo(datatype.numpy_name)
-    iq = decode(np.array([limits.min, limits.max], datatype.numpy_name).tobytes(), datatype, 1)
+    iq = decode(np.array([limits.min, limits.max], datatype.numpy_name).tobytes(), datatype, 1)[0]
     assert iq[0, 0].real == -1.0
     assert iq[0, 0].imag == np.float32(1.0 if datatype.kind == "u" else limits.max / -float(limits.min))
 
@@ -85,7 +85,7 @@ def test_integer_limits_map_to_unit_range(name):
 def test_weak_cu32_signal_keeps_its_resolution():
     """Codes next to the centre of cu32 stay distinct, although float32 cannot represent the codes themselves."""
     codes = np.array([2**31 - 1, 2**31, 2**31 + 1, 2**31 + 2], "<u4")
-    iq = decode(codes.tobytes(), Datatype.parse("cu32_le"), 1)
+    iq = decode(codes.tobytes(), Datatype.parse("cu32_le"), 1)[0]
     np.testing.assert_allclose(iq.view(np.float32)[0] * (2**31 - 0.5), [-0.5, 0.5, 1.5, 2.5], rtol=1e-6)
 
 
@@ -111,7 +111,7 @@ def test_cf64_beyond_float32_is_non_finite():
 def test_decoded_array_is_its_own(name):
     """The result can be modified without changing the body."""
     body = bytearray(Datatype.parse(name).sample_bytes * 4)
-    iq = decode(memoryview(body), Datatype.parse(name), 1)
+    iq = decode(memoryview(body), Datatype.parse(name), 1)[0]
     iq[:] = 9
     assert not any(body)
 
@@ -120,7 +120,7 @@ def test_body_may_start_at_an_odd_address():
     """A slice of a larger buffer is decoded like a copy."""
     datatype = Datatype.parse("cf32_le")
     body = np.arange(12, dtype="<f4").tobytes()
-    np.testing.assert_array_equal(decode(memoryview(b"x" + body)[1:], datatype, 2), decode(body, datatype, 2))
+    np.testing.assert_array_equal(decode(memoryview(b"x" + body)[1:], datatype, 2)[0], decode(body, datatype, 2)[0])
 
 
 def test_fewer_than_one_channel_is_a_callers_mistake():
@@ -138,7 +138,7 @@ def test_samples_at_either_limit_count_as_full_scale(name, limit):
     codes = np.full((8, 2), (int(limits.min) + int(limits.max)) // 2, datatype.numpy_name)
     codes[1] = getattr(limits, limit)
     codes[6, 1] = getattr(limits, limit)
-    assert full_scale_fraction(decode(codes.tobytes(), datatype, 2), datatype) == 2 / 8
+    assert full_scale_fraction(decode(codes.tobytes(), datatype, 2)[0], datatype) == 2 / 8
 
 
 @pytest.mark.parametrize("name", ["ci16_le", "ci16_be", "ci8", "cu16_le", "cu8"])
@@ -148,17 +148,17 @@ def test_one_code_below_the_limits_is_not_full_scale(name):
     limits = np.iinfo(datatype.numpy_name)
     lowest = int(limits.min) + (2 if datatype.kind == "i" else 1)
     codes = np.array([int(limits.max) - 1, lowest], datatype.numpy_name)
-    assert full_scale_fraction(decode(codes.tobytes(), datatype, 1), datatype) == 0.0
+    assert full_scale_fraction(decode(codes.tobytes(), datatype, 1)[0], datatype) == 0.0
 
 
 def test_floating_point_is_full_scale_from_one():
     """cf32 samples count from a magnitude of 1.0 in I or Q."""
     datatype = Datatype.parse("cf32_le")
-    iq = decode(np.array([0.99, 0, 1, 0, 0, -1.5, 0.9, 0.9], "<f4").tobytes(), datatype, 1)
+    iq = decode(np.array([0.99, 0, 1, 0, 0, -1.5, 0.9, 0.9], "<f4").tobytes(), datatype, 1)[0]
     assert full_scale_fraction(iq, datatype) == 0.5
 
 
 def test_no_samples_are_not_clipped():
     """An empty recording has a fraction of zero."""
     datatype = Datatype.parse("cu8")
-    assert full_scale_fraction(decode(b"", datatype, 2), datatype) == 0.0
+    assert full_scale_fraction(decode(b"", datatype, 2)[0], datatype) == 0.0

@@ -25,7 +25,7 @@ def samples_of(name: str) -> tuple[np.ndarray, Datatype]:
     if not path.exists():
         pytest.skip(f"real recording absent: {path}")
     datatype = Datatype.parse(CASES[name])
-    return decode(path.read_bytes(), datatype, 1), datatype
+    return decode(path.read_bytes(), datatype, 1)[0], datatype
 
 
 @pytest.mark.parametrize("name", CASES)

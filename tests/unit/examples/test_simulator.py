@@ -86,7 +86,7 @@ def test_a_full_scale_tone_reads_its_stated_power(datatype: str) -> None:
     """Quantised at -30 dBm full scale and decoded by the worker, |x|² is 1: full scale."""
     tone = 10 ** (-30 / 20) * np.exp(2j * np.pi * np.arange(480) / 48)[np.newaxis]
     codes = quantised(tone, np.array([-30.0]), datatype)
-    iq = decode(np.ascontiguousarray(codes[0]).tobytes(), Datatype.parse(datatype), 1)
+    iq = decode(np.ascontiguousarray(codes[0]).tobytes(), Datatype.parse(datatype), 1)[0]
     assert np.mean(np.abs(iq) ** 2) == pytest.approx(1.0, abs=0.02)
 
 

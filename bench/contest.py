@@ -14,13 +14,14 @@ from bench.drain import Drain, MeasurementFailed, drain, fitting_count
 from bench.equal import check_outcomes, require_acknowledged
 from bench.figures import DRAIN_FIGURES, Document, spread, spreads
 from bench.floors import Floors
-from bench.processes import memory_bytes
+from bench.processes import await_rest, memory_bytes
 from bench.setting import Setting, say
 from bench.subjects import Conditions, Running, Subject, running
 from deploy.local import LocalStackError
 
 FAILURES: Final = (MeasurementFailed, LocalStackError, RuntimeError, OSError)
 _COUNTS: Final = ("batch_size", "result_bytes", "stored_bytes")
+_LAST_ACK_S: Final = 2.0
 
 
 @dataclass
@@ -84,8 +85,11 @@ def queue_of(subject: Subject, suffix: str = "") -> str:
 def _turn(entry: Entry, given: Setting, repeat: int) -> None:
     conditions = Conditions(given.place, given.workload, queue_of(entry.subject))
     try:
+        given.place.declare(conditions.queue)
+        given.place.purge(conditions.queue)  # An earlier turn may have left a job, even one for another model.
         with running(entry.subject, conditions) as it:
             one, lone = _measure(entry, it, given)
+            await_rest(it.pids, _LAST_ACK_S)  # The last job is acknowledged after its reply has arrived here.
         if lone is not None:  # Otherwise the unanswered job is still in the queue.
             require_acknowledged(conditions)
     except FAILURES as error:

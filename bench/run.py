@@ -39,6 +39,8 @@ COUNTED: Final = "tiny"
 def run(options: Options, command: Sequence[str]) -> Document:
     """Measure what the options select. Writes `report.json`, `report.md` and the plots.
 
+    `report.json` is also written after each workload, so that an interrupted run keeps its measurements.
+
     Raises:
         LocalStackError: no servers are available, or a subject is unknown.
     """
@@ -48,14 +50,20 @@ def run(options: Options, command: Sequence[str]) -> Document:
     with place() as where, traffic(where.amqp_url) as source:
         for name in options.workloads:
             report["workloads"][name] = _workload(Setting(where, source, WORKLOADS[name], options))
+            _save(report, began)
         _worker_only(report, options, lambda name: Setting(where, source, WORKLOADS[name], options))
+    _save(report, began)
+    (OUT / "report.md").write_text(markdown(report))
+    draw(report, OUT)
+    return report
+
+
+def _save(report: Document, began: float) -> None:
+    """Judge what has been measured so far, and write it."""
     report["seconds"] = time.monotonic() - began
     report["ratios"] = ratios(report)
     report["targets"] = judged(report)
     (OUT / "report.json").write_text(json.dumps(report, indent=1))
-    (OUT / "report.md").write_text(markdown(report))
-    draw(report, OUT)
-    return report
 
 
 def _workload(given: Setting) -> Document:

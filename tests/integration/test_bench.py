@@ -3,22 +3,26 @@
 import asyncio
 import json
 import shutil
+import sys
 from collections.abc import Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
 
 import aio_pika
 import pytest
 
+from bench.contest import Entry, _turn
 from bench.drain import drain
 from bench.equal import _done, check_outcomes
 from bench.floors import measure
 from bench.models import build
+from bench.options import QUICK
 from bench.place import Place
 from bench.processes import paused
 from bench.recipe import RawJob, Recipe
 from bench.requests import Address
+from bench.setting import Setting
 from bench.source import JobSource
 from bench.subjects import HEIMDALL, PLAIN_SCRIPT, Conditions, Program, Running, Subject, running
 from bench.traffic import Traffic, traffic
@@ -81,6 +85,25 @@ def test_a_leftover_job_does_not_disturb_the_check(where: Place, workload: Small
         with paused(it.pids, where.amqp_port):
             source.fill(it.address, 300)
         check_outcomes(it)
+
+
+LATE_ACKS = """
+import asyncio, runpy, aio_pika
+ack = aio_pika.IncomingMessage.ack
+async def late(message, multiple):
+    await asyncio.sleep(0.1)
+    await ack(message, multiple)
+aio_pika.IncomingMessage.ack = late
+runpy.run_module("bench.plain_script", run_name="__main__")
+"""
+
+
+def test_a_subject_may_acknowledge_its_last_job(where: Place, workload: SmallWorkload, source: Traffic) -> None:
+    """A subject that is stopped as soon as its last reply arrives would be reported as not acknowledging."""
+    argv = [sys.executable, "-c", LATE_ACKS]
+    entry = Entry(replace(PLAIN_SCRIPT, programs=lambda given: [Program(argv, given.settings().environment())]))
+    _turn(entry, Setting(where, source, workload, replace(QUICK, drain_s=0.1, lone_jobs=1)), 0)
+    assert (entry.reason, len(entry.lone_ms)) == ("", 1)
 
 
 def recorded_long_ago(sigmf: str) -> str:

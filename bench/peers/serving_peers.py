@@ -125,6 +125,7 @@ SERVING_PEERS: Final[Sequence[Peer]] = (
             "max_batch_size, max_wait_time": "the batch size and the window, on the one worker",
             "body": "raw bytes both ways; deserialize and serialize pass them on",
             "capacity": "1,024 requests, its default: more than the bridge has in flight",
+            "socket": "incomplete reads of its worker are completed; otherwise it stalls on large batches",
             **COMMON,
         },
     ),

@@ -3,15 +3,43 @@
 # mypy: disable-error-code="import-not-found, misc, no-any-unimported"
 # The library is installed in the peer's own environment, not in the one that checks types.
 
+import socket
 from collections.abc import Sequence
 
 from mosec import Server, Worker
+from mosec.protocol import Protocol
 
 from bench.peers.dialects import OCTETS, pack_answer, unpack_job
 from bench.peers.peer import RunSettings
 from bench.recipe import Recipe
 
 settings = RunSettings.from_environment()
+
+
+class WholeReads(socket.socket):
+    """A socket whose `recv` waits for all requested bytes.
+
+    Mosec's worker reads each header field with a single `recv`. A batch that is larger than the socket's buffer may be
+    split inside a field, after which the worker answers no more jobs.
+    """
+
+    def recv(self, size: int, flags: int = 0) -> bytes:
+        """Receive `size` bytes, or fewer if the connection is closed."""
+        data = super().recv(size, flags)
+        while len(data) < size and (more := super().recv(size - len(data), flags)):
+            data += more
+        return data
+
+
+def open_with_whole_reads(protocol: Protocol) -> None:
+    """Replaces `Protocol.open`."""
+    timeout_s = protocol.socket.gettimeout()
+    protocol.socket = WholeReads(fileno=protocol.socket.detach())
+    protocol.socket.settimeout(timeout_s)
+    protocol.socket.connect(protocol.addr)
+
+
+Protocol.open = open_with_whole_reads
 
 
 class Locator(Worker):

@@ -32,7 +32,7 @@ class Entry:
         count: number of jobs in each drain.
         lone_ms: median latency of each turn in which all lone jobs were answered. Other turns are excluded, since they
             would look too fast.
-        reason: why it failed.
+        reason: why its last failed turn failed.
     """
 
     subject: Subject
@@ -61,16 +61,15 @@ class Entry:
 def contest(given: Setting, subjects: Sequence[Subject]) -> Document:
     """Measure throughput, CPU time and idle latency of all subjects, and the floors, in turns.
 
-    Only one subject runs at a time, because even idle ones use CPU time and caches. If a subject fails, the report
-    contains the reason and its earlier results, and the others continue.
+    Only one subject runs at a time, because even idle ones use CPU time and caches. If a turn fails, the report
+    contains the reason. The subject still has its other turns: without a fast peer, the worker would look better.
     """
     entries = [Entry(subject) for subject in subjects]
     floors: list[Floors] = []
     for repeat in range(given.options.repeats):
         floors.append(_floors(given))
         for entry in entries:
-            if not entry.reason:
-                _turn(entry, given, repeat)
+            _turn(entry, given, repeat)
     return {
         "subjects": {entry.subject.name: entry.document() for entry in entries},
         "floors": floor_document(floors),

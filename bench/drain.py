@@ -75,7 +75,9 @@ def drain(it: Running, traffic: Traffic, count: int, *, bodies: int = 0, keep_st
     it.check()
     if len(answers.at) < count or answers.errors:
         missing = count - len(answers.at)
-        raise MeasurementFailed(f"{it.subject.name}: of {count} jobs {missing} unanswered, {answers.errors} failed")
+        raise MeasurementFailed(
+            f"{it.subject.name}: of {count} jobs {missing} unanswered, {answers.errors} failed\n{it.log_tails()}"
+        )
     if not keep_store:
         place.forget_results()
     return _steady(answers, samples, int(FIRST * count), int(LAST * count) - 1)

@@ -1,6 +1,6 @@
 """`python -m bench.publish`: write the last report's tables into docs/benchmarks.md and README.md, with its plots.
 
-Only the text between the marks is replaced.
+Only the text between the marks is replaced. If a workload was disturbed, measure it again and give both reports.
 """
 
 import argparse
@@ -11,9 +11,9 @@ from pathlib import Path
 from typing import Any, Final
 
 from bench.capacity import FIXES_PER_S, RECEIVERS, model, needs
-from bench.figures import middle
+from bench.figures import Document, middle
 from bench.plots import LATENCY, LOAD, STAGES, THROUGHPUT, draw
-from bench.ratios import SCRIPT, WORKER, fastest, last_line
+from bench.ratios import SCRIPT, WORKER, fastest, judged, last_line, ratios
 from bench.run import OUT
 from bench.tables import ABSENT, Sheet, markdown
 from docs.markers import replaced
@@ -22,6 +22,16 @@ PAGE: Final = Path("docs/benchmarks.md")
 README: Final = Path("README.md")
 IMAGES: Final = Path("docs/images")
 BEGIN, END = "<!-- bench:begin -->", "<!-- bench:end -->"
+
+
+def combined(first: Document, *reruns: Document) -> Document:
+    """Replace the parts of workloads that later runs measured again. Each ratio is still from one run."""
+    workloads = dict(first["workloads"])
+    for rerun in reruns:
+        workloads |= {name: workloads.get(name, {}) | parts for name, parts in rerun["workloads"].items()}
+    report = first | {"workloads": workloads, "reruns": reruns}
+    report["ratios"] = ratios(report)
+    return report | {"targets": judged(report)}
 
 
 def figures(report: Mapping[str, Any]) -> str:
@@ -87,10 +97,10 @@ def _microseconds(subjects: Mapping[str, Any], name: str) -> str:
 def main(argv: Sequence[str] | None = None) -> int:
     """Run the command line."""
     parser = argparse.ArgumentParser(prog="python -m bench.publish", description=__doc__)
-    parser.add_argument("report", nargs="?", type=Path, default=OUT / "report.json")
+    parser.add_argument("reports", nargs="*", type=Path, default=[OUT / "report.json"])
     arguments = parser.parse_args(argv)
     try:
-        report = json.loads(arguments.report.read_text())
+        report = combined(*(json.loads(path.read_text()) for path in arguments.reports))
         PAGE.write_text(replaced(PAGE.read_text(), BEGIN, END, figures(report)))
     except (OSError, ValueError) as error:
         print(f"error: {error}", file=sys.stderr)

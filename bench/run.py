@@ -6,6 +6,8 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Any, Final
 
+import psutil
+
 from bench.contest import FAILURES, contest, reply_file
 from bench.figures import Document
 from bench.instructions import per_job
@@ -74,6 +76,7 @@ def _workload(given: Setting) -> Document:
         "model_mib": place.model(workload).stat().st_size / 2**20,
     }
     subjects = subjects_of(place, workload, options)
+    psutil.cpu_times_percent()  # The next call reports the time since this one.
     if "drain" in options.parts:
         about |= contest(given, subjects)
     if "sla" in options.parts and workload.name in AT_LEVEL:
@@ -81,7 +84,7 @@ def _workload(given: Setting) -> Document:
     if "sweep" in options.parts and workload.name == SWEPT:
         shown = _swept(subjects, about)
         about["sweep"] = _part(lambda: sweep(given, shown))
-    return about
+    return about | {"steal_percent": psutil.cpu_times_percent().steal}
 
 
 def _swept(subjects: Sequence[Subject], about: Document) -> list[Subject]:

@@ -114,6 +114,10 @@ class Running:
         peer = self.subject.name if self.subject.kind in {"queue", "serving"} else ""
         return Address(self.conditions.queue, self.conditions.workload.name, peer)
 
+    def log_tails(self) -> str:
+        """The last lines of each process. The logs are deleted when the subject stops."""
+        return "\n".join(process.log_tail(20) for process in self._processes)
+
     def check(self) -> None:
         """Check that all its processes are running.
 

@@ -63,11 +63,18 @@ def machine_line(report: Mapping[str, Any]) -> str:
     """Describe the machine, the versions and the command."""
     machine = report["machine"]
     packages = ", ".join(f"{name} {number}" for name, number in machine["packages"].items())
+    reruns = "".join(f" Measured again {_occasion(rerun)}." for rerun in report.get("reruns", ()))
     return (
         f"{machine['processor']}, {machine['cores']} cores, {machine['memory_gib']} GiB; {machine['system']}, "
-        f"Python {machine['python']}; {packages}. Measured {machine['at']} in {report['seconds'] / 60:.0f} minutes "
-        f"with `{' '.join(['python -m bench', *report['command'][1:]])}`; "
-        f"load average before it {machine['load_before']:.2f}."
+        f"Python {machine['python']}; {packages}. Measured {_occasion(report)}.{reruns}"
+    )
+
+
+def _occasion(report: Mapping[str, Any]) -> str:
+    machine, command = report["machine"], " ".join(["python -m bench", *report["command"][1:]])
+    return (
+        f"{machine['at']} in {report['seconds'] / 60:.0f} minutes with `{command}`; "
+        f"load average before it {machine['load_before']:.2f}"
     )
 
 
@@ -123,6 +130,8 @@ def contest(name: str, document: Mapping[str, Any]) -> Sheet:
     )
     if scipy_us := middle(floors, "scipy_features_us"):
         note += f" Decode and features in plain scipy: {_figure(scipy_us)} µs."
+    if steal := document.get("steal_percent"):
+        note += f" Steal time, which the host gave to other machines: {steal:.1f} %."
     return Sheet(f"{name}: {document['title']} ({document['body_bytes']:,} bytes)", columns, rows, note)
 
 

@@ -12,7 +12,7 @@ from typing import Any
 import aio_pika
 import pytest
 
-from bench.contest import Entry, _turn
+from bench.contest import contest
 from bench.drain import drain
 from bench.equal import _done, check_outcomes
 from bench.floors import measure
@@ -98,12 +98,18 @@ runpy.run_module("bench.plain_script", run_name="__main__")
 """
 
 
-def test_a_subject_may_acknowledge_its_last_job(where: Place, workload: SmallWorkload, source: Traffic) -> None:
-    """A subject that is stopped as soon as its last reply arrives would be reported as not acknowledging."""
-    argv = [sys.executable, "-c", LATE_ACKS]
-    entry = Entry(replace(PLAIN_SCRIPT, programs=lambda given: [Program(argv, given.settings().environment())]))
-    _turn(entry, Setting(where, source, workload, replace(QUICK, drain_s=0.1, lone_jobs=1)), 0)
-    assert (entry.reason, len(entry.lone_ms)) == ("", 1)
+def test_a_subject_is_not_dropped_unfairly(where: Place, workload: SmallWorkload, source: Traffic) -> None:
+    """After a failed turn it has another, and it is not stopped between its last reply and the acknowledgement."""
+    turns = iter(["raise SystemExit(3)", LATE_ACKS])
+
+    def programs(given: Conditions) -> list[Program]:
+        return [Program([sys.executable, "-c", next(turns)], given.settings().environment())]
+
+    short = replace(QUICK, repeats=2, drain_s=0.1, floor_s=0.05, lone_jobs=1)
+    report = contest(Setting(where, source, workload, short), [replace(PLAIN_SCRIPT, programs=programs)])
+    [found] = report["subjects"].values()
+    assert "ended with code 3" in found["failed"]
+    assert len(found["idle_ms"]["raw"]) == 1
 
 
 def recorded_long_ago(sigmf: str) -> str:

@@ -6,7 +6,7 @@ import pytest
 
 from bench.capacity import Costs, costs, model, need, needs
 from bench.plots import draw
-from bench.publish import BEGIN, END, figures, summary
+from bench.publish import BEGIN, END, combined, figures, summary
 from bench.tables import markdown, show
 from docs.markers import replaced
 from tests.unit.bench.reports import report
@@ -91,6 +91,22 @@ def test_published_figures_replace_the_old_ones() -> None:
     assert replaced(once, BEGIN, END, "new") == once
     with pytest.raises(ValueError, match="no lines <!-- bench:begin -->"):
         replaced("nothing", BEGIN, END, "new")
+
+
+def test_a_rerun_replaces_its_parts_and_is_named() -> None:
+    """Targets are judged by the later run, even if it is worse, and the page shows its command and steal time."""
+    first, rerun = report(), report()
+    first["workloads"]["tiny"] = first["workloads"]["network"]
+    rerun["command"] = ["bench", "--workloads", "network"]
+    rerun["workloads"]["network"]["steal_percent"] = 1.5
+    rerun["workloads"]["network"]["subjects"]["heimdall"]["drain"]["cpu_us"]["median"] = 500.0
+    del rerun["workloads"]["network"]["sla"]
+    text = markdown(combined(first, rerun))
+    assert "| network success | ≥ 1 | 1.000 | yes |" in text
+    assert "| tiny cpu_per_job_over_plain_script | ≤ 0.5 | 0.800 | no |" in text
+    assert "| network cpu_per_job_over_plain_script | ≤ 0.8 | 2.000 | no |" in text
+    assert "`python -m bench --workloads network`" in text.partition("Measured again")[2]
+    assert "other machines: 1.5 %" in text
 
 
 def test_summary_names_the_best_peers() -> None:

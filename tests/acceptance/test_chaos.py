@@ -3,6 +3,7 @@
 import json
 import subprocess
 import sys
+from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
@@ -10,7 +11,7 @@ import pytest
 from tests.chaos.injection import ACK_FIRST
 from tests.chaos.run import run_one
 from tests.chaos.scenarios import QUICK, SCENARIOS, releases
-from tests.chaos.site import site
+from tests.chaos.site import Site, site
 from tests.chaos.world import Scale
 from tests.support.own_servers import needs_own_servers
 
@@ -19,6 +20,13 @@ pytestmark = [pytest.mark.slow, needs_own_servers]
 REGISTRY_DOWN = 15
 SOAK = 21
 ROOT = Path(__file__).resolve().parents[2]
+
+
+@pytest.fixture(scope="session")
+def shared() -> Iterator[Site]:
+    """Servers for one scenario after another, as in `make chaos`. Starting them takes as long as most scenarios."""
+    with site() as it:
+        yield it
 
 
 @pytest.mark.timeout(600)
@@ -37,20 +45,18 @@ def test_the_short_form(tmp_path: Path) -> None:
 
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize("number", [REGISTRY_DOWN, *(number for number in SCENARIOS if number > SOAK)])
-def test_what_is_no_part_of_the_short_form(number: int) -> None:
+def test_what_is_no_part_of_the_short_form(shared: Site, number: int) -> None:
     """Hostile publishers, fail-overs, limits, versions and starts: no job is lost, and all limits hold."""
     if SCENARIOS[number].run is releases.two_releases and releases.last_release() is None:
         pytest.skip(releases.NO_HISTORY)
-    with site() as shared:
-        row = run_one(shared, number, Scale(jobs=400, rate=100.0, quick=True))
+    row = run_one(shared, number, Scale(jobs=400, rate=100.0, quick=True))
     assert row.clean, (row.failure, row.notes, [check for check in row.checks if not check.holds])
 
 
 @pytest.mark.timeout(300)
-def test_a_broken_build_is_caught() -> None:
+def test_a_broken_build_is_caught(shared: Site) -> None:
     """If a worker acknowledges before it stores the outcome, killing it loses jobs, and the oracle reports them."""
-    with site() as shared:
-        row = run_one(shared, 1, Scale(jobs=200, rate=200.0, quick=True), broken=ACK_FIRST)
+    row = run_one(shared, 1, Scale(jobs=200, rate=200.0, quick=True), broken=ACK_FIRST)
     assert row.failure == ""
     assert row.lost > 0
     assert not row.clean

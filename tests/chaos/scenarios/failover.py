@@ -1,7 +1,7 @@
 """Redis that fails over behind the same address, evicts keys, or is slow at full load."""
 
 from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import contextmanager
 from typing import Any, Final
 from urllib.parse import urlsplit
 
@@ -113,8 +113,8 @@ def _mean_store_s(worker: Worker) -> float:
 @contextmanager
 def _pair() -> Iterator[tuple[RedisServer, RedisServer]]:
     """A primary and its synchronised replica."""
-    with ExitStack() as exits:
-        primary, replica = exits.enter_context(redis_server()), exits.enter_context(redis_server())
+    at_once = {"repl-diskless-sync-delay": "0"}  # By default, a primary waits five seconds for further replicas.
+    with redis_server(at_once) as primary, redis_server() as replica:
         _do(replica.url, "REPLICAOF", "127.0.0.1", str(_port(primary)))
         wait_for(lambda: _info(replica.url).get("master_link_status") == "up", _SYNCED_S)
         yield primary, replica

@@ -100,7 +100,7 @@ def test_modules_exist_with_their_options() -> None:
         texts = source.parent.glob("*.py") if source.name == "__init__.py" else [source]
         written = "".join(text.read_text(encoding="utf-8") for text in texts)
         for option in words[3:]:
-            assert not option.startswith("--") or f'"{option}"' in written, (page, words)
+            assert not option.startswith("--") or f'"{option.partition("=")[0]}"' in written, (page, words)
 
 
 def test_files_of_the_project_exist() -> None:

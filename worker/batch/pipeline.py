@@ -1,6 +1,6 @@
 """Run a micro-batch from delivery to acknowledgement.
 
-read jobs → look up stored outcomes and the cache → features → cache → ONNX run → results
+read jobs while stored outcomes are looked up → cache → features → cache → ONNX run → results
 → store → dead letters → replies and events (confirmed) → acknowledgements
 """
 
@@ -18,7 +18,7 @@ from worker.batch.job import Job, Sample
 from worker.batch.locating import Locator
 from worker.batch.results import decode_rows
 from worker.batch.runs import TURN_IQ
-from worker.batch.settling import Settler
+from worker.batch.settling import Settler, take_stored
 from worker.batch.stage import Stage, all_of
 from worker.batch.trial import Trial, VersionAtFault
 from worker.errors import Expired, Unavailable
@@ -90,8 +90,7 @@ class Pipeline:
         _start_clock(jobs)
         await self._settler.count_suspects(jobs)
         with self._models.lease() as rollout:
-            await self._locator.read(jobs, rollout)
-            await self._look_up(jobs)
+            await self._read(jobs, rollout)
             open_ = [job for job in jobs if job.outcome is None and job.error is None]
             closed = [job for job in jobs if job.outcome is not None or job.error is not None]
             small: list[list[Job]] = []
@@ -106,12 +105,19 @@ class Pipeline:
                 place.step_aside()
                 await all_of([self._locate(group, rollout, place.leave_features) for group in large])
 
-    async def _look_up(self, jobs: Sequence[Job]) -> None:
-        """Look up stored outcomes and, at the same time, cached rows."""
-        steps = [self._settler.answer_known(jobs)]
-        if cached := _cached(job for job in jobs if job.error is None):
-            steps.append(self._locator.recall(cached))
-        await all_of(steps)
+    async def _read(self, jobs: Sequence[Job], rollout: Rollout[ModelVersion]) -> None:
+        """Read jobs and look up their cached rows, while Redis looks for their stored outcomes."""
+        lookup = asyncio.create_task(self._settler.look_up(jobs))
+        try:
+            await asyncio.sleep(0)  # Sends the request, since reading may block the event loop.
+            await self._locator.read(jobs, rollout)
+            await self._locator.recall(_cached(job for job in jobs if job.error is None))
+            stored = await lookup
+        finally:
+            lookup.cancel()
+        for job in jobs:
+            if job.job_id in stored:
+                take_stored(job, stored[job.job_id])
 
     async def _locate(self, jobs: list[Job], rollout: Rollout[ModelVersion], leave_features: LeaveFeatures) -> None:
         await self._locator.locate(_samples(jobs), leave_features)

@@ -86,17 +86,13 @@ class Settler:
         """Undo `count_suspects` for jobs that ended without an outcome, but also without a crash."""
         await self._outcomes.forgive_suspects(_suspect_ids(jobs))
 
-    async def answer_known(self, jobs: Sequence[Job]) -> None:
-        """Set the outcomes of jobs that are already in the store.
+    async def look_up(self, jobs: Sequence[Job]) -> dict[str, bytes]:
+        """The stored outcomes of jobs, by their ids. The jobs need not have been read.
 
         Raises:
             Unavailable: Redis does not answer.
         """
-        known = await self._outcomes.lookup([job.job_id for job in jobs if job.job_id])
-        for job in jobs:
-            body = known.get(job.job_id or "")
-            if body is not None:
-                take_stored(job, body)
+        return await self._outcomes.lookup([job.job_id for job in jobs if job.job_id])
 
     def encode(self, jobs: Sequence[Job]) -> None:
         """Set the outcome of each job; see `encode_results`. Blocking."""

@@ -82,16 +82,9 @@ class OutputCache:
             return
         entries = {key: _write_front(entry) for key, entry in fronts.items()}
         entries |= {key: _write_row(row) for key, row in rows.items()}
-        if not entries:
-            return
-
-        async def call() -> None:
-            async with self._connection.client.pipeline(transaction=False) as pipeline:
-                for key, value in entries.items():
-                    pipeline.set(key, value, ex=self._ttl_s)
-                await pipeline.execute()
-
-        await self._connection.attempt(call)
+        if entries:
+            commands = [("SET", key, value, "EX", self._ttl_s) for key, value in entries.items()]
+            await self._connection.attempt(partial(self._connection.commands.pipeline, commands))
 
     async def _read(self, keys: Sequence[bytes], read: Callable[[bytes], Entry]) -> dict[bytes, Entry]:
         if not keys:

@@ -4,6 +4,7 @@ import asyncio
 import re
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
+from functools import partial
 from typing import Any, Final, TypeVar
 
 import structlog
@@ -59,6 +60,10 @@ def _is(error: BaseException, refusal: type[RedisError] | str) -> bool:
     return refusal in str(error) if isinstance(refusal, str) else isinstance(error, refusal)
 
 
+async def _awaited(call: Callable[[], Awaitable[ResultT]]) -> ResultT:
+    return await call()  # tenacity awaits only what a coroutine function returns.
+
+
 class StoreConnection:
     """A Redis client that tracks whether Redis accepts writes.
 
@@ -79,7 +84,7 @@ class StoreConnection:
     ) -> None:
         self.client = client
         self.commands = Commands(client)
-        """Sends the commands that every batch needs."""
+        """Sends the commands of jobs."""
         self._hold = hold
         self.prove: Callable[[], Awaitable[object]] = client.ping
         """Must succeed before Redis counts as up; otherwise it raises one of `FAILURES`.
@@ -109,13 +114,13 @@ class StoreConnection:
         return self.used_memory / self.max_memory if self.max_memory else 0.0
 
     async def insist(self, call: Callable[[], Awaitable[ResultT]]) -> ResultT:
-        """Retry a call until Redis answers.
+        """Retry a call until Redis answers. A call that uses `client` instead of `commands` must be `shielded`.
 
         Raises:
             Unavailable: Redis did not answer within `hold` seconds.
         """
         try:
-            return await self.shielded(call)
+            return await call()
         except FAILURES as error:
             self._on_failure(error)
         retrying = AsyncRetrying(
@@ -125,7 +130,7 @@ class StoreConnection:
             before_sleep=self._on_attempt,
         )
         try:
-            return await retrying(self.shielded, call)
+            return await retrying(_awaited, call)
         except RetryError as error:
             raise Unavailable(f"Redis did not answer for {self._hold:g} s") from error
 
@@ -134,7 +139,7 @@ class StoreConnection:
         if not self.up:
             return None
         try:
-            return await self.shielded(call)
+            return await call()
         except FAILURES as error:
             self._failures.inc()
             log.warning("cache.failed", error=str(error))
@@ -197,7 +202,7 @@ class StoreConnection:
 
     async def memory_bytes(self) -> int:
         """Memory used by Redis, bytes; 0 if unknown."""
-        info = await self.attempt(self._read_memory) or {}
+        info = await self.attempt(partial(self.shielded, self._read_memory)) or {}
         policy = info.get("maxmemory_policy", _KEEPS)
         if policy != _KEEPS and not self._warned:
             self._warned = True
@@ -216,8 +221,7 @@ class StoreConnection:
 
     async def shielded(self, call: Callable[[], Awaitable[ResultT]]) -> ResultT:
         """Call once. The call runs to its end even if the caller is cancelled."""
-        # A cancelled command would leave its reply in the connection, for the next command to read. Also, redis-py uses
-        # `asyncio.wait_for`, which in Python 3.11 may ignore a cancellation.
+        # The client uses `asyncio.wait_for`, which in Python 3.11 may ignore a cancellation.
         return await shield(asyncio.ensure_future(call()))
 
     def _note_trouble(self, error: BaseException) -> None:

@@ -86,7 +86,7 @@ class Outcomes:
         try:
             return list(await run())
         except NoScriptError:
-            await self._connection.client.script_load(_SAVE)
+            await self._connection.commands.execute("SCRIPT", "LOAD", _SAVE)
             return list(await run())
 
     async def _prove(self) -> None:
@@ -97,14 +97,16 @@ class Outcomes:
         await self._connection.commands.execute("MGET", *keys)
         suspect = SUSPECT_KEY_PREFIX + self._proof
         await self._count(suspect, 1)
-        await self._connection.client.delete(suspect)
+        await self._connection.commands.execute("DEL", suspect)
 
     async def _count(self, key: str, starts: int) -> int:
         """Add starts to a count, and renew its lifetime. Returns the new count."""
-        async with self._connection.client.pipeline(transaction=True) as pipeline:
-            pipeline.incr(key, starts)
-            pipeline.expire(key, self._ttl_s)
-            return int((await pipeline.execute())[0])
+        *_, (count, _) = await self._connection.commands.pipeline(
+            [("MULTI",), ("INCRBY", key, starts), ("EXPIRE", key, self._ttl_s), ("EXEC",)]
+        )
+        if isinstance(count, ResponseError):
+            raise count
+        return int(count)
 
     async def count_suspect(self, job_id: str) -> int:
         """Count the start of work on a suspect job.
@@ -118,7 +120,7 @@ class Outcomes:
         """Delete the counts of settled jobs. If Redis is down, they expire. Never raises `Unavailable`."""
         if job_ids:
             keys = [SUSPECT_KEY_PREFIX + job_id for job_id in job_ids]
-            await self._connection.attempt(lambda: self._connection.client.delete(*keys))
+            await self._connection.attempt(partial(self._connection.commands.execute, "DEL", *keys))
 
     async def forgive_suspects(self, job_ids: Sequence[str]) -> None:
         """Decrement the counts of jobs that ended without a crash or an outcome. Never raises `Unavailable`."""

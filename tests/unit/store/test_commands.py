@@ -80,6 +80,35 @@ async def test_the_answer_to_a_cancelled_command_is_read_by_nobody(commands):
     assert await commands.execute("ECHO", "mine") == b"mine"
 
 
+async def test_a_refusal_in_a_pipeline_leaves_no_reply_behind(commands):
+    """The commands after it are executed, and the next call gets its own reply."""
+    assert await commands.pipeline([("RPUSH", "list", "x"), ("ECHO", "a")]) == [1, b"a"]
+    with pytest.raises(ResponseError, match="WRONGTYPE"):
+        await commands.pipeline([("GET", "list"), ("SET", "after", 1), ("GET", "list"), ("ECHO", "stale")])
+    assert await commands.execute("GET", "after") == b"1"
+
+
+async def test_a_reply_that_comes_too_late_is_read_by_nobody(client):
+    """The time limit is that of the client's socket, and the error states it."""
+    client.connection_pool.connection_kwargs["socket_timeout"] = 0.5
+    commands = Commands(client)
+    with pytest.raises(FAILURES, match=r"no answer within 0\.5 s"):
+        await commands.pipeline([("BLPOP", "absent", 0), ("ECHO", "stale")])
+    assert await commands.execute("ECHO", "mine") == b"mine"
+    await commands.close()
+
+
+async def test_a_command_starts_no_task(commands):
+    """Each would cost a turn of the event loop, in which another batch may compute features."""
+    loop, started = asyncio.get_running_loop(), []
+    loop.set_task_factory(lambda loop, coroutine, **_: started.append(coroutine) or asyncio.Task(coroutine, loop=loop))
+    try:
+        await commands.execute("PING")
+    finally:
+        loop.set_task_factory(None)
+    assert started == []
+
+
 async def test_nobody_listens():
     """A Redis that is not there is a failure like any other, each time anew."""
     client = connect("redis://127.0.0.1:1/0", 0.5)

@@ -168,11 +168,12 @@ async def test_another_callers_answer_is_never_read(server, station):
     """A cancelled call leaves no answer behind for the next one."""
     for i in range(50):
         await station.connection.client.set(f"k{i}", f"v{i}")
-    client = station.connection.client
+    commands = station.connection.commands
 
     def reading(i):
-        return asyncio.create_task(station.connection.insist(lambda: client.get(f"k{i}")))
+        return asyncio.create_task(station.connection.insist(lambda: commands.execute("GET", f"k{i}")))
 
+    await asyncio.gather(*(reading(i) for i in range(50)))  # With open connections, a call sends at once.
     cancelled = [reading(i) for i in range(50)]
     await asyncio.sleep(0)
     for task in cancelled:
@@ -182,8 +183,7 @@ async def test_another_callers_answer_is_never_read(server, station):
     await asyncio.gather(*cancelled, return_exceptions=True)
 
 
-@pytest.mark.parametrize("how", ["insist", "attempt"])
-async def test_a_call_that_is_cancelled_still_ends(station, how):
+async def test_a_shielded_call_that_is_cancelled_still_ends(station):
     """A command under way is never torn: its answer is read by the call that asked, even when nobody waits for it."""
     started, gate, ended = asyncio.Event(), asyncio.Event(), asyncio.Event()
 
@@ -192,7 +192,7 @@ async def test_a_call_that_is_cancelled_still_ends(station, how):
         await gate.wait()
         ended.set()
 
-    asking = asyncio.create_task(getattr(station.connection, how)(call))
+    asking = asyncio.create_task(station.connection.shielded(call))
     await asyncio.wait_for(started.wait(), PATIENCE_S)
     asking.cancel()
     assert (await asyncio.gather(asking, return_exceptions=True))[0].__class__ is asyncio.CancelledError
@@ -209,7 +209,7 @@ async def test_a_failure_that_nobody_waits_for_is_no_traceback(station, caplog):
         await ended.wait()
         raise RedisConnectionError("away")
 
-    asking = asyncio.create_task(station.connection.insist(call))
+    asking = asyncio.create_task(station.connection.shielded(call))
     await asyncio.wait_for(started.wait(), PATIENCE_S)
     asking.cancel()
     await asyncio.gather(asking, return_exceptions=True)

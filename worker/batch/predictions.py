@@ -1,20 +1,19 @@
 """The prediction of a located sample as JSON members: position, ellipses, GeoJSON, flags and quality."""
 
+import math
 from collections.abc import Container, Sequence
 from functools import lru_cache
-from itertools import islice
 from typing import Final
 
 import numpy as np
 import orjson
-from numpy.typing import NDArray
 
 from schemas.geo import Receiver
 from worker.batch.job import Job, Sample
 from worker.batch.quality import Quality, judge
 from worker.geo.ellipse import ErrorEllipse, error_ellipses, principal_axes
 from worker.geo.geojson import FixIdentity, feature_collections
-from worker.geo.serialised import HOLE, LIST, members, row_texts
+from worker.geo.serialised import HOLE, LIST, elements, members
 from worker.model.outputs import Fix
 from worker.rollout.versions import ModelVersion
 
@@ -43,44 +42,34 @@ def write_predictions(version: ModelVersion, samples: Sequence[Sample], stale: C
     fixes = [sample.fix for sample in samples if sample.fix is not None]
     latitude = np.array([fix.latitude_deg for fix in fixes])
     longitude = np.array([fix.longitude_deg for fix in fixes])
-    covariances = np.array([fix.covariance_m2 for fix in fixes])
-    axes = principal_axes(covariances)
+    axes = principal_axes([fix.covariance_m2 for fix in fixes])
     ellipses = error_ellipses(axes, [job.headers.confidences for job in jobs])
-    collections = _collections(version, samples, latitude, longitude, ellipses)
+    located = map(_fix, fixes, axes.theta_deg.tolist(), ellipses, _collections(version, samples, fixes, ellipses))
     outside = version.model.admission.outside_area(latitude, longitude).tolist()
     qualities = judge(version.model, samples, axes)
     for job, sample, is_outside, quality in zip(jobs, samples, outside, qualities, strict=True):
         sample.flags = _flags(sample, quality, outside=is_outside, stale=job in stale)
-    first = [of_fix[0].confidence for of_fix in ellipses]
-    sigmas = np.sqrt(covariances[:, [0, 1], [0, 1]])
-    figures = np.column_stack((latitude, longitude, covariances.reshape(-1, 4), sigmas, axes.theta_deg, first))
-    shown = zip(row_texts(figures), _ellipses(ellipses), fixes, collections, strict=True)
-    return [
-        b"%b,%b" % (_fix(*fix), _circumstances(job, sample, quality))
-        for fix, job, sample, quality in zip(shown, jobs, samples, qualities, strict=True)
-    ]
+    return [b"%b,%b" % pair for pair in zip(located, map(_circumstances, jobs, samples, qualities), strict=True)]
 
 
 def _collections(
-    version: ModelVersion,
-    samples: Sequence[Sample],
-    latitude_deg: NDArray[np.float64],
-    longitude_deg: NDArray[np.float64],
-    ellipses: Sequence[Sequence[ErrorEllipse]],
+    version: ModelVersion, samples: Sequence[Sample], fixes: Sequence[Fix], ellipses: Sequence[Sequence[ErrorEllipse]]
 ) -> list[bytes]:
     """GeoJSON of each fix; without features if the job requested a compact answer."""
     collections = [_NO_FEATURES] * len(samples)
-    drawn = [(row, sample, sample.job) for row, sample in enumerate(samples) if sample.job.headers.answer == "full"]
-    rows = [row for row, _, _ in drawn]
+    drawn = {row: job for row, sample in enumerate(samples) if (job := sample.job).headers.answer == "full"}
     identities = [
-        FixIdentity(job.job_id or "", sample.index, job.session_id, job.capture_time, version.record.version)
-        for _, sample, job in drawn
+        FixIdentity(job.job_id or "", samples[row].index, job.session_id, job.capture_time, version.record.version)
+        for row, job in drawn.items()
     ]
-    every = [_every(job) for _, _, job in drawn]
     found = feature_collections(
-        identities, latitude_deg[rows], longitude_deg[rows], [ellipses[row] for row in rows], every
+        identities,
+        [fixes[row].latitude_deg for row in drawn],
+        [fixes[row].longitude_deg for row in drawn],
+        [ellipses[row] for row in drawn],
+        [_every(job) for job in drawn.values()],
     )
-    for row, collection in zip(rows, found, strict=True):
+    for row, collection in zip(drawn, found, strict=True):
         collections[row] = collection
     return collections
 
@@ -91,16 +80,14 @@ def _every(job: Job) -> int:
     return 1 if rings <= _WHOLE_RINGS else 2 if rings <= 2 * _WHOLE_RINGS else 4
 
 
-def _ellipses(ellipses: Sequence[Sequence[ErrorEllipse]]) -> list[list[bytes]]:
-    """The ellipses of each fix as JSON."""
-    figures = np.array([(*ellipse, ellipse.area_m2) for of_fix in ellipses for ellipse in of_fix])
-    written = (_ELLIPSE % tuple(text.split(b",")) for text in row_texts(figures))
-    return [list(islice(written, len(of_fix))) for of_fix in ellipses]
-
-
-def _fix(figures: bytes, ellipses: Sequence[bytes], fix: Fix, collection: bytes) -> bytes:
-    confidence = orjson.dumps(fix.confidence)
-    return _FIX % (*figures.split(b","), ellipses[0], b",".join(ellipses), confidence, collection)
+def _fix(fix: Fix, theta_deg: float, ellipses: Sequence[ErrorEllipse], collection: bytes) -> bytes:
+    """Members of a prediction that describe the position and its uncertainty."""
+    (ee, en), (ne, nn) = fix.covariance_m2.tolist()
+    uncertainty = (math.sqrt(ee), math.sqrt(nn), theta_deg, ellipses[0].confidence)
+    figures = (fix.latitude_deg, fix.longitude_deg, ee, en, ne, nn, *uncertainty, fix.confidence)
+    *texts, confidence = elements(figures).split(b",")
+    written = [_ELLIPSE % tuple(elements((*ellipse, ellipse.area_m2)).split(b",")) for ellipse in ellipses]
+    return _FIX % (*texts, written[0], b",".join(written), confidence, collection)
 
 
 def _circumstances(job: Job, sample: Sample, quality: Quality) -> bytes:

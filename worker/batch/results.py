@@ -12,7 +12,7 @@ from worker.batch.job import STEPS, Job, Sample
 from worker.batch.outcome import Outcome
 from worker.batch.predictions import write_predictions
 from worker.errors import InferenceFailed, JobError
-from worker.geo.serialised import HOLE, members, row_texts
+from worker.geo.serialised import HOLE, elements, members
 from worker.rollout.versions import ModelVersion
 
 _NS_PER_MS: Final = 1_000_000
@@ -41,15 +41,14 @@ def encode_results(jobs: Sequence[Job], *, stale_after_s: float) -> None:
     located = [sample for job in jobs if job.error is None for sample in job.samples if sample.fix is not None]
     for version, samples in _by_version(located).items():
         predictions |= zip(samples, write_predictions(version, samples, stale), strict=True)
-    geometry = time.perf_counter() - started
+    geometry, now = time.perf_counter() - started, time.monotonic()
     for job in jobs:
         job.timings.geometry = geometry
-    for job, timings in zip(jobs, _timings(jobs), strict=True):
         error = job.error or _fatal(job)
         if error is not None:
             job.outcome = error_outcome(job, error)
         else:
-            job.outcome = _result(job, _about(job, timestamp, ages_ms[job]), predictions, timings)
+            job.outcome = _result(job, _about(job, timestamp, ages_ms[job]), predictions, _timings(job, now))
 
 
 def error_outcome(job: Job, error: JobError, *, storable: bool = True) -> Outcome:
@@ -136,8 +135,7 @@ def _age_ms(job: Job, now_ns: int) -> float | None:
     return (now_ns - parse_datetime_ns(captured)) / _NS_PER_MS if captured else None
 
 
-def _timings(jobs: Sequence[Job]) -> list[list[bytes]]:
-    """Milliseconds that each job spent in every step, and in total since its delivery."""
-    now = time.monotonic()
-    seconds = np.array([(*job.timings.seconds, now - job.received) for job in jobs])
-    return [text.split(b",") for text in row_texts(np.round(1000 * seconds, 4))]
+def _timings(job: Job, now: float) -> list[bytes]:
+    """Milliseconds that a job spent in every step, and in total since its delivery, with four decimals."""
+    seconds = (*job.timings.seconds, now - job.received)
+    return elements([round(1e7 * step_s) / 1e4 for step_s in seconds]).split(b",")

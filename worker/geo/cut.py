@@ -38,7 +38,7 @@ def cut_at_antimeridian(ring: NDArray[np.float64], winding: int, decimals: int) 
     for exterior in _cut_stretched(np.column_stack((longitude, latitude)), winding):
         piece_longitude = _scale_from_antimeridian(exterior[:, 0], 1 / longitude_factor)
         piece_latitude = middle_deg + (exterior[:, 1] - stretched_middle_deg) / latitude_factor
-        pieces.append(round_degrees(np.column_stack((piece_longitude, piece_latitude)), np.array(decimals)))
+        pieces.append(round_degrees(np.column_stack((piece_longitude, piece_latitude)), 10.0**decimals))
     # Rounding may leave a narrow piece without an area.
     return _geometry([[piece.tolist()] for piece in pieces if _signed_area(piece) > 0])
 

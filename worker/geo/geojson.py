@@ -1,21 +1,24 @@
 """Fixes and their error ellipses as GeoJSON (RFC 7946), for a whole batch at once."""
 
-from collections.abc import Iterable, Sequence
+import math
+from collections.abc import Sequence
 from decimal import Decimal
 from functools import lru_cache
-from itertools import islice
+from itertools import islice, repeat
 from typing import Final, NamedTuple
 
 import numpy as np
 import orjson
 from numpy.typing import ArrayLike
 
+from worker.geo.cut import enclosing_box
 from worker.geo.ellipse import ErrorEllipse
-from worker.geo.outlines import enclosing_boxes, outlines
-from worker.geo.ring import coordinate_decimals, round_degrees
-from worker.geo.serialised import HOLE, LIST, row_texts
-from worker.geo.wgs84 import is_valid_position, normalise_longitude
+from worker.geo.outlines import Outline, outlines
+from worker.geo.ring import Ring, coordinate_decimals
+from worker.geo.serialised import HOLE, LIST, elements
+from worker.geo.wgs84 import normalise_longitude
 
+_POLE_DEG: Final = 90.0
 _IDENTITY: Final = {"job_id": HOLE, "session_id": HOLE, "capture_time": HOLE, "model_version": HOLE}
 _AXES: Final = {"confidence": HOLE, "semi_major_m": HOLE, "semi_minor_m": HOLE, "azimuth_deg": HOLE}
 # simplestyle-spec 1.1, which viewers such as geojson.io support. Fills of nested ellipses add up, so they are faint.
@@ -74,7 +77,7 @@ def feature_collections(
         latitude_deg: (B,), in [-90, 90].
         longitude_deg: (B,), any finite longitude.
         ellipses: B lists, each with at least one ellipse of that fix.
-        every: step between the drawn points of each fix's rings (B,), see `outlines`; by default all are drawn.
+        every: step between the drawn points of each fix's rings (B,), see `Ring`; by default all are drawn.
 
     Returns:
         B documents in JSON.
@@ -82,27 +85,18 @@ def feature_collections(
     Raises:
         ValueError: a position is invalid, a fix has no ellipse, or the lengths differ.
     """
-    latitude = np.asarray(latitude_deg, dtype=np.float64)
-    longitude = normalise_longitude(longitude_deg)
-    drawn = [_largest_first(of_fix) for of_fix in ellipses]
-    if not len(identities) == latitude.size == longitude.size == len(ellipses):
+    latitudes = np.asarray(latitude_deg, dtype=np.float64).tolist()
+    longitudes = normalise_longitude(longitude_deg).tolist()
+    if not len(identities) == len(latitudes) == len(longitudes) == len(ellipses):
         raise ValueError("identities, positions and ellipses differ in number")
-    if not is_valid_position(latitude, longitude).all() or not all(drawn):
-        raise ValueError("each fix needs a finite position with a latitude in [-90, 90] and at least one ellipse")
-    if not identities:
+    drawn = [_largest_first(of_fix) for of_fix in ellipses]
+    rings = list(map(_rings, latitudes, longitudes, drawn, every or repeat(1)))
+    if not rings:
         return []
-    counts = [len(of_fix) for of_fix in drawn]
-    fix = np.repeat(np.arange(len(drawn)), counts)
-    figures = np.array([ellipse for of_fix in drawn for ellipse in of_fix])
-    decimals = coordinate_decimals(np.array([of_fix[-1].semi_minor_m for of_fix in drawn]))
-    steps = np.array(every or [1] * len(drawn))
-    geometries, boxes = outlines(latitude[fix], longitude[fix], figures[:, :3], decimals[fix], steps[fix])
-    points = round_degrees(np.column_stack((longitude, latitude)), decimals[:, None])
-    places = zip(row_texts(points), row_texts(enclosing_boxes(boxes, counts, points[:, 0])), strict=True)
-    shapes = zip(geometries, row_texts(boxes), row_texts(figures), strict=True)
+    found = iter(outlines([ring for of_fix in rings for ring in of_fix]))
     return [
-        _collection(identity, *place, islice(shapes, count))
-        for identity, place, count in zip(identities, places, counts, strict=True)
+        _collection(identity, ring, of_fix, list(islice(found, len(of_fix))))
+        for identity, (ring, *_), of_fix in zip(identities, rings, drawn, strict=True)
     ]
 
 
@@ -111,20 +105,28 @@ def _largest_first(ellipses: Sequence[ErrorEllipse]) -> list[ErrorEllipse]:
     return [by_confidence[confidence] for confidence in sorted(by_confidence, reverse=True)]
 
 
-def _collection(
-    identity: FixIdentity, point: bytes, bbox: bytes, shapes: Iterable[tuple[bytes, bytes, bytes]]
-) -> bytes:
-    """One document from serialised parts: position and box of the fix; geometry, box and figures of each ellipse."""
+def _rings(latitude_deg: float, longitude_deg: float, ellipses: Sequence[ErrorEllipse], every: int) -> list[Ring]:
+    """The rings of one fix, whose smallest ellipse comes last."""
+    if not (abs(latitude_deg) <= _POLE_DEG and math.isfinite(longitude_deg) and ellipses):
+        raise ValueError("each fix needs a finite position with a latitude in [-90, 90] and at least one ellipse")
+    decimals = coordinate_decimals(ellipses[-1].semi_minor_m)
+    return [Ring(latitude_deg, longitude_deg, *ellipse[:3], decimals, every) for ellipse in ellipses]
+
+
+def _collection(identity: FixIdentity, ring: Ring, ellipses: Sequence[ErrorEllipse], shapes: list[Outline]) -> bytes:
+    """The document of one fix, which is the centre of `ring`."""
     name = orjson.dumps(f"{identity.job_id}/{identity.sample}")[:-1]
     texts = (identity.job_id, identity.session_id, identity.capture_time, identity.model_version)
     properties = [orjson.dumps(text) for text in texts]
     features = []
-    for geometry, box, figures in shapes:
-        major, minor, azimuth, confidence = figures.split(b",")
+    for ellipse, (geometry, box) in zip(ellipses, shapes, strict=True):
+        major, minor, azimuth, confidence = elements(ellipse[:]).split(b",")
         feature_id = b'%b/ellipse-%b"' % (name, _percent(confidence))
-        features.append(_ELLIPSE % (feature_id, box, geometry, *properties, confidence, major, minor, azimuth))
-    features.append(_FIX % (name + b'/fix"', point, *properties))
-    return _COLLECTION % (bbox, b",".join(features))
+        axes = (confidence, major, minor, azimuth)
+        features.append(_ELLIPSE % (feature_id, elements(box), geometry, *properties, *axes))
+    point = ring.centre
+    features.append(_FIX % (name + b'/fix"', elements(point), *properties))
+    return _COLLECTION % (elements(enclosing_box([box for _, box in shapes], point[0])), b",".join(features))
 
 
 @lru_cache(maxsize=256)

@@ -4,6 +4,10 @@ Arrays hold R rings; positions are (longitude, latitude) in degrees. A ring is a
 ellipse, so it covers (n/2π)·sin(2π/n) of its area: 99.84 % for 64 points.
 """
 
+import math
+from collections.abc import Sequence
+from typing import NamedTuple
+
 import numpy as np
 from numpy.typing import NDArray
 
@@ -34,85 +38,93 @@ _THINNEST = 4 * (2 * np.pi / RING_POINTS) ** 2 / 8
 _NEAREST_POLE = 0.05
 
 _PHASE = 2 * np.pi * np.arange(RING_POINTS) / RING_POINTS
-_COS, _SIN = np.cos(_PHASE), np.sin(_PHASE)
+_UNIT_CIRCLE = np.array([np.cos(_PHASE), np.sin(_PHASE)])
 
 
-def coordinate_decimals(semi_minor_m: NDArray[np.float64]) -> NDArray[np.int64]:
-    """Decimals of a degree to write an ellipse with: 6, or more if its semi-minor axis is below 5.6 m.
+class Ring(NamedTuple):
+    """An ellipse to draw.
 
-    Args:
-        semi_minor_m: metres, (R,).
-
-    Returns:
-        int64 of shape (R,), 6 to 13.
+    Attributes:
+        latitude_deg, longitude_deg: its centre.
+        semi_major_m, semi_minor_m: its semi-axes.
+        azimuth_deg: of the major axis, clockwise from true north.
+        decimals: decimals of a degree to round to; see `coordinate_decimals`.
+        every: step between the drawn points, a divisor of 64. Ignored on ±180° and unless the ring is `ordinary`,
+            because it could then intersect itself.
     """
-    steps_per_degree = (
-        _GRID_STEPS_PER_SEMI_MINOR * _METRES_PER_EQUATOR_DEGREE / np.maximum(semi_minor_m, MIN_SEMI_AXIS_M)
-    )
-    return np.maximum(np.ceil(np.log10(steps_per_degree)), COORDINATE_DECIMALS).astype(np.int64)
+
+    latitude_deg: float
+    longitude_deg: float
+    semi_major_m: float
+    semi_minor_m: float
+    azimuth_deg: float
+    decimals: int
+    every: int = 1
+
+    @property
+    def ordinary(self) -> bool:
+        """Whether it is neither near a pole nor larger than a province."""
+        return self.semi_major_m <= NEAR_M and abs(self.latitude_deg) <= NEAR_LATITUDE_DEG
+
+    @property
+    def centre(self) -> tuple[float, float]:
+        """Longitude and latitude of the centre, rounded like the points."""
+        grid = 10.0**self.decimals
+        return round(self.longitude_deg * grid) / grid, round(self.latitude_deg * grid) / grid
 
 
-def round_degrees(degrees: NDArray[np.float64], decimals: NDArray[np.int64]) -> NDArray[np.float64]:
-    """Round to the nearest decimal, with a different number of decimals in each row.
+def coordinate_decimals(semi_minor_m: float) -> int:
+    """Decimals of a degree to write an ellipse with: 6, or up to 13 if its semi-minor axis is below 5.6 m."""
+    steps_per_degree = _GRID_STEPS_PER_SEMI_MINOR * _METRES_PER_EQUATOR_DEGREE / max(semi_minor_m, MIN_SEMI_AXIS_M)
+    return max(math.ceil(math.log10(steps_per_degree)), COORDINATE_DECIMALS)
+
+
+def round_degrees(degrees: NDArray[np.float64], grid: NDArray[np.float64] | float) -> NDArray[np.float64]:
+    """Round to the nearest decimal.
 
     Args:
-        degrees: any shape that broadcasts with `decimals`.
-        decimals: at most 13, so that 180 degrees remain an exact integer of the grid.
+        degrees: any shape that broadcasts with `grid`.
+        grid: 10 to the power of the decimals; at most 1e13, so that 180 degrees remain an exact integer of it.
 
     Returns:
         float64 of the broadcast shape.
     """
-    grid = 10.0**decimals
     # Adding 0 turns -0.0, which would appear in JSON, into 0.0.
     return np.asarray(np.rint(degrees * grid) / grid + 0.0)
 
 
-def ellipse_rings(
-    latitude_deg: NDArray[np.float64],
-    longitude_deg: NDArray[np.float64],
-    axes: NDArray[np.float64],
-    decimals: NDArray[np.int64],
-) -> NDArray[np.float64]:
+def ellipse_rings(rings: Sequence[Ring]) -> NDArray[np.float64]:
     """Closed rings of error ellipses, counter-clockwise seen from above.
 
     Each vertex lies at the geodesic azimuth and distance from the fix that it has in the tangent plane: a·cos t along
-    the major axis, b·sin t to its left, t = 0 … 2π. All vertices are computed in one call. If all rings have ordinary
-    size and latitude, a series is used that is accurate to millimetres there.
+    the major axis, b·sin t to its left, t = 0 … 2π. All vertices are computed in one call. If all rings are ordinary,
+    a series is used that is accurate to millimetres there.
 
-    Args:
-        latitude_deg: centres, (R,).
-        longitude_deg: centres, (R,).
-        axes: (R, 3): semi-major axis a and semi-minor axis b in metres, limited to `MIN_SEMI_AXIS_M` …
-            `MAX_SEMI_AXIS_M`, and the azimuth of the major axis in degrees clockwise from true north. Very thin
-            ellipses are widened to 0.005 a²/d, where d is the distance from the ring to the nearer pole (millimetres
-            for 1 km at mid latitudes), and to a/10 around a pole.
-        decimals: decimals to round to, (R,); see `coordinate_decimals`.
+    The semi-axes are limited to `MIN_SEMI_AXIS_M` … `MAX_SEMI_AXIS_M`. Very thin ellipses are widened to 0.005 a²/d,
+    where d is the distance from the ring to the nearer pole (millimetres for 1 km at mid latitudes), and to a/10 around
+    a pole.
 
     Returns:
         (R, 65, 2) longitude, latitude; the last position equals the first. Longitudes jump where a ring crosses ±180°.
     """
-    semi_major_m, semi_minor_m = _drawn_axes(latitude_deg, axes)
-    azimuth = np.radians(axes[:, 2, None])
-    along, left = semi_major_m[:, None] * _COS, semi_minor_m[:, None] * _SIN
-    east_m = along * np.sin(azimuth) - left * np.cos(azimuth)
-    north_m = along * np.cos(azimuth) + left * np.sin(azimuth)
-    near = (semi_major_m <= NEAR_M).all() and (np.abs(latitude_deg) <= NEAR_LATITUDE_DEG).all()
-    to_wgs84 = enu_to_wgs84_near if near else enu_to_wgs84
-    latitude, longitude = to_wgs84(latitude_deg[:, None], longitude_deg[:, None], east_m, north_m)
-    rings = np.empty((len(axes), RING_POINTS + 1, 2))
-    rings[:, :-1, 0], rings[:, :-1, 1] = longitude, latitude
-    rings[:, -1] = rings[:, 0]
-    return round_degrees(rings, decimals[:, None, None])
+    figures = np.array([(ring.latitude_deg, ring.longitude_deg, 10.0**ring.decimals, *_axes_m(ring)) for ring in rings])
+    east_m, north_m = figures[:, 3:5] @ _UNIT_CIRCLE, figures[:, 5:] @ _UNIT_CIRCLE
+    to_wgs84 = enu_to_wgs84_near if all(ring.ordinary for ring in rings) else enu_to_wgs84
+    points = np.empty((len(rings), RING_POINTS + 1, 2))
+    points[:, :-1, 1], points[:, :-1, 0] = to_wgs84(figures[:, :1], figures[:, 1:2], east_m, north_m)
+    points[:, -1] = points[:, 0]
+    return round_degrees(points, figures[:, 2, None, None])
 
 
-def _drawn_axes(
-    latitude_deg: NDArray[np.float64], axes: NDArray[np.float64]
-) -> tuple[NDArray[np.float64], NDArray[np.float64]]:
-    """Semi-axes of the drawn outline, each (R,), limited to what a ring of straight edges can show."""
-    semi_major_m, semi_minor_m = np.minimum(np.maximum(axes[:, :2], MIN_SEMI_AXIS_M), MAX_SEMI_AXIS_M).T
-    pole_m = (90 - np.abs(latitude_deg)) * _METRES_PER_EQUATOR_DEGREE - semi_major_m
-    thinnest_m = _THINNEST * semi_major_m**2 / np.maximum(pole_m, _NEAREST_POLE * semi_major_m)
-    return semi_major_m, np.maximum(semi_minor_m, thinnest_m)
+def _axes_m(ring: Ring) -> tuple[float, float, float, float]:
+    """East of the drawn major and minor semi-axis, then north, limited to what a ring of straight edges can show."""
+    major_m = min(max(ring.semi_major_m, MIN_SEMI_AXIS_M), MAX_SEMI_AXIS_M)
+    pole_m = (90 - abs(ring.latitude_deg)) * _METRES_PER_EQUATOR_DEGREE - major_m
+    thinnest_m = _THINNEST * major_m * major_m / max(pole_m, _NEAREST_POLE * major_m)
+    minor_m = min(max(ring.semi_minor_m, MIN_SEMI_AXIS_M, thinnest_m), MAX_SEMI_AXIS_M)
+    azimuth = math.radians(ring.azimuth_deg)
+    sine, cosine = math.sin(azimuth), math.cos(azimuth)
+    return major_m * sine, -minor_m * cosine, major_m * cosine, minor_m * sine
 
 
 def antimeridian_crossings(rings: NDArray[np.float64]) -> tuple[NDArray[np.bool_], NDArray[np.int64]]:
@@ -142,5 +154,5 @@ def bounding_boxes(rings: NDArray[np.float64]) -> NDArray[np.float64]:
     Returns:
         (R, 4) in degrees.
     """
-    by_axis = np.ascontiguousarray(np.moveaxis(rings, 2, 0))  # Reductions along the last axis are fastest.
+    by_axis = rings.transpose(2, 0, 1).copy()  # Reductions along the last axis are fastest.
     return np.concatenate((by_axis.min(axis=2), by_axis.max(axis=2))).T

@@ -1,9 +1,10 @@
-"""Serialise arrays to JSON with templates: each array is serialised in one call, and its rows fill the templates.
+"""Serialise numbers to JSON with templates: many are serialised in one call, and their texts fill the templates.
 
 A result consists almost entirely of numbers, and always has the same structure. Building it from Python objects would
 take thousands of them per batch.
 """
 
+from collections.abc import Sequence
 from typing import Any, Final
 
 import numpy as np
@@ -19,6 +20,11 @@ LIST: Final = orjson.Fragment(b"[%b]")
 def members(document: dict[str, Any]) -> bytes:
     """The JSON of a document without its braces, to be combined with other members. May contain placeholders."""
     return orjson.dumps(document)[1:-1]
+
+
+def elements(numbers: Sequence[float | None]) -> bytes:
+    """The JSON of a list or plain tuple of numbers, without its brackets."""
+    return orjson.dumps(numbers, option=orjson.OPT_SERIALIZE_NUMPY)[1:-1]
 
 
 def row_texts(rows: NDArray[np.float64]) -> list[bytes]:

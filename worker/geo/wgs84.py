@@ -41,20 +41,6 @@ def normalise_longitude(longitude_deg: ArrayLike) -> NDArray[np.float64]:
     return np.where(inside, longitude, np.where(wrapped >= 180, -180.0, wrapped))  # noqa: PLR2004 - half a turn
 
 
-def is_valid_position(latitude_deg: ArrayLike, longitude_deg: ArrayLike) -> NDArray[np.bool_]:
-    """Whether positions are finite, with a latitude in [-90, 90]. Any finite longitude can be normalised.
-
-    Args:
-        latitude_deg: degrees north, any shape.
-        longitude_deg: degrees east, same shape.
-
-    Returns:
-        bool of the same shape.
-    """
-    latitude = np.asarray(latitude_deg, dtype=np.float64)
-    return np.asarray((np.abs(latitude) <= 90) & np.isfinite(longitude_deg))  # noqa: PLR2004 - the pole
-
-
 def enu_to_wgs84(
     latitude_deg: ArrayLike, longitude_deg: ArrayLike, east_m: ArrayLike, north_m: ArrayLike
 ) -> tuple[NDArray[np.float64], NDArray[np.float64]]:

@@ -9,6 +9,7 @@ from hypothesis import strategies as st
 from tests.support.rfc7946 import assert_exterior_ring, decimals
 from worker.geo.ring import (
     MAX_SEMI_AXIS_M,
+    Ring,
     antimeridian_crossings,
     bounding_boxes,
     coordinate_decimals,
@@ -20,10 +21,8 @@ from worker.geo.wgs84 import geodesic_distance_m, wgs84_to_enu
 
 def ring(latitude, longitude, major, minor, azimuth, *, places=None):
     """Compute one ring, (65, 2)."""
-    minor_m = np.array([minor])
-    digits = coordinate_decimals(minor_m) if places is None else np.array([places])
-    axes = np.array([[major, minor, azimuth]])
-    return ellipse_rings(np.array([latitude]), np.array([longitude]), axes, digits)[0]
+    digits = coordinate_decimals(minor) if places is None else places
+    return ellipse_rings([Ring(latitude, longitude, major, minor, azimuth, digits)])[0]
 
 
 @given(
@@ -74,17 +73,18 @@ def test_rounded_ring_stays_simple_and_counter_clockwise(latitude, longitude, mi
 )
 def test_small_ellipses_get_more_decimals(semi_minor_m, expected):
     """Six decimals suffice down to 5.6 m; below, the grid is at most a fiftieth of the semi-minor axis."""
-    assert coordinate_decimals(np.array([semi_minor_m])).tolist() == [expected]
+    assert coordinate_decimals(semi_minor_m) == expected
 
 
 def test_rounding_gives_the_nearest_float_of_the_decimal():
     """Rounded degrees are printed with no more than their decimals, and without a negative zero."""
     degrees = np.random.default_rng(5).uniform(-180, 180, (4, 500))
     places = np.array([6, 7, 9, 12])
-    rounded = round_degrees(degrees, places[:, None])
+    rounded = round_degrees(degrees, 10.0 ** places[:, None])
     assert all(decimals(x) <= p for row, p in zip(rounded.tolist(), places, strict=True) for x in row)
     assert np.abs(rounded - degrees).max(axis=1) == pytest.approx(0.5 * 10.0**-places, rel=0.1)
-    assert math.copysign(1, float(round_degrees(np.array(-1e-9), np.array(6)))) == 1
+    assert math.copysign(1, float(round_degrees(np.array(-1e-9), 1e6))) == 1
+    assert repr(Ring(-1e-9, 7.12345678, 10.0, 10.0, 0.0, 6).centre) == "(7.123457, 0.0)"
 
 
 def test_huge_ellipse_is_drawn_no_larger_than_a_quarter_meridian():

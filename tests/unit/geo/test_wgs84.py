@@ -11,7 +11,6 @@ from worker.geo.wgs84 import (
     enu_to_wgs84,
     enu_to_wgs84_near,
     geodesic_distance_m,
-    is_valid_position,
     metres_per_degree,
     normalise_longitude,
     plane_to_wgs84,
@@ -126,10 +125,3 @@ def test_plane_uses_its_own_degree_lengths():
     latitude, longitude = plane_to_wgs84([45.0, 0.0], [7.0, 179.9], [78_000.0, 15_600.0], [-55_500, 0], (111e3, 78e3))
     assert latitude.tolist() == [44.5, 0.0]
     assert longitude.tolist() == pytest.approx([8.0, -179.9])
-
-
-def test_invalid_positions_are_distinguished():
-    """Non-finite positions and latitudes beyond a pole are invalid; any finite longitude is valid."""
-    latitude = [45, 90, 90.0001, math.nan, 0, 0]
-    longitude = [7, 361, 0, 0, math.inf, math.nan]
-    assert is_valid_position(latitude, longitude).tolist() == [True, True, False, False, False, False]

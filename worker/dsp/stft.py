@@ -22,6 +22,8 @@ _COSINE_SUM: Final[dict[Window, tuple[float, ...]]] = {
     "blackman": (0.42, 0.5, 0.08),
     "boxcar": (1.0,),
 }
+_UNBUFFERED: Final = 16
+"""The smallest size of numpy's buffer, in elements."""
 
 
 def periodic_window(window: Window, n_fft: int) -> npt.NDArray[np.float64]:
@@ -100,7 +102,7 @@ def frame_power(
         sides: `one` (real frames only) keeps 0 … fs/2.
         power: float32 (…, frames, bins), overwritten with the result.
     """
-    windowed = np.multiply(frames, window, order="C")
+    windowed = _windowed(frames, window)
     spectrum = (
         scipy.fft.rfft(windowed, axis=-1, overwrite_x=True)
         if sides == "one"
@@ -109,3 +111,14 @@ def frame_power(
     components = spectrum.view(np.float32)
     np.square(components, out=components)
     np.add(spectrum.real, spectrum.imag, out=power)
+
+
+def _windowed(frames: npt.NDArray[Any], window: npt.NDArray[Any]) -> npt.NDArray[Any]:
+    """The product of each frame with the window, as a new contiguous array."""
+    common = np.promote_types(frames.dtype, window.dtype)
+    frames, window = frames.astype(common, copy=False), window.astype(common, copy=False)
+    with np.errstate():  # Restores the size of the buffer.
+        # numpy would first copy the overlapping frames into its buffer, which takes as long as the product.
+        np.setbufsize(_UNBUFFERED)
+        product: npt.NDArray[Any] = np.multiply(frames, window, order="C")
+    return product

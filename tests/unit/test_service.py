@@ -144,7 +144,7 @@ async def test_a_canary_that_is_promoted_does_not_retire(tmp_path):
     (tmp_path / "8").mkdir()
     production, canary = load(tmp_path), load(tmp_path / "8", version="8")
     worker._models.replace(Rollout(production, canary, 50.0))
-    worker._performance.record("8", 0.1, 1)
+    worker._performance.record("8", [0.1], 1)
     with capture_logs() as logs:
         worker._models.replace(Rollout(replace(canary)))
     assert [line["version"] for line in logs if line["event"] == "model.retired"] == ["7"]

@@ -197,18 +197,18 @@ def _frames(publication: Publication, message_id: str | None, channel: int, limi
     The general encoder of pamqp takes four times as long.
     """
     body = publication.body
-    method = _method(publication.exchange, publication.routing_key, publication.mandatory)
-    header = _fitting_header(publication, message_id, limit)
-    parts = [*frame(METHOD, channel, method), *frame(HEADER, channel, header)]
+    method = _method_frame(publication.exchange, publication.routing_key, publication.mandatory, channel)
+    parts = [method, *frame(HEADER, channel, _fitting_header(publication, message_id, limit))]
     for start in range(0, len(body), limit):
         parts += frame(BODY, channel, body[start : start + limit])
     return parts
 
 
 @lru_cache(maxsize=1024)
-def _method(exchange: str, routing_key: str, mandatory: bool) -> bytes:  # noqa: FBT001 - cached by position
-    """Arguments of Basic.Publish: a reserved short, two short strings, and the bits `mandatory` and `immediate`."""
-    return b"".join((PUBLISH, b"\0\0", _short(exchange), _short(routing_key), bytes((mandatory,))))
+def _method_frame(exchange: str, routing_key: str, mandatory: bool, channel: int) -> bytes:  # noqa: FBT001 - cached by position
+    """Basic.Publish: a reserved short, two short strings, and the bits `mandatory` and `immediate`."""
+    arguments = (PUBLISH, b"\0\0", _short(exchange), _short(routing_key), bytes((mandatory,)))
+    return b"".join(frame(METHOD, channel, b"".join(arguments)))
 
 
 def _fitting_header(publication: Publication, message_id: str | None, limit: int) -> bytes:
@@ -254,7 +254,7 @@ def _header(publication: Publication, message_id: str | None) -> bytes:
     if publication.headers:
         flags |= _HEADERS
         parts.append(field_table(dict(publication.headers)))
-    parts.append(bytes((DELIVERY_MODE[publication.persistent],)))
+    parts.append(DELIVERY_MODE[publication.persistent].to_bytes())
     if publication.correlation_id:
         flags |= _CORRELATION_ID
         parts.append(_short(publication.correlation_id))
@@ -267,4 +267,4 @@ def _header(publication: Publication, message_id: str | None) -> bytes:
 def _short(text: str) -> bytes:
     """Encode a short string: one octet of length, then UTF-8."""
     encoded = text.encode()
-    return bytes((len(encoded),)) + encoded
+    return len(encoded).to_bytes() + encoded

@@ -2,6 +2,7 @@
 
 import struct
 from collections.abc import Callable
+from functools import lru_cache
 from typing import Any, Final
 
 from aiormq.exceptions import InvalidFrameError
@@ -13,14 +14,16 @@ from worker.amqp.message import Message
 _TAG: Final = struct.Struct(">QB")
 _FLAGS: Final = struct.Struct(">H")
 _FLAGS_AT: Final = 12
+_FIRST_FLAG: Final = 1 << 15
 _MORE_FLAGS: Final = 1
+_Property = tuple[str, Callable[[bytes], tuple[int, Any]]]
 
 
 def _octet(value: bytes) -> tuple[int, int]:
     return 1, value[0]
 
 
-_PROPERTIES: Final[tuple[tuple[str, Callable[[bytes], tuple[int, Any]]], ...]] = (
+_PROPERTIES: Final[tuple[_Property, ...]] = (
     ("content_type", read_short_string),
     ("content_encoding", read_short_string),
     ("headers", read_table),
@@ -94,12 +97,14 @@ def read_properties(header: bytes) -> dict[str, Any]:
         (more,) = _FLAGS.unpack_from(header, at)
         at += _FLAGS.size
     found: dict[str, Any] = {}
-    bit = 1 << 15
-    for name, read in _PROPERTIES:
-        if flags & bit:
-            size, found[name] = read(header[at:])
-            at += size
-        bit >>= 1
+    for name, read in _present(flags):
+        size, found[name] = read(header[at:])
+        at += size
     if at > len(header):
         raise ValueError("a content header ends within a property")
     return found
+
+
+@lru_cache(maxsize=64)
+def _present(flags: int) -> list[_Property]:
+    return [known for position, known in enumerate(_PROPERTIES) if flags & (_FIRST_FLAG >> position)]

@@ -64,7 +64,7 @@ def _read(job: Job, rollout: Rollout[ModelVersion], *, caching: bool) -> None:
 def _check_overlap(job: Job, limit: float) -> None:
     """Refuse a job whose samples overlap so often that the work far exceeds the size of its dataset."""
     recording = job.recording
-    if recording is None or recording.datatype is None:
+    if recording is None or recording.datatype is None or not recording.batch:
         return
     frame = recording.datatype.sample_bytes * recording.channels
     covered = sum(count for _, count in recording.ranges) * frame / len(recording.body)

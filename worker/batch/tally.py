@@ -66,9 +66,9 @@ class Tally:
         steps = zip(*(job.timings.seconds for job in jobs), strict=True)
         self._metrics.located(version, totals, zip(STEPS, steps, strict=True))
         version_log = log.bind(version=version)  # Bound once, because this creates a logger even if nothing is logged.
-        for job, total in zip(jobs, totals, strict=True):
-            self._performance.record(version, total, sum(sample.error is None for sample in job.samples))
+        for job in jobs:
             version_log.debug("job.located", job_id=job.job_id, correlation_id=job.message.correlation_id)
         located = sum(sample.error is None for sample in samples)
+        self._performance.record(version, totals, located)
         self._metrics.samples.labels(version).inc(located)
         self._metrics.up_inferences.inc(located)

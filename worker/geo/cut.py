@@ -1,5 +1,6 @@
 """Cut rings that cross ±180° or contain a pole, for flat maps (RFC 7946, sections 3.1.9 and 5.2)."""
 
+import operator
 from collections.abc import Sequence
 from typing import Any
 
@@ -82,7 +83,7 @@ def enclosing_box(boxes: Sequence[list[float]], longitude_deg: float) -> list[fl
     """
     wests, souths, easts, norths = zip(*boxes, strict=True)
     south, north = min(souths), max(norths)
-    if not any(west > east for west, _, east, _ in boxes):
+    if not any(map(operator.gt, wests, easts)):
         return [min(wests), south, max(easts), north]
     if any((west, east) == (-_HALF_TURN_DEG, _HALF_TURN_DEG) for west, _, east, _ in boxes):
         return [-_HALF_TURN_DEG, south, _HALF_TURN_DEG, north]

@@ -15,11 +15,10 @@ from worker.geo.cut import enclosing_box
 from worker.geo.ellipse import ErrorEllipse
 from worker.geo.outlines import Outline, outlines
 from worker.geo.ring import Ring, coordinate_decimals
-from worker.geo.serialised import HOLE, LIST, elements
+from worker.geo.serialised import HOLE, LIST, elements, members
 from worker.geo.wgs84 import normalise_longitude
 
 _POLE_DEG: Final = 90.0
-_IDENTITY: Final = {"job_id": HOLE, "session_id": HOLE, "capture_time": HOLE, "model_version": HOLE}
 _AXES: Final = {"confidence": HOLE, "semi_major_m": HOLE, "semi_minor_m": HOLE, "azimuth_deg": HOLE}
 # simplestyle-spec 1.1, which viewers such as geojson.io support. Fills of nested ellipses add up, so they are faint.
 _ELLIPSE_STYLE: Final = {
@@ -36,7 +35,7 @@ _ELLIPSE: Final = orjson.dumps(
         "id": HOLE,
         "bbox": LIST,
         "geometry": HOLE,
-        "properties": {"kind": "ellipse", **_IDENTITY, **_AXES, **_ELLIPSE_STYLE},
+        "properties": orjson.Fragment(b'{"kind":"ellipse",%%b,%b}' % members(_AXES | _ELLIPSE_STYLE)),
     }
 )
 _FIX: Final = orjson.dumps(
@@ -44,7 +43,7 @@ _FIX: Final = orjson.dumps(
         "type": "Feature",
         "id": HOLE,
         "geometry": {"type": "Point", "coordinates": LIST},
-        "properties": {"kind": "fix", **_IDENTITY, **_FIX_STYLE},
+        "properties": orjson.Fragment(b'{"kind":"fix",%%b,%b}' % members(_FIX_STYLE)),
     }
 )
 _COLLECTION: Final = orjson.dumps({"type": "FeatureCollection", "bbox": LIST, "features": LIST})
@@ -95,8 +94,8 @@ def feature_collections(
         return []
     found = iter(outlines([ring for of_fix in rings for ring in of_fix]))
     return [
-        _collection(identity, ring, of_fix, list(islice(found, len(of_fix))))
-        for identity, (ring, *_), of_fix in zip(identities, rings, drawn, strict=True)
+        _collection(identity, around[0].centre, of_fix, list(islice(found, len(of_fix))))
+        for identity, around, of_fix in zip(identities, rings, drawn, strict=True)
     ]
 
 
@@ -110,22 +109,24 @@ def _rings(latitude_deg: float, longitude_deg: float, ellipses: Sequence[ErrorEl
     if not (abs(latitude_deg) <= _POLE_DEG and math.isfinite(longitude_deg) and ellipses):
         raise ValueError("each fix needs a finite position with a latitude in [-90, 90] and at least one ellipse")
     decimals = coordinate_decimals(ellipses[-1].semi_minor_m)
-    return [Ring(latitude_deg, longitude_deg, *ellipse[:3], decimals, every) for ellipse in ellipses]
+    return [Ring(latitude_deg, longitude_deg, a, b, azimuth, decimals, every) for a, b, azimuth, _ in ellipses]
 
 
-def _collection(identity: FixIdentity, ring: Ring, ellipses: Sequence[ErrorEllipse], shapes: list[Outline]) -> bytes:
-    """The document of one fix, which is the centre of `ring`."""
-    name = orjson.dumps(f"{identity.job_id}/{identity.sample}")[:-1]
-    texts = (identity.job_id, identity.session_id, identity.capture_time, identity.model_version)
-    properties = [orjson.dumps(text) for text in texts]
+def _collection(
+    identity: FixIdentity, point: tuple[float, float], ellipses: Sequence[ErrorEllipse], shapes: Sequence[Outline]
+) -> bytes:
+    """The document of one fix, from its longitude and latitude, its ellipses and their outlines."""
+    job_id, sample, session_id, capture_time, version = identity
+    name = orjson.dumps(f"{job_id}/{sample}")[:-1]
+    properties = members(
+        {"job_id": job_id, "session_id": session_id, "capture_time": capture_time, "model_version": version}
+    )
     features = []
     for ellipse, (geometry, box) in zip(ellipses, shapes, strict=True):
-        major, minor, azimuth, confidence = elements(ellipse[:]).split(b",")
+        major, minor, azimuth, confidence, bbox = elements([*ellipse, *box]).split(b",", 4)
         feature_id = b'%b/ellipse-%b"' % (name, _percent(confidence))
-        axes = (confidence, major, minor, azimuth)
-        features.append(_ELLIPSE % (feature_id, elements(box), geometry, *properties, *axes))
-    point = ring.centre
-    features.append(_FIX % (name + b'/fix"', elements(point), *properties))
+        features.append(_ELLIPSE % (feature_id, bbox, geometry, properties, confidence, major, minor, azimuth))
+    features.append(_FIX % (name + b'/fix"', elements(point), properties))
     return _COLLECTION % (elements(enclosing_box([box for _, box in shapes], point[0])), b",".join(features))
 
 

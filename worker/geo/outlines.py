@@ -5,7 +5,7 @@ call of numpy takes longer than the arithmetic.
 """
 
 from collections.abc import Sequence
-from typing import Final, NamedTuple
+from typing import Final
 
 import numpy as np
 import orjson
@@ -19,11 +19,8 @@ _HALF_TURN_DEG: Final = 180.0
 _POLYGON: Final = orjson.dumps({"type": "Polygon", "coordinates": [[LIST]]})
 
 
-class Outline(NamedTuple):
-    """A geometry in JSON, and its west, south, east and north in degrees; west > east if it crosses ±180°."""
-
-    geometry: bytes
-    box: list[float]
+Outline = tuple[bytes, list[float]]
+"""A geometry in JSON, and its west, south, east and north in degrees; west > east if it crosses ±180°."""
 
 
 def outlines(rings: Sequence[Ring]) -> list[Outline]:
@@ -38,13 +35,13 @@ def outlines(rings: Sequence[Ring]) -> list[Outline]:
         [crosses], [winding] = antimeridian_crossings(points[r : r + 1])
         if crosses:
             geometry = orjson.dumps(cut_at_antimeridian(points[r], int(winding), rings[r].decimals))
-            found[r] = Outline(geometry, bounding_box(points[r], int(winding)))
+            found[r] = geometry, bounding_box(points[r], int(winding))
     return found
 
 
 def _polygons(points: NDArray[np.float64], boxes: Sequence[list[float]]) -> list[Outline]:
     """Serialise each ring of (R, P, 2) as a polygon."""
-    return [Outline(_POLYGON % text, box) for text, box in zip(row_texts(points), boxes, strict=True)]
+    return [(_POLYGON % text, box) for text, box in zip(row_texts(points), boxes, strict=True)]
 
 
 def _thinned(points: NDArray[np.float64], steps: Sequence[int]) -> list[Outline]:

@@ -30,7 +30,8 @@ MIN_SEMI_AXIS_M = 1e-6
 COORDINATE_DECIMALS = 6
 # The rounding grid is at least this much finer than the semi-minor axis; otherwise rounding could fold the ring.
 _GRID_STEPS_PER_SEMI_MINOR = 50.0
-_METRES_PER_EQUATOR_DEGREE = float(np.radians(SEMI_MAJOR_AXIS_M))
+_METRES_PER_EQUATOR_DEGREE = math.radians(SEMI_MAJOR_AXIS_M)
+_SMALL_M = _GRID_STEPS_PER_SEMI_MINOR * _METRES_PER_EQUATOR_DEGREE / 10**COORDINATE_DECIMALS
 
 # The edges of a ring are straight in longitude and latitude, but the ellipse is not. At distance d from a pole, an edge
 # of length 2πa/64 deviates by its sagitta, edge²/8d. An ellipse thinner than four times that would fold over itself.
@@ -75,8 +76,9 @@ class Ring(NamedTuple):
 
 def coordinate_decimals(semi_minor_m: float) -> int:
     """Decimals of a degree to write an ellipse with: 6, or up to 13 if its semi-minor axis is below 5.6 m."""
-    steps_per_degree = _GRID_STEPS_PER_SEMI_MINOR * _METRES_PER_EQUATOR_DEGREE / max(semi_minor_m, MIN_SEMI_AXIS_M)
-    return max(math.ceil(math.log10(steps_per_degree)), COORDINATE_DECIMALS)
+    if semi_minor_m >= _SMALL_M:
+        return COORDINATE_DECIMALS
+    return COORDINATE_DECIMALS + math.ceil(math.log10(_SMALL_M / max(semi_minor_m, MIN_SEMI_AXIS_M)))
 
 
 def round_degrees(degrees: NDArray[np.float64], grid: NDArray[np.float64] | float) -> NDArray[np.float64]:
@@ -107,7 +109,7 @@ def ellipse_rings(rings: Sequence[Ring]) -> NDArray[np.float64]:
     Returns:
         (R, 65, 2) longitude, latitude; the last position equals the first. Longitudes jump where a ring crosses ±180°.
     """
-    figures = np.array([(ring.latitude_deg, ring.longitude_deg, 10.0**ring.decimals, *_axes_m(ring)) for ring in rings])
+    figures = np.array([_figures(ring) for ring in rings])
     east_m, north_m = figures[:, 3:5] @ _UNIT_CIRCLE, figures[:, 5:] @ _UNIT_CIRCLE
     to_wgs84 = enu_to_wgs84_near if all(ring.ordinary for ring in rings) else enu_to_wgs84
     points = np.empty((len(rings), RING_POINTS + 1, 2))
@@ -116,15 +118,18 @@ def ellipse_rings(rings: Sequence[Ring]) -> NDArray[np.float64]:
     return round_degrees(points, figures[:, 2, None, None])
 
 
-def _axes_m(ring: Ring) -> tuple[float, float, float, float]:
-    """East of the drawn major and minor semi-axis, then north, limited to what a ring of straight edges can show."""
-    major_m = min(max(ring.semi_major_m, MIN_SEMI_AXIS_M), MAX_SEMI_AXIS_M)
-    pole_m = (90 - abs(ring.latitude_deg)) * _METRES_PER_EQUATOR_DEGREE - major_m
-    thinnest_m = _THINNEST * major_m * major_m / max(pole_m, _NEAREST_POLE * major_m)
-    minor_m = min(max(ring.semi_minor_m, MIN_SEMI_AXIS_M, thinnest_m), MAX_SEMI_AXIS_M)
-    azimuth = math.radians(ring.azimuth_deg)
+def _figures(ring: Ring) -> tuple[float, ...]:
+    """Latitude, longitude and grid; then east of both semi-axes, and north, as far as straight edges can show them."""
+    latitude_deg, longitude_deg, major_m, minor_m, azimuth_deg, decimals, _ = ring
+    if not MIN_SEMI_AXIS_M <= minor_m <= major_m <= MAX_SEMI_AXIS_M:
+        major_m, minor_m = (min(max(axis_m, MIN_SEMI_AXIS_M), MAX_SEMI_AXIS_M) for axis_m in (major_m, minor_m))
+    if minor_m < _THINNEST / _NEAREST_POLE * major_m:  # Wider ones can be drawn anywhere.
+        pole_m = (90 - abs(latitude_deg)) * _METRES_PER_EQUATOR_DEGREE - major_m
+        minor_m = max(minor_m, _THINNEST * major_m**2 / max(pole_m, _NEAREST_POLE * major_m))
+    azimuth = math.radians(azimuth_deg)
     sine, cosine = math.sin(azimuth), math.cos(azimuth)
-    return major_m * sine, -minor_m * cosine, major_m * cosine, minor_m * sine
+    east_m, north_m = (major_m * sine, -minor_m * cosine), (major_m * cosine, minor_m * sine)
+    return (latitude_deg, longitude_deg, 10.0**decimals, *east_m, *north_m)
 
 
 def antimeridian_crossings(rings: NDArray[np.float64]) -> tuple[NDArray[np.bool_], NDArray[np.int64]]:

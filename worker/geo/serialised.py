@@ -23,8 +23,8 @@ def members(document: dict[str, Any]) -> bytes:
 
 
 def elements(numbers: Sequence[float | None]) -> bytes:
-    """The JSON of a list or plain tuple of numbers, without its brackets."""
-    return orjson.dumps(numbers, option=orjson.OPT_SERIALIZE_NUMPY)[1:-1]
+    """The JSON of a list or plain tuple of Python numbers, without its brackets."""
+    return orjson.dumps(numbers)[1:-1]
 
 
 def row_texts(rows: NDArray[np.float64]) -> list[bytes]:

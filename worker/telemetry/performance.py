@@ -1,7 +1,8 @@
 """Latencies of each serving version for `/model/performance`, available without Prometheus."""
 
-from collections import deque
+from collections import Counter, defaultdict, deque
 from collections.abc import Iterable
+from functools import partial
 from itertools import chain
 from typing import Final, Self
 
@@ -14,13 +15,13 @@ class Performance:
     """The most recent job latencies of each version."""
 
     def __init__(self) -> None:
-        self._latencies: dict[str, deque[float]] = {}
-        self._counts: dict[str, int] = {}
+        self._latencies: dict[str, deque[float]] = defaultdict(partial(deque, maxlen=_REMEMBERED))
+        self._counts: Counter[str] = Counter()
 
-    def record(self, version: str, seconds: float, samples: int) -> None:
-        """Record a settled job, with the time since its delivery."""
-        self._latencies.setdefault(version, deque(maxlen=_REMEMBERED)).append(seconds)
-        self._counts[version] = self._counts.get(version, 0) + samples
+    def record(self, version: str, latencies_s: Iterable[float], samples: int) -> None:
+        """Record settled jobs: the time since the delivery of each, and their located samples in total."""
+        self._latencies[version].extend(latencies_s)
+        self._counts[version] += samples
 
     def latencies(self) -> dict[str, tuple[int, list[float]]]:
         """Number of located samples, and latencies of the last jobs in seconds, by version. Input of `of`."""
@@ -32,7 +33,7 @@ class Performance:
         together = cls()
         for version, (count, latencies) in chain.from_iterable(found.items() for found in processes):
             together._latencies.setdefault(version, deque()).extend(latencies)
-            together._counts[version] = together._counts.get(version, 0) + count
+            together._counts[version] += count
         return together
 
     def retire(self, version: str) -> None:
@@ -47,4 +48,4 @@ class Performance:
         figures = np.percentile(list(latencies), (50, 95, 99)) * 1000 if latencies else (None, None, None)
         names = ("latency_p50_ms", "latency_p95_ms", "latency_p99_ms")
         percentiles = {n: None if f is None else round(float(f), 3) for n, f in zip(names, figures, strict=True)}
-        return {"inference_count": self._counts.get(version, 0), "avg_latency_ms": mean_ms, **percentiles}
+        return {"inference_count": self._counts[version], "avg_latency_ms": mean_ms, **percentiles}

@@ -41,7 +41,7 @@ def test_the_pages_show_what_serves(pages, models, performance, tmp_path):
     first.mkdir()
     second.mkdir()
     models.replace(Rollout(load(first), canary=load(second, version="8"), canary_weight=5.0))
-    performance.record("7", 0.25, 3)
+    performance.record("7", [0.25], 3)
     info = orjson.loads(orjson.dumps(pages.info()))
     assert info["model"].items() >= {"name": "heimdall", "version": "7", "alias": "production"}.items()
     assert info["model"]["mlflow_run_id"] == "r"

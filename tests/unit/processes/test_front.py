@@ -90,7 +90,7 @@ async def test_figures_are_those_of_all():
     one, two = Process(), Process()
     for process, seconds in ((one, [0.001] * 98), (two, [1.0] * 2)):
         for latency in seconds:
-            process.performance.record("1", latency, 1)
+            process.performance.record("1", [latency], 1)
         process.metrics.cache_result(len(seconds), 0)
     two.metrics.cache_result(0, 100)
     async with answered(one=one, two=two) as them:
@@ -105,7 +105,7 @@ async def test_each_process_is_asked_once_for_the_figures_of_all_versions():
     """However many versions serve."""
     process, requested = Process(), []
     process.serving = [{"version": "1", "alias": "production"}, {"version": "2", "alias": "canary"}]
-    process.performance.record("2", 0.001, 7)
+    process.performance.record("2", [0.001], 7)
     for path in (SNAPSHOT, LATENCIES):
         page = process.pages[path]
         process.pages[path] = lambda path=path, page=page: requested.append(path) or page()

@@ -9,7 +9,7 @@ def test_percentiles_are_of_the_jobs_latencies():
     performance = Performance()
     seconds = np.random.default_rng(1).uniform(0.001, 0.1, 500)
     for value in seconds:
-        performance.record("1", float(value), 3)
+        performance.record("1", [float(value)], 3)
     summary = performance.summary("1")
     assert summary["inference_count"] == 1500
     for percent in (50, 95, 99):
@@ -30,9 +30,9 @@ def test_before_the_first_job_there_are_no_figures():
 def test_only_the_last_jobs_are_remembered():
     """Memory is limited to the last ten thousand jobs."""
     performance = Performance()
-    performance.record("1", 1000.0, 1)
+    performance.record("1", [1000.0], 1)
     for _ in range(10_000):
-        performance.record("1", 0.001, 1)
+        performance.record("1", [0.001], 1)
     assert performance.summary("1")["latency_p99_ms"] == 1.0
     assert performance.summary("1")["inference_count"] == 10_001
 
@@ -40,8 +40,8 @@ def test_only_the_last_jobs_are_remembered():
 def test_a_retired_version_is_forgotten():
     """Its statistics are deleted, and those of the others stay."""
     performance = Performance()
-    performance.record("1", 1.0, 1)
-    performance.record("2", 1.0, 1)
+    performance.record("1", [1.0], 1)
+    performance.record("2", [1.0], 1)
     performance.retire("1")
     performance.retire("never")
     assert performance.summary("1")["inference_count"] == 0

@@ -103,7 +103,7 @@ class Browser:
 
 
 @dataclass(frozen=True, slots=True)
-class Way:
+class Transport:
     """One way to send jobs, with its measurements.
 
     Attributes:
@@ -119,25 +119,25 @@ class Way:
     lone_ms: list[float] = field(default_factory=list)
 
 
-async def compare(ways: Sequence[Way], numbers: Iterator[int], turns: int, count: int) -> None:
-    """Measure all ways in turns, so that other load on the machine affects them equally.
+async def compare(transports: Sequence[Transport], numbers: Iterator[int], turns: int, count: int) -> None:
+    """Measure all transports in turns, so that other load on the machine affects them equally.
 
     Args:
-        ways: receive the measurements.
+        transports: receive the measurements.
         numbers: numbers of jobs that were not sent yet.
-        turns: number of turns of each way.
+        turns: number of turns of each transport.
         count: number of jobs per turn under load.
     """
-    for way in ways:
-        await send_jobs(way.ask, numbers, count, UNDER_LOAD)
+    for transport in transports:
+        await send_jobs(transport.ask, numbers, count, UNDER_LOAD)
     for _ in range(turns):
-        for way in ways:
-            before = way.clock()
-            await send_jobs(way.ask, numbers, count, UNDER_LOAD)
-            way.cpu_us.append(_US * (way.clock() - before) / count)
+        for transport in transports:
+            before = transport.clock()
+            await send_jobs(transport.ask, numbers, count, UNDER_LOAD)
+            transport.cpu_us.append(_US * (transport.clock() - before) / count)
     for _ in range(turns * LONE_JOBS):
-        for way in ways:
-            way.lone_ms.extend(_MS * one for one in await send_jobs(way.ask, numbers, 1, 1))
+        for transport in transports:
+            transport.lone_ms.extend(_MS * one for one in await send_jobs(transport.ask, numbers, 1, 1))
 
 
 async def send_jobs(ask: Ask, numbers: Iterator[int], count: int, at_once: int) -> list[float]:
@@ -167,21 +167,24 @@ async def measure(url: str, gateway: ServiceProcess, jobs: Jobs, turns: int, cou
             job = make_raw_job(jobs.dataset(number), SIGMF_CONTENT_TYPE, user_id=client.user, sigmf=jobs.sigmf)
             return b'"position"' in (await client.ask(job, timeout=TIMEOUT_S)).body
 
-        ways = {"client": Way(directly, time.process_time), "gateway": Way(browser.ask, lambda: cpu_s(gateway.pid))}
-        await compare(list(ways.values()), numbers, turns, count)
+        transports = {
+            "client": Transport(directly, time.process_time),
+            "gateway": Transport(browser.ask, lambda: cpu_s(gateway.pid)),
+        }
+        await compare(list(transports.values()), numbers, turns, count)
     await browser.connect(AT_ONCE)
     bursts = [await send_jobs(browser.ask, numbers, AT_ONCE, AT_ONCE) for _ in range(turns)]
     browser.close()
-    return [costs(ways), burst(bursts)]
+    return [costs(transports), burst(bursts)]
 
 
-def costs(ways: Mapping[str, Way]) -> Sheet:
-    """Table of the cost of each way, and of the gateway's overhead."""
-    figures = {name: (median(way.lone_ms), median(way.cpu_us)) for name, way in ways.items()}
+def costs(transports: Mapping[str, Transport]) -> Sheet:
+    """Table of the cost of each transport, and of the gateway's overhead."""
+    figures = {name: (median(transport.lone_ms), median(transport.cpu_us)) for name, transport in transports.items()}
     added = [gateway - client for client, gateway in zip(*figures.values(), strict=True)]
     rows = [[name, f"{ms:.2f}", f"{cpu:.0f}"] for name, (ms, cpu) in [*figures.items(), ("gateway over client", added)]]
     note = f"Lone jobs in turns; processor time of the process that asks, with {UNDER_LOAD} jobs under way."
-    return Sheet("The gateway over the client", ["Way", "lone job p50, ms", "CPU per job, µs"], rows, note)
+    return Sheet("The gateway over the client", ["Through", "lone job p50, ms", "CPU per job, µs"], rows, note)
 
 
 def burst(bursts: Sequence[Sequence[float]]) -> Sheet:

@@ -24,7 +24,7 @@ CONFIDENCE: Final = 0.9
 
 
 @dataclass(frozen=True, slots=True)
-class Answer:
+class ScoredFix:
     """A model's result for one scene.
 
     Attributes:
@@ -44,7 +44,7 @@ class Answer:
 class Answers:
     """The results for several scenes."""
 
-    each: list[Answer]
+    each: list[ScoredFix]
 
     @property
     def error_m(self) -> Array:
@@ -76,7 +76,7 @@ def locate(model: Model, scenes: Iterable[FreshScene]) -> Answers:
     return Answers([_locate(model, scene) for scene in scenes])
 
 
-def _locate(model: Model, scene: FreshScene) -> Answer:
+def _locate(model: Model, scene: FreshScene) -> ScoredFix:
     recording = read_sigmf(json.dumps(scene.metadata), scene.body)
     model.admission.check(recording)
     item = model.seat(recording)
@@ -93,4 +93,4 @@ def _locate(model: Model, scene: FreshScene) -> Answer:
     consistency = float(outputs["consistency"][0, 0])
     values["inconsistent"] = consistency if consistency >= 0 else None
     flags = tuple(check.flag for check in model.contract.checks if check.raised(values[check.flag]))
-    return Answer(fix, float(np.hypot(*offset.reshape(2))), squared <= chi_square_scale(CONFIDENCE) ** 2, flags)
+    return ScoredFix(fix, float(np.hypot(*offset.reshape(2))), squared <= chi_square_scale(CONFIDENCE) ** 2, flags)

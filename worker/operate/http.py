@@ -17,10 +17,10 @@ from worker.errors import SettingRefused
 
 log = structlog.get_logger(__name__)
 
-Answer = TypeVar("Answer")
-Source = Callable[[], Answer | Awaitable[Answer]]
+ContentT = TypeVar("ContentT")
+Renderer = Callable[[], ContentT | Awaitable[ContentT]]
 """Returns the content of a page, directly or as an awaitable."""
-Pages = dict[str, Source[Any]]
+Pages = dict[str, Renderer[Any]]
 
 MAX_CONNECTIONS: Final = 64
 """Beyond this, the oldest connection is closed, so that a health check always gets through."""
@@ -183,29 +183,29 @@ class _Connection(asyncio.Protocol):
             self._ends.cancel()
 
 
-def _metrics(render: Source[bytes]) -> Callable[[web.Request], Any]:
+def _metrics(render: Renderer[bytes]) -> Callable[[web.Request], Any]:
     async def handle(_: web.Request) -> web.Response:
-        return web.Response(body=await _answer(render), headers={"Content-Type": CONTENT_TYPE_LATEST})
+        return web.Response(body=await _rendered(render), headers={"Content-Type": CONTENT_TYPE_LATEST})
 
     return handle
 
 
-def _health(check: Source[list[str]]) -> Callable[[web.Request], Any]:
+def _health(check: Renderer[list[str]]) -> Callable[[web.Request], Any]:
     async def handle(_: web.Request) -> web.Response:
-        problems = await _answer(check)
+        problems = await _rendered(check)
         body = {"status": "unavailable" if problems else "ok", "problems": problems}
         return web.Response(status=503 if problems else 200, body=orjson.dumps(body), content_type="application/json")
 
     return handle
 
 
-def _page(page: Source[Any]) -> Callable[[web.Request], Any]:
+def _page(page: Renderer[Any]) -> Callable[[web.Request], Any]:
     async def handle(_: web.Request) -> web.Response:
-        return web.Response(body=orjson.dumps(await _answer(page)), content_type="application/json")
+        return web.Response(body=orjson.dumps(await _rendered(page)), content_type="application/json")
 
     return handle
 
 
-async def _answer(source: Source[Answer]) -> Answer:
-    found = source()
+async def _rendered(render: Renderer[ContentT]) -> ContentT:
+    found = render()
     return await found if isawaitable(found) else found

@@ -51,6 +51,9 @@ nav:
   - Start: README.md
   - Tutorials:
       - Recordings to fixes: docs/quickstart.md
+      - Positions in a web application: docs/tutorial-web.md
+      - From PyTorch to production: docs/tutorial-model.md
+      - Operate a worker: docs/tutorial-operator.md
       - The demo network and its model: examples/README.md
   - How-to:
       - Deploy: docs/deployment.md

@@ -1,12 +1,7 @@
-"""Run every command of docs/quickstart.md, and the program in README.md, with a real worker."""
+"""Run every command of the quickstart and the operator's tutorial, and the program in README.md, with a real worker."""
 
 import json
-import os
 import re
-import signal
-import subprocess
-import sys
-import time
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -14,16 +9,12 @@ import numpy as np
 import pytest
 
 from deploy.local import Broker, RedisServer
+from tests.support.pages import Block, Terminal, blocks
 from tests.support.stack import fresh_database, fresh_vhost
 from tests.support.station import Station, station
 from tests.support.worlds import copied_registry
 
-ROOT = Path(__file__).resolve().parents[2]
-BLOCK = re.compile(
-    r"<!-- run: (?P<name>[^,>]+?)(?P<endless>, until Ctrl-C)? -->\n```(?P<kind>sh|python)\n(?P<text>.*?)```", re.DOTALL
-)
-PAGES = (ROOT / "README.md", ROOT / "docs/quickstart.md")
-BLOCKS = [match.groupdict() for page in PAGES for match in BLOCK.finditer(page.read_text(encoding="utf-8"))]
+BLOCKS = blocks("README.md", "docs/quickstart.md", "docs/tutorial-operator.md")
 EXPECTED = {
     "readme": r"latitude=.*semi_major_m=",
     "publish": r"published: jobs=\d+ in",
@@ -50,7 +41,6 @@ EXPECTED = {
 def folder(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """Create the reader's working directory, with the files that the page names."""
     folder = tmp_path_factory.mktemp("reader")
-    (folder / "examples").symlink_to(ROOT / "examples")
     (folder / "large").mkdir()
     (folder / "incoming").mkdir()
     rng = np.random.default_rng(1)
@@ -108,59 +98,28 @@ def reader(
 
 def test_every_block_is_told_what_it_must_print() -> None:
     """Every block has an expected output, and no expectation is left over."""
-    assert {block["name"] for block in BLOCKS} == set(EXPECTED)
+    assert {block.name for block in BLOCKS} == set(EXPECTED)
 
 
 @pytest.mark.slow
 @pytest.mark.timeout(900)
 def test_it_runs_as_it_is_written(reader: Station, folder: Path) -> None:
     """From top to bottom, each block prints what is expected, and exits with 0, by itself or after Ctrl-C."""
-    environment = {
-        **os.environ,
-        "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}",
-        "PYTHONPATH": str(ROOT),
-        "COLUMNS": "200",
-        "HEIMDALL_AMQP_URL": reader.amqp_url,
-        "HEIMDALL_REDIS_URL": reader.redis_url,
-        "HEIMDALL_MLFLOW_TRACKING_URI": reader.tracking_uri,
-        "MLFLOW_DISABLE_TELEMETRY": "true",
-    }
+    terminal = Terminal(reader, folder)
     for block in BLOCKS:
-        code, output = run(block, folder, environment)
-        reported = f"{block['name']}: exit code {code}\n{output}"
-        assert re.search(EXPECTED[block["name"]], output), reported
-        assert code == 0 or (block["kind"] == "python" and "KeyboardInterrupt" in output), reported
+        code, output = watch(terminal, block) if block.name == "watch" else terminal.run(block, terminal.shows_a_fix)
+        reported = f"{block.name}: exit code {code}\n{output}"
+        assert re.search(EXPECTED[block.name], output), reported
+        assert code == 0 or (block.language == "python" and "KeyboardInterrupt" in output), reported
 
 
-def run(block: dict[str, str], folder: Path, environment: dict[str, str]) -> tuple[int, str]:
-    """Run a block, and return its exit code and output."""
-    line = ["bash", "-euc", block["text"]] if block["kind"] == "sh" else [sys.executable, "-uc", block["text"]]
-    if block["endless"] and block["kind"] == "sh":
-        line[2] = f"exec {block['text']}"  # So that Ctrl-C reaches the command.
-    log = folder / f"{block['name']}.log"
-    with log.open("wb") as out:
-        process = subprocess.Popen(line, cwd=folder, env=environment, stdout=out, stderr=subprocess.STDOUT)
-    try:
-        if block["endless"]:
-            keep_busy(block["name"], folder, environment, log)
-            process.send_signal(signal.SIGINT)
-        return process.wait(120), log.read_text()
-    finally:
-        process.kill()
-        process.wait()
+def watch(terminal: Terminal, block: Block) -> tuple[int, str]:
+    """Add a recording to the watched folder, and interrupt the command when its windows are in the journal."""
+    incoming, journal = terminal.folder / "incoming", terminal.folder / "incoming.journal"
 
+    def published(_output: str) -> bool:
+        if not any(incoming.iterdir()):
+            write_stream(incoming, "late", np.random.default_rng(2), 0)
+        return journal.exists() and journal.read_text().count("\n") == 6
 
-def keep_busy(name: str, folder: Path, environment: dict[str, str], log: Path) -> None:
-    """Publish jobs for a command that runs until it is interrupted."""
-    if name == "watch":
-        write_stream(folder / "incoming", "late", np.random.default_rng(2), 0)
-    journal = folder / "incoming.journal"
-    heard = {"watch": lambda: journal.exists() and journal.read_text().count("\n") == 6}
-    scene = [sys.executable, "-m", "client.cli", "locate", "examples/scene.sigmf-meta"]
-    ends = time.monotonic() + 90
-    while not heard.get(name, lambda: "lat" in log.read_text())():
-        assert time.monotonic() < ends, log.read_text()
-        if name == "watch":
-            time.sleep(0.2)
-        else:
-            subprocess.run(scene, cwd=folder, env=environment, check=True, capture_output=True)
+    return terminal.run(block, published)

@@ -1,0 +1,50 @@
+"""Run docs/tutorial-web.md as written, with a real gateway and the demo model."""
+
+import re
+import shutil
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from examples.demo import register_demo_model
+from tests.support.gateways import running_gateway
+from tests.support.pages import Terminal, blocks
+from tests.support.station import Station, station
+
+BLOCKS = blocks("docs/tutorial-web.md")
+EXPECTED = {
+    "predict": r'"job_id":"my-first-job".*"position":\{"latitude":4[45]\.',
+    "look up": r'"job_id":"my-first-job".*"position":\{"latitude":4[45]\.',
+    "fetch": r"latitude: 4[45]\..* within \d+ m\nmalformed_iq: .*not a whole number of samples",
+    "events": r"event: localization\.complete\n(.*\n)?data: .*latitude",
+}
+"""What each must print."""
+
+
+@pytest.fixture
+def demo(amqp_url: str, redis_url: str, tmp_path: Path) -> Iterator[Station]:
+    """A worker with the model of `make run`."""
+    uri = f"sqlite:///{tmp_path}/mlflow.db"
+    register_demo_model(uri, "heimdall")
+    with station(amqp_url, redis_url, uri) as it:
+        it.worker()
+        yield it
+
+
+def test_every_block_has_an_expected_output() -> None:
+    """In the order of the page."""
+    assert [block.name for block in BLOCKS] == list(EXPECTED)
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(not (shutil.which("node") and shutil.which("curl")), reason="node or curl is not installed")
+def test_it_runs_as_it_is_written(demo: Station, tmp_path_factory: pytest.TempPathFactory) -> None:
+    """Only the port differs: each block prints what the page describes."""
+    terminal = Terminal(demo, tmp_path_factory.mktemp("reader"))
+    with running_gateway(demo) as gateway:
+        for block in BLOCKS:
+            text = block.text.replace("http://127.0.0.1:8090", gateway.process.http_url)
+            code, output = terminal.run(block._replace(text=text), terminal.shows_a_fix)
+            assert re.search(EXPECTED[block.name], output), (block.name, output)
+            assert code == 0 or block.endless, (block.name, output)

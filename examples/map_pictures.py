@@ -9,8 +9,8 @@ import argparse
 import asyncio
 import sys
 import tempfile
-import threading
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from functools import partial
 from pathlib import Path
 from typing import Final
 
@@ -20,9 +20,10 @@ from deploy.local import ServiceProcess, Stack
 from deploy.local.command import run_command
 from examples.demo import CONDITIONS, ModelKind, register_demo_model
 from examples.map_browser import browser, counts, emulate, screenshot, until
-from examples.map_demo import USER, running_map
+from examples.map_demo import USER, RunningMap, running_map
 from examples.map_sources import publish_sources
 from examples.network import TORINO
+from worker.tasks import cancel_all
 
 IMAGES: Final = Path("docs/images")
 MODEL: Final[ModelKind] = "timing"
@@ -85,13 +86,24 @@ def _make(folder: Path) -> int:
             running_map(stack.broker.url, Path(logs) / "map.log", "--port", 0) as live_map,
             browser() as driver,
         ):
-            publishing = publish_sources(stack.broker.url, TORINO, CONDITIONS[MODEL])
-            threading.Thread(target=lambda: asyncio.run(publishing), daemon=True).start()
-            driver.get(live_map.url)
-            if not until(lambda: counts(driver)["fixes"] >= FIXES, PATIENCE_S):
-                print(f"too few fixes: {counts(driver)}\n{live_map.process.log_tail()}", file=sys.stderr)
-                return 1
-            take(driver, folder)
+            return asyncio.run(_while_publishing(stack.broker.url, partial(_wait_and_take, driver, live_map, folder)))
+
+
+async def _while_publishing(amqp_url: str, work: Callable[[], int]) -> int:
+    """Do blocking work while the sources publish. They stop before the broker does."""
+    publishing = asyncio.create_task(publish_sources(amqp_url, TORINO, CONDITIONS[MODEL]))
+    try:
+        return await asyncio.to_thread(work)
+    finally:
+        await cancel_all({publishing}, PATIENCE_S)
+
+
+def _wait_and_take(driver: webdriver.Chrome, live_map: RunningMap, folder: Path) -> int:
+    driver.get(live_map.url)
+    if not until(lambda: counts(driver)["fixes"] >= FIXES, PATIENCE_S):
+        print(f"too few fixes: {counts(driver)}\n{live_map.process.log_tail()}", file=sys.stderr)
+        return 1
+    take(driver, folder)
     return 0
 
 

@@ -4,23 +4,28 @@ The child is a fresh interpreter with low priority, one thread, and limits on me
 the machine does not count against the model. It dies with its parent. It reads its order from standard input, and
 writes each result as a line of JSON as soon as it is known, so that results before a crash are not lost. The last line
 marks the end of the work. Without it, the child died, whatever its exit code.
+
+macOS and Windows run only the commands, not the worker. There a child may outlive its parent, and Windows limits
+neither memory nor CPU time.
 """
 
+import ctypes
 import gc
 import json
+import math
 import os
 import signal
 import subprocess
 import sys
 import tempfile
 import threading
+import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import asdict, dataclass
 from subprocess import PIPE
 from typing import IO, Any, Final
 
-from worker.confinement import confine, die_with, hold_back
 from worker.errors import Unavailable
 
 Line = dict[str, Any]
@@ -34,6 +39,9 @@ _SHARE: Final = 0.1
 _FROM_OUTSIDE: Final = frozenset({"SIGTERM", "SIGINT", "SIGHUP"})
 """Signals that a service manager or terminal sends to a whole process group. A model never causes them."""
 _MAX_TEXT: Final = 600
+_NICENESS: Final = 10
+"""At 19, a child starved for over a minute while other work used all cores."""
+_PR_SET_PDEATHSIG: Final = 1
 _running: "set[subprocess.Popen[bytes]]" = set()
 
 
@@ -165,7 +173,7 @@ def carry_out(work: Callable[[Line, Callable[[Line], None]], None]) -> None:
     os.dup2(2, 1)  # Native libraries may print to standard output.
     document = json.load(sys.stdin)
     limits = Limits(**document["limits"])
-    confine(limits.cpu_s, limits.data_bytes)
+    _confine(limits.cpu_s, limits.data_bytes)
     die_with(document["parent"])
 
     def tell(line: Line) -> None:
@@ -179,6 +187,32 @@ def carry_out(work: Callable[[Line, Callable[[Line], None]], None]) -> None:
         tell({_END: f"{allowed}: {error}" if str(error) else allowed})
     else:
         tell({_END: None})
+
+
+def _confine(cpu_s: float, data_bytes: int) -> None:
+    """Called in the child: limit its memory, and the CPU time that it uses from now on."""
+    if sys.platform != "win32":
+        import resource  # noqa: PLC0415 - missing on Windows
+
+        limit_s = math.ceil(time.process_time() + cpu_s)  # The imports have used some.
+        resource.setrlimit(resource.RLIMIT_CPU, (limit_s, limit_s + 1))  # Equal limits: SIGKILL would hide the reason.
+        resource.setrlimit(resource.RLIMIT_DATA, (data_bytes, data_bytes))
+        resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
+
+
+def die_with(parent: int) -> None:
+    """Called in the child: get killed when the parent, or its thread that started this process, ends."""
+    if sys.platform == "linux":
+        ctypes.CDLL(None).prctl(_PR_SET_PDEATHSIG, signal.SIGKILL)
+        if os.getppid() != parent:  # The parent died before prctl took effect.
+            sys.exit(1)
+
+
+def hold_back(pid: int) -> None:
+    """Lower the priority of a child from the start, because its imports take longer than most of its work."""
+    if sys.platform != "win32":
+        with suppress(OSError):  # It has ended already, or the container forbids it.
+            os.setpriority(os.PRIO_PROCESS, pid, max(_NICENESS, os.nice(0)))
 
 
 def _read(line: bytes) -> Line | None:

@@ -15,7 +15,7 @@ from typing import Final
 
 import structlog
 
-from worker.confinement import die_with
+from worker.child import die_with
 from worker.errors import SettingRefused
 
 log = structlog.get_logger(__name__)

@@ -8,7 +8,7 @@ from dataclasses import asdict
 from pathlib import Path
 from typing import Any
 
-from worker.confinement import die_with
+from worker.child import die_with
 from worker.errors import ModelRejected, Unavailable
 from worker.rollout.plan import VersionRecord
 from worker.rollout.registry import Registry

@@ -21,8 +21,7 @@ from pathlib import Path
 from subprocess import PIPE
 from typing import IO, Any, Final
 
-from worker.child import killed_after
-from worker.confinement import hold_back
+from worker.child import hold_back, killed_after
 from worker.errors import ModelRejected, Unavailable
 from worker.rollout.last_view import LastView, parse_view
 from worker.rollout.plan import RegistryView, VersionRecord

@@ -140,7 +140,7 @@ def _require_finite(iq: npt.NDArray[np.complex64]) -> None:
         channel, component = np.unravel_index(int(np.argmin(finite)), finite.shape)
         sample = int(component) // 2
         raise NonFiniteIq(
-            f"channel {channel}, sample {sample} is {iq[channel, sample]}; every I and Q must be a finite float32"
+            f"channel {channel}, sample {sample} is {iq[channel, sample]!s}; every I and Q must be a finite float32"
         )
 
 

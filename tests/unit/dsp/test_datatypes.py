@@ -162,3 +162,10 @@ def test_no_samples_are_not_clipped():
     """An empty recording has a fraction of zero."""
     datatype = Datatype.parse("cu8")
     assert full_scale_fraction(decode(b"", datatype, 2)[0], datatype) == 0.0
+
+
+@pytest.mark.filterwarnings("error")
+def test_a_signalling_nan_is_refused_without_a_warning():
+    """Converting one to double precision for the message would put a warning into the log for each such job."""
+    with pytest.raises(NonFiniteIq, match=r"sample 0 is \(nan\+0j\)"):
+        decode(bytes.fromhex("0100807f00000000"), Datatype.parse("cf32_le"), 1)

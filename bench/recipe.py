@@ -23,7 +23,7 @@ from schemas.time import format_datetime_ns, parse_datetime_ns
 from worker.dsp.arrival import arrivals
 from worker.dsp.datatypes import decode
 from worker.dsp.log_mel import LogMel
-from worker.geo.ellipse import ErrorEllipse, error_ellipses, principal_axes
+from worker.geo.ellipse import ErrorEllipse, PrincipalAxes, error_ellipses, principal_axes
 from worker.geo.geojson import FixIdentity, feature_collections
 from worker.memory import tune_memory
 from worker.model.admission import Admission
@@ -31,7 +31,7 @@ from worker.model.contract import METADATA_KEY, ModelContract
 from worker.model.contract_inputs import LogMelInput, ReceiverFeaturesInput, ReceiverMaskInput
 from worker.model.contract_receivers import Slots
 from worker.model.items import TOGETHER_IQ
-from worker.model.outputs import read_outputs
+from worker.model.outputs import Fix, read_outputs
 from worker.model.seating import UNAMBIGUOUS_RECEIVERS
 
 Tensors = dict[str, NDArray[np.generic]]
@@ -127,22 +127,19 @@ class Recipe:
         """Encode the answers of the last batch of `features` and `infer`, with positions, ellipses and GeoJSON."""
         started, now_ns = time.perf_counter(), time.time_ns()
         fixes = read_outputs(self.contract, rows, [self._origin] * len(jobs))
-        axes = principal_axes(fixes.covariance_m2)
-        ellipses = error_ellipses(axes, [DEFAULT_CONFIDENCE] * len(jobs))
+        axes = [principal_axes(fix.covariance_m2) for fix in fixes.items]
+        ellipses = [error_ellipses(of_fix, DEFAULT_CONFIDENCE) for of_fix in axes]
         captured = [_captured(metadata) for metadata in self._metadata]
         identities = [FixIdentity(job.job_id, 0, None, when, "1") for job, when in zip(jobs, captured, strict=True)]
-        maps = feature_collections(identities, fixes.latitude_deg, fixes.longitude_deg, ellipses)
-        outside = self._admission.outside_area(fixes.latitude_deg, fixes.longitude_deg).tolist()
-        positions = zip(fixes.latitude_deg.tolist(), fixes.longitude_deg.tolist(), strict=True)
-        confidences = [None] * len(jobs) if fixes.confidence is None else fixes.confidence.tolist()
-        located = map(_located, positions, fixes.covariance_m2.tolist(), axes.theta_deg.tolist(), ellipses, confidences)
+        latitudes, longitudes = fixes.latitude_deg, fixes.longitude_deg
+        maps = feature_collections(identities, latitudes.tolist(), longitudes.tolist(), ellipses)
+        outside = self._admission.outside_area(latitudes, longitudes).tolist()
+        located = map(_located, fixes.items, axes, ellipses)
         self._timings_ms["geometry"] = 1000 * (time.perf_counter() - started)
         timestamp = format_datetime_ns(now_ns)
         return [
             _encode(
-                self._about(index, job.job_id, captured[index], now_ns, outside[index])
-                | place
-                | {"geojson": orjson.Fragment(shown)},
+                self._about(index, job.job_id, captured[index], now_ns, outside[index]) | place | {"geojson": shown},
                 timestamp,
             )
             for index, (job, place, shown) in enumerate(zip(jobs, located, maps, strict=True))
@@ -256,13 +253,8 @@ def _captured(metadata: dict[str, Any]) -> str | None:
     return captures[0].get("core:datetime") if captures else None
 
 
-def _located(
-    position: tuple[float, float],
-    covariance: list[list[float]],
-    theta: float,
-    ellipses: Sequence[ErrorEllipse],
-    confidence: float | None,
-) -> dict[str, Any]:
+def _located(fix: Fix, axes: PrincipalAxes, ellipses: Sequence[ErrorEllipse]) -> dict[str, Any]:
+    latitude, longitude, covariance, confidence = fix
     wire = [
         {
             "semi_major_m": ellipse.semi_major_m,
@@ -274,12 +266,12 @@ def _located(
         for ellipse in ellipses
     ]
     return {
-        "position": {"latitude": position[0], "longitude": position[1]},
+        "position": {"latitude": latitude, "longitude": longitude},
         "covariance_m2": covariance,
         "uncertainty": {
             "sigma_x": covariance[0][0] ** 0.5,
             "sigma_y": covariance[1][1] ** 0.5,
-            "theta": theta,
+            "theta": axes.theta_deg,
             "confidence_interval": ellipses[0].confidence,
         },
         "ellipse": wire[0],

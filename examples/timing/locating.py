@@ -82,7 +82,7 @@ def _locate(model: Model, scene: FreshScene) -> ScoredFix:
     item = model.seat(recording)
     tensors = model.features(item)
     outputs = model.run(tensors)
-    fix = model.read(outputs, [item.seats.origin]).fix(0)
+    fix = model.read(outputs, [item.seats.origin]).items[0]
     offset = np.array(wgs84_to_enu(fix.latitude_deg, fix.longitude_deg, scene.latitude_deg, scene.longitude_deg))
     squared = float(offset.reshape(2) @ np.linalg.solve(fix.covariance_m2, offset.reshape(2)))
     rows, channels = item.seats.occupied

@@ -1,9 +1,10 @@
-"""The prediction of a located sample as JSON members: position, ellipses, GeoJSON, flags and quality."""
+"""The prediction of a located sample: position, ellipses, GeoJSON, flags and quality."""
 
 import math
 from collections.abc import Container, Sequence
 from functools import lru_cache
-from typing import Final
+from itertools import compress
+from typing import Any, Final, NamedTuple
 
 import numpy as np
 import orjson
@@ -11,99 +12,106 @@ import orjson
 from schemas.geo import Receiver
 from worker.batch.job import Job, Sample
 from worker.batch.quality import Quality, judge
-from worker.geo.ellipse import ErrorEllipse, error_ellipses, principal_axes
+from worker.geo.ellipse import ErrorEllipse, PrincipalAxes, error_ellipses, principal_axes
 from worker.geo.geojson import FixIdentity, feature_collections
-from worker.geo.serialised import HOLE, LIST, elements, members
 from worker.model.outputs import Fix
 from worker.rollout.versions import ModelVersion
 
+Members = dict[str, Any]
+"""Members of a JSON object. They may contain arrays."""
+
 _WHOLE_RINGS: Final = 200
 """Rings of one job that are drawn in full. Above this, every second point is drawn; above twice this, every fourth."""
-_ELLIPSE: Final = orjson.dumps(
-    {"semi_major_m": HOLE, "semi_minor_m": HOLE, "azimuth_deg": HOLE, "confidence": HOLE, "area_m2": HOLE}
-)
-_FIX: Final = members(
-    {
-        "position": {"latitude": HOLE, "longitude": HOLE},
-        "covariance_m2": [[HOLE, HOLE], [HOLE, HOLE]],
-        "uncertainty": {"sigma_x": HOLE, "sigma_y": HOLE, "theta": HOLE, "confidence_interval": HOLE},
-        "ellipse": HOLE,
-        "ellipses": LIST,
-        "confidence": HOLE,
-        "geojson": HOLE,
-    }
-)
-_NO_FEATURES: Final = orjson.dumps({"type": "FeatureCollection", "features": []})
+_NO_FEATURES: Final = {"type": "FeatureCollection", "features": []}
 
 
-def write_predictions(version: ModelVersion, samples: Sequence[Sample], stale: Container[Job]) -> list[bytes]:
-    """The JSON members of each sample's prediction."""
-    jobs = [sample.job for sample in samples]
-    fixes = [sample.fix for sample in samples if sample.fix is not None]
-    latitude = np.array([fix.latitude_deg for fix in fixes])
-    longitude = np.array([fix.longitude_deg for fix in fixes])
-    axes = principal_axes([fix.covariance_m2 for fix in fixes])
-    ellipses = error_ellipses(axes, [job.headers.confidences for job in jobs])
-    located = map(_fix, fixes, axes.theta_deg.tolist(), ellipses, _collections(version, samples, fixes, ellipses))
+class _Located(NamedTuple):
+    """A sample with its fix, and the ellipses that its job asks for."""
+
+    job: Job
+    sample: Sample
+    fix: Fix
+    axes: PrincipalAxes
+    ellipses: list[ErrorEllipse]
+
+
+def predict(version: ModelVersion, samples: Sequence[Sample], stale: Container[Job]) -> dict[Sample, Members]:
+    """The prediction of each sample, all of which have a fix by this version. Sets their flags."""
+    located = list(map(_located, samples))
+    latitude, longitude = np.array([one.fix[:2] for one in located]).T
     outside = version.model.admission.outside_area(latitude, longitude).tolist()
-    qualities = judge(version.model, samples, axes)
-    for job, sample, is_outside, quality in zip(jobs, samples, outside, qualities, strict=True):
-        sample.flags = _flags(sample, quality, outside=is_outside, stale=job in stale)
-    return [b"%b,%b" % pair for pair in zip(located, map(_circumstances, jobs, samples, qualities), strict=True)]
+    collections = _collections(version, [one for one in located if one.job.headers.answer == "full"])
+    predictions = {}
+    for one, is_outside in zip(located, outside, strict=True):
+        quality = judge(version.model, one.sample, one.axes)
+        one.sample.flags = _flags(one.sample, quality, outside=is_outside, stale=one.job in stale)
+        predictions[one.sample] = _prediction(one, collections.get(one.sample, _NO_FEATURES), quality)
+    return predictions
 
 
-def _collections(
-    version: ModelVersion, samples: Sequence[Sample], fixes: Sequence[Fix], ellipses: Sequence[Sequence[ErrorEllipse]]
-) -> list[bytes]:
-    """GeoJSON of each fix; without features if the job requested a compact answer."""
-    collections = [_NO_FEATURES] * len(samples)
-    drawn = {row: job for row, sample in enumerate(samples) if (job := sample.job).headers.answer == "full"}
+def _located(sample: Sample) -> _Located:
+    job, fix = sample.job, sample.fix
+    assert fix is not None
+    axes = principal_axes(fix.covariance_m2)
+    return _Located(job, sample, fix, axes, error_ellipses(axes, job.headers.confidences))
+
+
+def _collections(version: ModelVersion, drawn: Sequence[_Located]) -> dict[Sample, Members]:
+    """GeoJSON of each fix."""
+    if not drawn:
+        return {}
+    jobs, samples, fixes, _, ellipses = zip(*drawn, strict=True)
+    label = version.label
     identities = [
-        FixIdentity(job.job_id or "", samples[row].index, job.session_id, job.capture_time, version.record.version)
-        for row, job in drawn.items()
+        FixIdentity(job.job_id or "", sample.index, job.session_id, job.capture_time, label)
+        for job, sample in zip(jobs, samples, strict=True)
     ]
-    found = feature_collections(
-        identities,
-        [fixes[row].latitude_deg for row in drawn],
-        [fixes[row].longitude_deg for row in drawn],
-        [ellipses[row] for row in drawn],
-        [_every(job) for job in drawn.values()],
-    )
-    for row, collection in zip(drawn, found, strict=True):
-        collections[row] = collection
-    return collections
+    latitudes, longitudes, _, _ = zip(*fixes, strict=True)
+    found = feature_collections(identities, latitudes, longitudes, ellipses, list(map(_every, jobs, ellipses)))
+    return dict(zip(samples, found, strict=True))
 
 
-def _every(job: Job) -> int:
+def _every(job: Job, ellipses: Sequence[ErrorEllipse]) -> int:
     """Step between the points of a ring that are drawn. Above 1 only for jobs with hundreds of rings."""
-    rings = len(job.samples) * len(job.headers.confidences)
+    rings = len(job.samples) * len(ellipses)
     return 1 if rings <= _WHOLE_RINGS else 2 if rings <= 2 * _WHOLE_RINGS else 4
 
 
-def _fix(fix: Fix, theta_deg: float, ellipses: Sequence[ErrorEllipse], collection: bytes) -> bytes:
-    """Members of a prediction that describe the position and its uncertainty."""
-    (ee, en), (ne, nn) = fix.covariance_m2.tolist()
-    uncertainty = (math.sqrt(ee), math.sqrt(nn), theta_deg, ellipses[0].confidence)
-    figures = (fix.latitude_deg, fix.longitude_deg, ee, en, ne, nn, *uncertainty, fix.confidence)
-    *texts, confidence = elements(figures).split(b",")
-    written = [_ELLIPSE % tuple(elements((*ellipse, ellipse.area_m2)).split(b",")) for ellipse in ellipses]
-    return _FIX % (*texts, written[0], b",".join(written), confidence, collection)
-
-
-def _circumstances(job: Job, sample: Sample, quality: Quality) -> bytes:
-    """Members of a prediction that describe how it was made: receivers, flags, quality."""
+def _prediction(located: _Located, collection: Members, quality: Quality) -> Members:
+    job, sample, (latitude, longitude, covariance, confidence), axes, ellipses = located
     recording, seats = job.recording, sample.seats
     assert recording is not None
     assert seats is not None
-    return members(
-        {
-            "receivers_used": _receivers(recording.receivers, seats.hearing),
-            "receivers_ignored": [{"id": receiver_id, "reason": reason} for receiver_id, reason in seats.ignored],
-            "flags": sample.flags,
-            "quality": quality.figures,
-            "cache_hit": sample.cache_hit,
-        }
-    )
+    written = list(map(_ellipse, ellipses))
+    return {
+        "position": {"latitude": latitude, "longitude": longitude},
+        "covariance_m2": covariance,
+        "uncertainty": {
+            "sigma_x": math.sqrt(covariance[0][0]),
+            "sigma_y": math.sqrt(covariance[1][1]),
+            "theta": axes.theta_deg,
+            "confidence_interval": ellipses[0].confidence,
+        },
+        "ellipse": written[0],
+        "ellipses": written,
+        "confidence": confidence,
+        "geojson": collection,
+        "receivers_used": _receivers(recording.receivers, seats.hearing),
+        "receivers_ignored": [{"id": receiver_id, "reason": reason} for receiver_id, reason in seats.ignored],
+        "flags": sample.flags,
+        "quality": quality.figures,
+        "cache_hit": sample.cache_hit,
+    }
+
+
+def _ellipse(ellipse: ErrorEllipse) -> Members:
+    return {
+        "semi_major_m": ellipse.semi_major_m,
+        "semi_minor_m": ellipse.semi_minor_m,
+        "azimuth_deg": ellipse.azimuth_deg,
+        "confidence": ellipse.confidence,
+        "area_m2": ellipse.area_m2,
+    }
 
 
 @lru_cache(maxsize=256)
@@ -123,6 +131,5 @@ def _receivers(named: tuple[Receiver, ...], channels: tuple[int, ...]) -> orjson
 
 def _flags(sample: Sample, quality: Quality, *, outside: bool, stale: bool) -> tuple[str, ...]:
     few = sample.seats is not None and sample.seats.few
-    before = [("few_receivers", few), ("outside_area", outside), ("clipped", sample.clipped)]
-    flags = [flag for flag, stands in before if stands]
-    return (*flags, *quality.flags, "stale") if stale else (*flags, *quality.flags)
+    before = compress(("few_receivers", "outside_area", "clipped"), (few, outside, sample.clipped))
+    return (*before, *quality.flags, "stale") if stale else (*before, *quality.flags)

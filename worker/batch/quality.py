@@ -1,7 +1,7 @@
 """Quality figures of a fix beyond its ellipse, and the flags raised by the checks of the model's contract."""
 
 import math
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any, Final
 
@@ -43,18 +43,17 @@ class Quality:
 UNCHECKED: Final = Quality()
 
 
-def judge(model: Model, samples: Sequence[Sample], axes: PrincipalAxes) -> list[Quality]:
-    """Judge the quality of fixes by one model version.
+def judge(model: Model, sample: Sample, axes: PrincipalAxes) -> Quality:
+    """Judge the quality of a fix.
 
     Args:
-        model: of the version.
-        samples: samples with seats, row and fix.
-        axes: principal axes of their covariances, in the same order.
+        model: that located it.
+        sample: with seats, row and fix.
+        axes: principal axes of its covariance.
     """
     if not model.contract.checks:
-        return [UNCHECKED] * len(samples)
-    ratios = (axes.sigma_major_m / axes.sigma_minor_m).tolist()
-    return [_judged(model, sample, ratio) for sample, ratio in zip(samples, ratios, strict=True)]
+        return UNCHECKED
+    return _judged(model, sample, axes.sigma_major_m / axes.sigma_minor_m if axes.sigma_minor_m else math.inf)
 
 
 def _judged(model: Model, sample: Sample, axis_ratio: float) -> Quality:

@@ -10,13 +10,12 @@ import orjson
 from schemas.time import format_datetime_ns, parse_datetime_ns
 from worker.batch.job import STEPS, Job, Sample
 from worker.batch.outcome import Outcome
-from worker.batch.predictions import write_predictions
+from worker.batch.predictions import Members, predict
 from worker.errors import InferenceFailed, JobError
-from worker.geo.serialised import HOLE, elements, members
 from worker.rollout.versions import ModelVersion
 
 _NS_PER_MS: Final = 1_000_000
-_MEASURED: Final = members({"inference_time_ms": HOLE, "timings_ms": dict.fromkeys((*STEPS, "total"), HOLE)})
+_TIMINGS: Final = (*STEPS, "total")
 
 
 def decode_rows(jobs: Sequence[Job]) -> None:
@@ -37,10 +36,10 @@ def encode_results(jobs: Sequence[Job], *, stale_after_s: float) -> None:
     timestamp = format_datetime_ns(now_ns)
     ages_ms = {job: _age_ms(job, now_ns) for job in jobs}
     stale = {job for job, age_ms in ages_ms.items() if age_ms is not None and age_ms > stale_after_s * 1000}
-    predictions: dict[Sample, bytes] = {}
+    predictions: dict[Sample, Members] = {}
     located = [sample for job in jobs if job.error is None for sample in job.samples if sample.fix is not None]
     for version, samples in _by_version(located).items():
-        predictions |= zip(samples, write_predictions(version, samples, stale), strict=True)
+        predictions |= predict(version, samples, stale)
     geometry, now = time.perf_counter() - started, time.monotonic()
     for job in jobs:
         job.timings.geometry = geometry
@@ -67,8 +66,9 @@ def error_outcome(job: Job, error: JobError, *, storable: bool = True) -> Outcom
 def _by_version(samples: Iterable[Sample]) -> dict[ModelVersion, list[Sample]]:
     groups: dict[ModelVersion, list[Sample]] = {}
     for sample in samples:
-        assert sample.job.version is not None
-        groups.setdefault(sample.job.version, []).append(sample)
+        version = sample.job.version
+        assert version is not None
+        groups.setdefault(version, []).append(sample)
     return groups
 
 
@@ -84,38 +84,39 @@ def _decode(version: ModelVersion, samples: Sequence[Sample]) -> None:
     rows = [sample.row for sample in samples if sample.row is not None]
     outputs = {name: np.array([row[name] for row in rows]) for name in version.model.contract.outputs}
     fixes = version.model.read(outputs, [s.seats.origin if s.seats else None for s in samples])
-    for sample, fix, fault in zip(samples, fixes.each(), fixes.faults, strict=True):
+    for sample, fix, fault in zip(samples, fixes.items, fixes.faults, strict=True):
         if fault is None:
             sample.fix = fix
         else:
             sample.error = InferenceFailed(fault)
 
 
-def _result(job: Job, about: bytes, predictions: Mapping[Sample, bytes], timings: Sequence[bytes]) -> Outcome:
+def _result(job: Job, about: Members, predictions: Mapping[Sample, Members], timings: dict[str, float]) -> Outcome:
     """The result of a job with at least one prediction."""
-    measured = _MEASURED % (timings[STEPS.index("inference")], *timings)
     assert job.recording is not None
-    if not job.recording.batch:
-        return Outcome(b"{%b,%b,%b}" % (about, predictions[job.samples[0]], measured), None)
-    answers = b",".join(_answer(job, sample, predictions) for sample in job.samples)
-    total_ms = float(timings[-1])
-    per_second = len(job.samples) / max(total_ms / 1000, 1e-9)
-    totals = members({"total_time_ms": total_ms, "samples_per_second": per_second})
-    return Outcome(b'{%b,"predictions":[%b],%b,%b}' % (about, answers, totals, measured), None, batch=True)
+    if job.recording.batch:
+        located = {
+            "predictions": [_answer(job, sample, predictions) for sample in job.samples],
+            "total_time_ms": timings["total"],
+            "samples_per_second": len(job.samples) / max(timings["total"] / 1000, 1e-9),
+        }
+    else:
+        located = predictions[job.samples[0]]
+    result = {**about, **located, "inference_time_ms": timings["inference"], "timings_ms": timings}
+    return Outcome(orjson.dumps(result, option=orjson.OPT_SERIALIZE_NUMPY), None, batch=job.recording.batch)
 
 
-def _answer(job: Job, sample: Sample, predictions: Mapping[Sample, bytes]) -> bytes:
+def _answer(job: Job, sample: Sample, predictions: Mapping[Sample, Members]) -> Members:
     """The prediction or the error of one sample of a batch job."""
-    if sample.error is not None:
-        return orjson.dumps(sample.error.problem(job.job_id) | {"sample": sample.index})
-    return b'{%b,"sample":%d}' % (predictions[sample], sample.index)
+    answer = predictions[sample] if sample.error is None else sample.error.problem(job.job_id)
+    return answer | {"sample": sample.index}
 
 
-def _about(job: Job, timestamp: str, age_ms: float | None) -> bytes:
+def _about(job: Job, timestamp: str, age_ms: float | None) -> Members:
     """Members of a result that describe the job as a whole."""
     assert job.version is not None
     assert job.recording is not None
-    fields = {
+    return {
         "job_id": job.job_id,
         "session_id": job.session_id,
         "capture_time": job.capture_time,
@@ -127,7 +128,6 @@ def _about(job: Job, timestamp: str, age_ms: float | None) -> bytes:
         "input_digest": job.input_digest,
         "publisher": job.message.user_id,
     }
-    return members(fields)
 
 
 def _age_ms(job: Job, now_ns: int) -> float | None:
@@ -135,7 +135,7 @@ def _age_ms(job: Job, now_ns: int) -> float | None:
     return (now_ns - parse_datetime_ns(captured)) / _NS_PER_MS if captured else None
 
 
-def _timings(job: Job, now: float) -> list[bytes]:
+def _timings(job: Job, now: float) -> dict[str, float]:
     """Milliseconds that a job spent in every step, and in total since its delivery, with four decimals."""
     seconds = (*job.timings.seconds, now - job.received)
-    return elements([round(1e7 * step_s) / 1e4 for step_s in seconds]).split(b",")
+    return {step: round(1e7 * step_s) / 1e4 for step, step_s in zip(_TIMINGS, seconds, strict=True)}

@@ -8,7 +8,7 @@ import structlog
 from worker.batch.job import STEPS, Job
 from worker.batch.outcome import Outcome
 from worker.batch.outgoing import is_dead
-from worker.geo.ellipse import sigma_areas_m2
+from worker.geo.ellipse import sigma_area_m2
 from worker.telemetry.metrics import Metrics
 from worker.telemetry.performance import Performance
 
@@ -61,7 +61,7 @@ class Tally:
         now = time.monotonic()
         totals = [now - job.received for job in jobs]
         samples = [sample for job in jobs for sample in job.samples]
-        self._metrics.fixed(version, sigma_areas_m2([sample.fix.covariance_m2 for sample in samples if sample.fix]))
+        self._metrics.fixed(version, [sigma_area_m2(sample.fix.covariance_m2) for sample in samples if sample.fix])
         self._metrics.flagged(flag for sample in samples for flag in sample.flags)
         steps = zip(*(job.timings.seconds for job in jobs), strict=True)
         self._metrics.located(version, totals, zip(STEPS, steps, strict=True))

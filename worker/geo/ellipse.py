@@ -3,11 +3,13 @@
 The axes of every covariance are (east, north), in square metres. Two angles describe the major axis: `azimuth_deg`,
 clockwise from true north in [0, 180), and `theta_deg`, counter-clockwise from east in (-90, 90]. Both describe the same
 line: azimuth = (90° - theta) mod 180°. A circle has no major axis; by convention its azimuth is 0 and its theta 90.
+
+A covariance has three numbers, so it is computed with Python's floats: each call of numpy would take longer.
 """
 
 import math
+import sys
 from collections.abc import Sequence
-from dataclasses import dataclass
 from functools import lru_cache
 from typing import NamedTuple
 
@@ -16,9 +18,14 @@ from numpy.typing import ArrayLike, NDArray
 
 from schemas.job import MAX_CONFIDENCE
 
+Covariance = tuple[tuple[float, float], tuple[float, float]]
+"""Square metres: ((ee, en), (ne, nn))."""
+
 # Rounding can give a singular matrix 1 - correlation² of up to 3.5 epsilon, so values below 4 epsilon count as
 # singular.
-_ROUNDING = 4 * float(np.finfo(np.float64).eps)
+_ROUNDING = 4 * sys.float_info.epsilon
+_SMALLEST = sys.float_info.min
+_RIGHT_ANGLE_DEG = 90.0
 
 
 class ErrorEllipse(NamedTuple):
@@ -35,14 +42,13 @@ class ErrorEllipse(NamedTuple):
         return math.pi * self.semi_major_m * self.semi_minor_m
 
 
-@dataclass(frozen=True, slots=True)
-class PrincipalAxes:
-    """Principal axes of a batch of covariances at 1 sigma, each array float64 of shape (B,)."""
+class PrincipalAxes(NamedTuple):
+    """Principal axes of a covariance at 1 sigma."""
 
-    sigma_major_m: NDArray[np.float64]
-    sigma_minor_m: NDArray[np.float64]
-    azimuth_deg: NDArray[np.float64]
-    theta_deg: NDArray[np.float64]
+    sigma_major_m: float
+    sigma_minor_m: float
+    azimuth_deg: float
+    theta_deg: float
 
 
 def chi_square_scale(confidence: ArrayLike) -> NDArray[np.float64]:
@@ -66,87 +72,61 @@ def chi_square_scale(confidence: ArrayLike) -> NDArray[np.float64]:
     return np.asarray(np.sqrt(-2 * np.log1p(-probability)))
 
 
-def is_positive_definite(covariance_m2: ArrayLike) -> NDArray[np.bool_]:
-    """Whether covariances are finite, symmetric and positive definite, and thus describe an ellipse.
+def is_positive_definite(covariance_m2: Covariance) -> bool:
+    """Whether a covariance is finite, symmetric and positive definite, and thus describes an ellipse.
 
-    A matrix whose correlation is ±1 within the precision of float64 counts as singular.
-
-    Args:
-        covariance_m2: (B, 2, 2).
-
-    Returns:
-        bool of shape (B,).
+    A matrix counts as singular if its correlation is ±1 within the precision of float64, or if a variance is subnormal.
     """
-    covariance = np.asarray(covariance_m2, dtype=np.float64)
-    ee, en, ne, nn = covariance.reshape(-1, 4).T
-    with np.errstate(all="ignore"):
-        asymmetry = np.abs(en - ne) / (np.sqrt(ee) * np.sqrt(nn))
-        uncorrelated = 1 - (ne / ee) * (ne / nn)
-        finite = np.isfinite(covariance).all(axis=(1, 2))
-        return np.asarray(finite & (ee > 0) & (nn > 0) & (asymmetry <= _ROUNDING) & (uncorrelated > _ROUNDING))
+    (ee, en), (ne, nn) = covariance_m2
+    return (
+        _SMALLEST <= ee < math.inf
+        and _SMALLEST <= nn < math.inf
+        and abs(en - ne) <= _ROUNDING * math.sqrt(ee) * math.sqrt(nn)
+        and 1 - (ne / ee) * (ne / nn) > _ROUNDING
+    )
 
 
-def principal_axes(covariance_m2: ArrayLike) -> PrincipalAxes:
-    """Decompose covariances in closed form (eigenvalues of a symmetric 2 x 2 matrix).
+def principal_axes(covariance_m2: Covariance) -> PrincipalAxes:
+    """Decompose a covariance in closed form (eigenvalues of a symmetric 2 x 2 matrix).
 
     The smaller eigenvalue is computed as determinant / larger eigenvalue, because the usual trace - larger suffers from
     cancellation. Dividing first avoids overflow and underflow.
 
     Args:
-        covariance_m2: (B, 2, 2), m², positive definite; of the off-diagonal elements, only the lower one is used.
+        covariance_m2: positive definite; of the off-diagonal elements, only the lower one is used.
 
     Returns:
-        1-sigma semi-axes in metres and both angles of the major axis, each (B,).
+        1-sigma semi-axes in metres, and both angles of the major axis.
     """
-    ee, _, en, nn = np.asarray(covariance_m2, dtype=np.float64).reshape(-1, 4).T
+    (ee, _), (en, nn) = covariance_m2
     half_difference = ee / 2 - nn / 2
-    larger = ee / 2 + nn / 2 + np.hypot(half_difference, en)
-    smaller = np.minimum(np.maximum((ee / larger) * nn - (en / larger) * en, 0), larger)
-    theta_deg = _theta_deg(half_difference, en)
-    return PrincipalAxes(np.sqrt(larger), np.sqrt(smaller), np.mod(90 - theta_deg, 180), theta_deg)
+    larger = ee / 2 + nn / 2 + math.hypot(half_difference, en)
+    smaller = min(max((ee / larger) * nn - (en / larger) * en, 0.0), larger)
+    theta_deg = math.degrees(math.atan2(en, half_difference)) / 2 + 0.0  # tan 2θ = 2 en / (ee - nn); never -0.0.
+    # atan2 returns -180° for -0.0 and for a tiny negative covariance; as an axis, this is also +90°.
+    if theta_deg <= -_RIGHT_ANGLE_DEG or half_difference == en == 0:
+        theta_deg = _RIGHT_ANGLE_DEG
+    return PrincipalAxes(math.sqrt(larger), math.sqrt(smaller), (_RIGHT_ANGLE_DEG - theta_deg) % 180, theta_deg)
 
 
-def sigma_areas_m2(covariances_m2: Sequence[ArrayLike]) -> list[float]:
-    """Area of the 1-sigma ellipse of each covariance, in square metres: π √det.
-
-    Args:
-        covariances_m2: B of (2, 2), m², positive definite.
-
-    Returns:
-        B areas.
-    """
-    ee, en, ne, nn = np.asarray(covariances_m2, dtype=np.float64).reshape(-1, 4).T
-    areas_m2: list[float] = (math.pi * np.sqrt(np.maximum(ee * nn - en * ne, 0.0))).tolist()
-    return areas_m2
+def sigma_area_m2(covariance_m2: Covariance) -> float:
+    """Area of the 1-sigma ellipse of a positive definite covariance, in square metres: π √det."""
+    (ee, en), (ne, nn) = covariance_m2
+    return math.pi * math.sqrt(max(ee * nn - en * ne, 0.0))
 
 
-def _theta_deg(half_difference: NDArray[np.float64], en: NDArray[np.float64]) -> NDArray[np.float64]:
-    """Angle of the major axis from east, (B,) in (-90, 90]: tan 2θ = 2 en / (ee - nn)."""
-    theta_deg = np.degrees(np.arctan2(en, half_difference)) / 2
-    circle = (half_difference == 0) & (en == 0)
-    # arctan2 returns -180° for -0.0 and for a tiny negative covariance; as an axis, this is also +90°.
-    upright = circle | (theta_deg <= -90)  # noqa: PLR2004 - a right angle
-    return np.where(upright, 90.0, theta_deg + 0.0)
-
-
-def error_ellipses(axes: PrincipalAxes, confidences: Sequence[Sequence[float]]) -> list[list[ErrorEllipse]]:
-    """Error ellipses of each fix at its own confidences, in the given order.
+def error_ellipses(axes: PrincipalAxes, confidences: Sequence[float]) -> list[ErrorEllipse]:
+    """The error ellipse of a fix for each confidence, in the given order.
 
     Args:
-        axes: 1-sigma axes of B fixes.
-        confidences: B lists of probabilities in (0, 0.999].
-
-    Returns:
-        B lists, parallel to `confidences`.
+        axes: 1-sigma axes of the fix.
+        confidences: probabilities in (0, 0.999].
 
     Raises:
-        ValueError: a confidence is not in (0, 0.999], or the number of lists is not B.
+        ValueError: a confidence is not in (0, 0.999].
     """
-    rows = zip(axes.sigma_major_m.tolist(), axes.sigma_minor_m.tolist(), axes.azimuth_deg.tolist(), strict=True)
-    return [
-        [ErrorEllipse(major * (k := _scale(p)), minor * k, azimuth, float(p)) for p in requested]
-        for (major, minor, azimuth), requested in zip(rows, confidences, strict=True)
-    ]
+    major_m, minor_m, azimuth_deg, _ = axes
+    return [ErrorEllipse(major_m * (k := _scale(p)), minor_m * k, azimuth_deg, p) for p in confidences]
 
 
 @lru_cache(maxsize=256)

@@ -1,25 +1,19 @@
 """Fixes and their error ellipses as GeoJSON (RFC 7946), for a whole batch at once."""
 
 import math
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from decimal import Decimal
 from functools import lru_cache
-from itertools import islice, repeat
-from typing import Final, NamedTuple
-
-import numpy as np
-import orjson
-from numpy.typing import ArrayLike
+from itertools import repeat
+from typing import Any, Final, NamedTuple
 
 from worker.geo.cut import enclosing_box
 from worker.geo.ellipse import ErrorEllipse
 from worker.geo.outlines import Outline, outlines
 from worker.geo.ring import Ring, coordinate_decimals
-from worker.geo.serialised import HOLE, LIST, elements, members
-from worker.geo.wgs84 import normalise_longitude
+from worker.geo.wgs84 import wrap_longitude
 
 _POLE_DEG: Final = 90.0
-_AXES: Final = {"confidence": HOLE, "semi_major_m": HOLE, "semi_minor_m": HOLE, "azimuth_deg": HOLE}
 # simplestyle-spec 1.1, which viewers such as geojson.io support. Fills of nested ellipses add up, so they are faint.
 _ELLIPSE_STYLE: Final = {
     "stroke": "#1f78b4",
@@ -29,24 +23,6 @@ _ELLIPSE_STYLE: Final = {
     "fill-opacity": 0.15,
 }
 _FIX_STYLE: Final = {"marker-color": "#e31a1c", "marker-size": "small"}
-_ELLIPSE: Final = orjson.dumps(
-    {
-        "type": "Feature",
-        "id": HOLE,
-        "bbox": LIST,
-        "geometry": HOLE,
-        "properties": orjson.Fragment(b'{"kind":"ellipse",%%b,%b}' % members(_AXES | _ELLIPSE_STYLE)),
-    }
-)
-_FIX: Final = orjson.dumps(
-    {
-        "type": "Feature",
-        "id": HOLE,
-        "geometry": {"type": "Point", "coordinates": LIST},
-        "properties": orjson.Fragment(b'{"kind":"fix",%%b,%b}' % members(_FIX_STYLE)),
-    }
-)
-_COLLECTION: Final = orjson.dumps({"type": "FeatureCollection", "bbox": LIST, "features": LIST})
 
 
 class FixIdentity(NamedTuple):
@@ -61,11 +37,11 @@ class FixIdentity(NamedTuple):
 
 def feature_collections(
     identities: Sequence[FixIdentity],
-    latitude_deg: ArrayLike,
-    longitude_deg: ArrayLike,
+    latitude_deg: Sequence[float],
+    longitude_deg: Sequence[float],
     ellipses: Sequence[Sequence[ErrorEllipse]],
     every: Sequence[int] = (),
-) -> list[bytes]:
+) -> list[dict[str, Any]]:
     """One FeatureCollection per fix: its ellipses, largest first so that small ones are drawn on top, then the fix.
 
     Of ellipses with the same confidence, only one is drawn. A fix and its ellipses have the same number of decimals: 6,
@@ -79,22 +55,20 @@ def feature_collections(
         every: step between the drawn points of each fix's rings (B,), see `Ring`; by default all are drawn.
 
     Returns:
-        B documents in JSON.
+        B documents. Their rings are arrays, which orjson serialises with `OPT_SERIALIZE_NUMPY`.
 
     Raises:
         ValueError: a position is invalid, a fix has no ellipse, or the lengths differ.
     """
-    latitudes = np.asarray(latitude_deg, dtype=np.float64).tolist()
-    longitudes = normalise_longitude(longitude_deg).tolist()
-    if not len(identities) == len(latitudes) == len(longitudes) == len(ellipses):
+    if not len(identities) == len(latitude_deg) == len(longitude_deg) == len(ellipses):
         raise ValueError("identities, positions and ellipses differ in number")
-    drawn = [_largest_first(of_fix) for of_fix in ellipses]
-    rings = list(map(_rings, latitudes, longitudes, drawn, every or repeat(1)))
+    drawn = list(map(_largest_first, ellipses))
+    rings = list(map(_rings, latitude_deg, map(wrap_longitude, longitude_deg), drawn, every or repeat(1)))
     if not rings:
         return []
-    found = iter(outlines([ring for of_fix in rings for ring in of_fix]))
+    shapes = iter(outlines([ring for of_fix in rings for ring in of_fix]))
     return [
-        _collection(identity, around[0].centre, of_fix, list(islice(found, len(of_fix))))
+        _collection(identity, around[0].centre, of_fix, shapes)
         for identity, around, of_fix in zip(identities, rings, drawn, strict=True)
     ]
 
@@ -113,24 +87,27 @@ def _rings(latitude_deg: float, longitude_deg: float, ellipses: Sequence[ErrorEl
 
 
 def _collection(
-    identity: FixIdentity, point: tuple[float, float], ellipses: Sequence[ErrorEllipse], shapes: Sequence[Outline]
-) -> bytes:
-    """The document of one fix, from its longitude and latitude, its ellipses and their outlines."""
+    identity: FixIdentity, point: tuple[float, float], ellipses: Sequence[ErrorEllipse], shapes: Iterator[Outline]
+) -> dict[str, Any]:
+    """The document of one fix, from its longitude and latitude and its ellipses, for which it takes the next shapes."""
     job_id, sample, session_id, capture_time, version = identity
-    name = orjson.dumps(f"{job_id}/{sample}")[:-1]
-    properties = members(
-        {"job_id": job_id, "session_id": session_id, "capture_time": capture_time, "model_version": version}
-    )
-    features = []
-    for ellipse, (geometry, box) in zip(ellipses, shapes, strict=True):
-        major, minor, azimuth, confidence, bbox = elements([*ellipse, *box]).split(b",", 4)
-        feature_id = b'%b/ellipse-%b"' % (name, _percent(confidence))
-        features.append(_ELLIPSE % (feature_id, bbox, geometry, properties, confidence, major, minor, azimuth))
-    features.append(_FIX % (name + b'/fix"', elements(point), properties))
-    return _COLLECTION % (elements(enclosing_box([box for _, box in shapes], point[0])), b",".join(features))
+    name = f"{job_id}/{sample}"
+    about = {"job_id": job_id, "session_id": session_id, "capture_time": capture_time, "model_version": version}
+    features: list[dict[str, Any]] = []
+    boxes = []
+    for major_m, minor_m, azimuth_deg, confidence in ellipses:
+        geometry, box = next(shapes)
+        axes = {"confidence": confidence, "semi_major_m": major_m, "semi_minor_m": minor_m, "azimuth_deg": azimuth_deg}
+        properties = {"kind": "ellipse", **about, **axes, **_ELLIPSE_STYLE}
+        label = f"{name}/ellipse-{_percent(confidence)}"
+        features.append({"type": "Feature", "id": label, "bbox": box, "geometry": geometry, "properties": properties})
+        boxes.append(box)
+    geometry, properties = {"type": "Point", "coordinates": point}, {"kind": "fix", **about, **_FIX_STYLE}
+    features.append({"type": "Feature", "id": f"{name}/fix", "geometry": geometry, "properties": properties})
+    return {"type": "FeatureCollection", "bbox": enclosing_box(boxes, point[0]), "features": features}
 
 
 @lru_cache(maxsize=256)
-def _percent(confidence: bytes) -> bytes:
+def _percent(confidence: float) -> str:
     """95 for 0.95, 99.5 for 0.995. Decimal arithmetic gives different confidences different ids."""
-    return f"{(Decimal(confidence.decode()) * 100).normalize():f}".encode()
+    return f"{(Decimal(str(confidence)) * 100).normalize():f}"

@@ -5,6 +5,7 @@ from typing import Final
 import numpy as np
 from numpy.typing import NDArray
 
+from worker.geo.ellipse import Covariance
 from worker.geo.wgs84 import SEMI_MAJOR_AXIS_M, enu_to_wgs84, geodesic_distance_m, metres_per_degree, wgs84_to_enu
 
 Floats = NDArray[np.float64]
@@ -56,7 +57,7 @@ def azimuthal_gap_deg(units: Floats) -> float | None:
 
 
 def second_position(
-    latitude_deg: float, longitude_deg: float, covariance_m2: Floats, places_deg: Floats
+    latitude_deg: float, longitude_deg: float, covariance_m2: Covariance, places_deg: Floats
 ) -> tuple[float, float] | None:
     """Find another position that differences of arrival cannot tell from a fix.
 

@@ -7,6 +7,8 @@ Returned longitudes lie in [-180, 180). Geodesics use Karney's method (J. Geod. 
 PROJ.
 """
 
+import math
+
 import numpy as np
 from numpy.typing import ArrayLike, NDArray
 from pyproj import Geod
@@ -39,6 +41,19 @@ def normalise_longitude(longitude_deg: ArrayLike) -> NDArray[np.float64]:
         wrapped = np.mod(longitude + 180, 360) - 180
     # The modulus of a tiny negative number is rounded to 360.
     return np.where(inside, longitude, np.where(wrapped >= 180, -180.0, wrapped))  # noqa: PLR2004 - half a turn
+
+
+def wrap_longitude(longitude_deg: float) -> float:
+    """`normalise_longitude` for a single number."""
+    inside = -180 <= longitude_deg < 180  # noqa: PLR2004 - half a turn
+    return longitude_deg if inside else float(normalise_longitude(longitude_deg))
+
+
+def destination(latitude_deg: float, longitude_deg: float, east_m: float, north_m: float) -> tuple[float, float]:
+    """`enu_to_wgs84` for a single point, ten times as fast. Returns latitude and longitude in degrees."""
+    azimuth_deg, distance_m = math.degrees(math.atan2(east_m, north_m)), math.hypot(east_m, north_m)
+    longitude, latitude, _ = _GEOD.fwd(longitude_deg, latitude_deg, azimuth_deg, distance_m, return_back_azimuth=False)
+    return latitude, wrap_longitude(longitude)
 
 
 def enu_to_wgs84(
@@ -162,25 +177,23 @@ def metres_per_degree(latitude_deg: ArrayLike) -> tuple[NDArray[np.float64], NDA
 
 
 def plane_to_wgs84(
-    latitude_deg: ArrayLike,
-    longitude_deg: ArrayLike,
-    east_m: ArrayLike,
-    north_m: ArrayLike,
+    latitude_deg: float,
+    longitude_deg: float,
+    east_m: float,
+    north_m: float,
     metres_per_degree_lat_lon: tuple[float, float],
-) -> tuple[NDArray[np.float64], NDArray[np.float64]]:
-    """Move origins on a flat plane with constant metres per degree, for models trained on such a plane.
+) -> tuple[float, float]:
+    """Move an origin on a flat plane with constant metres per degree, for models trained on such a plane.
 
     Args:
-        latitude_deg: origins, degrees north.
-        longitude_deg: origins, degrees east.
-        east_m: metres east; all four broadcast against each other.
+        latitude_deg: of the origin, degrees north.
+        longitude_deg: of the origin, degrees east.
+        east_m: metres east.
         north_m: metres north.
         metres_per_degree_lat_lon: length of a degree of latitude and of longitude on that plane.
 
     Returns:
-        Latitude (not limited to ±90) and longitude in [-180, 180), degrees, float64 of the broadcast shape.
+        Latitude (not limited to ±90) and longitude in [-180, 180), degrees.
     """
-    metres_per_latitude, metres_per_longitude = metres_per_degree_lat_lon
-    latitude = np.asarray(latitude_deg, dtype=np.float64) + np.asarray(north_m) / metres_per_latitude
-    longitude = np.asarray(longitude_deg, dtype=np.float64) + np.asarray(east_m) / metres_per_longitude
-    return latitude, normalise_longitude(longitude)
+    per_latitude_m, per_longitude_m = metres_per_degree_lat_lon
+    return latitude_deg + north_m / per_latitude_m, wrap_longitude(longitude_deg + east_m / per_longitude_m)

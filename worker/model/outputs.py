@@ -1,25 +1,40 @@
-"""Read positions and covariances from a graph's raw outputs, according to the contract. Pure."""
+"""Read positions and covariances from a graph's raw outputs, according to the contract. Pure.
 
-from collections.abc import Iterator, Mapping, Sequence
+Each item is read on its own, with Python's floats. Up to a full batch, this is no slower than numpy's calls on all.
+"""
+
+import math
+import sys
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final, NamedTuple
 
 import numpy as np
 from numpy.typing import NDArray
 
-from worker.geo.ellipse import is_positive_definite
-from worker.geo.wgs84 import enu_to_wgs84, metres_per_degree, normalise_longitude, plane_to_wgs84
-from worker.model.contract import ModelContract
+from worker.geo.ellipse import Covariance, is_positive_definite
+from worker.geo.wgs84 import destination, metres_per_degree, plane_to_wgs84, wrap_longitude
+from worker.model.contract import ModelContract, Position, Uncertainty
 
 Outputs = Mapping[str, NDArray[np.generic]]
 
-# Index of each position axis in the covariance, whose order is (east, north).
-_COVARIANCE_AXIS: Final = {"longitude": 0, "east": 0, "latitude": 1, "north": 1}
 FARTHEST_M: Final = 2.01e7
 """Slightly more than half the Earth's circumference (20,004 km along a meridian, 20,038 km along the equator): the
 largest possible distance between two places, and so of a fix from its origin."""
 NOT_FINITE: Final = "the model's position is not finite"
 _OUTPUT_COMPONENTS: Final = {"cholesky": (3,), "sigma_rho": (3,)}
+_EASTWARDS: Final = ("longitude", "east")
+_POLE_DEG: Final = 90.0
+_MAX_EXPONENT: Final = math.log(sys.float_info.max)
+
+
+class Fix(NamedTuple):
+    """One position in degrees on WGS84, with its covariance, and the model's confidence in 0..1 if it states one."""
+
+    latitude_deg: float
+    longitude_deg: float
+    covariance_m2: Covariance
+    confidence: float | None
 
 
 @dataclass(frozen=True, slots=True)
@@ -27,35 +42,27 @@ class Fixes:
     """Positions of a batch.
 
     Attributes:
-        latitude_deg, longitude_deg: (B,) float64, WGS84.
-        covariance_m2: (B, 2, 2) float64, order east, north.
-        confidence: (B,) float64 in 0..1, or None if the model has none.
+        items: the fix of each item, including invalid ones.
         faults: per item, why its position is not valid; None = valid.
     """
 
-    latitude_deg: NDArray[np.float64]
-    longitude_deg: NDArray[np.float64]
-    covariance_m2: NDArray[np.float64]
-    confidence: NDArray[np.float64] | None
+    items: Sequence[Fix]
     faults: tuple[str | None, ...]
 
-    def each(self) -> Iterator["Fix"]:
-        """All fixes, including invalid ones."""
-        confidence = [None] * len(self.faults) if self.confidence is None else self.confidence.tolist()
-        return map(Fix, self.latitude_deg.tolist(), self.longitude_deg.tolist(), self.covariance_m2, confidence)
+    @property
+    def latitude_deg(self) -> NDArray[np.float64]:
+        """All latitudes, (B,)."""
+        return np.array([fix.latitude_deg for fix in self.items])
 
-    def fix(self, item: int) -> "Fix":
-        """The fix of one item."""
-        return list(self.each())[item]
+    @property
+    def longitude_deg(self) -> NDArray[np.float64]:
+        """All longitudes, (B,)."""
+        return np.array([fix.longitude_deg for fix in self.items])
 
-
-class Fix(NamedTuple):
-    """One position: degrees, and a (2, 2) covariance in square metres, order east, north."""
-
-    latitude_deg: float
-    longitude_deg: float
-    covariance_m2: NDArray[np.float64]
-    confidence: float | None
+    @property
+    def covariance_m2(self) -> NDArray[np.float64]:
+        """All covariances, (B, 2, 2)."""
+        return np.array([fix.covariance_m2 for fix in self.items])
 
 
 def read_outputs(contract: ModelContract, outputs: Outputs, origins: Sequence[tuple[float, float] | None]) -> Fixes:
@@ -72,93 +79,76 @@ def read_outputs(contract: ModelContract, outputs: Outputs, origins: Sequence[tu
     Raises:
         ValueError: an output has the wrong number of components per item.
     """
-    n_items = len(origins)
-    origin = np.array([o or (0.0, 0.0) for o in origins], dtype=np.float64).reshape(n_items, 2)
-    raw = np.asarray(outputs[contract.position.output], dtype=np.float64).reshape(n_items, 2)
-    with np.errstate(all="ignore"):  # Values that are not finite are reported per item below.
-        latitude, longitude = _positions(contract, raw, origin)
-        covariance = _covariances(contract, outputs, latitude)
-    confidence = None
+    n_items, position, uncertainty = len(origins), contract.position, contract.uncertainty
+    places = np.asarray(outputs[position.output], np.float64).reshape(n_items, 2).tolist()
+    spreads = np.asarray(outputs[uncertainty.output], np.float64).reshape(n_items, -1).tolist()
+    check_components(contract, len(spreads[0]))
+    confidences: Sequence[float | None] = [None] * n_items
     if contract.confidence is not None:
-        confidence = np.asarray(outputs[contract.confidence.output], dtype=np.float64).reshape(n_items)
-    return Fixes(latitude, longitude, covariance, confidence, _faults(raw, latitude, longitude, covariance, confidence))
+        confidences = np.asarray(outputs[contract.confidence.output], np.float64).reshape(n_items).tolist()
+    fixes = []
+    for place, spread, confidence, origin in zip(places, spreads, confidences, origins, strict=True):
+        latitude, longitude = _position(position, place, origin or (0.0, 0.0))
+        fixes.append(Fix(latitude, longitude, _covariance(position, uncertainty, spread, latitude), confidence))
+    return Fixes(fixes, tuple(map(_fault, places, fixes)))
 
 
-def _positions(
-    contract: ModelContract, raw: NDArray[np.float64], origin: NDArray[np.float64]
-) -> tuple[NDArray[np.float64], NDArray[np.float64]]:
-    position = contract.position
-    placed = zip(position.axes, raw.T, position.scale, position.offset, strict=True)
-    values = {_COVARIANCE_AXIS[axis]: column * scale + offset for axis, column, scale, offset in placed}
-    east, north = values[0], values[1]
+def _position(position: Position, raw: Sequence[float], origin: tuple[float, float]) -> tuple[float, float]:
+    """Latitude and longitude; not finite if there is no such place."""
+    scale, offset = position.scale, position.offset
+    east, north = raw[0] * scale[0] + offset[0], raw[1] * scale[1] + offset[1]
+    if position.axes[0] not in _EASTWARDS:
+        east, north = north, east
+    if position.frame == "wgs84_deg":
+        return north, wrap_longitude(east)
+    if position.frame == "delta_deg":
+        return origin[0] + north, wrap_longitude(origin[1] + east)
+    if not math.hypot(east, north) <= FARTHEST_M:  # Longer geodesics wrap around, so any number would look valid.
+        return math.nan, math.nan
+    if position.metres_per_degree is None:
+        return destination(*origin, east, north)
+    return plane_to_wgs84(*origin, east, north, position.metres_per_degree)
+
+
+def _covariance(position: Position, uncertainty: Uncertainty, raw: Sequence[float], latitude_deg: float) -> Covariance:
+    ee, en, nn = _raw_covariance(uncertainty, raw)
+    east, north = position.scale
+    if position.axes[0] not in _EASTWARDS:
+        ee, nn, east, north = nn, ee, north, east
+    north_m, east_m = _metres(position, latitude_deg)
+    east, north = east * uncertainty.scale * east_m, north * uncertainty.scale * north_m
+    en = en * (east * north) + 0.0  # Adding 0 turns -0.0, which JSON would show, into 0.0.
+    return (ee * (east * east), en), (en, nn * (north * north))
+
+
+def _metres(position: Position, latitude_deg: float) -> tuple[float, float]:
+    """Metres per unit of the scaled position: north and east."""
     if position.frame == "enu_m":
-        # Longer geodesics wrap around the Earth, so that any number would look valid.
-        north = np.where(np.hypot(east, north) <= FARTHEST_M, north, np.nan)
-        if position.metres_per_degree is None:
-            return _moved(origin, east, north)
-        return plane_to_wgs84(origin[:, 0], origin[:, 1], east, north, position.metres_per_degree)
-    if position.frame != "wgs84_deg":
-        north, east = origin[:, 0] + north, origin[:, 1] + east
-    return north, normalise_longitude(east)
+        return 1.0, 1.0
+    if position.metres_per_degree is not None:
+        return position.metres_per_degree
+    north_m, east_m = metres_per_degree(latitude_deg if abs(latitude_deg) <= _POLE_DEG else 0.0)  # Else a fault anyway.
+    return float(north_m), float(east_m)
 
 
-def _moved(
-    origin: NDArray[np.float64], east: NDArray[np.float64], north: NDArray[np.float64]
-) -> tuple[NDArray[np.float64], NDArray[np.float64]]:
-    finite = np.isfinite(east) & np.isfinite(north)
-    latitude, longitude = enu_to_wgs84(
-        origin[:, 0], origin[:, 1], np.where(finite, east, 0.0), np.where(finite, north, 0.0)
-    )
-    return np.where(finite, latitude, np.nan), np.where(finite, longitude, np.nan)
+def _raw_covariance(uncertainty: Uncertainty, raw: Sequence[float]) -> tuple[float, float, float]:
+    """Variance of the first axis, covariance, variance of the second, in the contract's order and units.
 
-
-def _covariances(contract: ModelContract, outputs: Outputs, latitude: NDArray[np.float64]) -> NDArray[np.float64]:
-    raw = np.asarray(outputs[contract.uncertainty.output], dtype=np.float64).reshape(len(latitude), -1)
-    check_components(contract, raw.shape[1])
-    elements = _raw_covariance(contract, raw)
-    scale = [factor * contract.uncertainty.scale for factor in contract.position.scale]
-    first, second = (s * m for s, m in zip(scale, _metres(contract, latitude), strict=True))
-    covariance = np.empty((len(latitude), 2, 2))
-    i, j = (_COVARIANCE_AXIS[axis] for axis in contract.position.axes)
-    covariance[:, i, i] = elements[0] * (first * first)
-    covariance[:, j, j] = elements[2] * (second * second)
-    # Adding 0 turns -0.0, which JSON would show, into 0.0.
-    covariance[:, 0, 1] = covariance[:, 1, 0] = elements[1] * (first * second) + 0.0
-    return covariance
-
-
-def _metres(contract: ModelContract, latitude: NDArray[np.float64]) -> list[NDArray[np.float64] | float]:
-    """Metres per unit of the scaled position, for each axis in the contract's order: (B,), or the same for all."""
-    if contract.position.frame == "enu_m":
-        return [1.0, 1.0]
-    if contract.position.metres_per_degree is not None:
-        north_m, east_m = contract.position.metres_per_degree
-        per_axis: dict[int, NDArray[np.float64] | float] = {1: north_m, 0: east_m}
-    else:
-        usable = np.where(np.abs(latitude) <= 90.0, latitude, 0.0)  # noqa: PLR2004 - beyond it the fix is at fault
-        per_axis = dict(zip((1, 0), metres_per_degree(usable), strict=True))
-    return [per_axis[_COVARIANCE_AXIS[axis]] for axis in contract.position.axes]
-
-
-def _raw_covariance(
-    contract: ModelContract, raw: NDArray[np.float64]
-) -> tuple[NDArray[np.float64], NDArray[np.float64] | float, NDArray[np.float64]]:
-    """Variance of the first axis, covariance, variance of the second, each (B,), in the contract's order and units."""
-    columns = raw.T
-    match contract.uncertainty.kind:
+    Squares are products, because `**` raises an exception on overflow.
+    """
+    first, last = raw[0], raw[-1]
+    match uncertainty.kind:
         case "cholesky":
-            return columns[0] ** 2, columns[0] * columns[1], columns[1] ** 2 + columns[2] ** 2
+            return first * first, first * raw[1], raw[1] * raw[1] + last * last
         case "sigma_rho":
-            return columns[0] ** 2, columns[0] * columns[1] * columns[2], columns[1] ** 2
+            return first * first, first * raw[1] * last, raw[1] * raw[1]
         case "sigma":
-            variance = columns**2
+            first, last = first * first, last * last
         case "log_variance":
-            variance = np.exp(columns)
+            first, last = (math.inf if value > _MAX_EXPONENT else math.exp(value) for value in (first, last))
         case "variance":
-            variance = columns
-    if contract.uncertainty.of == "total":
-        variance = variance / 2.0
-    return variance[0], 0.0, variance[-1]
+            pass
+    return (first / 2, 0.0, last / 2) if uncertainty.of == "total" else (first, 0.0, last)
 
 
 def expected_components(contract: ModelContract) -> tuple[int, ...]:
@@ -180,34 +170,16 @@ def check_components(contract: ModelContract, found: int) -> None:
         )
 
 
-def _faults(
-    raw: NDArray[np.float64],
-    latitude: NDArray[np.float64],
-    longitude: NDArray[np.float64],
-    covariance: NDArray[np.float64],
-    confidence: NDArray[np.float64] | None,
-) -> tuple[str | None, ...]:
-    finite = np.isfinite(latitude) & np.isfinite(longitude)
-    on_earth = finite & (np.abs(latitude) <= 90.0)  # noqa: PLR2004 - the poles
-    definite = is_positive_definite(covariance)
-    with np.errstate(all="ignore"):
-        meaningful = covariance[:, 0, 0] + covariance[:, 1, 1] <= FARTHEST_M**2
-    sure = np.ones(len(latitude), dtype=bool) if confidence is None else (confidence >= 0) & (confidence <= 1)
-    if (on_earth & definite & meaningful & sure).all():
-        return (None,) * len(latitude)
-    return tuple(
-        NOT_FINITE
-        if not np.isfinite(raw[i]).all()
-        else "the model's position is farther from its origin than any place on Earth"
-        if not finite[i]
-        else f"the model's position is not a place on Earth (latitude {latitude[i]:g})"
-        if not on_earth[i]
-        else "the model's covariance is not positive definite"
-        if not definite[i]
-        else f"the model's uncertainty is larger than the Earth ({FARTHEST_M:g} m)"
-        if not meaningful[i]
-        else "the model's confidence is not within 0..1"
-        if not sure[i]
-        else None
-        for i in range(len(latitude))
-    )
+def _fault(raw: Sequence[float], fix: Fix) -> str | None:
+    """Why a fix is not valid, or None."""
+    latitude, longitude, covariance, confidence = fix
+    if not (math.isfinite(latitude) and math.isfinite(longitude)):
+        far = all(map(math.isfinite, raw))
+        return "the model's position is farther from its origin than any place on Earth" if far else NOT_FINITE
+    if abs(latitude) > _POLE_DEG:
+        return f"the model's position is not a place on Earth (latitude {latitude:g})"
+    if not is_positive_definite(covariance):
+        return "the model's covariance is not positive definite"
+    if covariance[0][0] + covariance[1][1] > FARTHEST_M * FARTHEST_M:
+        return f"the model's uncertainty is larger than the Earth ({FARTHEST_M:g} m)"
+    return None if confidence is None or 0 <= confidence <= 1 else "the model's confidence is not within 0..1"

@@ -32,7 +32,7 @@ def test_dcf77_is_located_by_three_receivers(tmp_path: Path, name: str, limit_m:
     recording = read_sigmf(json.dumps(capture.metadata()), capture.body())
     model.admission.check(recording)
     item = model.seat(recording)
-    fix = model.read(model.run(model.features(item)), [item.seats.origin]).fix(0)
+    fix = model.read(model.run(model.features(item)), [item.seats.origin]).items[0]
     offset = np.array(wgs84_to_enu(fix.latitude_deg, fix.longitude_deg, *TRANSMITTER)).reshape(2)
     assert np.hypot(*offset) < limit_m
     assert offset @ np.linalg.solve(fix.covariance_m2, offset) < chi_square_scale(0.9) ** 2

@@ -260,7 +260,7 @@ def test_fresh_scenes_are_located_to_some_tens_of_metres(model: tuple[Network, M
         item = loaded.seat(read_sigmf(json.dumps(scene.metadata), scene.body))
         fixes = loaded.read(loaded.run(loaded.features(item)), [item.seats.origin])
         assert fixes.faults == (None,)
-        fix = fixes.fix(0)
+        fix = fixes.items[0]
         errors.append(geodesic_distance_m(fix.latitude_deg, fix.longitude_deg, scene.latitude_deg, scene.longitude_deg))
         covered.append(errors[-1] < 3 * np.sqrt(np.trace(fix.covariance_m2)))
     assert np.median(errors) < (60 if network is TORINO else 150)

@@ -25,7 +25,7 @@ def collection(latitude, longitude, ellipses, identity=IDENTITY):
 
 def plain(collections):
     """As a reader of the JSON gets them."""
-    return [orjson.loads(collection) for collection in collections]
+    return [orjson.loads(orjson.dumps(collection, option=orjson.OPT_SERIALIZE_NUMPY)) for collection in collections]
 
 
 def polygon_coverage(confidence):
@@ -64,7 +64,7 @@ def test_drawn_polygon_holds_the_share_it_claims(site):
     rng = np.random.default_rng(len(site))
     east, north = np.linalg.cholesky(covariance) @ rng.standard_normal((2, DRAWS))
     drawn_latitude, drawn_longitude = enu_to_wgs84(latitude, longitude, east, north)
-    [ellipses] = error_ellipses(principal_axes(covariance[None]), [[0.3935, 0.68, 0.95]])
+    ellipses = error_ellipses(principal_axes(covariance.tolist()), [0.3935, 0.68, 0.95])
     features = collection(latitude, longitude, ellipses)["features"]
     for feature in features[:-1]:
         inside = shapely.contains_xy(shapely.geometry.shape(feature["geometry"]), drawn_longitude, drawn_latitude)

@@ -8,6 +8,7 @@ from hypothesis import strategies as st
 from worker.geo.wgs84 import (
     NEAR_LATITUDE_DEG,
     NEAR_M,
+    destination,
     enu_to_wgs84,
     enu_to_wgs84_near,
     geodesic_distance_m,
@@ -122,6 +123,13 @@ def test_degree_lengths_agree_with_geodesics(latitude, longitude):
 
 def test_plane_uses_its_own_degree_lengths():
     """Metres are converted with the plane's own metres per degree, and longitudes wrap at ±180°."""
-    latitude, longitude = plane_to_wgs84([45.0, 0.0], [7.0, 179.9], [78_000.0, 15_600.0], [-55_500, 0], (111e3, 78e3))
-    assert latitude.tolist() == [44.5, 0.0]
-    assert longitude.tolist() == pytest.approx([8.0, -179.9])
+    assert plane_to_wgs84(45.0, 7.0, 78_000.0, -55_500.0, (111e3, 78e3)) == (44.5, 8.0)
+    assert plane_to_wgs84(0.0, 179.9, 15_600.0, 0.0, (111e3, 78e3)) == pytest.approx((0.0, -179.9))
+
+
+@given(st.floats(-90, 90), st.floats(-180, 180), st.floats(-1e7, 1e7), st.floats(-1e7, 1e7))
+def test_a_single_point_is_moved_like_an_array(latitude, longitude, east, north):
+    """Both forms end within a micrometre of each other, with the longitude in [-180, 180)."""
+    single = destination(latitude, longitude, east, north)
+    assert geodesic_distance_m(*single, *enu_to_wgs84(latitude, longitude, east, north)) < 1e-6
+    assert -180 <= single[1] < 180

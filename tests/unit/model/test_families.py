@@ -328,8 +328,7 @@ def test_a_cholesky_factor_in_scaled_units():
     outputs = {"offset": [0.0, 0.0], "factor": [2.0, 1.0, 3.0], "confidence": [0.5]}
     fix = read(family("slot_net"), outputs, (45.0, 8.0))
     np.testing.assert_allclose(fix.covariance_m2[0], 1250.0**2 * np.array([[4.0, 2.0], [2.0, 10.0]]))
-    assert fix.confidence is not None
-    assert fix.confidence[0] == 0.5
+    assert fix.items[0].confidence == 0.5
 
 
 def test_absent_slots_hold_the_fill():

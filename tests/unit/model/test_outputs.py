@@ -16,6 +16,7 @@ METRES = {
     "origin": {"latitude": 45, "longitude": 7},
     "axes": ["east", "north"],
 }
+DEGREES = {"output": "p", "frame": "wgs84_deg", "axes": ["latitude", "longitude"], "scale": [1, 1e300]}
 ORIGIN = (45.0, 7.0)
 
 
@@ -235,10 +236,22 @@ def test_an_uncertainty_far_larger_than_the_earth_is_a_fault():
 def test_confidence_is_handed_on():
     """The confidence is read per item if the contract names an output for it."""
     sure = read(METRES, {"kind": "sigma"}, [[0, 0]] * 2, [[1, 1]] * 2, confidence=[[0.0], [1.0]])
-    assert sure.confidence is not None
-    assert sure.confidence.tolist() == [0.0, 1.0]
+    assert [fix.confidence for fix in sure.items] == [0.0, 1.0]
     assert sure.faults == (None, None)
-    assert read(METRES, {"kind": "sigma"}, [[0, 0]], [[1, 1]]).confidence is None
+    assert read(METRES, {"kind": "sigma"}, [[0, 0]], [[1, 1]]).items[0].confidence is None
+
+
+@given(
+    st.sampled_from(
+        [METRES, METRES | {"scale": [1e300, -1e-300]}, METRES | {"metres_per_degree": [1e-300, 1]}, DEGREES]
+    ),
+    st.sampled_from(["sigma", "variance", "log_variance", "cholesky", "sigma_rho"]),
+    st.lists(st.floats(width=32), min_size=5, max_size=5),
+)
+def test_no_output_raises_an_exception(position, kind, numbers):
+    """Python's floats raise where numpy's warn. Any numbers give a fault, or a finite fix."""
+    fixes = read(position, {"kind": kind}, [numbers[:2]], [numbers[2 : 5 if kind in {"cholesky", "sigma_rho"} else 4]])
+    assert fixes.faults[0] or np.isfinite([*fixes.items[0][:2], *fixes.covariance_m2.ravel()]).all()
 
 
 sigmas = st.floats(0.1, 1e5)

@@ -145,7 +145,7 @@ def _read_fix(model: Model, outputs: Outputs, item: Item) -> Fix:
     fixes = model.read(outputs, [item.seats.origin])
     if fixes.faults[0] is not None:
         raise InferenceFailed(fixes.faults[0])
-    return fixes.fix(0)
+    return fixes.items[0]
 
 
 def _describe_recording(recording: Recording) -> str:
@@ -173,7 +173,7 @@ def _describe_outputs(outputs: Outputs) -> str:
 
 
 def _describe_fix(fix: Fix) -> str:
-    sigma = [value**0.5 for value in fix.covariance_m2.diagonal().tolist()]
+    sigma = [fix.covariance_m2[axis][axis] ** 0.5 for axis in (0, 1)]
     return f"{fix.latitude_deg:.5f}, {fix.longitude_deg:.5f}; 1 sigma {sigma[0]:.0f} m east, {sigma[1]:.0f} m north"
 
 

@@ -1,6 +1,7 @@
 """Checks of a model's answers to synthetic recordings: valid, plausible, and the same in any batch."""
 
 from dataclasses import dataclass
+from itertools import compress
 from typing import Final
 
 import numpy as np
@@ -12,7 +13,7 @@ from worker.commands.model.trials import KINDS, trials
 from worker.geo.ellipse import principal_axes
 from worker.geo.wgs84 import geodesic_distance_m
 from worker.model.model import Model
-from worker.model.outputs import NOT_FINITE, Fixes
+from worker.model.outputs import NOT_FINITE, Fix, Fixes
 
 ANSWERS: Final = "answers"
 BATCH: Final = "batch"
@@ -136,8 +137,8 @@ def _check_plausible(model: Model, batch: Batch, fixes: Fixes, report: Report) -
 
 
 def _check_uncertainty(fixes: Fixes, report: Report) -> None:
-    sigma = principal_axes(fixes.covariance_m2[_valid(fixes)])
-    low, high = float(sigma.sigma_minor_m.min()), float(sigma.sigma_major_m.max())
+    sigmas = [principal_axes(fix.covariance_m2) for fix in compress(fixes.items, _valid(fixes))]
+    low, high = min(axes.sigma_minor_m for axes in sigmas), max(axes.sigma_major_m for axes in sigmas)
     found = f"1 sigma is {metres(low)} to {metres(high)}"
     if low >= _NARROWEST_M and high <= _WIDEST_M:
         report.ok(UNCERTAINTY, found, least_m=low, greatest_m=high)
@@ -163,7 +164,7 @@ def _check_batch(model: Model, batch: Batch, together: Fixes, report: Report) ->
         if (alone.faults[0] is None) != (together.faults[row] is None):
             found.fix_or_none.append(label)
         elif alone.faults[0] is None:
-            found.shift_m[row], found.widening[row] = _difference(together, row, alone)
+            found.shift_m[row], found.widening[row] = _difference(together.items[row], alone.items[0])
     _judge_batch(batch, together, found, report)
 
 
@@ -190,8 +191,8 @@ class _Differences:
 
 def _judge_batch(batch: Batch, fixes: Fixes, differences: _Differences, report: Report) -> None:
     shift, widening = differences.shift_m, differences.widening
-    with np.errstate(all="ignore"):
-        narrowest = np.where(_valid(fixes), principal_axes(fixes.covariance_m2).sigma_minor_m, 0.0)
+    judged = zip(fixes.items, fixes.faults, strict=True)
+    narrowest = np.array([0.0 if fault else principal_axes(fix.covariance_m2).sigma_minor_m for fix, fault in judged])
     excess = np.maximum(shift / np.maximum(_SHIFT_M, _SHIFT_OF_SIGMA * narrowest), widening / _WIDENING)
     worst = int(np.argmax(excess))
     found = (
@@ -214,14 +215,13 @@ def _judge_batch(batch: Batch, fixes: Fixes, differences: _Differences, report: 
         report.ok(BATCH, found, **figures)
 
 
-def _difference(together: Fixes, row: int, alone: Fixes) -> tuple[float, float]:
+def _difference(together: Fix, alone: Fix) -> tuple[float, float]:
     """Distance between two fixes in metres, and the larger relative change of their sigmas."""
     distance = geodesic_distance_m(
-        together.latitude_deg[row], together.longitude_deg[row], alone.latitude_deg[0], alone.longitude_deg[0]
+        together.latitude_deg, together.longitude_deg, alone.latitude_deg, alone.longitude_deg
     )
-    sigmas = principal_axes(np.stack([together.covariance_m2[row], alone.covariance_m2[0]]))
-    changes = [abs(axis[1] - axis[0]) / axis[0] for axis in (sigmas.sigma_major_m, sigmas.sigma_minor_m)]
-    return float(distance), float(max(changes))
+    before, after = (np.array(principal_axes(fix.covariance_m2)[:2]) for fix in (together, alone))
+    return float(distance), float(np.max(np.abs(after - before) / before))
 
 
 def _valid(fixes: Fixes) -> NDArray[np.bool_]:

@@ -137,7 +137,7 @@ class Locator:
         started = time.perf_counter()
         try:
             with tracing.stage("inference"):
-                await self._session.run(run.compute, small=run.quick)
+                await self._session.run(run.compute, small=run.quick, aside=run.aside)
         except RuntimeError as error:
             await self._split(run, error)
             return

@@ -6,7 +6,7 @@ read jobs while stored outcomes are looked up → cache → features → cache �
 
 import asyncio
 import time
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
 from typing import Final
 
@@ -123,12 +123,12 @@ class Pipeline:
         await self._locator.locate(_samples(jobs), leave_features)
         if rollout.canary is None:
             with tracing.stage("geometry"):
-                await self._finish(jobs)
+                await self._in_geometry(self._decode_and_encode, jobs)
         else:
-            await self._geometry.run(partial(decode_rows, jobs))
+            await self._in_geometry(decode_rows, jobs)
             await self._rescue(jobs, rollout.canary, rollout)
             with tracing.stage("geometry"):
-                await self._geometry.run(partial(self._settler.encode, jobs))
+                await self._in_geometry(self._settler.encode, jobs)
         self._trial.judge_production(jobs, rollout)
         steps = [self._settler.settle(jobs)]
         if cached := _cached(jobs):
@@ -136,10 +136,10 @@ class Pipeline:
         await all_of(steps)
         self._trial.compare(jobs, rollout)
 
-    async def _finish(self, jobs: Sequence[Job]) -> None:
-        """Compute positions, ellipses and JSON; for few samples on the event loop, see `worker.batch.stage`."""
+    async def _in_geometry(self, step: Callable[[Sequence[Job]], None], jobs: Sequence[Job]) -> None:
+        """Compute positions, ellipses or JSON; for few samples on the event loop, see `worker.batch.stage`."""
         small = len(_samples(jobs)) <= SMALL_SAMPLES
-        await self._geometry.run(partial(self._decode_and_encode, jobs), small=small)
+        await self._geometry.run(partial(step, jobs), small=small, aside=not small)
 
     def _decode_and_encode(self, jobs: Sequence[Job]) -> None:
         decode_rows(jobs)
@@ -156,7 +156,7 @@ class Pipeline:
             again = [job for job in failures if job.error is None]
             await self._locator.recall(_cached(again))
             await self._locator.locate(_samples(again), lambda: None)
-            await self._geometry.run(partial(decode_rows, again))
+            await self._in_geometry(decode_rows, again)
         located = [job for job in failures if job.error is None and not job.model_failures]
         self._trial.judge_canary(canary, samples, sum(failures[job] for job in located))
 

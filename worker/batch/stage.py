@@ -39,7 +39,10 @@ def pieces(sizes: Sequence[int], limit: int) -> Iterator[tuple[range, bool]]:
 
 
 class Stage:
-    """A single thread that runs one piece of work at a time, in order. Small pieces wait for at most one large one.
+    """A single thread that runs one piece of work at a time, in order.
+
+    Pieces wait in the thread's own queue, so the next one starts even while the event loop is busy. Only pieces of
+    large jobs (`aside`) are handed over one by one, so that other work waits for at most one of them.
 
     Args:
         name: name of the thread.
@@ -48,7 +51,7 @@ class Stage:
     def __init__(self, name: str) -> None:
         self._executor = ThreadPoolExecutor(1, thread_name_prefix=name)
         self._busy = 0
-        self._large = asyncio.Lock()
+        self._aside = asyncio.Lock()
 
     async def run_each(
         self, work: Callable[[range], None], sizes: Sequence[int], limit: int, *, aside: bool = False
@@ -59,24 +62,25 @@ class Stage:
             work: processes a range of elements.
             sizes: size of each element.
             limit: maximum total size of a small piece.
-            aside: whether this work takes turns with other jobs. It then never runs on the event loop.
+            aside: see `run`.
         """
         for part, small in pieces(sizes, limit):
             if part.start:
                 await asyncio.sleep(0)
-            await self.run(partial(work, part), small=small and not aside)
+            await self.run(partial(work, part), small=small, aside=aside)
 
-    async def run(self, work: Callable[[], ResultT], *, small: bool = False) -> ResultT:
+    async def run(self, work: Callable[[], ResultT], *, small: bool = False, aside: bool = False) -> ResultT:
         """Run in the thread. Small work runs on the event loop, unless the thread is busy.
 
         Args:
             work: function to call.
             small: whether it is short enough for the event loop.
+            aside: whether it takes turns with other jobs. It then never runs on the event loop.
         """
-        if not small:
-            async with self._large:
+        if aside:
+            async with self._aside:
                 return await self._in_thread(work)
-        return await self._in_thread(work) if self._busy else work()
+        return work() if small and not self._busy else await self._in_thread(work)
 
     async def _in_thread(self, work: Callable[[], ResultT]) -> ResultT:
         self._busy += 1

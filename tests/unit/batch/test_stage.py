@@ -3,6 +3,8 @@
 import asyncio
 import threading
 
+import pytest
+
 from worker.batch.stage import Stage, pieces
 
 
@@ -24,14 +26,28 @@ async def test_a_small_piece_is_done_at_once():
     stage.close()
 
 
-async def test_a_small_piece_waits_for_one_large_one_at_most():
-    """It overtakes waiting large work, but not the one in progress."""
+async def test_the_next_piece_starts_without_the_event_loop():
+    """While the loop computes the features of one batch, the session goes on to the run of the next."""
+    stage, release, second = Stage("session"), threading.Event(), threading.Event()
+    runs = asyncio.gather(stage.run(lambda: release.wait(10)), stage.run(second.set))
+    await asyncio.sleep(0)
+    release.set()
+    started = second.wait(10)  # Blocks the loop.
+    await runs
+    stage.close()
+    assert started
+
+
+@pytest.mark.parametrize("is_small", [True, False])
+async def test_other_work_waits_for_one_piece_aside_at_most(is_small):
+    """It overtakes the waiting pieces of large jobs, but not the one in progress."""
     stage, release, order = Stage("features"), threading.Event(), []
     larges = [
-        asyncio.ensure_future(stage.run(lambda n=n: (release.wait(10), order.append(f"large {n}")))) for n in range(3)
+        asyncio.ensure_future(stage.run(lambda n=n: (release.wait(10), order.append(f"large {n}")), aside=True))
+        for n in range(3)
     ]
     await asyncio.sleep(0)
-    small = asyncio.ensure_future(stage.run(lambda: order.append("small"), small=True))
+    small = asyncio.ensure_future(stage.run(lambda: order.append("small"), small=is_small))
     await asyncio.sleep(0)
     release.set()
     await asyncio.gather(*larges, small)

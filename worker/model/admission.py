@@ -10,8 +10,9 @@ from numpy.typing import NDArray
 from schemas.geo import Receiver
 from schemas.problems import ProblemError
 from worker.errors import MalformedMetadata, ReceiverMismatch, SampleRateMismatch, TooFewSamples
+from worker.geo.wgs84 import distance_m
 from worker.jobs.recording import Recording
-from worker.model.area import Area, distance_m
+from worker.model.area import Area
 from worker.model.contract import ModelContract
 from worker.model.contract_inputs import ReceiverIdsInput
 from worker.model.contract_receivers import Slots
@@ -20,8 +21,7 @@ from worker.model.seating import slot_rows
 RATE_TOLERANCE: Final = 1e-3
 SLOT_TOLERANCE_M: Final = 200.0
 AREA_TOLERANCE_M: Final = 500_000.0
-_MAX_APPROVED: Final = 4096
-_MAX_APPROVED_TOGETHER: Final = 256
+_MAX_APPROVED: Final = 256
 """Each combination keeps up to 64 receivers of its own in memory, 1 KB each."""
 
 
@@ -41,8 +41,8 @@ class Admission:
         self._samples_at = lru_cache(maxsize=64)(contract.samples_at)
         self._area = Area(contract.area)
         self._rows = slot_rows(contract)
-        self._approved: set[Receiver] = set()
-        self._approved_together: set[tuple[Receiver, ...]] = set()
+        self._check_named = lru_cache(maxsize=_MAX_APPROVED)(self._check_each)
+        """Remembers valid receivers, because most jobs of a network have the same."""
 
     def check(self, recording: Recording) -> None:
         """Refuse jobs that the model does not accept, based on their metadata.
@@ -93,8 +93,6 @@ class Admission:
             raise MalformedMetadata("the model needs the centre frequency: state core:frequency (or center_frequency)")
 
     def _check_receivers(self, recording: Recording) -> None:
-        if recording.receivers and recording.receivers in self._approved_together:
-            return
         minimum = self._contract.receivers.min_present
         if recording.channels < minimum:
             raise ReceiverMismatch(f"the model needs at least {minimum} receivers, the job has {recording.channels}")
@@ -103,24 +101,16 @@ class Admission:
                 raise ReceiverMismatch("the model needs the receivers: list them in heimdall:receivers")
             if self._contract.level == "dbm":
                 raise ReceiverMismatch("the model works in dBm: state heimdall:receivers with their full_scale_dbm")
-        for index, receiver in enumerate(recording.receivers):
-            if receiver not in self._approved:
-                self._check_receiver(receiver, f"heimdall:receivers[{index}] ({receiver.id})")
-        self._approve(recording.receivers)
+        self._check_named(recording.receivers)
 
-    def _approve(self, receivers: tuple[Receiver, ...]) -> None:
-        """Cache valid receivers, because the same ones come with every job and geodesics are slow."""
-        if len(self._approved) >= _MAX_APPROVED:
-            self._approved.clear()
-        if len(self._approved_together) >= _MAX_APPROVED_TOGETHER:
-            self._approved_together.clear()
-        self._approved.update(receivers)
-        self._approved_together.add(receivers)
+    def _check_each(self, receivers: tuple[Receiver, ...]) -> None:
+        for index, receiver in enumerate(receivers):
+            self._check_receiver(receiver, f"heimdall:receivers[{index}] ({receiver.id})")
 
     def _check_receiver(self, receiver: Receiver, where: str) -> None:
         place = receiver.geolocation
-        far = self._area.metres_to(place.latitude, place.longitude)
-        if far > AREA_TOLERANCE_M:
+        if not self._area.within(place.latitude, place.longitude, AREA_TOLERANCE_M):
+            far = self._area.metres_to(place.latitude, place.longitude)
             raise ReceiverMismatch(
                 f"{where} is at longitude {place.longitude:g}, latitude {place.latitude:g}, which is "
                 f"{far / 1000:.0f} km from the model's area: in GeoJSON longitude comes first"

@@ -11,7 +11,7 @@ from shapely.geometry import box, shape
 from shapely.geometry.base import BaseGeometry
 
 from schemas.geo import Point
-from worker.geo.wgs84 import geodesic_distance_m
+from worker.geo.wgs84 import distance_m
 
 Stated = tuple[float, float, float, float] | dict[str, Any] | None
 
@@ -28,12 +28,19 @@ class Area:
 
     def __init__(self, stated: Stated) -> None:
         self._shape = _geometry(stated)
+        self._corners: list[list[float]] = shapely.get_coordinates(self._shape)[:1].tolist()
 
     def outside(self, latitude_deg: NDArray[np.float64], longitude_deg: NDArray[np.float64]) -> NDArray[np.bool_]:
         """Whether each position lies outside, (B,)."""
         if self._shape is None:
             return np.zeros(len(latitude_deg), dtype=bool)
         return np.asarray(~shapely.intersects_xy(self._shape, longitude_deg, latitude_deg))
+
+    def within(self, latitude: float, longitude: float, limit_m: float) -> bool:
+        """Whether a position is at most this far from the area."""
+        # The distance to one corner takes a fraction of the time, and usually decides it.
+        near = any(distance_m(latitude, longitude, north, east) <= limit_m for east, north in self._corners)
+        return near or self.metres_to(latitude, longitude) <= limit_m
 
     def metres_to(self, latitude: float, longitude: float) -> float:
         """Distance of a position from the area, metres; 0 inside."""
@@ -49,11 +56,6 @@ def centroid(places: Sequence[Point]) -> tuple[float, float]:
     offsets = [(place.longitude - first + 180.0) % 360.0 - 180.0 for place in places]
     longitude = (first + float(np.mean(offsets)) + 180.0) % 360.0 - 180.0
     return float(np.mean([place.latitude for place in places])), longitude
-
-
-def distance_m(latitude: float, longitude: float, other_latitude: float, other_longitude: float) -> float:
-    """Geodesic distance between two positions, metres."""
-    return float(geodesic_distance_m(latitude, longitude, other_latitude, other_longitude))
 
 
 def _geometry(stated: Stated) -> BaseGeometry | None:

@@ -65,8 +65,8 @@ class JobHeaders(BaseModel):
     @property
     def confidences(self) -> tuple[float, ...]:
         """The requested confidence levels in their order, each once."""
-        requested = [self.confidence] if isinstance(self.confidence, float) else self.confidence
-        return tuple(dict.fromkeys(requested))
+        requested = self.confidence
+        return (requested,) if isinstance(requested, float) else tuple(dict.fromkeys(requested))
 
 
 class JsonJob(BaseModel):

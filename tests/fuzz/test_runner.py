@@ -115,7 +115,7 @@ def test_a_careless_acknowledgement_is_found(machine):
     """Proves that the state machine can fail, by a session that acknowledges unfinished messages."""
     with capture_logs():
         line = machine()
-        line.arrive(["sound", "cut", "sound", "expired"])
+        line.arrive(["cut", "sound", "expired", "sound"])  # Dead letters take longer, so the last ends first.
         line.deliver([], 1)
         line.loop.run_until_complete(line.batcher.drain())
         line.loop.run_until_complete(line._close())

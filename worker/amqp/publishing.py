@@ -198,7 +198,10 @@ def _frames(publication: Publication, message_id: str | None, channel: int, limi
     """
     body = publication.body
     method = _method_frame(publication.exchange, publication.routing_key, publication.mandatory, channel)
-    parts = [method, *frame(HEADER, channel, _fitting_header(publication, message_id, limit))]
+    header = _header(publication, message_id)
+    if len(header) > limit:
+        header = _header(fitted(publication, message_id, limit), message_id)
+    parts = [method, *frame(HEADER, channel, header)]
     for start in range(0, len(body), limit):
         parts += frame(BODY, channel, body[start : start + limit])
     return parts
@@ -209,16 +212,6 @@ def _method_frame(exchange: str, routing_key: str, mandatory: bool, channel: int
     """Basic.Publish: a reserved short, two short strings, and the bits `mandatory` and `immediate`."""
     arguments = (PUBLISH, b"\0\0", _short(exchange), _short(routing_key), bytes((mandatory,)))
     return b"".join(frame(METHOD, channel, b"".join(arguments)))
-
-
-def _fitting_header(publication: Publication, message_id: str | None, limit: int) -> bytes:
-    """Encode the content header, without the optional headers that do not fit into one frame.
-
-    Raises:
-        ValueError: it is too large even without them.
-    """
-    header = _header(publication, message_id)
-    return header if len(header) <= limit else _header(fitted(publication, message_id, limit), message_id)
 
 
 def fitted(publication: Publication, message_id: str | None, limit: int) -> Publication:
@@ -247,21 +240,21 @@ def fitted(publication: Publication, message_id: str | None, limit: int) -> Publ
 def _header(publication: Publication, message_id: str | None) -> bytes:
     """Encode class, weight, body size, property flags, and the properties in the order of their flags."""
     flags = _CONTENT_TYPE | _MODE
-    parts = [_short(publication.content_type)]
+    properties = _short(publication.content_type)
     if publication.content_encoding:
         flags |= _CONTENT_ENCODING
-        parts.append(_short(publication.content_encoding))
+        properties += _short(publication.content_encoding)
     if publication.headers:
         flags |= _HEADERS
-        parts.append(field_table(dict(publication.headers)))
-    parts.append(DELIVERY_MODE[publication.persistent].to_bytes())
+        properties += field_table(dict(publication.headers))
+    properties += DELIVERY_MODE[publication.persistent].to_bytes()
     if publication.correlation_id:
         flags |= _CORRELATION_ID
-        parts.append(_short(publication.correlation_id))
+        properties += _short(publication.correlation_id)
     if message_id:
         flags |= _MESSAGE_ID
-        parts.append(_short(message_id))
-    return _CONTENT.pack(BASIC, 0, len(publication.body), flags) + b"".join(parts)
+        properties += _short(message_id)
+    return _CONTENT.pack(BASIC, 0, len(publication.body), flags) + properties
 
 
 def _short(text: str) -> bytes:

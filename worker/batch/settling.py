@@ -153,7 +153,7 @@ class Settler:
     async def _answer(self, session: AmqpSession, jobs: Sequence[Job]) -> None:
         started = time.perf_counter()
         letters = [dead_letter(job, self._policy.instance) for job in jobs if is_dead(job)]
-        if not all(await session.publish(letters)):
+        if letters and not all(await session.publish(letters)):
             session.lose("the dead-letter queue is missing or refuses messages")
             raise Unavailable(
                 "the dead-letter queue is missing or refuses messages, so the failed job is not acknowledged"

@@ -11,7 +11,7 @@ A dataset of C channels and N samples is laid out sample by sample (SigMF specif
 | cu8/16/32     | offset binary         | (code - c) / c, c = (2^bits-1)/2  |
 """
 
-from functools import lru_cache
+from functools import cache, lru_cache
 from typing import Any, Final, cast
 
 import numpy as np
@@ -81,7 +81,7 @@ def full_scale_fraction(iq: npt.NDArray[np.complex64], datatype: Datatype) -> fl
     """
     if iq.size == 0:
         return 0.0
-    at_limit = np.abs(iq.view(np.float32)) >= _full_scale(datatype)
+    at_limit = np.abs(iq.view(np.float32)) >= _full_scale(datatype.kind, datatype.component_bytes)
     return float(np.mean(at_limit[..., 0::2] | at_limit[..., 1::2]))
 
 
@@ -93,9 +93,12 @@ def _gains(full_scales_dbm: tuple[float, ...]) -> npt.NDArray[np.float32]:
 
 def _below_full_scale(components: npt.NDArray[np.float32], datatype: Datatype) -> bool:
     """Whether all components are finite and none is clipped, as in most recordings. NaN fails both comparisons."""
-    limit, flat = _full_scale(datatype), components.ravel()
+    limit = _full_scale(datatype.kind, datatype.component_bytes)
     # For short recordings, `argmax` takes a fraction of the time of `max`.
-    return not flat.size or bool(flat[flat.argmax()] < limit and flat[flat.argmin()] > -limit)
+    return (
+        not components.size
+        or -limit < components.item(components.argmin()) <= components.item(components.argmax()) < limit
+    )
 
 
 def _deinterleave(body: bytes | memoryview, datatype: Datatype, channels: int) -> npt.NDArray[np.generic]:
@@ -144,9 +147,8 @@ def _require_finite(iq: npt.NDArray[np.complex64]) -> None:
         )
 
 
-def _full_scale(datatype: Datatype) -> np.float32:
+@cache
+def _full_scale(kind: str, component_bytes: int) -> float:
     """Decoded magnitude of the greatest code."""
-    if datatype.kind == "i":
-        steps = 2 ** (8 * datatype.component_bytes - 1)
-        return np.float32((steps - 1) / steps)
-    return np.float32(1.0)
+    steps = 2 ** (8 * component_bytes - 1)
+    return float(np.float32((steps - 1) / steps)) if kind == "i" else 1.0

@@ -1,6 +1,11 @@
 """The digest that identifies a job's input: publisher, content type, metadata and body. Pure."""
 
+import struct
+from typing import Final
+
 from blake3 import blake3
+
+_LENGTH: Final = struct.Struct(">Q")
 
 
 def input_digest(publisher: str | None, content_type: str | None, sigmf: str | bytes | None, body_digest: bytes) -> str:
@@ -13,7 +18,7 @@ def input_digest(publisher: str | None, content_type: str | None, sigmf: str | b
         body_digest: BLAKE3 of the body, 32 bytes.
     """
     metadata = sigmf.encode() if isinstance(sigmf, str) else sigmf or b""
-    parts = ((publisher or "").encode(), (content_type or "").encode(), metadata, body_digest)
+    user, kind = (publisher or "").encode(), (content_type or "").encode()
     # The lengths keep different inputs from concatenating to the same bytes.
-    described = b"".join([len(part).to_bytes(8, "big") + part for part in parts])
+    described = b"".join([_LENGTH.pack(len(part)) + part for part in (user, kind, metadata, body_digest)])
     return f"blake3:{blake3(described).hexdigest()}"

@@ -37,7 +37,7 @@ _STEPS: Final = {
     "decode": "decode the recording",
     "features": "compute features",
     "inference": "run the model",
-    "geometry": "ellipses, GeoJSON and JSON",
+    "geometry": "ellipses and GeoJSON",
 }
 
 

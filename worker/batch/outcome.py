@@ -3,7 +3,7 @@
 import time
 from collections.abc import Iterator
 from dataclasses import dataclass
-from typing import Final
+from typing import Any, Final
 
 import orjson
 
@@ -64,17 +64,17 @@ def event_bodies(outcome: Outcome) -> Iterator[tuple[str, bytes]]:
     timestamp = format_datetime_ns(time.time_ns())
     if not outcome.batch:
         key = events.FAILED if outcome.error else events.COMPLETE
-        yield key, _event(key, timestamp, outcome.body)
+        yield key, _event(key, timestamp, orjson.Fragment(outcome.body))
         return
     document = orjson.loads(outcome.body)
     shared = {name: document.get(name) for name in _JOB_FIELDS}
     for prediction in document["predictions"]:
         if "code" in prediction:
             origin = {name: shared[name] for name in ("session_id", "publisher")}
-            yield events.FAILED, _event(events.FAILED, timestamp, orjson.dumps(prediction | origin))
+            yield events.FAILED, _event(events.FAILED, timestamp, prediction | origin)
         else:
-            yield events.COMPLETE, _event(events.COMPLETE, timestamp, orjson.dumps(shared | prediction))
+            yield events.COMPLETE, _event(events.COMPLETE, timestamp, shared | prediction)
 
 
-def _event(key: str, timestamp: str, data: bytes) -> bytes:
-    return b'{"event":"%b","timestamp":"%b","data":%b}' % (key.encode(), timestamp.encode(), data)
+def _event(key: str, timestamp: str, data: Any) -> bytes:
+    return orjson.dumps({"event": key, "timestamp": timestamp, "data": data})

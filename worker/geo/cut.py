@@ -9,9 +9,9 @@ import numpy as np
 from numpy.typing import NDArray
 
 from worker.geo.ring import round_degrees
+from worker.geo.wgs84 import POLE_DEG
 
 _HALF_TURN_DEG = 180.0
-_POLE_DEG = 90.0
 # Distance of a stretched ring from ±180° and from its middle latitude.
 _STRETCHED_DEG = 45.0
 
@@ -32,7 +32,7 @@ def cut_at_antimeridian(ring: NDArray[np.float64], winding: int, decimals: int) 
         A GeoJSON Polygon or MultiPolygon, exterior rings counter-clockwise.
     """
     longitude_factor, latitude_factor, middle_deg = _stretch(ring, winding)
-    stretched_middle_deg = _POLE_DEG * winding
+    stretched_middle_deg = POLE_DEG * winding
     longitude = _scale_from_antimeridian(ring[:, 0], longitude_factor)
     latitude = stretched_middle_deg + (ring[:, 1] - middle_deg) * latitude_factor
     pieces = []
@@ -58,7 +58,7 @@ def bounding_box(ring: NDArray[np.float64], winding: int) -> list[float]:
     """
     south, north = float(ring[:, 1].min()), float(ring[:, 1].max())
     if winding:
-        pole = _POLE_DEG * winding
+        pole = POLE_DEG * winding
         return [-_HALF_TURN_DEG, min(south, pole), _HALF_TURN_DEG, max(north, pole)]
     unwrapped = np.unwrap(ring[:, 0], period=2 * _HALF_TURN_DEG)
     west, east = float(ring[unwrapped.argmin(), 0]), float(ring[unwrapped.argmax(), 0])
@@ -96,7 +96,7 @@ def _stretch(ring: NDArray[np.float64], winding: int) -> tuple[float, float, flo
     """Factors for longitude and latitude, and the latitude that stays fixed. No factor stretches beyond half a turn."""
     reach_deg = float((_HALF_TURN_DEG - np.abs(ring[:, 0])).max())
     longitude_factor = 1.0 if winding else max(1.0, _STRETCHED_DEG / reach_deg)
-    middle_deg = _POLE_DEG * winding if winding else float(ring[:, 1].mean())
+    middle_deg = POLE_DEG * winding if winding else float(ring[:, 1].mean())
     return longitude_factor, _STRETCHED_DEG / float(np.abs(ring[:, 1] - middle_deg).max()), middle_deg
 
 

@@ -11,9 +11,8 @@ from worker.geo.cut import enclosing_box
 from worker.geo.ellipse import ErrorEllipse
 from worker.geo.outlines import Outline, outlines
 from worker.geo.ring import Ring, coordinate_decimals
-from worker.geo.wgs84 import wrap_longitude
+from worker.geo.wgs84 import POLE_DEG, wrap_longitude
 
-_POLE_DEG: Final = 90.0
 # simplestyle-spec 1.1, which viewers such as geojson.io support. Fills of nested ellipses add up, so they are faint.
 _ELLIPSE_STYLE: Final = {
     "stroke": "#1f78b4",
@@ -80,7 +79,7 @@ def _largest_first(ellipses: Sequence[ErrorEllipse]) -> list[ErrorEllipse]:
 
 def _rings(latitude_deg: float, longitude_deg: float, ellipses: Sequence[ErrorEllipse], every: int) -> list[Ring]:
     """The rings of one fix, whose smallest ellipse comes last."""
-    if not (abs(latitude_deg) <= _POLE_DEG and math.isfinite(longitude_deg) and ellipses):
+    if not (abs(latitude_deg) <= POLE_DEG and math.isfinite(longitude_deg) and ellipses):
         raise ValueError("each fix needs a finite position with a latitude in [-90, 90] and at least one ellipse")
     decimals = coordinate_decimals(ellipses[-1].semi_minor_m)
     return [Ring(latitude_deg, longitude_deg, a, b, azimuth, decimals, every) for a, b, azimuth, _ in ellipses]

@@ -13,7 +13,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from worker.geo.ellipse import Covariance, is_positive_definite
-from worker.geo.wgs84 import destination, metres_per_degree, plane_to_wgs84, wrap_longitude
+from worker.geo.wgs84 import POLE_DEG, destination, metres_per_degree, plane_to_wgs84, wrap_longitude
 from worker.model.contract import ModelContract, Position, Uncertainty
 
 Outputs = Mapping[str, NDArray[np.generic]]
@@ -24,7 +24,6 @@ largest possible distance between two places, and so of a fix from its origin.""
 NOT_FINITE: Final = "the model's position is not finite"
 _OUTPUT_COMPONENTS: Final = {"cholesky": (3,), "sigma_rho": (3,)}
 _EASTWARDS: Final = ("longitude", "east")
-_POLE_DEG: Final = 90.0
 _MAX_EXPONENT: Final = math.log(sys.float_info.max)
 
 
@@ -127,7 +126,7 @@ def _metres(position: Position, latitude_deg: float) -> tuple[float, float]:
         return 1.0, 1.0
     if position.metres_per_degree is not None:
         return position.metres_per_degree
-    north_m, east_m = metres_per_degree(latitude_deg if abs(latitude_deg) <= _POLE_DEG else 0.0)  # Else a fault anyway.
+    north_m, east_m = metres_per_degree(latitude_deg if abs(latitude_deg) <= POLE_DEG else 0.0)  # Else a fault anyway.
     return float(north_m), float(east_m)
 
 
@@ -176,7 +175,7 @@ def _fault(raw: Sequence[float], fix: Fix) -> str | None:
     if not (math.isfinite(latitude) and math.isfinite(longitude)):
         far = all(map(math.isfinite, raw))
         return "the model's position is farther from its origin than any place on Earth" if far else NOT_FINITE
-    if abs(latitude) > _POLE_DEG:
+    if abs(latitude) > POLE_DEG:
         return f"the model's position is not a place on Earth (latitude {latitude:g})"
     if not is_positive_definite(covariance):
         return "the model's covariance is not positive definite"

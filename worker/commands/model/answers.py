@@ -11,7 +11,7 @@ from worker.commands.model.batches import Batch, batch_of, metres, run_batch
 from worker.commands.model.findings import Report
 from worker.commands.model.trials import KINDS, trials
 from worker.geo.ellipse import principal_axes
-from worker.geo.wgs84 import geodesic_distance_m
+from worker.geo.wgs84 import distance_m
 from worker.model.model import Model
 from worker.model.outputs import NOT_FINITE, Fix, Fixes
 
@@ -217,11 +217,9 @@ def _judge_batch(batch: Batch, fixes: Fixes, differences: _Differences, report: 
 
 def _difference(together: Fix, alone: Fix) -> tuple[float, float]:
     """Distance between two fixes in metres, and the larger relative change of their sigmas."""
-    distance = geodesic_distance_m(
-        together.latitude_deg, together.longitude_deg, alone.latitude_deg, alone.longitude_deg
-    )
+    distance = distance_m(together.latitude_deg, together.longitude_deg, alone.latitude_deg, alone.longitude_deg)
     before, after = (np.array(principal_axes(fix.covariance_m2)[:2]) for fix in (together, alone))
-    return float(distance), float(np.max(np.abs(after - before) / before))
+    return distance, float(np.max(np.abs(after - before) / before))
 
 
 def _valid(fixes: Fixes) -> NDArray[np.bool_]:

@@ -1,7 +1,14 @@
 """Micro-batches: one run for many jobs, and isolation of bad items."""
 
+import json
+from pathlib import Path
 from uuid import uuid4
 
+import pytest
+
+from bench.models import build
+from bench.recipe import RawJob, Recipe
+from bench.workloads import WORKLOADS
 from tests.support.metrics import value
 from tests.support.models import tone
 from tests.support.station import Station, publisher
@@ -43,3 +50,23 @@ async def test_a_lone_job_does_not_wait_for_a_window(own_station: Station) -> No
     own_station.worker(HEIMDALL_MAX_WAIT_MS="600000")
     async with publisher(own_station.amqp_url) as jobs:
         assert (await jobs.locate(tone(1))).code is None
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(1200)
+async def test_batches_that_wait_for_a_slow_model_share_a_run(own_station: Station, tmp_path: Path) -> None:
+    """Jobs that arrive one by one need fewer runs than micro-batches, and each has the position of its own input."""
+    heavy = WORKLOADS["heavy"]
+    sigmf, bodies = heavy.sigmf(), heavy.make_bodies(FULL)
+    model = build(heavy.plan, tmp_path, RawJob("golden", sigmf, bodies[0]))
+    own_station.registry.register(model)
+    answers = Recipe(model).locate([RawJob("alone", sigmf, body) for body in bodies])
+    expected = [json.loads(answer.result)["position"] for answer in answers]
+    assert expected[1] != pytest.approx(expected[0], abs=1e-5)
+    worker = own_station.patient_worker(HEIMDALL_CACHE_ENABLED="false")
+    async with publisher(own_station.amqp_url) as jobs:
+        for _ in range(20):
+            sent = [await jobs.publish(body, sigmf=json.loads(sigmf)) for body in bodies]
+            for correlation_id, position in zip(sent, expected, strict=True):
+                assert (await jobs.reply(correlation_id)).json["position"] == pytest.approx(position, abs=1e-5)
+    assert value(worker, "heimdall_onnx_runs_total") < value(worker, "heimdall_batch_size_count")

@@ -12,11 +12,12 @@ from typing import Final
 from schemas.job import JSON_CONTENT_TYPE
 from worker.batch.admitting import read_jobs
 from worker.batch.batcher import LeaveFeatures
+from worker.batch.inference import Inference
 from worker.batch.job import Job, Sample
 from worker.batch.room import Room
 from worker.batch.runs import TURN_IQ, ComputeLimits, Run, plan_runs, sound_runs, turns
 from worker.batch.stage import SMALL_BYTES, SMALL_IQ, Stage, all_of
-from worker.errors import InferenceFailed, Unavailable
+from worker.errors import Unavailable
 from worker.rollout.plan import Rollout
 from worker.rollout.versions import ModelVersion
 from worker.store.cache import FrontEntry, OutputCache, Row
@@ -41,12 +42,16 @@ class Locator:
         self._metrics = metrics
         self.limits = limits
         self.max_batch_size = limits.max_batch_size
-        self.progress_at = time.monotonic()
-        """When any batch last completed a step, monotonic seconds."""
+        self._filled_at = time.monotonic()
         self._room = Room(limits.memory_bytes)
         self._large = asyncio.Semaphore(_LARGE_AT_ONCE)  # Fair: large jobs take turns.
         self._features = Stage("features")
-        self._session = Stage("session")
+        self._inference = Inference(metrics)
+
+    @property
+    def progress_at(self) -> float:
+        """When any batch last completed a step, monotonic seconds."""
+        return max(self._filled_at, self._inference.progress_at)
 
     async def read(self, jobs: Sequence[Job], rollout: Rollout[ModelVersion]) -> None:
         """Hash, parse and validate each job. Errors are stored in the job's `error`."""
@@ -121,40 +126,12 @@ class Locator:
             with tracing.stage("features"):
                 run.allocate()
                 await self._features.run_each(run.fill, run.iq_counts(), SMALL_IQ, aside=run.aside)
-            self.progress_at = time.monotonic()
+            self._filled_at = time.monotonic()
             on_filled()
             for sound in sound_runs([run]):
-                await self._infer(await self._recall_rows(sound))
+                await self._inference.infer(await self._recall_rows(sound))
         finally:
             self._room.give(size)
-
-    async def _infer(self, run: Run) -> None:
-        """Run the model once. If the run fails, retry each half, until the sample at fault is isolated."""
-        if not run.samples:
-            return
-        self._metrics.run_size.observe(len(run.samples))
-        self._metrics.runs.labels(run.version.label).inc()
-        started = time.perf_counter()
-        try:
-            with tracing.stage("inference"):
-                await self._session.run(run.compute, small=run.quick, aside=run.aside)
-        except RuntimeError as error:
-            await self._split(run, error)
-            return
-        self.progress_at = time.monotonic()
-        took = time.perf_counter() - started
-        self._metrics.up_onnx.observe(1000 * took)
-        for job in {sample.job for sample in run.samples}:
-            job.timings.inference += took
-
-    async def _split(self, run: Run, error: RuntimeError) -> None:
-        if len(run.samples) == 1:
-            run.samples[0].error = InferenceFailed(str(error))
-            return
-        self._metrics.splits.inc()
-        middle = len(run.samples) // 2
-        await self._infer(run.part(range(middle)))
-        await self._infer(run.part(range(middle, len(run.samples))))
 
     async def _recall_rows(self, run: Run) -> Run:
         """Look up rows by tensor digest. Returns a run of the samples that were not found.
@@ -190,7 +167,7 @@ class Locator:
     def close(self) -> None:
         """Stop the threads."""
         self._features.close()
-        self._session.close()
+        self._inference.close()
 
 
 def _reuse(sample: Sample, entry: FrontEntry, row: Row) -> None:

@@ -2,9 +2,11 @@
 
 import time
 from collections.abc import Iterable, Iterator, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from itertools import groupby
 from typing import Final
+
+import numpy as np
 
 from worker.batch.admitting import unexpected
 from worker.batch.job import Sample
@@ -26,6 +28,9 @@ _TENSOR_COPIES: Final = 2
 """The second copy is in the graph's own axis order."""
 _RUNS_AT_ONCE: Final = 4
 
+Kind = tuple[ModelVersion, tuple[int, ...]]
+"""What the samples of one run have in common: model version and shape of the features."""
+
 
 @dataclass(frozen=True, slots=True)
 class ComputeLimits:
@@ -42,19 +47,21 @@ class ComputeLimits:
     max_overlap: float = 4.0
 
 
-@dataclass(slots=True)
+@dataclass(eq=False, slots=True)
 class Run:
     """Samples that are computed by one ONNX run.
 
     Attributes:
         version: the model version that computes them.
         samples: samples of one feature shape.
+        capacity: maximum number of such samples in one run.
         tensors: input tensors in canonical axis order, one row per sample; empty until allocated.
         aside: whether this is one turn of a large job, which other jobs may overtake.
     """
 
     version: ModelVersion
     samples: list[Sample]
+    capacity: int
     tensors: Tensors = field(default_factory=dict)
     aside: bool = False
 
@@ -72,6 +79,16 @@ class Run:
     def quick(self) -> bool:
         """Whether the model is fast enough to run on the event loop."""
         return not self.aside and self.version.model.session.full_batch_s <= SMALL_RUN_S
+
+    @property
+    def kind(self) -> Kind:
+        """Runs can be combined if this is equal."""
+        return _kind(self.version, self.samples[0])
+
+    @property
+    def computed(self) -> bool:
+        """Whether the samples have their rows."""
+        return self.samples[-1].row is not None
 
     def iq_counts(self) -> list[int]:
         """Complex numbers of each sample."""
@@ -101,7 +118,18 @@ class Run:
     def part(self, rows: Sequence[int]) -> "Run":
         """A run of some of the samples."""
         tensors = {name: tensor[list(rows)] for name, tensor in self.tensors.items()}
-        return Run(self.version, [self.samples[row] for row in rows], tensors, self.aside)
+        return replace(self, samples=[self.samples[row] for row in rows], tensors=tensors)
+
+    def combined(self, others: Sequence["Run"]) -> "Run":
+        """One run of this and others of its kind. Their tensors become views of its own, so memory does not grow."""
+        runs = [self, *others]
+        samples: list[Sample] = []
+        tensors = {name: np.concatenate([run.tensors[name] for run in runs]) for name in self.tensors}
+        for run in runs:
+            rows = slice(len(samples), len(samples) + len(run.samples))
+            run.tensors = {name: tensor[rows] for name, tensor in tensors.items()}
+            samples += run.samples
+        return replace(self, samples=samples, tensors=tensors)
 
     def _fill(self, items: Sequence[tuple[int, Item]]) -> None:
         """Compute the features of items with the same layout into adjacent rows. Failures set the sample's `error`."""
@@ -155,13 +183,13 @@ def plan_runs(samples: Sequence[Sample], max_batch_size: int, room: int, *, asid
         room: bytes available to one run.
         aside: see `Run`.
     """
-    groups: dict[tuple[ModelVersion, tuple[int, ...]], list[Sample]] = {}
+    groups: dict[Kind, list[Sample]] = {}
     for sample in samples:
         version = sample.job.version
         if version is not None and _fits(sample, room):
-            groups.setdefault((version, version.model.plan.shape_key(sample.length)), []).append(sample)
+            groups.setdefault(_kind(version, sample), []).append(sample)
     return [
-        Run(version, members[start : start + size], aside=aside)
+        Run(version, members[start : start + size], size, aside=aside)
         for (version, _), members in groups.items()
         for size in [_run_size(version, members, max_batch_size, room)]
         for start in range(0, len(members), size)
@@ -172,6 +200,10 @@ def sound_runs(runs: Iterable[Run]) -> list[Run]:
     """Remove samples whose features could not be computed; they carry their error."""
     kept = (run.part(rows) if len(rows) < len(run.samples) else run for run, rows in ((r, r.sound()) for r in runs))
     return [run for run in kept if run.samples]
+
+
+def _kind(version: ModelVersion, sample: Sample) -> Kind:
+    return version, version.model.plan.shape_key(sample.length)
 
 
 def _decode(sample: Sample) -> Item | None:

@@ -1,0 +1,155 @@
+"""Runs that wait for a slow model are combined, and each sample still gets its own row or error."""
+
+import asyncio
+import math
+import threading
+from collections.abc import Sequence
+
+import numpy as np
+import pytest
+
+from tests.support.graphs import LINEAR, Shape, load, tone
+from tests.support.runs import prepare_runs
+from tests.unit.jobs.messages import sigmf_message
+from worker.batch.admitting import read_jobs
+from worker.batch.inference import Inference
+from worker.batch.job import read_job
+from worker.batch.runs import Run
+from worker.errors import InferenceFailed
+from worker.rollout.plan import Rollout
+from worker.telemetry.metrics import Metrics
+
+CAPACITY = 4
+QUIET, LOUD = 1e-3, 1000.0
+
+
+class Queue:
+    """An `Inference` with real models, whose first run lasts until all others wait."""
+
+    def __init__(self, folder):
+        self.metrics = Metrics()
+        self.inference = Inference(self.metrics)
+        self.sizes = []
+        """Number of samples in each ONNX run."""
+        self.running, self.release = threading.Event(), threading.Event()
+        self._folder = folder
+        self._jobs = []  # Samples refer to them weakly.
+
+    def version(self, shape=LINEAR, label="7"):
+        """Load a model that counts as slow."""
+        version = load(self._folder(), shape, version=label)
+        session, run = version.model.session, version.model.session.run
+
+        def held(outputs, feed):
+            self.sizes.append(len(feed["mel"]))
+            self.running.set()
+            assert self.release.wait(60)
+            return run(outputs, feed)
+
+        session.run, session.full_batch_s = held, math.inf
+        return version
+
+    def run(self, version, *amplitudes):
+        """A run with one sample of each amplitude."""
+        messages = [sigmf_message(1, body=tone(0, amplitude=amplitude)) for amplitude in amplitudes]
+        jobs = [read_job(object(), message, 10_000_000) for message in messages]
+        read_jobs(jobs, Rollout(version), caching=False)
+        self._jobs += jobs
+        [run] = prepare_runs([job.samples[0] for job in jobs], CAPACITY)
+        return run
+
+    async def waiting(self, runs: Sequence[Run]):
+        """Occupy the session with a run of one sample, and queue these behind it. Returns the tasks of all."""
+        first = asyncio.create_task(self.inference.infer(self.run(runs[0].version, QUIET)))
+        assert await asyncio.to_thread(self.running.wait, 60)
+        tasks = [asyncio.create_task(self.inference.infer(run)) for run in runs]
+        await asyncio.sleep(0)
+        return [first, *tasks]
+
+    async def infer(self, *runs):
+        """Compute runs that all had to wait. Returns the sizes of the ONNX runs that this took."""
+        tasks = await self.waiting(runs)
+        self.release.set()
+        await asyncio.gather(*tasks)
+        return self.sizes[1:]
+
+
+@pytest.fixture
+async def queue(tmp_path_factory):
+    """A queue for one test."""
+    made = Queue(lambda: tmp_path_factory.mktemp("model"))
+    yield made
+    made.release.set()
+    made.inference.close()
+
+
+def positions(runs):
+    """The raw position of each sample."""
+    return np.array([sample.row["position"] for run in runs for sample in run.samples])
+
+
+async def test_waiting_runs_become_one(queue):
+    """Each sample has the row that it would have alone, and the metrics count what the model really ran."""
+    version, amplitudes = queue.version(), [(0.01,), (0.1, 0.3), (0.9,)]
+    runs, alone = ([queue.run(version, *some) for some in amplitudes] for _ in range(2))
+    assert await queue.infer(*runs) == [4]
+    assert queue.metrics.registry.get_sample_value("heimdall_onnx_runs_total", {"version": "7"}) == 2
+    assert queue.metrics.registry.get_sample_value("heimdall_run_size_sum") == 5
+    for run in alone:
+        run.compute()
+    assert len(np.unique(positions(alone), axis=0)) == 4
+    np.testing.assert_array_equal(positions(runs), positions(alone))
+
+
+async def test_a_combined_run_keeps_no_second_copy_of_the_tensors(queue):
+    """The memory budget has reserved only what each run needs by itself."""
+    version = queue.version()
+    first, second = queue.run(version, 0.1), queue.run(version, 0.2)
+    await queue.infer(first, second)
+    assert first.tensors["mel"].base is second.tensors["mel"].base is not None
+
+
+async def test_no_run_exceeds_the_largest_batch(queue):
+    """A run that does not fit is passed over, and has its own turn."""
+    version = queue.version()
+    assert await queue.infer(*(queue.run(version, *[0.1] * count) for count in (2, 3, 2, 1))) == [4, 4]
+
+
+async def test_versions_are_not_mixed(queue):
+    """A canary's samples go to the canary."""
+    production, canary = queue.version(), queue.version(Shape(position=(10.0, 20.0)), "8")
+    runs = [queue.run(version, 0.1) for version in (production, canary, production, canary)]
+    assert await queue.infer(*runs) == [2, 2]
+    assert (positions(runs)[:, 0] < 30).tolist() == [False, True, False, True]
+
+
+async def test_pieces_of_large_jobs_are_not_combined(queue):
+    """Other jobs overtake them instead."""
+    version = queue.version()
+    large, small = queue.run(version, 0.1, 0.1), queue.run(version, 0.1)
+    large.aside = True
+    assert await queue.infer(large, small) == [2, 1]
+
+
+async def test_a_poison_sample_costs_other_batches_one_run(queue):
+    """After the combined run has failed, each member runs on its own, and only the one at fault is split."""
+    version = queue.version(Shape(fails_above=0.0))
+    runs = [queue.run(version, QUIET), queue.run(version, QUIET, LOUD), queue.run(version, QUIET)]
+    assert await queue.infer(*runs) == [4, 1, 2, 1, 1, 1]
+    samples = [sample for run in runs for sample in run.samples]
+    assert [sample.row is not None for sample in samples] == [True, True, False, True]
+    assert [isinstance(sample.error, InferenceFailed) for sample in samples] == [False, False, True, False]
+
+
+async def test_a_cancelled_run_neither_runs_nor_holds_up_others(queue):
+    """Not even if it was the first to wait, whose turn would have taken the others along."""
+    version = queue.version()
+    runs = [queue.run(version, 0.1) for _ in range(4)]
+    first, *tasks = await queue.waiting(runs)
+    for task in tasks[::2]:
+        task.cancel()
+    await asyncio.wait(tasks[::2])
+    queue.release.set()
+    await asyncio.gather(first, *tasks[1::2])
+    assert queue.sizes == [1, 2]
+    assert [run.computed for run in runs] == [False, True, False, True]

@@ -79,7 +79,9 @@ class LogMelSpec:
             if count is not None and count < 1:
                 raise ValueError(f"{name} must be 1 or more, not {count}")
         for name in ("sample_rate_hz", "floor_value", "std"):
-            if not 0.0 < np.float32(getattr(self, name)) < math.inf:  # Smaller values are 0 in single precision.
+            with np.errstate(over="ignore"):
+                single = np.float32(getattr(self, name))  # May be rounded to 0 or to infinity.
+            if not 0.0 < single < math.inf:
                 raise ValueError(f"{name} must be a float32 above 0, not {getattr(self, name)}")
         if self.signal == "iq" and self.sides == "one":
             raise ValueError("complex IQ has negative frequencies of its own: take sides 'two', or signal 'envelope'")

@@ -233,11 +233,13 @@ def test_an_empty_filter_is_refused_before_any_signal():
         {"n_frames": 0},
         {"floor_value": 0.0},
         {"floor_value": 1e-46},
+        {"floor_value": 1e39},
         {"std": 0.0},
         {"sample_rate_hz": float("inf")},
         {"sides": "one"},
     ],
 )
+@pytest.mark.filterwarnings("error")
 def test_a_specification_out_of_range_is_refused(change):
     """The error names the invalid number when the specification is created."""
     with pytest.raises(ValueError, match=next(iter(change))):

@@ -2,17 +2,14 @@
 
 import json
 import re
-from collections.abc import Iterator
 from pathlib import Path
 
 import numpy as np
 import pytest
 
-from deploy.local import Broker, RedisServer
+from examples.demo import register_demo_model
 from tests.support.pages import Block, Terminal, blocks
-from tests.support.stack import fresh_database, fresh_vhost
 from tests.support.station import Station, station
-from tests.support.worlds import copied_registry
 
 BLOCKS = blocks("README.md", "docs/quickstart.md", "docs/tutorial-operator.md")
 EXPECTED = {
@@ -35,9 +32,11 @@ EXPECTED = {
     "mend": r"too_few_samples\)(.*\n)*1 of \d+ dead letters\n(.*\n)*reproduced: .*\n(.*\n)*1 dropped",
 }
 """What each must print."""
+OWN_FILES = {"collection", "raw", "journal", "watch", "claims"}
+"""Blocks with the reader's own files, which need a model that accepts them."""
 
 
-@pytest.fixture(scope="module")
+@pytest.fixture
 def folder(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """Create the reader's working directory, with the files that the page names."""
     folder = tmp_path_factory.mktemp("reader")
@@ -78,24 +77,6 @@ def write_stream(folder: Path, name: str, rng: np.random.Generator, number: int)
     (folder / f"{name}.sigmf-data").write_bytes(rng.integers(-3000, 3000, 2 * 50_400, dtype=np.int16).tobytes())
 
 
-@pytest.fixture(scope="module")
-def reader(
-    broker: Broker,
-    redis_server: RedisServer,
-    folder: Path,
-    registry_file: Path,
-    tmp_path_factory: pytest.TempPathFactory,
-) -> Iterator[Station]:
-    """A world with one worker that may fetch claims from the reader's folder."""
-    with (
-        fresh_vhost(broker) as amqp_url,
-        fresh_database(redis_server) as redis_url,
-        station(amqp_url, redis_url, copied_registry(registry_file, tmp_path_factory.mktemp("registry"))) as it,
-    ):
-        it.worker(HEIMDALL_CLAIM_SOURCES=f"file://{folder}/large", HEIMDALL_MEMORY_BUDGET_BYTES=str(2**31))
-        yield it
-
-
 def test_every_block_is_told_what_it_must_print() -> None:
     """Every block has an expected output, and no expectation is left over."""
     assert {block.name for block in BLOCKS} == set(EXPECTED)
@@ -103,10 +84,25 @@ def test_every_block_is_told_what_it_must_print() -> None:
 
 @pytest.mark.slow
 @pytest.mark.timeout(900)
-def test_it_runs_as_it_is_written(reader: Station, folder: Path) -> None:
+def test_the_examples_run_with_the_demo_model(amqp_url: str, redis_url: str, folder: Path, tmp_path: Path) -> None:
+    """The worker serves what `make run` serves."""
+    with station(amqp_url, redis_url, f"sqlite:///{tmp_path}/mlflow.db") as it:
+        register_demo_model(it.tracking_uri)
+        it.patient_worker()
+        follow_the_page(Terminal(it, folder), [block for block in BLOCKS if block.name not in OWN_FILES])
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(900)
+def test_own_files_are_published(own_station: Station, folder: Path) -> None:
+    """The worker serves a model that accepts any receivers, and may fetch claims from the reader's folder."""
+    own_station.worker(HEIMDALL_CLAIM_SOURCES=f"file://{folder}/large", HEIMDALL_MEMORY_BUDGET_BYTES=str(2**31))
+    follow_the_page(Terminal(own_station, folder), [block for block in BLOCKS if block.name in OWN_FILES])
+
+
+def follow_the_page(terminal: Terminal, chosen: list[Block]) -> None:
     """From top to bottom, each block prints what is expected, and exits with 0, by itself or after Ctrl-C."""
-    terminal = Terminal(reader, folder)
-    for block in BLOCKS:
+    for block in chosen:
         code, output = watch(terminal, block) if block.name == "watch" else terminal.run(block, terminal.shows_a_fix)
         reported = f"{block.name}: exit code {code}\n{output}"
         assert re.search(EXPECTED[block.name], output), reported

@@ -13,7 +13,7 @@ from matplotlib import ticker
 from matplotlib.axes import Axes
 
 from bench.figures import middle
-from bench.ratios import SCRIPT, WORKER
+from bench.ratios import SCRIPT, TARGETS, WORKER
 
 LATENCY: Final = "bench-latency.png"
 LOAD: Final = "bench-load.png"
@@ -24,7 +24,11 @@ DPI: Final = 110
 COLOURS: Final = ("#1f78b4", "#e31a1c", "#33a02c", "#ff7f00", "#6a3d9a", "#b15928")
 GREY: Final = "#9a9a9a"
 _PLAIN: Final = ticker.FuncFormatter(lambda value, _: f"{value:g}")
-_TARGETS_MS: Final = {"p95": 100.0, "p99": 150.0}
+_TARGETS_MS: Final = {
+    target.ratio.removesuffix("_ms_at_70_percent"): target.maximum
+    for target in TARGETS
+    if target.ratio.endswith("_ms_at_70_percent") and target.maximum is not None
+}
 
 
 def draw(report: Mapping[str, Any], directory: Path) -> list[Path]:

@@ -8,6 +8,7 @@ from bench.figures import Document, best, middle, quotient
 
 WORKER: Final = "heimdall"
 SCRIPT: Final = "plain_script"
+BARE: Final = "bare_worker"
 
 
 def ratios(report: Mapping[str, Any]) -> dict[str, Document]:
@@ -16,10 +17,21 @@ def ratios(report: Mapping[str, Any]) -> dict[str, Document]:
 
 
 def _of_workload(document: Mapping[str, Any], report: Mapping[str, Any], name: str) -> Document:
-    subjects, floors = document.get("subjects", {}), document.get("floors", {})
-    worker = subjects.get(WORKER, {})
-    cpu, rate, idle = (middle(worker, *path) for path in (("drain", "cpu_us"), ("drain", "jobs_per_s"), ("idle_ms",)))
     sla = document.get("sla", {})
+    return compared(document, WORKER) | {
+        "p95_ms_at_70_percent": middle(sla, "p95_ms"),
+        "p99_ms_at_70_percent": middle(sla, "p99_ms"),
+        "success": sla.get("success"),
+        "batching_gain": middle(report, "batching", name, "gain"),
+        "hit_cpu_over_miss": middle(report, "hits", name, "cpu_over_miss"),
+    }
+
+
+def compared(document: Mapping[str, Any], subject: str) -> Document:
+    """The ratios of a subject to script, floors and peers on one workload; None for those that were not measured."""
+    subjects, floors = document.get("subjects", {}), document.get("floors", {})
+    paths = (("drain", "cpu_us"), ("drain", "jobs_per_s"), ("idle_ms",))
+    cpu, rate, idle = (middle(subjects, subject, *path) for path in paths)
     peers = [s for s in subjects.values() if s["kind"] in {"queue", "serving"}]
     return {
         "cpu_per_job_over_plain_script": quotient(cpu, middle(subjects, SCRIPT, "drain", "cpu_us")),
@@ -28,11 +40,6 @@ def _of_workload(document: Mapping[str, Any], report: Mapping[str, Any], name: s
         "throughput_over_best_serving_peer": quotient(rate, _best_rate(peers, "serving")),
         "idle_p50_over_floor": quotient(idle, lone_floor_ms(floors, subjects)),
         "idle_p50_over_best_peer": quotient(idle, best((middle(peer, "idle_ms") for peer in peers), min)),
-        "p95_ms_at_70_percent": middle(sla, "p95_ms"),
-        "p99_ms_at_70_percent": middle(sla, "p99_ms"),
-        "success": sla.get("success"),
-        "batching_gain": middle(report, "batching", name, "gain"),
-        "hit_cpu_over_miss": middle(report, "hits", name, "cpu_over_miss"),
     }
 
 
@@ -127,12 +134,16 @@ TARGETS: Final[tuple[Target, ...]] = (
 
 
 def judged(report: Mapping[str, Any]) -> list[Document]:
-    """All targets with their value. `held` says whether the target is met; None if it was not measured."""
+    """All targets with their value. `held` says whether the target is met; None if it was not measured.
+
+    `bare` is the bare worker's value, for comparison only.
+    """
     found = []
     for target in TARGETS:
         value = _value(report, target)
         bounds = {"minimum": target.minimum, "maximum": target.maximum}
-        found.append({"name": target.name, **bounds, "value": value, "held": target.judge(value)})
+        bare = compared(report["workloads"].get(target.workload, {}), BARE).get(target.ratio)
+        found.append({"name": target.name, **bounds, "value": value, "held": target.judge(value), "bare": bare})
     return found
 
 

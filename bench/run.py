@@ -20,7 +20,7 @@ from bench.ratios import fastest, judged, ratios
 from bench.recipe import RawJob, Recipe
 from bench.service_level import service_level, sweep
 from bench.setting import Setting, say
-from bench.subjects import HEIMDALL, PLAIN_SCRIPT, Subject, floor_amqp, peer_subject
+from bench.subjects import BARE_WORKER, HEIMDALL, PLAIN_SCRIPT, Subject, floor_amqp, peer_subject
 from bench.tables import markdown
 from bench.traffic import traffic
 from bench.worker_only import batching, depths, hits, workers
@@ -28,7 +28,7 @@ from bench.workloads import WORKLOADS, Workload
 from deploy.local import LocalStackError
 
 OUT: Final = Path("out/bench")
-AT_LEVEL: Final = ("narrow", "network")
+AT_LEVEL: Final = ("narrow", "network", "heavy")
 """Workloads for which latency is measured at 70 % of capacity."""
 SWEPT: Final = "network"
 BATCHED: Final = "heavy"
@@ -126,7 +126,7 @@ def subjects_of(where: Place, workload: Workload, options: Options) -> list[Subj
     recipe = Recipe(where.model(workload))
     result = recipe.locate([RawJob("reply-00000000-0000", workload.sigmf(), workload.make_bodies(1)[0])])[0].result
     floor = floor_amqp(reply_file(where.stack.directory, len(result)))
-    known = [HEIMDALL, PLAIN_SCRIPT, floor, *(peer_subject(peer) for peer in PEERS)]
+    known = [HEIMDALL, PLAIN_SCRIPT, floor, BARE_WORKER, *(peer_subject(peer) for peer in PEERS)]
     unknown = set(options.subjects) - {subject.name for subject in known}
     if unknown:
         raise LocalStackError(f"unknown subjects {sorted(unknown)}; known are {', '.join(s.name for s in known)}")

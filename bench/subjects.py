@@ -215,6 +215,12 @@ PLAIN_SCRIPT: Final = Subject(
     },
     _module("bench.plain_script"),
 )
+BARE_WORKER: Final = Subject(
+    "bare_worker",
+    "script",
+    {**PLAIN_SCRIPT.settings, "transport": "the worker's AMQP session and Redis commands"},
+    _module("bench.bare_worker"),
+)
 
 
 def floor_amqp(reply: Path) -> Subject:

@@ -107,10 +107,10 @@ def targets(report: Mapping[str, Any]) -> Sheet:
     """Table of the targets, and whether they are met."""
     words = {True: "yes", False: "no", None: "not measured"}
     rows = [
-        [target["name"], _bound(target), _figure(target["value"], 3), words[target["held"]]]
+        [target["name"], _bound(target), _figure(target["value"], 3), words[target["held"]], _figure(target["bare"], 3)]
         for target in report["targets"]
     ]
-    return Sheet("Targets", ["Target", "bound", "measured", "holds"], rows)
+    return Sheet("Targets", ["Target", "bound", "measured", "holds", "bare worker"], rows)
 
 
 def contest(name: str, document: Mapping[str, Any]) -> Sheet:

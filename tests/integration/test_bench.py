@@ -24,7 +24,7 @@ from bench.recipe import RawJob, Recipe
 from bench.requests import Address
 from bench.setting import Setting
 from bench.source import JobSource
-from bench.subjects import HEIMDALL, PLAIN_SCRIPT, Conditions, Program, Running, Subject, running
+from bench.subjects import BARE_WORKER, HEIMDALL, PLAIN_SCRIPT, Conditions, Program, Running, Subject, running
 from bench.traffic import Traffic, traffic
 from bench.workloads import WORKLOADS, Workload
 from deploy.local import Broker, RedisServer, Stack, StartFailed
@@ -153,9 +153,10 @@ def test_worker_and_recipe_answer_alike(where: Place, workload: SmallWorkload) -
         assert "stale" in got["flags"]
 
 
-def test_the_plain_script_is_measured(where: Place, workload: SmallWorkload, source: Traffic) -> None:
+@pytest.mark.parametrize("script", [PLAIN_SCRIPT, BARE_WORKER], ids=lambda script: script.name)
+def test_a_script_is_measured(script: Subject, where: Place, workload: SmallWorkload, source: Traffic) -> None:
     """It completes its jobs, draining a queue gives a rate, and all kinds of load are answered."""
-    with running(PLAIN_SCRIPT, Conditions(where, workload, "heimdall.bench-script")) as it:  # type: ignore[arg-type]
+    with running(script, Conditions(where, workload, "heimdall.bench-script")) as it:  # type: ignore[arg-type]
         check_outcomes(it)
         one = drain(it, source, 96)
         lone = source.lone(it.address, 3)

@@ -38,6 +38,7 @@ def report() -> dict[str, Any]:
         "subjects": {
             "heimdall": subject("worker", 200.0, 3000.0, 2.0),
             "plain_script": subject("script", 250.0, 2500.0, 1.5),
+            "bare_worker": subject("script", 100.0, 4000.0, 1.2),
             "floor_amqp": subject("floor", 120.0, 5000.0, 0.8),
             "slow": subject("queue", 900.0, 500.0, 1.0),
             "fast": subject("queue", 800.0, 1000.0, 4.0),

@@ -42,6 +42,15 @@ def test_a_failed_worker_holds_no_target() -> None:
     assert ratios(broken)["network"]["cpu_per_job_over_plain_script"] is None
 
 
+def test_the_bare_worker_is_shown_but_not_judged() -> None:
+    """It is neither a peer nor the script, and does not meet a target for the worker."""
+    targets = {target["name"]: target for target in judged(report())}
+    assert targets["network throughput_over_best_queue_peer"]["bare"] == pytest.approx(4000 / 1000)
+    lone = targets["network idle_p50_over_floor"]
+    assert (lone["bare"], lone["held"]) == (pytest.approx(1.2 / 1.5), False)
+    assert targets["network success"]["bare"] is None
+
+
 def test_targets_are_judged_on_their_own_side() -> None:
     """There are lower and upper bounds, which are inclusive."""
     upper, lower = Target("tiny", "x", maximum=1.0), Target("tiny", "x", minimum=2.0)

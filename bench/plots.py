@@ -57,7 +57,10 @@ def _latency(report: Mapping[str, Any]) -> bool:
         axes.step(level["curve"]["latency_ms"], [1 / t for t in tail], color=colour, label=label, where="post")
     for name, limit_ms in _TARGETS_MS.items():
         axes.axvline(limit_ms, color=GREY, linestyle=":", linewidth=1)
-        axes.annotate(f"{name} target", (limit_ms, 1.1), rotation=90, color=GREY, fontsize=8, ha="right", va="bottom")
+        label, at_the_top = f"{name} target", axes.get_xaxis_transform()
+        axes.text(
+            limit_ms, 0.98, label, transform=at_the_top, rotation=90, color=GREY, fontsize=8, ha="right", va="top"
+        )
     axes.set(
         xscale="log", yscale="log", xlabel="latency from when a job was due to its answer, ms", ylabel="percentile"
     )

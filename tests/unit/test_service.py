@@ -53,8 +53,9 @@ async def test_held_jobs_have_time_to_go_on_after_an_outage(tmp_path, dependency
     readiness = worker._readiness
     readiness.on_store(True)
     readiness.on_serving()
-    for part in (worker._intake._batcher, worker._intake._claims, worker._locator, readiness):
-        setattr(part, "cleared_at" if part is readiness else "progress_at", time.monotonic() - 3600)
+    readiness.cleared_at = worker._locator._filled_at = long_ago = time.monotonic() - 3600
+    for part in (worker._intake._batcher, worker._intake._claims, worker._locator._inference):
+        part.progress_at = long_ago
     assert "no progress" in worker._probes().live()[0]
     stop, resume = {
         "store": (partial(readiness.on_store, False), partial(readiness.on_store, True)),

@@ -116,6 +116,7 @@ async def test_the_rate_that_a_worker_asks_for(publish: Publish, worker: FakeWor
     ran = await publish(drive, "--window-ms", 200, "--rate", RATE)
     assert ran.exit_code == 0, ran.output
     assert "the model takes 48000 S/s, not 10000" in ran.stderr
+    await eventually(lambda: len(worker.jobs) > 10)  # Confirmed jobs may not be delivered yet.
     refused, *others = worker.jobs
     assert len(others) == 10
     assert {metadata(job)["global"]["core:sample_rate"] for job in others} == {48e3}
@@ -140,6 +141,7 @@ async def test_without_a_worker_the_queue_takes_all(publish: Publish, worker: Fa
     ran = await publish(drive, "--window-ms", 200, "--rate", RATE, "--ask", 0.3)
     assert ran.exit_code == 0, ran.output
     assert "no reply from a worker" in ran.stderr
+    await eventually(lambda: len(worker.jobs) >= 10)
     assert len({job.message_id for job in worker.jobs}) == 10
 
 

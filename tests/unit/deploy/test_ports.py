@@ -9,8 +9,9 @@ from deploy.local.ports import PortLease
 
 def test_a_leased_port_is_not_leased_twice(monkeypatch: pytest.MonkeyPatch) -> None:
     """Two parallel runs never get the same port, even before they listen on it."""
-    monkeypatch.setattr(ports, "FIRST", 31_990)
-    monkeypatch.setattr(ports, "LAST", 31_990)
+    with PortLease.take() as free:  # A fixed port may be in use by the servers of another test.
+        monkeypatch.setattr(ports, "FIRST", free.port)
+        monkeypatch.setattr(ports, "LAST", free.port)
     with PortLease.take(), pytest.raises(LocalStackError, match="no free TCP port"):
         PortLease.take()
     PortLease.take().release()

@@ -45,7 +45,7 @@ run: $(READY) ## Run RabbitMQ, Redis, the demo model and one worker until Ctrl-C
 
 .PHONY: map
 map: $(READY) ## Watch simulated moving transmitters on `heimdall map` until Ctrl-C (NETWORK=northwest, MODEL=power)
-	@$(PYTHON_IN_VENV) -m examples.map_demo $(NETWORK) --model $(MODEL)
+	@$(PYTHON_IN_VENV) -m examples.map.demo $(NETWORK) --model $(MODEL)
 
 # A shared disk can stall for longer than what is measured, so servers and workers keep their files in memory.
 IN_MEMORY = $(shell test -w /dev/shm && echo /dev/shm || echo $${TMPDIR:-/tmp})
@@ -85,8 +85,8 @@ kiwi: $(READY) ## Locate DCF77 from recordings of three KiwiSDRs (../shared/iq);
 
 .PHONY: train
 train: $(READY) .venv-train/.ready ## Train the demo model again (PyTorch, in .venv-train; NETWORK=northwest)
-	@.venv-train/bin/python -m examples.train --network $(or $(NETWORK),torino)
-	@$(PYTHON_IN_VENV) -m examples.familiar --network $(or $(NETWORK),torino)
+	@.venv-train/bin/python -m examples.training.train --network $(or $(NETWORK),torino)
+	@$(PYTHON_IN_VENV) -m examples.training.familiar --network $(or $(NETWORK),torino)
 
 .PHONY: powder
 powder: $(READY) ## Evaluate models on measured powers (../shared/powder); report in out/powder (DATA=FILE)

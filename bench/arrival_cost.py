@@ -17,9 +17,9 @@ import scipy.fft
 from numpy.typing import NDArray
 
 from bench.models import timing_graph
-from examples.timing.solver import COLUMNS, INPUT
-from worker.dsp.arrival import arrivals
-from worker.dsp.arrival_spec import ArrivalSpec
+from heimdall.dsp.arrival.estimate import arrivals
+from heimdall.dsp.arrival.spec import ArrivalSpec
+from heimdall.solver.solver import COLUMNS, INPUT
 
 RATE_HZ: Final = 48_000.0
 SHAPES: Final = ((7, 10_000), (16, 4_096))

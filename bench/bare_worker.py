@@ -16,8 +16,8 @@ from prometheus_client import Counter
 
 from bench.peers.peer import RunSettings
 from bench.recipe import Answer, RawJob, Recipe
-from schemas.events import COMPLETE
-from schemas.job import JSON_CONTENT_TYPE
+from heimdall.wire.events import COMPLETE
+from heimdall.wire.job import JSON_CONTENT_TYPE
 from worker.amqp.flow import Flow
 from worker.amqp.message import Message
 from worker.amqp.publishing import Publication

@@ -17,7 +17,7 @@ from bench.floors import Floors
 from bench.processes import await_rest, memory_bytes
 from bench.setting import Setting, say
 from bench.subjects import Conditions, Running, Subject, running
-from deploy.local import LocalStackError
+from worker.stack import LocalStackError
 
 FAILURES: Final = (MeasurementFailed, LocalStackError, RuntimeError, OSError)
 _COUNTS: Final = ("batch_size", "result_bytes", "stored_bytes")

@@ -16,8 +16,8 @@ from bench.peers.peer import as_published
 from bench.recipe import RawJob
 from bench.requests import REPLY_TO
 from bench.subjects import Conditions, Running
-from schemas.events import COMPLETE, EXCHANGE
-from schemas.result import RESULT_KEY_PREFIX
+from heimdall.wire.events import COMPLETE, EXCHANGE
+from heimdall.wire.result import RESULT_KEY_PREFIX
 
 JOBS: Final = 8
 _TIMEOUT_S: Final = 60.0

@@ -12,7 +12,7 @@ import uvloop
 from aio_pika import Message
 from aio_pika.abc import AbstractIncomingMessage
 
-from schemas.job import JSON_CONTENT_TYPE
+from heimdall.wire.job import JSON_CONTENT_TYPE
 
 MAX_BATCH = int(os.environ.get("MAX_BATCH", "32"))
 

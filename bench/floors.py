@@ -25,7 +25,7 @@ from bench.latency import LONE_PAUSES_S
 from bench.recipe import RawJob, Recipe
 from bench.scipy_features import ScipyFeatures
 from bench.workloads import WORKLOADS
-from worker.model.contract_inputs import LogMelInput
+from heimdall.model.contract.inputs import LogMelInput
 
 BATCH_SIZES: Final = (1, 2, 4, 8, 16, 32)
 BODIES: Final = 64

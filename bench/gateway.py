@@ -25,11 +25,11 @@ from bench.place import place
 from bench.processes import cpu_s
 from bench.tables import Sheet
 from bench.workloads import WORKLOADS, Workload
-from client.client import HeimdallClient
-from client.job import make_raw_job
-from deploy.local import ServiceProcess
 from deploy.local.command import run_command
-from schemas.job import SIGMF_CONTENT_TYPE
+from heimdall.amqp.job_message import make_raw_job
+from heimdall.client import HeimdallClient
+from heimdall.wire.job import SIGMF_CONTENT_TYPE
+from worker.stack import ServiceProcess
 
 AT_ONCE: Final = 1_000
 """Number of requests in a burst, each on its own connection."""
@@ -209,7 +209,7 @@ def serving(workload: Workload) -> Iterator[tuple[str, ServiceProcess]]:
         worker = {**here.stack.worker_env(), "HEIMDALL_MODEL_NAME": workload.name}
         running.enter_context(ServiceProcess([sys.executable, "-m", "worker"], worker))
         servers = {name: worker[name] for name in ("HEIMDALL_AMQP_URL", "HEIMDALL_REDIS_URL")}
-        command = [sys.executable, "-m", "client.cli", "gateway"]
+        command = [sys.executable, "-m", "heimdall.cli", "gateway"]
         port = "HEIMDALL_GATEWAY_PORT"
         yield here.amqp_url, running.enter_context(ServiceProcess(command, servers, port_variable=port, name="gateway"))
 

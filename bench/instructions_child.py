@@ -29,13 +29,13 @@ from worker.amqp.publishing import Publication, Publisher
 from worker.amqp.receiving import read_delivery_frames
 from worker.amqp.session import AmqpSession
 from worker.batch.batcher import Place
+from worker.batch.compute.executor import Locator
+from worker.batch.compute.plan import ComputeLimits
 from worker.batch.job import Job, read_job
-from worker.batch.locating import Locator
 from worker.batch.pipeline import Pipeline
-from worker.batch.runs import ComputeLimits
-from worker.batch.settling import AnswerPolicy, Settler
+from worker.batch.results.settle import AnswerPolicy, Settler
 from worker.batch.shadow import Shadow
-from worker.batch.trial import Trial
+from worker.batch.version_monitor import Trial
 from worker.memory import tune_memory
 from worker.rollout.files import MODEL_NAME, file_digest
 from worker.rollout.loading import LoadOptions, load_version

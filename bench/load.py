@@ -16,8 +16,8 @@ import aio_pika
 from aio_pika.abc import AbstractExchange, AbstractIncomingMessage
 from aio_pika.exceptions import AMQPError
 
-from client.job import REPLY_TO
-from schemas.job import EXCHANGE, ROUTING_KEY
+from heimdall.amqp.job_message import REPLY_TO
+from heimdall.wire.job import EXCHANGE, ROUTING_KEY
 
 LAST_ANSWERS_S: Final = 30.0
 """Time without any answer after which missing answers count as lost."""

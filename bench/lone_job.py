@@ -23,11 +23,11 @@ from bench.machine import describe
 from bench.place import place
 from bench.tables import Sheet
 from bench.workloads import WORKLOADS, Workload
-from client.client import HeimdallClient
-from client.job import make_raw_job
-from deploy.local import ServiceProcess
 from deploy.local.command import run_command
-from schemas.job import SIGMF_CONTENT_TYPE
+from heimdall.amqp.job_message import make_raw_job
+from heimdall.client import HeimdallClient
+from heimdall.wire.job import SIGMF_CONTENT_TYPE
+from worker.stack import ServiceProcess
 
 _WARM_UP: Final = 50
 _SEED: Final = 5

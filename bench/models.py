@@ -17,11 +17,11 @@ from numpy.typing import NDArray
 from onnx import TensorProto, helper, numpy_helper
 
 from bench.recipe import RawJob, Recipe
-from examples.features import LOG_MEL_INPUT, MASK_INPUT
-from examples.network import NORTHWEST
 from examples.timing import model_file as timing_model
-from examples.timing import solver
-from worker.model.contract import METADATA_KEY
+from examples.training.features import LOG_MEL_INPUT, MASK_INPUT
+from heimdall.model.contract.document import METADATA_KEY
+from heimdall.simulation.network import NORTHWEST
+from heimdall.solver import solver
 
 SAMPLE_RATE_HZ: Final = 48_000.0
 OPSET: Final = 17

@@ -23,9 +23,9 @@ from aio_pika import Message
 from aio_pika.abc import AbstractIncomingMessage
 
 from bench.recipe import RawJob, Recipe
-from schemas.events import COMPLETE
-from schemas.job import JSON_CONTENT_TYPE
-from schemas.result import RESULT_KEY_PREFIX
+from heimdall.wire.events import COMPLETE
+from heimdall.wire.job import JSON_CONTENT_TYPE
+from heimdall.wire.result import RESULT_KEY_PREFIX
 
 MAX_BATCH = int(os.environ.get("MAX_BATCH", "32"))
 TTL_S = 3600

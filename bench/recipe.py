@@ -16,23 +16,23 @@ import onnxruntime as ort
 import orjson
 from numpy.typing import NDArray
 
-from schemas.events import COMPLETE
-from schemas.job import DEFAULT_CONFIDENCE
-from schemas.sigmf import Datatype
-from schemas.time import format_datetime_ns, parse_datetime_ns
-from worker.dsp.arrival import arrivals
-from worker.dsp.datatypes import decode
-from worker.dsp.log_mel import LogMel
-from worker.geo.ellipse import ErrorEllipse, PrincipalAxes, error_ellipses, principal_axes
-from worker.geo.geojson import FixIdentity, feature_collections
+from heimdall.dsp.arrival.estimate import arrivals
+from heimdall.dsp.datatypes import decode
+from heimdall.dsp.spectrogram.log_mel import LogMel
+from heimdall.geo.ellipse import ErrorEllipse, PrincipalAxes, error_ellipses, principal_axes
+from heimdall.geo.geojson import FixIdentity, feature_collections
+from heimdall.model.admission import Admission
+from heimdall.model.contract.document import METADATA_KEY, ModelContract
+from heimdall.model.contract.inputs import LogMelInput, ReceiverFeaturesInput, ReceiverMaskInput
+from heimdall.model.contract.receivers import Slots
+from heimdall.model.items import TOGETHER_IQ
+from heimdall.model.outputs import Fix, read_outputs
+from heimdall.model.seating import UNAMBIGUOUS_RECEIVERS
+from heimdall.wire.events import COMPLETE
+from heimdall.wire.job import DEFAULT_CONFIDENCE
+from heimdall.wire.sigmf import Datatype
+from heimdall.wire.time import format_datetime_ns, parse_datetime_ns
 from worker.memory import tune_memory
-from worker.model.admission import Admission
-from worker.model.contract import METADATA_KEY, ModelContract
-from worker.model.contract_inputs import LogMelInput, ReceiverFeaturesInput, ReceiverMaskInput
-from worker.model.contract_receivers import Slots
-from worker.model.items import TOGETHER_IQ
-from worker.model.outputs import Fix, read_outputs
-from worker.model.seating import UNAMBIGUOUS_RECEIVERS
 
 Tensors = dict[str, NDArray[np.generic]]
 Rows = dict[str, NDArray[np.generic]]

@@ -25,7 +25,7 @@ from bench.tables import markdown
 from bench.traffic import traffic
 from bench.worker_only import batching, depths, hits, workers
 from bench.workloads import WORKLOADS, Workload
-from deploy.local import LocalStackError
+from worker.stack import LocalStackError
 
 OUT: Final = Path("out/bench")
 AT_LEVEL: Final = ("narrow", "network", "heavy")

@@ -7,8 +7,8 @@ import scipy.signal
 from numpy.typing import NDArray
 
 from bench.workloads import FULL_SCALE_DBM, Workload
-from worker.dsp.log_mel import scaled_filters
-from worker.dsp.log_mel_spec import LogMelSpec
+from heimdall.dsp.spectrogram.log_mel import scaled_filters
+from heimdall.dsp.spectrogram.log_mel_spec import LogMelSpec
 
 
 class ScipyFeatures:

@@ -26,8 +26,8 @@ import psutil
 from bench.models import build
 from bench.recipe import RawJob
 from bench.workloads import WORKLOADS
-from deploy.local import ServiceProcess, rabbitmq, redis
-from worker.rollout.registry import Registry
+from worker.rollout.registry.client import Registry
+from worker.stack import ServiceProcess, rabbitmq, redis
 
 IMPORT: Final = "import worker.__main__"
 LOAD: Final = """

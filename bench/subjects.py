@@ -16,10 +16,10 @@ from bench.peers.outcomes import READY
 from bench.place import Place, routing_key
 from bench.requests import Address
 from bench.workloads import Workload
-from deploy.local import StartFailed
-from deploy.local.process import OwnedProcess
-from schemas.events import EXCHANGE as EVENTS
+from heimdall.wire.events import EXCHANGE as EVENTS
 from worker.config import Settings
+from worker.stack import StartFailed
+from worker.stack.process import OwnedProcess
 
 MAX_BATCH: Final = 32
 WINDOW_MS: Final = 5.0

@@ -24,18 +24,18 @@ import psutil
 
 from bench.load import Body, Sent, running
 from bench.versions import STEP_M, origin_of, write_shifted
-from client.fleet import open_fleet
-from deploy.local import LocalStackError, ServiceProcess, Stack
 from deploy.local.command import run_command
-from examples.network import NETWORKS
-from examples.scenes import fresh_scenes
+from heimdall.amqp.control import open_fleet
+from heimdall.geo.wgs84 import wgs84_to_enu
+from heimdall.simulation.network import NETWORKS
+from heimdall.simulation.scenes import fresh_scenes
 from worker.commands.ctl.order import Order
 from worker.commands.ctl.promoting import promote
 from worker.commands.ctl.registry_changes import Rollouts
 from worker.commands.ctl.status import OrderStatus
 from worker.commands.ctl.swap_figures import SwapFigures, p99_ratio
 from worker.config import Settings
-from worker.geo.wgs84 import wgs84_to_enu
+from worker.stack import LocalStackError, ServiceProcess, Stack
 
 MODEL: Final = Path("examples/models/torino.onnx")
 NAME: Final = "heimdall"

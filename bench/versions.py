@@ -8,7 +8,7 @@ import numpy as np
 import onnx
 from onnx import helper, numpy_helper
 
-from worker.model.contract import METADATA_KEY
+from heimdall.model.contract.document import METADATA_KEY
 
 STEP_M: Final = 200.0
 """Distance between the answers of successive versions. A version repeats its own answer to the centimetre."""

@@ -13,9 +13,9 @@ from numpy.typing import NDArray
 
 from bench.models import SAMPLE_RATE_HZ, ModelPlan, build
 from bench.recipe import RawJob
-from examples.network import NORTHWEST
-from examples.scenes import EXTENSION
-from schemas.time import format_datetime_ns
+from heimdall.simulation.network import NORTHWEST
+from heimdall.simulation.scenes import EXTENSION
+from heimdall.wire.time import format_datetime_ns
 
 MODELS: Final = Path("out/bench/models")
 FULL_SCALE_DBM: Final = -40.0

@@ -1,52 +1,14 @@
-"""The Python client. Import its public names from `heimdall`, which has an example."""
+"""The released name of the library. New programs import `heimdall`."""
 
-from client.capture import Capture, receiver
-from client.claim_store import ClaimStore
-from client.client import HeimdallClient
-from client.errors import (
-    BadReply,
-    BrokerUnreachable,
-    CaptureError,
-    HeimdallError,
-    LocalizationError,
-    LocalizationTimeout,
-    PublishRefused,
+import heimdall
+from heimdall import *  # noqa: F403 - re-exports the names in `__all__`
+from heimdall.aliases import alias_modules
+
+__all__ = heimdall.__all__
+
+_EVALUATION = ("gate", "geodesic", "intervals", "labels", "plots", "report", "scenes", "scoring")
+alias_modules(
+    {"client.evaluation": "heimdall.evaluation", "client.evaluation.asking": "heimdall.evaluation.locate"}
+    | {f"client.evaluation.{name}": f"heimdall.evaluation.{name}" for name in _EVALUATION}
+    | {f"client.{name}": f"heimdall.{name}" for name in ("capture", "claim_store", "client", "errors", "options")}
 )
-from client.files.load import load
-from client.files.reading import Loaded, ReadOptions, Window
-from client.files.windows import cut
-from client.following import follow
-from client.options import JobOptions, PublishOptions
-from schemas.geo import Point, Receiver
-from schemas.problems import ErrorCode, Problem
-from schemas.result import BatchResult, LocalizationResult
-from schemas.sigmf import SampleRange
-
-__all__ = [
-    "BadReply",
-    "BatchResult",
-    "BrokerUnreachable",
-    "Capture",
-    "CaptureError",
-    "ClaimStore",
-    "ErrorCode",
-    "HeimdallClient",
-    "HeimdallError",
-    "JobOptions",
-    "Loaded",
-    "LocalizationError",
-    "LocalizationResult",
-    "LocalizationTimeout",
-    "Point",
-    "Problem",
-    "PublishOptions",
-    "PublishRefused",
-    "ReadOptions",
-    "Receiver",
-    "SampleRange",
-    "Window",
-    "cut",
-    "follow",
-    "load",
-    "receiver",
-]

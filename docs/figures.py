@@ -36,13 +36,13 @@ PARTS: Final = {
     "evaluation": Part(
         "examples/models/torino.card.md",
         (
-            "examples.evaluate_model --network torino",
-            "examples.evaluate_model --network northwest",
+            "examples.training.evaluate --network torino",
+            "examples.training.evaluate --network northwest",
             "examples.timing.evaluate",
         ),
     ),
     "powder": Part("examples/models/powder.card.md", ("examples.powder", "examples.powder.card")),
-    "map": Part("docs/map.md", ("examples.map_pictures",)),
+    "map": Part("docs/map.md", ("examples.map.pictures",)),
     "fuzz": Part(None, ("tests.fuzz",)),
 }
 

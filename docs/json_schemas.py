@@ -7,14 +7,14 @@ from typing import Any, Final
 
 from pydantic import BaseModel, TypeAdapter
 
-from schemas.claim import CLAIM_HEADER
-from schemas.control import COMMAND, CommandReply
-from schemas.events import CompleteEvent, FailedEvent
-from schemas.job import JobHeaders, JsonJob
-from schemas.problems import Problem
-from schemas.result import BatchResult, LocalizationResult
-from schemas.sigmf import SigmfMetadata
-from worker.model.contract import ModelContract
+from heimdall.model.contract.document import ModelContract
+from heimdall.wire.claim import CLAIM_HEADER
+from heimdall.wire.control import COMMAND, CommandReply
+from heimdall.wire.events import CompleteEvent, FailedEvent
+from heimdall.wire.job import JobHeaders, JsonJob
+from heimdall.wire.problems import Problem
+from heimdall.wire.result import BatchResult, LocalizationResult
+from heimdall.wire.sigmf import SigmfMetadata
 
 DIALECT: Final = "https://json-schema.org/draft/2020-12/schema"
 ID_PREFIX: Final = "urn:heimdall:schema:"

@@ -18,8 +18,8 @@ import typer.main
 from typer.cli import get_docs_for_click
 
 import heimdall
-from client.cli import app
-from client.commands.loading import Commands
+from heimdall.cli import app
+from heimdall.commands.common.loading import Commands
 
 ROOT: Final = Path(__file__).resolve().parent.parent
 SOURCE: Final = ROOT / "out/docs/source"

@@ -9,7 +9,7 @@ from pydantic import SecretStr
 from pydantic.fields import FieldInfo
 from yarl import URL
 
-from schemas.problems import ERROR_TABLE, PROBLEM_TYPE_PREFIX, Disposition
+from heimdall.wire.problems import ERROR_TABLE, PROBLEM_TYPE_PREFIX, Disposition
 from worker.config import ENV_PREFIX, Settings
 from worker.config.aliases import COMPOSED, DIRECT
 from worker.telemetry.metrics import STAGES, Metrics

@@ -19,15 +19,15 @@ from rich.console import Console
 from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, TimeElapsedColumn
 from rich.table import Table
 
-from client import Capture, HeimdallClient, HeimdallError, LocalizationResult, Receiver
-from deploy.local import ServiceProcess, Stack
 from deploy.local.command import run_command
-from examples import accuracy
 from examples.map_picture import draw
-from examples.network import NETWORKS, Network
-from examples.scenes import FreshScene, fresh_scenes
-from examples.simulator import Conditions
-from worker.rollout.registry import Registry
+from heimdall import Capture, HeimdallClient, HeimdallError, LocalizationResult, Receiver
+from heimdall.simulation import accuracy
+from heimdall.simulation.network import NETWORKS, Network
+from heimdall.simulation.scenes import FreshScene, fresh_scenes
+from heimdall.simulation.simulator import Conditions
+from worker.rollout.registry.client import Registry
+from worker.stack import ServiceProcess, Stack
 
 MODELS: Final = Path(__file__).parent / "models"
 OUT: Final = Path("out/demo")

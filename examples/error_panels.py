@@ -11,7 +11,7 @@ from matplotlib.figure import Figure
 from matplotlib.ticker import FuncFormatter, NullFormatter
 
 from examples.map_furniture import GRATICULE, INK, MUTED, PAPER
-from examples.network import Array
+from heimdall.simulation.network import Array
 
 ELLIPSE: Final = "#2a6f97"
 FIX: Final = "#c8452f"

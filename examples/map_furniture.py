@@ -7,7 +7,7 @@ from matplotlib.axes import Axes
 from matplotlib.collections import LineCollection
 from matplotlib.figure import Figure
 
-from examples.network import Array, Network
+from heimdall.simulation.network import Array, Network
 
 KM: Final = 1e-3
 PAPER: Final = "#fbfaf6"

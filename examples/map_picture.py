@@ -18,7 +18,7 @@ from matplotlib.patches import Patch
 
 from examples.error_panels import ELLIPSE, FIX, PANELS_INCHES, Run, draw_error_panels
 from examples.map_furniture import INK, KM, MUTED, PAPER, canvas, graticule, north_arrow, scale_bar
-from examples.network import Array, Network
+from heimdall.simulation.network import Array, Network
 
 DPI: Final = 160
 LAND: Final = "#f1ede2"

@@ -9,8 +9,8 @@ import json
 from pathlib import Path
 from typing import Final
 
-from examples.network import NETWORKS
-from examples.scenes import FreshScene, fresh_scenes
+from heimdall.simulation.network import NETWORKS
+from heimdall.simulation.scenes import FreshScene, fresh_scenes
 
 SEED: Final = 8
 

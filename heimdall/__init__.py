@@ -1,4 +1,4 @@
-"""Locate radio transmitters: the public API of Heimdall's Python client.
+"""Locate radio transmitters: the public API of Heimdall's library.
 
 from heimdall import Capture, HeimdallClient, receiver
 
@@ -15,7 +15,108 @@ async with HeimdallClient("amqp://user:password@localhost/") as client:
 print(result.position, result.ellipse)
 """
 
-import client
-from client import *  # noqa: F403 - re-exports the names in `__all__`
+import os
+from importlib import import_module
+from typing import TYPE_CHECKING, Any, Final
 
-__all__ = client.__all__
+if TYPE_CHECKING:
+    from heimdall.amqp.subscriber import follow
+    from heimdall.capture import Capture, receiver
+    from heimdall.claim_store import ClaimStore
+    from heimdall.client import HeimdallClient
+    from heimdall.errors import (
+        BadReply,
+        BrokerUnreachable,
+        CaptureError,
+        HeimdallError,
+        InvalidUrl,
+        LocalizationError,
+        LocalizationTimeout,
+        ModelRejected,
+        PortUnavailable,
+        PublishRefused,
+    )
+    from heimdall.files.load import load
+    from heimdall.files.reading import Loaded, ReadOptions, Window
+    from heimdall.files.windows import cut
+    from heimdall.options import JobOptions, PublishOptions
+    from heimdall.wire.geo import Point, Receiver
+    from heimdall.wire.problems import ErrorCode, Problem
+    from heimdall.wire.result import BatchResult, LocalizationResult
+    from heimdall.wire.sigmf import SampleRange
+
+__all__ = [
+    "BadReply",
+    "BatchResult",
+    "BrokerUnreachable",
+    "Capture",
+    "CaptureError",
+    "ClaimStore",
+    "ErrorCode",
+    "HeimdallClient",
+    "HeimdallError",
+    "InvalidUrl",
+    "JobOptions",
+    "Loaded",
+    "LocalizationError",
+    "LocalizationResult",
+    "LocalizationTimeout",
+    "ModelRejected",
+    "Point",
+    "PortUnavailable",
+    "Problem",
+    "PublishOptions",
+    "PublishRefused",
+    "ReadOptions",
+    "Receiver",
+    "SampleRange",
+    "Window",
+    "cut",
+    "follow",
+    "load",
+    "receiver",
+]
+
+# On import, ONNX Runtime's packages start a thread that sends Microsoft the names and hashes of loaded models. They
+# read this variable once, when they are imported.
+os.environ["ORT_DISABLE_TELEMETRY"] = "1"
+
+# Names are imported when they are first used, so that `heimdall.wire` and the worker do not load the whole client.
+_MODULES: Final = {
+    "amqp.subscriber": ("follow",),
+    "capture": ("Capture", "receiver"),
+    "claim_store": ("ClaimStore",),
+    "client": ("HeimdallClient",),
+    "errors": (
+        "BadReply",
+        "BrokerUnreachable",
+        "CaptureError",
+        "HeimdallError",
+        "InvalidUrl",
+        "LocalizationError",
+        "LocalizationTimeout",
+        "ModelRejected",
+        "PortUnavailable",
+        "PublishRefused",
+    ),
+    "files.load": ("load",),
+    "files.reading": ("Loaded", "ReadOptions", "Window"),
+    "files.windows": ("cut",),
+    "options": ("JobOptions", "PublishOptions"),
+    "wire.geo": ("Point", "Receiver"),
+    "wire.problems": ("ErrorCode", "Problem"),
+    "wire.result": ("BatchResult", "LocalizationResult"),
+    "wire.sigmf": ("SampleRange",),
+}
+
+if not TYPE_CHECKING:  # Type checkers would accept any misspelt name.
+
+    def __getattr__(name: str) -> Any:
+        for module, names in _MODULES.items():
+            if name in names:
+                return getattr(import_module(f"heimdall.{module}"), name)
+        raise AttributeError(f"module 'heimdall' has no attribute {name!r}")
+
+
+def __dir__() -> list[str]:
+    return sorted({*globals(), *__all__})

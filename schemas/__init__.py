@@ -1,4 +1,22 @@
-"""The wire format of Heimdall as pydantic models, for publishers, clients and operators.
+"""The wire format in language-neutral form: JSON Schemas, AsyncAPI and the SigMF extension.
 
-Imports no other package of the project and nothing heavy, so that any program can depend on it.
+`schemas.result` and its siblings are the released names of the modules in `heimdall.wire`.
 """
+
+from heimdall.aliases import alias_modules
+
+_MODULES = (
+    "claim",
+    "control",
+    "events",
+    "geo",
+    "job",
+    "problems",
+    "result",
+    "sigmf",
+    "text",
+    "time",
+    "urls",
+    "validation",
+)
+alias_modules({f"schemas.{name}": f"heimdall.wire.{name}" for name in _MODULES})

@@ -95,7 +95,7 @@ def run_child(module: str, order: Line, limits: Limits, on_line: Callable[[Line]
     with (
         tempfile.TemporaryFile() as errors,
         subprocess.Popen(  # noqa: S603 - this project's interpreter and module
-            [sys.executable, "-m", module], stdin=PIPE, stdout=PIPE, stderr=errors, env=environment
+            [sys.executable, "-P", "-m", module], stdin=PIPE, stdout=PIPE, stderr=errors, env=environment
         ) as child,
     ):
         assert child.stdout is not None

@@ -9,14 +9,15 @@ from typing import Any, Final
 
 import structlog
 
+from heimdall.errors import HeimdallError
 from worker.amqp.broker import Broker
-from worker.amqp.connecting import CLOSE_TIMEOUT_S
+from worker.amqp.connect import CLOSE_TIMEOUT_S
 from worker.amqp.session import AmqpSession
 from worker.batch.pipeline import Pipeline
 from worker.batch.shadow import Shadow
-from worker.batch.trial import Trial
+from worker.batch.version_monitor import Trial
 from worker.config import Settings
-from worker.errors import HeimdallError
+from worker.factory import build_intake, build_locator, build_settler, build_store, build_swapper, open_worker_session
 from worker.memory import return_memory_soon, tune_memory
 from worker.operate.control import Control
 from worker.operate.health import Probes
@@ -24,14 +25,6 @@ from worker.operate.http import HttpServer, Pages
 from worker.operate.operations import Operations
 from worker.operate.pages import LATENCIES, SNAPSHOT, ModelPages
 from worker.operate.readiness import DISCONNECTED, OBSTACLES, Readiness
-from worker.parts import (
-    build_intake,
-    build_locator,
-    build_settler,
-    build_store,
-    build_swapper,
-    open_worker_session,
-)
 from worker.rollout.versions import Models, ModelVersion
 from worker.store.shares import Shares
 from worker.tasks import cancel_all

@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
-from schemas.urls import parse_url
+from heimdall.wire.urls import parse_url
 
 _FILES: Final = ("cafile", "certfile", "keyfile", "ssl_ca_certs", "ssl_certfile", "ssl_keyfile")
 _DIRECTORIES: Final = ("capath", "ssl_ca_path")

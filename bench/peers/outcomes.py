@@ -11,9 +11,9 @@ from aio_pika import Message
 from aio_pika.abc import AbstractIncomingMessage
 
 from bench.recipe import Answer, RawJob
-from schemas.events import COMPLETE
-from schemas.job import JSON_CONTENT_TYPE
-from schemas.result import RESULT_KEY_PREFIX
+from heimdall.wire.events import COMPLETE
+from heimdall.wire.job import JSON_CONTENT_TYPE
+from heimdall.wire.result import RESULT_KEY_PREFIX
 
 RESULT_TTL_S: Final = 3600
 """The worker's default."""

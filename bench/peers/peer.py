@@ -8,7 +8,7 @@ from typing import Any, Final, Literal, NamedTuple, Self
 
 from bench.peers.environment import VENVS, PeerUnavailable, install
 from bench.recipe import RawJob
-from schemas.job import SIGMF_CONTENT_TYPE
+from heimdall.wire.job import SIGMF_CONTENT_TYPE
 
 __all__ = ["Command", "Peer", "PeerUnavailable", "RunSettings", "Wire"]
 

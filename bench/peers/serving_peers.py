@@ -28,7 +28,7 @@ COMMON: Final = {
 def _port(name: str) -> int:
     """A reserved port for each name, released when this process ends."""
     # The peers' processes import this module, too, but do not have the dependencies of the local stack.
-    from deploy.local.ports import PortLease  # noqa: PLC0415
+    from worker.stack.ports import PortLease  # noqa: PLC0415
 
     del name
     lease = PortLease.take()

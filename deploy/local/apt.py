@@ -12,7 +12,7 @@ from contextlib import contextmanager, suppress
 from functools import cache
 from pathlib import Path
 
-from deploy.local.errors import MissingProgram
+from worker.stack.errors import MissingProgram
 
 LOCK = Path("/run/heimdall-local-apt.lock")
 POLICY = Path("/usr/sbin/policy-rc.d")

@@ -18,7 +18,7 @@ from deploy.local.locks import lock_files, pins, problems
 from deploy.local.unsafe_code import Finding, search
 
 ROOT: Final = Path(__file__).resolve().parents[2]
-SEARCHED: Final = ("worker", "schemas", "client", "deploy")
+SEARCHED: Final = ("heimdall", "worker", "deploy")
 ALLOWED: Final[dict[tuple[str, str], str]] = {}
 """Accepted findings by file and name, with the reason."""
 

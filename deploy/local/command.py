@@ -5,7 +5,7 @@ import sys
 from collections.abc import Callable
 from pathlib import Path
 
-from deploy.local.errors import LocalStackError
+from worker.stack.errors import LocalStackError
 
 EXIT_FAILED = 1
 EXIT_INTERRUPTED = 130

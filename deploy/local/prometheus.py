@@ -12,10 +12,10 @@ from typing import Any
 import yaml
 
 from deploy.local import apt
-from deploy.local.errors import LocalStackError
-from deploy.local.ports import PortLease
-from deploy.local.process import OwnedProcess
-from deploy.local.service import read_page
+from worker.stack.errors import LocalStackError
+from worker.stack.ports import PortLease
+from worker.stack.process import OwnedProcess
+from worker.stack.service import read_page
 
 PACKAGE = "prometheus"
 START_TIMEOUT_S = 300.0

@@ -10,8 +10,8 @@ import time
 from typing import Final
 
 from deploy.local.command import run_command
-from deploy.local.service import ServiceProcess
-from deploy.local.stack import Stack
+from worker.stack.service import ServiceProcess
+from worker.stack.stack import Stack
 
 MODEL = "heimdall"
 POLL_S = 0.5
@@ -73,7 +73,7 @@ def _register(stack: Stack, model: str) -> int:
     # Imported late: MLflow is slow to import, and not needed to report missing programs.
     from examples.demo import register_demo_model  # noqa: PLC0415
     from examples.timing.anywhere import Use, export  # noqa: PLC0415
-    from worker.rollout.registry import Registry  # noqa: PLC0415
+    from worker.rollout.registry.client import Registry  # noqa: PLC0415
 
     if model == "demo":
         return register_demo_model(stack.tracking_uri, MODEL)

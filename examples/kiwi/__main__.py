@@ -14,13 +14,13 @@ from typing import Final
 import numpy as np
 from rich.console import Console
 
-from deploy.local import ServiceProcess, Stack
 from deploy.local.command import run_command
 from examples.kiwi.commands import locate, locate_windows
 from examples.kiwi.fixes import Fix, median_m, share_covered
 from examples.kiwi.picture import draw
 from examples.timing.anywhere import Use, export
-from worker.rollout.registry import Registry
+from worker.rollout.registry.client import Registry
+from worker.stack import ServiceProcess, Stack
 
 DATA: Final = Path("../shared/iq/kiwi-dcf77-2020/dcf77.sigmf-collection")
 OUT: Final = Path("out/kiwi")

@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from examples.kiwi.fixes import CONFIDENCE, Fix
-from schemas.result import LocalizationResult
+from heimdall.wire.result import LocalizationResult
 
 TIMEOUT_S: Final = 300.0
 # The receivers have GNSS time; this is the uncertainty that their own software states.
@@ -42,7 +42,7 @@ def _fix(line: dict[str, Any]) -> Fix:
 
 def _run(command: str, *arguments: object) -> list[dict[str, Any]]:
     """Run a command of the client, and return its lines of JSON."""
-    argv = [sys.executable, "-m", "client.cli", command, *map(str, arguments)]
+    argv = [sys.executable, "-m", "heimdall.cli", command, *map(str, arguments)]
     done = subprocess.run(  # noqa: S603 - our own command
         argv, capture_output=True, text=True, timeout=TIMEOUT_S, check=False
     )

@@ -6,8 +6,8 @@ from typing import Final
 
 import numpy as np
 
-from examples import accuracy
-from schemas.result import LocalizationResult
+from heimdall.simulation import accuracy
+from heimdall.wire.result import LocalizationResult
 
 TRANSMITTER: Final = (50.0152, 9.0112)
 """Latitude and longitude of DCF77 in Mainflingen, degrees."""

@@ -13,7 +13,7 @@ from matplotlib.patches import Ellipse
 from examples.error_panels import ELLIPSE, FIX
 from examples.kiwi.fixes import CONFIDENCE, TRANSMITTER, Fix, median_m, share_covered
 from examples.map_furniture import GRATICULE, INK, MUTED, PAPER
-from worker.geo.wgs84 import wgs84_to_enu
+from heimdall.geo.wgs84 import wgs84_to_enu
 
 KM: Final = 1e-3
 COLOURS: Final = {"phat": FIX, "plain": ELLIPSE}

@@ -16,13 +16,13 @@ from typing import Any, Final
 
 import numpy as np
 
-from deploy.local import LocalStackError, Stack
-from examples.model_file import read_contract
 from examples.powder.campus import FINAL, PARTS, Part, data_directory, load_campus, outer_folds
 from examples.powder.cells import CELL_M, COARSE_CELL_M
 from examples.powder.evaluation import REPORT, EvaluationFailed, Run, evaluate, heimdall_evaluate
 from examples.powder.model_file import SOURCE, Campus, campus_of
 from examples.powder.survey import SAMPLES, Survey, SurveyError, read_survey
+from examples.training.model_file import read_contract
+from worker.stack import LocalStackError, Stack
 
 OUT: Final = Path("out/powder")
 HONEST: Final = f"Powers, geometry and truth are real ({SOURCE}); waveforms are synthesised at the measured powers."

@@ -9,11 +9,11 @@ import shutil
 from pathlib import Path
 from typing import Any, Final
 
-from examples.model_file import read_contract
 from examples.powder.__main__ import OUT
 from examples.powder.campus import FINAL, MODELS
 from examples.powder.evaluation import REPORT
 from examples.powder.training import Recipe
+from examples.training.model_file import read_contract
 
 CARD: Final = FINAL.with_suffix(".card.md")
 PICTURES: Final = MODELS / "powder"

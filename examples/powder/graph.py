@@ -6,8 +6,6 @@ import numpy as np
 import onnx
 from onnx import TensorProto
 
-from examples.graph import Graph
-from examples.model_file import INPUTS, OUTPUTS
 from examples.powder.cells import FOLDS
 from examples.powder.ensemble import (
     ANCHOR,
@@ -19,6 +17,8 @@ from examples.powder.ensemble import (
     Ensemble,
     Floats,
 )
+from examples.training.model_file import INPUTS, OUTPUTS
+from heimdall.solver.graph import Graph
 
 # Σ w² of a periodic Hann window over n_fft: power of a signal to the sum of its |X|²/n_fft over all bins.
 _HANN_ENERGY: Final = 0.375

@@ -12,8 +12,8 @@ from typing import Final
 import numpy as np
 import numpy.typing as npt
 
-from examples.fm_voice import voice
 from examples.powder.survey import Array
+from heimdall.simulation.fm_voice import voice
 
 Complex = npt.NDArray[np.complex128]
 

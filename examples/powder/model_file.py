@@ -9,16 +9,16 @@ import numpy as np
 import onnx
 import onnxruntime
 
-from examples.features import MASK_INPUT, FeaturePath
-from examples.golden import golden
-from examples.model_file import INPUTS, OUTPUTS, write_contract
 from examples.powder.graph import build
 from examples.powder.iq import SAMPLE_RATE_HZ, SAMPLES, as_ci16, receive
 from examples.powder.survey import Array
 from examples.powder.training import MIN_PRESENT, Locator
-from examples.scenes import EXTENSION, FreshScene
-from worker.geo.wgs84 import wgs84_to_enu
-from worker.model.contract import ModelContract
+from examples.training.features import MASK_INPUT, FeaturePath
+from examples.training.golden import golden
+from examples.training.model_file import INPUTS, OUTPUTS, write_contract
+from heimdall.geo.wgs84 import wgs84_to_enu
+from heimdall.model.contract.document import ModelContract
+from heimdall.simulation.scenes import EXTENSION, FreshScene
 
 CENTRE_FREQUENCY_HZ: Final = 462.7e6
 SOURCE: Final = "https://doi.org/10.5281/zenodo.7259895"

@@ -16,16 +16,16 @@ import numpy as np
 import onnx
 import onnxruntime
 
-from examples.card import LICENCE
-from examples.features import FeaturePath
-from examples.golden import golden
-from examples.model_file import write_contract
-from examples.propagation import SPEED_OF_LIGHT_M_S
-from examples.scenes import EXTENSION, FreshScene
 from examples.timing.model_file import CHECKS, KM_M, receivers_input
-from examples.timing.solver import COLUMNS, INPUT, OUTPUTS, PLACES, Noise, build_anywhere
-from worker.geo.wgs84 import enu_to_wgs84, geodesic_distance_m
-from worker.model.contract import ModelContract
+from examples.training.card import LICENCE
+from examples.training.features import FeaturePath
+from examples.training.golden import golden
+from examples.training.model_file import write_contract
+from heimdall.geo.wgs84 import enu_to_wgs84, geodesic_distance_m
+from heimdall.model.contract.document import ModelContract
+from heimdall.simulation.propagation import SPEED_OF_LIGHT_M_S
+from heimdall.simulation.scenes import EXTENSION, FreshScene
+from heimdall.solver.solver import COLUMNS, INPUT, OUTPUTS, PLACES, Noise, build_anywhere
 
 RECEIVERS: Final = 8
 GOLDEN_RATE_HZ: Final = 12_000.0

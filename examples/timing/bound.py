@@ -8,11 +8,11 @@ from typing import Final
 
 import numpy as np
 
-from examples.network import Array, Network
-from examples.propagation import SPEED_OF_LIGHT_M_S, distances_m, thermal_noise_dbm
-from examples.scenes import FreshScene
-from examples.simulator import SAMPLE_RATE_HZ, SAMPLES
-from worker.dsp.arrival_bins import arrival_window
+from heimdall.dsp.arrival.bins import arrival_window
+from heimdall.simulation.network import Array, Network
+from heimdall.simulation.propagation import SPEED_OF_LIGHT_M_S, distances_m, thermal_noise_dbm
+from heimdall.simulation.scenes import FreshScene
+from heimdall.simulation.simulator import SAMPLE_RATE_HZ, SAMPLES
 
 DRAWS: Final = 50
 _BAND_HZ: Final = 9_000.0

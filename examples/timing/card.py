@@ -2,9 +2,9 @@
 
 from typing import Any
 
-from examples.network import Network
-from examples.timing import solver
 from examples.timing.model_file import timing
+from heimdall.simulation.network import Network
+from heimdall.solver import solver
 
 
 def markdown(network: Network, figures: dict[str, Any]) -> str:
@@ -116,7 +116,7 @@ def _again(network: Network) -> str:
     return f"""## Reproduce
 
 ```
-python -m examples.familiar --network {network.name}
+python -m examples.training.familiar --network {network.name}
 python -m examples.timing.model_file
 python -m examples.timing.evaluate {network.name}
 ```"""

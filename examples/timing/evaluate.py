@@ -21,17 +21,17 @@ import numpy as np
 from rich.console import Console
 from rich.progress import Progress
 
-from deploy.local import ServiceProcess, Stack
 from deploy.local.command import run_command
 from examples.demo import locate_all, register_demo_model
-from examples.network import NETWORKS, Array, Network
-from examples.scenes import FreshScene, fresh_draws, fresh_scenes
-from examples.simulator import Conditions
 from examples.timing import bound, card
 from examples.timing.faults import FAULTS, Fault, clocks
 from examples.timing.locating import Answers, load, locate
-from worker.geo.wgs84 import geodesic_distance_m
-from worker.model.model import Model
+from heimdall.geo.wgs84 import geodesic_distance_m
+from heimdall.model.model import Model
+from heimdall.simulation.network import NETWORKS, Array, Network
+from heimdall.simulation.scenes import FreshScene, fresh_draws, fresh_scenes
+from heimdall.simulation.simulator import Conditions
+from worker.stack import ServiceProcess, Stack
 
 MODELS: Final = Path(__file__).parent.parent / "models"
 SCENES: Final = 1_000

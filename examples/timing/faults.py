@@ -6,9 +6,9 @@ from typing import Any, Final
 
 import numpy as np
 
-from examples.fm_voice import voice
-from examples.scenes import FreshScene
-from examples.simulator import Complex, Conditions, white_noise
+from heimdall.simulation.fm_voice import voice
+from heimdall.simulation.scenes import FreshScene
+from heimdall.simulation.simulator import Complex, Conditions, white_noise
 
 EXACT: Final = Conditions(clock_sigma_s=0.0)
 Tamper = Callable[[FreshScene, np.random.Generator], FreshScene]

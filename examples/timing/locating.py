@@ -8,17 +8,17 @@ from typing import Final
 
 import numpy as np
 
-from examples.network import Array
-from examples.scenes import FreshScene
-from worker.geo.ellipse import chi_square_scale
-from worker.geo.receiver_geometry import dilution, directions
-from worker.geo.wgs84 import wgs84_to_enu
-from worker.jobs.reading import read_sigmf
-from worker.model.contract import METADATA_KEY, ModelContract
-from worker.model.measures import HEARD, UNFAMILIARITY
-from worker.model.model import Model
-from worker.model.outputs import Fix
-from worker.model.session import OnnxSession, SessionOptions
+from heimdall.geo.ellipse import chi_square_scale
+from heimdall.geo.receiver_geometry import dilution, directions
+from heimdall.geo.wgs84 import wgs84_to_enu
+from heimdall.jobs.reading import read_sigmf
+from heimdall.model.contract.document import METADATA_KEY, ModelContract
+from heimdall.model.measures import HEARD, UNFAMILIARITY
+from heimdall.model.model import Model
+from heimdall.model.outputs import Fix
+from heimdall.model.session import OnnxSession, SessionOptions
+from heimdall.simulation.network import Array
+from heimdall.simulation.scenes import FreshScene
 
 CONFIDENCE: Final = 0.9
 

@@ -3,7 +3,7 @@
     python -m examples.timing.model_file
 
 The file is `examples/models/<network>-timing.onnx`; nothing is trained. Its check `unfamiliar` is that of
-`<network>.onnx`, which `python -m examples.familiar` writes.
+`<network>.onnx`, which `python -m examples.training.familiar` writes.
 """
 
 import argparse
@@ -15,17 +15,17 @@ import numpy as np
 import onnx
 import onnxruntime
 
-from examples.card import LICENCE
-from examples.features import FeaturePath
-from examples.golden import first_channels, golden
-from examples.model_file import contract as power_contract
-from examples.model_file import read_contract, write_contract
-from examples.network import NETWORKS, Network
-from examples.propagation import SPEED_OF_LIGHT_M_S
-from examples.scenes import FreshScene, fresh_scenes
-from examples.simulator import RECEIVER_SIGMA_PPM
-from examples.timing.solver import COLUMNS, INPUT, NS_PER_KM, OUTPUTS, build
-from worker.model.contract import ModelContract
+from examples.training.card import LICENCE
+from examples.training.features import FeaturePath
+from examples.training.golden import first_channels, golden
+from examples.training.model_file import contract as power_contract
+from examples.training.model_file import read_contract, write_contract
+from heimdall.model.contract.document import ModelContract
+from heimdall.simulation.network import NETWORKS, Network
+from heimdall.simulation.propagation import SPEED_OF_LIGHT_M_S
+from heimdall.simulation.scenes import FreshScene, fresh_scenes
+from heimdall.simulation.simulator import RECEIVER_SIGMA_PPM
+from heimdall.solver.solver import COLUMNS, INPUT, NS_PER_KM, OUTPUTS, build
 
 MODELS: Final = Path(__file__).parent.parent / "models"
 # The band of an FM voice, with room for the error of the transmitter's oscillator.

@@ -3,8 +3,9 @@ from collections.abc import Iterator
 import pytest
 from selenium import webdriver
 
-from deploy.local import MissingProgram, apt
-from examples.map_browser import browser
+from deploy.local import apt
+from examples.map.browser import browser
+from worker.stack import MissingProgram
 
 
 @pytest.fixture(scope="module")

@@ -15,12 +15,12 @@ import pamqp.encode
 import psutil
 import pytest
 
-from deploy.local import Broker
 from tests.support.metrics import get, value
 from tests.support.models import metadata, tone
 from tests.support.stack import EVERYTHING, management
 from tests.support.station import PATIENCE_S, Publisher, Station, publisher
 from tests.support.traps import control_queues, hostile_addresses, properties_of, set_traps
+from worker.stack import Broker
 
 HOSTILE = 10_000
 AT_ONCE = 500

@@ -12,7 +12,6 @@ from uuid import uuid4
 import aio_pika
 import pytest
 
-from deploy.local import Broker
 from tests.support.amqp10 import (
     EXCHANGE,
     QUEUE,
@@ -25,6 +24,7 @@ from tests.support.amqp10 import (
 from tests.support.models import metadata, tone
 from tests.support.stack import management
 from tests.support.station import Station, publisher
+from worker.stack import Broker
 
 ROOT = Path(__file__).parents[2]
 JOBS = 1000

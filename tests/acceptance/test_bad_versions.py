@@ -18,7 +18,7 @@ from onnx import helper, numpy_helper
 from tests.support.metrics import value
 from tests.support.models import tone, write_model
 from tests.support.station import Publisher, Station, command, publisher
-from worker.rollout.registry import DIGEST_TAG
+from worker.rollout.registry.client import DIGEST_TAG
 
 DEADLY = Path(__file__).resolve().parents[1] / "support" / "deadly"
 SLOW_STEPS = 2_000_000_000

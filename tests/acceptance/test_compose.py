@@ -12,10 +12,10 @@ from collections.abc import Iterator
 
 import pytest
 
-from client.commands.exits import ExitCode
-from deploy.local import rabbit_node
+from heimdall.commands.common.exits import ExitCode
 from tests.support.composed import Room, Service, room, worker_environment
 from tests.support.mlflow_server import mlflow_environment
+from worker.stack import rabbit_node
 
 JOBS = 3
 OPERATOR = ["--url", "amqp://operator:operator@rabbitmq:5672/"]

@@ -9,11 +9,11 @@ from uuid import uuid4
 
 import pytest
 
-from deploy.local import Broker, ServiceProcess, redis
 from tests.support.metrics import get, value
 from tests.support.models import tone
 from tests.support.stack import management
 from tests.support.station import Publisher, Station, publisher
+from worker.stack import Broker, ServiceProcess, redis
 
 JOBS = 300
 

@@ -10,11 +10,11 @@ import numpy as np
 import pytest
 from pyproj import Geod
 
-from deploy.local import Broker, RedisServer, ServiceProcess
 from tests.support.families import EVERYBODY, FAMILIES, NETWORK, SET_FAMILIES, Expected, Family, Scene, family, scene
 from tests.support.metrics import value
 from tests.support.stack import fresh_database, fresh_vhost
 from tests.support.station import Publisher, publisher, station
+from worker.stack import Broker, RedisServer, ServiceProcess
 
 pytestmark = [pytest.mark.slow, pytest.mark.xdist_group("families")]
 

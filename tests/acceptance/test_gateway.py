@@ -22,12 +22,12 @@ import pytest
 from selenium import webdriver
 from selenium.webdriver.common.by import By
 
-from deploy.local import Broker, rabbitmq
-from examples.map_browser import until
+from examples.map.browser import until
 from tests.support.gateways import ALICE, BOB, OPERATOR, RunningGateway, running_gateway, write_tokens
 from tests.support.models import metadata, tone
 from tests.support.station import PATIENCE_S, Station, station
 from tests.support.worlds import copied_registry
+from worker.stack import Broker, rabbitmq
 
 ROOT = Path(__file__).parents[2]
 PREDICT, RESULTS = "/api/v1/inference/predict", "/api/v1/results"

@@ -10,12 +10,12 @@ import aio_pika
 import pamqp.encode
 import pytest
 
-from deploy.local import rabbitmq
 from tests.support.addresses import direct_address
 from tests.support.metrics import value
 from tests.support.models import metadata, tone
 from tests.support.station import PATIENCE_S, Publisher, Station, publisher, station
 from tests.support.worlds import copied_registry
+from worker.stack import rabbitmq
 
 NEIGHBOURS = 10
 FAR_FUTURE = 2**63 - 1

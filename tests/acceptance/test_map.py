@@ -26,17 +26,17 @@ from selenium.webdriver import ActionChains
 from selenium.webdriver.common.by import By
 from selenium.webdriver.common.keys import Keys
 
-from deploy.local import Broker, rabbitmq
-from examples.map_browser import counts, emulate, results_shown, screenshot, until
-from examples.map_demo import RunningMap, running_map
-from examples.map_endurance import endure
-from examples.map_load import fill, seconds_per_frame
-from schemas.events import COMPLETE, CompleteEvent
+from examples.map.browser import counts, emulate, results_shown, screenshot, until
+from examples.map.demo import RunningMap, running_map
+from examples.map.endurance import endure
+from examples.map.load import fill, seconds_per_frame
+from heimdall.wire.events import COMPLETE, CompleteEvent
 from tests.support.axe import axe_source, violations
 from tests.support.models import metadata, tone
 from tests.support.stack import management
 from tests.support.station import PATIENCE_S, Publisher, Station
 from tests.unit.client import fakes
+from worker.stack import Broker, rabbitmq
 
 OUT = Path("out/map")
 KEEP = 4

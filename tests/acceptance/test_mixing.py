@@ -10,11 +10,11 @@ import pytest
 from mlflow.tracking import MlflowClient
 from onnx import helper, numpy_helper
 
+from heimdall.model.contract.document import METADATA_KEY
 from tests.acceptance.test_ctl import ctl
 from tests.support.metrics import page
 from tests.support.models import LATITUDE, tone, write_model
 from tests.support.station import Publisher, Station, command, publisher
-from worker.model.contract import METADATA_KEY
 from worker.rollout.plan import CANARY, PRODUCTION, SHADOW, WEIGHT_TAG
 
 pytestmark = pytest.mark.slow

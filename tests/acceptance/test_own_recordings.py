@@ -10,13 +10,13 @@ from pathlib import Path
 import numpy as np
 import pytest
 
-from deploy.local.process import OwnedProcess
 from examples.kiwi.fixes import TRANSMITTER
-from examples.map_browser import browser, counts, until
-from examples.map_demo import running_map
-from examples.propagation import SPEED_OF_LIGHT_M_S
+from examples.map.browser import browser, counts, until
+from examples.map.demo import running_map
+from heimdall.geo.wgs84 import geodesic_distance_m
+from heimdall.simulation.propagation import SPEED_OF_LIGHT_M_S
 from tests.support.station import PATIENCE_S
-from worker.geo.wgs84 import geodesic_distance_m
+from worker.stack.process import OwnedProcess
 
 ROOT = Path(__file__).resolve().parents[2]
 PAGE = (ROOT / "docs/quickstart.md").read_text(encoding="utf-8")

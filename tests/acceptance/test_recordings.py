@@ -7,8 +7,8 @@ from typing import Any
 import numpy as np
 import pytest
 
-from client import HeimdallClient, ReadOptions, load
-from schemas.result import LocalizationResult
+from heimdall import HeimdallClient, ReadOptions, load
+from heimdall.wire.result import LocalizationResult
 from tests.support.models import write_model
 from tests.support.rfc7946 import assert_rfc7946
 from tests.support.station import Station, publisher

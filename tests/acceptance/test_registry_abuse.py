@@ -15,7 +15,7 @@ from onnx import TensorProto
 from tests.support.models import tone, write_model
 from tests.support.station import Publisher, Station, command, publisher
 from worker.rollout.files import file_digest
-from worker.rollout.registry import DIGEST_TAG
+from worker.rollout.registry.client import DIGEST_TAG
 
 
 @pytest.fixture

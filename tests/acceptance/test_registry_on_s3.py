@@ -5,12 +5,12 @@ from pathlib import Path
 
 import pytest
 
+from heimdall.errors import HeimdallError
 from tests.chaos.passages import through
 from tests.support.mlflow_server import ROOT, mlflow_server
 from tests.support.object_store import ObjectStore, object_store
-from worker.errors import HeimdallError
 from worker.rollout.files import file_digest
-from worker.rollout.registry import Registry
+from worker.rollout.registry.client import Registry
 
 MODEL = ROOT / "examples/models/torino-timing.onnx"
 SLOW_S = 8.0

@@ -10,12 +10,12 @@ from pathlib import Path
 import numpy as np
 import pytest
 
-from deploy.local import Broker
 from tests.support.metrics import page, value
 from tests.support.models import DEGREES_PER_DB, LATITUDE, tone, write_model
 from tests.support.stack import fresh_vhost
 from tests.support.station import AS_IN_SERVICE, Publisher, Station, command, publisher, station
 from tests.support.worlds import copied_registry
+from worker.stack import Broker
 
 JOBS = 500
 LONE_JOBS = 100

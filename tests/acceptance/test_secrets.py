@@ -15,13 +15,13 @@ from uuid import uuid4
 import psutil
 import pytest
 
-from deploy.local import Broker, ServiceProcess
-from deploy.local.ports import PortLease
 from tests.support.bad_jobs import BAD_JOBS
 from tests.support.metrics import get
 from tests.support.models import tone
 from tests.support.stack import EVERYTHING, management
 from tests.support.station import Publisher, Station, command, publisher
+from worker.stack import Broker, ServiceProcess
+from worker.stack.ports import PortLease
 
 CANARY = "c4nary-in-the-m1ne"
 PAGES = ("/metrics", "/health/live", "/health/ready", "/health/startup", "/model/info", "/model/versions")

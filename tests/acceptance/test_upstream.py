@@ -6,12 +6,12 @@ from pathlib import Path
 
 import pytest
 
-from deploy.local import Broker, RedisServer
 from tests.acceptance.test_families import Served, assert_fix, job_of
 from tests.support.families import NETWORK, Scene
 from tests.support.stack import fresh_database, fresh_vhost
 from tests.support.station import Publisher, publisher, station
 from tests.support.upstream import LEVELS, UPSTREAM, recording
+from worker.stack import Broker, RedisServer
 
 pytestmark = pytest.mark.slow
 

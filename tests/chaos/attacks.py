@@ -7,7 +7,7 @@ from typing import Any, Final
 
 from aio_pika.abc import AbstractChannel
 
-from schemas import events
+from heimdall.wire import events
 from tests.support.bad_jobs import BAD_JOBS, Job
 from tests.support.models import metadata, tone
 

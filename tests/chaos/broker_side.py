@@ -10,7 +10,7 @@ from typing import Any, Final, TypeVar
 import aio_pika
 from aio_pika.abc import AbstractChannel
 
-from schemas.job import EXCHANGE, ROUTING_KEY
+from heimdall.wire.job import EXCHANGE, ROUTING_KEY
 from tests.chaos.recorder import EVENTS, REPLIES, USER
 
 JOBS: Final = "heimdall.inference"

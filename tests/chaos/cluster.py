@@ -5,10 +5,10 @@ from contextlib import ExitStack, contextmanager
 from functools import partial
 from typing import Final
 
-from deploy.local import Broker, LocalStackError
-from deploy.local.broker import answers
-from deploy.local.rabbit_node import RabbitNode
 from tests.chaos.workers import wait_for
+from worker.stack import Broker, LocalStackError
+from worker.stack.broker import answers
+from worker.stack.rabbit_node import RabbitNode
 
 NODES: Final = 3
 _COOKIE: Final = ".erlang.cookie"

@@ -9,12 +9,12 @@ from typing import Any, Final
 import orjson
 import redis
 
-from deploy.local.process import OwnedProcess
-from schemas.result import RESULT_KEY_PREFIX
+from heimdall.wire.result import RESULT_KEY_PREFIX
 from tests.chaos import journal
 from tests.chaos.jobs import Bodies, number_of
 from tests.chaos.oracle import Answer
 from tests.chaos.workers import wait_for
+from worker.stack.process import OwnedProcess
 
 PATIENCE_S: Final = 300.0
 _CONFIRMED_S: Final = 60.0

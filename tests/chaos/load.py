@@ -19,7 +19,7 @@ from aiormq.abc import AbstractChannel, DeliveredMessage
 from aiormq.exceptions import DeliveryError
 from pamqp import commands as spec
 
-from schemas.job import EXCHANGE, ROUTING_KEY, SIGMF_CONTENT_TYPE
+from heimdall.wire.job import EXCHANGE, ROUTING_KEY, SIGMF_CONTENT_TYPE
 from tests.chaos.jobs import Bodies, number_of, stamp
 from tests.chaos.journal import Journal
 from tests.chaos.mix import Mix

@@ -9,7 +9,7 @@ import orjson
 from aiormq.abc import DeliveredMessage
 from aiormq.exceptions import AMQPError
 
-from schemas import events
+from heimdall.wire import events
 from tests.chaos.jobs import Bodies, number_of
 from tests.chaos.journal import Journal, digest
 from tests.chaos.oracle import Answer

@@ -22,7 +22,7 @@ from urllib.parse import urlsplit
 
 import aio_pika
 
-from schemas.job import EXCHANGE, ROUTING_KEY, SIGMF_CONTENT_TYPE
+from heimdall.wire.job import EXCHANGE, ROUTING_KEY, SIGMF_CONTENT_TYPE
 from tests.chaos import attacks
 from tests.support.models import metadata, tone
 

@@ -10,11 +10,11 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
-from deploy.local import Broker, LocalStackError, RedisServer, Stack
 from tests.chaos.jobs import LONGITUDE_DEG, Bodies
 from tests.support.models import expected_position, metadata, tone, write_model
 from tests.support.own_servers import given_by_url
-from worker.rollout.registry import Registry
+from worker.rollout.registry.client import Registry
+from worker.stack import Broker, LocalStackError, RedisServer, Stack
 
 NAME: Final = "heimdall"
 _SAMPLES: Final = 600

@@ -5,7 +5,7 @@ from typing import Any
 
 import yaml
 
-from schemas import control, events, job
+from heimdall.wire import control, events, job
 from tests.contract.examples import ROOT
 from worker.amqp.topology import DEAD, UNROUTED
 

@@ -15,13 +15,13 @@ import pytest
 import typer.main
 import yaml
 
-from client.commands.gateway import app as gateway
-from client.gateway.tokens import read_tokens
-from deploy.local.broker import ALONE
 from deploy.local.image import TARGETS
+from heimdall.commands.gateway import app as gateway
+from heimdall.gateway.tokens import read_tokens
 from tests.support.manifests import ROOT, amount
 from tests.support.secured import settings_of
 from worker.config import ENV_PREFIX, Settings
+from worker.stack.broker import ALONE
 
 COMPOSE: dict[str, Any] = yaml.safe_load((ROOT / "docker-compose.yml").read_text(encoding="utf-8"))
 SERVICES: dict[str, dict[str, Any]] = COMPOSE["services"]

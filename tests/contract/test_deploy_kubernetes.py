@@ -16,9 +16,8 @@ import typer.main
 import yaml
 from aiohttp import web
 
-from client.commands.gateway import app as gateway
-from client.gateway.metrics import GatewayMetrics
-from deploy.local.broker import ALONE
+from heimdall.commands.gateway import app as gateway
+from heimdall.gateway.metrics import GatewayMetrics
 from tests.support.json_schemas import validate_manifest
 from tests.support.manifests import (
     KUBERNETES,
@@ -35,6 +34,7 @@ from tests.support.manifests import (
 from tests.support.secured import settings_of
 from worker.config import ENV_PREFIX, Settings
 from worker.operate.http import HttpServer
+from worker.stack.broker import ALONE
 from worker.telemetry.metrics import Metrics
 
 DEFINITIONS = json.loads((ROOT / "deploy/rabbitmq/definitions.json").read_text(encoding="utf-8"))

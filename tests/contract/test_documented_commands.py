@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 import typer.main
 
-from client.cli import app
+from heimdall.cli import app
 from tests.contract.examples import PAGES, ROOT
 
 BLOCK = re.compile(r"^```(sh|python)\n(.*?)^```", re.DOTALL | re.MULTILINE)

@@ -1,8 +1,8 @@
 """Error codes, their table and the worker's exceptions match."""
 
-from schemas.problems import ERROR_TABLE, PROBLEM_TYPE_PREFIX, ErrorCode, Problem
+from heimdall.job_errors import JobError
+from heimdall.wire.problems import ERROR_TABLE, PROBLEM_TYPE_PREFIX, ErrorCode, Problem
 from tests.contract.examples import ROOT
-from worker.errors import JobError
 
 
 def job_errors() -> list[type[JobError]]:

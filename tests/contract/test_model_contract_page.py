@@ -9,10 +9,10 @@ import onnx
 import pytest
 from onnx import TensorProto, helper, numpy_helper
 
+from heimdall.errors import ModelRejected
+from heimdall.model.contract.document import METADATA_KEY, ModelContract
+from heimdall.model.contract.inputs import FEATURE_AXES
 from tests.contract.examples import ROOT, example
-from worker.errors import ModelRejected
-from worker.model.contract import METADATA_KEY, ModelContract
-from worker.model.contract_inputs import FEATURE_AXES
 from worker.rollout.files import MODEL_NAME, file_digest
 from worker.rollout.loading import LoadOptions, load_version
 from worker.rollout.versions import ModelVersion, VersionRecord

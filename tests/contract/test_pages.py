@@ -6,13 +6,13 @@ from pathlib import Path
 import pytest
 import typer.main
 
-from client.commands.gateway import app as gateway
-from deploy.local import broker, store
 from deploy.local.matrix import roots
-from schemas.control import COMMAND
+from heimdall.commands.gateway import app as gateway
+from heimdall.wire.control import COMMAND
 from tests.contract.examples import PAGES, ROOT
 from worker.config import ENV_PREFIX, Settings
 from worker.operate.readiness import OBSTACLES
+from worker.stack import broker, store
 
 OPERATIONS = (ROOT / "docs/operations.md").read_text(encoding="utf-8")
 OWN_PAGES = (*PAGES, ROOT / "CONTRIBUTING.md", ROOT / "CHANGELOG.md")

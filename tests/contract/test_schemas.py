@@ -8,11 +8,11 @@ import pytest
 from pydantic import BaseModel, TypeAdapter, ValidationError
 
 from docs.json_schemas import ID_PREFIX, SCHEMAS, WireSchema
-from schemas.sigmf import SigmfMetadata
+from heimdall.job_errors import JobError
+from heimdall.jobs.reading import read_json
+from heimdall.wire.sigmf import SigmfMetadata
 from tests.contract.examples import ROOT, Example, example, examples, schema
 from tests.support.json_schemas import check_jsonschema
-from worker.errors import JobError
-from worker.jobs.reading import read_json
 
 BY_NAME = {wire.name: wire for wire in SCHEMAS}
 SIGMF = example("schemas/heimdall.sigmf-ext.md", "sigmf-metadata")

@@ -4,11 +4,11 @@ import tracemalloc
 
 import pytest
 
-from schemas.job import MAX_JSON_BODY_BYTES, MAX_SIGMF_HEADER_BYTES
+from heimdall.job_errors import JobError
+from heimdall.jobs.reading import read_json, read_sigmf
+from heimdall.wire.job import MAX_JSON_BODY_BYTES, MAX_SIGMF_HEADER_BYTES
 from tests.fuzz import field_tables
 from worker.amqp.tables import read_table
-from worker.errors import JobError
-from worker.jobs.reading import read_json, read_sigmf
 
 PEAK_PER_BYTE = 100
 GROWTH = 4

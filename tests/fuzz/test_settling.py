@@ -9,19 +9,19 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, rule
 from structlog.testing import capture_logs
 
-from schemas.problems import ERROR_TABLE, Disposition, ErrorCode
+from heimdall.wire.problems import ERROR_TABLE, Disposition, ErrorCode
 from tests.fuzz.memory import PREFETCH, MemoryBroker, MemoryStore
 from tests.support.graphs import Shape, load, tone
 from tests.unit.jobs.messages import sigmf_message
 from worker.amqp.flow import Flow
 from worker.batch.batcher import MicroBatcher
-from worker.batch.locating import Locator
+from worker.batch.compute.executor import Locator
+from worker.batch.compute.plan import ComputeLimits
 from worker.batch.pipeline import Pipeline
 from worker.batch.policy import BatchPolicy
-from worker.batch.runs import ComputeLimits
-from worker.batch.settling import AnswerPolicy, Settler
+from worker.batch.results.settle import AnswerPolicy, Settler
 from worker.batch.shadow import Shadow
-from worker.batch.trial import Trial
+from worker.batch.version_monitor import Trial
 from worker.rollout.plan import Rollout
 from worker.rollout.versions import Models
 from worker.telemetry.metrics import Metrics

@@ -8,16 +8,16 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from schemas.sigmf import Datatype
+from heimdall.job_errors import JobError, MalformedIq
+from heimdall.jobs.reading import read_sigmf
+from heimdall.jobs.recording import decode_capture
+from heimdall.wire.sigmf import Datatype
 from tests.fuzz.corpus import seeds
 from tests.fuzz.structured import run_inputs
 from tests.fuzz.target import REFUSED, TAKEN
 from tests.fuzz.targets import TARGETS
 from tests.fuzz.targets.iq import DATATYPES
 from tests.support.graphs import metadata
-from worker.errors import JobError, MalformedIq
-from worker.jobs.reading import read_sigmf
-from worker.jobs.recording import decode_capture
 
 INPUTS = 400
 VALID = 3

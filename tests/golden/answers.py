@@ -14,15 +14,15 @@ from unittest.mock import patch
 
 import numpy as np
 
+from heimdall.job_errors import Expired
 from tests.support.graphs import Shape, load, tone
 from tests.support.runs import prepare_runs
 from tests.unit.jobs.messages import Message, sigmf_message
 from worker.amqp.session import AmqpSession
-from worker.batch.admitting import read_jobs
+from worker.batch.compute.validate import read_jobs
 from worker.batch.job import read_job
-from worker.batch.outcome import event_bodies
-from worker.batch.results import decode_rows, encode_results
-from worker.errors import Expired
+from worker.batch.results.encode import decode_rows, encode_results
+from worker.batch.results.outcome import event_bodies
 from worker.rollout.plan import Rollout
 from worker.rollout.versions import ModelVersion
 

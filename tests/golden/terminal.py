@@ -12,10 +12,10 @@ from typing import Any, Final
 
 from rich.console import Console
 
-from client.commands.follow import _Writer
-from client.report import describe_result
-from schemas.control import CommandReply, ServedVersion
-from schemas.events import CompleteEvent
+from heimdall.commands.follow import _Writer
+from heimdall.output.terminal import describe_result
+from heimdall.wire.control import CommandReply, ServedVersion
+from heimdall.wire.events import CompleteEvent
 from tests.unit.client.fakes import result
 from worker.commands.ctl.order import Order
 from worker.commands.ctl.status import OrderStatus

@@ -7,8 +7,8 @@ from typing import Any
 import pytest
 import yaml
 
-from deploy.local.errors import LocalStackError
 from deploy.local.prometheus import promtool
+from worker.stack.errors import LocalStackError
 
 ROOT = Path(__file__).parents[2]
 FOLDER = ROOT / "deploy/prometheus"

@@ -4,10 +4,10 @@ import asyncio
 
 import orjson
 
-from client.backlog import open_backlog
-from client.following import RawEvent
-from client.gateway.events import EventHub
-from client.gateway.tokens import Caller, Role
+from heimdall.amqp.backlog import open_backlog
+from heimdall.amqp.subscriber import RawEvent
+from heimdall.gateway.events import EventHub
+from heimdall.gateway.tokens import Caller, Role
 from tests.support.teller import Teller
 from tests.unit.client.fakes import Proxy, eventually
 

@@ -27,8 +27,8 @@ from bench.source import JobSource
 from bench.subjects import BARE_WORKER, HEIMDALL, PLAIN_SCRIPT, Conditions, Program, Running, Subject, running
 from bench.traffic import Traffic, traffic
 from bench.workloads import WORKLOADS, Workload
-from deploy.local import Broker, RedisServer, Stack, StartFailed
-from deploy.local.server import NoControls
+from worker.stack import Broker, RedisServer, Stack, StartFailed
+from worker.stack.server import NoControls
 
 pytestmark = pytest.mark.slow
 

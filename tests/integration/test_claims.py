@@ -10,12 +10,12 @@ from typing import Any
 import numpy as np
 import pytest
 
-from client import Capture, ClaimStore, HeimdallClient, receiver
-from deploy.local import Broker, RedisServer
+from heimdall import Capture, ClaimStore, HeimdallClient, receiver
 from tests.support.models import expected_position, metadata, tone
 from tests.support.object_store import ObjectStore, object_store
 from tests.support.stack import fresh_database, fresh_vhost
 from tests.support.station import Publisher, Station, publisher, station
+from worker.stack import Broker, RedisServer
 
 MIB = 1024 * 1024
 LARGE = 530_000

@@ -7,14 +7,8 @@ from urllib.parse import urlsplit, urlunsplit
 import aio_pika
 import pytest
 
-from client import (
-    BrokerUnreachable,
-    HeimdallClient,
-    HeimdallError,
-    LocalizationTimeout,
-    PublishRefused,
-)
-from schemas.job import EXCHANGE
+from heimdall import BrokerUnreachable, HeimdallClient, HeimdallError, LocalizationTimeout, PublishRefused
+from heimdall.wire.job import EXCHANGE
 from tests.unit.client.fakes import (
     FakeWorker,
     Proxy,

@@ -9,7 +9,7 @@ import numpy as np
 import orjson
 import pytest
 
-from client import (
+from heimdall import (
     BadReply,
     Capture,
     CaptureError,
@@ -21,8 +21,8 @@ from client import (
     Problem,
     SampleRange,
 )
-from schemas.job import JobHeaders
-from schemas.sigmf import SigmfMetadata
+from heimdall.wire.job import JobHeaders
+from heimdall.wire.sigmf import SigmfMetadata
 from tests.unit.client.fakes import (
     NAMES,
     FakeWorker,

@@ -14,13 +14,13 @@ from urllib.parse import urlsplit
 import pytest
 import yaml
 
-from deploy.local import Broker, RedisServer, rabbit_node, rabbitmq
-from deploy.local.ports import PortLease
 from deploy.local.prometheus import prometheus
 from tests.support.models import tone
 from tests.support.stack import fresh_database
 from tests.support.station import Station, publisher, station
 from tests.support.worlds import copied_registry
+from worker.stack import Broker, RedisServer, rabbit_node, rabbitmq
+from worker.stack.ports import PortLease
 
 pytestmark = [pytest.mark.slow, pytest.mark.xdist_group("dashboard")]
 

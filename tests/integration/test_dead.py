@@ -19,14 +19,14 @@ from aio_pika.abc import AbstractChannel, AbstractIncomingMessage
 from blake3 import blake3
 from typer.testing import CliRunner, Result
 
-from deploy.local import Broker
+from heimdall.jobs.digests import input_digest
 from tests.support.models import metadata, tone
 from tests.support.stack import EVERYTHING, management
 from worker.amqp.topology import Topology
 from worker.commands.dead.actions import replay
 from worker.commands.dead.cli import app
 from worker.commands.dead.selection import Selection
-from worker.jobs.digests import input_digest
+from worker.stack import Broker
 
 QUEUE = "heimdall.inference"
 DEAD = "heimdall.dead"
@@ -346,7 +346,7 @@ async def test_nobody_answers(amqp_url: str, world: World) -> None:
 DEADLY = """
 import os, signal, sys, time
 if "worker.commands.dead.rerun" in sys.orig_argv:
-    from worker.model.session import OnnxSession
+    from heimdall.model.session import OnnxSession
     def run(self, outputs, feed):
         if feed["mel"].mean() > 20: {action}
         return before(self, outputs, feed)

@@ -13,8 +13,8 @@ from textwrap import dedent
 import pytest
 import yaml
 
-from client.job import MAX_BODY_BYTES
 from deploy.local.prometheus import promtool
+from heimdall.amqp.job_message import MAX_BODY_BYTES
 from worker.config import Settings
 
 ROOT = Path(__file__).parents[2]

@@ -16,13 +16,13 @@ import pytest
 import redis as redis_client
 from typer.testing import CliRunner
 
-from client.commands.doctor import app
-from deploy.local import Broker
+from heimdall.commands.doctor import app
 from tests.support.object_store import LOGIN
 from tests.support.secured import Secured
 from tests.support.stack import management
 from tests.support.station import Station, publisher
 from tests.support.worlds import copied_registry
+from worker.stack import Broker
 
 NOBODY = "127.0.0.1:9"
 

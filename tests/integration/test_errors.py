@@ -8,13 +8,13 @@ from uuid import uuid4
 import pytest
 from aio_pika.abc import AbstractIncomingMessage
 
-from deploy.local import Broker
-from schemas.problems import ERROR_TABLE, ErrorCode, Problem
+from heimdall.wire.problems import ERROR_TABLE, ErrorCode, Problem
 from tests.support.bad_jobs import BAD_JOBS, NOT_DEAD
 from tests.support.metrics import value
 from tests.support.models import metadata, tone
 from tests.support.stack import EVERYTHING, management
 from tests.support.station import Publisher, Station, publisher
+from worker.stack import Broker
 
 UNDELIVERABLE = "heimdall_undeliverable_replies_total"
 

@@ -14,18 +14,18 @@ from aio_pika.abc import AbstractIncomingMessage
 from click.testing import Result
 from typer.testing import CliRunner
 
-from client.cli import app
-from client.evaluation.labels import Label
-from client.evaluation.report import evaluate as score
-from client.evaluation.report import write_report
-from client.evaluation.scenes import located
-from examples.model_file import read_contract
 from examples.powder.__main__ import main
 from examples.powder.campus import DIRECTORY, FINAL
 from examples.powder.model_file import campus_of
-from schemas.geo import Point
-from schemas.problems import ErrorCode
-from schemas.result import LocalizationResult
+from examples.training.model_file import read_contract
+from heimdall.cli import app
+from heimdall.evaluation.labels import Label
+from heimdall.evaluation.report import evaluate as score
+from heimdall.evaluation.report import write_report
+from heimdall.evaluation.scenes import located
+from heimdall.wire.geo import Point
+from heimdall.wire.problems import ErrorCode
+from heimdall.wire.result import LocalizationResult
 from tests.unit.client.fakes import FakeWorker, batch_result, fake_worker, problem, result
 
 Evaluate = Callable[..., Awaitable[Result]]

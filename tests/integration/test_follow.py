@@ -17,14 +17,14 @@ import redis as redis_client
 from click.testing import Result
 from typer.testing import CliRunner
 
-from client import BrokerUnreachable, follow
-from client.cli import app
-from deploy.local import Broker
-from schemas.events import COMPLETE, EXCHANGE
-from schemas.problems import ErrorCode
+from heimdall import BrokerUnreachable, follow
+from heimdall.cli import app
+from heimdall.wire.events import COMPLETE, EXCHANGE
+from heimdall.wire.problems import ErrorCode
 from tests.support.stack import management
 from tests.support.teller import Teller
 from tests.unit.client.fakes import FIX, Proxy, batch_result, eventually, problem, result
+from worker.stack import Broker
 
 Run = Callable[..., Awaitable[Result]]
 
@@ -237,7 +237,7 @@ async def test_a_process_that_stood_still_goes_on(amqp_url: str, teller: Teller)
     """After Ctrl-Z, or on a laptop that slept, it finds events of a connection that was closed in the meantime."""
     proxy = Proxy(amqp_url)
     async with proxy.running() as url, asyncio.timeout(60):
-        command = (sys.executable, "-m", "client.cli", "follow", "--json", "--amqp-url", url)
+        command = (sys.executable, "-m", "heimdall.cli", "follow", "--json", "--amqp-url", url)
         process = await asyncio.create_subprocess_exec(*command, stdout=PIPE, stderr=PIPE)
         lines = cast("asyncio.StreamReader", process.stdout)
 

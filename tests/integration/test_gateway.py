@@ -12,13 +12,13 @@ import httpx
 import numpy as np
 import pytest
 
-from client.gateway.app import make_app
-from client.gateway.options import GatewayOptions
-from client.gateway.service import Gateway
-from deploy.local import Broker, rabbitmq
+from heimdall.gateway.app import make_app
+from heimdall.gateway.options import GatewayOptions
+from heimdall.gateway.service import Gateway
 from tests.support.gateways import ALICE, BOB, OPERATOR, READER, RunningGateway, running_gateway, write_tokens
 from tests.support.models import SAMPLE_RATE, metadata, tone
 from tests.support.station import Station
+from worker.stack import Broker, rabbitmq
 
 PREDICT, BATCH, RESULTS = "/api/v1/inference/predict", "/api/v1/inference/predict/batch", "/api/v1/results"
 

@@ -2,7 +2,7 @@
 
 import json
 
-from schemas.control import CommandReply
+from heimdall.wire.control import CommandReply
 from tests.support.metrics import get, page, value
 from tests.support.models import tone
 from tests.support.station import Publisher, Station, command

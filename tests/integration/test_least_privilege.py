@@ -13,11 +13,11 @@ from aio_pika.abc import AbstractChannel
 from click.testing import Result
 from typer.testing import CliRunner
 
-from deploy.local import ServiceProcess
 from tests.support.models import metadata, tone
 from tests.support.secured import DEFINITIONS, Secured
 from tests.support.station import Station, station
 from worker.commands.top.cli import app
+from worker.stack import ServiceProcess
 
 JOBS = 40
 LIMIT = {"HEIMDALL_DECLARE_TOPOLOGY": "false", "HEIMDALL_INSTANCE": "w"}

@@ -8,9 +8,9 @@ from collections.abc import Callable
 import numpy as np
 import pytest
 
-from schemas.events import CompleteEvent, FailedEvent
-from schemas.problems import Problem
-from schemas.result import BatchResult, LocalizationResult
+from heimdall.wire.events import CompleteEvent, FailedEvent
+from heimdall.wire.problems import Problem
+from heimdall.wire.result import BatchResult, LocalizationResult
 from tests.support.models import SIGMA_DEG, expected_position, metadata, tone
 from tests.support.rfc7946 import assert_rfc7946
 from tests.support.station import Publisher, Station

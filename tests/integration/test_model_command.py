@@ -17,13 +17,13 @@ from click.testing import Result
 from onnx import helper
 from typer.testing import CliRunner
 
-from client.cli import app
+from heimdall.cli import app
+from heimdall.model.contract.document import METADATA_KEY, ModelContract
 from tests.support.graphs import Shape, contract, write
 from tests.unit.commands.models import proven
-from worker.model.contract import METADATA_KEY, ModelContract
 from worker.rollout.files import file_digest
 from worker.rollout.loading import LoadOptions, load_version
-from worker.rollout.registry import Registry
+from worker.rollout.registry.client import Registry
 
 DEMO = Path(__file__).parents[2] / "examples/models/torino.onnx"
 SCENE = Path(__file__).parents[2] / "examples/scene.sigmf-meta"
@@ -189,7 +189,7 @@ def test_a_reader_that_has_enough() -> None:
     """A closed pipe, as by `head`, is no wrong input."""
     reader, writer = os.pipe()
     os.close(reader)
-    command = [sys.executable, "-m", "client.cli", "model", "init", DEMO]
+    command = [sys.executable, "-m", "heimdall.cli", "model", "init", DEMO]
     with os.fdopen(writer, "wb") as closed:
         ran = subprocess.run(command, stdout=closed, stderr=subprocess.PIPE, check=False)
     assert (ran.returncode, ran.stderr) == (1, b"")

@@ -12,11 +12,11 @@ from pathlib import Path
 import psutil
 import pytest
 
-from client.fleet import ROLL_CALL_S, Fleet
-from deploy.local import ServiceProcess
+from heimdall.amqp.control import ROLL_CALL_S, Fleet
 from tests.support.metrics import get, page, value
 from tests.support.models import tone
 from tests.support.station import PATIENCE_S, Station, publisher
+from worker.stack import ServiceProcess
 
 pytestmark = pytest.mark.timeout(1200)
 TWO = (sys.executable, "-m", "worker", "--processes", "2")

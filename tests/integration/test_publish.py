@@ -19,9 +19,9 @@ from aio_pika.abc import AbstractIncomingMessage
 from click.testing import Result
 from typer.testing import CliRunner
 
-from client import BrokerUnreachable, Capture, HeimdallClient, PublishRefused, cut
-from client.cli import app
-from schemas.problems import ErrorCode
+from heimdall import BrokerUnreachable, Capture, HeimdallClient, PublishRefused, cut
+from heimdall.cli import app
+from heimdall.wire.problems import ErrorCode
 from tests.unit.client.fakes import (
     FakeWorker,
     Proxy,
@@ -71,7 +71,7 @@ def environment(url: str) -> dict[str, str]:
 
 def started(url: str, *arguments: object) -> subprocess.Popen[str]:
     """Start `heimdall publish` as a separate process."""
-    line = [sys.executable, "-m", "client.cli", "publish", *map(str, arguments)]
+    line = [sys.executable, "-m", "heimdall.cli", "publish", *map(str, arguments)]
     return subprocess.Popen(
         line, env={**os.environ, **environment(url)}, stderr=subprocess.PIPE, stdout=subprocess.DEVNULL, text=True
     )
@@ -318,7 +318,7 @@ async def test_patience_covers_the_start(
     amqp_url: str, worker: FakeWorker, drive: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """If the broker is down at the start, the command waits, with a message."""
-    monkeypatch.setattr("client.commands.publish.DEFAULT_TIMEOUT_S", 1.0)
+    monkeypatch.setattr("heimdall.commands.publish.DEFAULT_TIMEOUT_S", 1.0)
     proxy = Proxy(amqp_url)
     proxy.thawed.clear()
     async with proxy.running() as url:

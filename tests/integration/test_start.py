@@ -13,8 +13,8 @@ from urllib.parse import urlsplit, urlunsplit
 
 import pytest
 
-from deploy.local import Broker, ServiceProcess
 from tests.support.station import PATIENCE_S, Station
+from worker.stack import Broker, ServiceProcess
 
 ROOT = Path(__file__).parents[2]
 NOBODY = "127.0.0.1:9"
@@ -135,7 +135,7 @@ def test_a_user_id_without_a_home(own_station: Station) -> None:
         pytest.skip("no user namespaces here")
     worker = own_station.worker(argv=[*someone, *own_station.argv])
     assert "home directory" not in worker.log_text()
-    command = [*someone, sys.executable, "-m", "client.cli", "ctl", "promote", "99"]
+    command = [*someone, sys.executable, "-m", "heimdall.cli", "ctl", "promote", "99"]
     command += ["--tracking-uri", own_station.tracking_uri, "--amqp-url", own_station.amqp_url]
     ended = subprocess.run(command, check=False, capture_output=True, text=True)
     assert "version=99) not found" in ended.stderr

@@ -16,12 +16,12 @@ import redis as redis_client
 from aio_pika.abc import AbstractIncomingMessage, AbstractQueue
 from prometheus_client import CollectorRegistry, Counter
 
-from client import BrokerUnreachable, HeimdallClient
-from client.fleet import open_fleet
-from deploy.local import ServiceProcess
+from heimdall import BrokerUnreachable, HeimdallClient
+from heimdall.amqp.control import open_fleet
 from tests.support.models import metadata, tone
 from tests.support.secured import HOST, Secured
 from tests.support.station import PATIENCE_S, Station, station
+from worker.stack import ServiceProcess
 from worker.store.client import connect
 from worker.store.connection import StoreConnection
 

@@ -7,10 +7,10 @@ from typing import Any
 import pytest
 from typer.testing import CliRunner
 
-from deploy.local import Broker
 from tests.support.models import tone
 from tests.support.station import Publisher, Station
 from worker.commands.top.cli import app
+from worker.stack import Broker
 
 
 def top(station: Station, *arguments: str, code: int = 0) -> str:

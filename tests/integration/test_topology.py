@@ -7,7 +7,7 @@ import pytest
 from aio_pika import ExchangeType
 from aio_pika.exceptions import ChannelPreconditionFailed
 
-from schemas.events import EXCHANGE
+from heimdall.wire.events import EXCHANGE
 from tests.support.models import tone
 from tests.support.station import Station, publisher
 

@@ -8,7 +8,7 @@ from urllib.parse import urlsplit
 import pika
 import pytest
 
-from deploy.local import Broker
+from worker.stack import Broker
 
 proton = pytest.importorskip("proton", reason="AMQP 1.0 needs python-qpid-proton, of the dependency group amqp10")
 proton_reactor = pytest.importorskip("proton.reactor")

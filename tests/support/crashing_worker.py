@@ -7,9 +7,9 @@ import os
 import signal
 import sys
 
+from heimdall.model.features import Tensors
+from heimdall.model.session import OnnxSession
 from worker.__main__ import main
-from worker.model.features import Tensors
-from worker.model.session import OnnxSession
 
 DEADLY_ABOVE_DB = 20.0
 

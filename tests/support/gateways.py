@@ -9,11 +9,11 @@ from urllib.parse import urlsplit
 
 import httpx
 
-from deploy.local import Broker, ServiceProcess
 from tests.support.stack import EVERYTHING, management
 from tests.support.station import Station
+from worker.stack import Broker, ServiceProcess
 
-GATEWAY = (sys.executable, "-m", "client.cli", "gateway")
+GATEWAY = (sys.executable, "-m", "heimdall.cli", "gateway")
 ALICE, BOB, READER, OPERATOR = (f"{name}-token-0123456789" for name in ("alice", "bob", "reader", "operator"))
 LOGINS = {ALICE: ("submit", "alice"), BOB: ("submit", "bob"), READER: ("read", "alice"), OPERATOR: ("operate", "guest")}
 

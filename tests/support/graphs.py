@@ -19,11 +19,11 @@ import numpy as np
 import onnx
 from onnx import TensorProto, helper, numpy_helper
 
+from heimdall.model.contract.document import METADATA_KEY, ModelContract
+from heimdall.model.features import FeaturePlan
+from heimdall.model.items import Item
+from heimdall.model.seating import Seats
 from tests.support import models
-from worker.model.contract import METADATA_KEY, ModelContract
-from worker.model.features import FeaturePlan
-from worker.model.items import Item
-from worker.model.seating import Seats
 from worker.rollout.loading import LoadOptions, load_version
 from worker.rollout.versions import ModelVersion, VersionRecord
 

@@ -7,7 +7,7 @@ from urllib.parse import urlsplit
 
 from prometheus_client.parser import text_string_to_metric_families
 
-from deploy.local import ServiceProcess
+from worker.stack import ServiceProcess
 
 UPSTREAM = [
     "inference_latency_ms",

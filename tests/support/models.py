@@ -9,10 +9,10 @@ import numpy as np
 import onnx
 from onnx import TensorProto, helper, numpy_helper
 
-from schemas.sigmf import Datatype
-from worker.dsp.datatypes import decode
-from worker.dsp.log_mel import LogMel
-from worker.model.contract import METADATA_KEY, ModelContract
+from heimdall.dsp.datatypes import decode
+from heimdall.dsp.spectrogram.log_mel import LogMel
+from heimdall.model.contract.document import METADATA_KEY, ModelContract
+from heimdall.wire.sigmf import Datatype
 
 SAMPLE_RATE = 48_000.0
 LATITUDE, LONGITUDE = 45.0, 7.6

@@ -11,8 +11,8 @@ from typing import Any
 import boto3
 from botocore.config import Config
 
-from deploy.local.ports import PortLease
-from deploy.local.process import OwnedProcess
+from worker.stack.ports import PortLease
+from worker.stack.process import OwnedProcess
 
 LOGIN = {"AWS_ACCESS_KEY_ID": "test", "AWS_SECRET_ACCESS_KEY": "test", "AWS_DEFAULT_REGION": "eu-south-1"}
 READY_TIMEOUT_S = 60.0

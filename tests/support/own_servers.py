@@ -6,7 +6,7 @@ from typing import Final
 
 import pytest
 
-from deploy.local import broker, containers, rabbit_node, store
+from worker.stack import broker, containers, rabbit_node, store
 
 OWN_SERVERS: Final = "needs servers with a configuration of its own: neither given by URL nor run as containers"
 

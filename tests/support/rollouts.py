@@ -10,12 +10,13 @@ from typing import Any
 from mlflow.exceptions import MlflowException
 from mlflow.protos.databricks_pb2 import RESOURCE_DOES_NOT_EXIST
 
-from client.fleet import Replies
-from schemas.control import CommandReply, ServedVersion
+from heimdall.amqp.control import Replies
+from heimdall.errors import HeimdallError, ModelRejected
+from heimdall.wire.control import CommandReply, ServedVersion
 from worker.commands.ctl.registry_changes import Rollouts
-from worker.errors import HeimdallError, ModelRejected, Unavailable
+from worker.errors import Unavailable
 from worker.rollout.plan import Rollout, VersionRecord
-from worker.rollout.registry import DIGEST_TAG
+from worker.rollout.registry.client import DIGEST_TAG
 from worker.rollout.swap import Swapper
 from worker.rollout.version_source import VersionSource
 from worker.rollout.versions import Models
@@ -198,7 +199,7 @@ class Worker:
 
 
 class Site:
-    """A registry, workers, and the interface to reach them (like `client.fleet.Fleet`).
+    """A registry, workers, and the interface to reach them (like `heimdall.amqp.control.Fleet`).
 
     Attributes:
         bad: versions that no worker can load.

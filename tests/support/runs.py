@@ -3,8 +3,8 @@
 import sys
 from collections.abc import Sequence
 
+from worker.batch.compute.plan import Run, plan_runs, sound_runs
 from worker.batch.job import Sample
-from worker.batch.runs import Run, plan_runs, sound_runs
 
 
 def prepare_runs(samples: Sequence[Sample], max_batch_size: int) -> list[Run]:

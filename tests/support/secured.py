@@ -11,9 +11,9 @@ from pathlib import Path
 import pytest
 import trustme
 
-from deploy.local import Broker, RedisServer, rabbitmq, redis
-from deploy.local.ports import PortLease
 from tests.support.own_servers import OWN_SERVERS, may_configure
+from worker.stack import Broker, RedisServer, rabbitmq, redis
+from worker.stack.ports import PortLease
 
 DEPLOY = Path(__file__).parents[2] / "deploy"
 DEFINITIONS = DEPLOY / "rabbitmq/definitions.json"

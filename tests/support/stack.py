@@ -18,8 +18,8 @@ from uuid import uuid4
 import pytest
 import redis as redis_client
 
-from deploy.local import Broker, NotControllable, RedisServer, rabbitmq, redis
 from tests.support.own_servers import OWN_SERVERS, may_configure
+from worker.stack import Broker, NotControllable, RedisServer, rabbitmq, redis
 
 EVERYTHING = {"configure": ".*", "write": ".*", "read": ".*"}
 ERRORS_FROM = 400

@@ -17,9 +17,9 @@ import aio_pika
 import redis as redis_client
 from aio_pika.abc import AbstractIncomingMessage
 
-from deploy.local import ServiceProcess
 from tests.support.models import metadata, tone
-from worker.rollout.registry import Registry
+from worker.rollout.registry.client import Registry
+from worker.stack import ServiceProcess
 
 PATIENCE_S = 120.0
 STATE = "state"

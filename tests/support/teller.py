@@ -7,8 +7,8 @@ import aio_pika
 import orjson
 import pytest
 
-from schemas.events import COMPLETE, EXCHANGE, FAILED
-from schemas.problems import ErrorCode
+from heimdall.wire.events import COMPLETE, EXCHANGE, FAILED
+from heimdall.wire.problems import ErrorCode
 from tests.unit.client.fakes import problem, result
 
 NOW = "2026-01-01T00:00:00Z"

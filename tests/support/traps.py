@@ -8,9 +8,9 @@ from uuid import uuid4
 
 import aio_pika
 
-from deploy.local import Broker
 from tests.support.stack import management
 from tests.support.station import PATIENCE_S, Station
+from worker.stack import Broker
 
 JOB_KEYS = ("localize", "dead", "localization.complete", "localization.failed", "worker.all")
 OTHERS_QUEUES = (

@@ -8,16 +8,16 @@ from pathlib import Path
 
 import pytest
 
-from deploy.local import Broker, RedisServer
 from tests.support.models import write_model
 from tests.support.stack import fresh_database, fresh_vhost
 from tests.support.station import STATE, Publisher, Station, publisher, station
 from worker.config import Settings
-from worker.parts import build_registry, load_options
-from worker.rollout.library import Library
+from worker.factory import build_registry, load_options
+from worker.rollout.model_cache import Library
 from worker.rollout.plan import plan_rollout
 from worker.rollout.proof import load_proven
-from worker.rollout.registry import Registry
+from worker.rollout.registry.client import Registry
+from worker.stack import Broker, RedisServer
 
 
 @pytest.fixture(scope="session")

@@ -5,9 +5,10 @@ import sys
 import pytest
 from pydantic import ValidationError
 
-from deploy.local import apt, broker, store
+from deploy.local import apt
 from tests.chaos import injection
 from worker.config import ENV_PREFIX, Settings, aliases, refusals, unknown_variables
+from worker.stack import broker, store
 
 SECRET = "hunter2"
 

@@ -1,8 +1,10 @@
 import pytest
 
-from schemas.problems import ERROR_TABLE, ErrorCode, Problem, ProblemError
-from worker import errors
-from worker.errors import HeimdallError, InternalError, JobError, ModelRejected, Unavailable
+from heimdall import job_errors as errors
+from heimdall.errors import HeimdallError, ModelRejected
+from heimdall.job_errors import InternalError, JobError
+from heimdall.wire.problems import ERROR_TABLE, ErrorCode, Problem, ProblemError
+from worker.errors import Unavailable
 
 JOB_ERRORS = [value for value in vars(errors).values() if isinstance(value, type) and issubclass(value, JobError)]
 

@@ -10,7 +10,7 @@ NOT_AT_A_START = {
         "alembic",
         "boto3",
         "botocore",
-        "client",
+        "heimdall.client",
         "fastapi",
         "flask",
         "google",
@@ -26,7 +26,7 @@ NOT_AT_A_START = {
         "aio_pika",
         "aiohttp",
         "alembic",
-        "client",
+        "heimdall.client",
         "mlflow",
         "onnx",
         "redis",
@@ -42,7 +42,7 @@ def test_a_start_imports_nothing_that_it_does_not_need(module):
     """Workers are added when they are needed: each second of a start is a second of waiting jobs."""
     statement = f"import json, sys, {module}; print(json.dumps(list(sys.modules)))"
     done = subprocess.run([sys.executable, "-c", statement], check=True, capture_output=True, text=True)
-    imported = {name.split(".")[0] for name in json.loads(done.stdout)}
+    imported = set(json.loads(done.stdout))
     assert "onnxruntime" in imported
     assert imported & NOT_AT_A_START[module] == set()
 

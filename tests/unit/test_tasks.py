@@ -5,7 +5,7 @@ from contextlib import suppress
 import pytest
 
 from worker import service
-from worker.amqp.connecting import CLOSE_TIMEOUT_S
+from worker.amqp.connect import CLOSE_TIMEOUT_S
 from worker.tasks import cancel_all, shield
 
 

@@ -9,10 +9,10 @@ from typing import Final
 import structlog
 from tenacity import AsyncRetrying, RetryCallState, retry_if_exception_type, wait_random_exponential
 
-from worker.amqp.caution import Caution, SessionEnd
-from worker.amqp.connecting import LOST
+from worker.amqp.connect import LOST
 from worker.amqp.flow import Flow
 from worker.amqp.message import Message
+from worker.amqp.reconnect_policy import Caution, SessionEnd
 from worker.amqp.session import AmqpSession
 from worker.errors import Unavailable
 from worker.tasks import cancel_all

@@ -15,7 +15,7 @@ from typing import Final
 import structlog
 from aiormq.exceptions import ConnectionInternalError
 
-from worker.amqp.connecting import LOST, close
+from worker.amqp.connect import LOST, close
 from worker.amqp.publishing import Publication
 from worker.amqp.stream import StreamConnection
 
@@ -47,7 +47,7 @@ class ReplyNodes:
     """Finds out which cluster nodes direct replies can reach, without risking the connection that sends them.
 
     Args:
-        connect: opens a connection. Raises one of `worker.amqp.connecting.LOST`.
+        connect: opens a connection. Raises one of `worker.amqp.connect.LOST`.
     """
 
     def __init__(self, connect: Callable[[], Awaitable[StreamConnection]]) -> None:

@@ -14,16 +14,16 @@ import aiormq.exceptions
 import structlog
 from aio_pika.abc import AbstractChannel, AbstractConnection
 
-from worker.amqp.connecting import LOST, STEP_TIMEOUT_S, close, connect, unavailable
+from worker.amqp.connect import LOST, STEP_TIMEOUT_S, close, connect, unavailable
 from worker.amqp.direct_reply import ReplyNodes
 from worker.amqp.flow import Flow
 from worker.amqp.frames import DELIVER, ack_frame, requeue_frame
 from worker.amqp.ledger import AckLedger
 from worker.amqp.message import Message
+from worker.amqp.nack_retry import SecondTry
+from worker.amqp.permissions import prove_may_publish
 from worker.amqp.publishing import Confirm, Publication, Publisher
 from worker.amqp.receiving import read_delivery_frames
-from worker.amqp.rights import prove_may_publish
-from worker.amqp.second_try import SecondTry
 from worker.amqp.stream import StreamConnection
 from worker.amqp.topology import Topology
 from worker.errors import Unavailable
@@ -50,7 +50,7 @@ class AmqpSession:
         self.delivered = self.settled = 0
         """Numbers of delivered and of acknowledged messages."""
         self.refused = self.undeliverable = False
-        """How the broker ended the session; see `worker.amqp.caution.SessionEnd`."""
+        """How the broker ended the session; see `worker.amqp.reconnect_policy.SessionEnd`."""
         self.lost = asyncio.Event()
         self.reason = ""
         """Why the session was lost."""

@@ -11,8 +11,8 @@ from aio_pika import ExchangeType
 from aio_pika.abc import AbstractChannel
 from aiormq.exceptions import ChannelAccessRefused, ChannelPreconditionFailed
 
-from schemas import control, events, job
-from worker.amqp.rights import Route
+from heimdall.wire import control, events, job
+from worker.amqp.permissions import Route
 
 log = structlog.get_logger(__name__)
 

@@ -9,20 +9,20 @@ import numpy as np
 from blake3 import blake3
 from numpy.typing import NDArray
 
-from schemas.claim import claimed_digest
-from schemas.job import JSON_CONTENT_TYPE, JobHeaders
+from heimdall.job_errors import InferenceFailed, JobError
+from heimdall.jobs.digests import input_digest
+from heimdall.jobs.recording import Recording
+from heimdall.model.outputs import Fix
+from heimdall.model.seating import Seats
+from heimdall.wire.claim import claimed_digest
+from heimdall.wire.job import JSON_CONTENT_TYPE, JobHeaders
 from worker.amqp.message import Message
 from worker.amqp.session import AmqpSession
-from worker.batch.outcome import Outcome
-from worker.errors import InferenceFailed, JobError
-from worker.jobs.digests import input_digest
+from worker.batch.results.outcome import Outcome
 from worker.jobs.encoding import decode_body, encoding_of
 from worker.jobs.envelope import earlier_deliveries, job_id_of, read_envelope
 from worker.jobs.media_type import media_type
-from worker.jobs.recording import Recording
 from worker.jobs.reply_to import refuse_reply_to
-from worker.model.outputs import Fix
-from worker.model.seating import Seats
 from worker.rollout.versions import ModelVersion
 
 _SUSPICIOUS_DELIVERIES: Final = 2

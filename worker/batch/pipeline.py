@@ -12,16 +12,17 @@ from typing import Final
 
 import structlog
 
-from worker.batch.admitting import unexpected
+from heimdall.job_errors import Expired
 from worker.batch.batcher import LeaveFeatures, Place
+from worker.batch.compute.executor import Locator
+from worker.batch.compute.plan import TURN_IQ
+from worker.batch.compute.threads import Stage, all_of
+from worker.batch.compute.validate import unexpected
 from worker.batch.job import Job, Sample
-from worker.batch.locating import Locator
-from worker.batch.results import decode_rows
-from worker.batch.runs import TURN_IQ
-from worker.batch.settling import Settler, take_stored
-from worker.batch.stage import Stage, all_of
-from worker.batch.trial import Trial, VersionAtFault
-from worker.errors import Expired, Unavailable
+from worker.batch.results.encode import decode_rows
+from worker.batch.results.settle import Settler, take_stored
+from worker.batch.version_monitor import Trial, VersionAtFault
+from worker.errors import Unavailable
 from worker.rollout.plan import Rollout
 from worker.rollout.versions import Models, ModelVersion
 from worker.tasks import first_of
@@ -137,7 +138,7 @@ class Pipeline:
         self._trial.compare(jobs, rollout)
 
     async def _in_geometry(self, step: Callable[[Sequence[Job]], None], jobs: Sequence[Job]) -> None:
-        """Compute positions, ellipses or JSON; for few samples on the event loop, see `worker.batch.stage`."""
+        """Compute positions, ellipses or JSON: on the event loop for few samples, otherwise in a thread."""
         small = len(_samples(jobs)) <= SMALL_SAMPLES
         await self._geometry.run(partial(step, jobs), small=small, aside=not small)
 

@@ -11,13 +11,13 @@ from functools import partial
 import numpy as np
 import structlog
 
-from worker.batch.admitting import read_jobs
+from heimdall.geo.wgs84 import wgs84_to_enu
+from heimdall.model.outputs import Fix
+from worker.batch.compute.plan import ComputeLimits, Run, plan_runs, sound_runs
+from worker.batch.compute.threads import Stage
+from worker.batch.compute.validate import read_jobs
 from worker.batch.job import Job
-from worker.batch.results import decode_rows
-from worker.batch.runs import ComputeLimits, Run, plan_runs, sound_runs
-from worker.batch.stage import Stage
-from worker.geo.wgs84 import wgs84_to_enu
-from worker.model.outputs import Fix
+from worker.batch.results.encode import decode_rows
 from worker.rollout.plan import Rollout
 from worker.rollout.versions import ModelVersion
 from worker.telemetry.metrics import Metrics

@@ -4,7 +4,7 @@ import os
 
 from pydantic import ValidationError
 
-from schemas.validation import faults
+from heimdall.wire.validation import faults
 from worker.config.aliases import variables_of
 from worker.config.settings import ENV_PREFIX, Settings
 

@@ -6,7 +6,7 @@ from typing import Any, Final
 from redis.asyncio import BlockingConnectionPool
 from redis.exceptions import RedisError
 
-from schemas.urls import parse_redis_url, parse_url
+from heimdall.wire.urls import parse_redis_url, parse_url
 from worker.tls import check_url
 
 # URIs that MLflow's client accepts for both tracking and registry. It also accepts bare paths, and so would take a host

@@ -10,8 +10,8 @@ import orjson
 from numpy.lib import format as npy
 from numpy.typing import NDArray
 
-from schemas.sigmf import Datatype, DatatypeError
-from worker.errors import ClaimMismatch, MalformedIq, MalformedMetadata, UnsupportedDatatype
+from heimdall.job_errors import ClaimMismatch, MalformedIq, MalformedMetadata, UnsupportedDatatype
+from heimdall.wire.sigmf import Datatype, DatatypeError
 
 _COMPLEX: Final = {4: "cf32", 8: "cf64"}
 """Bytes of a component → SigMF datatype."""

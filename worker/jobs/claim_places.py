@@ -9,7 +9,7 @@ from threading import Lock
 from typing import Any, Final, Protocol
 from urllib.parse import unquote
 
-from worker.errors import ClaimMissing, ClaimRefused, ClaimUnavailable
+from heimdall.job_errors import ClaimMissing, ClaimRefused, ClaimUnavailable
 
 CHUNK_BYTES: Final = 256 * 1024
 CONNECT_TIMEOUT_S: Final = 5.0

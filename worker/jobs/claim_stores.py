@@ -12,8 +12,8 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final
 
-from schemas.claim import Claim
-from worker.errors import ClaimMismatch, ClaimRefused, ClaimUnavailable
+from heimdall.job_errors import ClaimMismatch, ClaimRefused, ClaimUnavailable
+from heimdall.wire.claim import Claim
 from worker.jobs.claim_places import FILE, S3, Chunks, FileStore, S3Store, Store, plain_url
 
 _SOURCE: Final = re.compile(r"s3://[a-z0-9][a-z0-9.-]{1,61}[a-z0-9](?:/[^\x00-\x1f\x7f]*)?|file:///[^\x00-\x1f\x7f]+")

@@ -14,10 +14,10 @@ from weakref import ref
 
 import structlog
 
-from schemas.claim import Claim, claims_of
-from schemas.job import SIGMF_CONTENT_TYPE, JobHeaders
-from schemas.problems import ProblemError
-from worker.errors import ClaimRefused, ClaimUnavailable, InternalError, JobError, MalformedEnvelope, TooLarge
+from heimdall.job_errors import ClaimRefused, ClaimUnavailable, InternalError, JobError, MalformedEnvelope, TooLarge
+from heimdall.wire.claim import Claim, claims_of
+from heimdall.wire.job import SIGMF_CONTENT_TYPE, JobHeaders
+from heimdall.wire.problems import ProblemError
 from worker.jobs.channels import joined
 from worker.jobs.claim_budget import ClaimBudget
 from worker.jobs.claim_places import FILES_AT_ONCE

@@ -3,8 +3,8 @@
 import zlib
 from typing import Final
 
-from schemas.problems import ProblemError
-from worker.errors import MalformedEnvelope, TooLarge
+from heimdall.job_errors import MalformedEnvelope, TooLarge
+from heimdall.wire.problems import ProblemError
 
 GZIP: Final = "gzip"
 DEFLATE: Final = "deflate"

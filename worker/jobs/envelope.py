@@ -7,17 +7,12 @@ from typing import Any, Final
 
 from pydantic import ValidationError
 
-from schemas.claim import MAX_CLAIM_HEADER_BYTES
-from schemas.job import (
-    JOB_ID,
-    MAX_CORRELATION_ID,
-    MAX_SIGMF_HEADER_BYTES,
-    JobHeaders,
-)
-from schemas.problems import ProblemError
+from heimdall.job_errors import JobError, MalformedEnvelope, TooLarge
+from heimdall.wire.claim import MAX_CLAIM_HEADER_BYTES
+from heimdall.wire.job import JOB_ID, MAX_CORRELATION_ID, MAX_SIGMF_HEADER_BYTES, JobHeaders
+from heimdall.wire.problems import ProblemError
 from worker.amqp.lenient import UNREADABLE
 from worker.amqp.message import Message
-from worker.errors import JobError, MalformedEnvelope, TooLarge
 from worker.jobs.encoding import encoding_of
 from worker.jobs.media_type import TYPES, media_type
 

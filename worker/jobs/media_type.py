@@ -3,7 +3,7 @@
 import re
 from typing import Final
 
-from schemas.job import JSON_CONTENT_TYPE, SIGMF_CONTENT_TYPE
+from heimdall.wire.job import JSON_CONTENT_TYPE, SIGMF_CONTENT_TYPE
 
 TYPES: Final = (SIGMF_CONTENT_TYPE, JSON_CONTENT_TYPE)
 _UTF_8: Final = re.compile(rf'{JSON_CONTENT_TYPE}\s*;\s*charset\s*=\s*("?)utf-?8\1\s*;?', re.ASCII | re.IGNORECASE)

@@ -3,9 +3,9 @@
 import re
 from typing import Final
 
+from heimdall.job_errors import MalformedEnvelope
 from worker.amqp.direct_reply import DIRECT, node_of
 from worker.amqp.publishing import Publication
-from worker.errors import MalformedEnvelope
 
 _BROKER_NAMED: Final = re.compile(r"amq\.gen-[\x21-\x7e]{1,200}", re.ASCII)
 _NAME: Final = re.compile(r"[^.]+")

@@ -9,7 +9,8 @@ import structlog
 from aio_pika.abc import AbstractChannel, AbstractIncomingMessage, AbstractQueue
 from pydantic import ValidationError
 
-from schemas.control import (
+from heimdall.errors import HeimdallError
+from heimdall.wire.control import (
     ALL_WORKERS,
     COMMAND,
     EXCHANGE,
@@ -24,10 +25,10 @@ from schemas.control import (
     Resume,
     ServedVersion,
 )
-from schemas.validation import explain
-from worker.amqp.connecting import STEP_TIMEOUT_S
+from heimdall.wire.validation import explain
+from worker.amqp.connect import STEP_TIMEOUT_S
 from worker.amqp.session import AmqpSession
-from worker.errors import HeimdallError, Unavailable
+from worker.errors import Unavailable
 from worker.jobs.reply_to import refuse_reply_to, reply_publication
 from worker.operate.operations import Operations
 from worker.rollout.versions import Models

@@ -5,9 +5,9 @@ import random
 from contextlib import suppress
 from typing import Final
 
+from heimdall.errors import HeimdallError
 from worker.amqp.broker import Broker
 from worker.batch.intake import Intake
-from worker.errors import HeimdallError
 from worker.operate.readiness import Readiness
 from worker.rollout.swap import Swapper
 

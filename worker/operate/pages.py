@@ -2,7 +2,7 @@
 
 from typing import Any, Final
 
-from schemas.time import format_datetime_ns
+from heimdall.wire.time import format_datetime_ns
 from worker.operate.http import Pages
 from worker.rollout.versions import Models, ModelVersion
 from worker.telemetry.metrics import Metrics

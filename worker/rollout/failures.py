@@ -6,9 +6,9 @@ from dataclasses import replace
 
 import structlog
 
-from worker.errors import HeimdallError, ModelRejected
+from heimdall.errors import HeimdallError, ModelRejected
 from worker.rollout.plan import FAILED_TAG, RegistryView
-from worker.rollout.registry_process import RegistryProcess
+from worker.rollout.registry.process import RegistryProcess
 
 log = structlog.get_logger(__name__)
 

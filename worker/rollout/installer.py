@@ -5,7 +5,8 @@ from dataclasses import replace
 
 import structlog
 
-from worker.errors import HeimdallError, ModelRejected, Unavailable
+from heimdall.errors import HeimdallError, ModelRejected
+from worker.errors import Unavailable
 from worker.rollout.failures import Failures
 from worker.rollout.plan import Rollout, VersionRecord, describe
 from worker.rollout.version_source import VersionSource

@@ -15,13 +15,14 @@ import orjson
 from numpy.typing import NDArray
 from pydantic import ValidationError
 
-from schemas.validation import explain
+from heimdall.errors import ModelRejected
+from heimdall.job_errors import JobError
+from heimdall.model.contract.document import METADATA_KEY, Golden, ModelContract, parse_contract
+from heimdall.model.features import Tensors
+from heimdall.model.model import Model
+from heimdall.model.session import OnnxSession, SessionOptions
+from heimdall.wire.validation import explain
 from worker.child import Limits
-from worker.errors import JobError, ModelRejected
-from worker.model.contract import METADATA_KEY, Golden, ModelContract, parse_contract
-from worker.model.features import Tensors
-from worker.model.model import Model
-from worker.model.session import OnnxSession, SessionOptions
 from worker.rollout.files import CONTRACT_NAME, MODEL_NAME, file_digest
 from worker.rollout.mixing import check_independence
 from worker.rollout.plan import VersionRecord

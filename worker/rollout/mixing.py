@@ -11,9 +11,9 @@ from typing import Final
 import numpy as np
 from numpy.typing import NDArray
 
-from worker.errors import ModelRejected
-from worker.model.features import Tensors
-from worker.model.model import Model, Outputs
+from heimdall.errors import ModelRejected
+from heimdall.model.features import Tensors
+from heimdall.model.model import Model, Outputs
 
 _SEED: Final = 1
 _METRES_PER_DEGREE: Final = 111_320.0

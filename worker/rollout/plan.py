@@ -5,7 +5,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 from typing import Final, Generic, TypeVar
 
-from worker.errors import ModelRejected
+from heimdall.errors import ModelRejected
 
 Version = TypeVar("Version")
 

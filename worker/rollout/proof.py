@@ -8,9 +8,10 @@ from typing import Final
 
 import onnxruntime as ort
 
+from heimdall.errors import ModelRejected
+from heimdall.model.session import SessionOptions
 from worker.child import Line, carry_out, run_child
-from worker.errors import ModelRejected, Unavailable
-from worker.model.session import SessionOptions
+from worker.errors import Unavailable
 from worker.rollout.loading import FEATURES_VERSION, LoadOptions, load_version
 from worker.rollout.plan import VersionRecord
 from worker.rollout.versions import ModelVersion

@@ -13,7 +13,8 @@ from typing import Final, NoReturn
 import structlog
 from tenacity import AsyncRetrying, retry_if_result, wait_random_exponential
 
-from worker.errors import HeimdallError, ModelRejected, Unavailable
+from heimdall.errors import HeimdallError, ModelRejected
+from worker.errors import Unavailable
 from worker.rollout.failures import Failures
 from worker.rollout.installer import Failed, Installer
 from worker.rollout.plan import PRODUCTION, Rollout, describe, plan_rollout, planned_parts, version_before

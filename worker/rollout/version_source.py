@@ -9,11 +9,12 @@ from typing import Final
 
 import structlog
 
+from heimdall.errors import HeimdallError, ModelRejected
 from worker.child import end_all
-from worker.errors import HeimdallError, ModelRejected, Unavailable
-from worker.rollout.library import Library
+from worker.errors import Unavailable
+from worker.rollout.model_cache import Library
 from worker.rollout.plan import Rollout, VersionRecord
-from worker.rollout.registry_process import RegistryProcess
+from worker.rollout.registry.process import RegistryProcess
 from worker.rollout.versions import ModelVersion
 
 log = structlog.get_logger(__name__)

@@ -7,7 +7,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from typing import Any
 
-from worker.model.model import Model
+from heimdall.model.model import Model
 from worker.rollout.plan import Rollout, VersionRecord
 
 

@@ -12,7 +12,7 @@ from uuid import uuid4
 
 from redis.exceptions import NoScriptError, ResponseError
 
-from schemas.result import RESULT_KEY_PREFIX
+from heimdall.wire.result import RESULT_KEY_PREFIX
 from worker.store.connection import StoreConnection
 
 SUSPECT_KEY_PREFIX = "heimdall:suspect:"

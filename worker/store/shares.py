@@ -28,7 +28,7 @@ from typing import Final, NamedTuple
 
 import structlog
 
-from schemas.result import RESULT_KEY_PREFIX
+from heimdall.wire.result import RESULT_KEY_PREFIX
 from worker.store.connection import FAILURES, StoreConnection
 
 log = structlog.get_logger(__name__)

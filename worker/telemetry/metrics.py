@@ -13,8 +13,8 @@ from typing import Any, Final, cast, get_args
 from prometheus_client import CollectorRegistry, Counter, Gauge, ProcessCollector, generate_latest
 from prometheus_client.metrics import MetricWrapperBase
 
-from schemas.problems import ErrorCode
-from schemas.result import Flag
+from heimdall.wire.problems import ErrorCode
+from heimdall.wire.result import Flag
 from worker.telemetry.histogram import Histogram
 
 SECONDS: Final = (0.0005, 0.001, 0.002, 0.005, 0.01, 0.02, 0.05, 0.1, 0.2, 0.5, 1.0, 2.0, 5.0, 30.0)

@@ -17,7 +17,7 @@ from typing import Any, Final, Protocol
 
 import structlog
 
-from schemas.time import NANOSECONDS
+from heimdall.wire.time import NANOSECONDS
 
 log = structlog.get_logger(__name__)
 

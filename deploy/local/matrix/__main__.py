@@ -13,7 +13,6 @@ from pathlib import Path
 from typing import Final
 
 from deploy.local.command import run_command
-from deploy.local.errors import LocalStackError
 from deploy.local.matrix import inside, roots
 from deploy.local.matrix.page import ROOT, table
 from deploy.local.matrix.results import RowResult, StepResult, step_result, version_in
@@ -28,6 +27,7 @@ from deploy.local.matrix.rows import (
     chosen,
     steps,
 )
+from worker.stack.errors import LocalStackError
 
 _KEPT: Final = ROOT / OUT
 _REPORTS: Final = {"test": TEST_REPORT, "amqp10": AMQP10_REPORT, "cluster": CLUSTER_REPORT}

@@ -8,8 +8,8 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Final
 
-from deploy.local.errors import LocalStackError
-from deploy.local.process import OwnedProcess
+from worker.stack.errors import LocalStackError
+from worker.stack.process import OwnedProcess
 
 _SCRIPT: Final = Path(__file__).with_name("enter.sh")
 _NAMESPACES: Final = ("unshare", "--mount", "--pid", "--fork", "--kill-child=KILL")

@@ -4,8 +4,8 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import Final
 
-from deploy.local import store
-from deploy.local.errors import LocalStackError
+from worker.stack import store
+from worker.stack.errors import LocalStackError
 
 STEPS: Final = ("demo", "test", "amqp10", "cluster")
 OUT: Final = "out/matrix"

@@ -7,7 +7,7 @@ from typing import Final
 
 import redis
 
-from schemas.result import RESULT_KEY_PREFIX
+from heimdall.wire.result import RESULT_KEY_PREFIX
 from tests.chaos import injection, journal
 from tests.chaos.scenarios.broker_faults import check_no_dead_task
 from tests.chaos.world import World

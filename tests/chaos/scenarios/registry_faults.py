@@ -12,7 +12,7 @@ from tests.chaos import broker_side
 from tests.chaos.workers import WORKER, Worker
 from tests.chaos.world import World
 from tests.support.models import LATITUDE, write_model
-from worker.rollout.registry import Registry
+from worker.rollout.registry.client import Registry
 
 _STARTED_S: Final = 90.0
 _CONVERGED_S: Final = 60.0

@@ -8,12 +8,12 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
-from deploy.local import LocalStackError
 from tests.chaos import broker_side
 from tests.chaos.gathering import PATIENCE_S
 from tests.chaos.scenarios.broker_faults import check_no_dead_task
 from tests.chaos.workers import INJECTED, ROOT, WORKER
 from tests.chaos.world import World
+from worker.stack import LocalStackError
 
 NO_HISTORY: Final = "the last release is read from git's history, which is missing here: `git fetch --unshallow`"
 

@@ -14,7 +14,7 @@ from tests.chaos.scenarios.broker_faults import MIB, check_flat, check_no_dead_t
 from tests.chaos.workers import Worker
 from tests.chaos.world import World
 from tests.support.models import LATITUDE, write_model
-from worker.rollout.registry import Registry
+from worker.rollout.registry.client import Registry
 
 SHARE: Final = 0.7
 MAX_LAG_S: Final = 0.05

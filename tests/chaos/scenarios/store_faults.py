@@ -7,13 +7,13 @@ from typing import Final
 
 import redis
 
-from deploy.local import RedisServer
-from deploy.local import redis as redis_server
 from tests.chaos.passages import through
 from tests.chaos.proxy import Proxy
 from tests.chaos.scenarios.broker_faults import check_no_dead_task
 from tests.chaos.workers import Worker, frozen
 from tests.chaos.world import World
+from worker.stack import RedisServer
+from worker.stack import redis as redis_server
 
 PAUSED_S: Final = 20.0
 _SLOW_S: Final = 0.3

@@ -15,7 +15,7 @@ from tests.chaos.world import World
 from tests.support.deadly_graphs import endless, greedy
 from tests.support.models import LATITUDE, write_model
 from worker.rollout.files import file_digest
-from worker.rollout.registry import DIGEST_TAG, Registry
+from worker.rollout.registry.client import DIGEST_TAG, Registry
 
 _READY_S: Final = 90.0
 _STARTED: Final = 5

@@ -26,8 +26,8 @@ from worker.amqp.receiving import read_delivery_frames
 from worker.amqp.session import AmqpSession
 from worker.amqp.stream import FrameReader
 from worker.batch.job import Job, read_job
-from worker.batch.outgoing import dead_letter, is_dead, reply
-from worker.batch.results import error_outcome
+from worker.batch.results.encode import error_outcome
+from worker.batch.results.messages import dead_letter, is_dead, reply
 from worker.jobs.reply_to import refuse_reply_to
 
 MAX_BODY_BYTES: Final = 4096

@@ -14,7 +14,7 @@ from typing import Any, Final, cast
 
 from aio_pika.abc import AbstractIncomingMessage
 
-from schemas.control import CommandReply
+from heimdall.wire.control import CommandReply
 from tests.fuzz.mutations import as_json, odd_value, spoil_bytes, spoil_json
 from tests.fuzz.target import REFUSED, TAKEN, Target
 from worker.amqp.publishing import Publication

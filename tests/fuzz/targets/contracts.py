@@ -6,16 +6,16 @@ from pathlib import Path
 from random import Random
 from typing import Any, Final, cast
 
+from heimdall.errors import ModelRejected
+from heimdall.model.admission import Admission
+from heimdall.model.contract.document import METADATA_KEY, ModelContract
+from heimdall.model.contract.inputs import LogMelInput
+from heimdall.model.contract.receivers import slot_receivers
+from heimdall.model.features import FeaturePlan
+from heimdall.model.session import OnnxSession
 from tests.fuzz.documents import recording_contract, slots_contract
 from tests.fuzz.mutations import valid_or_spoiled
 from tests.fuzz.target import REFUSED, TAKEN, Target
-from worker.errors import ModelRejected
-from worker.model.admission import Admission
-from worker.model.contract import METADATA_KEY, ModelContract
-from worker.model.contract_inputs import LogMelInput
-from worker.model.contract_receivers import slot_receivers
-from worker.model.features import FeaturePlan
-from worker.model.session import OnnxSession
 from worker.rollout.loading import read_contract
 
 _NOWHERE: Final = Path("/nonexistent")

@@ -19,13 +19,13 @@ from typing import Any, Final
 
 import numpy as np
 
-from client.errors import CaptureError
-from client.files.folders import files_in
-from client.files.reading import ReadOptions
-from client.files.receivers import read_receivers
-from client.files.sources import check, open_sources
-from client.files.windows import Stretch
-from client.iq import sample_bytes
+from heimdall.errors import CaptureError
+from heimdall.files.folders import files_in
+from heimdall.files.reading import ReadOptions
+from heimdall.files.receivers import read_receivers
+from heimdall.files.sources import check, open_sources
+from heimdall.files.windows import Stretch
+from heimdall.iq import sample_bytes
 from tests.fuzz.mutations import as_json, spoil_bytes, spoil_json
 from tests.fuzz.target import REFUSED, TAKEN, Target
 

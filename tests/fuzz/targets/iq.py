@@ -10,11 +10,11 @@ from typing import Final
 
 import numpy as np
 
-from schemas.sigmf import MAX_CHANNELS, Datatype
+from heimdall.dsp.datatypes import decode, full_scale_fraction
+from heimdall.job_errors import MalformedIq, NonFiniteIq
+from heimdall.wire.sigmf import MAX_CHANNELS, Datatype
 from tests.fuzz.mutations import spoil_bytes
 from tests.fuzz.target import REFUSED, TAKEN, Target
-from worker.dsp.datatypes import decode, full_scale_fraction
-from worker.errors import MalformedIq, NonFiniteIq
 
 _WIDE: Final = [
     f"c{number}_{endian}" for number in ("f32", "f64", "i16", "i32", "u16", "u32") for endian in ("le", "be")

@@ -9,16 +9,16 @@ from typing import Any, Final
 import numpy as np
 import orjson
 
-from schemas.problems import Problem
-from schemas.sigmf import MAX_CHANNELS, MAX_SAMPLES_PER_JOB
+from heimdall.job_errors import JobError
+from heimdall.jobs.reading import read_json, read_sigmf
+from heimdall.jobs.recording import Recording, decode_capture
+from heimdall.model.admission import Admission
+from heimdall.model.contract.document import ModelContract
+from heimdall.wire.problems import Problem
+from heimdall.wire.sigmf import MAX_CHANNELS, MAX_SAMPLES_PER_JOB
 from tests.fuzz.documents import recording_contract, slots_contract
 from tests.fuzz.mutations import valid_or_spoiled
 from tests.fuzz.target import REFUSED, TAKEN, Target
-from worker.errors import JobError
-from worker.jobs.reading import read_json, read_sigmf
-from worker.jobs.recording import Recording, decode_capture
-from worker.model.admission import Admission
-from worker.model.contract import ModelContract
 
 BODY_BYTES: Final = 2 * 3 * 4 * 5 * 7 * 16
 """Length of every SigMF job's body: whole samples for most datatypes and numbers of channels."""

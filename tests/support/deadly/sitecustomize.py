@@ -16,7 +16,7 @@ MARKS: dict[bytes, Callable[[], object]] = {
     b"waits": signal.pause,
 }
 
-if {"worker.rollout.proof", "worker.commands.model.examine"} & set(sys.orig_argv):
+if {"worker.rollout.proof", "worker.commands.model.check.examine"} & set(sys.orig_argv):
     import onnxruntime
 
     _load = onnxruntime.InferenceSession

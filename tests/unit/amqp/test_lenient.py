@@ -4,7 +4,7 @@ import pamqp.header
 import pytest
 
 from tests.unit.jobs.messages import Message
-from worker.amqp import connecting
+from worker.amqp import connect as connecting
 from worker.batch.job import read_job
 
 

@@ -7,9 +7,9 @@ import aio_pika
 import aiormq.exceptions
 import pytest
 
-from deploy.local import rabbitmq
 from worker.amqp.publishing import Confirm, Publication, Publisher
 from worker.amqp.stream import StreamConnection
+from worker.stack import rabbitmq
 
 ACCEPTED, DROPPED, REFUSED = Confirm
 

@@ -8,14 +8,14 @@ from collections.abc import Sequence
 import numpy as np
 import pytest
 
+from heimdall.job_errors import InferenceFailed
 from tests.support.graphs import LINEAR, Shape, load, tone
 from tests.support.runs import prepare_runs
 from tests.unit.jobs.messages import sigmf_message
-from worker.batch.admitting import read_jobs
-from worker.batch.inference import Inference
+from worker.batch.compute.inference import Inference
+from worker.batch.compute.plan import Run
+from worker.batch.compute.validate import read_jobs
 from worker.batch.job import read_job
-from worker.batch.runs import Run
-from worker.errors import InferenceFailed
 from worker.rollout.plan import Rollout
 from worker.telemetry.metrics import Metrics
 

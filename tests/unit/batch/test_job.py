@@ -6,10 +6,10 @@ from blake3 import blake3
 from hypothesis import example, given
 from hypothesis import strategies as st
 
+from heimdall.jobs.reading import read_json
 from tests.unit.jobs.messages import Message, sigmf_message
 from worker.batch.job import Sample, read_job
-from worker.batch.outcome import Outcome
-from worker.jobs.reading import read_json
+from worker.batch.results.outcome import Outcome
 
 TYPE = "application/octet-stream"
 

@@ -4,16 +4,16 @@ from dataclasses import dataclass, field, replace
 
 import pytest
 
-from schemas.result import LocalizationResult
+from heimdall.wire.result import LocalizationResult
 from tests.support.graphs import Shape, load, tone
 from tests.unit.jobs.messages import sigmf_message
-from worker.batch import settling
 from worker.batch.batcher import Place
+from worker.batch.compute.executor import Locator
+from worker.batch.compute.plan import ComputeLimits
 from worker.batch.job import read_job
-from worker.batch.locating import Locator
 from worker.batch.pipeline import Pipeline
-from worker.batch.runs import ComputeLimits
-from worker.batch.trial import Trial
+from worker.batch.results import settle as settling
+from worker.batch.version_monitor import Trial
 from worker.errors import Unavailable
 from worker.rollout.plan import Rollout
 from worker.rollout.versions import Models

@@ -8,13 +8,13 @@ import numpy as np
 import pytest
 
 from examples.timing import anywhere
-from schemas.result import LocalizationResult
+from heimdall.dsp.signal_statistics import STATISTICS, job_statistics
+from heimdall.model.measures import HEARD, UNFAMILIARITY
+from heimdall.wire.result import LocalizationResult
 from tests.support.graphs import Shape, load
 from tests.unit.batch.test_results import located, result_of
 from tests.unit.jobs.messages import sigmf_message
-from worker.batch.quality import NOTHING_TO_CHECK
-from worker.dsp.signal_statistics import STATISTICS, job_statistics
-from worker.model.measures import HEARD, UNFAMILIARITY
+from worker.batch.results.quality import NOTHING_TO_CHECK
 from worker.rollout.files import MODEL_NAME, file_digest
 from worker.rollout.loading import LoadOptions, load_version
 from worker.rollout.plan import VersionRecord

@@ -7,7 +7,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from schemas.problems import ErrorCode
+from heimdall.wire.problems import ErrorCode
 from tests.support.addresses import direct_address
 from tests.unit.jobs.messages import Message, sigmf_message
 from worker.batch.job import read_job

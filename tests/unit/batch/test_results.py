@@ -9,22 +9,22 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from schemas.events import COMPLETE, FAILED, CompleteEvent, FailedEvent
-from schemas.problems import ErrorCode, Problem
-from schemas.result import BatchResult, LocalizationResult
-from schemas.time import parse_datetime_ns
+from heimdall.geo.wgs84 import metres_per_degree
+from heimdall.job_errors import Expired, InferenceFailed
+from heimdall.model import model as models
+from heimdall.wire.events import COMPLETE, FAILED, CompleteEvent, FailedEvent
+from heimdall.wire.problems import ErrorCode, Problem
+from heimdall.wire.result import BatchResult, LocalizationResult
+from heimdall.wire.time import parse_datetime_ns
 from tests.support.graphs import ANSWERS_NAN, Shape, answer, load, receivers
 from tests.support.rfc7946 import assert_rfc7946
 from tests.support.runs import prepare_runs
 from tests.unit.jobs.messages import Message, sigmf_message
-from worker.batch import admitting
-from worker.batch.admitting import read_jobs
+from worker.batch.compute import validate
+from worker.batch.compute.validate import read_jobs
 from worker.batch.job import read_job
-from worker.batch.outcome import event_bodies, stored_outcome
-from worker.batch.results import decode_rows, encode_results, error_outcome
-from worker.errors import Expired, InferenceFailed
-from worker.geo.wgs84 import metres_per_degree
-from worker.model import model as models
+from worker.batch.results.encode import decode_rows, encode_results, error_outcome
+from worker.batch.results.outcome import event_bodies, stored_outcome
 from worker.rollout.plan import Rollout
 
 STALE_AFTER_S = 10.0
@@ -410,7 +410,7 @@ def test_neighbours_of_every_kind_have_the_features_of_each_alone(version):
 
 def test_a_bug_fails_its_own_job_alone(version, monkeypatch):
     """What is not foreseen is `internal`; neighbours are read and computed all the same."""
-    decode, read_one = models.decode_capture, admitting.read_sigmf
+    decode, read_one = models.decode_capture, validate.read_sigmf
 
     def broken_decode(recording, index, level):
         if recording.receivers[0].id == "bug":
@@ -423,7 +423,7 @@ def test_a_bug_fails_its_own_job_alone(version, monkeypatch):
         return read_one(header, body)
 
     monkeypatch.setattr(models, "decode_capture", broken_decode)
-    monkeypatch.setattr(admitting, "read_sigmf", broken_read)
+    monkeypatch.setattr(validate, "read_sigmf", broken_read)
     bug = [receivers(1)[0] | {"id": "bug"}]
     jobs = read(
         version,

@@ -3,15 +3,15 @@ import asyncio
 import pytest
 from structlog.testing import capture_logs
 
+from heimdall.geo.wgs84 import metres_per_degree
 from tests.support.graphs import Shape, load, tone
 from tests.support.runs import prepare_runs
 from tests.unit.jobs.messages import sigmf_message
-from worker.batch.admitting import read_jobs
+from worker.batch.compute.plan import ComputeLimits, Run
+from worker.batch.compute.validate import read_jobs
 from worker.batch.job import read_job
-from worker.batch.results import decode_rows, encode_results
-from worker.batch.runs import ComputeLimits, Run
+from worker.batch.results.encode import decode_rows, encode_results
 from worker.batch.shadow import Shadow
-from worker.geo.wgs84 import metres_per_degree
 from worker.rollout.plan import Rollout
 from worker.telemetry.metrics import Metrics
 

@@ -10,11 +10,11 @@ from bench.models import build, graph
 from bench.recipe import RawJob, Recipe
 from bench.scipy_features import ScipyFeatures
 from bench.workloads import WORKLOADS, Workload
-from schemas.result import LocalizationResult
-from worker.jobs.reading import read_sigmf
-from worker.model.admission import Admission
-from worker.model.model import Model
-from worker.model.session import OnnxSession, SessionOptions
+from heimdall.jobs.reading import read_sigmf
+from heimdall.model.admission import Admission
+from heimdall.model.model import Model
+from heimdall.model.session import OnnxSession, SessionOptions
+from heimdall.wire.result import LocalizationResult
 
 
 def jobs_of(workload: Workload, count: int) -> list[RawJob]:

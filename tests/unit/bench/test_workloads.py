@@ -7,8 +7,8 @@ import pytest
 
 from bench.source import schedule
 from bench.workloads import WORKLOADS
-from worker.jobs.reading import read_sigmf
-from worker.jobs.recording import decode_capture
+from heimdall.jobs.reading import read_sigmf
+from heimdall.jobs.recording import decode_capture
 
 
 @pytest.mark.parametrize("name", WORKLOADS)

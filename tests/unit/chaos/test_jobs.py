@@ -2,11 +2,11 @@
 
 import numpy as np
 
+from heimdall.dsp.spectrogram.log_mel import LogMel
+from heimdall.model.contract.document import ModelContract
 from tests.chaos.jobs import LONGITUDE_DEG, TOLERANCE_DEG, number_of, stamp
 from tests.chaos.site import make_bodies
 from tests.support.models import contract, expected_position
-from worker.dsp.log_mel import LogMel
-from worker.model.contract import ModelContract
 
 
 def test_every_job_is_its_own_input() -> None:

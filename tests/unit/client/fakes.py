@@ -10,10 +10,10 @@ import aio_pika
 import numpy as np
 from aio_pika.abc import AbstractChannel, AbstractIncomingMessage
 
-from client import Capture, receiver
-from schemas.job import EXCHANGE, JSON_CONTENT_TYPE, PROBLEM_CONTENT_TYPE, ROUTING_KEY
-from schemas.problems import ERROR_TABLE, PROBLEM_TYPE_PREFIX, ErrorCode, Problem, ProblemError
-from schemas.result import BatchResult, LocalizationResult
+from heimdall import Capture, receiver
+from heimdall.wire.job import EXCHANGE, JSON_CONTENT_TYPE, PROBLEM_CONTENT_TYPE, ROUTING_KEY
+from heimdall.wire.problems import ERROR_TABLE, PROBLEM_TYPE_PREFIX, ErrorCode, Problem, ProblemError
+from heimdall.wire.result import BatchResult, LocalizationResult
 
 NAMES = ("Torino", "Genova")
 QUEUE = "heimdall.inference"

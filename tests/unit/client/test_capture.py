@@ -4,11 +4,11 @@ import numpy as np
 import orjson
 import pytest
 
-from client import Capture, CaptureError, SampleRange, receiver
-from client.capture import with_time_sigma
-from client.job import MAX_BODY_BYTES, make_job, resampled_id
-from schemas.job import JobHeaders
-from schemas.sigmf import SigmfMetadata
+from heimdall import Capture, CaptureError, SampleRange, receiver
+from heimdall.amqp.job_message import MAX_BODY_BYTES, make_job, resampled_id
+from heimdall.capture import with_time_sigma
+from heimdall.wire.job import JobHeaders
+from heimdall.wire.sigmf import SigmfMetadata
 
 ROOF = receiver("Roof", latitude=45.0, longitude=7.0)
 

@@ -2,9 +2,9 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 
-from client.doctor import checks
-from client.doctor.finding import State
-from client.errors import BrokerUnreachable, HeimdallError, LocalizationTimeout
+from heimdall.doctor import checks
+from heimdall.doctor.finding import State
+from heimdall.errors import BrokerUnreachable, HeimdallError, LocalizationTimeout
 
 
 @pytest.mark.parametrize(

@@ -10,13 +10,13 @@ from typing import Any
 import numpy as np
 import pytest
 
-from client.errors import CaptureError
-from client.evaluation.intervals import wilson
-from client.evaluation.labels import Labelled, find_labelled
-from client.evaluation.plots import PlotsUnavailable, draw_all
-from client.evaluation.report import METRICS, evaluate, read_report, write_report
-from client.evaluation.scenes import FailedScene, LocatedScene, failed
-from client.files.load import load
+from heimdall.errors import CaptureError
+from heimdall.evaluation.intervals import wilson
+from heimdall.evaluation.labels import Labelled, find_labelled
+from heimdall.evaluation.plots import PlotsUnavailable, draw_all
+from heimdall.evaluation.report import METRICS, evaluate, read_report, write_report
+from heimdall.evaluation.scenes import FailedScene, LocatedScene, failed
+from heimdall.files.load import load
 from tests.support.systems import LINUX_ONLY
 
 TURIN = {"type": "Point", "coordinates": [7.672, 45.044]}

@@ -9,13 +9,13 @@ from hypothesis import strategies as st
 from pyproj import Geod
 from scipy import stats
 
-from client.errors import CaptureError
-from client.evaluation.gate import parse_gate
-from client.evaluation.geodesic import offset_m
-from client.evaluation.intervals import bootstrap, resampled_blocks, wilson
-from client.evaluation.report import METRICS
-from client.evaluation.scoring import CONFIDENCES, Scores, pit_distance
-from worker.geo.wgs84 import wgs84_to_enu
+from heimdall.errors import CaptureError
+from heimdall.evaluation.gate import parse_gate
+from heimdall.evaluation.geodesic import offset_m
+from heimdall.evaluation.intervals import bootstrap, resampled_blocks, wilson
+from heimdall.evaluation.report import METRICS
+from heimdall.evaluation.scoring import CONFIDENCES, Scores, pit_distance
+from heimdall.geo.wgs84 import wgs84_to_enu
 
 LATITUDES = st.floats(-90, 90)
 LONGITUDES = st.floats(-180, 180)

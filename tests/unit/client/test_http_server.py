@@ -1,7 +1,7 @@
 import pytest
 
-from client.errors import CaptureError
-from client.http_server import listening, url_of
+from heimdall.errors import CaptureError
+from heimdall.http_server import listening, url_of
 
 
 def test_any_free_port_is_in_the_url() -> None:

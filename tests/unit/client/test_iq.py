@@ -5,8 +5,8 @@ import logging
 import numpy as np
 import pytest
 
-from client.errors import CaptureError
-from client.iq import decode, encode, sample_bytes
+from heimdall.errors import CaptureError
+from heimdall.iq import decode, encode, sample_bytes
 
 
 def test_channels_are_interleaved_sample_by_sample() -> None:

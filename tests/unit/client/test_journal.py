@@ -4,8 +4,8 @@ from pathlib import Path
 
 import pytest
 
-from client import CaptureError, HeimdallError
-from client.journal import Journal
+from heimdall import CaptureError, HeimdallError
+from heimdall.journal import Journal
 from tests.support.systems import LINUX_ONLY
 
 

@@ -4,7 +4,7 @@ from typing import Annotated
 import typer
 from typer.testing import CliRunner
 
-from client.commands.option_groups import grouped
+from heimdall.commands.common.option_groups import grouped
 
 
 @dataclass(frozen=True)

@@ -19,7 +19,7 @@ for package in sys.argv[1:]:
 """
 
 
-@pytest.mark.parametrize("packages", [("client", "schemas"), ("worker.commands.dead", "worker.commands.model")])
+@pytest.mark.parametrize("packages", [("heimdall",), ("worker.commands.dead", "worker.commands.model")])
 def test_nothing_needs_modules_that_only_unix_has(packages: Sequence[str]) -> None:
     """Windows has no `resource`, and there is no uvloop for it."""
     ran = subprocess.run([sys.executable, "-c", IMPORT, *packages], capture_output=True, text=True, check=False)
@@ -28,7 +28,7 @@ def test_nothing_needs_modules_that_only_unix_has(packages: Sequence[str]) -> No
 
 def test_pipes_and_files_get_utf_8() -> None:
     """The default on Windows cannot write every character, such as the prime in a position."""
-    command = [sys.executable, "-m", "client.cli", "locate", "--help"]
+    command = [sys.executable, "-m", "heimdall.cli", "locate", "--help"]
     ran = subprocess.run(command, env={**os.environ, "PYTHONIOENCODING": "ascii"}, capture_output=True, check=False)
     assert ran.returncode == 0, ran.stderr
     assert "…" in ran.stdout.decode("utf-8")

@@ -1,7 +1,7 @@
 import pytest
 from redis import Redis
 
-from client.outcomes import Outcomes, StoreUnreachable
+from heimdall.outcomes import Outcomes, StoreUnreachable
 
 
 async def test_a_redis_that_takes_no_more_clients_says_so(start_redis):

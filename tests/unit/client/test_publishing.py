@@ -9,13 +9,13 @@ from typing import Any
 import numpy as np
 import pytest
 
-from client import BrokerUnreachable, LocalizationError, LocalizationTimeout, PublishRefused, ReadOptions
-from client.commands.messages import stderr
-from client.commands.publish_progress import Progress
-from client.files.sources import Source, open_sources
-from client.files.windows import Stretch, Windows
-from client.journal import Journal
-from client.publishing import TRIAL_SESSION, Confirmed, Publishing, RecordingOptions
+from heimdall import BrokerUnreachable, LocalizationError, LocalizationTimeout, PublishRefused, ReadOptions
+from heimdall.commands.common.messages import stderr
+from heimdall.commands.publish_progress import Progress
+from heimdall.files.sources import Source, open_sources
+from heimdall.files.windows import Stretch, Windows
+from heimdall.journal import Journal
+from heimdall.publishing import TRIAL_SESSION, Confirmed, Publishing, RecordingOptions
 from tests.unit.client.fakes import rate_mismatch
 
 RATE = 1000.0

@@ -5,9 +5,9 @@ from pathlib import Path
 import orjson
 import pytest
 
-from client.errors import CaptureError
-from client.files.receivers import read_receivers
-from client.quantities import parse_duration_ns, parse_quantity, parse_rate, parse_receiver
+from heimdall.errors import CaptureError
+from heimdall.files.receivers import read_receivers
+from heimdall.quantities import parse_duration_ns, parse_quantity, parse_rate, parse_receiver
 
 
 @pytest.mark.parametrize(

@@ -3,13 +3,13 @@
 import orjson
 import pytest
 
-from client.errors import BadReply, LocalizationError
-from client.following import RawEvent, _read
-from client.outcomes import read_outcome
-from client.replies import model_rate, read_reply
-from schemas.events import COMPLETE
-from schemas.job import JSON_CONTENT_TYPE, PROBLEM_CONTENT_TYPE
-from schemas.problems import ErrorCode, ProblemError
+from heimdall.amqp.replies import model_rate, read_reply
+from heimdall.amqp.subscriber import RawEvent, _read
+from heimdall.errors import BadReply, LocalizationError
+from heimdall.outcomes import read_outcome
+from heimdall.wire.events import COMPLETE
+from heimdall.wire.job import JSON_CONTENT_TYPE, PROBLEM_CONTENT_TYPE
+from heimdall.wire.problems import ErrorCode, ProblemError
 from tests.unit.client.fakes import batch_result, problem, rate_mismatch, result
 
 

@@ -3,8 +3,8 @@
 import numpy as np
 import pytest
 
-from client.errors import CaptureError
-from client.resampling import resample
+from heimdall.dsp.resampling import resample
+from heimdall.errors import CaptureError
 
 
 def tone(cycles_per_s: float, times_s: np.ndarray) -> np.ndarray:

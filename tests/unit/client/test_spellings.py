@@ -5,8 +5,8 @@ from pathlib import Path
 import pytest
 from typer.testing import CliRunner
 
-from client.cli import app
-from client.commands.spellings import OLD
+from heimdall.cli import app
+from heimdall.commands.common.spellings import OLD
 
 NOBODY = {"HEIMDALL_AMQP_URL": "amqp://localhost:1/", "HEIMDALL_REDIS_URL": "redis://localhost:1/", "COLUMNS": "200"}
 

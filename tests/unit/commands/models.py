@@ -10,9 +10,9 @@ from onnx import helper
 
 from tests.support.deadly_graphs import add_constants, before_column
 from tests.support.graphs import LINEAR, Shape, contract, iq_golden, tensor_golden, write
-from worker.commands.model.candidate import Candidate
-from worker.commands.model.examine import examine
-from worker.commands.model.findings import Finding, Report, Status
+from worker.commands.model.check.candidate import Candidate
+from worker.commands.model.check.examine import examine
+from worker.commands.model.check.findings import Finding, Report, Status
 from worker.rollout.plan import VersionRecord
 
 ABSOLUTE = {"rtol": 0.0, "atol": 1e-4}

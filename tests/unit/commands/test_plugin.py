@@ -17,7 +17,7 @@ def without_the_worker(*arguments: str) -> subprocess.CompletedProcess[str]:
     program = (
         "import sys\n"
         f"for name in {WORKER_ONLY!r}: sys.modules[name] = None\n"
-        "from client.cli import app\n"
+        "from heimdall.cli import app\n"
         f"app({list(arguments)!r})\n"
     )
     return subprocess.run(
@@ -46,7 +46,8 @@ def test_without_the_worker_the_client_works() -> None:
 def test_a_missing_library_names_the_extra(tmp_path: Path) -> None:
     """The worker's code without its libraries, as after a plain `pip install heimdall-worker`."""
     program = (
-        "import sys\nsys.modules['onnxruntime'] = None\nfrom client.cli import app\napp(['model', 'check', 'x.onnx'])\n"
+        "import sys\nsys.modules['onnxruntime'] = None\n"
+        "from heimdall.cli import app\napp(['model', 'check', 'x.onnx'])\n"
     )
     ran = subprocess.run(
         [sys.executable, "-c", program], capture_output=True, text=True, cwd=ROOT, timeout=60, check=False
@@ -75,7 +76,7 @@ WITHOUT_MODELS = {"onnxruntime", "shapely", "pyproj"}
 def test_a_command_imports_what_it_needs(arguments: list[str], absent: set[str]) -> None:
     """Libraries of single commands are not imported by the others."""
     program = (
-        "import sys\nfrom client.cli import app\n"
+        "import sys\nfrom heimdall.cli import app\n"
         f"try: app({arguments!r})\n"
         f"finally: print('imported:', sorted({absent!r} & set(sys.modules)), file=sys.stderr)\n"
     )

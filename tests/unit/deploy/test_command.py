@@ -6,8 +6,8 @@ from collections.abc import Iterator
 
 import pytest
 
-from deploy.local import LocalStackError
 from deploy.local.command import run_command
+from worker.stack import LocalStackError
 
 
 @pytest.fixture(autouse=True)

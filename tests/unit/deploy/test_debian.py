@@ -4,7 +4,8 @@ from pathlib import Path
 
 import pytest
 
-from deploy.local import LocalStackError, apt, debian
+from deploy.local import apt, debian
+from worker.stack import LocalStackError
 
 BACKPORTS = "http://mirror.example/backports Debian Debian Backports"
 SECURITY = "http://mirror.example/security Debian Debian-Security"

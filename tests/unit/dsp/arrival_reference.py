@@ -3,7 +3,7 @@
 import numpy as np
 import numpy.typing as npt
 
-from worker.dsp.arrival import ArrivalSpec
+from heimdall.dsp.arrival.estimate import ArrivalSpec
 
 Floats = npt.NDArray[np.float64]
 Complex = npt.NDArray[np.complex128]

@@ -3,7 +3,7 @@
 import numpy as np
 import numpy.typing as npt
 
-from worker.dsp.log_mel_spec import LogMelSpec
+from heimdall.dsp.spectrogram.log_mel_spec import LogMelSpec
 
 COSINES = {
     "hann": (0.5, -0.5),

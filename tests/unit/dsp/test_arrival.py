@@ -6,9 +6,9 @@ import numpy as np
 import numpy.typing as npt
 import pytest
 
+from heimdall.dsp.arrival.estimate import Arrivals, ArrivalSpec, arrivals
+from heimdall.dsp.arrival.reference import SignalToNoise, own_sigma
 from tests.unit.dsp.arrival_reference import lag_and_noise, spectra_in_bands
-from worker.dsp.arrival import Arrivals, ArrivalSpec, arrivals
-from worker.dsp.arrival_reference import SignalToNoise, own_sigma
 
 RATE_HZ = 48_000.0
 SAMPLES = 4_096

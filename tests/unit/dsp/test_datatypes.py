@@ -3,9 +3,9 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from schemas.sigmf import Datatype
-from worker.dsp.datatypes import decode, full_scale_fraction
-from worker.errors import MalformedIq, NonFiniteIq
+from heimdall.dsp.datatypes import decode, full_scale_fraction
+from heimdall.job_errors import MalformedIq, NonFiniteIq
+from heimdall.wire.sigmf import Datatype
 
 NAMES = [
     *(f"c{kind}_{endian}" for kind in ("f32", "f64", "i32", "i16", "u32", "u16") for endian in ("le", "be")),

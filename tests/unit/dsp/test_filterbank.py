@@ -1,8 +1,8 @@
 import numpy as np
 import pytest
 
-from worker.dsp.filterbank import Filterbank
-from worker.dsp.mel import mel_filterbank
+from heimdall.dsp.spectrogram.filterbank import Filterbank
+from heimdall.dsp.spectrogram.mel import mel_filterbank
 
 RNG = np.random.default_rng(3)
 

@@ -7,9 +7,9 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from heimdall.dsp.spectrogram.log_mel import LogMel
+from heimdall.dsp.spectrogram.log_mel_spec import LogMelSpec
 from tests.unit.dsp import reference
-from worker.dsp.log_mel import LogMel
-from worker.dsp.log_mel_spec import LogMelSpec
 
 RNG = np.random.default_rng(7)
 IQ = LogMelSpec(

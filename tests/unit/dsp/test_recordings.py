@@ -3,11 +3,11 @@ from pathlib import Path
 import numpy as np
 import pytest
 
-from schemas.sigmf import Datatype
-from worker.dsp.datatypes import decode, full_scale_fraction
-from worker.dsp.log_mel import LogMel
-from worker.dsp.log_mel_spec import LogMelSpec
-from worker.dsp.receiver_features import receiver_features
+from heimdall.dsp.datatypes import decode, full_scale_fraction
+from heimdall.dsp.receiver_features import receiver_features
+from heimdall.dsp.spectrogram.log_mel import LogMel
+from heimdall.dsp.spectrogram.log_mel_spec import LogMelSpec
+from heimdall.wire.sigmf import Datatype
 
 RECORDINGS = Path(__file__).parents[4] / "shared" / "iq"
 CASES = {

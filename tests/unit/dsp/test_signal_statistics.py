@@ -3,7 +3,7 @@
 import numpy as np
 import pytest
 
-from worker.dsp.signal_statistics import FIGURES, SEGMENT, signal_figures
+from heimdall.dsp.signal_statistics import FIGURES, SEGMENT, signal_figures
 
 SAMPLES = 16 * SEGMENT
 

@@ -2,8 +2,8 @@ import numpy as np
 import pytest
 import scipy.signal
 
+from heimdall.dsp.spectrogram.stft import frame_power, frames_of, n_bins, periodic_window, transform_window
 from tests.unit.dsp import reference
-from worker.dsp.stft import frame_power, frames_of, n_bins, periodic_window, transform_window
 
 RNG = np.random.default_rng(20)
 

@@ -3,11 +3,11 @@
 import pytest
 
 from examples.demo import MODELS
-from examples.network import NETWORKS
-from examples.scenes import fresh_scenes
-from examples.simulator import Conditions, Datatype
 from examples.timing.faults import FAULTS, Fault
 from examples.timing.locating import load, locate
+from heimdall.simulation.network import NETWORKS
+from heimdall.simulation.scenes import fresh_scenes
+from heimdall.simulation.simulator import Conditions, Datatype
 
 UNFAMILIAR = [fault for fault in FAULTS if fault.flag == "unfamiliar"]
 

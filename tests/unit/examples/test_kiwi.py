@@ -6,17 +6,17 @@ from pathlib import Path
 import numpy as np
 import pytest
 
-from client import ReadOptions, Window, load
-from client.capture import with_time_sigma
 from examples.kiwi.__main__ import MODELS, WHOLE_S
 from examples.kiwi.fixes import TRANSMITTER
 from examples.timing.anywhere import export
-from worker.geo.ellipse import chi_square_scale
-from worker.geo.wgs84 import wgs84_to_enu
-from worker.jobs.reading import read_sigmf
-from worker.model.contract import METADATA_KEY, ModelContract
-from worker.model.model import Model
-from worker.model.session import OnnxSession, SessionOptions
+from heimdall import ReadOptions, Window, load
+from heimdall.capture import with_time_sigma
+from heimdall.geo.ellipse import chi_square_scale
+from heimdall.geo.wgs84 import wgs84_to_enu
+from heimdall.jobs.reading import read_sigmf
+from heimdall.model.contract.document import METADATA_KEY, ModelContract
+from heimdall.model.model import Model
+from heimdall.model.session import OnnxSession, SessionOptions
 
 DATA = Path(__file__).parents[4] / "shared" / "iq" / "kiwi-dcf77-2020" / "dcf77.sigmf-collection"
 

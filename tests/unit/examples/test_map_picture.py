@@ -6,8 +6,8 @@ import numpy as np
 import pytest
 
 from examples.map_picture import draw, read, summary
-from examples.network import NETWORKS, Network
-from examples.propagation import draw_scenes
+from heimdall.simulation.network import NETWORKS, Network
+from heimdall.simulation.propagation import draw_scenes
 
 
 def results(network: Network, fixes_m: np.ndarray) -> dict:

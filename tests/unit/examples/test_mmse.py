@@ -3,9 +3,9 @@
 import numpy as np
 import pytest
 
-from examples.mmse import errors_m, grid_m, log_likelihood
-from examples.network import NETWORKS, NORTHWEST
-from examples.propagation import SHADOWING_SIGMA_DB, TRANSMITTED_SIGMA_DB, draw_scenes, mean_received_dbm
+from examples.training.mmse import errors_m, grid_m, log_likelihood
+from heimdall.simulation.network import NETWORKS, NORTHWEST
+from heimdall.simulation.propagation import SHADOWING_SIGMA_DB, TRANSMITTED_SIGMA_DB, draw_scenes, mean_received_dbm
 
 
 def test_log_likelihood_is_the_gaussian_of_its_covariance() -> None:

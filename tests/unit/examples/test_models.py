@@ -6,13 +6,13 @@ import numpy as np
 import onnxruntime
 import pytest
 
-from examples.evaluate_model import MODELS, coverage, locate
-from examples.features import FeaturePath
-from examples.mmse import errors_m
-from examples.model_file import INPUTS, OUTPUTS, read_contract
-from examples.network import NETWORKS, Network
-from examples.scenes import fresh_draws, fresh_scenes
-from worker.model.contract import ModelContract
+from examples.training.evaluate import MODELS, coverage, locate
+from examples.training.features import FeaturePath
+from examples.training.mmse import errors_m
+from examples.training.model_file import INPUTS, OUTPUTS, read_contract
+from heimdall.model.contract.document import ModelContract
+from heimdall.simulation.network import NETWORKS, Network
+from heimdall.simulation.scenes import fresh_draws, fresh_scenes
 from worker.rollout.files import file_digest
 from worker.rollout.loading import LoadOptions, load_version
 from worker.rollout.versions import VersionRecord

@@ -10,11 +10,6 @@ import onnxruntime
 import pytest
 from scipy.optimize import approx_fprime
 
-from client.evaluation.labels import find_labelled
-from client.evaluation.report import METRICS
-from client.files.load import load
-from examples.features import FeaturePath
-from examples.model_file import OUTPUTS, read_contract
 from examples.powder.campus import FINAL, PARTS
 from examples.powder.card import CARD, markdown
 from examples.powder.cells import FOLDS, cells_of, folds_of
@@ -24,8 +19,13 @@ from examples.powder.model_file import Campus, campus_of, export, sigmf_of
 from examples.powder.recordings import write_recordings
 from examples.powder.survey import ABSENT_DB, Survey, SurveyError, read_noise_floors, read_sites, read_survey
 from examples.powder.training import MIN_PRESENT, Recipe, Samples, augmented, calibration_scale, train
-from examples.scenes import FreshScene
-from worker.model.contract import ModelContract
+from examples.training.features import FeaturePath
+from examples.training.model_file import OUTPUTS, read_contract
+from heimdall.evaluation.labels import find_labelled
+from heimdall.evaluation.report import METRICS
+from heimdall.files.load import load
+from heimdall.model.contract.document import ModelContract
+from heimdall.simulation.scenes import FreshScene
 from worker.rollout.files import file_digest
 from worker.rollout.loading import LoadOptions, load_version
 from worker.rollout.versions import VersionRecord

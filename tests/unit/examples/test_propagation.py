@@ -3,8 +3,8 @@
 import numpy as np
 import pytest
 
-from examples.network import NETWORKS, TORINO
-from examples.propagation import (
+from heimdall.simulation.network import NETWORKS, TORINO
+from heimdall.simulation.propagation import (
     SHADOWING_SIGMA_DB,
     TRANSMITTED_SIGMA_DB,
     draw_present,

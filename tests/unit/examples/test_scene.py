@@ -5,9 +5,9 @@ import json
 from pathlib import Path
 
 from examples import scene
-from examples.network import TORINO
-from examples.scenes import fresh_scenes
-from schemas.sigmf import SigmfMetadata
+from heimdall.simulation.network import TORINO
+from heimdall.simulation.scenes import fresh_scenes
+from heimdall.wire.sigmf import SigmfMetadata
 
 COMMITTED = Path(scene.__file__).parent / "scene"
 

@@ -3,11 +3,12 @@
 import numpy as np
 import pytest
 
-from examples.fm_voice import fm_voice
-from examples.network import NETWORKS, NORTHWEST, TORINO
-from examples.propagation import draw_scenes, thermal_noise_dbm
-from examples.scenes import fresh_scenes
-from examples.simulator import (
+from heimdall.dsp.datatypes import decode
+from heimdall.simulation.fm_voice import fm_voice
+from heimdall.simulation.network import NETWORKS, NORTHWEST, TORINO
+from heimdall.simulation.propagation import draw_scenes, thermal_noise_dbm
+from heimdall.simulation.scenes import fresh_scenes
+from heimdall.simulation.simulator import (
     GAIN_STEP_DB,
     SAMPLE_RATE_HZ,
     Complex,
@@ -20,8 +21,7 @@ from examples.simulator import (
     shifted,
     white_noise,
 )
-from schemas.sigmf import Datatype, SigmfMetadata
-from worker.dsp.datatypes import decode
+from heimdall.wire.sigmf import Datatype, SigmfMetadata
 
 
 def test_voice_has_a_constant_envelope_and_carsons_bandwidth() -> None:

@@ -10,19 +10,19 @@ import onnxruntime
 import pytest
 
 from examples.demo import MODELS
-from examples.network import NETWORKS, TORINO, Array, Network
-from examples.scenes import fresh_scenes
-from examples.simulator import SAMPLE_RATE_HZ, Conditions, with_echoes
 from examples.timing.bound import rms_bandwidth_hz
 from examples.timing.faults import FAULTS, clocks
 from examples.timing.locating import load, locate
 from examples.timing.model_file import contract
-from examples.timing.solver import NOT_TESTED, NS_PER_KM, VOICE, Noise, build, build_anywhere
-from worker.geo.wgs84 import enu_to_wgs84, geodesic_distance_m, metres_per_degree
-from worker.jobs.reading import read_sigmf
-from worker.model.contract import METADATA_KEY, ModelContract
-from worker.model.model import Model
-from worker.model.session import OnnxSession, SessionOptions
+from heimdall.geo.wgs84 import enu_to_wgs84, geodesic_distance_m, metres_per_degree
+from heimdall.jobs.reading import read_sigmf
+from heimdall.model.contract.document import METADATA_KEY, ModelContract
+from heimdall.model.model import Model
+from heimdall.model.session import OnnxSession, SessionOptions
+from heimdall.simulation.network import NETWORKS, TORINO, Array, Network
+from heimdall.simulation.scenes import fresh_scenes
+from heimdall.simulation.simulator import SAMPLE_RATE_HZ, Conditions, with_echoes
+from heimdall.solver.solver import NOT_TESTED, NS_PER_KM, VOICE, Noise, build, build_anywhere
 
 SIGMA_KM = 30.0 / NS_PER_KM
 SITES_KM = (TORINO.site_positions_m - [0.0, 0.0, TORINO.ground_m]) / 1e3

@@ -5,13 +5,13 @@ import pytest
 
 torch = pytest.importorskip("torch", reason="PyTorch: `make torch` installs it")
 
-from examples import model, train  # noqa: E402 - only where PyTorch is
-from examples.features import FeaturePath  # noqa: E402
-from examples.model_file import contract  # noqa: E402
-from examples.network import TORINO  # noqa: E402
-from examples.propagation import Scenes  # noqa: E402
-from examples.scenes import fresh_draws, fresh_scenes  # noqa: E402
-from worker.model.contract import ModelContract  # noqa: E402
+from examples.training import model, train  # noqa: E402 - only where PyTorch is
+from examples.training.features import FeaturePath  # noqa: E402
+from examples.training.model_file import contract  # noqa: E402
+from heimdall.model.contract.document import ModelContract  # noqa: E402
+from heimdall.simulation.network import TORINO  # noqa: E402
+from heimdall.simulation.propagation import Scenes  # noqa: E402
+from heimdall.simulation.scenes import fresh_draws, fresh_scenes  # noqa: E402
 
 
 def test_levels_from_the_bank_are_those_of_recordings() -> None:

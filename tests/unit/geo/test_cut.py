@@ -2,8 +2,8 @@ import numpy as np
 import pytest
 import shapely
 
+from heimdall.geo.cut import bounding_box, cut_at_antimeridian, enclosing_box
 from tests.support.rfc7946 import assert_exterior_ring
-from worker.geo.cut import bounding_box, cut_at_antimeridian, enclosing_box
 
 SQUARE = np.array([[179.0, -1.0], [-179.0, -1.0], [-179.0, 1.0], [179.0, 1.0], [179.0, -1.0]])
 NORTH_CAP = np.array([[-90.0, 80.0], [0.0, 80.0], [90.0, 80.0], [180.0, 80.0], [-90.0, 80.0]])

@@ -8,11 +8,11 @@ import shapely
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from heimdall.geo.ellipse import ErrorEllipse, chi_square_scale, error_ellipses, principal_axes
+from heimdall.geo.geojson import FixIdentity, feature_collections
+from heimdall.geo.ring import RING_POINTS
+from heimdall.geo.wgs84 import enu_to_wgs84
 from tests.support.rfc7946 import assert_rfc7946
-from worker.geo.ellipse import ErrorEllipse, chi_square_scale, error_ellipses, principal_axes
-from worker.geo.geojson import FixIdentity, feature_collections
-from worker.geo.ring import RING_POINTS
-from worker.geo.wgs84 import enu_to_wgs84
 
 DRAWS = 20_000
 IDENTITY = FixIdentity("job-7", 0, "session-1", "2024-05-01T12:00:00.123456789Z", "12")

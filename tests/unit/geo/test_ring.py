@@ -6,8 +6,7 @@ import shapely
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from tests.support.rfc7946 import assert_exterior_ring, decimals
-from worker.geo.ring import (
+from heimdall.geo.ring import (
     MAX_SEMI_AXIS_M,
     Ring,
     antimeridian_crossings,
@@ -16,7 +15,8 @@ from worker.geo.ring import (
     ellipse_rings,
     round_degrees,
 )
-from worker.geo.wgs84 import geodesic_distance_m, wgs84_to_enu
+from heimdall.geo.wgs84 import geodesic_distance_m, wgs84_to_enu
+from tests.support.rfc7946 import assert_exterior_ring, decimals
 
 
 def ring(latitude, longitude, major, minor, azimuth, *, places=None):

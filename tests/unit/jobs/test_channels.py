@@ -4,7 +4,7 @@ import struct
 
 import pytest
 
-from worker.errors import MalformedIq
+from heimdall.job_errors import MalformedIq
 from worker.jobs.channels import joined
 
 

@@ -17,12 +17,12 @@ from weakref import ref
 import pytest
 from pydantic import ValidationError
 
-from schemas.claim import Claim
-from schemas.job import SIGMF_CONTENT_TYPE, JobHeaders
-from schemas.problems import ErrorCode
+from heimdall.job_errors import ClaimMissing, ClaimRefused, ClaimUnavailable, JobError
+from heimdall.wire.claim import Claim
+from heimdall.wire.job import SIGMF_CONTENT_TYPE, JobHeaders
+from heimdall.wire.problems import ErrorCode
 from tests.support.object_store import LOGIN
 from worker.config import Settings
-from worker.errors import ClaimMissing, ClaimRefused, ClaimUnavailable, JobError
 from worker.jobs.claim_budget import ClaimBudget
 from worker.jobs.claim_places import Chunks
 from worker.jobs.claim_stores import ClaimStores

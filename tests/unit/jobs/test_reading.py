@@ -2,9 +2,9 @@
 
 import pytest
 
-from schemas.sigmf import SigmfMetadata
-from worker.errors import MalformedMetadata
-from worker.jobs.reading import read_sigmf
+from heimdall.job_errors import MalformedMetadata
+from heimdall.jobs.reading import read_sigmf
+from heimdall.wire.sigmf import SigmfMetadata
 
 GLOBAL = '"global": {"core:datatype": "ci8", "core:sample_rate": 48000, "core:version": "1.2.0"}'
 EPOCH = "1970-01-01T00:00:00Z"

@@ -5,11 +5,11 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from schemas.problems import ErrorCode
+from heimdall.job_errors import JobError, MalformedIq, MalformedMetadata, NonFiniteIq, TooLarge, UnsupportedDatatype
+from heimdall.jobs.reading import MAX_KNOWN_BYTES, read_json, read_sigmf
+from heimdall.jobs.recording import decode_capture
+from heimdall.wire.problems import ErrorCode
 from tests.support.graphs import metadata, receivers, tone
-from worker.errors import JobError, MalformedIq, MalformedMetadata, NonFiniteIq, TooLarge, UnsupportedDatatype
-from worker.jobs.reading import MAX_KNOWN_BYTES, read_json, read_sigmf
-from worker.jobs.recording import decode_capture
 
 
 def sigmf(channels=1, **changes):

@@ -4,13 +4,13 @@ from weakref import ref
 import numpy as np
 import pytest
 
-from schemas.geo import Point, Receiver
+from heimdall.geo.wgs84 import enu_to_wgs84
+from heimdall.job_errors import MalformedMetadata, ReceiverMismatch, SampleRateMismatch, TooFewSamples
+from heimdall.jobs.recording import Recording
+from heimdall.model.admission import Admission
+from heimdall.model.contract.document import ModelContract
+from heimdall.wire.geo import Point, Receiver
 from tests.support.graphs import contract
-from worker.errors import MalformedMetadata, ReceiverMismatch, SampleRateMismatch, TooFewSamples
-from worker.geo.wgs84 import enu_to_wgs84
-from worker.jobs.recording import Recording
-from worker.model.admission import Admission
-from worker.model.contract import ModelContract
 
 SLOTS = {
     "slots": [

@@ -6,11 +6,11 @@ import numpy as np
 import pytest
 from pydantic import ValidationError
 
+from heimdall.dsp.signal_statistics import SEGMENT, STATISTICS, job_statistics
+from heimdall.model.contract.checks import Check
+from heimdall.model.contract.document import ModelContract
+from heimdall.model.familiarity import Familiarity, fit
 from tests.support.graphs import contract
-from worker.dsp.signal_statistics import SEGMENT, STATISTICS, job_statistics
-from worker.model.contract import ModelContract
-from worker.model.contract_checks import Check
-from worker.model.familiarity import Familiarity, fit
 
 BLOCK: dict[str, Any] = {"names": ["level_db.mean", "snr_db.std"], "mean": [0, 0], "precision": [[1, 0.5], [0.5, 1]]}
 

@@ -5,10 +5,10 @@ import math
 import pytest
 from pydantic import ValidationError
 
+from heimdall.model.contract.document import ModelContract
+from heimdall.model.contract.inputs import FEATURE_AXES
+from heimdall.model.features import FeaturePlan
 from tests.support.graphs import contract, mel_input
-from worker.model.contract import ModelContract
-from worker.model.contract_inputs import FEATURE_AXES
-from worker.model.features import FeaturePlan
 
 TORINO = {"id": "Torino", "geolocation": {"type": "Point", "coordinates": [7.672, 45.044, 250]}}
 GENOVA = {"id": "Genova", "geolocation": {"type": "Point", "coordinates": [8.956, 44.395, 100]}}

@@ -12,6 +12,17 @@ from onnx import helper
 from pydantic import ValidationError
 from pyproj import Geod
 
+from heimdall.dsp.receiver_features import receiver_features
+from heimdall.dsp.spectrogram.log_mel import LogMel
+from heimdall.dsp.spectrogram.log_mel_spec import LogMelSpec
+from heimdall.errors import ModelRejected
+from heimdall.jobs.reading import read_sigmf
+from heimdall.jobs.recording import decode_capture
+from heimdall.model.admission import Admission
+from heimdall.model.contract.document import ModelContract
+from heimdall.model.features import FeaturePlan
+from heimdall.model.outputs import read_outputs
+from heimdall.model.session import OnnxSession, SessionOptions
 from tests.support.families import (
     EVERYBODY,
     FAMILIES,
@@ -29,17 +40,6 @@ from tests.support.families import (
     triangulation_columns,
 )
 from tests.support.graphs import record
-from worker.dsp.log_mel import LogMel
-from worker.dsp.log_mel_spec import LogMelSpec
-from worker.dsp.receiver_features import receiver_features
-from worker.errors import ModelRejected
-from worker.jobs.reading import read_sigmf
-from worker.jobs.recording import decode_capture
-from worker.model.admission import Admission
-from worker.model.contract import ModelContract
-from worker.model.features import FeaturePlan
-from worker.model.outputs import read_outputs
-from worker.model.session import OnnxSession, SessionOptions
 from worker.rollout.files import file_digest
 from worker.rollout.loading import LoadOptions, load_version
 

@@ -3,17 +3,17 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from schemas.geo import Point, Receiver
+from heimdall.dsp.receiver_features import receiver_features
+from heimdall.dsp.spectrogram.log_mel import LogMel
+from heimdall.geo.wgs84 import wgs84_to_enu
+from heimdall.job_errors import NonFiniteIq
+from heimdall.jobs.recording import IqCapture
+from heimdall.model.contract.document import ModelContract
+from heimdall.model.features import FeaturePlan, row_digest
+from heimdall.model.items import Item
+from heimdall.model.seating import Seats
+from heimdall.wire.geo import Point, Receiver
 from tests.support.graphs import contract, mask_input, mel_input
-from worker.dsp.log_mel import LogMel
-from worker.dsp.receiver_features import receiver_features
-from worker.errors import NonFiniteIq
-from worker.geo.wgs84 import wgs84_to_enu
-from worker.jobs.recording import IqCapture
-from worker.model.contract import ModelContract
-from worker.model.features import FeaturePlan, row_digest
-from worker.model.items import Item
-from worker.model.seating import Seats
 
 RATE = 48_000.0
 PLACES = [(7.0, 44.0, 100.0), (8.0, 45.0, 200.0), (9.0, 46.0, 300.0)]

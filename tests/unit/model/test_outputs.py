@@ -5,10 +5,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from heimdall.geo.wgs84 import enu_to_wgs84, metres_per_degree
+from heimdall.model.contract.document import ModelContract
+from heimdall.model.outputs import expected_components, read_outputs
 from tests.support.graphs import contract
-from worker.geo.wgs84 import enu_to_wgs84, metres_per_degree
-from worker.model.contract import ModelContract
-from worker.model.outputs import expected_components, read_outputs
 
 METRES = {
     "output": "p",

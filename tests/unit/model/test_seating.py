@@ -3,10 +3,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from schemas.geo import Point, Receiver
+from heimdall.model.contract.document import ModelContract
+from heimdall.model.seating import Seating
+from heimdall.wire.geo import Point, Receiver
 from tests.support.graphs import contract
-from worker.model.contract import ModelContract
-from worker.model.seating import Seating
 
 SLOTS = {
     "slots": [

@@ -3,11 +3,11 @@ import onnx
 import pytest
 from onnx import TensorProto
 
+from heimdall.errors import ModelRejected
+from heimdall.model import session as session_module
+from heimdall.model.contract.document import ModelContract
+from heimdall.model.session import OnnxSession, SessionOptions
 from tests.support.graphs import LINEAR, Shape, contract, graph, mel_input
-from worker.errors import ModelRejected
-from worker.model import session as session_module
-from worker.model.contract import ModelContract
-from worker.model.session import OnnxSession, SessionOptions
 
 
 def session_of(path, shape=LINEAR):

@@ -6,16 +6,16 @@ import numpy as np
 import pytest
 from pydantic import ValidationError
 
-from schemas.geo import Point, Receiver
+from heimdall.dsp.arrival.estimate import arrivals
+from heimdall.job_errors import JobError, ReceiverMismatch, SampleRateMismatch, TooFewSamples
+from heimdall.jobs.recording import IqCapture, Recording
+from heimdall.model.admission import Admission
+from heimdall.model.contract.document import ModelContract
+from heimdall.model.features import FeaturePlan
+from heimdall.model.items import Item
+from heimdall.model.seating import Seats
+from heimdall.wire.geo import Point, Receiver
 from tests.unit.dsp.test_arrival import RATE_HZ, SAMPLES, scene
-from worker.dsp.arrival import arrivals
-from worker.errors import JobError, ReceiverMismatch, SampleRateMismatch, TooFewSamples
-from worker.jobs.recording import IqCapture, Recording
-from worker.model.admission import Admission
-from worker.model.contract import ModelContract
-from worker.model.features import FeaturePlan
-from worker.model.items import Item
-from worker.model.seating import Seats
 
 TIMING: dict[str, Any] = {"bands": [[-6250, 6250]], "max_lag_s": 150e-6}
 COLUMNS = (

@@ -9,6 +9,11 @@ import pytest
 from pydantic import ValidationError
 from pyproj import Geod
 
+from heimdall.dsp.receiver_features import MeasurementSpec, receiver_features
+from heimdall.errors import ModelRejected
+from heimdall.job_errors import TooFewSamples
+from heimdall.jobs.reading import read_sigmf
+from heimdall.model.contract.document import ModelContract
 from tests.support.families import NETWORK, RATE
 from tests.support.graphs import record
 from tests.support.upstream import (
@@ -21,10 +26,6 @@ from tests.support.upstream import (
     recording,
     triangulation_model,
 )
-from worker.dsp.receiver_features import MeasurementSpec, receiver_features
-from worker.errors import ModelRejected, TooFewSamples
-from worker.jobs.reading import read_sigmf
-from worker.model.contract import ModelContract
 from worker.rollout.files import file_digest
 from worker.rollout.loading import LoadOptions, load_version
 

@@ -5,10 +5,11 @@ from dataclasses import dataclass, field, replace
 import pytest
 from structlog.testing import capture_logs
 
-from schemas.control import CommandReply
+from heimdall.errors import ModelRejected
+from heimdall.wire.control import CommandReply
 from tests.support.graphs import load
 from tests.unit.jobs.messages import Message
-from worker.errors import ModelRejected, Unavailable
+from worker.errors import Unavailable
 from worker.operate.control import Control
 from worker.rollout.plan import Rollout
 from worker.rollout.versions import Models

@@ -2,7 +2,8 @@ import asyncio
 
 import pytest
 
-from worker.errors import ModelRejected, Unavailable
+from heimdall.errors import ModelRejected
+from worker.errors import Unavailable
 from worker.operate import operations
 from worker.operate.operations import Operations
 from worker.operate.readiness import Readiness

@@ -1,7 +1,7 @@
 import orjson
 import pytest
 
-from schemas.time import parse_datetime_ns
+from heimdall.wire.time import parse_datetime_ns
 from tests.support.graphs import load
 from worker.operate.pages import ModelPages
 from worker.rollout.plan import Rollout

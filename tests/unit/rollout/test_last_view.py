@@ -2,8 +2,8 @@ import json
 
 import pytest
 
-from worker.rollout.last_view import LastView
 from worker.rollout.plan import RegistryView, VersionRecord
+from worker.rollout.registry.last_view import LastView
 
 RECORD = VersionRecord("m", "1", "production", "sha256:0", "file:///m/1", None, 5, {"a": "b"}, {"error_m": 7.5})
 VIEW = RegistryView({"production": "1"}, {"1": RECORD}, "me")

@@ -6,6 +6,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from heimdall.errors import ModelRejected
+from heimdall.model.session import OnnxSession
 from tests.support.graphs import (
     ANSWERS_NAN,
     LINEAR,
@@ -17,8 +19,6 @@ from tests.support.graphs import (
     tensor_golden,
     write,
 )
-from worker.errors import ModelRejected
-from worker.model.session import OnnxSession
 from worker.rollout import loading
 from worker.rollout.files import file_digest
 from worker.rollout.loading import LoadOptions, batch_buckets, load_version

@@ -5,8 +5,8 @@ import onnx
 import pytest
 from onnx import helper, numpy_helper
 
+from heimdall.errors import ModelRejected
 from tests.support.graphs import LINEAR, Shape, contract, iq_golden, record, tensor_golden, write
-from worker.errors import ModelRejected
 from worker.rollout.files import file_digest
 from worker.rollout.loading import LoadOptions, load_version
 

@@ -6,8 +6,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from heimdall.errors import ModelRejected
 from tests.support.graphs import record
-from worker.errors import ModelRejected
 from worker.rollout.plan import RegistryView, Rollout, plan_rollout, share_of
 
 

@@ -9,10 +9,11 @@ from pathlib import Path
 
 import pytest
 
+from heimdall.errors import ModelRejected
 from tests.support.graphs import LINEAR, Shape, contract, iq_golden, record, write
 from worker import child
 from worker.child import Limits, end_all
-from worker.errors import ModelRejected, Unavailable
+from worker.errors import Unavailable
 from worker.rollout.loading import LoadOptions
 from worker.rollout.proof import prove_in_child
 

@@ -13,11 +13,12 @@ import pytest
 from mlflow.exceptions import MlflowException
 from mlflow.protos.databricks_pb2 import PERMISSION_DENIED, REQUEST_LIMIT_EXCEEDED
 
+from heimdall.errors import ModelRejected
 from tests.support.graphs import contract, write
-from worker.errors import ModelRejected, Unavailable
+from worker.errors import Unavailable
 from worker.rollout.files import file_digest
 from worker.rollout.plan import plan_rollout
-from worker.rollout.registry import Registry
+from worker.rollout.registry.client import Registry
 
 
 @pytest.fixture(scope="module")
@@ -258,7 +259,7 @@ def test_a_server_that_is_away_is_unavailable_soon():
         port = unused.getsockname()[1]
     # In a process of its own, because MLflow reads its limits when it is imported.
     program = (
-        "from worker.rollout.registry import Registry\n"
+        "from worker.rollout.registry.client import Registry\n"
         "from worker.errors import Unavailable\n"
         f"try: Registry('http://127.0.0.1:{port}', 'm').view()\n"
         "except Unavailable as error: print('unavailable:', error)\n"

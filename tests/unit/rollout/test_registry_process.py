@@ -9,14 +9,15 @@ from types import SimpleNamespace
 
 import pytest
 
+from heimdall.errors import ModelRejected
 from tests.support.graphs import contract, write
 from tests.support.station import STATE
 from tests.support.worlds import copied_registry
-from worker.errors import ModelRejected, Unavailable
-from worker.rollout import registry_process
+from worker.errors import Unavailable
 from worker.rollout.plan import plan_rollout
-from worker.rollout.registry import Registry
-from worker.rollout.registry_process import RegistryProcess
+from worker.rollout.registry import process as registry_process
+from worker.rollout.registry.client import Registry
+from worker.rollout.registry.process import RegistryProcess
 
 PATIENCE_S = 600.0
 """A niced child imports MLflow for over a minute where other tests take all cores; only a hang takes this long."""

@@ -1,7 +1,7 @@
 import pytest
 
-from worker.errors import ModelRejected
-from worker.rollout.sources import check_source
+from heimdall.errors import ModelRejected
+from worker.rollout.registry.sources import check_source
 
 REGISTRY = "http://mlflow:5000"
 

@@ -8,9 +8,10 @@ from pathlib import Path
 import pytest
 from structlog.testing import capture_logs
 
+from heimdall.errors import ModelRejected
 from tests.support.graphs import contract, record, write
 from worker import child
-from worker.errors import ModelRejected, Unavailable
+from worker.errors import Unavailable
 from worker.rollout import swap, version_source
 from worker.rollout.loading import LoadOptions
 from worker.rollout.plan import FAILED_TAG, PREVIOUS_TAG, SERVED_TAG, WEIGHT_TAG, RegistryView, Rollout

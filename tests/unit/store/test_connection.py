@@ -8,9 +8,9 @@ from redis import Redis
 from redis.exceptions import ConnectionError as RedisConnectionError
 from structlog.testing import capture_logs
 
-from deploy.local import redis
 from tests.chaos.passages import through
 from worker.errors import Unavailable
+from worker.stack import redis
 from worker.store.client import connect
 from worker.store.connection import FAILURES, StoreConnection
 from worker.store.outcomes import Outcomes

@@ -2,7 +2,7 @@ import time
 
 import pytest
 
-from schemas.result import RESULT_KEY_PREFIX
+from heimdall.wire.result import RESULT_KEY_PREFIX
 from worker.store.shares import OVERHEAD_BYTES, SHORTEST_LIFE_S, SMALL_BYTES, Shares, Stored
 
 LIFE_S = 3600

@@ -3,7 +3,7 @@ import re
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
-from schemas.problems import ErrorCode
+from heimdall.wire.problems import ErrorCode
 from tests.support.metrics import UPSTREAM
 from worker.telemetry.metrics import Metrics
 

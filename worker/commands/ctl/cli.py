@@ -12,12 +12,12 @@ import orjson
 import typer
 from aio_pika.exceptions import AMQPError
 
-from client.commands.exits import ExitCode, error_exit
-from client.commands.messages import silence_amqp, stdout
-from client.commands.option_groups import grouped
-from client.errors import BrokerUnreachable, CaptureError
-from client.fleet import open_fleet
-from client.link import check_url, user_of
+from heimdall.amqp.channel import check_url, user_of
+from heimdall.amqp.control import open_fleet
+from heimdall.commands.common.exits import ExitCode, error_exit
+from heimdall.commands.common.messages import silence_amqp, stdout
+from heimdall.commands.common.option_groups import grouped
+from heimdall.errors import BrokerUnreachable, CaptureError, ModelRejected
 from worker.commands.ctl import options as o
 from worker.commands.ctl.live_report import follow_events
 from worker.commands.ctl.order import Order
@@ -27,7 +27,7 @@ from worker.commands.ctl.registry_changes import Rollouts
 from worker.commands.ctl.status import OrderStatus, parts_of
 from worker.commands.ctl.swap_figures import SwapFigures
 from worker.commands.ctl.view import live, show
-from worker.errors import ModelRejected, Unavailable
+from worker.errors import Unavailable
 from worker.rollout.plan import CANARY, SHADOW
 
 _ALL_PERCENT = 100.0

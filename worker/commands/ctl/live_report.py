@@ -10,8 +10,8 @@ from typing import Any, Final
 import orjson
 from aio_pika.abc import AbstractIncomingMessage
 
-from client.fleet import connect
-from schemas import events
+from heimdall.amqp.control import connect
+from heimdall.wire import events
 from worker.commands.ctl.swap_figures import SwapFigures, p99_ratio
 
 BASELINE_S: Final = 5.0

@@ -7,7 +7,7 @@ from typing import Annotated, Final
 
 import typer
 
-from client.commands.parameters import DEFAULT_URL, Url
+from heimdall.commands.common.parameters import DEFAULT_URL, Url
 
 DEFAULT_TRACKING_URI: Final = "http://127.0.0.1:5000"
 DEFAULT_NAME: Final = "heimdall"

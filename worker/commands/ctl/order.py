@@ -3,7 +3,7 @@
 from collections.abc import Callable
 from dataclasses import dataclass
 
-from schemas.control import ALL_WORKERS
+from heimdall.wire.control import ALL_WORKERS
 from worker.commands.ctl.change import Change, Promotion
 
 

@@ -3,7 +3,7 @@
 import asyncio
 from collections.abc import Callable
 
-from client.fleet import Fleet, Replies, all_of
+from heimdall.amqp.control import Fleet, Replies, all_of
 from worker.commands.ctl.change import Change
 from worker.commands.ctl.order import Order
 from worker.commands.ctl.status import OrderStatus

@@ -6,13 +6,13 @@ from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import partial
 
-from client.errors import BrokerUnreachable, reason_of
-from client.fleet import Fleet, Replies
+from heimdall.amqp.control import Fleet, Replies
+from heimdall.errors import BrokerUnreachable, HeimdallError, reason_of
 from worker.commands.ctl.change import Choice, Promotion
 from worker.commands.ctl.order import Order
 from worker.commands.ctl.orders import Watch, ask_willing, call_roll, change_registry, tell
 from worker.commands.ctl.status import OrderStatus, parts_of
-from worker.errors import HeimdallError, Unavailable
+from worker.errors import Unavailable
 from worker.rollout.plan import PRODUCTION
 
 

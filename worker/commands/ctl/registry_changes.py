@@ -2,9 +2,9 @@
 
 from typing import Any
 
+from heimdall.errors import ModelRejected
 from worker.commands.ctl.change import Change, Choice, Promotion
 from worker.commands.ctl.registry_writes import UndoableRegistry
-from worker.errors import ModelRejected
 from worker.rollout.plan import (
     CANARY,
     FAILED_TAG,

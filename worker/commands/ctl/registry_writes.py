@@ -6,7 +6,7 @@ from typing import Any
 
 from worker.commands.ctl.change import Change
 from worker.rollout.plan import planned_parts
-from worker.rollout.registry import Registry
+from worker.rollout.registry.client import Registry
 
 
 @dataclass(frozen=True, slots=True)

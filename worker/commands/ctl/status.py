@@ -5,8 +5,8 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any, Final
 
-from client.fleet import Replies, is_duplicate
-from schemas.control import CommandReply
+from heimdall.amqp.control import Replies, is_duplicate
+from heimdall.wire.control import CommandReply
 from worker.commands.ctl.change import Change
 from worker.commands.ctl.order import Order
 

@@ -8,8 +8,8 @@ from rich.live import Live
 from rich.table import Table
 from rich.text import Text
 
-from client.commands.messages import stderr
-from client.commands.tables import print_whole
+from heimdall.commands.common.messages import stderr
+from heimdall.commands.common.tables import print_whole
 from worker.commands.ctl.orders import Watch
 from worker.commands.ctl.status import OrderStatus, listed, parts_of
 

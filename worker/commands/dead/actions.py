@@ -5,8 +5,8 @@ from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
 from typing import Any, TypeVar
 
-from client.link import check_url, user_of
-from worker.commands.dead.aside import open_aside
+from heimdall.amqp.channel import check_url, user_of
+from worker.commands.dead.amqp10_fallback import open_aside
 from worker.commands.dead.letter import Letter
 from worker.commands.dead.queue import MAX_LETTERS, DeadLetters, Undeliverable, open_dead_letters
 from worker.commands.dead.replay import Replayed, ReplayOptions, ReplayResult, open_replay

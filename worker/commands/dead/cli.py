@@ -13,16 +13,16 @@ import orjson
 import typer
 from aio_pika.exceptions import AMQPError
 
-from client.commands.exits import ExitCode, error_exit
-from client.commands.messages import silence_amqp, stdout
-from client.errors import BrokerUnreachable, CaptureError
+from heimdall.commands.common.exits import ExitCode, error_exit
+from heimdall.commands.common.messages import silence_amqp, stdout
+from heimdall.errors import BrokerUnreachable, CaptureError, HeimdallError
 from worker.commands.dead import actions, view
 from worker.commands.dead import explain as dead_explain
 from worker.commands.dead import options as o
 from worker.commands.dead.letter import Letter, decompressed
 from worker.commands.dead.question import confirmed
-from worker.errors import HeimdallError, Unavailable
-from worker.rollout.registry import Registry
+from worker.errors import Unavailable
+from worker.rollout.registry.client import Registry
 
 ResultT = TypeVar("ResultT")
 

@@ -11,12 +11,12 @@ from rich.console import Console
 from rich.table import Table
 from rich.text import Text
 
-from client.commands.tables import print_whole
+from heimdall.commands.common.tables import print_whole
+from heimdall.errors import HeimdallError
 from worker.child import Limits, run_child
 from worker.commands.dead.letter import MAX_DECODED_BYTES, Letter
-from worker.errors import HeimdallError
 from worker.rollout.plan import PRODUCTION, VersionRecord
-from worker.rollout.registry import Registry
+from worker.rollout.registry.client import Registry
 
 _DATA_BYTES: Final = 4 * 1024**3
 _CRASHES: Final = "crashes_worker"

@@ -14,12 +14,12 @@ from aio_pika.abc import AbstractIncomingMessage
 from blake3 import blake3
 from pydantic import ValidationError
 
-from schemas.claim import CLAIM_HEADER, claimed_digest
-from schemas.job import JOB_ID, JobHeaders
-from schemas.problems import DEAD_CODES
-from schemas.time import NANOSECONDS, format_datetime_ns, parse_datetime_ns
-from worker.errors import JobError
-from worker.jobs.digests import input_digest
+from heimdall.job_errors import JobError
+from heimdall.jobs.digests import input_digest
+from heimdall.wire.claim import CLAIM_HEADER, claimed_digest
+from heimdall.wire.job import JOB_ID, JobHeaders
+from heimdall.wire.problems import DEAD_CODES
+from heimdall.wire.time import NANOSECONDS, format_datetime_ns, parse_datetime_ns
 from worker.jobs.encoding import decode_body, encoding_of
 
 REPLAYED_HEADERS: Final = frozenset(JobHeaders.model_fields) - {"deadline_ms"}

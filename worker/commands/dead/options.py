@@ -5,7 +5,7 @@ from typing import Annotated, Final
 
 import typer
 
-from client.commands.parameters import DEFAULT_URL, Url
+from heimdall.commands.common.parameters import DEFAULT_URL, Url
 from worker.commands.ctl.options import (
     DEFAULT_NAME,
     DEFAULT_TRACKING_URI,

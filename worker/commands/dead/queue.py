@@ -20,11 +20,11 @@ from aio_pika.abc import AbstractChannel, AbstractConnection, AbstractIncomingMe
 from aio_pika.exceptions import ChannelClosed
 from aiormq.exceptions import ConnectionInternalError
 
-from client.connecting import broker_errors
-from client.errors import BrokerUnreachable
-from client.fleet import connect
+from heimdall.amqp.connect import broker_errors
+from heimdall.amqp.control import connect
+from heimdall.errors import BrokerUnreachable
 from worker.amqp.topology import DEAD
-from worker.commands.dead.aside import ROUND, Aside
+from worker.commands.dead.amqp10_fallback import ROUND, Aside
 from worker.commands.dead.letter import Letter, read_letter
 
 MAX_LETTERS: Final = ROUND * 2000

@@ -18,9 +18,9 @@ import aio_pika
 from aio_pika.abc import AbstractChannel
 from aio_pika.exceptions import ChannelClosed, DeliveryError, PublishError
 
-from client.connecting import why_lost
-from client.errors import BrokerUnreachable
-from schemas.job import EXCHANGE, ROUTING_KEY
+from heimdall.amqp.connect import why_lost
+from heimdall.errors import BrokerUnreachable
+from heimdall.wire.job import EXCHANGE, ROUTING_KEY
 from worker.commands.dead.letter import Letter, is_job_id
 from worker.commands.dead.queue import DeadLetters, Held
 from worker.commands.dead.selection import Selection

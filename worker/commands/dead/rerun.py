@@ -13,18 +13,19 @@ from typing import Final, TypeVar
 
 from pydantic import ValidationError
 
-from schemas.job import JOB_ID, JSON_CONTENT_TYPE, JobHeaders
-from schemas.validation import explain
+from heimdall.errors import ModelRejected
+from heimdall.job_errors import InferenceFailed, JobError, MalformedEnvelope
+from heimdall.jobs.reading import read_json, read_sigmf
+from heimdall.jobs.recording import Recording
+from heimdall.model.features import Tensors
+from heimdall.model.items import Item
+from heimdall.model.model import Model, Outputs
+from heimdall.model.outputs import Fix
+from heimdall.wire.job import JOB_ID, JSON_CONTENT_TYPE, JobHeaders
+from heimdall.wire.validation import explain
 from worker.child import Line, carry_out
-from worker.errors import InferenceFailed, JobError, MalformedEnvelope, ModelRejected
 from worker.jobs.encoding import decode_body, encoding_of
 from worker.jobs.media_type import TYPES, media_type
-from worker.jobs.reading import read_json, read_sigmf
-from worker.jobs.recording import Recording
-from worker.model.features import Tensors
-from worker.model.items import Item
-from worker.model.model import Model, Outputs
-from worker.model.outputs import Fix
 from worker.rollout.loading import LoadOptions, load_version
 from worker.rollout.plan import VersionRecord
 from worker.rollout.versions import ModelVersion

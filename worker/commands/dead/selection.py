@@ -6,7 +6,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Final
 
-from schemas.time import NANOSECONDS, parse_datetime_ns
+from heimdall.wire.time import NANOSECONDS, parse_datetime_ns
 from worker.commands.dead.letter import Letter
 
 _AGE: Final = re.compile(r"([0-9]+(?:\.[0-9]+)?)(s|m|h|d)")

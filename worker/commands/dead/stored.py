@@ -6,8 +6,8 @@ from typing import Any, Final
 import orjson
 from redis.exceptions import RedisError
 
-from client.outcomes import open_redis
-from schemas.result import RESULT_KEY_PREFIX
+from heimdall.outcomes import open_redis
+from heimdall.wire.result import RESULT_KEY_PREFIX
 from worker.commands.dead.letter import Letter
 from worker.errors import Unavailable
 

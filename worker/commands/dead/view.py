@@ -7,8 +7,8 @@ from typing import Any, Final
 from rich.console import Console
 from rich.text import Text
 
-from client.commands.tables import print_table
-from schemas.text import printable
+from heimdall.commands.common.tables import print_table
+from heimdall.wire.text import printable
 from worker.commands.dead.letter import Letter
 from worker.commands.dead.replay import Replayed, ReplayResult
 

@@ -12,16 +12,16 @@ from aiormq.exceptions import (
     ChannelPreconditionFailed,
 )
 
-from client.doctor.finding import Finding, Findings, Part
-from client.errors import reason_of
-from worker.amqp.connecting import LOST, STEP_TIMEOUT_S, connect, unavailable
-from worker.amqp.rights import Route, prove_may_consume, prove_may_publish
+from heimdall.doctor.finding import Finding, Findings, Part
+from heimdall.errors import reason_of
+from worker.amqp.connect import LOST, STEP_TIMEOUT_S, connect, unavailable
+from worker.amqp.permissions import Route, prove_may_consume, prove_may_publish
 from worker.amqp.stream import StreamConnection
 from worker.amqp.topology import Step, Topology
 from worker.commands.doctor.releases import older
 from worker.config import Settings
+from worker.factory import topology_of
 from worker.operate.control import bind_control_queue
-from worker.parts import topology_of
 
 BROKER: Final = Part("RabbitMQ")
 _RELEASE: Final = "3.10"

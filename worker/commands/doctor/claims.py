@@ -5,9 +5,9 @@ import os
 from typing import Final
 from uuid import uuid4
 
-from client.doctor.finding import Finding, Findings, Part
+from heimdall.doctor.finding import Finding, Findings, Part
+from heimdall.job_errors import ClaimMissing, JobError
 from worker.config import Settings
-from worker.errors import ClaimMissing, JobError
 from worker.jobs.claim_stores import USER, ClaimStores
 
 CLAIMS: Final = Part("claims")

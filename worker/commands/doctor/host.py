@@ -14,8 +14,8 @@ from typing import Final
 import aiohttp
 import onnxruntime as ort
 
-from client.doctor.finding import Finding, Findings, Part
-from client.errors import reason_of
+from heimdall.doctor.finding import Finding, Findings, Part
+from heimdall.errors import reason_of
 from worker.config import Settings, unknown_variables
 from worker.memory import BASE_BYTES, memory_limit
 from worker.processes.count import wanted_processes

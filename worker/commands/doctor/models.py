@@ -5,13 +5,14 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import Final
 
-from client.doctor.finding import Finding, Findings, Part
+from heimdall.doctor.finding import Finding, Findings, Part
+from heimdall.errors import HeimdallError, ModelRejected
 from worker.config import Settings
-from worker.errors import HeimdallError, ModelRejected, Unavailable
-from worker.parts import build_registry, load_options
+from worker.errors import Unavailable
+from worker.factory import build_registry, load_options
 from worker.rollout.plan import PRODUCTION, RegistryView, VersionRecord, plan_rollout
 from worker.rollout.proof import load_proven
-from worker.rollout.registry_process import RegistryProcess
+from worker.rollout.registry.process import RegistryProcess
 
 REGISTRY: Final = Part("registry")
 MODEL: Final = Part("model")

@@ -5,10 +5,10 @@ from typing import Any, Final
 
 from redis.exceptions import NoPermissionError, RedisError
 
-from client.doctor.finding import Finding, Findings, Part
+from heimdall.doctor.finding import Finding, Findings, Part
 from worker.commands.doctor.releases import older
 from worker.config import Settings
-from worker.parts import build_store
+from worker.factory import build_store
 from worker.store.connection import FAILURES, StoreConnection
 from worker.store.outcomes import Outcomes
 from worker.telemetry.metrics import Metrics

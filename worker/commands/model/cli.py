@@ -12,16 +12,16 @@ from typing import Annotated, NoReturn
 
 import typer
 
-from client.commands.exits import ExitCode
-from client.commands.messages import stderr, stdout
-from client.commands.option_groups import grouped
+from heimdall.commands.common.exits import ExitCode
+from heimdall.commands.common.messages import stderr, stdout
+from heimdall.commands.common.option_groups import grouped
+from heimdall.errors import HeimdallError
 from worker.commands.ctl.options import DEFAULT_NAME, DEFAULT_TRACKING_URI, Name, TrackingUri
 from worker.commands.model import options as o
-from worker.commands.model.candidate import NoSuchModel
-from worker.commands.model.check import check_model
-from worker.commands.model.init import draft_contract, show_questions
+from worker.commands.model.check.candidate import NoSuchModel
+from worker.commands.model.check.command import check_model
+from worker.commands.model.init.command import draft_contract, show_questions
 from worker.commands.model.register import Registration, register_model
-from worker.errors import HeimdallError
 
 if find_spec("onnxruntime") is None:  # Only the child process imports it, to run the model.
     raise ModuleNotFoundError("No module named 'onnxruntime'", name="onnxruntime")

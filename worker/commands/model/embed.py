@@ -8,7 +8,7 @@ from pathlib import Path
 import onnx
 from google.protobuf.message import DecodeError, EncodeError
 
-from worker.commands.model.candidate import NoSuchModel
+from worker.commands.model.check.candidate import NoSuchModel
 
 
 @contextmanager

@@ -7,15 +7,15 @@ from typing import Final
 import numpy as np
 from rich.console import Console
 
-from worker.commands.model.candidate import NoSuchModel
+from heimdall.dsp.signal_statistics import STATISTICS, job_statistics
+from heimdall.jobs.recording import Recording, decode_capture
+from heimdall.model.admission import Admission
+from heimdall.model.contract.document import ModelContract
+from heimdall.model.familiarity import Floats, fit
+from heimdall.model.features import FeaturePlan
+from heimdall.model.items import Alike
+from worker.commands.model.check.candidate import NoSuchModel
 from worker.commands.model.inputs import Document, contract_document, read_recording, recording_files, validated
-from worker.dsp.signal_statistics import STATISTICS, job_statistics
-from worker.jobs.recording import Recording, decode_capture
-from worker.model.admission import Admission
-from worker.model.contract import ModelContract
-from worker.model.familiarity import Floats, fit
-from worker.model.features import FeaturePlan
-from worker.model.items import Alike
 
 ENOUGH: Final = 2000
 """Held-out jobs needed; with fewer, a limit for one false alarm in a hundred depends on a handful of jobs."""

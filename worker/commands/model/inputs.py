@@ -7,14 +7,14 @@ from typing import Any
 import orjson
 from pydantic import ValidationError
 
-from client.files.suffixes import DATA_SUFFIX, META_SUFFIX
-from schemas.validation import explain
-from worker.commands.model.candidate import NoSuchModel, check_readable
+from heimdall.files.sigmf.suffixes import DATA_SUFFIX, META_SUFFIX
+from heimdall.job_errors import JobError
+from heimdall.jobs.reading import read_sigmf
+from heimdall.jobs.recording import Recording
+from heimdall.model.contract.document import METADATA_KEY, ModelContract, parse_contract
+from heimdall.wire.validation import explain
+from worker.commands.model.check.candidate import NoSuchModel, check_readable
 from worker.commands.model.onnx_file import read_onnx
-from worker.errors import JobError
-from worker.jobs.reading import read_sigmf
-from worker.jobs.recording import Recording
-from worker.model.contract import METADATA_KEY, ModelContract, parse_contract
 
 Document = dict[str, Any]
 

@@ -10,16 +10,17 @@ import numpy as np
 import orjson
 from rich.console import Console
 
+from heimdall.errors import ModelRejected
+from heimdall.job_errors import JobError
+from heimdall.jobs.recording import Recording
+from heimdall.model.contract.document import Golden, ModelContract
+from heimdall.model.model import Model
+from heimdall.model.session import OnnxSession, SessionOptions
 from worker.child import Limits, Line, carry_out, run_child
-from worker.commands.model.candidate import NoSuchModel
-from worker.commands.model.golden import in_tolerances
+from worker.commands.model.check.candidate import NoSuchModel
+from worker.commands.model.check.golden import in_tolerances
 from worker.commands.model.inputs import Document, contract_document, read_recording, recording_files, validated
 from worker.commands.model.onnx_file import CURE, external_data, read_onnx
-from worker.errors import JobError, ModelRejected
-from worker.jobs.recording import Recording
-from worker.model.contract import Golden, ModelContract
-from worker.model.model import Model
-from worker.model.session import OnnxSession, SessionOptions
 
 _OF_A_FILE: Final = ("core:sha512", "core:dataset", "core:collection", "heimdall:samples")
 """Global fields that concern the original file as a whole."""

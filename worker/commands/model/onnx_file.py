@@ -12,8 +12,8 @@ import onnx
 from google.protobuf.message import DecodeError, Message
 from numpy import dtype
 
+from heimdall.model.graph import Size, Tensor
 from worker.commands.model.structure import without_weights
-from worker.model.graph import Size, Tensor
 
 _DEFAULT_DOMAINS: Final = ("", "ai.onnx")
 _LARGE_BYTES: Final = 16 << 20

@@ -10,7 +10,7 @@ import orjson
 import typer
 
 from worker.child import Limits
-from worker.commands.model.candidate import NoSuchModel
+from worker.commands.model.check.candidate import NoSuchModel
 
 _MEBIBYTE: Final = 1024 * 1024
 

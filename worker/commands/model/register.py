@@ -6,16 +6,16 @@ from pathlib import Path
 
 from rich.console import Console
 
+from heimdall.errors import ModelRejected
 from worker.child import Limits
 from worker.commands.ctl.options import DEFAULT_NAME
-from worker.commands.model.candidate import Candidate, candidate
-from worker.commands.model.check import examine_in_child
+from worker.commands.model.check.candidate import Candidate, candidate
+from worker.commands.model.check.command import examine_in_child
+from worker.commands.model.check.rendering import show
 from worker.commands.model.embed import embedded
-from worker.commands.model.rendering import show
-from worker.errors import ModelRejected
 from worker.rollout.files import file_digest
 from worker.rollout.plan import PRODUCTION
-from worker.rollout.registry import Registry
+from worker.rollout.registry.client import Registry
 
 
 @dataclass(frozen=True, slots=True)

@@ -11,13 +11,13 @@ import orjson
 import typer
 from rich.live import Live
 
-from client.commands.exits import ExitCode, error_exit
-from client.commands.messages import silence_amqp, stdout
-from client.commands.parameters import DEFAULT_URL, Url
-from client.errors import BrokerUnreachable, CaptureError
-from client.fleet import connect
-from client.link import check_url
-from schemas.urls import parse_url
+from heimdall.amqp.channel import check_url
+from heimdall.amqp.control import connect
+from heimdall.commands.common.exits import ExitCode, error_exit
+from heimdall.commands.common.messages import silence_amqp, stdout
+from heimdall.commands.common.parameters import DEFAULT_URL, Url
+from heimdall.errors import BrokerUnreachable, CaptureError
+from heimdall.wire.urls import parse_url
 from worker.commands.top.sources import Sources, View
 from worker.commands.top.view import render
 

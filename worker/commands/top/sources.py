@@ -14,11 +14,11 @@ from aio_pika.exceptions import ChannelNotFoundEntity
 from aiormq.exceptions import ChannelAccessRefused
 from yarl import URL
 
-from client.connecting import broker_errors, without_password
-from client.errors import reason_of
-from client.fleet import ROLL_CALL_S, Fleet, is_duplicate
-from client.link import user_of
-from schemas.control import CommandReply
+from heimdall.amqp.channel import user_of
+from heimdall.amqp.connect import broker_errors, without_password
+from heimdall.amqp.control import ROLL_CALL_S, Fleet, is_duplicate
+from heimdall.errors import reason_of
+from heimdall.wire.control import CommandReply
 from worker.amqp.topology import DEAD, UNROUTED
 from worker.commands.ctl.status import SHARED_NAME, difference, parts_of
 from worker.commands.top.figures import Figures, Reading, figures, read_metrics

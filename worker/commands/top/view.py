@@ -6,8 +6,8 @@ from typing import Final
 from rich.console import Group, RenderableType
 from rich.text import Text
 
-from client.commands.tables import aligned
-from schemas.text import printable
+from heimdall.commands.common.tables import aligned
+from heimdall.wire.text import printable
 from worker.commands.ctl.status import listed
 from worker.commands.top.sources import QueueFigures, View, WorkerFigures
 

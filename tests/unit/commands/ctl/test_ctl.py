@@ -9,7 +9,8 @@ from pwd import getpwuid
 import pytest
 from typer.testing import CliRunner
 
-from schemas.control import CommandReply, ServedVersion
+from heimdall.errors import ModelRejected
+from heimdall.wire.control import CommandReply, ServedVersion
 from tests.support.models import write_model
 from worker.commands.ctl import cli as ctl
 from worker.commands.ctl.change import Change, Choice
@@ -19,7 +20,6 @@ from worker.commands.ctl.order import Order
 from worker.commands.ctl.registry_changes import Rollouts
 from worker.commands.ctl.status import OrderStatus
 from worker.commands.ctl.swap_figures import SwapFigures, p99_ratio
-from worker.errors import ModelRejected
 from worker.rollout.plan import FAILED_TAG, PREVIOUS_TAG, SERVED_TAG, WEIGHT_TAG
 
 CLOSED = "amqp://guest:guest@127.0.0.1:9/"

@@ -5,7 +5,7 @@ from dataclasses import replace
 import pytest
 from rich.console import Console
 
-from schemas.control import CommandReply, ServedVersion
+from heimdall.wire.control import CommandReply, ServedVersion
 from worker.commands.ctl.change import Change
 from worker.commands.ctl.order import Order
 from worker.commands.ctl.status import OrderStatus

@@ -8,11 +8,11 @@ from typing import Any, cast
 
 import pytest
 
-from client.errors import BrokerUnreachable
+from heimdall.errors import BrokerUnreachable
 from worker.commands.dead.amqp10.connection import Received
 from worker.commands.dead.amqp10.message import read_message
 from worker.commands.dead.amqp10.values import Described, Foreign, Reader, Symbol, Ulong, encode
-from worker.commands.dead.aside import Aside, open_aside, ranges
+from worker.commands.dead.amqp10_fallback import Aside, open_aside, ranges
 from worker.commands.dead.letter import UNREADABLE
 
 # As RabbitMQ 4.3.6 delivered it: a job that expired in the queue d-job, with a uuid as property p and 1 as q.
@@ -128,7 +128,7 @@ async def test_an_error_in_the_block_keeps_its_message(monkeypatch: pytest.Monke
     async def opened(*_: object) -> AsyncIterator[EmptyQueue]:
         yield EmptyQueue()
 
-    monkeypatch.setattr("worker.commands.dead.aside.open_receiver", opened)
+    monkeypatch.setattr("worker.commands.dead.amqp10_fallback.open_receiver", opened)
     with pytest.raises(BrokerUnreachable, match=r"^the job is refused$"):
         async with open_aside("amqp://broker/", 1):
             raise BrokerUnreachable("the job is refused")

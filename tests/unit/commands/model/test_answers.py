@@ -13,7 +13,7 @@ from tests.unit.commands.models import (
     report_on,
     statuses,
 )
-from worker.commands.model.findings import Status
+from worker.commands.model.check.findings import Status
 
 
 def test_golden_vectors_are_requested(tmp_path):

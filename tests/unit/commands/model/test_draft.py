@@ -10,16 +10,16 @@ from hypothesis import strategies as st
 from onnx import TensorProto, helper
 from pydantic import ValidationError
 
+from heimdall.model.contract.document import ModelContract
+from heimdall.model.graph import Tensor
 from tests.support.families import SET_FAMILIES, family
 from tests.support.upstream import UPSTREAM
 from tests.unit.commands.models import examined
-from worker.commands.model.candidate import Candidate
-from worker.commands.model.draft import draft
-from worker.commands.model.findings import Status
-from worker.commands.model.known_values import is_draft
+from worker.commands.model.check.candidate import Candidate
+from worker.commands.model.check.findings import Status
+from worker.commands.model.init.draft import draft
+from worker.commands.model.init.known_values import is_draft
 from worker.commands.model.onnx_file import OnnxFile, read_onnx
-from worker.model.contract import ModelContract
-from worker.model.graph import Tensor
 
 EXAMPLES = Path(__file__).parents[4] / "examples"
 DEMO = EXAMPLES / "models/torino.onnx"

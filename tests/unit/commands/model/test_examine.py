@@ -21,9 +21,9 @@ from tests.unit.commands.models import (
     unknown_operator,
 )
 from worker.child import Limits
-from worker.commands.model.candidate import Candidate
-from worker.commands.model.check import examine_in_child
-from worker.commands.model.findings import Status
+from worker.commands.model.check.candidate import Candidate
+from worker.commands.model.check.command import examine_in_child
+from worker.commands.model.check.findings import Status
 from worker.rollout.files import file_digest
 
 LIMITS = Limits(120.0, 4 * 1024**3)

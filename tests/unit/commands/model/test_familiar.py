@@ -7,11 +7,11 @@ import numpy as np
 import pytest
 from typer.testing import CliRunner
 
+from heimdall.dsp.signal_statistics import STATISTICS
+from heimdall.model.contract.document import ModelContract
 from tests.support.graphs import load, metadata
 from worker.commands.model.cli import app
 from worker.commands.model.familiar import halves
-from worker.dsp.signal_statistics import STATISTICS
-from worker.model.contract import ModelContract
 from worker.rollout.files import MODEL_NAME
 
 JOBS = 60

@@ -7,7 +7,7 @@ from prometheus_client import CollectorRegistry, Histogram
 from prometheus_client.parser import text_string_to_metric_families
 from typer.testing import CliRunner
 
-from schemas.control import CommandReply
+from heimdall.wire.control import CommandReply
 from worker.commands.top import cli
 from worker.commands.top.cli import app
 from worker.commands.top.figures import figures, histogram_quantile, read_metrics

@@ -1,0 +1,88 @@
+"""`make map`: show simulated moving transmitters on `heimdall map`, until Ctrl-C."""
+
+import argparse
+import asyncio
+import os
+import re
+import sys
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Final
+
+from deploy.local.command import run_command
+from examples.demo import CONDITIONS, ModelKind, register_demo_model, source_of
+from examples.map.sources import RATE_HZ, publish_sources
+from heimdall.simulation.network import NETWORKS
+from worker.stack import ServiceProcess, Stack
+from worker.stack.process import OwnedProcess
+
+READY_S: Final = 60.0
+USER: Final = "guest"
+_URL: Final = re.compile(r"^map: (\S+)$", re.MULTILINE)
+
+
+@dataclass(frozen=True)
+class RunningMap:
+    """A running `heimdall map` process.
+
+    Attributes:
+        process: of the command.
+        url: of the page.
+    """
+
+    process: OwnedProcess
+    url: str
+
+
+@contextmanager
+def running_map(amqp_url: str, log: Path, *arguments: object) -> Iterator[RunningMap]:
+    """Run the command on a free port until the end of the block.
+
+    Raises:
+        StartFailed: it does not print its URL in time.
+    """
+    argv = [sys.executable, "-m", "heimdall.cli", "map", "--amqp-url", amqp_url, *map(str, arguments)]
+    process = OwnedProcess("heimdall map", argv, {**os.environ, "PYTHONUNBUFFERED": "1"}, log)
+    with process.serving(lambda: _URL.search(log.read_text()) is not None, READY_S, "the line `map: URL`"):
+        found = _URL.search(log.read_text())
+        assert found is not None
+        yield RunningMap(process, found[1])
+
+
+def main(argv: Sequence[str] | None = None) -> int:
+    """Run until interrupted."""
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("network", nargs="?", default="torino", choices=sorted(NETWORKS))
+    parser.add_argument("--model", choices=list(CONDITIONS), default="timing")
+    parser.add_argument("--port", type=int, default=0)
+    arguments = parser.parse_args(argv)
+    return run_command(lambda: _run(arguments.network, arguments.model, arguments.port))
+
+
+def _run(network: str, kind: ModelKind, port: int) -> int:
+    try:
+        _serve(network, kind, port)
+    except KeyboardInterrupt:
+        print("\nstopped map, worker, RabbitMQ and Redis")
+    return 0
+
+
+def _serve(network: str, kind: ModelKind, port: int) -> None:
+    print("starting RabbitMQ, Redis, a worker and the map …", flush=True)
+    with Stack.running() as stack:
+        register_demo_model(stack.tracking_uri, network=network, kind=kind)
+        env = {**stack.worker_env(), "HEIMDALL_CONTROL_USERS": USER}
+        log = stack.directory / "map.log"
+        with (
+            ServiceProcess([sys.executable, "-m", "worker"], env),
+            running_map(stack.broker.url, log, "--port", port) as live_map,
+        ):
+            about = f"Simulated transmitters, {source_of(kind)}, {RATE_HZ:g} captures per second; Ctrl-C ends."
+            print(f"\n  {live_map.url}\n\n{about}", flush=True)
+            asyncio.run(publish_sources(stack.broker.url, NETWORKS[network], CONDITIONS[kind]))
+
+
+if __name__ == "__main__":
+    sys.exit(main())

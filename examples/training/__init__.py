@@ -1,0 +1,1 @@
+"""Train, export and evaluate the demo models that locate by received power."""

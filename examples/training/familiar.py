@@ -1,0 +1,60 @@
+"""Add the check `unfamiliar` to the models of the networks, from simulated jobs.
+
+    python -m examples.training.familiar
+
+Every job has an echo per receiver: jobs without echoes vary less, so fewer of them are flagged. This takes minutes per
+network. The same seed gives the same figures.
+"""
+
+import argparse
+import json
+from pathlib import Path
+from typing import Final
+
+import numpy as np
+
+from examples.training.model_file import read_contract, write_contract
+from heimdall.jobs.reading import read_sigmf
+from heimdall.model.contract.document import ModelContract
+from heimdall.simulation.network import NETWORKS, Array, Network
+from heimdall.simulation.scenes import fresh_scenes
+from heimdall.simulation.simulator import Conditions
+from worker.commands.model.familiar import statistics_of, with_familiarity
+
+MODELS: Final = Path(__file__).parents[1] / "models"
+JOBS: Final = 10_000
+SEED: Final = 77
+FALSE_ALARM: Final = 0.01
+ECHOES: Final = Conditions(echo_s=0.3e-6)
+
+
+def measured(network: Network, contract: ModelContract, count: int) -> Array:
+    """Statistics of simulated jobs (n, statistics)."""
+    scenes = fresh_scenes(network, count, SEED, conditions=ECHOES)
+    recordings = (read_sigmf(json.dumps(scene.metadata), scene.body) for scene in scenes)
+    return np.array(list(statistics_of(contract, recordings)))
+
+
+def write(path: Path, jobs: Array) -> float:
+    """Add the check to a model's contract. Returns its limit."""
+    document = with_familiarity(read_contract(path), jobs[::2], jobs[1::2], FALSE_ALARM)
+    write_contract(path, document)
+    return float(document["checks"][-1]["above"])
+
+
+def main() -> None:
+    """Update the models of one network or of all."""
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--network", choices=sorted(NETWORKS))
+    parser.add_argument("--jobs", type=int, default=JOBS)
+    arguments = parser.parse_args()
+    for name in [arguments.network] if arguments.network else sorted(NETWORKS):
+        network, paths = NETWORKS[name], sorted(MODELS.glob(f"{name}*.onnx"))
+        contract = ModelContract.model_validate(read_contract(MODELS / f"{name}.onnx"))
+        jobs = measured(network, contract, arguments.jobs)
+        for path in paths:
+            print(f"{path.name}: unfamiliar above {write(path, jobs):.1f}", flush=True)
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,42 @@
+"""Make golden vectors: recordings with the model's outputs."""
+
+import base64
+from collections.abc import Sequence
+from typing import Any
+
+import numpy as np
+import onnxruntime
+
+from examples.training.features import FeaturePath
+from examples.training.model_file import OUTPUTS
+from heimdall.simulation.scenes import FreshScene
+
+
+def first_channels(scene: FreshScene, count: int) -> FreshScene:
+    """The recording of a ci8 scene by its first receivers."""
+    described = scene.metadata["global"]
+    codes = np.frombuffer(scene.body, np.int8).reshape(-1, described["core:num_channels"], 2)
+    kept = described | {
+        "core:num_channels": count,
+        "heimdall:receivers": described["heimdall:receivers"][:count],
+    }
+    body = np.ascontiguousarray(codes[:, :count]).tobytes()
+    return scene._replace(metadata=scene.metadata | {"global": kept}, body=body)
+
+
+def golden(
+    session: onnxruntime.InferenceSession,
+    path: FeaturePath,
+    scene: FreshScene,
+    outputs: Sequence[str] = OUTPUTS,
+    atol: float = 1e-2,
+) -> dict[str, Any]:
+    """Combine a recording with the model's outputs for it, without batch axis."""
+    rows = session.run(outputs, path([scene]))
+    return {
+        "sigmf": scene.metadata,
+        "body": base64.b64encode(scene.body).decode(),
+        "expected": {name: row[0].tolist() for name, row in zip(outputs, rows, strict=True)},
+        "rtol": 1e-3,
+        "atol": atol,
+    }

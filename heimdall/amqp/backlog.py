@@ -1,0 +1,87 @@
+"""Read live results only when somebody wants them; until then, the broker keeps the latest.
+
+Most events have no reader, and receiving one costs a third of publishing a job and receiving its reply.
+"""
+
+import asyncio
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager
+from functools import partial
+from typing import Final
+
+from aiormq.abc import DeliveredMessage
+
+from heimdall.amqp.channel import check_url
+from heimdall.amqp.connect import connect, disconnect
+from heimdall.amqp.subscriber import Feed, RawEvent, declare_feed
+
+Take = Callable[[RawEvent], None]
+
+_STEP_S: Final = 10.0
+
+
+class Backlog:
+    """The latest events, in a queue at the broker. Made by `open_backlog`.
+
+    Args:
+        feed: the queue.
+        take: called with each event that is read; must not block.
+    """
+
+    def __init__(self, feed: Feed, take: Take) -> None:
+        self._feed, self._take = feed, take
+        self._consumer: str | None = None
+        self.lost = feed.lost
+        """Resolves to the reason when the connection is lost."""
+
+    async def read(self) -> None:
+        """Start reading. Returns when the events that the broker kept are read, or the connection is lost."""
+        if self._consumer is None:
+            with self._feed.lost_on_error():
+                await self._start()
+
+    async def pause(self) -> None:
+        """Stop reading."""
+        if self._consumer is not None:
+            with self._feed.lost_on_error():
+                consumer, self._consumer = self._consumer, None
+                await self._feed.queue.cancel(consumer, timeout=_STEP_S)
+
+    async def _start(self) -> None:
+        # The library's own message, which could be answered and acknowledged, takes as long to make as all the rest.
+        channel = await self._feed.queue.channel.get_underlay_channel()
+        declared = await channel.queue_declare(self._feed.queue.name, passive=True, timeout=_STEP_S)
+        kept, read = declared.message_count or 0, asyncio.get_running_loop().create_future()
+
+        async def deliver(message: DeliveredMessage) -> None:
+            nonlocal kept
+            self._take(RawEvent(message.routing_key or "", message.body))
+            kept -= 1
+            if kept == 0:
+                read.set_result(None)
+
+        consuming = await channel.basic_consume(self._feed.queue.name, deliver, no_ack=True, timeout=_STEP_S)
+        self._consumer = consuming.consumer_tag
+        if kept > 0:
+            await asyncio.wait({read, self.lost}, timeout=_STEP_S, return_when=asyncio.FIRST_COMPLETED)
+
+
+@asynccontextmanager
+async def open_backlog(url: str, length: int, take: Take, *, timeout: float) -> AsyncIterator[Backlog]:
+    """Have the broker keep events until the block ends.
+
+    Args:
+        url: of the broker.
+        length: number of events to keep.
+        take: see `Backlog`.
+        timeout: for connecting, seconds.
+
+    Raises:
+        CaptureError: the URL is not a valid AMQP URL.
+        BrokerUnreachable: no connection in time, or there is no event exchange.
+    """
+    feed = await connect(check_url(url), partial(declare_feed, length=length), timeout=timeout)
+    try:
+        yield Backlog(feed, take)
+    finally:
+        await disconnect(feed.connection)

@@ -1,0 +1,152 @@
+"""Open and close connections to the broker."""
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import contextmanager
+from typing import Final, TypeVar
+
+import aio_pika
+from aio_pika.abc import AbstractConnection
+from aio_pika.exceptions import AMQPConnectionError, AMQPError, AuthenticationError, ProbableAuthenticationError
+from aiormq.exceptions import InvalidFrameError
+from tenacity import (
+    AsyncRetrying,
+    RetryCallState,
+    RetryError,
+    retry_if_exception,
+    stop_after_delay,
+    wait_random_exponential,
+)
+from yarl import URL
+
+from heimdall.errors import BrokerUnreachable, reason_of
+
+logger = logging.getLogger(__name__)
+
+_HEARTBEAT_S: Final = 10
+_CLOSE_TIMEOUT_S: Final = 2.0
+_FIRST_WAIT_S: Final = 0.1
+_LONGEST_WAIT_S: Final = 2.0
+
+_NO_VHOST: Final = "the virtual host does not exist, the login may not use it, or its connection limit is reached"
+
+Prepared = TypeVar("Prepared")
+
+
+async def connect(
+    url: URL, prepare: Callable[[AbstractConnection], Awaitable[Prepared]], *, timeout: float
+) -> Prepared:
+    """Connect and prepare the connection, with retries.
+
+    Args:
+        url: of the broker.
+        prepare: returns the result for a connection, such as `as_it_is`; if it fails, the connection is closed.
+        timeout: seconds for all attempts together; closing a failed connection may take a few seconds more.
+
+    Raises:
+        BrokerUnreachable: no connection within the timeout, or the login was refused.
+    """
+    failures: list[str] = []
+    retrying = AsyncRetrying(
+        retry=retry_if_exception(lambda error: why_lost(error) is not None),
+        stop=stop_after_delay(timeout),
+        wait=wait_random_exponential(_FIRST_WAIT_S, _LONGEST_WAIT_S),
+        before_sleep=lambda state: failures.append(_reason(state)),
+    )
+    try:
+        async with asyncio.timeout(timeout):
+            return await retrying(_connect_once, url, prepare)
+    except (RetryError, TimeoutError) as error:
+        last = failures[-1] if failures else "it does not answer"
+        raise BrokerUnreachable(f"no connection to {without_password(url)} within {timeout:.3g} s: {last}") from error
+
+
+async def as_it_is(connection: AbstractConnection) -> AbstractConnection:
+    """For `connect`: return the connection itself."""
+    return connection
+
+
+async def _connect_once(url: URL, prepare: Callable[[AbstractConnection], Awaitable[Prepared]]) -> Prepared:
+    try:
+        connection = await open_connection(url)
+    except (AuthenticationError, ProbableAuthenticationError) as error:
+        raise BrokerUnreachable(f"{without_password(url)} refused the login: {error}", final=True) from error
+    try:
+        return await prepare(connection)
+    except BaseException:
+        await disconnect(connection)
+        raise
+
+
+async def open_connection(url: URL, name: str = "heimdall client") -> AbstractConnection:
+    """Connect, without retries.
+
+    Args:
+        url: of the broker.
+        name: of the connection in the broker's management page.
+
+    Raises:
+        AMQPError, OSError, RuntimeError: the connection failed.
+    """
+    connection = aio_pika.Connection(
+        url if "heartbeat" in url.query else url.update_query(heartbeat=_HEARTBEAT_S),
+        client_properties={"connection_name": name},
+    )
+    if url.scheme == "amqps":
+        # An unresponsive peer does not complete the TLS shutdown, for which asyncio would wait half a minute.
+        connection.kwargs["ssl_shutdown_timeout"] = _CLOSE_TIMEOUT_S
+    try:
+        await connection.connect()
+    except InvalidFrameError as error:
+        # The library only says that Connection.OpenOk was expected; the broker closes the connection for no other
+        # reason.
+        raise AMQPConnectionError(_NO_VHOST if "OpenOk" in str(error) else str(error)) from error
+    return connection
+
+
+async def disconnect(connection: AbstractConnection) -> None:
+    """Close a connection, even a broken one, without blocking for long."""
+    try:
+        async with asyncio.timeout(_CLOSE_TIMEOUT_S):
+            await connection.close()
+    except (AMQPError, OSError, RuntimeError, TimeoutError) as error:
+        logger.debug("closing the connection: %r", error)
+    except asyncio.CancelledError:
+        if was_cancelled():
+            raise
+
+
+@contextmanager
+def broker_errors(message: str) -> Iterator[None]:
+    """Raise `BrokerUnreachable`, with this message and the reason, if the connection fails in the block."""
+    try:
+        yield
+    except Exception as error:
+        if (reason := why_lost(error)) is None:
+            raise
+        raise BrokerUnreachable(f"{message}: {reason}") from error
+
+
+def why_lost(error: BaseException) -> str | None:
+    """The reason, if an exception of the AMQP library means that the connection or a channel failed, else None."""
+    if type(error) is Exception:  # For calls that are pending when the peer ends the connection without a reason.
+        return "the broker closed the connection"
+    lost = isinstance(error, AMQPError | OSError | RuntimeError | TimeoutError)
+    return reason_of(error) if lost and not isinstance(error, BrokerUnreachable) else None
+
+
+def _reason(state: RetryCallState) -> str:
+    error = state.outcome.exception() if state.outcome else None
+    return "" if error is None else why_lost(error) or reason_of(error)
+
+
+def without_password(url: URL) -> str:
+    """Return a URL without its password, for display."""
+    return str(url.with_password(None).with_query(None))
+
+
+def was_cancelled() -> bool:
+    """Whether this task was cancelled. An unresponsive broker causes CancelledError without it."""
+    task = asyncio.current_task()
+    return task is not None and task.cancelling() > 0

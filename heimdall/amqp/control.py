@@ -1,0 +1,193 @@
+"""Send commands to all workers or one of them through the control exchange, and collect their replies."""
+
+import asyncio
+from collections.abc import AsyncIterator, Callable, Collection
+from contextlib import asynccontextmanager
+from typing import Final
+from uuid import uuid4
+from weakref import WeakValueDictionary
+
+import aio_pika
+from aio_pika.abc import AbstractChannel, AbstractConnection, AbstractIncomingMessage
+from aio_pika.exceptions import ChannelClosed, DeliveryError, PublishError
+from pydantic import ValidationError
+
+from heimdall.amqp.channel import check_url, user_of
+from heimdall.amqp.connect import broker_errors, disconnect, open_connection, was_cancelled, without_password
+from heimdall.amqp.job_message import REPLY_TO
+from heimdall.errors import BrokerUnreachable
+from heimdall.wire.control import ALL_WORKERS, COMMAND, EXCHANGE, CommandReply
+
+ROLL_CALL_S: Final = 1.0
+"""Time for replies to a ping; workers reply within milliseconds."""
+_PATIENCE_S: Final = 5.0
+"""Time limit for the first reply if there are workers."""
+_TOGETHER_S: Final = 0.2
+"""Time after the first reply of a single worker, in which another worker of the same name would reply, too."""
+
+Replies = dict[str, CommandReply]
+"""Replies by instance, or by `INSTANCE/PROCESS` if several processes share a name."""
+
+
+class SentCommand:
+    """A sent command, which collects its replies.
+
+    Args:
+        command_id: correlation id of the replies.
+    """
+
+    def __init__(self, command_id: str) -> None:
+        self.command_id = command_id
+        self.replies: Replies = {}
+        self._processes: dict[str, dict[str | None, CommandReply]] = {}
+        self._news = asyncio.Event()
+
+    @property
+    def counts(self) -> dict[str, int]:
+        """Number of processes that replied per instance; more than one share a name by mistake."""
+        return {instance: len(processes) for instance, processes in self._processes.items()}
+
+    def add(self, reply: CommandReply) -> None:
+        """Add a reply."""
+        known = self._processes.setdefault(reply.instance, {})
+        known[reply.process] = reply
+        if len(known) > 1:
+            self.replies.pop(reply.instance, None)
+            self.replies |= {f"{reply.instance}/{process}": one for process, one in known.items()}
+        else:
+            self.replies[reply.instance] = reply
+        self._news.set()
+
+    async def until(
+        self, enough: Callable[[Replies], bool], timeout: float, on_answer: Callable[[Replies], None] = lambda _: None
+    ) -> Replies:
+        """Wait until there are enough replies, or the time is over.
+
+        Args:
+            enough: returns whether to stop waiting.
+            timeout: seconds.
+            on_answer: called with all replies after each new one.
+        """
+        try:
+            async with asyncio.timeout(timeout):
+                while not enough(self.replies):
+                    self._news.clear()
+                    await self._news.wait()
+                    on_answer(self.replies)
+        except TimeoutError:
+            pass
+        return dict(self.replies)
+
+
+class Fleet:
+    """All workers of a broker's virtual host. Made by `open_fleet`."""
+
+    def __init__(self, channel: AbstractChannel, user: str | None) -> None:
+        self.user = user
+        """The user who sends the commands, validated by the broker."""
+        self._channel = channel
+        self._pending: WeakValueDictionary[str, SentCommand] = WeakValueDictionary()
+
+    async def roll_call(self, key: str = ALL_WORKERS) -> Replies:
+        """Ping the workers. Returns their replies, which say whether they accept this user."""
+        sent = await self.ask("ping", key)
+        if sent is None:
+            return {}
+        if key != ALL_WORKERS:
+            await sent.until(bool, _PATIENCE_S)
+            await asyncio.sleep(_TOGETHER_S)
+            return dict(sent.replies)
+        await asyncio.sleep(ROLL_CALL_S)
+        return await sent.until(bool, _PATIENCE_S - ROLL_CALL_S)
+
+    async def ask(self, command: str, key: str = ALL_WORKERS, **fields: str) -> SentCommand | None:
+        """Send a command. Returns None if there is no worker to receive it.
+
+        Raises:
+            BrokerUnreachable: the connection was lost.
+        """
+        document = COMMAND.validate_python({"command": command, "command_id": uuid4().hex} | fields)
+        sent = self._pending[document.command_id] = SentCommand(document.command_id)
+        message = aio_pika.Message(
+            document.model_dump_json(exclude_none=True).encode(),
+            content_type="application/json",
+            correlation_id=document.command_id,
+            message_id=document.command_id,
+            reply_to=REPLY_TO,
+            user_id=self.user,
+        )
+        with broker_errors("the broker did not accept the command"):
+            try:
+                exchange = await self._channel.get_exchange(EXCHANGE, ensure=False)
+                await exchange.publish(message, key, mandatory=True, timeout=_PATIENCE_S)
+            except (PublishError, DeliveryError):
+                return None
+            except ChannelClosed as error:
+                if "NOT_FOUND" in str(error):  # No worker has declared the exchange yet.
+                    return None
+                raise
+            except asyncio.CancelledError:
+                if was_cancelled():
+                    raise
+                raise BrokerUnreachable("the broker stopped responding") from None
+        return sent
+
+    async def listen(self) -> None:
+        """Start to receive replies."""
+        replies = await self._channel.get_queue(REPLY_TO, ensure=False)
+        await replies.consume(self._on_reply, no_ack=True)
+
+    async def _on_reply(self, message: AbstractIncomingMessage) -> None:
+        sent = self._pending.get(message.correlation_id or "")
+        if sent is None:
+            return
+        try:
+            sent.add(CommandReply.model_validate_json(message.body))
+        except ValidationError:
+            return  # From an unknown release; the worker counts as missing.
+
+
+@asynccontextmanager
+async def open_fleet(url: str, timeout: float = _PATIENCE_S) -> AsyncIterator[Fleet]:
+    """Connect to the broker.
+
+    Raises:
+        CaptureError: the URL is not valid.
+        BrokerUnreachable: no connection within the timeout, or the login was refused.
+    """
+    connection = await connect(url, timeout)
+    try:
+        yield await _fleet(connection, user_of(check_url(url)))
+    finally:
+        await disconnect(connection)
+
+
+async def _fleet(connection: AbstractConnection, user: str | None) -> Fleet:
+    with broker_errors("cannot subscribe to the workers' answers"):
+        channel = await connection.channel(publisher_confirms=True, on_return_raises=True)
+        fleet = Fleet(channel, user)
+        await fleet.listen()
+    return fleet
+
+
+async def connect(url: str, timeout: float = _PATIENCE_S) -> AbstractConnection:
+    """Open a connection for an operator's command.
+
+    Raises:
+        CaptureError: the URL is not valid.
+        BrokerUnreachable: no connection within the timeout, or the login was refused.
+    """
+    parsed = check_url(url)
+    with broker_errors(f"no connection to {without_password(parsed)}"):
+        async with asyncio.timeout(timeout):
+            return await open_connection(parsed, "heimdall ctl")
+
+
+def all_of(expected: Collection[str]) -> Callable[[Replies], bool]:
+    """Make a condition: all expected instances have replied."""
+    return lambda answers: all(instance in answers for instance in expected)
+
+
+def is_duplicate(name: str) -> bool:
+    """Whether a key of `Replies` belongs to one of several processes that share a name."""
+    return "/" in name

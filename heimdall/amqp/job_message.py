@@ -1,0 +1,202 @@
+"""Make the messages of jobs."""
+
+import uuid
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass, replace
+from datetime import UTC, datetime
+from decimal import Decimal
+from typing import Any, Final
+
+import orjson
+from aiormq import spec
+from pydantic import ValidationError
+
+from heimdall.capture import Capture
+from heimdall.errors import CaptureError
+from heimdall.wire.claim import Claim
+from heimdall.wire.job import JOB_ID, MAX_CONFIDENCE, MAX_SIGMF_HEADER_BYTES, SIGMF_CONTENT_TYPE, JobHeaders
+from heimdall.wire.validation import explain
+
+REPLY_TO: Final = "amq.rabbitmq.reply-to"
+"""RabbitMQ's direct reply-to. It needs no queue, and no permission beyond publishing jobs."""
+MAX_BODY_BYTES: Final = 16 * 1024 * 1024
+"""RabbitMQ 4 closes the channel after a larger message, and with it the replies of all other jobs."""
+_PERSISTENT: Final = 2
+_KEPT_OF_ID: Final = 100
+_DECIMALS: Final = 9  # AMQP decimals are a 32-bit integer and a power of ten.
+
+
+@dataclass(frozen=True, slots=True)
+class Job:
+    """A job's message, which can be repeated exactly.
+
+    Attributes:
+        job_id: used as message id.
+        correlation_id: of this request; differs between requests with the same job id.
+        body: the dataset.
+        headers: see `heimdall.wire.job.JobHeaders`.
+        user_id: the publisher, validated by the broker; None = not stated.
+        reply_to: address for the reply; None = no reply.
+        content_type: of the body.
+    """
+
+    job_id: str
+    correlation_id: str
+    body: bytes
+    headers: Mapping[str, Any]
+    user_id: str | None
+    reply_to: str | None = REPLY_TO
+    content_type: str = SIGMF_CONTENT_TYPE
+
+    def properties(self) -> spec.Basic.Properties:
+        """The properties of the AMQP message, which is persistent."""
+        return spec.Basic.Properties(
+            content_type=self.content_type,
+            headers=dict(self.headers),
+            delivery_mode=_PERSISTENT,
+            correlation_id=self.correlation_id,
+            reply_to=self.reply_to,
+            message_id=self.job_id,
+            timestamp=datetime.now(UTC),  # The worker measures the time in the queue from this.
+            user_id=self.user_id,
+        )
+
+
+def new_job_id() -> str:
+    """Generate a unique job id."""
+    return uuid.uuid4().hex
+
+
+def check_job_id(job_id: str) -> str:
+    """Check and return a job id.
+
+    Raises:
+        CaptureError: it is not valid.
+    """
+    if JOB_ID.fullmatch(job_id) is None:
+        raise CaptureError(f"job id {job_id!r}: it must be 1-128 of A-Z a-z 0-9 . _ -")
+    return job_id
+
+
+def make_job(  # noqa: PLR0913 - the options of a job
+    capture: Capture,
+    *,
+    user_id: str | None,
+    job_id: str | None = None,
+    session_id: str | None = None,
+    confidence: float | Sequence[float] | None = None,
+    deadline_ms: int | None = None,
+    cache_enabled: bool = True,
+    continue_on_error: bool = True,
+    compact: bool = False,
+    reply_to: str | None = REPLY_TO,
+    max_body_bytes: int = MAX_BODY_BYTES,
+) -> Job:
+    """Make a job from a capture.
+
+    Args:
+        capture: to locate.
+        user_id: of the connection.
+        job_id: 1-128 of `[A-Za-z0-9._-]`; default: a new one.
+        session_id: groups the fixes of one source.
+        confidence: of the ellipses, each in (0, 0.999]; default: the worker's.
+        deadline_ms: Unix time in milliseconds after which the job expires.
+        cache_enabled: whether cached model output may be used.
+        continue_on_error: for batch jobs: whether the others are located if one sample fails.
+        compact: whether to omit the features of `geojson`.
+        reply_to: address for the reply; None = no reply.
+        max_body_bytes: maximum size of the body.
+
+    Raises:
+        CaptureError: an argument is not valid, or the body is too large.
+    """
+    return make_raw_job(
+        _body(capture, max_body_bytes),
+        SIGMF_CONTENT_TYPE,
+        user_id=user_id,
+        job_id=job_id,
+        reply_to=reply_to,
+        session_id=session_id,
+        confidence=confidence_header(confidence),
+        deadline_ms=None if deadline_ms is None else int(deadline_ms),  # A float would be sent with 32 bits.
+        cache_enabled=None if cache_enabled else False,
+        continue_on_error=None if continue_on_error else False,
+        answer="compact" if compact else None,
+        sigmf=_metadata(capture),
+    )
+
+
+def make_raw_job(
+    body: bytes,
+    content_type: str,
+    *,
+    user_id: str | None,
+    job_id: str | None = None,
+    reply_to: str | None = REPLY_TO,
+    **headers: Any,
+) -> Job:
+    """Make a job from a body in wire format.
+
+    Args:
+        body: SigMF dataset, or JSON document.
+        content_type: of the body.
+        user_id: of the connection.
+        job_id: 1-128 of `[A-Za-z0-9._-]`; default: a new one.
+        reply_to: address for the reply; None = no reply.
+        **headers: see `heimdall.wire.job.JobHeaders`; None = not given.
+
+    Raises:
+        CaptureError: the id or a header is not valid.
+    """
+    chosen = new_job_id() if job_id is None else check_job_id(job_id)
+    given = {name: value for name, value in headers.items() if value is not None}
+    _check(given)
+    return Job(chosen, uuid.uuid4().hex, body, given, user_id, reply_to, content_type)
+
+
+def with_claim(job: Job, claim: Claim) -> Job:
+    """Replace a job's body by a claim."""
+    return replace(job, body=b"", headers={**job.headers, "claim": claim.model_dump_json()})
+
+
+def confidence_header(confidence: float | Sequence[float] | None) -> Decimal | list[Decimal] | None:
+    """Convert confidence levels for the message header; raise `CaptureError` if one is not valid."""
+    if confidence is None:
+        return None
+    return [_level(one) for one in confidence] if isinstance(confidence, Iterable) else _level(confidence)
+
+
+def _level(confidence: float) -> Decimal:
+    if not 0 < confidence <= MAX_CONFIDENCE:
+        raise CaptureError(f"confidence {confidence:g}: it must be above 0 and at most {MAX_CONFIDENCE}, such as 0.95")
+    # The AMQP library sends floats with 32 bits, which would turn 0.9 into 0.8999999761581421.
+    return Decimal(str(round(confidence, _DECIMALS)))
+
+
+def _metadata(capture: Capture) -> str:
+    text = orjson.dumps(capture.metadata(), option=orjson.OPT_SERIALIZE_NUMPY)
+    if len(text) > MAX_SIGMF_HEADER_BYTES:
+        raise CaptureError(f"the metadata has {len(text)} bytes; the limit is {MAX_SIGMF_HEADER_BYTES}")
+    return text.decode()
+
+
+def _body(capture: Capture, limit: int) -> bytes:
+    body = capture.body()
+    if len(body) > limit:
+        raise CaptureError(
+            f"the IQ has {len(body)} bytes; RabbitMQ takes {limit} in one message: send a shorter part, or publish "
+            "it through a store for large bodies (heimdall publish --claims)"
+        )
+    return body
+
+
+def _check(headers: Mapping[str, Any]) -> None:
+    try:
+        JobHeaders.model_validate(headers)
+    except ValidationError as error:
+        raise CaptureError(explain(error)) from None
+
+
+def resampled_id(job_id: str | None) -> str | None:
+    """The id of a resampled job; deterministic, so that a retry finds its outcome."""
+    return None if job_id is None else f"{job_id[:_KEPT_OF_ID]}.resampled"

@@ -1,0 +1,139 @@
+"""Publish jobs until the broker has confirmed each of them, without waiting for results.
+
+A confirmed job is in the queue and will end with an outcome. Until then the client keeps it: it waits for a full queue,
+restores a lost connection, and publishes the job again under the same id, which causes no second inference.
+"""
+
+import asyncio
+import logging
+import time
+from collections.abc import Callable
+from typing import Final
+
+from tenacity import AsyncRetrying, RetryCallState, RetryError, retry_if_exception, stop_after_delay
+from tenacity import wait_random_exponential as backoff
+
+from heimdall.amqp.channel import LinkLost
+from heimdall.amqp.job_message import Job
+from heimdall.amqp.reconnecting import Connection
+from heimdall.errors import BrokerUnreachable, PublishRefused
+from heimdall.options import places
+
+logger = logging.getLogger(__name__)
+
+CONFIRM_TIMEOUT_S: Final = 30.0
+_FIRST_WAIT_S: Final = 0.1
+_LONGEST_WAIT_S: Final = 5.0
+_LOG_EVERY_S: Final = 10.0
+
+
+class Sender:
+    """Publishes jobs with a limited number of outstanding confirms.
+
+    Args:
+        connection: to the broker.
+        outstanding: maximum number of unconfirmed jobs.
+        patience_s: how long to retry if the broker refuses a job or is unreachable, seconds.
+    """
+
+    def __init__(self, connection: Connection, *, outstanding: int, patience_s: float) -> None:
+        self._connection = connection
+        self._patience_s = patience_s
+        self._places = places(outstanding)
+        self._tasks: set[asyncio.Task[None]] = set()
+        self._failure: BaseException | None = None
+        self._logged_at = -_LOG_EVERY_S
+
+    async def submit(self, job: Job, confirmed: Callable[[], None]) -> None:
+        """Start publishing a job. Waits while too many are unconfirmed.
+
+        Args:
+            job: to publish.
+            confirmed: called once the broker has it.
+
+        Raises:
+            PublishRefused, BrokerUnreachable: an earlier job could not be published.
+        """
+        await self._places.acquire()
+        if self._failure is not None:
+            self._places.release()
+            raise self._failure
+        task = asyncio.create_task(self._run(job, confirmed))
+        self._tasks.add(task)
+        task.add_done_callback(self._ended)
+
+    async def drain(self) -> None:
+        """Wait until all submitted jobs are confirmed. Raises the same errors as `submit`."""
+        while self._tasks and self._failure is None:
+            await asyncio.wait(set(self._tasks), return_when=asyncio.FIRST_COMPLETED)
+        if self._failure is not None:
+            raise self._failure
+
+    async def close(self) -> None:
+        """Give up unconfirmed jobs."""
+        for task in self._tasks:
+            task.cancel()
+        await asyncio.gather(*self._tasks, return_exceptions=True)
+
+    async def connect(self) -> None:
+        """Connect for the first time, with retries for `patience_s`.
+
+        Raises:
+            BrokerUnreachable: no connection within `patience_s`, or the login was refused.
+        """
+        try:
+            await self._retrying()(self._connection.open)
+        except RetryError as error:
+            last = error.last_attempt.exception()
+            raise BrokerUnreachable(f"{last}; gave up after {self._patience_s:g} s") from last
+
+    async def send(self, job: Job) -> None:
+        """Publish one job until it is confirmed.
+
+        Raises:
+            PublishRefused: the broker refuses it permanently, or for longer than `patience_s`.
+            BrokerUnreachable: no connection within `patience_s`, or the login was refused.
+        """
+        try:
+            await self._retrying()(self._attempt, job)
+        except RetryError as error:
+            last = error.last_attempt.exception()
+            if isinstance(last, PublishRefused | BrokerUnreachable):
+                raise last from None
+            raise BrokerUnreachable(f"no confirm of job {job.job_id} in {self._patience_s:g} s: {last}") from last
+
+    def _retrying(self) -> AsyncRetrying:
+        return AsyncRetrying(
+            retry=retry_if_exception(_may_pass),
+            stop=stop_after_delay(self._patience_s),
+            wait=backoff(_FIRST_WAIT_S, _LONGEST_WAIT_S),
+            before_sleep=self._log,
+        )
+
+    async def _attempt(self, job: Job) -> None:
+        link = await self._connection.linked()
+        await link.publish(job, min(CONFIRM_TIMEOUT_S, self._patience_s))
+
+    async def _run(self, job: Job, confirmed: Callable[[], None]) -> None:
+        try:
+            await self.send(job)
+            confirmed()
+        finally:
+            self._places.release()
+
+    def _ended(self, task: asyncio.Task[None]) -> None:
+        self._tasks.discard(task)
+        if not task.cancelled() and task.exception() is not None:
+            self._failure = self._failure or task.exception()
+
+    def _log(self, state: RetryCallState) -> None:
+        if time.monotonic() - self._logged_at < _LOG_EVERY_S:  # All outstanding jobs would report the same.
+            return
+        self._logged_at = time.monotonic()
+        logger.info("waiting for the broker: %s", state.outcome.exception() if state.outcome else "no reply")
+
+
+def _may_pass(error: BaseException) -> bool:
+    if isinstance(error, PublishRefused):
+        return error.retriable
+    return isinstance(error, LinkLost) or (isinstance(error, BrokerUnreachable) and not error.final)

@@ -1,0 +1,93 @@
+"""The client's connection to the broker, restored when it is lost."""
+
+import asyncio
+import time
+from copy import copy
+
+from heimdall.amqp.channel import Link, OnReply, check_url, open_link, user_of
+from heimdall.errors import BrokerUnreachable, HeimdallError
+
+
+class Connection:
+    """Keeps a link to the broker open. Any number of tasks may share it.
+
+    Args:
+        url: `amqp://user:password@host:port/vhost`, or `amqps://`.
+        timeout: for connecting, with retries, seconds.
+        on_reply: called with every reply; must not block.
+
+    Raises:
+        CaptureError: the URL is not a valid AMQP URL.
+    """
+
+    def __init__(self, url: str, timeout: float, on_reply: OnReply) -> None:
+        self._url = check_url(url)
+        self._timeout = timeout
+        self._on_reply = on_reply
+        self._link: Link | None = None
+        self._linking = asyncio.Lock()
+        self._failure: BrokerUnreachable | None = None  # Of the last attempt to connect that failed.
+        self._loop: asyncio.AbstractEventLoop | None = None  # While the connection is open.
+
+    @property
+    def user(self) -> str | None:
+        """The user that jobs state as their publisher; None if only the broker knows it."""
+        return user_of(self._url)
+
+    async def open(self) -> None:
+        """Connect.
+
+        Raises:
+            BrokerUnreachable: no connection within the timeout.
+        """
+        self._loop = asyncio.get_running_loop()
+        await self.linked()
+
+    async def close(self) -> None:
+        """Disconnect. Never raises or blocks for long."""
+        self._loop = None
+        if self._link is not None:
+            await self._link.close()
+
+    async def linked(self) -> Link:
+        """Return an open link, reconnecting if necessary.
+
+        Raises:
+            BrokerUnreachable: the link was lost and not restored within the timeout.
+            HeimdallError: the client is closed, or was opened in another event loop.
+        """
+        if self._loop not in (None, asyncio.get_running_loop()):
+            raise HeimdallError(
+                "the client was opened in another event loop: open one in each, or use asyncio.run_coroutine_threadsafe"
+            )
+        known, began = self._failure, time.monotonic()
+        async with self._linking:
+            self._check_open()
+            if self._link is not None and self._link.lost.done():
+                await self._link.close()
+                self._link = None
+            if self._link is None:
+                # While this call waited for others, their attempts took of its time: it must not wait for all of them.
+                left_s, min_s = self._timeout - (time.monotonic() - began), self._timeout / 10
+                failure = None if self._failure is known else self._failure
+                if failure is not None and (failure.final or left_s < min_s):
+                    raise copy(failure)
+                self._link = await self._new_link(max(left_s, min_s))
+            return self._link
+
+    async def _new_link(self, timeout: float) -> Link:
+        try:
+            link = await open_link(self._url, self._on_reply, timeout=timeout)
+        except BrokerUnreachable as error:
+            self._failure = copy(error)  # The original's traceback would keep the caller's job in memory.
+            raise
+        try:
+            self._check_open()
+        except HeimdallError:  # `close` came meanwhile, and could not close this link.
+            await link.close()
+            raise
+        return link
+
+    def _check_open(self) -> None:
+        if self._loop is None:
+            raise HeimdallError("the client is closed: use it inside `async with HeimdallClient(url) as client`")

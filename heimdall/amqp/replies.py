@@ -1,0 +1,64 @@
+"""Parse workers' replies."""
+
+from dataclasses import dataclass
+from typing import Final, TypeVar
+
+from pydantic import BaseModel, ValidationError
+
+from heimdall.errors import BadReply, LocalizationError
+from heimdall.wire.job import JSON_CONTENT_TYPE, PROBLEM_CONTENT_TYPE
+from heimdall.wire.problems import Problem
+from heimdall.wire.result import BatchResult, LocalizationResult
+from heimdall.wire.validation import explain
+
+Model = TypeVar("Model", bound=BaseModel)
+JobResult = LocalizationResult | BatchResult
+
+RATE_POINTER: Final = "global/core:sample_rate"
+
+
+@dataclass(frozen=True, slots=True)
+class RawReply:
+    """An unparsed reply."""
+
+    content_type: str | None
+    body: bytes
+
+
+def read_reply(job_id: str, content_type: str | None, body: bytes, *, batch: bool) -> JobResult:
+    """Parse a reply.
+
+    Args:
+        job_id: of the job.
+        content_type: of the reply.
+        body: of the reply.
+        batch: whether the job was a batch job.
+
+    Raises:
+        LocalizationError: the reply is a problem.
+        BadReply: it is not valid.
+    """
+    if content_type == PROBLEM_CONTENT_TYPE:
+        raise LocalizationError(_validate(Problem, job_id, body))
+    if content_type != JSON_CONTENT_TYPE:
+        raise BadReply(f"the reply to job {job_id} has the content type {content_type!r}, not {JSON_CONTENT_TYPE}")
+    answer = _validate(BatchResult, job_id, body) if batch else _validate(LocalizationResult, job_id, body)
+    if answer.job_id != job_id:
+        raise BadReply(f"the reply to job {job_id} names job {answer.job_id}")
+    return answer
+
+
+def model_rate(problem: Problem) -> float | None:
+    """The model's sample rate in hertz, from a `sample_rate_mismatch`; None if it is not given."""
+    for error in problem.errors or ():
+        if error.pointer == RATE_POINTER and isinstance(error.expected, float | int) and error.expected > 0:
+            return float(error.expected)
+    return None
+
+
+def _validate(model: type[Model], job_id: str, body: bytes) -> Model:
+    try:
+        # Newer workers may add fields that this client does not know.
+        return model.model_validate_json(body, extra="ignore")
+    except ValidationError as error:
+        raise BadReply(f"the reply to job {job_id} is not a valid {model.__name__}: {explain(error)}") from error

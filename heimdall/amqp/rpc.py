@@ -1,0 +1,122 @@
+"""Publish a job until it is answered, repeating it under the same id if necessary."""
+
+import asyncio
+import logging
+import random
+from dataclasses import dataclass, field
+from typing import Any, Final
+
+from heimdall.amqp.channel import Link, LinkLost
+from heimdall.amqp.job_message import Job
+from heimdall.amqp.reconnecting import Connection
+from heimdall.amqp.replies import RawReply
+from heimdall.errors import LocalizationTimeout, PublishRefused
+
+logger = logging.getLogger(__name__)
+
+_FIRST_ATTEMPT: Final = 0.6
+"""Fraction of the timeout after which an unanswered job is published again; leaves time for one repeat."""
+_FIRST_WAIT_S: Final = 0.05
+_LONGEST_WAIT_S: Final = 2.0
+_MIN_CONFIRM_S: Final = 5.0
+"""Minimum wait for a confirm; giving up earlier would end the link for all its users."""
+
+
+class _NoReplyYet(Exception):
+    """The time for an attempt has passed."""
+
+
+@dataclass(slots=True)
+class _Call:
+    """A job that waits for its reply."""
+
+    job: Job
+    attempt_timeout: float
+    reply: asyncio.Future[RawReply] = field(default_factory=lambda: asyncio.get_running_loop().create_future())
+    publishes: int = 0
+    confirmed: bool = False
+    trouble: str = "there is no connection to the broker"
+
+
+class Asker:
+    """Assigns replies to the waiting jobs."""
+
+    def __init__(self) -> None:
+        self._waiting: dict[str, _Call] = {}
+
+    def on_reply(self, correlation_id: str, reply: RawReply) -> None:
+        """Pass a reply to its job."""
+        call = self._waiting.get(correlation_id)
+        if call is None:
+            logger.debug("late reply ignored: correlation id %s", correlation_id)
+        elif not call.reply.done():
+            call.reply.set_result(reply)
+
+    async def ask(
+        self, connection: Connection, job: Job, *, timeout: float, attempt_timeout: float | None = None
+    ) -> RawReply:
+        """Publish a job until it is answered.
+
+        Args:
+            connection: its replies must go to `on_reply`.
+            job: to publish, with a reply address.
+            timeout: for all attempts together, seconds.
+            attempt_timeout: time after which the job is published again, seconds; default: 0.6 of the timeout.
+
+        Raises:
+            LocalizationTimeout: no answer in time.
+            PublishRefused: the broker refused the job.
+            BrokerUnreachable: the connection was lost and not restored.
+        """
+        call = _Call(job, attempt_timeout or _FIRST_ATTEMPT * timeout)
+        self._waiting[job.correlation_id] = call
+        try:
+            async with asyncio.timeout(timeout):
+                return await self._until_answered(connection, call)
+        except TimeoutError:
+            story = f"waited {timeout:.3g} s, published {call.publishes} times; {call.trouble}"
+            raise LocalizationTimeout(
+                job.job_id, story, published=call.publishes > 0, confirmed=call.confirmed
+            ) from None
+        finally:
+            del self._waiting[job.correlation_id]
+
+    async def _until_answered(self, connection: Connection, call: _Call) -> RawReply:
+        pause = _FIRST_WAIT_S
+        while True:  # Without tenacity, which would take a twelfth of a job's time even if nothing is repeated.
+            try:
+                return await self._attempt(connection, call)
+            except (LinkLost, _NoReplyYet):
+                await asyncio.sleep(random.uniform(0, pause))  # noqa: S311 - spreads repeated jobs
+                pause = min(2 * pause, _LONGEST_WAIT_S)
+
+    async def _attempt(self, connection: Connection, call: _Call) -> RawReply:
+        if call.reply.done():  # The reply came between two attempts.
+            return call.reply.result()
+        link = await connection.linked()
+        await _publish(link, call)
+        either: set[asyncio.Future[Any]] = {call.reply, link.lost}
+        await asyncio.wait(either, timeout=call.attempt_timeout, return_when=asyncio.FIRST_COMPLETED)
+        if call.reply.done():
+            return call.reply.result()
+        if link.lost.done():
+            call.trouble = f"the connection was lost: {link.lost.result()}"
+            raise LinkLost(link.lost.result())
+        raise _NoReplyYet
+
+
+async def _publish(link: Link, call: _Call) -> None:
+    call.publishes += 1
+    call.trouble = "the broker has not confirmed it: is it blocked by an alarm?"
+    try:
+        await link.publish(call.job, max(call.attempt_timeout, _MIN_CONFIRM_S))
+        call.confirmed = True
+        call.trouble = "it is waiting in the queue, or no worker is running"
+    except PublishRefused as error:
+        # Only if the first attempt is refused is it certain that no queue has the job.
+        if call.publishes == 1:
+            raise
+        call.trouble = str(error)
+    except LinkLost as error:
+        call.trouble = f"the connection was lost: {error}"
+        raise

@@ -1,0 +1,192 @@
+"""Follow live results from the event exchange.
+
+Each follower has its own queue, which the broker deletes with the connection. Events during a lost connection are
+missed, but every outcome can still be looked up.
+"""
+
+import asyncio
+import logging
+from collections.abc import AsyncGenerator, Callable, Iterator
+from contextlib import aclosing, contextmanager
+from dataclasses import dataclass
+from typing import Final
+
+from aio_pika.abc import AbstractChannel, AbstractConnection, AbstractIncomingMessage, AbstractQueue
+from aio_pika.exceptions import ChannelNotFoundEntity
+from pydantic import ValidationError
+
+from heimdall.amqp.channel import check_url
+from heimdall.amqp.connect import connect, disconnect, was_cancelled, why_lost
+from heimdall.errors import BrokerUnreachable, reason_of
+from heimdall.options import DEFAULT_PATIENCE_S, DEFAULT_TIMEOUT_S
+from heimdall.wire.events import COMPLETE, EXCHANGE, FAILED, CompleteEvent, FailedEvent
+from heimdall.wire.validation import explain
+
+logger = logging.getLogger(__name__)
+
+Event = CompleteEvent | FailedEvent
+
+
+@dataclass(frozen=True, slots=True)
+class RawEvent:
+    """An event as published by a worker.
+
+    Attributes:
+        key: routing key; the event's name.
+        body: its JSON.
+    """
+
+    key: str
+    body: bytes
+
+
+_HELD: Final = 200
+"""Number of events that the broker sends in advance."""
+_QUEUED: Final = 100_000
+"""Number of events kept for a slow reader; beyond that, the oldest are dropped."""
+_STEP_S: Final = 10.0
+
+
+class Feed:
+    """A queue of events on one connection."""
+
+    def __init__(self, connection: AbstractConnection, channel: AbstractChannel, queue: AbstractQueue) -> None:
+        # Keep a reference: the connection only has weak ones.
+        self.connection, self._channel, self.queue = connection, channel, queue
+        self.arrived: asyncio.Queue[AbstractIncomingMessage | None] = asyncio.Queue()
+        self.lost: asyncio.Future[str] = asyncio.get_running_loop().create_future()
+        channel.close_callbacks.add(self._on_close)
+
+    async def take(self) -> AbstractIncomingMessage | None:
+        """Return the next event, acknowledged; None if the connection is lost and all events of it are read."""
+        message = await self.arrived.get()
+        if message is not None:
+            with self.lost_on_error():
+                await message.ack()
+        return message
+
+    @contextmanager
+    def lost_on_error(self) -> Iterator[None]:
+        """Give up the connection if a call to the broker fails in the block."""
+        try:
+            yield
+        except Exception as error:
+            self.lose(why_lost(error) or reason_of(error))
+        except asyncio.CancelledError:  # The library cancels pending calls if the broker stops responding.
+            if was_cancelled():
+                raise
+            self.lose("the broker stopped responding")
+
+    def lose(self, reason: str) -> None:
+        """Give up the connection."""
+        if not self.lost.done():
+            self.lost.set_result(reason)
+            self.arrived.put_nowait(None)
+
+    def _on_close(self, _: object, reason: BaseException | None) -> None:
+        self.lose(str(reason) if reason else "the connection closed")
+
+
+async def follow(  # noqa: PLR0913 - options of following
+    url: str,
+    *,
+    session_id: str | None = None,
+    connect_timeout: float = DEFAULT_TIMEOUT_S,
+    patience_s: float = 10 * DEFAULT_PATIENCE_S,
+    on_ready: Callable[[], None] = lambda: None,
+    on_lost: Callable[[str], None] = lambda _: None,
+) -> AsyncGenerator[Event, None]:
+    """Yield live results forever. Restores a lost connection.
+
+    Args:
+        url: of the broker, `amqp://user:password@host:port/vhost`.
+        session_id: yield only fixes and failures of this session.
+        connect_timeout: for the first connection, seconds.
+        patience_s: how long the broker may be unreachable later.
+        on_ready: called after each connection, once events arrive.
+        on_lost: called with the reason whenever the connection is lost.
+
+    Yields:
+        Events in order of arrival; sort them by `capture_time` if order matters.
+
+    Raises:
+        CaptureError: the URL is not a valid AMQP URL.
+        BrokerUnreachable: no connection in time, or there is no event exchange at the start.
+    """
+    options = {"connect_timeout": connect_timeout, "patience_s": patience_s}
+    async with aclosing(listen(url, on_ready=on_ready, on_lost=on_lost, **options)) as events:
+        async for raw in events:
+            event = _read(raw)
+            if event is not None and session_id in (None, event.data.session_id):
+                yield event
+
+
+async def listen(
+    url: str,
+    *,
+    connect_timeout: float = DEFAULT_TIMEOUT_S,
+    patience_s: float = 10 * DEFAULT_PATIENCE_S,
+    on_ready: Callable[[], None] = lambda: None,
+    on_lost: Callable[[str], None] = lambda _: None,
+) -> AsyncGenerator[RawEvent, None]:
+    """Like `follow`, with the same arguments and errors, but yields unparsed events."""
+    parsed, prepare, timeout = check_url(url), subscribe, connect_timeout
+    while True:
+        feed = await connect(parsed, prepare, timeout=timeout)
+        prepare, timeout = _subscribe_again, patience_s
+        on_ready()
+        try:
+            while (message := await feed.take()) is not None:
+                yield RawEvent(message.routing_key or "", message.body)
+            on_lost(feed.lost.result())
+            logger.warning("connection lost (%s): events are missed until it is restored", feed.lost.result())
+        finally:
+            await disconnect(feed.connection)
+
+
+async def subscribe(connection: AbstractConnection) -> Feed:
+    """Receive events on a connection; for `heimdall.amqp.connect.connect`. Raises the same errors as `declare_feed`."""
+    feed = await declare_feed(connection, _QUEUED)
+    await feed.queue.consume(feed.arrived.put, timeout=_STEP_S)
+    return feed
+
+
+async def _subscribe_again(connection: AbstractConnection) -> Feed:
+    """Like `subscribe`, but a missing exchange is retried: after a broker has lost its data, a worker declares it."""
+    try:
+        return await subscribe(connection)
+    except BrokerUnreachable as error:
+        raise ConnectionError(str(error)) from error
+
+
+async def declare_feed(connection: AbstractConnection, length: int) -> Feed:
+    """Declare a queue of events that is not read yet.
+
+    Args:
+        connection: an open one.
+        length: number of events that the queue holds; beyond that, the oldest are dropped.
+
+    Raises:
+        BrokerUnreachable: there is no event exchange.
+        AMQPError, OSError: the broker refuses, or does not answer.
+    """
+    channel = await connection.channel()
+    await channel.set_qos(prefetch_count=_HELD, timeout=_STEP_S)
+    queue = await channel.declare_queue(exclusive=True, arguments={"x-max-length": length}, timeout=_STEP_S)
+    try:
+        for key in (COMPLETE, FAILED):
+            await queue.bind(EXCHANGE, key, timeout=_STEP_S)
+    except ChannelNotFoundEntity:
+        raise BrokerUnreachable(
+            f"the exchange {EXCHANGE} does not exist: was a worker ever started?", final=True
+        ) from None
+    return Feed(connection, channel, queue)
+
+
+def _read(raw: RawEvent) -> Event | None:
+    model = CompleteEvent if raw.key == COMPLETE else FailedEvent
+    try:
+        return model.model_validate_json(raw.body, extra="ignore")  # Newer workers may add fields.
+    except ValidationError as error:
+        logger.warning("ignored an invalid event: %s", explain(error))
+        return None

@@ -1,0 +1,283 @@
+"""The asynchronous client: locate captures, or publish them for others to follow."""
+
+import asyncio
+import logging
+import math
+import sys
+import time
+from collections.abc import AsyncIterable, Callable, Iterable
+from functools import partial
+from types import TracebackType
+from typing import Self, Unpack
+
+from heimdall.amqp.job_message import MAX_BODY_BYTES, Job, make_job, resampled_id, with_claim
+from heimdall.amqp.publisher import Sender
+from heimdall.amqp.reconnecting import Connection
+from heimdall.amqp.replies import JobResult, RawReply, model_rate, read_reply
+from heimdall.amqp.rpc import Asker
+from heimdall.capture import Capture
+from heimdall.errors import CaptureError, HeimdallError, LocalizationError
+from heimdall.options import (
+    DEFAULT_OUTSTANDING,
+    DEFAULT_PATIENCE_S,
+    DEFAULT_TIMEOUT_S,
+    JobOptions,
+    PublishOptions,
+    check_options,
+    places,
+)
+from heimdall.wire.problems import ErrorCode
+from heimdall.wire.result import BatchResult, LocalizationResult
+
+logger = logging.getLogger(__name__)
+
+
+class HeimdallClient:
+    """Locates captures via RabbitMQ.
+
+    A client has one connection and supports any number of concurrent calls. It restores a lost connection, and
+    publishes unanswered and unconfirmed jobs again under the same job id.
+
+    Args:
+        url: `amqp://user:password@host:port/vhost`, or `amqps://`.
+        connect_timeout: for connecting, with retries, seconds.
+
+    Example:
+        >>> async with HeimdallClient("amqp://localhost") as client:  # doctest: +SKIP
+        ...     result = await client.locate(capture, timeout=10)
+    """
+
+    def __init__(self, url: str, *, connect_timeout: float = DEFAULT_TIMEOUT_S) -> None:
+        self._asker = Asker()
+        self._connection = Connection(url, connect_timeout, self._asker.on_reply)
+
+    async def __aenter__(self) -> Self:
+        """Connect.
+
+        Raises:
+            BrokerUnreachable: no connection within `connect_timeout`.
+        """
+        await self._connection.open()
+        return self
+
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        await self._connection.close()
+
+    async def locate(self, capture: Capture, **options: Unpack[JobOptions]) -> LocalizationResult:
+        """Locate the transmitter in a capture.
+
+        Args:
+            capture: to locate.
+            **options: see `JobOptions`.
+
+        Raises:
+            CaptureError: the capture is not valid; nothing was sent.
+            LocalizationError: the worker could not locate it; the error says why.
+            LocalizationTimeout: no answer in time.
+            PublishRefused: the broker refused the job.
+            BrokerUnreachable: the connection was lost and not restored.
+            BadReply: the reply is not valid.
+        """
+        if capture.windows:
+            raise CaptureError("the capture names several samples to locate: use locate_batch")
+        answer = await self.request(capture, **options)
+        assert isinstance(answer, LocalizationResult)
+        return answer
+
+    async def locate_batch(self, capture: Capture, **options: Unpack[JobOptions]) -> BatchResult:
+        """Locate each of a capture's `windows` in one job. Raises the same errors as `locate`.
+
+        Returns:
+            A prediction or a problem per window, in order.
+        """
+        if not capture.windows:
+            raise CaptureError("the capture names no samples to locate: give it windows, or use locate")
+        answer = await self.request(capture, **options)
+        assert isinstance(answer, BatchResult)
+        return answer
+
+    async def locate_many(
+        self, captures: Iterable[Capture], *, concurrency: int = 32, **options: Unpack[JobOptions]
+    ) -> list[LocalizationResult | HeimdallError]:
+        """Locate many captures concurrently, each as a job.
+
+        Args:
+            captures: any iterable, consumed as jobs end.
+            concurrency: maximum number of jobs at a time.
+            **options: for each job, see `JobOptions`; do not use `job_id`.
+
+        Returns:
+            For each capture, in order, its result or the error that `locate` would raise.
+        """
+        free, tasks = places(concurrency), []
+
+        async def one(capture: Capture) -> LocalizationResult | HeimdallError:
+            try:
+                return await self.locate(capture, **options)
+            except HeimdallError as error:
+                return error
+            finally:
+                free.release()
+
+        try:
+            for capture in captures:
+                await free.acquire()
+                tasks.append(asyncio.create_task(one(capture)))
+            return await asyncio.gather(*tasks)
+        finally:
+            for task in tasks:  # Only if there was an error, some have not ended.
+                task.cancel()
+
+    async def request(self, capture: Capture, **options: Unpack[JobOptions]) -> JobResult:
+        """Locate a capture, as a single or batch job. Raises the same errors as `locate`."""
+        check_options(options, JobOptions.__annotations__)
+        timeout = options.get("timeout", DEFAULT_TIMEOUT_S)
+        ends = time.monotonic() + timeout
+        try:
+            return await self._ask(capture, timeout, options)
+        except LocalizationError as error:
+            rate = _wanted_rate(error, resample=options.get("resample", False))
+            if rate is None:
+                raise
+            # The old id keeps its stored error, so the resampled capture needs a new one.
+            again: JobOptions = {**options, "job_id": resampled_id(error.problem.job_id)}
+        logger.info("the model takes %.12g S/s, not %.12g: resampled and sent again", rate, capture.sample_rate)
+        left = max(0.0, ends - time.monotonic())  # Resampling here is no waiting for a worker.
+        capture = await asyncio.to_thread(capture.resampled, rate)
+        return await self._ask(capture, left, again)
+
+    async def ask(self, job: Job, *, timeout: float, attempt_timeout: float | None = None) -> RawReply:
+        """Publish a job, and return the worker's reply unparsed.
+
+        Args:
+            job: with `make_job`'s reply address and this client's user.
+            timeout: for everything, with repeats and reconnects, seconds.
+            attempt_timeout: see `JobOptions`.
+
+        Raises:
+            LocalizationTimeout: no answer in time.
+            PublishRefused: the broker refused the job.
+            BrokerUnreachable: the connection was lost and not restored.
+        """
+        return await self._asker.ask(self._connection, job, timeout=timeout, attempt_timeout=attempt_timeout)
+
+    async def publish(self, capture: Capture, *, job_id: str | None = None, **options: Unpack[PublishOptions]) -> str:
+        """Publish a capture, and return once the broker has it. Its outcome will be stored and published as an event.
+
+        Waits up to `patience_s` for a full queue or a lost connection.
+
+        Args:
+            capture: to publish, at the model's sample rate; otherwise the job fails later.
+            job_id: 1-128 of `[A-Za-z0-9._-]`; default: a new one.
+            **options: see `PublishOptions`.
+
+        Returns:
+            The job id, to look up the outcome.
+
+        Raises:
+            CaptureError: the capture is not valid; nothing was sent.
+            PublishRefused: the broker refuses the job.
+            BrokerUnreachable: no connection.
+            HeimdallError: the store for large bodies does not accept this one.
+        """
+        job = await self.prepared(capture, job_id, options)
+        await self.sender(patience_s=options.get("patience_s", DEFAULT_PATIENCE_S)).send(job)
+        return job.job_id
+
+    async def publish_many(
+        self,
+        captures: Iterable[Capture] | AsyncIterable[Capture],
+        *,
+        outstanding: int = DEFAULT_OUTSTANDING,
+        confirmed: Callable[[str], None] | None = None,
+        **options: Unpack[PublishOptions],
+    ) -> list[str]:
+        """Publish many captures, each as a job, with several unconfirmed jobs at a time.
+
+        Args:
+            captures: any iterable, consumed as the broker confirms jobs.
+            outstanding: maximum number of unconfirmed jobs.
+            confirmed: called with each job id once the broker has the job.
+            **options: see `PublishOptions`.
+
+        Returns:
+            The job ids in the order of the captures.
+
+        Raises:
+            See `publish`. Jobs that were confirmed stay published.
+        """
+        sender = self.sender(outstanding=outstanding, patience_s=options.get("patience_s", DEFAULT_PATIENCE_S))
+        tell = confirmed or (lambda _: None)
+        job_ids = []
+        try:
+            async for capture in _each(captures):
+                job = await self.prepared(capture, None, options)
+                await sender.submit(job, partial(tell, job.job_id))
+                job_ids.append(job.job_id)
+            await sender.drain()
+        finally:
+            await sender.close()
+        return job_ids
+
+    @property
+    def user(self) -> str | None:
+        """The user that jobs state as their publisher; None if only the broker knows it."""
+        return self._connection.user
+
+    def sender(self, *, outstanding: int = DEFAULT_OUTSTANDING, patience_s: float = DEFAULT_PATIENCE_S) -> Sender:
+        """Create a sender that uses this client's connection."""
+        return Sender(self._connection, outstanding=outstanding, patience_s=patience_s)
+
+    async def _ask(self, capture: Capture, timeout: float, options: JobOptions) -> JobResult:
+        expires = options.get("expire", True) and math.isfinite(timeout)
+        job = make_job(
+            capture,
+            user_id=self._connection.user,
+            job_id=options.get("job_id"),
+            session_id=options.get("session_id"),
+            confidence=options.get("confidence"),
+            deadline_ms=int((time.time() + timeout) * 1000) if expires else None,
+            cache_enabled=options.get("cache_enabled", True),
+            continue_on_error=options.get("continue_on_error", True),
+            compact=options.get("compact", False),
+        )
+        reply = await self.ask(job, timeout=timeout, attempt_timeout=options.get("attempt_timeout"))
+        return read_reply(job.job_id, reply.content_type, reply.body, batch=bool(capture.windows))
+
+    async def prepared(self, capture: Capture, job_id: str | None, options: PublishOptions) -> Job:
+        """Make a job without a reply address. Stores the body first if it is too large for a message."""
+        check_options(options, PublishOptions.__annotations__)
+        store = options.get("store")
+        job = make_job(
+            capture,
+            user_id=self._connection.user,
+            job_id=job_id,
+            session_id=options.get("session_id"),
+            confidence=options.get("confidence"),
+            deadline_ms=options.get("deadline_ms"),
+            cache_enabled=options.get("cache_enabled", True),
+            continue_on_error=options.get("continue_on_error", True),
+            compact=options.get("compact", False),
+            reply_to=None,
+            max_body_bytes=MAX_BODY_BYTES if store is None else sys.maxsize,
+        )
+        if store is None or len(job.body) <= store.above_bytes:
+            return job
+        return with_claim(job, await store.deposit(job.body))
+
+
+async def _each(captures: Iterable[Capture] | AsyncIterable[Capture]) -> AsyncIterable[Capture]:
+    if isinstance(captures, AsyncIterable):
+        async for capture in captures:
+            yield capture
+        return
+    for capture in captures:
+        yield capture
+
+
+def _wanted_rate(error: LocalizationError, *, resample: bool) -> float | None:
+    if not resample or error.code is not ErrorCode.SAMPLE_RATE_MISMATCH:
+        return None
+    return model_rate(error.problem)

@@ -1,0 +1,60 @@
+"""Exit codes of the commands, and how they report errors."""
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from enum import IntEnum
+from typing import Final
+
+import typer
+from rich.console import Console
+
+from heimdall.commands.common.messages import stderr
+from heimdall.errors import BadReply, CaptureError, HeimdallError, LocalizationError
+from heimdall.output.terminal import describe_error
+
+
+class ExitCode(IntEnum):
+    """Exit codes. If several apply, the highest is used."""
+
+    DONE = 0
+    FAILED = 1
+    USAGE = 2
+    UNREACHABLE = 3
+
+
+INTERRUPTED: Final = 130
+"""Ctrl-C, the shells' convention."""
+
+
+def exit_code_of(error: HeimdallError) -> ExitCode:
+    """The exit code for an error."""
+    if isinstance(error, CaptureError):
+        return ExitCode.USAGE
+    return ExitCode.FAILED if isinstance(error, LocalizationError | BadReply) else ExitCode.UNREACHABLE
+
+
+def command_app() -> typer.Typer:
+    """Create a typer app for one command."""
+    return typer.Typer(
+        pretty_exceptions_show_locals=False,  # Local variables may contain the broker's password.
+        context_settings={"help_option_names": ["-h", "--help"]},
+    )
+
+
+def error_exit(command: str, error: object, code: ExitCode) -> typer.Exit:
+    """Print an error of `heimdall COMMAND`; the caller raises the exit."""
+    stderr().print(f"heimdall {command}: {error}", soft_wrap=True)
+    return typer.Exit(code)
+
+
+@contextmanager
+def reporting_errors(messages: Console) -> Iterator[None]:
+    """Report an error on standard error, and exit with its code."""
+    try:
+        yield
+    except HeimdallError as error:
+        if isinstance(error, CaptureError):
+            messages.print(f"heimdall: {error}", soft_wrap=True)
+        else:
+            messages.print(describe_error("", error), soft_wrap=True)
+        raise typer.Exit(exit_code_of(error)) from None

@@ -1,0 +1,102 @@
+"""Import commands only when they are called, so that `heimdall --help` and single commands start fast."""
+
+import ast
+from collections.abc import Iterator
+from difflib import get_close_matches
+from importlib.metadata import EntryPoint, entry_points
+from importlib.util import find_spec
+from pathlib import Path
+from typing import Any, Final
+
+import typer
+import typer.core
+import typer.main
+
+from heimdall.commands.common.exits import ExitCode
+from heimdall.commands.common.messages import write_utf8
+from heimdall.commands.common.spellings import warn_of_old
+
+PLUGINS: Final = "heimdall.commands"
+DISTRIBUTION: Final = "heimdall-worker"
+
+
+class Commands(typer.core.TyperGroup):
+    """The client's commands, and those that installed packages provide by the entry point `heimdall.commands`.
+
+    A command is the typer app `app` in a module; the first line of the module's docstring is its summary. The worker's
+    commands are entry points, which also name the extras they need, since the client does not import them.
+    """
+
+    def __init__(self, *args: Any, **options: Any) -> None:
+        super().__init__(*args, **options)
+        self._sources = dict(_sources())
+
+    def main(self, *args: Any, **options: Any) -> Any:
+        """Run the command line."""
+        write_utf8()
+        return super().main(*args, **options)
+
+    def list_commands(self, ctx: Any) -> list[str]:  # noqa: ARG002 - click's signature
+        """Names of all commands."""
+        return list(self._sources)
+
+    def get_command(self, ctx: Any, cmd_name: str) -> Any:  # noqa: ARG002 - click's signature
+        """A command for the list, without importing it."""
+        source = self._sources.get(cmd_name)
+        return None if source is None else typer.core.TyperCommand(cmd_name, help=_summary(source))
+
+    def resolve_command(self, ctx: Any, args: list[str]) -> Any:
+        """Import the command that is called."""
+        if args[0] not in self._sources:
+            if close := get_close_matches(args[0], self._sources, 1):
+                ctx.fail(f"No such command {args[0]!r}: did you mean {close[0]}?")
+            return super().resolve_command(ctx, args)
+        warn_of_old(args[1:])
+        return args[0], self.load(args[0]), args[1:]
+
+    def load(self, name: str) -> Any:
+        """Import a command. If this fails, say what to install."""
+        source = self._sources[name]
+        try:
+            command = typer.main.get_command(source.load())
+        except ImportError as error:
+            return _missing(source, error)
+        command.name = name
+        return command
+
+
+def _sources() -> Iterator[tuple[str, EntryPoint]]:
+    for name in ("doctor", "evaluate", "follow", "formats", "gateway", "locate", "map", "publish", "result"):
+        yield name, EntryPoint(name, f"heimdall.commands.{name}:app", PLUGINS)
+    for point in sorted(entry_points(group=PLUGINS)):
+        yield point.name, point
+
+
+def _summary(source: EntryPoint) -> str:
+    """The first line of a module's docstring, without the command's name."""
+    try:
+        spec = find_spec(source.module)
+    except ImportError:
+        spec = None
+    if spec is None or spec.origin is None:
+        return f"Not available here: {_remedy(source)}"
+    first = (ast.get_docstring(ast.parse(Path(spec.origin).read_text("utf-8"))) or "").partition("\n")[0]
+    summary = first.partition(": ")[2] or first
+    return summary[:1].upper() + summary[1:]
+
+
+def _remedy(source: EntryPoint) -> str:
+    return f"pip install '{DISTRIBUTION}[{','.join(source.extras)}]'"
+
+
+def _missing(source: EntryPoint, error: ImportError) -> Any:
+    app = typer.Typer()
+
+    @app.command(
+        context_settings={"allow_extra_args": True, "ignore_unknown_options": True, "help_option_names": []},
+    )
+    def say() -> None:
+        typer.echo(f"heimdall {source.name} needs more than the client ({error}): {_remedy(source)}", err=True)
+        raise typer.Exit(ExitCode.USAGE)
+
+    return typer.main.get_command(app)

@@ -1,0 +1,63 @@
+"""The consoles of the commands, and the client's log messages on them."""
+
+import io
+import logging
+import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+from rich.console import Console
+
+
+def write_utf8() -> None:
+    """Write UTF-8 to pipes and files, as JSON requires, and `?` to terminals that cannot show a character.
+
+    Windows has another default for pipes and files, and writing other characters would fail.
+    """
+    for stream in (sys.stdout, sys.stderr):
+        if isinstance(stream, io.TextIOWrapper):
+            stream.reconfigure(encoding=None if stream.isatty() else "utf-8", errors="replace")
+
+
+def stdout(*, soft_wrap: bool = False) -> Console:
+    """The console for results."""
+    return _console(stderr=False, soft_wrap=soft_wrap)
+
+
+def stderr(*, soft_wrap: bool = False) -> Console:
+    """The console for everything except results."""
+    return _console(stderr=True, soft_wrap=soft_wrap)
+
+
+def _console(*, stderr: bool, soft_wrap: bool) -> Console:
+    """A console that prints text as it is. Rich would otherwise turn `:x:` in a session or an address into an emoji."""
+    return Console(stderr=stderr, soft_wrap=soft_wrap, markup=False, highlight=False, emoji=False)
+
+
+@contextmanager
+def showing_log(console: Console) -> Iterator[None]:
+    """Show the client's log lines on the console."""
+    handler = _Messages(console)
+    logger = logging.getLogger("heimdall")
+    logger.addHandler(handler)
+    logger.setLevel(logging.INFO)
+    silence_amqp()
+    try:
+        yield
+    finally:
+        logger.removeHandler(handler)
+
+
+def silence_amqp() -> None:
+    """Hide the AMQP library's log of broken connections, which the client handles."""
+    for library in ("aio_pika", "aiormq"):
+        logging.getLogger(library).addHandler(logging.NullHandler())
+
+
+class _Messages(logging.Handler):
+    def __init__(self, console: Console) -> None:
+        super().__init__()
+        self._console = console
+
+    def emit(self, record: logging.LogRecord) -> None:
+        self._console.print(record.getMessage(), style="dim", soft_wrap=True)

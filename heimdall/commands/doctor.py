@@ -1,0 +1,119 @@
+"""`heimdall doctor`: find configuration errors of a worker or a client, and say how to fix them.
+
+Exit codes: 0 no problem; 1 a problem was found; 2 a setting or an option is not valid, or the worker is not installed.
+"""
+
+import asyncio
+import sys
+from collections.abc import Callable, Sequence
+from importlib.metadata import entry_points
+from typing import Annotated, Any, Final
+
+import orjson
+import typer
+
+from heimdall.commands.common.exits import ExitCode, command_app, reporting_errors
+from heimdall.commands.common.messages import silence_amqp, stderr, stdout
+from heimdall.commands.common.parameters import DEFAULT_URL
+from heimdall.doctor.checks import examine_client
+from heimdall.doctor.finding import Finding, Findings
+from heimdall.doctor.view import document, is_wrong, line, summary
+from heimdall.errors import CaptureError
+
+_EXAMINATIONS: Final = "heimdall.doctor"
+_WORKER: Final = "worker"
+
+OfClient = Annotated[bool, typer.Option("--client", help="Check what a client needs, instead of a worker.")]
+Url = Annotated[
+    str,
+    typer.Option("--amqp-url", "--url", envvar="HEIMDALL_AMQP_URL", help="URL of RabbitMQ, with --client."),
+]
+RedisUrl = Annotated[
+    str | None,
+    typer.Option("--redis-url", envvar="HEIMDALL_REDIS_URL", help="URL of the workers' Redis, with --client."),
+]
+OperatorUrl = Annotated[
+    str | None,
+    typer.Option(
+        "--operator-url",
+        metavar="URL",
+        help="URL of RabbitMQ with an operator's login, to find workers with the same name; default: the worker's own.",
+    ),
+]
+Timeout = Annotated[float, typer.Option("--timeout", min=0.1, help="Time limit for a reply, with --client, seconds.")]
+Only = Annotated[
+    list[str] | None,
+    typer.Option("--only", metavar="PART", help="Component to check, such as redis; repeatable. Not with --client."),
+]
+AsJson = Annotated[bool, typer.Option("--json", help="Print one JSON object.")]
+
+_OF_CLIENT: Final = {"url": "--amqp-url", "redis_url": "--redis-url", "timeout": "--timeout"}
+_OF_WORKER: Final = {"only": "--only", "operator_url": "--operator-url"}
+
+app = command_app()
+
+
+@app.command(
+    epilog="A worker's settings are read from the environment, HEIMDALL_…, as the worker reads them. Exit codes: 0 "
+    "no problem; 1 a problem; 2 a setting cannot be read. "
+    "Example: heimdall doctor --client --amqp-url amqp://me:pw@host/",
+)
+def doctor(  # noqa: PLR0913 - a command's options
+    context: typer.Context,
+    *,
+    client: OfClient = False,
+    url: Url = DEFAULT_URL,
+    redis_url: RedisUrl = None,
+    operator_url: OperatorUrl = None,
+    only: Only = None,
+    timeout: Timeout = 10.0,
+    json: AsJson = False,
+) -> None:
+    """Find configuration errors, and say how to fix them."""
+    _refuse_unused(context, client=client)
+    silence_amqp()
+    with reporting_errors(stderr()):
+        examination = examine_client(url, redis_url, timeout) if client else _of_worker(operator_url, only or [])
+        findings = asyncio.run(_collect(examination, (lambda _: None) if json else _print))
+    if json:
+        typer.echo(orjson.dumps(document(findings)).decode())
+    else:
+        stdout().print(summary(findings))
+    raise typer.Exit(ExitCode.FAILED if any(map(is_wrong, findings)) else ExitCode.DONE)
+
+
+def _refuse_unused(context: typer.Context, *, client: bool) -> None:
+    """Refuse options that would have no effect: the user would believe that they had been checked."""
+    for name, option in (_OF_WORKER if client else _OF_CLIENT).items():
+        source = context.get_parameter_source(name)
+        if source is not None and source.name == "COMMANDLINE":
+            where = "not possible with" if client else "a worker's settings are read from the environment; or add"
+            raise typer.BadParameter(f"{where} --client", param_hint=option)
+
+
+async def _collect(examination: Findings, tell: Callable[[Finding], None]) -> list[Finding]:
+    findings = []
+    async for finding in examination:
+        findings.append(finding)
+        tell(finding)
+    return findings
+
+
+def _print(finding: Finding) -> None:
+    stdout().print(line(finding), soft_wrap=True)
+
+
+def _of_worker(operator_url: str | None, only: Sequence[str]) -> Findings:
+    """Load the worker's checks by their entry point, since the client does not import the worker."""
+    if sys.platform == "win32":
+        raise CaptureError("a worker runs on Linux: check its settings there, or use --client")
+    for point in entry_points(group=_EXAMINATIONS, name=_WORKER):
+        try:
+            examine: Any = point.load()
+        except ImportError as error:
+            raise CaptureError(
+                f"the worker is not installed here ({error}): pip install 'heimdall-worker[worker]', or --client"
+            ) from None
+        found: Findings = examine(operator_url, only)
+        return found
+    raise CaptureError("the worker is not installed here: pip install 'heimdall-worker[worker]', or use --client")

@@ -1,0 +1,153 @@
+"""`heimdall evaluate DATASET`: measure the accuracy of a model on labelled recordings.
+
+Exit codes: 0 evaluated; 1 a `--fail-if` is true, or a scene has no fix; 2 wrong input or option, nothing was
+sent; 3 the broker did not answer.
+"""
+
+import asyncio
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Annotated, Final
+
+import orjson
+import typer
+from rich.console import Console
+from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, TimeElapsedColumn
+from rich.table import Table
+
+from heimdall.client import HeimdallClient
+from heimdall.commands.common.exits import ExitCode, command_app, reporting_errors
+from heimdall.commands.common.messages import silence_amqp, stderr, stdout
+from heimdall.commands.common.parameters import DEFAULT_URL, AsJson, Url
+from heimdall.errors import CaptureError
+from heimdall.evaluation.gate import Gate, parse_gate
+from heimdall.evaluation.labels import Labelled, find_labelled
+from heimdall.evaluation.locate import ask_all
+from heimdall.evaluation.plots import PlotsUnavailable, draw_all
+from heimdall.evaluation.report import METRICS, Evaluation, as_document, evaluate, read_report, write_report
+from heimdall.evaluation.scenes import Scene
+from heimdall.options import JobOptions
+
+REPORT: Final = "report.json"
+_SHOWN: Final = 5
+_TIMEOUT_S: Final = 30.0
+
+Datasets = Annotated[
+    list[Path],
+    typer.Argument(
+        metavar="DATASET",
+        help="Folders of labelled SigMF recordings, or report.json files of earlier runs.",
+    ),
+]
+FailIf = Annotated[
+    list[str] | None,
+    typer.Option("--fail-if", metavar="CONDITION", help='Exit with 1 if true, such as "coverage90<0.8"; repeatable.'),
+]
+Out = Annotated[Path | None, typer.Option("--out", metavar="DIR", help="Folder for report.json and plots.")]
+Timeout = Annotated[float, typer.Option("--timeout", min=0.1, help="Time limit per recording, seconds.")]
+Concurrency = Annotated[int, typer.Option("--concurrency", min=1, max=256, help="Number of concurrent jobs.")]
+
+
+app = command_app()
+
+
+@app.command(
+    epilog="Exit codes: 0 evaluated; 1 a --fail-if is true, or a scene has no fix; 2 wrong input, nothing sent; 3 no "
+    'answer from the broker. Example: heimdall evaluate drives/ --out out/eval --fail-if "coverage90<0.8"',
+)
+def evaluate_command(  # noqa: PLR0913 - a command's options
+    datasets: Datasets,
+    *,
+    url: Url = DEFAULT_URL,
+    fail_if: FailIf = None,
+    out: Out = None,
+    timeout: Timeout = _TIMEOUT_S,
+    concurrency: Concurrency = 16,
+    json: AsJson = False,
+) -> None:
+    """Measure the accuracy of the model that serves, on recordings with known positions."""
+    messages = stderr(soft_wrap=True)
+    with reporting_errors(messages):
+        gates = [parse_gate(text, METRICS) for text in fail_if or []]
+        _make(out)
+        earlier = [scene for path in datasets if path.is_file() for scene in read_report(path)]
+        labelled = [one for path in datasets if not path.is_file() for one in find_labelled(path)]
+        evaluation = evaluate([*earlier, *_ask(url, labelled, timeout, concurrency, messages)])
+        if out is not None:
+            _write(evaluation, [str(path) for path in datasets], out, messages)
+    raise typer.Exit(_print(evaluation, [str(path) for path in datasets], gates, messages, json=json))
+
+
+def _make(out: Path | None) -> None:
+    """Check that the report can be written before sending the first job."""
+    try:
+        if out is not None:
+            out.mkdir(parents=True, exist_ok=True)
+    except OSError as error:
+        raise CaptureError(f"--out {out}: {error.strerror}") from None
+
+
+def _ask(url: str, labelled: list[Labelled], timeout: float, concurrency: int, messages: Console) -> list[Scene]:
+    silence_amqp()
+    columns = (TextColumn("{task.description}"), BarColumn(), MofNCompleteColumn(), TimeElapsedColumn())
+    with Progress(*columns, console=messages, transient=True) as progress:
+        task = progress.add_task("locating", total=len(labelled))
+        all_notes: list[str] = []
+
+        def done(notes: Sequence[str]) -> None:
+            all_notes.extend(notes)
+            progress.advance(task)
+
+        async def run() -> list[Scene]:
+            async with HeimdallClient(url, connect_timeout=min(timeout, 10.0)) as client:
+                job_options: JobOptions = {"timeout": timeout, "resample": True}
+                return await ask_all(client, labelled, job_options, concurrency=concurrency, done=done)
+
+        scenes = asyncio.run(run()) if labelled else []
+    _print_some(all_notes, "", messages, "dim")
+    return scenes
+
+
+def _write(evaluation: Evaluation, datasets: list[str], out: Path, messages: Console) -> None:
+    write_report(evaluation, datasets, out / REPORT)
+    written = [out / REPORT]
+    try:
+        written += draw_all(evaluation, out)
+    except PlotsUnavailable as error:
+        messages.print(f"heimdall: {error}")
+    messages.print(f"written: {', '.join(map(str, written))}")
+
+
+def _print(
+    evaluation: Evaluation, datasets: Sequence[str], gates: list[Gate], messages: Console, *, json: bool
+) -> ExitCode:
+    without = [f"{scene.name}[{scene.sample}]: {scene.code}: {scene.detail}" for scene in evaluation.failed]
+    _print_some(without, "no fix: ", messages, "red")
+    if json:
+        typer.echo(orjson.dumps(as_document(evaluation, datasets), option=orjson.OPT_SERIALIZE_NUMPY))
+    else:
+        stdout().print(_table(evaluation))
+    held = [gate for gate in gates if gate.fails(evaluation.figures)]
+    for gate in held:
+        messages.print(f"failed: {gate}: {gate.metric} is {evaluation.figures[gate.metric]:.4g}", style="red")
+    if not json:
+        typer.echo(evaluation.line)
+    return ExitCode.FAILED if held or evaluation.failed else ExitCode.DONE
+
+
+def _print_some(lines: Sequence[str], head: str, messages: Console, style: str) -> None:
+    for line in lines[:_SHOWN]:
+        messages.print(f"{head}{line}", style=style)
+    if len(lines) > _SHOWN:
+        messages.print(f"{head}… and {len(lines) - _SHOWN} more", style=style)
+
+
+def _table(evaluation: Evaluation) -> Table:
+    table = Table(box=None, padding=(0, 2), header_style="dim", caption=evaluation.intervals, caption_justify="left")
+    table.add_column("figure")
+    for column in ("value", "from", "to"):
+        table.add_column(column, justify="right")
+    for name, estimate in evaluation.estimates.items():
+        digits = 1 if name.endswith("_m") else 3
+        table.add_row(name, *(f"{value:.{digits}f}" for value in (estimate.value, estimate.low, estimate.high)))
+    return table

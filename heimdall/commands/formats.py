@@ -1,0 +1,22 @@
+"""`heimdall formats`: list the supported recording formats."""
+
+import typer
+
+from heimdall.commands.common.exits import command_app
+from heimdall.commands.common.messages import stdout
+from heimdall.commands.common.tables import print_table
+from heimdall.files.formats import FORMATS
+
+app = command_app()
+COLUMNS = ("FORMAT", "FILES", "SAYS ITSELF", "NEEDS")
+
+
+@app.command()
+def formats() -> None:
+    """List the supported formats, the metadata in each, and the options and packages it needs."""
+    rows = [
+        (one.name, one.files, one.metadata, "" if one.extra is None else f"pip install 'heimdall-worker[{one.extra}]'")
+        for one in FORMATS
+    ]
+    print_table(stdout(), COLUMNS, rows)
+    typer.echo("Options supply what a file does not state: --rate --freq --datatype --time --rx.", err=True)

@@ -1,0 +1,185 @@
+"""`heimdall gateway`: offer jobs, results and events over HTTP.
+
+Exit codes: 0 ended by SIGTERM or Ctrl-C; 2 an option is wrong, or FastAPI is absent.
+"""
+
+import asyncio
+from collections.abc import Callable
+from pathlib import Path
+from typing import Annotated, Final
+
+import typer
+from yarl import URL
+
+from heimdall.amqp.channel import check_url
+from heimdall.amqp.job_message import MAX_BODY_BYTES
+from heimdall.commands.common import parameters as p
+from heimdall.commands.common.exits import ExitCode, command_app, reporting_errors
+from heimdall.commands.common.messages import showing_log, stderr
+from heimdall.errors import CaptureError
+from heimdall.files.documents import decode_text, read_bytes
+from heimdall.gateway.options import DEFAULT_TIMEOUT_S, GatewayOptions, Limits
+from heimdall.gateway.tokens import read_tokens
+
+_EXTRA: Final = "heimdall-worker[gateway]"
+_PORT: Final = 8090
+_DEFAULTS: Final = Limits()
+_LIMITS: Final = "Limits"
+_LOCAL_FILE: Final = "null"
+"""The origin of a page that was opened from a file."""
+
+Redis = Annotated[
+    str, typer.Option("--redis-url", "--redis", envvar="HEIMDALL_REDIS_URL", help="URL of the workers' Redis.")
+]
+Host = Annotated[
+    str,
+    typer.Option(
+        "--host", envvar="HEIMDALL_GATEWAY_HOST", help="Address to listen on; any but loopback requires tokens."
+    ),
+]
+Port = Annotated[
+    int,
+    typer.Option(
+        "--port", envvar="HEIMDALL_GATEWAY_PORT", min=0, max=65535, help="Port to listen on; 0 = any free port."
+    ),
+]
+TokensFile = Annotated[
+    Path | None,
+    typer.Option(
+        "--tokens", envvar="HEIMDALL_GATEWAY_TOKENS_FILE", metavar="FILE", help="TOML file with tokens and permissions."
+    ),
+]
+TokensText = Annotated[str | None, typer.Option(envvar="HEIMDALL_GATEWAY_TOKENS", hidden=True, show_default=False)]
+WorkerUrl = Annotated[
+    str | None,
+    typer.Option("--worker-url", envvar="HEIMDALL_GATEWAY_WORKER_URL", help="HTTP address of a worker, for /model/*."),
+]
+Origins = Annotated[
+    list[str] | None,
+    typer.Option(
+        "--cors-origin",
+        envvar="HEIMDALL_GATEWAY_CORS_ORIGINS",
+        metavar="ORIGIN",
+        help="Allowed origin of web pages on other servers; repeatable.",
+    ),
+]
+Timeout = Annotated[
+    float,
+    typer.Option(
+        "--timeout", envvar="HEIMDALL_GATEWAY_TIMEOUT_S", min=1, max=60, help="Time limit for a reply, seconds."
+    ),
+]
+MaxBody = Annotated[
+    int,
+    typer.Option(
+        "--max-body-bytes",
+        envvar="HEIMDALL_GATEWAY_MAX_BODY_BYTES",
+        min=1024,
+        max=MAX_BODY_BYTES,
+        metavar="BYTES",
+        help="Maximum size of a request, bytes.",
+        rich_help_panel=_LIMITS,
+    ),
+]
+MaxConnections = Annotated[
+    int,
+    typer.Option(
+        "--max-connections",
+        envvar="HEIMDALL_GATEWAY_MAX_CONNECTIONS",
+        min=10,
+        metavar="N",
+        help="Maximum number of connections; idle ones are closed to make room.",
+        rich_help_panel=_LIMITS,
+    ),
+]
+ReceiveTimeout = Annotated[
+    float,
+    typer.Option(
+        "--receive-timeout",
+        envvar="HEIMDALL_GATEWAY_RECEIVE_TIMEOUT_S",
+        min=0.5,
+        metavar="SECONDS",
+        help="Time limit for receiving a request, seconds.",
+        rich_help_panel=_LIMITS,
+    ),
+]
+app = command_app()
+
+
+@app.command(
+    epilog="Exit codes: 0 ended by SIGTERM or Ctrl-C; 2 wrong option, or FastAPI is absent. "
+    "Example: heimdall gateway --port 8090 --tokens tokens.toml --host 0.0.0.0",
+)
+def gateway(  # noqa: PLR0913 - a command's options
+    *,
+    url: p.Url = p.DEFAULT_URL,
+    redis: Redis = p.DEFAULT_REDIS_URL,
+    host: Host = "127.0.0.1",
+    port: Port = _PORT,
+    tokens: TokensFile = None,
+    tokens_text: TokensText = None,
+    worker_url: WorkerUrl = None,
+    cors_origin: Origins = None,
+    timeout: Timeout = DEFAULT_TIMEOUT_S,
+    max_body_bytes: MaxBody = _DEFAULTS.body_bytes,
+    max_connections: MaxConnections = _DEFAULTS.connections,
+    receive_timeout: ReceiveTimeout = _DEFAULTS.receive_s,
+) -> None:
+    """Serve jobs, results and events over HTTP."""
+    messages = stderr()
+    with reporting_errors(messages), showing_log(messages):
+        check_url(url)
+        try:
+            from heimdall.gateway.server import serve  # noqa: PLC0415 - needs the extra
+        except ImportError as error:
+            raise CaptureError(f"the gateway needs more than the client ({error}): pip install '{_EXTRA}'") from None
+        text = _tokens(tokens, tokens_text)
+        options = GatewayOptions(
+            url=url,
+            redis_url=redis,
+            worker_url=_worker_url(worker_url),
+            tokens=None if text is None else read_tokens(text, url),
+            origins=tuple(_origin(one.strip()) for given in cors_origin or () for one in given.split(",")),
+            timeout_s=timeout,
+            limits=Limits(body_bytes=max_body_bytes, connections=max_connections, receive_s=receive_timeout),
+        )
+
+        def ready(address: str) -> None:
+            typer.echo(f"gateway: {address}")
+
+        with asyncio.Runner(loop_factory=_loop_factory()) as runner:
+            runner.run(serve(options, host, port, ready))
+    raise typer.Exit(ExitCode.DONE)
+
+
+def _origin(url: str) -> str:
+    """The origin of a web page as browsers state it: in lower case, without a path and the usual port."""
+    try:
+        return url if url == _LOCAL_FILE else str(URL(url).origin())
+    except ValueError:
+        raise CaptureError(f"--cors-origin {url}: it must be one address such as https://map.example") from None
+
+
+def _worker_url(url: str | None) -> str | None:
+    try:
+        valid = url is None or (URL(url).scheme in ("http", "https") and URL(url).host)
+    except ValueError:
+        valid = False
+    if not valid:  # The message omits the URL, because it may contain a password.
+        raise CaptureError("--worker-url must be http://host:port, or https://")
+    return url
+
+
+def _tokens(file: Path | None, text: str | None) -> str | None:
+    if file is None:
+        return text or None
+    where = f"--tokens {file}"
+    return decode_text(read_bytes(file, where), where)
+
+
+def _loop_factory() -> Callable[[], asyncio.AbstractEventLoop] | None:
+    try:
+        import uvloop  # noqa: PLC0415 - optional, for speed
+    except ImportError:
+        return None
+    return uvloop.new_event_loop

@@ -1,0 +1,106 @@
+"""`heimdall map`: show live results on a map in the browser.
+
+Exit codes: 0 ended by Ctrl-C; 2 wrong option, or NiceGUI is not installed; 3 no broker.
+"""
+
+import asyncio
+import re
+from importlib.util import find_spec
+from typing import Annotated, Final
+
+import typer
+from yarl import URL
+
+from heimdall.amqp.channel import check_url
+from heimdall.commands.common import parameters as p
+from heimdall.commands.common.exits import ExitCode, command_app, reporting_errors
+from heimdall.commands.common.messages import showing_log, stderr
+from heimdall.errors import CaptureError
+from heimdall.map.feeds import Heard
+from heimdall.map.state import Limits, LiveState
+
+_EXTRA: Final = "heimdall-worker[map]"
+_DEFAULT_PORT: Final = 8080
+_LIMITS: Final = Limits()
+
+Url = Annotated[str, typer.Option("--amqp-url", "--url", "--amqp", envvar="HEIMDALL_AMQP_URL", help="URL of RabbitMQ.")]
+Host = Annotated[str, typer.Option("--host", help="Address to listen on. The page has no login: see docs/map.md.")]
+Port = Annotated[int, typer.Option("--port", min=0, max=65535, help="Port to listen on; 0 = any free port.")]
+Keep = Annotated[int, typer.Option("--keep", min=1, max=2000, metavar="N", help="Number of fixes to keep per session.")]
+Forget = Annotated[
+    float,
+    typer.Option("--forget", min=1, metavar="SECONDS", help="Age at which sessions, receivers and errors are removed."),
+]
+TileUrl = Annotated[
+    str,
+    typer.Option("--tiles", metavar="URL", help="URL of a tile server, with {z}, {x} and {y}; default: none."),
+]
+AllowHost = Annotated[
+    list[str] | None,
+    typer.Option(
+        "--allow-host", metavar="NAME", help="Additional host name of the page, such as behind a proxy; repeatable."
+    ),
+]
+Attribution = Annotated[str, typer.Option("--attribution", metavar="TEXT", help="Copyright notice of the tiles.")]
+
+
+app = command_app()
+
+
+@app.command(
+    epilog="Exit codes: 0 ended by Ctrl-C; 2 wrong option, or NiceGUI is absent; 3 no broker. "
+    "Example: heimdall map --port 8080 --keep 200",
+)
+def map_command(  # noqa: PLR0913 - a command's options
+    *,
+    url: Url = p.DEFAULT_URL,
+    host: Host = "127.0.0.1",
+    port: Port = _DEFAULT_PORT,
+    keep: Keep = _LIMITS.fixes_per_session,
+    forget: Forget = _LIMITS.forget_s,
+    tiles: TileUrl = "",
+    attribution: Attribution = "",
+    allow_host: AllowHost = None,
+) -> None:
+    """Show live results on a map in the browser."""
+    messages = stderr()
+    with reporting_errors(messages), showing_log(messages):
+        check_url(url)
+        _check_tiles(tiles)
+        names = [_host(name) for name in allow_host or ()]
+        _check_extra()
+        from heimdall.map.page import Tiles  # noqa: PLC0415 - needs the extra
+        from heimdall.map.server import Listen, serve  # noqa: PLC0415
+
+        heard = Heard(url, LiveState(Limits(fixes_per_session=keep, forget_s=forget)))
+
+        def ready(page: str) -> None:
+            typer.echo(f"map: {page}")
+            messages.print(f"showing results at {heard.broker}; Ctrl-C ends", style="dim", soft_wrap=True)
+
+        asyncio.run(serve(heard, Listen(host, port, names), Tiles(tiles, attribution), ready))
+    raise typer.Exit(ExitCode.DONE)
+
+
+def _host(name: str) -> str:
+    """The host name in the address of a page, as browsers state it."""
+    try:
+        host = URL(name if "://" in name else f"//{name}").raw_host or ""
+    except ValueError:
+        host = ""
+    if not re.fullmatch(r"[a-z0-9._:-]+", host):
+        raise CaptureError(f"--allow-host {name}: it must be one host name such as map.example")
+    return host
+
+
+def _check_extra() -> None:
+    if find_spec("nicegui") is None:
+        raise CaptureError(f"the map needs NiceGUI, which is not installed: pip install '{_EXTRA}'")
+
+
+def _check_tiles(url: str) -> None:
+    missing = [part for part in ("{z}", "{x}", "{y}") if url and part not in url]
+    if missing:
+        raise CaptureError(
+            f"--tiles {url}: {', '.join(missing)} missing; such as https://tiles.example/{{z}}/{{x}}/{{y}}.png"
+        )

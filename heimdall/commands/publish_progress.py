@@ -1,0 +1,108 @@
+"""Progress output of `heimdall publish`."""
+
+import time
+from pathlib import Path
+from types import TracebackType
+from typing import Self
+
+import orjson
+import typer
+from rich import progress as bars
+from rich.console import Console
+
+from heimdall.files.sources import Source
+from heimdall.files.windows import Windows
+from heimdall.publishing import Confirmed, Publishing
+from heimdall.wire.text import printable
+from heimdall.wire.time import NANOSECONDS
+
+_NEGLIGIBLE_S = 0.001
+
+
+class Progress:
+    """Shows a progress bar on a terminal, a summary at the end, and optionally a line of JSON per job.
+
+    Args:
+        messages: standard error.
+        windows: how recordings are cut.
+        by_line: print each confirmed job to standard output.
+    """
+
+    def __init__(self, messages: Console, windows: Windows, *, by_line: bool) -> None:
+        self._messages = messages
+        self._windows = windows
+        self._by_line = by_line
+        self._expected = self._before = self._done = 0
+        self._sessions: dict[str, None] = {}
+        self._began = time.monotonic()
+        self._bar = bars.Progress(
+            bars.TextColumn("{task.description}", markup=False),
+            bars.BarColumn(),
+            bars.MofNCompleteColumn(),
+            bars.TextColumn("{task.fields[speed]}"),
+            bars.TimeRemainingColumn(),
+            console=messages,
+            transient=True,
+            disable=not messages.is_terminal,
+        )
+        self._task = self._bar.add_task("publishing", total=0, speed="")
+
+    def __enter__(self) -> Self:
+        self._bar.start()
+        return self
+
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        self._bar.stop()
+
+    @property
+    def nothing(self) -> bool:
+        """Whether no job was published, in this run or earlier."""
+        return not self._done and not self._before
+
+    def expect(self, source: Source, publishing: Publishing) -> None:
+        """Add a recording that will be published."""
+        todo = len(publishing.todo(source))
+        self._before += self._windows.count(source.duration_s) - todo
+        self._expected += todo
+        self._bar.update(self._task, total=self._expected)
+        for note in source.notes:
+            self._messages.print(printable(note), style="dim", soft_wrap=True)
+        left_s = self._windows.left_s(source.duration_s)
+        if left_s > _NEGLIGIBLE_S:
+            self._messages.print(
+                f"{source.name}: the last {left_s:.3g} s do not fill a window: skipped", style="dim", soft_wrap=True
+            )
+
+    def confirmed(self, one: Confirmed) -> None:
+        """Count a confirmed window."""
+        self._done += 1
+        self._sessions[one.session_id] = None
+        speed = self._done / max(time.monotonic() - self._began, 1e-6)
+        self._bar.update(self._task, completed=self._done, description=one.source, speed=f"{speed:.0f}/s")
+        if self._by_line:
+            typer.echo(orjson.dumps(_line(one)))
+
+    def summarise(self, journal: Path | None, *, interrupted: bool) -> None:
+        """Print the summary."""
+        if interrupted and not self._expected:
+            return
+        took_s = time.monotonic() - self._began
+        before = f", {self._before} confirmed before" if self._before else ""
+        sessions = ", ".join(self._sessions) or "none"
+        whole = f"{self._done} of {self._expected}" if interrupted else f"{self._done}"
+        self._messages.print(f"published: jobs={whole}{before} in {took_s:.1f} s; session {sessions}", soft_wrap=True)
+        if interrupted and self._done < self._expected:
+            again = "repeat the command to continue" if journal else "with --journal FILE, a restart could continue"
+            self._messages.print(f"stopped early; {again}", soft_wrap=True)
+
+
+def _line(one: Confirmed) -> dict[str, object]:
+    return {
+        "job_id": one.job_id,
+        "session_id": one.session_id,
+        "source": printable(one.source),
+        "start_s": one.stretch.start_ns / NANOSECONDS,
+        "duration_s": one.stretch.duration_s,
+    }

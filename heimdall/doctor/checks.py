@@ -1,0 +1,155 @@
+"""Check what a client needs: permissions, a worker that replies, events, stored outcomes.
+
+The test job has already expired. It is answered, stored and published as an event like any other, but causes no
+inference and no dead letter.
+"""
+
+from contextlib import suppress
+from importlib.util import find_spec
+from typing import Final
+
+import numpy as np
+
+from heimdall.amqp.channel import check_url
+from heimdall.amqp.connect import connect, disconnect
+from heimdall.amqp.job_message import Job, make_job
+from heimdall.amqp.reconnecting import Connection
+from heimdall.amqp.replies import read_reply
+from heimdall.amqp.rpc import Asker
+from heimdall.amqp.subscriber import subscribe
+from heimdall.capture import Capture, receiver
+from heimdall.doctor.finding import Finding, Findings, Part
+from heimdall.errors import (
+    BadReply,
+    BrokerUnreachable,
+    HeimdallError,
+    LocalizationError,
+    LocalizationTimeout,
+    PublishRefused,
+)
+from heimdall.outcomes import Outcomes
+from heimdall.wire.problems import ErrorCode
+
+_BROKER: Final = Part("RabbitMQ")
+_WORKER: Final = Part("worker")
+_STORE: Final = Part("Redis")
+_LONG_AGO_MS: Final = 1
+_NO_ANSWER: Final = (
+    "start a worker (`heimdall top` shows queues and workers); if workers serve and heimdall.unrouted grows, the job "
+    "queue has lost its binding: import deploy/rabbitmq/definitions.json"
+)
+_RATE: Final = 50_000.0
+_SAMPLES: Final = 64
+
+
+async def examine_client(url: str, redis_url: str | None, timeout_s: float) -> Findings:
+    """Check what a client needs.
+
+    Args:
+        url: of the broker.
+        redis_url: of the workers' Redis; None = do not check stored outcomes.
+        timeout_s: for the broker and for a worker's reply, seconds.
+
+    Yields:
+        The result of each check.
+
+    Raises:
+        CaptureError: a URL is not valid.
+    """
+    asker = Asker()
+    connection = Connection(url, timeout_s, asker.on_reply)
+    try:
+        await connection.open()
+    except BrokerUnreachable as error:
+        yield _BROKER.wrong("connection", str(error), _connection_remedy(error))
+        yield _WORKER.skipped("answer", "no connection")
+    else:
+        yield _BROKER.well("connection", "the login is accepted")
+        job = make_job(_capture(), user_id=connection.user, deadline_ms=_LONG_AGO_MS)
+        async for finding in _sent(asker, connection, job, timeout_s):
+            yield finding
+        yield await _events(url, timeout_s)
+    finally:
+        await connection.close()
+    if redis_url is not None:
+        yield await _stored(redis_url)
+
+
+async def _sent(asker: Asker, connection: Connection, job: Job, timeout_s: float) -> Findings:
+    published, answered = "publish to heimdall.iq", "answer"
+    try:
+        reply = await asker.ask(connection, job, timeout=timeout_s, attempt_timeout=timeout_s)
+    except (PublishRefused, BrokerUnreachable, LocalizationTimeout) as error:
+        if isinstance(error, LocalizationTimeout) and error.confirmed:
+            yield _BROKER.well(published, "the job queue accepts jobs")
+            yield _WORKER.wrong(answered, str(error), _NO_ANSWER)
+        else:
+            yield _BROKER.wrong(published, str(error), _publish_remedy(error))
+            yield _WORKER.skipped(answered, "jobs cannot be published")
+        return
+    yield _BROKER.well(published, "the job queue accepts jobs")
+    yield _judged(answered, job, reply.content_type, reply.body)
+
+
+def _judged(what: str, job: Job, content_type: str | None, body: bytes) -> Finding:
+    try:
+        read_reply(job.job_id, content_type, body, batch=False)
+    except LocalizationError as error:
+        if error.code is ErrorCode.EXPIRED:
+            return _WORKER.well(what, "a worker answers")
+        return _WORKER.note(what, f"a worker answers a trial with {error.code}: {error.problem.detail}", error.remedy)
+    except BadReply as error:
+        return _WORKER.wrong(what, str(error), "client and worker are different releases: install the same release")
+    return _WORKER.note(what, "a worker located an expired job", "synchronise the clocks of both machines")
+
+
+async def _events(url: str, timeout_s: float) -> Finding:
+    what = "follow heimdall.events"
+    try:
+        feed = await connect(check_url(url), subscribe, timeout=timeout_s)
+    except BrokerUnreachable as error:
+        return _BROKER.note(
+            what,
+            str(error),
+            "`heimdall follow` and `heimdall map` need the permissions of `client` in docs/permissions.md",
+        )
+    await disconnect(feed.connection)
+    return _BROKER.well(what, "live results can be followed")
+
+
+async def _stored(redis_url: str) -> Finding:
+    what = "look up an outcome"
+    if find_spec("redis") is None:
+        return _STORE.wrong(what, "the package redis is missing", "pip install 'heimdall-worker[redis]'")
+    try:
+        async with Outcomes(redis_url) as outcomes:
+            with suppress(BadReply):
+                await outcomes.get("heimdall-doctor")
+    except HeimdallError as error:
+        return _STORE.wrong(
+            what, str(error), "the URL must be that of the workers' Redis, with a login that may read heimdall:result:*"
+        )
+    return _STORE.well(what, "outcomes can be read")
+
+
+def _connection_remedy(error: BrokerUnreachable) -> str:
+    if error.final:
+        return "correct user and password in the URL, or create the login"
+    return "correct host, port and virtual host in the URL; a TLS port needs amqps://"
+
+
+def _publish_remedy(error: PublishRefused | BrokerUnreachable | LocalizationTimeout) -> str:
+    if isinstance(error, BrokerUnreachable):
+        return _connection_remedy(error)
+    if isinstance(error, LocalizationTimeout):
+        return "free memory or disk if `rabbitmq-diagnostics alarms` shows an alarm: it blocks publishers"
+    if error.retriable:
+        return "workers are behind, or none is running: see `heimdall top`"
+    if "ACCESS_REFUSED" in str(error):
+        return "the login needs the permissions of `acquisition` in docs/permissions.md"
+    return "start a worker once: it declares exchanges and queues; or import deploy/rabbitmq/definitions.json"
+
+
+def _capture() -> Capture:
+    where = receiver("heimdall-doctor", latitude=0.0, longitude=0.0)
+    return Capture(samples=np.zeros((1, _SAMPLES), np.complex64), sample_rate=_RATE, receivers=[where])

@@ -1,0 +1,40 @@
+"""Format findings for the terminal or as JSON."""
+
+from collections.abc import Sequence
+from dataclasses import asdict
+from typing import Any, Final
+
+from rich.text import Text
+
+from heimdall.doctor.finding import Finding, State
+from heimdall.wire.text import printable
+
+_STYLES: Final = {State.WELL: "green", State.NOTE: "yellow", State.WRONG: "red", State.SKIPPED: "dim"}
+_WIDTH: Final = max(map(len, State))
+
+
+def line(finding: Finding) -> Text:
+    """Format a finding, with its cure on the next line."""
+    head = Text(f"{finding.state:<{_WIDTH}}  ", style=_STYLES[finding.state])
+    head.append(f"{finding.part}: {finding.what}", style="default")
+    if finding.found:
+        head.append(f" - {printable(finding.found)}", style="default")
+    if finding.cure:
+        head.append(f"\n{' ' * _WIDTH}  cure: {printable(finding.cure)}", style="default")
+    return head
+
+
+def summary(findings: Sequence[Finding]) -> str:
+    """Count the findings by state."""
+    counts = {state: sum(finding.state is state for finding in findings) for state in State}
+    return ", ".join(f"{count} {state}" for state, count in counts.items() if count)
+
+
+def document(findings: Sequence[Finding]) -> dict[str, Any]:
+    """The JSON document of `--json`."""
+    return {"well": not any(is_wrong(finding) for finding in findings), "findings": [asdict(one) for one in findings]}
+
+
+def is_wrong(finding: Finding) -> bool:
+    """Whether the finding is an error."""
+    return finding.state is State.WRONG

@@ -1,0 +1,1 @@
+"""Measure when each receiver hears a transmission."""

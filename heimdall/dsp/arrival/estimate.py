@@ -1,0 +1,249 @@
+"""Measure when each receiver hears a transmission, from cross-spectra of recordings that start at the same time.
+
+x_r(t) = a_r·e^{jφ_r}·e^{j2π·f_r·t}·s(t - τ_r) + n_r(t); X_r is the DFT of w·x_r at the bins within the bands:
+
+| figure     | formula                                                                                            |
+|------------|----------------------------------------------------------------------------------------------------|
+| reference  | receiver with the highest signal-to-noise ratio; the next one if no other is coherent with it       |
+| offset     | `heimdall.dsp.arrival.frequency_offset`; removed from x_r, and its remainder from G'                  |
+| lag        | τ of the greatest |Σ G·e^{j2πfτ}|, G = X_r·conj(X_ref); PHAT: G/|G|. Positive = heard later         |
+| sigma      | of a difference: sqrt(c·Σ(w·Im G')²)/Σ(w²·Re G'), G' = G aligned in lag and phase, w = 2π(f - f̄);   |
+|            | and `heimdall.dsp.arrival.peaks`; of a receiver: `heimdall.dsp.arrival.reference.own_sigma`        |
+| tilt       | Σ(w·(Re G' - a·P))/Σ(w²·Re G'), P = |X_ref|², a = ΣRe G'/ΣP: slope of ln|X_r/X_ref| over 2π·f       |
+| coherence  | |Σ G·e^{j2πfτ}|/sqrt(Σ|X_r|²·Σ|X_ref|²)                                                             |
+
+Sigma is White's heteroscedasticity-consistent standard error. After alignment, G' is real except for noise. Its
+imaginary part is therefore the noise, whatever its spectrum.
+Neighbouring bins of a tapered DFT are correlated: c = N·Σwindow⁴/(Σwindow²)², which is 35/18 for Hann, 1.15 for the
+Tukey window, and 1 for a boxcar.
+
+An echo of amplitude a, phase θ and delay d, where d is a fraction of 1/B, shifts the lag by a·cosθ·d and tilts the
+amplitude by a·sinθ·d. Its phase is random, so both are equally large on average, and the tilt indicates the possible
+error of the lag.
+"""
+
+from dataclasses import dataclass, replace
+from functools import lru_cache
+from typing import Final
+
+import numpy as np
+import numpy.typing as npt
+import scipy.fft
+
+from heimdall.dsp.arrival.bins import TINY, TUKEY_SHARE, BandBins, Floats, arrival_window
+from heimdall.dsp.arrival.frequency_offset import OffsetSearch, take_out_rest
+from heimdall.dsp.arrival.peaks import Peaks
+from heimdall.dsp.arrival.reference import REFERENCES, SignalToNoise, own_sigma
+from heimdall.dsp.arrival.spec import ArrivalSpec, ArrivalWindow
+
+Spectra = npt.NDArray[np.complex64]
+Reals = npt.NDArray[np.float32]
+
+WINDOW_CORRELATION: Final[dict[ArrivalWindow, float]] = {
+    "hann": 35 / 18,
+    "tukey": (1 - TUKEY_SHARE * 93 / 128) / (1 - TUKEY_SHARE * 5 / 8) ** 2,
+    "boxcar": 1.0,
+}
+
+
+@dataclass(frozen=True, slots=True)
+class Arrivals:
+    """Times of arrival at R receivers, each float64 (R,).
+
+    Attributes:
+        lag_s: relative to the mean of the receivers that hear the transmission; 0 for the others.
+        sigma_s: standard deviation of the lag due to noise, without clock errors; `max_lag_s` if not heard.
+        tilt_s: relative to the mean of the receivers that hear the transmission; 0 for the others.
+        coherence: with the reference, 0 to 1; 1 for the reference itself.
+        offset_hz: relative to the mean of the receivers that hear the transmission; 0 for the others.
+        heard: 1 if the receiver hears the transmission, else 0.
+    """
+
+    lag_s: Floats
+    sigma_s: Floats
+    tilt_s: Floats
+    coherence: Floats
+    offset_hz: Floats
+    heard: Floats
+
+
+def arrivals(
+    iq: npt.NDArray[np.complex64], sample_rate_hz: float, spec: ArrivalSpec, time_error_s: Floats | None = None
+) -> Arrivals:
+    """Measure times of arrival with the formulas of this module. Results are bit-identical for identical arguments.
+
+    Args:
+        iq: complex64 (R, N); all recordings start at the same time by their receivers' clocks.
+        sample_rate_hz: true sample rate.
+        spec: how to measure.
+        time_error_s: clock error of each receiver (R,): true time = time stamp - error.
+
+    Raises:
+        ValueError: no bin lies within the bands.
+    """
+    iq = np.ascontiguousarray(iq)
+    bench = _bench(spec, iq.shape[-1], float(sample_rate_hz))
+    for reference in bench.snr.clearest(iq):
+        found = bench.compare(iq, reference)
+        if found.heard.sum() > 1:
+            break
+    heard = found.heard > 0
+    lag_s = found.lag_s if time_error_s is None else found.lag_s - time_error_s
+    return replace(
+        found,
+        lag_s=_from_mean(lag_s, heard),
+        sigma_s=np.where(heard, found.sigma_s, spec.max_lag_s),
+        tilt_s=_from_mean(found.tilt_s, heard),
+        offset_hz=_from_mean(found.offset_hz, heard),
+    )
+
+
+@dataclass(frozen=True, eq=False, slots=True)
+class _Bench:
+    """Precomputed values for recordings of one length and sample rate.
+
+    Attributes:
+        window: taper, float32 (2N,); each value occurs twice, for real and imaginary part.
+        times: sample times relative to the middle, as a fraction of the recording's length, float32 (N,).
+        bins: bins within the bands.
+        moments: 1, g and g² of each bin, float32 (K, 3); g is its frequency relative to the middle of the bands, over
+            their half-width.
+        half_width_hz: half-width of the bands.
+        lags_s: lags to search (L,).
+        to_lags: e^{j2πfτ}, complex64 (J, L).
+        threshold: minimum coherence of a receiver that hears the transmission.
+        snr: estimates how well each receiver hears it.
+        search: search for frequency offsets, or None.
+    """
+
+    spec: ArrivalSpec
+    window: Reals
+    times: Reals
+    bins: BandBins
+    moments: Reals
+    half_width_hz: float
+    lags_s: Floats
+    to_lags: npt.NDArray[np.complex64]
+    threshold: float
+    snr: SignalToNoise
+    search: OffsetSearch | None
+
+    def compare(self, iq: npt.NDArray[np.complex64], reference: int) -> Arrivals:
+        """Measure recordings (R, N) relative to one of them, instead of relative to the mean."""
+        spectrum, offset_hz, delay = self.transform(iq, reference)
+        spectra, power = _normalised(self.bins.of_spectrum(spectrum))
+        lag_s, covariance_s2, tilt_s, coherence = self.measure(spectra, reference, delay)
+        heard = (coherence >= self.threshold) & (power > 0)
+        sigma_s = own_sigma(covariance_s2, heard, reference, self.spec.max_lag_s)
+        return Arrivals(lag_s, sigma_s, tilt_s, coherence, offset_hz, heard.astype(np.float64))
+
+    def transform(self, iq: npt.NDArray[np.complex64], reference: int) -> tuple[Spectra, Floats, Reals | None]:
+        """DFT (R, N) of the tapered recordings without offsets, the offsets (R,), and the reference's group delay."""
+        windowed = (iq.view(np.float32) * self.window).view(np.complex64)  # Real factors are twice as fast.
+        if self.search is None:
+            return scipy.fft.fft(windowed, axis=-1, overwrite_x=True), np.zeros(len(iq)), None
+        offset_hz = self.search(iq, reference)
+        self.search.align(windowed, offset_hz)
+        late = scipy.fft.fft(windowed[reference] * self.times)
+        spectrum = scipy.fft.fft(windowed, axis=-1, overwrite_x=True)
+        return spectrum, offset_hz, self._group_delay(late, spectrum[reference])
+
+    def _group_delay(self, late: Spectra, spectrum: Spectra) -> Reals:
+        """Group delay of each bin (K,), from the DFTs (N,) of a recording times `times` and of the recording itself."""
+        late, plain = self.bins.of_spectrum(late), self.bins.of_spectrum(spectrum)
+        delay = (late * plain.conj()).real / np.maximum(np.square(np.abs(plain)), np.float32(TINY))
+        limited: Reals = np.clip(delay, -0.5, 0.5)
+        return limited
+
+    def measure(self, spectra: Spectra, reference: int, delay: Reals | None) -> tuple[Floats, Floats, Floats, Floats]:
+        """Compare normalised bins (R, K) with the reference's.
+
+        Returns:
+            Lag (R,), covariance of the lags (R, R), tilt (R,) and coherence (R,).
+        """
+        cross = spectra * spectra[reference].conj()
+        if self.spec.weighting == "phat":
+            cross /= np.maximum(np.abs(cross), np.float32(TINY))
+        sums, step_s = self.bins.sums(cross), 1 / self.spec.span_hz
+        peaks = Peaks.of(self.bins, sums, np.abs(sums @ self.to_lags), self.lags_s, step_s)
+        lag_s = peaks.lag_s[peaks.highest]
+        self.bins.turn(cross, lag_s)
+        # After this rotation, the bins of each sum have equal phase, wherever in the sum the signal lies.
+        rest_s, total = self.bins.peak(self.bins.sums(cross), np.zeros_like(lag_s), step_s, steps=1)
+        self.bins.turn(cross, rest_s, np.angle(total))
+        real, imaginary = np.ascontiguousarray(cross.real), np.ascontiguousarray(cross.imag)
+        power = self._reference_power(spectra[reference])
+        if delay is not None:
+            take_out_rest(imaginary, power, self.moments, delay)
+        noise = WINDOW_CORRELATION[self.spec.window] * np.einsum("rk,rk->r", imaginary, imaginary).astype(np.float64)
+        moments = (power @ self.moments).astype(np.float64)
+        lag_s, covariance_s2, tilt_s, coherence = self._fine(real, imaginary, moments, lag_s + rest_s)
+        return lag_s, covariance_s2 + np.diag(peaks.ambiguity_s2(noise)), tilt_s, coherence
+
+    def _fine(
+        self, real: Reals, imaginary: Reals, power: Floats, lag_s: Floats
+    ) -> tuple[Floats, Floats, Floats, Floats]:
+        """Last correction from the phase slope over all bins. Returns the same as `measure`."""
+        r0, r1, r2 = (real @ self.moments).T.astype(np.float64)
+        i0, i1, _ = (imaginary @ self.moments).T.astype(np.float64)
+        mean = r1 / np.where(np.abs(r0) > TINY, r0, 1.0)
+        bend = np.maximum(r2 - mean * r1, TINY)
+        unit = 1.0 / (2 * np.pi * self.half_width_hz)
+        noise = self.moments[:, 1] - mean[:, None].astype(np.float32)
+        noise *= imaginary
+        p0, p1, _ = power
+        tilt = (r1 - mean * r0 - (r0 / max(p0, TINY)) * (p1 - mean * p0)) / bend
+        # Of two different arrays; for one and its transpose, BLAS takes a path that is five times slower here.
+        covariance = (WINDOW_CORRELATION[self.spec.window] * noise) @ noise.T / np.outer(bend, bend)
+        limit_s = self.spec.max_lag_s
+        return (
+            np.clip(lag_s - unit * (i1 - mean * i0) / bend, -limit_s, limit_s),
+            unit**2 * covariance,
+            np.clip(unit * tilt, -limit_s, limit_s),
+            np.minimum(np.hypot(r0, i0) / self.bins.frequency_hz.size, 1.0),
+        )
+
+    def _reference_power(self, spectrum: Spectra) -> Reals:
+        return np.square(np.abs(spectrum)) if self.spec.weighting == "none" else np.ones(spectrum.shape, np.float32)
+
+
+@lru_cache(maxsize=16)
+def _bench(spec: ArrivalSpec, n_samples: int, sample_rate_hz: float) -> _Bench:
+    bins = BandBins.of(spec.bands, n_samples, sample_rate_hz, spec.max_lag_s)
+    low, high = spec.bands[0][0], spec.bands[-1][1]
+    centre_hz, half_width_hz = (low + high) / 2, (high - low) / 2
+    g = (bins.frequency_hz - centre_hz) / half_width_hz
+    steps = int(np.ceil(2 * spec.span_hz * spec.max_lag_s))
+    lags_s = np.linspace(-spec.max_lag_s, spec.max_lag_s, 2 * steps + 1)
+    to_lags = np.exp(2j * np.pi * bins.sum_frequency_hz[:, None] * lags_s).astype(np.complex64)
+    search, trials = None, float(REFERENCES * lags_s.size)
+    if spec.max_offset_hz > 0:
+        search = OffsetSearch.of(spec, n_samples, sample_rate_hz, lags_s)
+        trials *= search.count
+    correlated = WINDOW_CORRELATION[spec.window] * np.log(trials / spec.false_alarm)
+    threshold = float(np.sqrt(correlated / bins.frequency_hz.size))
+    moments = np.stack([np.ones_like(g), g, g * g], axis=-1).astype(np.float32)
+    window = arrival_window(spec.window, n_samples).astype(np.float32).repeat(2)
+    snr = SignalToNoise.of(spec, n_samples, sample_rate_hz)
+    times = np.linspace(-0.5, 0.5, n_samples, dtype=np.float32)
+    return _Bench(spec, window, times, bins, moments, half_width_hz, lags_s, to_lags, threshold, snr, search)
+
+
+def _normalised(spectra: Spectra) -> tuple[Spectra, Floats]:
+    """Scale bins in place to a mean |X|² of 1. Returns them with the original mean (R,). Silence stays zero."""
+    power = _mean_power(spectra)
+    spectra *= np.where(power > 0, 1 / np.sqrt(np.maximum(power, TINY)), 0.0).astype(np.float32)[:, None]
+    return spectra, power
+
+
+def _mean_power(spectra: Spectra) -> Floats:
+    """Mean of |X|² of each row, (R,)."""
+    parts = spectra.view(np.float32)
+    total: Floats = np.einsum("rk,rk->r", parts, parts).astype(np.float64)
+    return np.asarray(total / spectra.shape[-1])
+
+
+def _from_mean(values: Floats, heard: npt.NDArray[np.bool_]) -> Floats:
+    if not heard.any():
+        return np.zeros_like(values)
+    return np.where(heard, values - values[heard].mean(), 0.0)

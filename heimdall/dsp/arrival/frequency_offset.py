@@ -1,0 +1,123 @@
+"""Estimate the frequency offsets between receivers' oscillators from recordings of one transmission.
+
+With x_r(t) = a_r·e^{j2π·f_r·t}·s(t - τ_r), the cross-spectrum rotates by f_r - f_ref from one short segment to the
+next. The offset of two receivers is found at the greatest magnitude over lag and rotation frequency.
+"""
+
+from dataclasses import dataclass
+from typing import Any, Final
+
+import numpy as np
+import numpy.typing as npt
+import scipy.fft
+
+from heimdall.dsp.arrival.bins import TINY, BandBins, Floats, arrival_window, moments_of, phase_slope, phasors
+from heimdall.dsp.arrival.spec import ArrivalSpec, segment_length
+
+_PADDED: Final = 2
+"""Factor of zero padding over the segments. With their taper, a peak between two frequencies loses at most 3 %."""
+
+
+@dataclass(frozen=True, eq=False, slots=True)
+class OffsetSearch:
+    """Precomputed values for recordings of one length.
+
+    Attributes:
+        segment: samples per segment.
+        count: number of segments.
+        n_fft: DFT points per segment.
+        bins: bins of that DFT.
+        taper: weight of each segment, float32 (count,).
+        lags_s: lags to search (L,).
+        to_lags: e^{j2πfτ}, complex64 (J, L).
+        sample_rate_hz: sample rate of the recordings.
+    """
+
+    segment: int
+    count: int
+    n_fft: int
+    bins: BandBins
+    taper: npt.NDArray[np.float32]
+    lags_s: Floats
+    to_lags: npt.NDArray[np.complex64]
+    sample_rate_hz: float
+
+    @classmethod
+    def of(cls, spec: ArrivalSpec, n_samples: int, sample_rate_hz: float, lags_s: Floats) -> "OffsetSearch":
+        """Prepare for recordings of `n_samples` and the given lags."""
+        segment = min(segment_length(sample_rate_hz, spec.max_offset_hz), n_samples)
+        n_fft = scipy.fft.next_fast_len(segment + int(np.ceil(spec.max_lag_s * sample_rate_hz)))
+        bins = BandBins.of(spec.bands, n_fft, sample_rate_hz, spec.max_lag_s)
+        to_lags = np.exp(2j * np.pi * bins.sum_frequency_hz[:, None] * lags_s).astype(np.complex64)
+        count = n_samples // segment
+        taper = np.square(arrival_window("hann", count)).astype(np.float32)
+        return cls(segment, count, n_fft, bins, taper, lags_s, to_lags, sample_rate_hz)
+
+    def _spectra(self, iq: npt.NDArray[np.complex64]) -> npt.NDArray[np.complex64]:
+        """DFT of each segment, complex64 (R, count, n_fft), of recordings (R, N)."""
+        segments = iq[:, : self.count * self.segment].reshape(len(iq), self.count, self.segment)
+        return np.asarray(scipy.fft.fft(segments, self.n_fft, axis=-1))
+
+    def __call__(self, iq: npt.NDArray[np.complex64], reference: int) -> Floats:
+        """Offset of each receiver from the reference in hertz, float64 (R,), from recordings (R, N).
+
+        The taper weights whole segments. Within a segment, it would shift the time that its phase belongs to.
+        """
+        inside = self.bins.of_spectrum(self._spectra(iq))
+        cross = self.bins.sums(inside * inside[reference].conj()) * self.taper[:, None]
+        padded = scipy.fft.next_fast_len(_PADDED * self.count)
+        turning = np.abs(scipy.fft.fft(cross @ self.to_lags, padded, axis=1))
+        peak = turning.reshape(len(iq), -1).argmax(axis=-1)
+        turns, lag = np.divmod(peak, turning.shape[-1])
+        turns = np.where(turns > padded / 2, turns - padded, turns) / padded
+        turns = turns + self._rest(cross, turns, self.lags_s[lag])
+        offset_hz: Floats = turns * self.sample_rate_hz / self.segment
+        offset_hz[reference] = 0.0
+        return offset_hz
+
+    def _rest(self, cross: npt.NDArray[Any], turns: Floats, lag_s: Floats) -> Floats:
+        """Remaining rotation per segment after the search (R,), in turns.
+
+        The lag is refined first: with a wrong lag, the phase of a segment's sum depends on where in the bands the
+        signal is.
+        """
+        number: Floats = np.arange(self.count, dtype=np.float64) - (self.count - 1) / 2
+        still = cross * phasors(turns * -number[0], -turns, self.count)[:, :, None]
+        lag_s, _ = self.bins.peak(still.sum(axis=1), lag_s, float(self.lags_s[1] - self.lags_s[0]))
+        to_lag = np.exp(2j * np.pi * self.bins.sum_frequency_hz * lag_s[:, None])
+        summed = (still @ to_lag.astype(np.complex64)[:, :, None])[:, :, 0]
+        return phase_slope(summed.astype(np.complex128), moments_of(number)) / (2 * np.pi)
+
+    def align(self, iq: npt.NDArray[np.complex64], offset_hz: Floats) -> None:
+        """Remove the offsets (R,) from recordings (R, N) in place, with zero phase in the middle."""
+        step = -offset_hz / self.sample_rate_hz
+        n_samples = iq.shape[-1]
+        iq *= phasors(step * (-(n_samples - 1) / 2), step, n_samples)
+
+
+def take_out_rest(
+    imaginary: npt.NDArray[np.float32],
+    power: npt.NDArray[np.float32],
+    moments: npt.NDArray[np.float32],
+    delay: npt.NDArray[np.float32],
+) -> None:
+    """Remove the remaining frequency offsets from aligned cross-spectra in place.
+
+    An offset rotates each frequency in proportion to its group delay. The slope of the phase over the group delay is
+    fitted together with a phase and a lag. Otherwise it would count as noise, and the lag of a strong signal would seem
+    less accurate than it is.
+
+    Args:
+        imaginary: imaginary part of the cross-spectra (R, K).
+        power: power of the reference (K,), used as weight.
+        moments: 1, g and g² of the frequencies g (K, 3).
+        delay: group delay of the reference (K,).
+    """
+    p0, p1, p2 = power @ moments
+    late = power * delay
+    q0, q1, _ = late @ moments
+    mean = p1 / max(p0, TINY)
+    slope = (q1 - mean * q0) / max(p2 - mean * p1, TINY)
+    residual = delay - q0 / max(p0, TINY) - slope * (moments[:, 1] - mean)
+    turns = imaginary @ residual / max(float(late @ residual), TINY)
+    imaginary -= turns[:, None] * late

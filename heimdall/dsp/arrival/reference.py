@@ -1,0 +1,94 @@
+"""Choose the reference receiver that the others are compared with, and separate its noise from theirs."""
+
+from dataclasses import dataclass
+from typing import Final
+
+import numpy as np
+import numpy.typing as npt
+import scipy.fft
+
+from heimdall.dsp.arrival.bins import TINY, BandBins, Floats, arrival_window
+from heimdall.dsp.arrival.spec import ArrivalSpec
+
+_MIN_SAMPLES: Final = 512
+_MIN_BANDWIDTH_TIMES: Final = 40
+_FLOOR_QUANTILE: Final = 0.15
+REFERENCES: Final = 3
+"""Maximum number of receivers to try as the reference."""
+_MIN_SHARE: Final = 0.04
+"""Least share of a difference's variance for either receiver; a thousand bins do not resolve less."""
+
+
+@dataclass(frozen=True, eq=False, slots=True)
+class SignalToNoise:
+    """Estimates the signal-to-noise ratio of each receiver from a short part of its recording.
+
+    Attributes:
+        part: the samples used, around the middle.
+        window: Hann, float32. Without it, a strong signal would leak into the estimate of its noise floor.
+        bins: bins of the part's DFT within the bands.
+    """
+
+    part: slice
+    window: npt.NDArray[np.float32]
+    bins: BandBins
+
+    @classmethod
+    def of(cls, spec: ArrivalSpec, n_samples: int, sample_rate_hz: float) -> "SignalToNoise":
+        """Prepare for recordings of `n_samples`."""
+        resolving = int(np.ceil(_MIN_BANDWIDTH_TIMES * sample_rate_hz / spec.bandwidth_hz))
+        size = min(scipy.fft.next_fast_len(max(_MIN_SAMPLES, resolving)), n_samples)
+        first = (n_samples - size) // 2
+        bins = BandBins.of(spec.bands, size, sample_rate_hz, spec.max_lag_s)
+        return cls(slice(first, first + size), arrival_window("hann", size).astype(np.float32), bins)
+
+    def clearest(self, iq: npt.NDArray[np.complex64]) -> list[int]:
+        """Receivers to try as the reference, the clearest first; of equal ones, the first.
+
+        A receiver whose filter empties the bins of its noise floor seems clear even if it hears nothing.
+        """
+        order: list[int] = np.argsort(-self(iq), kind="stable")[:REFERENCES].tolist()
+        return order
+
+    def __call__(self, iq: npt.NDArray[np.complex64]) -> Floats:
+        """Power within the bands relative to the noise floor, up to a common factor, (R,).
+
+        The noise floor is the 15th percentile of the power of all bins.
+        """
+        spectra = scipy.fft.fft(iq[:, self.part] * self.window, axis=-1, overwrite_x=True)
+        power = np.square(np.abs(spectra))
+        rank = int(_FLOOR_QUANTILE * power.shape[-1])
+        floor = np.partition(power, rank, axis=-1)[:, rank].astype(np.float64)
+        inside = self.bins.of_spectrum(power).mean(axis=-1, dtype=np.float64)
+        return np.asarray(inside / np.maximum(floor, TINY))
+
+
+def own_sigma(covariance_s2: Floats, heard: npt.NDArray[np.bool_], reference: int, unknown_s: float) -> Floats:
+    """Each receiver's own sigma (R,), from the covariance of the lags relative to the reference.
+
+    The reference's noise is in all lags, and the others' noise only in their own. So the variance of the reference is
+    the covariance of two lags, and what remains of a lag's variance is its receiver's.
+
+    Args:
+        covariance_s2: covariance of the lags relative to the reference (R, R).
+        heard: which receivers hear the transmission (R,); the sigmas of the others mean nothing.
+        reference: index of the reference.
+        unknown_s: the reference's sigma if no other receiver hears the transmission, and the greatest of all.
+    """
+    pair_variance_s2 = np.diagonal(covariance_s2)
+    weight = heard / np.maximum(pair_variance_s2, TINY)
+    weight[reference] = 0.0
+    if not weight.any():
+        return np.full(heard.size, unknown_s)
+    shared = max(_shared(covariance_s2, weight), _MIN_SHARE / weight.max())
+    variance = np.maximum(pair_variance_s2 - shared, _MIN_SHARE * pair_variance_s2)
+    variance[reference] = shared
+    return np.asarray(np.minimum(np.sqrt(variance), unknown_s))
+
+
+def _shared(covariance: Floats, weight: Floats) -> float:
+    """Mean covariance of two different lags, weighted by both; of a single lag, half its variance."""
+    weights = np.outer(weight, weight)
+    np.fill_diagonal(weights, 0.0)
+    total = float(weights.sum())
+    return float((weights * covariance).sum()) / total if total > 0 else 0.5 / float(weight.max())

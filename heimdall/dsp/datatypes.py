@@ -1,0 +1,154 @@
+"""Decode SigMF datasets: interleaved bytes to complex64, one row per channel.
+
+A dataset of C channels and N samples is laid out sample by sample (SigMF specification, "Dataset Format"):
+
+    ch0 I, ch0 Q, ch1 I, ch1 Q, …, ch(C-1) Q,  ch0 I, …
+
+| datatype      | component             | value                             |
+|---------------|-----------------------|-----------------------------------|
+| cf32, cf64    | IEEE 754              | unchanged, rounded to float32     |
+| ci8/16/32     | two's complement      | code / 2^(bits-1): [-1, 1)        |
+| cu8/16/32     | offset binary         | (code - c) / c, c = (2^bits-1)/2  |
+"""
+
+from functools import cache, lru_cache
+from typing import Any, Final, cast
+
+import numpy as np
+import numpy.typing as npt
+
+from heimdall.job_errors import MalformedIq, NonFiniteIq
+from heimdall.wire.sigmf import Datatype
+
+# One complex sample of one channel as a single word, so that de-interleaving moves words instead of components.
+# The 16-byte word is a complex128, because numpy has no wider integer. It is only copied, never used in arithmetic.
+_WORD: Final[dict[int, np.dtype[Any]]] = {
+    2: np.dtype(np.uint16),
+    4: np.dtype(np.uint32),
+    8: np.dtype(np.uint64),
+    16: np.dtype(np.complex128),
+}
+
+
+def decode(
+    body: bytes | memoryview, datatype: Datatype, channels: int, full_scales_dbm: tuple[float, ...] = ()
+) -> tuple[npt.NDArray[np.complex64], float]:
+    """Decode an interleaved dataset, and measure its clipping.
+
+    Integers are scaled to ±1 as in the table of this module; floating-point values are unchanged. An empty body is
+    valid and has no samples.
+
+    Args:
+        body: the dataset alone.
+        datatype: datatype of all channels.
+        channels: number of channels, 1 or more.
+        full_scales_dbm: power of a full-scale tone in each channel. If given, |x|² of the result is in milliwatts.
+
+    Returns:
+        complex64 (channels, samples), C-contiguous, writable, not sharing memory with `body`; and the
+        `full_scale_fraction` of the dataset.
+
+    Raises:
+        MalformedIq: the length is not a multiple of one sample of all channels.
+        NonFiniteIq: a component is NaN, infinite, or (cf64) outside the range of float32.
+        ValueError: fewer than one channel.
+    """
+    if channels < 1:
+        raise ValueError(f"channels must be 1 or more, not {channels}")
+    components = _to_float32(_deinterleave(body, datatype, channels).view(datatype.numpy_name), datatype)
+    iq: npt.NDArray[np.complex64] = components.view(np.complex64)
+    clipped = 0.0
+    if not _below_full_scale(components, datatype):
+        _require_finite(iq)
+        clipped = full_scale_fraction(iq, datatype)
+    if full_scales_dbm:
+        components *= _gains(full_scales_dbm)
+    return iq, clipped
+
+
+def full_scale_fraction(iq: npt.NDArray[np.complex64], datatype: Datatype) -> float:
+    """Fraction of samples with I or Q at full scale, which indicates a clipped recording.
+
+    Full scale is the greatest code of either sign (ci16: |code| ≥ 32767; cu8: 0 and 255), and 1.0 for floating point.
+    float32 cannot distinguish the upper 64 codes of ci32, or the outer codes of cu32, from the greatest one.
+
+    Args:
+        iq: complex64 (channels, samples), C-contiguous, as returned by `decode`.
+        datatype: datatype it was decoded from.
+
+    Returns:
+        0.0 to 1.0 over the samples of all channels; 0.0 if there are none.
+    """
+    if iq.size == 0:
+        return 0.0
+    at_limit = np.abs(iq.view(np.float32)) >= _full_scale(datatype.kind, datatype.component_bytes)
+    return float(np.mean(at_limit[..., 0::2] | at_limit[..., 1::2]))
+
+
+@lru_cache(maxsize=256)
+def _gains(full_scales_dbm: tuple[float, ...]) -> npt.NDArray[np.float32]:
+    """Factor of each channel, (channels, 1)."""
+    return np.array([[10 ** (dbm / 20)] for dbm in full_scales_dbm], np.float32)
+
+
+def _below_full_scale(components: npt.NDArray[np.float32], datatype: Datatype) -> bool:
+    """Whether all components are finite and none is clipped, as in most recordings. NaN fails both comparisons."""
+    limit = _full_scale(datatype.kind, datatype.component_bytes)
+    # For short recordings, `argmax` takes a fraction of the time of `max`.
+    return (
+        not components.size
+        or -limit < components.item(components.argmin()) <= components.item(components.argmax()) < limit
+    )
+
+
+def _deinterleave(body: bytes | memoryview, datatype: Datatype, channels: int) -> npt.NDArray[np.generic]:
+    """De-interleave into a new C-contiguous array (channels, samples) with one word per complex sample."""
+    octets = memoryview(body).nbytes
+    sample_bytes = datatype.sample_bytes * channels
+    if octets % sample_bytes:
+        raise MalformedIq(
+            f"the dataset has {octets} bytes; {channels} channel(s) of {datatype.name} need a multiple of "
+            f"{sample_bytes} ({octets % sample_bytes} left over)"
+        )
+    words = np.frombuffer(body, _WORD[datatype.sample_bytes]).reshape(-1, channels)
+    return words.T.copy()
+
+
+def _to_float32(components: npt.NDArray[np.generic], datatype: Datatype) -> npt.NDArray[np.float32]:
+    """Scale components (channels, 2·samples) to C-contiguous float32 of the same shape."""
+    bits = 8 * datatype.component_bytes
+    if datatype.kind == "i":
+        signed = components.astype(np.float32)
+        signed *= np.float32(2.0 ** (1 - bits))
+        return signed
+    if datatype.kind == "u":
+        centre = (2**bits - 1) / 2
+        # Subtract before rounding to float32, because 32-bit codes near the centre are weak signals that it would round
+        # away.
+        wide = np.float64 if bits > 16 else np.float32  # noqa: PLR2004 -- a float32 holds 24 bits
+        unsigned: npt.NDArray[np.floating[Any]] = components.astype(wide)
+        unsigned -= centre
+        unsigned /= centre
+        return unsigned.astype(np.float32, copy=False)
+    if components.dtype == np.float32:
+        return cast("npt.NDArray[np.float32]", components)
+    with np.errstate(over="ignore", invalid="ignore"):  # Overflow becomes infinite and is refused later.
+        return components.astype(np.float32)
+
+
+def _require_finite(iq: npt.NDArray[np.complex64]) -> None:
+    """Raise NonFiniteIq with the first invalid sample of the first invalid channel."""
+    finite = np.isfinite(iq.view(np.float32))
+    if not finite.all():
+        channel, component = np.unravel_index(int(np.argmin(finite)), finite.shape)
+        sample = int(component) // 2
+        raise NonFiniteIq(
+            f"channel {channel}, sample {sample} is {iq[channel, sample]!s}; every I and Q must be a finite float32"
+        )
+
+
+@cache
+def _full_scale(kind: str, component_bytes: int) -> float:
+    """Decoded magnitude of the greatest code."""
+    steps = 2 ** (8 * component_bytes - 1)
+    return float(np.float32((steps - 1) / steps)) if kind == "i" else 1.0

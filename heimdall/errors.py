@@ -1,0 +1,107 @@
+"""The library's exceptions, all derived from `HeimdallError`."""
+
+from heimdall.wire.problems import ERROR_TABLE, ErrorCode, Problem
+
+
+def reason_of(error: BaseException) -> str:
+    """An exception's message, or its type if it has none, as most timeouts do."""
+    return str(error) or type(error).__name__
+
+
+class HeimdallError(Exception):
+    """Base class of the errors that Heimdall raises on purpose."""
+
+
+class CaptureError(HeimdallError, ValueError):
+    """A file, a sample array or an option is not valid. Nothing was published."""
+
+
+class InvalidUrl(CaptureError):
+    """The URL of a server is not valid. The message contains no part of it, because it may hold a password."""
+
+
+class PortUnavailable(CaptureError):
+    """A server cannot listen on the address that it was given."""
+
+
+class BrokerUnreachable(HeimdallError, ConnectionError):
+    """No connection to RabbitMQ in time, or the broker refused the login.
+
+    Attributes:
+        final: whether retrying is pointless, because the login was refused.
+    """
+
+    def __init__(self, reason: str, *, final: bool = False) -> None:
+        super().__init__(reason)
+        self.final = final
+
+
+class PublishRefused(HeimdallError):
+    """The broker refused the job, so no worker has it. Publishing it again is safe.
+
+    Attributes:
+        job_id: of the refused job.
+        retriable: whether it may succeed later by itself, as with a full queue.
+    """
+
+    def __init__(self, job_id: str, reason: str, *, retriable: bool = False) -> None:
+        super().__init__(f"the broker did not accept job {job_id}: {reason}")
+        self.job_id = job_id
+        self.retriable = retriable
+
+
+class LocalizationTimeout(HeimdallError, TimeoutError):
+    """No answer within the timeout.
+
+    The job may still be computed. To get its stored outcome, send the same capture with the same `job_id` again.
+
+    Attributes:
+        job_id: of the unanswered job.
+        published: whether the broker may have the job.
+        confirmed: whether the broker has confirmed that it has the job.
+    """
+
+    def __init__(self, job_id: str, detail: str, *, published: bool = True, confirmed: bool = True) -> None:
+        super().__init__(f"no answer to job {job_id}: {detail}")
+        self.job_id = job_id
+        self.published = published
+        self.confirmed = confirmed
+
+
+class LocalizationError(HeimdallError):
+    """The worker could not locate the job.
+
+    Attributes:
+        problem: the worker's reply.
+    """
+
+    def __init__(self, problem: Problem) -> None:
+        super().__init__(f"{problem.title}: {problem.detail}")
+        self.problem = problem
+
+    @property
+    def code(self) -> ErrorCode:
+        """The stable error code; use it in programs instead of the text."""
+        return self.problem.code
+
+    @property
+    def retriable(self) -> bool:
+        """Whether the same input may succeed later."""
+        return self.problem.retriable
+
+    @property
+    def remedy(self) -> str:
+        """What to do about it."""
+        return ERROR_TABLE[self.problem.code].remedy
+
+
+class BadReply(HeimdallError):
+    """The reply is neither a valid result nor a problem. Client and worker may be incompatible."""
+
+
+class ModelRejected(HeimdallError):
+    """A model version that must not serve; `reason` is shown to the operator."""
+
+    def __init__(self, reason: str) -> None:
+        super().__init__(reason)
+        self.reason = reason

@@ -1,0 +1,67 @@
+"""Locate labelled recordings through the queue."""
+
+import asyncio
+from collections.abc import Callable, Sequence
+from itertools import chain
+
+from heimdall.amqp.replies import JobResult
+from heimdall.client import HeimdallClient
+from heimdall.errors import HeimdallError
+from heimdall.evaluation.labels import Labelled
+from heimdall.evaluation.scenes import Scene, failed, located
+from heimdall.files.load import load
+from heimdall.options import JobOptions
+from heimdall.wire.problems import Problem
+from heimdall.wire.result import BatchResult
+
+
+async def ask_all(
+    client: HeimdallClient,
+    labelled: Sequence[Labelled],
+    options: JobOptions,
+    *,
+    concurrency: int,
+    done: Callable[[Sequence[str]], None],
+) -> list[Scene]:
+    """Locate every recording; a recording is in memory only while its job is in progress.
+
+    Args:
+        client: a connected client.
+        labelled: the recordings.
+        options: options of each job.
+        concurrency: number of concurrent jobs.
+        done: called after each recording with the notes of `load`.
+
+    Returns:
+        The scenes, in the order of the recordings and of their samples.
+    """
+    places = asyncio.Semaphore(concurrency)
+
+    async def one(recording: Labelled) -> list[Scene]:
+        async with places:
+            scenes, notes = await _ask(client, recording, options)
+            done(notes)
+            return scenes
+
+    return list(chain.from_iterable(await asyncio.gather(*map(one, labelled))))
+
+
+async def _ask(client: HeimdallClient, recording: Labelled, options: JobOptions) -> tuple[list[Scene], Sequence[str]]:
+    notes: Sequence[str] = ()
+    try:
+        loaded = await asyncio.to_thread(load, recording.path, recording.options)
+        notes = loaded.notes
+        answer = await client.request(loaded.capture, **options)
+    except HeimdallError as error:
+        return [failed(recording.name, sample, error) for sample in range(len(recording.labels))], notes
+    return _scenes(recording, answer), notes
+
+
+def _scenes(recording: Labelled, answer: JobResult) -> list[Scene]:
+    outcomes = answer.predictions if isinstance(answer, BatchResult) else [answer]
+    return [
+        failed(recording.name, sample, outcome)
+        if isinstance(outcome, Problem)
+        else located(recording.name, sample, label, outcome, answer.model)
+        for sample, (label, outcome) in enumerate(zip(recording.labels, outcomes, strict=True))
+    ]

@@ -1,0 +1,177 @@
+"""The report: metrics with intervals, and all scenes, so that they can be scored again."""
+
+import math
+from collections import Counter
+from collections.abc import Sequence
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any, Final
+
+import numpy as np
+import orjson
+from numpy.typing import NDArray
+from pydantic import BaseModel, ConfigDict, ValidationError
+
+from heimdall.errors import CaptureError
+from heimdall.evaluation.intervals import Estimate, Rows, bootstrap, resampled_blocks, wilson
+from heimdall.evaluation.scenes import FailedScene, LocatedScene, Scene, blocks_of, scores_of
+from heimdall.evaluation.scoring import CONFIDENCES, Scores, pit_distance
+from heimdall.wire.text import printable
+from heimdall.wire.validation import explain
+
+COVERAGES: Final = {f"coverage{round(100 * level)}": level for level in CONFIDENCES}
+METRICS: Final = ("n", "failed", "median_m", "mean_m", "p90_m", *COVERAGES, "nll", "pit_ks")
+"""Names of the metrics in the report, in the last line and for `--fail-if`."""
+
+
+@dataclass(frozen=True)
+class Evaluation:
+    """The scored scenes of an evaluation.
+
+    Attributes:
+        located: scenes with a fix.
+        failed: scenes without a fix.
+        scores: scores of `located`, in order.
+        estimates: metrics with intervals, by the names in `METRICS`; NaN if nothing was located.
+        intervals: description of the method for the intervals.
+    """
+
+    located: list[LocatedScene]
+    failed: list[FailedScene]
+    scores: Scores
+    estimates: dict[str, Estimate]
+    intervals: str
+
+    @property
+    def figures(self) -> dict[str, float]:
+        """All metrics by name."""
+        values = {name: estimate.value for name, estimate in self.estimates.items()}
+        return {"n": float(len(self.located)), "failed": float(len(self.failed)), **values}
+
+    @property
+    def line(self) -> str:
+        """The last line of `heimdall evaluate`."""
+        figures = self.figures
+        return (
+            f"evaluate: n={len(self.located)} median_m={figures['median_m']:.1f} p90_m={figures['p90_m']:.1f} "
+            f"coverage50={figures['coverage50']:.3f} coverage90={figures['coverage90']:.3f} nll={figures['nll']:.3f}"
+        )
+
+
+def evaluate(scenes: Sequence[Scene]) -> Evaluation:
+    """Score scenes."""
+    fixes = [scene for scene in scenes if isinstance(scene, LocatedScene)]
+    missing = [scene for scene in scenes if isinstance(scene, FailedScene)]
+    scores = scores_of(fixes)
+    estimates, intervals = _estimates(scores, fixes)
+    return Evaluation(fixes, missing, scores, estimates, intervals)
+
+
+def _estimates(scores: Scores, fixes: Sequence[LocatedScene]) -> tuple[dict[str, Estimate], str]:
+    if not fixes:
+        return dict.fromkeys(METRICS[2:], Estimate(math.nan)), "nothing was located"
+    blocks, named = blocks_of(fixes), any(scene.block is not None for scene in fixes)
+    count = len(set(blocks))
+    samples = resampled_blocks(blocks) if count > 1 else []
+    estimates = {
+        name: _bootstrapped(values, samples, quantile)
+        for name, values, quantile in (
+            ("median_m", scores.error_m, 0.5),
+            ("mean_m", scores.error_m, None),
+            ("p90_m", scores.error_m, 0.9),
+            ("nll", scores.nll, None),
+        )
+    }
+    estimates |= {name: _coverage(scores.covered(level), samples, count) for name, level in COVERAGES.items()}
+    estimates["pit_ks"] = Estimate(pit_distance(scores.pit))  # A bootstrap sample is always farther from uniform.
+    return {name: estimates[name] for name in METRICS[2:]}, _method(count, named=named)
+
+
+def _method(blocks: int, *, named: bool) -> str:
+    if blocks == 1:
+        return f"none: they need two {'blocks' if named else 'scenes'} or more"
+    return f"95 %, {f'bootstrap over {blocks} blocks' if named else 'coverage by Wilson, others by bootstrap'}"
+
+
+def _bootstrapped(values: np.ndarray[Any, Any], samples: Sequence[Rows], quantile: float | None) -> Estimate:
+    def figure(rows: Rows | slice) -> float:
+        chosen = values[rows]
+        return float(np.mean(chosen) if quantile is None else np.quantile(chosen, quantile))
+
+    return Estimate(figure(slice(None)), *(bootstrap(figure, samples) if samples else ()))
+
+
+def _coverage(inside: NDArray[np.bool_], samples: Sequence[Rows], blocks: int) -> Estimate:
+    """Share of true positions inside an ellipse.
+
+    Its interval is that of as many independent scenes as there are blocks, or wider: a bootstrap over a few blocks that
+    are all covered would have no width.
+    """
+    if not samples:
+        return Estimate(float(inside.mean()))
+    covered = int(inside.sum()) * blocks
+    low, high = wilson(covered // inside.size, blocks)[0], wilson(-(-covered // inside.size), blocks)[1]
+    if blocks < inside.size:
+        resampled = bootstrap(lambda rows: float(inside[rows].mean()), samples)
+        low, high = min(low, resampled[0]), max(high, resampled[1])
+    return Estimate(float(inside.mean()), low, high)
+
+
+def as_document(evaluation: Evaluation, datasets: Sequence[str]) -> dict[str, Any]:
+    """The report as JSON."""
+    models = Counter(scene.model.model_dump_json() for scene in evaluation.located)
+    scores = evaluation.scores
+    rows = zip(evaluation.located, scores.error_m, scores.squared, scores.nll, scores.pit, strict=True)
+    return {
+        "datasets": list(map(printable, datasets)),
+        "n": len(evaluation.located),
+        "failed": len(evaluation.failed),
+        "intervals": evaluation.intervals,
+        "figures": {name: _finite(estimate) for name, estimate in evaluation.estimates.items()},
+        "models": [orjson.loads(model) | {"scenes": count} for model, count in models.items()],
+        "scenes": [
+            scene.model_dump() | {"error_m": error_m, "d2": squared, "nll": nll, "pit": pit}
+            for scene, error_m, squared, nll, pit in rows
+        ],
+        "failures": [scene.model_dump() for scene in evaluation.failed],
+    }
+
+
+def write_report(evaluation: Evaluation, datasets: Sequence[str], path: Path) -> None:
+    """Write the report.
+
+    Raises:
+        CaptureError: the file cannot be written.
+    """
+    try:
+        path.parent.mkdir(parents=True, exist_ok=True)
+        path.write_bytes(orjson.dumps(as_document(evaluation, datasets), option=orjson.OPT_SERIALIZE_NUMPY))
+    except OSError as error:
+        raise CaptureError(f"--out {path.parent}: {error.strerror}") from None
+
+
+class _Report(BaseModel):
+    model_config = ConfigDict(extra="ignore", frozen=True)
+
+    scenes: list[LocatedScene]
+    failures: list[FailedScene]
+
+
+def read_report(path: Path) -> list[Scene]:
+    """Read the scenes of a report.
+
+    Raises:
+        CaptureError: the file cannot be read, or is not a report.
+    """
+    try:
+        report = _Report.model_validate_json(path.read_bytes())
+    except OSError as error:
+        raise CaptureError(f"{path}: {error.strerror}") from None
+    except ValidationError as error:
+        raise CaptureError(f"{path}: not a report of heimdall evaluate: {explain(error)}") from None
+    return [*report.scenes, *report.failures]
+
+
+def _finite(estimate: Estimate) -> dict[str, float | None]:
+    values = {"value": estimate.value, "low": estimate.low, "high": estimate.high}
+    return {name: None if np.isnan(value) else value for name, value in values.items()}

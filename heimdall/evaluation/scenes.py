@@ -1,0 +1,90 @@
+"""Labelled scenes with their fix or error."""
+
+from collections.abc import Sequence
+
+import numpy as np
+from pydantic import BaseModel, ConfigDict
+
+from heimdall.errors import HeimdallError, LocalizationError
+from heimdall.evaluation.geodesic import offset_m
+from heimdall.evaluation.labels import Label
+from heimdall.evaluation.scoring import Scores
+from heimdall.wire.geo import Point
+from heimdall.wire.problems import Problem
+from heimdall.wire.result import Coordinates, Fix, ModelReference
+from heimdall.wire.text import printable
+
+
+class _Kept(BaseModel):
+    # Later versions must be able to read a report.
+    model_config = ConfigDict(extra="ignore", frozen=True)
+
+
+class LocatedScene(_Kept):
+    """A scene with its fix, as stored in a report for later scoring.
+
+    Attributes:
+        name: name of the recording.
+        sample: index in a batch recording; 0 otherwise.
+        block: see `Label`.
+        truth: true position of the transmitter.
+        position: position of the fix.
+        covariance_m2: covariance of the fix, [[ee, en], [en, nn]].
+        model: the model that computed the fix.
+    """
+
+    name: str
+    sample: int
+    block: str | None
+    truth: Point
+    position: Coordinates
+    covariance_m2: tuple[tuple[float, float], tuple[float, float]]
+    model: ModelReference
+
+
+class FailedScene(_Kept):
+    """A scene without a fix, with the reason."""
+
+    name: str
+    sample: int
+    code: str
+    detail: str
+
+
+Scene = LocatedScene | FailedScene
+
+
+def located(name: str, sample: int, label: Label, fix: Fix, model: ModelReference) -> LocatedScene:
+    """Build a located scene from a fix."""
+    return LocatedScene(
+        name=name,
+        sample=sample,
+        block=label.block,
+        truth=label.truth,
+        position=fix.position,
+        covariance_m2=fix.covariance_m2,
+        model=model,
+    )
+
+
+def failed(name: str, sample: int, why: HeimdallError | Problem) -> FailedScene:
+    """Build a failed scene from an error."""
+    if isinstance(why, LocalizationError):
+        why = why.problem
+    if isinstance(why, Problem):
+        return FailedScene(name=name, sample=sample, code=str(why.code), detail=why.detail)
+    return FailedScene(name=name, sample=sample, code=type(why).__name__, detail=printable(str(why)))
+
+
+def scores_of(scenes: Sequence[LocatedScene]) -> Scores:
+    """Score located scenes, in order."""
+    fixes = np.array([(scene.position.latitude, scene.position.longitude) for scene in scenes]).reshape(-1, 2)
+    truths = np.array([(scene.truth.latitude, scene.truth.longitude) for scene in scenes]).reshape(-1, 2)
+    east_m, north_m = offset_m(fixes[:, 0], fixes[:, 1], truths[:, 0], truths[:, 1])
+    covariances = np.array([scene.covariance_m2 for scene in scenes], np.float64).reshape(-1, 2, 2)
+    return Scores(np.column_stack([east_m, north_m]), covariances)
+
+
+def blocks_of(scenes: Sequence[LocatedScene]) -> list[str]:
+    """The block of each scene; a scene without a block is its own block."""
+    return [f"scene {index}" if scene.block is None else f"block {scene.block}" for index, scene in enumerate(scenes)]

@@ -1,0 +1,109 @@
+"""Read JSON as real programs write it: with a byte order mark, NaN, deep nesting or huge numbers."""
+
+import json
+import math
+from pathlib import Path
+from typing import Any, Final, TypeVar
+
+import orjson
+from pydantic import BaseModel, ValidationError
+
+from heimdall.errors import CaptureError
+from heimdall.wire.validation import explain
+
+Model = TypeVar("Model", bound=BaseModel)
+
+_BOM: Final = b"\xef\xbb\xbf"
+_BOMS: Final = ((_BOM, "utf-8-sig"), (b"\xff\xfe", "utf-16"), (b"\xfe\xff", "utf-16"))
+_DIGITS: Final = 18
+"""Every integer with so many digits fits 64 bits."""
+
+
+def read_bytes(path: Path, where: str) -> bytes:
+    """Read a file.
+
+    Args:
+        path: the file.
+        where: for the message.
+
+    Raises:
+        CaptureError: the file is unreadable.
+    """
+    try:
+        return path.read_bytes()
+    except OSError as error:
+        raise CaptureError(f"{where}: {error.strerror}") from None
+    except ValueError as error:  # The file system does not allow the name.
+        raise CaptureError(f"{where}: {error}") from None
+
+
+def decode_text(data: bytes, where: str) -> str:
+    """Decode a text file: UTF-8, unless its byte order mark says otherwise.
+
+    Args:
+        data: the file's content.
+        where: for the message.
+
+    Raises:
+        CaptureError: the file has another encoding.
+    """
+    encoding = next((name for mark, name in _BOMS if data.startswith(mark)), "utf-8")
+    try:
+        return data.decode(encoding)
+    except UnicodeDecodeError as error:
+        line = data.count(b"\n", 0, error.start) + 1
+        raise CaptureError(f"{where}: line {line} is not in UTF-8: save the file as UTF-8") from None
+
+
+def parse_json(text: bytes, where: str) -> Any:
+    """Parse JSON; NaN, infinity and numbers out of range become null.
+
+    Args:
+        text: UTF-8, with or without a byte order mark.
+        where: for the message.
+
+    Raises:
+        CaptureError: it is not JSON.
+    """
+    text = text.removeprefix(_BOM)
+    try:
+        return orjson.loads(text)
+    except orjson.JSONDecodeError as error:
+        strict = str(error)
+    try:
+        document = json.loads(text, parse_constant=lambda _: None, parse_float=_finite, parse_int=_integer)
+        # orjson refuses lone surrogates, which could not be sent.
+        orjson.dumps(document)
+    except (ValueError, TypeError, RecursionError):
+        raise CaptureError(f"{where}: not valid JSON: {strict}") from None
+    return document
+
+
+def read_as(model: type[Model], path: Path) -> Model:
+    """Read a JSON file and validate it.
+
+    Raises:
+        CaptureError: the file is unreadable or not valid; the message names the file and the field.
+    """
+    return parse_as(model, read_bytes(path, str(path)), str(path))
+
+
+def parse_as(model: type[Model], text: bytes, where: str) -> Model:
+    """Parse and validate JSON.
+
+    Raises:
+        CaptureError: it is not valid; the message names `where` and the field.
+    """
+    try:
+        return model.model_validate(parse_json(text, where))
+    except ValidationError as error:
+        raise CaptureError(f"{where}: {explain(error)}") from None
+
+
+def _finite(text: str) -> float | None:
+    number = float(text)
+    return number if math.isfinite(number) else None
+
+
+def _integer(text: str) -> int | float | None:
+    return int(text) if len(text) <= _DIGITS else _finite(text)

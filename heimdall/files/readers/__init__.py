@@ -1,0 +1,1 @@
+"""One reader for each format of recordings, and what they share."""

@@ -1,0 +1,109 @@
+"""Complex arrays in numpy, MATLAB and HDF5 files.
+
+A file with several variables must contain exactly one complex array. Scalars with common names, such as `fs` or `fc`,
+give its sample rate and centre frequency. HDF5 files, and MATLAB files since version 7.3, need the extra `hdf5`.
+"""
+
+import warnings
+import zipfile
+from collections.abc import Iterable, Mapping
+from dataclasses import replace
+from pathlib import Path
+from typing import Any, Final
+
+import numpy as np
+from numpy.typing import NDArray
+
+from heimdall.errors import CaptureError, reason_of
+from heimdall.files.instants import read_instant
+from heimdall.files.readers.isolated_reader import Contents, one_array, read_in_child
+from heimdall.files.readers.magic import HDF5, head
+from heimdall.files.reading import ReadOptions, file_or_option
+from heimdall.files.recording import Recording
+from heimdall.files.samples import ArraySamples
+
+_RATES: Final = ("sample_rate", "samp_rate", "sampling_rate", "samplerate", "fs", "rate")
+_FREQUENCIES: Final = ("center_frequency", "centre_frequency", "center_freq", "centerfrequency", "fc", "freq")
+_MAX_DIMENSIONS: Final = 2
+_USER_BLOCK_BYTES: Final = 512
+"""Size of the text header that MATLAB 7.3 puts before the HDF5 data."""
+
+
+def open_npy(path: Path, options: ReadOptions) -> list[Recording]:
+    """Open a `.npy` file as a memory map.
+
+    Raises:
+        CaptureError: the file is unreadable, its array is not complex or has the wrong shape, or the rate is unknown.
+    """
+    try:
+        with warnings.catch_warnings(action="ignore"):  # Such as the warning that Python 2 wrote the file.
+            array = np.load(path, mmap_mode="r", allow_pickle=False)
+    except Exception as error:  # numpy evaluates the header and does not document what that can raise.
+        raise _no(path, "numpy array", error) from None
+    return [_recording(path, array, {}, options)]
+
+
+def open_npz(path: Path, options: ReadOptions) -> list[Recording]:
+    """Open a `.npz` file with one complex array; raises what `open_npy` raises."""
+    try:
+        with zipfile.ZipFile(path) as archive:
+            size = sum(one.file_size for one in archive.infolist())
+        named = _load_npz(path) if size <= options.unpacked_bytes else {}
+    except Exception as error:  # See `open_npy`.
+        raise _no(path, "archive of numpy arrays", error) from None
+    if size > options.unpacked_bytes:
+        raise CaptureError(f"{path}: {size} bytes when unpacked; the limit is {options.unpacked_bytes}")
+    return [_of(path, one_array(path, named), options)]
+
+
+def open_mat(path: Path, options: ReadOptions) -> list[Recording]:
+    """Open a `.mat` file with one complex array; raises what `open_npy` raises."""
+    if head(path).startswith(HDF5) or head(path, _USER_BLOCK_BYTES).startswith(HDF5):
+        return open_hdf5(path, options)
+    return [_of(path, read_in_child(path, "mat", "MATLAB file", options.unpacked_bytes), options)]
+
+
+def open_hdf5(path: Path, options: ReadOptions) -> list[Recording]:
+    """Open an HDF5 file with one complex dataset; raises what `open_npy` raises."""
+    return [_of(path, read_in_child(path, "hdf5", "HDF5 file", options.unpacked_bytes), options)]
+
+
+def _load_npz(path: Path) -> dict[str, Any]:
+    with np.load(path, allow_pickle=False) as file:
+        return {name: file[name] for name in file.files}
+
+
+def _of(path: Path, contents: Contents, options: ReadOptions) -> Recording:
+    recording = _recording(path, contents.array, contents.numbers, options)
+    return replace(recording, notes=(f"{path.name}: the array {contents.name}",))
+
+
+def _recording(path: Path, array: NDArray[Any], numbers: Mapping[str, float], options: ReadOptions) -> Recording:
+    if not np.iscomplexobj(array) or array.ndim not in (1, _MAX_DIMENSIONS):
+        raise CaptureError(f"{path}: {array.dtype} {array.shape}; it must be complex, (N,) or (receivers, N)")
+    samples = ArraySamples(np.atleast_2d(array))
+    if not samples.array.size:
+        raise CaptureError(f"{path}: it contains no samples")
+    where, positive = str(path), {name.lower(): number for name, number in numbers.items() if number > 0}
+    rate = file_or_option(where, "its sample rate", _first(positive, _RATES), "--rate", options.sample_rate)
+    if rate is None:
+        raise CaptureError(f"{path.name}: its sample rate is unknown: give --rate, such as 2.4M")
+    own = _first(positive, _FREQUENCIES)
+    return Recording(
+        name=path.stem,
+        title=path.name,
+        files=(path,),
+        samples=samples,
+        sample_rate=rate,
+        center_frequency=file_or_option(where, "its centre frequency", own, "--freq", options.center_frequency),
+        start_ns=None if options.capture_time is None else read_instant(options.capture_time, "--time"),
+        receivers=options.receivers,
+    )
+
+
+def _first(numbers: Mapping[str, float], names: Iterable[str]) -> float | None:
+    return next((numbers[name] for name in names if name in numbers), None)
+
+
+def _no(path: Path, what: str, error: Exception) -> CaptureError:
+    return CaptureError(f"{path}: not a readable {what}: {reason_of(error)[:200]}")

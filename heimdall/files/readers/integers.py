@@ -1,0 +1,54 @@
+"""Scale integer samples that do not use all their bits, such as 12-bit samples in 16 bits, which read 24 dB too low."""
+
+from dataclasses import replace
+from functools import lru_cache
+from typing import Final
+
+import numpy as np
+
+from heimdall.errors import CaptureError
+from heimdall.files.reading import ReadOptions
+from heimdall.files.samples import FileBytes, Interleaved
+from heimdall.iq import sample_bytes
+
+_LOOKED_AT_BYTES: Final = 16 * 1024 * 1024
+_CHUNK: Final = 1024 * 1024
+_LARGEST_OF_12_BITS: Final = 2047
+
+
+def raised(samples: Interleaved, options: ReadOptions, where: str) -> Interleaved:
+    """Scale samples to full scale if `options.bits` says that they use only some of their bits.
+
+    Raises:
+        CaptureError: `options.bits` does not fit the datatype.
+    """
+    if options.bits is None:
+        return samples
+    width = 8 * sample_bytes(samples.datatype) // 2
+    if not samples.datatype.startswith("ci") or not 1 < options.bits <= width:
+        raise CaptureError(f"{where}: --bits {options.bits} applies to ci16 and ci32, not to {samples.datatype}")
+    return replace(samples, shift_bits=width - options.bits)
+
+
+def unused_bits(samples: Interleaved, name: str, options: ReadOptions) -> str | None:
+    """A note if 16-bit samples never exceed the range of 12 bits."""
+    data = samples.data
+    if options.bits is not None or not samples.datatype.startswith("ci16") or not isinstance(data, FileBytes):
+        return None
+    largest = _largest(data, samples.datatype, data.changed_ns())
+    if not 0 < largest <= _LARGEST_OF_12_BITS:
+        return None
+    return f"{name}: no value exceeds {largest} of 32,767; if these are samples of 12 bits (sc16_q11), give --bits 12"
+
+
+@lru_cache(maxsize=4096)  # Watched folders are checked twice a second.
+def _largest(data: FileBytes, datatype: str, changed_ns: int) -> int:  # noqa: ARG001 - part of the key
+    """The largest magnitude in the first 16 MiB. Stops at the first block that exceeds 12 bits."""
+    order, largest = ">" if datatype.endswith("_be") else "<", 0
+    end = min(data.size, _LOOKED_AT_BYTES) // 2 * 2
+    for first in range(0, end, _CHUNK):
+        values = np.frombuffer(data.read(first, min(_CHUNK, end - first)), f"{order}i2").astype(np.int32)
+        largest = max(largest, int(np.abs(values).max(initial=0)))
+        if largest > _LARGEST_OF_12_BITS:
+            break
+    return largest

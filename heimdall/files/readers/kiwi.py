@@ -1,0 +1,194 @@
+"""KiwiSDR WAV files: a GNSS timestamp before each block of samples.
+
+| bytes of the chunk `kiwi` | 0: seconds since the last fix | 1: - | 2-5: seconds of the GPS week | 6-9: nanoseconds |
+
+The week comes from the file name; GPS time minus the leap seconds is UTC. A straight line fitted to the timestamps
+gives the true sample rate and the start time to the nanosecond; the residuals and the age of the fixes give the clock's
+uncertainty. The first timestamps may be stale, left over from an earlier block. Blocks whose timestamps are not
+consecutive are left out.
+
+Without a fix the server continues its timestamps, from its start or from the last fix on. Source: `last_gps_solution`
+in https://github.com/jks-prv/KiwiSDR/blob/master/rx/rx_sound.cpp
+"""
+
+import math
+import struct
+from collections.abc import Sequence
+from dataclasses import dataclass, replace
+from fractions import Fraction
+from typing import Final
+
+import numpy as np
+from numpy.typing import NDArray
+
+from heimdall.errors import CaptureError
+from heimdall.files.readers.riff import Chunk
+from heimdall.files.reading import ReadOptions
+from heimdall.files.recording import Recording, with_notes
+from heimdall.files.samples import FileBytes, Interleaved
+from heimdall.wire.time import NANOSECONDS
+
+_STAMP: Final = struct.Struct("<BBII")
+_WEEK_NS: Final = 604_800 * NANOSECONDS
+_GPS_EPOCH_NS: Final = 315_964_800 * NANOSECONDS  # 1980-01-06T00:00:00Z
+_LEAP_SECONDS: Final = (
+    (1_483_228_800, 18),
+    (1_435_708_800, 17),
+    (1_341_100_800, 16),
+)
+"""GPS time minus UTC in seconds, from a Unix time on (IERS Bulletin C)."""
+_TOLERANCE: Final = 1e-3
+"""Relative tolerance of the step between two timestamps. The header's rate is rounded to a hertz, and every crystal is
+more accurate than this."""
+_FEWEST_BLOCKS: Final = 2
+_NO_FIX_S: Final = 252
+"""Ages are counted up to here, by old servers up to 254. 255 = there was no fix since the server started."""
+_FIX_SIGMA_NS: Final = 60.0
+"""Standard deviation of one fix, measured with three receivers. Timestamps between two fixes are extrapolated, so those
+of a short recording lie on a line, however wrong the fix was."""
+_DRIFT_NS_PER_S: Final = 10.0
+"""Error of the extrapolation, measured with the same receivers."""
+
+
+@dataclass(frozen=True, slots=True)
+class Stamp:
+    """The GNSS time of a block of samples.
+
+    Attributes:
+        week_ns: nanoseconds of the GPS week; 0 = unknown.
+        age_s: seconds since the receiver's last fix.
+        length: samples in the block.
+    """
+
+    week_ns: int
+    age_s: int
+    length: int
+
+
+@dataclass(frozen=True, slots=True)
+class Blocks:
+    """Timestamped blocks of samples.
+
+    Attributes:
+        samples: the samples of all blocks.
+        stamps: one per block.
+        about_ns: approximate Unix time of the start, to within some hours; None if unknown.
+    """
+
+    samples: Interleaved
+    stamps: Sequence[Stamp]
+    about_ns: int | None
+
+
+@dataclass(frozen=True, slots=True)
+class Line:
+    """A straight line: time as a function of the sample number.
+
+    Attributes:
+        start_ns: time of the first sample, on the timestamps' clock.
+        sample_rate: hertz.
+        sigma_ns: standard deviation of the start time.
+    """
+
+    start_ns: int
+    sample_rate: float
+    sigma_ns: float
+
+
+def stamps(whole: FileBytes, found: Sequence[Chunk], frame_bytes: int, title: str) -> tuple[list[Stamp], list[str]]:
+    """The timestamp of each block, or an empty list if all are unknown; and a note about those without a GNSS fix."""
+    stamped, week_ns, age_s, without_fix = [], 0, 0, 0
+    for chunk in found:
+        if chunk.name == b"kiwi" and chunk.size >= _STAMP.size:
+            age_s, _, seconds, nanoseconds = _STAMP.unpack(whole.read(chunk.first, _STAMP.size))
+            fixed = age_s < _NO_FIX_S
+            week_ns = seconds * NANOSECONDS + nanoseconds if fixed else 0
+            without_fix += not fixed
+        elif chunk.name == b"data" and chunk.size:
+            stamped.append(Stamp(week_ns, age_s, chunk.size // frame_bytes))
+            week_ns = 0
+    notes = [f"{title}: {without_fix} time stamp(s) without a recent GNSS fix: ignored"] if without_fix else []
+    return stamped if any(one.week_ns for one in stamped) else [], notes
+
+
+def recordings(template: Recording, blocks: Blocks, options: ReadOptions, notes: Sequence[str]) -> list[Recording]:
+    """Make a recording of each run of consecutive blocks.
+
+    Raises:
+        CaptureError: no blocks are consecutive, the week is unknown, or `options` also give a time.
+    """
+    if options.capture_time is not None:
+        raise CaptureError(f"{template.title}: it has GNSS time stamps: omit --time {options.capture_time}")
+    if blocks.about_ns is None:
+        raise CaptureError(
+            f"{template.title}: its GNSS time stamps count from the start of a week, which its name does not give: "
+            "name it as KiwiSDR does, such as 20200813T065220Z_77500_NAME_iq.wav"
+        )
+    runs = _runs(blocks.stamps, template.sample_rate)
+    if not runs:
+        raise CaptureError(
+            f"{template.title}: it has no two consecutive GNSS time stamps: the receiver had no GNSS fix"
+        )
+    made = [_recording(template, blocks, run, blocks.about_ns) for run in runs]
+    left = len(blocks.stamps) - sum(last - first for first, last in runs)
+    skipped = [f"{template.title}: {left} block(s) with inconsistent time stamps: skipped"] if left else []
+    several = len(made) > 1
+    named = [
+        replace(one, name=f"{one.name}.{index}" if several else one.name, index=index) for index, one in enumerate(made)
+    ]
+    return with_notes(named, [*notes, *skipped])
+
+
+def _runs(stamped: Sequence[Stamp], rate: float) -> list[tuple[int, int]]:
+    """The first block of each run, and the block after its last."""
+    runs, first = [], 0
+    for block in range(1, len(stamped) + 1):
+        if block < len(stamped) and _follows(stamped[block - 1], stamped[block], rate):
+            continue
+        if block - first >= _FEWEST_BLOCKS:
+            runs.append((first, block))
+        first = block
+    return runs
+
+
+def _follows(one: Stamp, other: Stamp, rate: float) -> bool:
+    step_ns, block_ns = (other.week_ns - one.week_ns) % _WEEK_NS, one.length / rate * NANOSECONDS
+    return one.week_ns > 0 and abs(step_ns - block_ns) <= _TOLERANCE * block_ns
+
+
+def _recording(template: Recording, blocks: Blocks, run: tuple[int, int], about_ns: int) -> Recording:
+    first, last = run
+    line = _line(blocks.stamps[first:last])
+    content, frame = blocks.samples.data, blocks.samples.frame_bytes
+    assert isinstance(content, FileBytes)
+    before, length = (sum(one.length for one in part) for part in (blocks.stamps[:first], blocks.stamps[first:last]))
+    note = f"{template.title}: {line.sample_rate:.6f} S/s by its GNSS stamps, accurate to {line.sigma_ns:.0f} ns"
+    return replace(
+        template,
+        samples=replace(blocks.samples, data=content.part(before * frame, length * frame)),
+        sample_rate=line.sample_rate,
+        start_ns=_utc_ns(line.start_ns, about_ns),
+        time_sigma_ns=line.sigma_ns,
+        notes=(note,),
+    )
+
+
+def _line(stamped: Sequence[Stamp]) -> Line:
+    """Fit a line by least squares, relative to the first timestamp: float64 would round a week in nanoseconds."""
+    start_ns = stamped[0].week_ns
+    begins = np.cumsum([0, *(one.length for one in stamped[:-1])]).astype(np.float64)
+    since_ns: NDArray[np.float64] = np.array([(one.week_ns - start_ns) % _WEEK_NS for one in stamped], np.float64)
+    centred = begins - begins.mean()
+    slope = float((centred * since_ns).sum() / (centred**2).sum())
+    offset = float(since_ns.mean() - slope * begins.mean())
+    strays = since_ns - offset - slope * begins
+    drift_ns = _DRIFT_NS_PER_S * max(one.age_s for one in stamped)
+    sigma_ns = math.hypot(max(float(strays.std()), _FIX_SIGMA_NS), drift_ns)
+    return Line(start_ns + round(offset), NANOSECONDS / slope, sigma_ns)
+
+
+def _utc_ns(week_ns: int, about_ns: int) -> int:
+    """Convert nanoseconds of a GPS week to Unix nanoseconds, in the week nearest to `about_ns`."""
+    leap_ns = next((count for since_s, count in _LEAP_SECONDS if about_ns >= since_s * NANOSECONDS), 15) * NANOSECONDS
+    weeks = round(Fraction(about_ns + leap_ns - _GPS_EPOCH_NS - week_ns, _WEEK_NS))
+    return _GPS_EPOCH_NS + weeks * _WEEK_NS + week_ns - leap_ns

@@ -1,0 +1,107 @@
+"""Raw IQ: samples without a header. The datatype and rate come from the file's name or from the user."""
+
+import sys
+from collections.abc import Iterator
+from dataclasses import replace
+from pathlib import Path
+from typing import Final
+
+from heimdall.errors import CaptureError
+from heimdall.files.readers.hints import Hints, hints_of
+from heimdall.files.readers.integers import raised, unused_bits
+from heimdall.files.readers.magic import refuse_container
+from heimdall.files.reading import ReadOptions
+from heimdall.files.recording import Recording
+from heimdall.files.samples import Bytes, HeldBytes, Interleaved, whole_file
+from heimdall.iq import normal_datatype
+
+STDIN: Final = "-"
+_SLOWEST: Final = 100.0
+"""Hertz. A lower rate was probably meant in kilohertz."""
+BY_SUFFIX: Final = {
+    ".cu8": "cu8",
+    ".complex16u": "cu8",
+    ".cs8": "ci8",
+    ".complex16s": "ci8",
+    ".c8": "ci8",
+    ".cs16": "ci16_le",
+    ".sc16": "ci16_le",
+    ".c16": "ci16_le",
+    ".complex32s": "ci16_le",
+    ".cu16": "cu16_le",
+    ".complex32u": "cu16_le",
+    ".cs32": "ci32_le",
+    ".cf32": "cf32_le",
+    ".fc32": "cf32_le",
+    ".cfile": "cf32_le",
+    ".complex": "cf32_le",
+    ".cf64": "cf64_le",
+    ".fc64": "cf64_le",
+}
+"""Suffix → datatype, as rtl_sdr, rtl_433, GNU Radio, PortaPack, UHD and Universal Radio Hacker use them."""
+
+
+def open_raw(path: Path, options: ReadOptions) -> Recording:
+    """Open raw IQ with one or more interleaved channels.
+
+    Raises:
+        CaptureError: the rate or datatype is unknown, or the file holds no whole sample.
+    """
+    return _recording(path.name, (path,), whole_file(path), options, hints_of(path))
+
+
+def open_stdin(options: ReadOptions) -> Recording:
+    """Read raw IQ from standard input until it ends; raises what `open_raw` raises."""
+    return _recording("standard input", (), HeldBytes(sys.stdin.buffer.read()), options, Hints(""))
+
+
+def _recording(title: str, files: tuple[Path, ...], data: Bytes, options: ReadOptions, hints: Hints) -> Recording:
+    refuse_container(data, title)
+    rate = hints.sample_rate if options.sample_rate is None else options.sample_rate
+    datatype, guess = _datatype(title, options, hints)
+    if rate is None or datatype is None:
+        raise CaptureError(f"{title}: {'; '.join(_missing(rate, datatype))}")
+    samples = Interleaved(data, datatype, options.channels or len(options.receivers) or 1)
+    if not samples.length:
+        raise CaptureError(f"{title}: {data.size} bytes are less than one sample of {samples.channels} x {datatype}")
+    left = samples.left_bytes
+    tail = f"{title}: the last {left} bytes are an incomplete sample: skipped" if left else None
+    frequency, start_ns = hints.unless_given(options)
+    slow = f"{title}: {rate:g} samples per second; {rate:g} kHz is --rate {rate:g}k" if rate < _SLOWEST else None
+    recording = Recording(
+        name=Path(title).stem,
+        title=title,
+        files=files,
+        samples=raised(samples, options, title),
+        sample_rate=rate,
+        center_frequency=frequency,
+        start_ns=start_ns,
+        receivers=options.receivers,
+    )
+    return replace(
+        recording,
+        notes=tuple(
+            filter(None, [guess, hints.note(title, options), slow, tail, unused_bits(samples, title, options)])
+        ),
+    )
+
+
+def _missing(rate: float | None, datatype: str | None) -> Iterator[str]:
+    """Messages about the parameters that neither the file's name nor the user gives."""
+    if rate is None:
+        yield "its sample rate is unknown: give --rate, such as --rate 2.4M"
+    if datatype is None:
+        yield (
+            "its name does not give the datatype: give --datatype, such as cu8 for rtl_sdr, ci8 for hackrf_transfer or "
+            "cf32 for GNU Radio (heimdall formats lists the names that do)"
+        )
+
+
+def _datatype(title: str, options: ReadOptions, hints: Hints) -> tuple[str | None, str | None]:
+    """The datatype, or None if unknown, and a note if it was guessed."""
+    if options.datatype is not None:
+        return normal_datatype(options.datatype, f"{title}: --datatype")
+    guess = hints.datatype or BY_SUFFIX.get(Path(title).suffix.lower())
+    if guess is None:
+        return None, None
+    return guess, f"{title}: taken for {guess} from its name; if it is not, give --datatype"

@@ -1,0 +1,186 @@
+"""WAV files with IQ: I in the left channel, Q in the right, and one such pair per receiver.
+
+| chunk  | written by                 | content                                                           |
+|--------|----------------------------|-------------------------------------------------------------------|
+| `fmt ` | all                        | sample rate, channels, sample type                                |
+| `data` | all; KiwiSDR writes many   | the samples                                                       |
+| `auxi` | SDR#, HDSDR, SDRuno        | start time (UTC, milliseconds) and centre frequency (32 bits)     |
+|        | SDRangel                   | the same in local time                                            |
+| `kiwi` | KiwiSDR                    | GNSS time of the next `data` chunk; see `heimdall.files.readers.kiwi`       |
+"""
+
+import struct
+from collections.abc import Sequence
+from dataclasses import dataclass, replace
+from datetime import UTC, datetime
+from pathlib import Path
+from typing import Final
+
+import numpy as np
+
+from heimdall.errors import CaptureError
+from heimdall.files.instants import MILLISECOND_NS
+from heimdall.files.readers import kiwi
+from heimdall.files.readers.hints import Hints, hints_of
+from heimdall.files.readers.integers import raised, unused_bits
+from heimdall.files.readers.riff import Chunk, byte_order, chunks
+from heimdall.files.reading import ReadOptions, check_header
+from heimdall.files.recording import Recording, with_notes
+from heimdall.files.samples import FileBytes, Interleaved, whole_file
+
+_FMT: Final = "HHIIHH"
+_AUXI: Final = struct.Struct("<8H8HI")
+_PCM, _FLOAT, _EXTENSIBLE = 1, 3, 0xFFFE
+_SUBFORMAT_AT: Final = 24
+_PACKED_BITS: Final = 24
+_TYPES: Final = {
+    (_PCM, 8): "cu8",
+    (_PCM, 16): "ci16",
+    (_PCM, _PACKED_BITS): "ci32",
+    (_PCM, 32): "ci32",
+    (_FLOAT, 32): "cf32",
+    (_FLOAT, 64): "cf64",
+}
+_LOOKED_AT: Final = 16_384
+"""Samples compared to tell audio from IQ."""
+_ZONE_NS: Final = 15 * 60 * 1000 * MILLISECOND_NS
+"""Time zones differ by multiples of this."""
+_WRAPS_AT_HZ: Final = 1 << 32
+_EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
+
+
+@dataclass(frozen=True, slots=True)
+class Format:
+    """The content of the `fmt ` chunk.
+
+    Attributes:
+        rate: hertz.
+        channels: number of IQ channels.
+        datatype: SigMF datatype of the samples after reading.
+        packed: the file's components are 24 bits wide.
+    """
+
+    rate: int
+    channels: int
+    datatype: str
+    packed: bool
+
+
+def open_wav(path: Path, options: ReadOptions) -> list[Recording]:
+    """Open a WAV file; an interrupted KiwiSDR file gives several recordings.
+
+    Raises:
+        CaptureError: the file is damaged or holds no IQ, or its header contradicts the options.
+    """
+    whole = whole_file(path)
+    order = byte_order(whole, path.name)
+    found = list(chunks(whole, order, path.name))
+    form = _format(whole, found, order, path.name)
+    check_header(path.name, form.datatype, float(form.rate), form.channels, options)
+    data = [one for one in found if one.name == b"data" and one.size]
+    samples = _samples(whole, data, form)
+    if not samples.length:
+        raise CaptureError(f"{path.name}: it contains no samples")
+    _refuse_sound(samples, path.name)
+    notes = [*_tails(data, samples, path.name), *filter(None, [unused_bits(samples, path.name, options)])]
+    full = raised(samples, options, path.name)
+    template = _recording(path, options, form, full, _hints(path, _auxi(whole, found)))
+    stamps, without_fix = kiwi.stamps(whole, found, samples.frame_bytes, path.name)
+    notes += without_fix
+    if not stamps:
+        return with_notes([template], notes)
+    return kiwi.recordings(template, kiwi.Blocks(full, stamps, template.start_ns), options, notes)
+
+
+def _recording(path: Path, options: ReadOptions, form: Format, samples: Interleaved, hints: Hints) -> Recording:
+    title = path.name
+    frequency, start_ns = hints.unless_given(options)
+    return Recording(
+        name=path.stem,
+        title=title,
+        files=(path,),
+        samples=samples,
+        sample_rate=float(form.rate),
+        center_frequency=frequency,
+        start_ns=start_ns,
+        receivers=options.receivers,
+        notes=tuple(filter(None, [hints.note(title, options)])),
+    )
+
+
+def _format(whole: FileBytes, found: Sequence[Chunk], order: str, title: str) -> Format:
+    chunk = next((one for one in found if one.name == b"fmt "), None)
+    size = struct.calcsize(f"{order}{_FMT}")
+    if chunk is None or chunk.size < size:
+        raise CaptureError(f"{title}: a WAV file without a complete `fmt ` chunk")
+    tag, channels, rate, _, _, bits = struct.unpack(f"{order}{_FMT}", whole.read(chunk.first, size))
+    if tag == _EXTENSIBLE and chunk.size >= _SUBFORMAT_AT + 2:
+        (tag,) = struct.unpack(f"{order}H", whole.read(chunk.first + _SUBFORMAT_AT, 2))
+    name = _TYPES.get((tag, bits))
+    packed = bits == _PACKED_BITS
+    if name is None or (packed and order == ">"):
+        raise CaptureError(f"{title}: a WAV file of format {tag} with {bits} bits; it must be PCM or floating point")
+    if channels == 0 or channels % 2:
+        raise CaptureError(f"{title}: {channels} channel(s): this is audio; IQ has two, I and Q, for each receiver")
+    if rate == 0:
+        raise CaptureError(f"{title}: its sample rate is 0")
+    suffix = "" if name == "cu8" else "_be" if order == ">" else "_le"
+    return Format(rate, channels // 2, name + suffix, packed)
+
+
+def _samples(whole: FileBytes, data: Sequence[Chunk], form: Format) -> Interleaved:
+    empty = Interleaved(FileBytes(whole.path, ()), form.datatype, form.channels, packed=form.packed)
+    # Drop partial samples at the end of a chunk; they would swap I and Q in all later chunks.
+    extents = tuple((one.first, one.size - one.size % empty.frame_bytes) for one in data)
+    return replace(empty, data=FileBytes(whole.path, extents))
+
+
+def _refuse_sound(samples: Interleaved, title: str) -> None:
+    """Raise CaptureError if left and right are equal: that is mono audio, not IQ."""
+    with np.errstate(over="ignore", invalid="ignore"):  # 64-bit floats beyond single precision.
+        heard = samples.decoded(0, min(_LOOKED_AT, samples.length))[0]
+    if np.array_equal(heard.real, heard.imag) and (heard != heard[0]).any():
+        raise CaptureError(f"{title}: left and right are identical: this is audio, not IQ; record the baseband")
+
+
+def _tails(data: Sequence[Chunk], samples: Interleaved, title: str) -> list[str]:
+    last, left_bytes = data[-1], sum(one.size % samples.frame_bytes for one in data)
+    notes = [f"{title}: {left_bytes} bytes at the end are an incomplete sample: skipped"] if left_bytes else []
+    if last.stated is not None and last.stated > last.size:
+        notes.append(
+            f"{title}: its header says {last.stated} bytes of samples, but the file has {last.size}: reading those"
+        )
+    return notes
+
+
+def _hints(path: Path, auxi: Hints | None) -> Hints:
+    """What `auxi` says, in the time zone of the file's name (UTC) and with the upper bits of the name's frequency."""
+    named = hints_of(path)
+    if auxi is None or auxi.start_ns is None:
+        return named
+    frequency, start_ns = auxi.center_frequency, auxi.start_ns
+    if named.center_frequency is not None and frequency in (None, named.center_frequency % _WRAPS_AT_HZ):
+        frequency = named.center_frequency
+    if named.start_ns is not None:
+        start_ns -= round((start_ns - named.start_ns) / _ZONE_NS) * _ZONE_NS
+    read = replace(auxi, center_frequency=frequency, start_ns=start_ns)
+    return auxi if read == auxi else replace(read, where=f"its name and {auxi.where}")
+
+
+def _auxi(whole: FileBytes, found: Sequence[Chunk]) -> Hints | None:
+    chunk = next((one for one in found if one.name == b"auxi" and one.size >= _AUXI.size), None)
+    if chunk is None:
+        return None
+    fields = _AUXI.unpack(whole.read(chunk.first, _AUXI.size))
+    start_ns = _system_time(fields[:8])
+    return None if start_ns is None else Hints("its chunk auxi", None, float(fields[16]) or None, start_ns)
+
+
+def _system_time(fields: Sequence[int]) -> int | None:
+    """Convert a Windows SYSTEMTIME (year, month, weekday, day, hour, minute, second, millisecond); None if invalid."""
+    year, month, _, day, hour, minute, second, millisecond = fields
+    try:
+        whole = datetime(year, month, day, hour, minute, second, tzinfo=UTC)
+    except ValueError:
+        return None
+    return (round((whole - _EPOCH).total_seconds()) * 1000 + millisecond) * MILLISECOND_NS

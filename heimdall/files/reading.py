@@ -1,0 +1,160 @@
+"""Options for reading a file, and the result; shared by all formats."""
+
+import math
+from dataclasses import dataclass
+from typing import Final, TypeVar
+
+from heimdall.capture import Capture
+from heimdall.errors import CaptureError
+from heimdall.iq import normal_datatype
+from heimdall.wire.geo import Receiver
+
+DEFAULT_BODY_BYTES: Final = 1024 * 1024
+"""Default size of a job: 18,000 samples of seven receivers as cf32."""
+
+
+@dataclass(frozen=True, slots=True)
+class Window:
+    """The part of a recording to locate.
+
+    Attributes:
+        start_s: seconds from the start of the recording.
+        duration_s: seconds; None = as much as fits `DEFAULT_BODY_BYTES`.
+        samples: samples per channel, instead of `duration_s`.
+        at_most: samples per channel that the default size must not exceed; None = up to the end of the recording.
+    """
+
+    start_s: float = 0.0
+    duration_s: float | None = None
+    samples: int | None = None
+    at_most: int | None = None
+
+    def select(self, length: int, rate: float, frame_bytes: int, name: str) -> tuple[int, int, str | None]:
+        """Choose the samples to read.
+
+        Args:
+            length: samples per channel in the recording.
+            rate: hertz.
+            frame_bytes: bytes of one sample of all channels, as published.
+            name: of the recording, for messages.
+
+        Returns:
+            The first sample, the number of samples, and a note if the default size cut the recording.
+
+        Raises:
+            CaptureError: the window is outside the recording.
+        """
+        if not (math.isfinite(self.start_s * rate) and math.isfinite((self.duration_s or 0.0) * rate)):
+            raise CaptureError(f"{name}: --start and --duration are numbers of seconds")
+        first = round(self.start_s * rate)
+        left = length - first
+        if first < 0 or left < 1:
+            raise CaptureError(f"{name}: --start {self.start_s:g} s is outside its {length / rate:g} s")
+        wanted = self._wanted(rate)
+        if wanted is None:
+            usable = left if self.at_most is None else min(left, self.at_most)
+            return self._by_default(first, usable, rate, frame_bytes, name)
+        if wanted < 1:
+            raise CaptureError(f"{name}: --duration and --samples: there is nothing to locate in {wanted} samples")
+        if wanted > left:
+            raise CaptureError(
+                f"{name}: {wanted} samples requested, but only {left} are left from {self.start_s:g} s on "
+                f"({left / rate:g} s)"
+            )
+        return first, wanted, None
+
+    def _wanted(self, rate: float) -> int | None:
+        if self.samples is not None:
+            return self.samples
+        return None if self.duration_s is None else round(self.duration_s * rate)
+
+    def _by_default(
+        self, first: int, left: int, rate: float, frame_bytes: int, name: str
+    ) -> tuple[int, int, str | None]:
+        limit = max(1, DEFAULT_BODY_BYTES // frame_bytes)
+        if left <= limit:
+            return first, left, None
+        note = (
+            f"{name}: locating {limit} of {left} samples, {limit / rate:.3g} of {left / rate:.3g} s "
+            "(1 MiB of IQ); choose with --start, --duration or --samples"
+        )
+        return first, limit, note
+
+
+@dataclass(frozen=True, slots=True)
+class ReadOptions:
+    """What the user says about a file; None = use the file's own value, or the default.
+
+    Attributes:
+        sample_rate: hertz.
+        center_frequency: hertz.
+        datatype: SigMF datatype.
+        capture_time: time of the first sample, RFC 3339.
+        receivers: one per channel.
+        channels: number of channels; default: one per receiver, or one.
+        bits: bits that integer samples use, such as 12 in `ci16_le`; they are scaled to full scale. Default: all.
+        capture: which capture of a recording with several; default: the first that holds samples.
+        resample: target sample rate, hertz.
+        unpacked_bytes: maximum size of arrays in compressed files, which have to be read into memory.
+        verify: check hashes of data of any size, and raise an error if one differs.
+        window: the part to read.
+    """
+
+    sample_rate: float | None = None
+    center_frequency: float | None = None
+    datatype: str | None = None
+    capture_time: str | None = None
+    receivers: tuple[Receiver, ...] = ()
+    channels: int | None = None
+    bits: int | None = None
+    capture: int | None = None
+    resample: float | None = None
+    unpacked_bytes: int = 4 * 1024**3
+    verify: bool = False
+    window: Window = Window()
+
+
+@dataclass(frozen=True, slots=True)
+class Loaded:
+    """A capture read from a file, and notes for the user about how it was read."""
+
+    name: str
+    capture: Capture
+    notes: tuple[str, ...] = ()
+
+
+Value = TypeVar("Value", str, int, float)
+
+
+def file_or_option(where: str, field: str, own: Value | None, option: str, given: Value | None) -> Value | None:
+    """The value from the file or from the user; None if neither gives one.
+
+    Args:
+        where: the file, for the message.
+        field: the file's field.
+        own: the file's value.
+        option: the user's option.
+        given: the user's value.
+
+    Raises:
+        CaptureError: the two values differ.
+    """
+    if own is not None and given is not None and own != given:
+        raise CaptureError(f"{where}: {field} is {_shown(own)}: omit {option} {_shown(given)}")
+    return given if own is None else own
+
+
+def given_datatype(options: ReadOptions) -> str | None:
+    """The user's datatype as SigMF writes it; None if there is none."""
+    return None if options.datatype is None else normal_datatype(options.datatype, "--datatype")[0]
+
+
+def check_header(title: str, datatype: str, rate: float, channels: int, options: ReadOptions) -> None:
+    """Raise `CaptureError` if the user contradicts a header that gives these values."""
+    file_or_option(title, "its header's datatype", datatype, "--datatype", given_datatype(options))
+    file_or_option(title, "its header's sample rate", rate, "--rate", options.sample_rate)
+    file_or_option(title, "its header's number of IQ channels", channels, "--channels", options.channels)
+
+
+def _shown(value: str | float) -> str:
+    return value if isinstance(value, str) else f"{value:.12g}"

@@ -1,0 +1,1 @@
+"""SigMF on disk: recordings, collections and archives."""

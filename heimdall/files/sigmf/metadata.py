@@ -1,0 +1,108 @@
+"""SigMF metadata in files, validated less strictly than on the wire.
+
+Source: the SigMF specification 1.2, "Global Object", "Captures Array" and "SigMF Collection Format". Also accepts
+SigMF 0.0.x and 1.0, where extensions are an object and streams are pairs.
+"""
+
+from typing import Annotated, Any, Final
+
+from pydantic import BaseModel, BeforeValidator, ConfigDict, Field, JsonValue
+
+from heimdall.wire.geo import Receiver
+from heimdall.wire.sigmf import SampleRange
+
+Rate = Annotated[float, Field(ge=1e-3, le=1e12, allow_inf_nan=False)]
+_LARGEST_FILE: Final = 2**62
+Count = Annotated[int, Field(ge=0, le=_LARGEST_FILE)]
+_UNKNOWN_VERSION: Final = "0"
+
+
+def _none_is_empty(value: Any) -> Any:
+    return [] if value is None else value
+
+
+def _extensions(value: Any) -> Any:
+    """Convert extensions from an object `{name: version}` or a list of names to SigMF 1.x's list of objects."""
+    if isinstance(value, dict):
+        return [_extension(name, version) for name, version in value.items()]
+    if isinstance(value, list):
+        return [_extension(one, _UNKNOWN_VERSION) if isinstance(one, str) else one for one in value]
+    return value
+
+
+def _extension(name: str, version: Any) -> dict[str, Any]:
+    return {"name": name, "version": version if isinstance(version, str) else _UNKNOWN_VERSION, "optional": True}
+
+
+def _stream(value: Any) -> Any:
+    """Convert a stream from a pair `[name, hash]` or a bare name to the form of SigMF 1.2."""
+    if isinstance(value, str):
+        return {"name": value}
+    if isinstance(value, list) and value:
+        return {"name": value[0], "hash": value[1] if len(value) > 1 else None}
+    return value
+
+
+class _OnDisk(BaseModel):
+    model_config = ConfigDict(extra="allow", frozen=True)
+
+
+class GlobalOnDisk(_OnDisk):
+    """The global object of a recording. Unknown fields are kept in `model_extra` and published with the samples."""
+
+    datatype: str = Field(alias="core:datatype")
+    sample_rate: Rate | None = Field(None, alias="core:sample_rate")
+    num_channels: int = Field(1, alias="core:num_channels", ge=1, le=_LARGEST_FILE)
+    offset: Count = Field(0, alias="core:offset")
+    trailing_bytes: Count = Field(0, alias="core:trailing_bytes")
+    dataset: str | None = Field(None, alias="core:dataset")
+    metadata_only: bool = Field(False, alias="core:metadata_only")
+    geolocation: JsonValue = Field(None, alias="core:geolocation")
+    extensions: Annotated[list[JsonValue] | None, BeforeValidator(_extensions)] = Field(None, alias="core:extensions")
+    receivers: list[Receiver] | None = Field(None, alias="heimdall:receivers")
+    samples: list[SampleRange] | None = Field(None, alias="heimdall:samples")
+    # These describe the file, not the signal. They are declared so that `model_extra` does not contain them.
+    sha512: JsonValue = Field(None, alias="core:sha512")
+    collection: JsonValue = Field(None, alias="core:collection")
+
+    @property
+    def description(self) -> dict[str, JsonValue]:
+        """The fields to publish with the samples."""
+        declared: dict[str, JsonValue] = {} if self.extensions is None else {"core:extensions": self.extensions}
+        return {**(self.model_extra or {}), **declared}
+
+
+class CaptureOnDisk(_OnDisk):
+    """A capture segment. `header_bytes` precede its samples and are skipped."""
+
+    sample_start: Count = Field(0, alias="core:sample_start")
+    header_bytes: Count = Field(0, alias="core:header_bytes")
+    frequency: float | None = Field(None, alias="core:frequency", allow_inf_nan=False)
+    datetime: str | None = Field(None, alias="core:datetime")
+    geolocation: JsonValue = Field(None, alias="core:geolocation")
+
+
+class MetadataOnDisk(_OnDisk):
+    """A `.sigmf-meta` file."""
+
+    global_: GlobalOnDisk = Field(alias="global")
+    captures: Annotated[list[CaptureOnDisk], BeforeValidator(_none_is_empty)] = Field(default_factory=list)
+
+
+class Stream(_OnDisk):
+    """A collection's reference to a recording: its base name and the SHA-512 of its metadata file."""
+
+    name: str = Field(min_length=1)
+    hash: JsonValue = None
+
+
+class StreamsOnDisk(_OnDisk):
+    """The collection object."""
+
+    streams: list[Annotated[Stream, BeforeValidator(_stream)]] = Field(alias="core:streams", min_length=1)
+
+
+class CollectionOnDisk(_OnDisk):
+    """A `.sigmf-collection` file."""
+
+    collection: StreamsOnDisk

@@ -1,0 +1,104 @@
+"""Cut recordings into windows, each of which becomes a job."""
+
+import math
+from collections.abc import Iterator
+from dataclasses import dataclass, replace
+from typing import Final
+
+from heimdall.capture import Capture
+from heimdall.errors import CaptureError
+from heimdall.wire.time import NANOSECONDS, format_datetime_ns, parse_datetime_ns
+
+_ROUNDING_S: Final = 1e-6
+"""Tolerance for the last window: rounding of the sample rate may make a recording a microsecond too short."""
+
+
+@dataclass(frozen=True, slots=True)
+class Stretch:
+    """A part of a recording.
+
+    Attributes:
+        index: the window's number.
+        start_ns: nanoseconds from the start of the recording.
+        duration_s: seconds; None = to the end.
+    """
+
+    index: int
+    start_ns: int
+    duration_s: float | None
+
+
+@dataclass(frozen=True, slots=True)
+class Windows:
+    """Windows of equal length at a regular interval.
+
+    Attributes:
+        window_s: length of a window, seconds; None = the entire recording is one window.
+        hop_s: seconds from the start of one window to the next; None = `window_s`.
+
+    Raises:
+        CaptureError: a length is not positive and finite, or there is a hop without a window length.
+    """
+
+    window_s: float | None = None
+    hop_s: float | None = None
+
+    def __post_init__(self) -> None:
+        if self.window_s is not None and not 0 < self.window_s < math.inf:
+            raise CaptureError(f"a window must be longer than 0 ms, not {self.window_s * 1000:g} ms")
+        if self.hop_s is not None and not 0 < self.hop_s < math.inf:
+            raise CaptureError(f"the time between windows must be above 0 s, not {self.hop_s:g} s")
+        if self.window_s is None and self.hop_s is not None:
+            raise CaptureError("windows per second need a window length: give --window-ms, such as --window-ms 200")
+
+    def count(self, duration_s: float) -> int:
+        """The number of whole windows in a recording; a remainder at the end is not counted."""
+        if self.window_s is None:
+            return 1
+        left = duration_s + _ROUNDING_S - self.window_s
+        return 0 if left < 0 else math.floor(left / self._hop_s) + 1
+
+    def stretches(self, duration_s: float) -> Iterator[Stretch]:
+        """The windows of a recording, in order."""
+        for index in range(self.count(duration_s)):
+            yield Stretch(index, round(index * self._hop_s * NANOSECONDS), self.window_s)
+
+    def left_s(self, duration_s: float) -> float:
+        """Seconds at the end of the recording that no window covers."""
+        if self.window_s is None:
+            return 0.0
+        count = self.count(duration_s)
+        covered = 0.0 if count == 0 else (count - 1) * self._hop_s + self.window_s
+        return max(0.0, duration_s - covered)
+
+    @property
+    def _hop_s(self) -> float:
+        return self.hop_s or self.window_s or 0.0
+
+
+def cut(capture: Capture, *, window_s: float, hop_s: float | None = None) -> Iterator[Capture]:
+    """Cut a capture into windows, each with its own capture time.
+
+    Args:
+        capture: of any length; array samples are not copied.
+        window_s: length of a window, seconds.
+        hop_s: seconds from the start of one window to the next; default: `window_s`.
+
+    Raises:
+        CaptureError: a length is not positive and finite, or the samples are real-valued.
+    """
+    samples = capture.array()
+    start_ns = None if capture.capture_time is None else parse_datetime_ns(capture.capture_time)
+    # If the capture is a microsecond too short for its last window, that window is shortened.
+    count = min(max(1, round(window_s * capture.sample_rate)), samples.shape[1])
+    for stretch in Windows(window_s, hop_s).stretches(capture.duration_s):
+        first = min(round(stretch.start_ns * capture.sample_rate / NANOSECONDS), samples.shape[1] - count)
+        time_ns = None if start_ns is None else start_ns + round(first * NANOSECONDS / capture.sample_rate)
+        yield replace(
+            capture,
+            samples=samples[:, first : first + count],
+            capture_time=None if time_ns is None else format_datetime_ns(time_ns),
+            datatype=capture.datatype if not isinstance(capture.samples, bytes) else "cf32_le",
+            channels=None,
+            windows=(),
+        )

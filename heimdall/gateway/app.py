@@ -1,0 +1,249 @@
+"""The routes."""
+
+from collections.abc import AsyncIterator, Callable, Coroutine
+from contextlib import asynccontextmanager
+from importlib.metadata import PackageNotFoundError, version
+from typing import Annotated, Any, Final
+
+import orjson
+from fastapi import APIRouter, FastAPI, Header, Path, Query, Request, Response
+from fastapi.responses import HTMLResponse, RedirectResponse, StreamingResponse
+from fastapi.routing import APIRoute
+from starlette.middleware.cors import CORSMiddleware
+from starlette.types import ASGIApp
+
+from heimdall.gateway import openapi
+from heimdall.gateway.metrics import CONTENT_TYPE
+from heimdall.gateway.middleware import Watch
+from heimdall.gateway.reference import reference
+from heimdall.gateway.refusals import add_handlers
+from heimdall.gateway.service import Gateway
+from heimdall.gateway.shortcut import Shortcut
+from heimdall.gateway.tokens import Role
+from heimdall.wire.job import JSON_CONTENT_TYPE, SessionId
+
+_EVENT_STREAM: Final = "text/event-stream"
+_UNBUFFERED: Final = {"Cache-Control": "no-store", "X-Accel-Buffering": "no"}
+"""`X-Accel-Buffering` keeps nginx from buffering the event stream."""
+_JOB: Final = (400, 401, 403, 409, 413, 415, 422, 429, 500, 502, 503, 504)
+_EITHER: Final = {"anyOf": [openapi.ref("LocalizationResult"), openapi.ref("BatchResult")]}
+_PAGE: Final = (401, 403, 503)
+
+Handler = Callable[[Request], Coroutine[Any, Any, Response]]
+JobId = Annotated[str, Path(pattern=openapi.ID_PATTERN, description="Id of the job.")]
+LastEvent = Annotated[
+    str | None,
+    Header(
+        alias="Last-Event-ID",
+        max_length=200,
+        description="Id of the last event received; the stream continues after it.",
+    ),
+]
+Session = Annotated[SessionId | None, Query(description="Only events of this session.")]
+
+
+def make_app(gateway: Gateway) -> ASGIApp:
+    """Build the gateway's application; the gateway runs during its lifespan.
+
+    The middlewares wrap FastAPI instead of being added to it, so that jobs pass only these.
+    """
+
+    @asynccontextmanager
+    async def lifespan(_: FastAPI) -> AsyncIterator[None]:
+        async with gateway.running():
+            yield
+
+    options = gateway.options
+    app = FastAPI(
+        title="Heimdall gateway",
+        version=_version(),
+        description=__doc__,
+        lifespan=lifespan,
+        docs_url=None,
+        redoc_url=None,
+        redirect_slashes=False,  # It would redirect to an address that clients of a proxy cannot reach.
+    )
+    served: ASGIApp = Shortcut(app, _add_jobs(app, gateway))
+    _add_outcomes(app, gateway)
+    _add_model(app, gateway)
+    _add_operation(app, gateway)
+    add_handlers(app)
+    _add_description(app, secured=options.tokens is not None)
+    if options.origins:
+        shared = CORSMiddleware(
+            served,
+            allow_origins=options.origins,
+            allow_methods=["GET", "POST"],
+            allow_headers=["Authorization", "Content-Type", "Idempotency-Key", "Last-Event-ID"],
+            expose_headers=["Retry-After"],
+        )
+        shared.allow_private_network = True  # Not an argument, which Starlette before 0.51 does not know.
+        served = shared
+    return Watch(served, gateway.metrics, options.origins, loopback_only=options.tokens is None)
+
+
+def _add_description(app: FastAPI, *, secured: bool) -> None:
+    document: list[dict[str, Any]] = []
+
+    def described() -> dict[str, Any]:
+        if not document:
+            document.append(openapi.describe(app, secured=secured))
+        return document[0]
+
+    @app.get("/", include_in_schema=False)
+    async def root() -> Response:
+        return RedirectResponse("docs")  # Relative, because a proxy may add a prefix to the path.
+
+    @app.get("/docs", response_class=HTMLResponse, include_in_schema=False)
+    async def docs() -> str:
+        return reference(app.openapi())
+
+    app.openapi = described  # type: ignore[method-assign]  # FastAPI's documented way to extend the schema.
+
+
+def _for(gateway: Gateway, role: Role) -> APIRouter:
+    """A router that checks the token before anything else."""
+
+    class Guarded(APIRoute):
+        def get_route_handler(self) -> Handler:
+            handler = super().get_route_handler()
+
+            async def handle(request: Request) -> Response:
+                request.state.caller = gateway.caller(request, role)
+                return await handler(request)
+
+            return handle
+
+    return APIRouter(route_class=Guarded)
+
+
+def _add_jobs(app: FastAPI, gateway: Gateway) -> dict[str, APIRoute]:
+    """Add the routes for jobs. Returns them by path."""
+
+    @app.post(
+        "/api/v1/inference/predict",
+        response_class=Response,
+        responses=openapi.answers(_EITHER, *_JOB),
+        openapi_extra=openapi.job("JsonJob"),
+    )
+    async def predict(request: Request) -> Response:
+        """Locate a transmitter, and wait for the worker's answer."""
+        return await gateway.predict(request, batch=False)
+
+    @app.post(
+        "/api/v1/inference/predict/batch",
+        response_class=Response,
+        responses=openapi.answers(openapi.ref("BatchResult"), *_JOB),
+        openapi_extra=openapi.job("JsonBatch"),
+    )
+    async def predict_batch(request: Request) -> Response:
+        """Locate 1 to 100 samples in one job."""
+        return await gateway.predict(request, batch=True)
+
+    return {route.path: route for route in app.routes if isinstance(route, APIRoute)}  # The others are added later.
+
+
+def _add_outcomes(app: FastAPI, gateway: Gateway) -> None:
+    read = _for(gateway, Role.READ)
+
+    @read.get(
+        "/api/v1/results/{job_id}",
+        response_class=Response,
+        responses=openapi.outcome_answers(_EITHER, 400, 401, 403, 404, 503),
+        openapi_extra=openapi.SECURED,
+    )
+    async def result(request: Request, job_id: JobId) -> Response:
+        """The stored outcome of one of the caller's own jobs, as in the reply to it."""
+        return await gateway.result(request.state.caller, job_id)
+
+    @read.get(
+        "/api/v1/events",
+        response_class=Response,
+        responses=openapi.answers({"type": "string"}, 400, 401, 403, 429, 503, content_type=_EVENT_STREAM),
+        openapi_extra=openapi.SECURED,
+    )
+    async def events(request: Request, session_id: Session = None, last: LastEvent = None) -> Response:
+        """Live results and failures, as Server-Sent Events. A `gap` event means that some were missed."""
+        frames = await gateway.events(request.state.caller, session_id, last)
+        return StreamingResponse(frames, headers=_UNBUFFERED, media_type=_EVENT_STREAM)
+
+    app.include_router(read)
+
+
+def _add_model(app: FastAPI, gateway: Gateway) -> None:
+    read, operate = _for(gateway, Role.READ), _for(gateway, Role.OPERATE)
+
+    def add(name: str, text: str) -> None:
+        path = f"/model/{name}"
+
+        async def page() -> Response:
+            return Response(await gateway.pages.get(path), media_type=JSON_CONTENT_TYPE)
+
+        read.add_api_route(
+            path, page, description=text, response_class=Response, responses=openapi.answers(None, *_PAGE),
+            openapi_extra=openapi.SECURED, operation_id=f"model_{name}", summary=text,
+        )  # fmt: skip
+
+    add("info", "The model that a worker serves")
+    add("versions", "All model versions that a worker serves")
+    add("performance", "All model versions that a worker serves, with performance figures")
+    replies = {"type": "object", "properties": {"workers": {"type": "array", "items": openapi.ref("CommandReply")}}}
+
+    @operate.post(
+        "/model/reload",
+        response_class=Response,
+        responses=openapi.answers(replies, 400, 401, 403, 409, 413, 429, 503, 504),
+        openapi_extra=openapi.SECURED | openapi.optional_body("ReloadOrder"),
+    )
+    async def model_reload(request: Request) -> Response:
+        """Tell all workers to load the versions that the registry names now. Requires the role `operate`."""
+        return _json({"workers": await gateway.reload(request.state.caller, request)})
+
+    app.include_router(read)
+    app.include_router(operate)
+
+
+def _add_operation(app: FastAPI, gateway: Gateway) -> None:
+    def health(problems: list[str]) -> Response:
+        document = {"status": "unavailable" if problems else "ok", "problems": problems}
+        return _json(document, 503 if problems else 200)
+
+    @app.get("/health/live", response_class=Response, responses=openapi.health_answers())
+    async def live() -> Response:
+        """Liveness: whether this process responds."""
+        return health([])
+
+    @app.get("/health/ready", response_class=Response, responses=openapi.health_answers())
+    async def ready() -> Response:
+        """Readiness: whether it is connected to the broker."""
+        return health([gateway.hub.trouble] if gateway.hub.trouble else [])
+
+    @app.get("/health/startup", response_class=Response, responses=openapi.health_answers())
+    async def startup() -> Response:
+        """Whether startup has completed."""
+        return health([])
+
+    read = _for(gateway, Role.READ)
+
+    @read.get(
+        "/metrics",
+        response_class=Response,
+        responses=openapi.answers({"type": "string"}, 401, 403, content_type="text/plain"),
+        openapi_extra=openapi.SECURED,
+    )
+    async def metrics() -> Response:
+        """Metrics in the Prometheus text format."""
+        return Response(gateway.metrics.render(), headers={"Content-Type": CONTENT_TYPE})
+
+    app.include_router(read)
+
+
+def _json(document: Any, status: int = 200) -> Response:
+    return Response(orjson.dumps(document), status, media_type=JSON_CONTENT_TYPE)
+
+
+def _version() -> str:
+    try:
+        return version("heimdall-worker")
+    except PackageNotFoundError:
+        return "0"

@@ -1,0 +1,207 @@
+"""Limits on client connections: their number, the size of request heads, and time.
+
+uvicorn accepts any number of connections and request heads of any size, and waits for requests without a timeout. Here
+a limited number of connections is served; the others wait unread. A waiting connection gets its turn when another
+closes, or replaces one that has been idle for a second: first one that has not sent a complete request, otherwise one
+that is between requests.
+"""
+
+import asyncio
+import socket
+import sys
+from typing import Any, Final
+
+from httptools import HttpRequestParser
+from uvicorn.protocols.http.httptools_impl import HttpToolsProtocol
+
+from heimdall.gateway.metrics import GatewayMetrics
+from heimdall.gateway.options import Limits
+
+_SECURE_S: Final = 1.0
+"""A connection cannot be replaced for this long; an honest client has sent its request by then."""
+_LOOK_EVERY_S: Final = 0.1
+
+
+class Connections:
+    """All client connections.
+
+    Args:
+        limits: for connections.
+        metrics: counts aborted connections.
+    """
+
+    def __init__(self, limits: Limits, metrics: GatewayMetrics) -> None:
+        self.limits = limits
+        self._metrics = metrics
+        self._served: set[_Connection] = set()
+        self._queued: dict[_Connection, None] = {}
+        self._unused: tuple[dict[_Connection, float], dict[_Connection, float]] = ({}, {})
+        self._looking: asyncio.TimerHandle | None = None
+
+    def protocol(self) -> type[HttpToolsProtocol]:
+        """The protocol class for uvicorn, which creates an instance per connection."""
+        return type("_Bound", (_Connection,), {"all": self})
+
+    @property
+    def count(self) -> int:
+        """Number of open connections."""
+        return len(self._served) + len(self._queued)
+
+    def came(self, connection: "_Connection") -> None:
+        """Serve or queue a new connection; abort it if the queue is full."""
+        if len(self._queued) >= self.limits.connections:
+            connection.cut("full")
+            return
+        self._queued[connection] = None
+        self._give_places()
+        if connection in self._queued:
+            connection.transport.pause_reading()
+
+    def uses(self, connection: "_Connection") -> None:
+        """Note that a connection has sent a complete request."""
+        for unused in self._unused:
+            unused.pop(connection, None)
+
+    def waits(self, connection: "_Connection", *, between: bool) -> None:
+        """Note that a connection is idle: waiting for a request's data, or between two requests."""
+        self.uses(connection)
+        if connection in self._served:
+            self._unused[between][connection] = connection.loop.time()
+
+    def left(self, connection: "_Connection") -> None:
+        """Remove a connection that is closed or about to close."""
+        self.uses(connection)
+        self._queued.pop(connection, None)
+        self._served.discard(connection)
+        self._give_places()
+
+    def note_cut(self, why: str) -> None:
+        """Count an aborted connection."""
+        self._metrics.cut.labels(why).inc()
+
+    def _give_places(self) -> None:
+        while self._queued and len(self._served) < self.limits.connections:
+            first = next(iter(self._queued))
+            del self._queued[first]
+            self._served.add(first)
+            first.begin()
+        if self._queued and self._looking is None:
+            self._looking = next(iter(self._queued)).loop.call_later(_LOOK_EVERY_S, self._look)
+
+    def _look(self) -> None:
+        self._looking = None
+        secure_since = asyncio.get_running_loop().time() - _SECURE_S
+        old = [c for unused in self._unused for c, since in unused.items() if since < secure_since]
+        for connection in old[: len(self._queued)]:
+            connection.cut("room")
+        self._give_places()
+
+
+class _Connection(HttpToolsProtocol):
+    """The connection of one client."""
+
+    all: Connections
+
+    def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]
+        self._head = 0  # Bytes received since the last head, or the last part of a body.
+        self._deadline: asyncio.TimerHandle | None = None  # None between two requests.
+        self._stalled: asyncio.TimerHandle | None = None
+        super().connection_made(transport)
+        _give_up_on_silence(transport, self.all.limits.stall_s)
+        self.all.came(self)
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        self._stop_clock()
+        self.all.left(self)
+        self.resume_writing()
+        super().connection_lost(exc)
+
+    def begin(self) -> None:
+        """Start serving the connection."""
+        self.transport.resume_reading()
+        self._await_request()
+
+    def data_received(self, data: bytes) -> None:
+        self._unread = data
+        while self._unread and not self.transport.is_closing():
+            self._data, self._unread = self._unread, b""
+            self._head += len(self._data)
+            super().data_received(self._data)
+            if self._head > self.all.limits.head_bytes:
+                self.cut("head")
+
+    def _should_upgrade(self) -> bool:
+        """Send upgrades, such as Java's to HTTP/2, to `handle_websocket_upgrade`; `CONNECT` fails as an invalid URL."""
+        return self.parser.get_method() != b"CONNECT"
+
+    def handle_websocket_upgrade(self) -> None:
+        """Have the request parsed again without its `Upgrade` header, which a server may ignore (RFC 9110, 7.8).
+
+        Otherwise httptools would treat the request's body as data of the other protocol.
+        """
+        stopped: Any = sys.exception()
+        head = [b"%s %s HTTP/%s" % (self.parser.get_method(), self.url, self.parser.get_http_version().encode())]
+        head += [b"%s: %s" % field for field in self.headers if field[0] != b"upgrade"]
+        self.parser = HttpRequestParser(self)
+        self._unread = b"\r\n".join([*head, b"", b""]) + self._data[stopped.args[0] :]
+
+    def on_message_begin(self) -> None:
+        super().on_message_begin()
+        self._await_request()
+
+    def on_headers_complete(self) -> None:
+        self._head = 0
+        super().on_headers_complete()
+
+    def on_body(self, body: bytes) -> None:
+        super().on_body(body)
+        self._head = 0  # `Bodies` limits the body itself, but not the headers that may follow it.
+
+    def on_message_complete(self) -> None:
+        super().on_message_complete()
+        self._head = 0
+        self._stop_clock()
+        self.all.uses(self)
+        if self.cycle is not None and self.cycle.response_complete:  # Answered before its body arrived.
+            self.on_response_complete()
+
+    def on_response_complete(self) -> None:
+        super().on_response_complete()
+        if not self.pipeline and self._deadline is None:
+            self.all.waits(self, between=True)
+
+    def pause_writing(self) -> None:
+        super().pause_writing()
+        self._stalled = self.loop.call_later(self.all.limits.stall_s, self.cut, "stalled")
+
+    def resume_writing(self) -> None:
+        super().resume_writing()
+        if self._stalled is not None:
+            self._stalled.cancel()
+
+    def cut(self, why: str) -> None:
+        """Abort the connection."""
+        self._stop_clock()
+        self.all.left(self)
+        if not self.transport.is_closing():
+            self.all.note_cut(why)
+            self.transport.abort()
+
+    def _await_request(self) -> None:
+        self._stop_clock()
+        self._deadline = self.loop.call_later(self.all.limits.receive_s, self.cut, "slow")
+        self.all.waits(self, between=False)
+
+    def _stop_clock(self) -> None:
+        if self._deadline is not None:
+            self._deadline.cancel()
+            self._deadline = None
+
+
+def _give_up_on_silence(transport: Any, seconds: float) -> None:
+    """Let the kernel close a connection if the peer stops acknowledging data, for example after a power failure."""
+    sock = transport.get_extra_info("socket")
+    if sock is not None and sock.family in (socket.AF_INET, socket.AF_INET6):
+        sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+        if sys.platform == "linux":
+            sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, int(1000 * seconds))

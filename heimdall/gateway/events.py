@@ -1,0 +1,226 @@
+"""Server-Sent Events: one subscription to the broker, a short history, and a stream for each listener."""
+
+import asyncio
+import logging
+from collections import deque
+from collections.abc import AsyncIterator
+from dataclasses import dataclass
+from typing import Any, Final
+
+import orjson
+
+from heimdall.amqp.backlog import Backlog, open_backlog
+from heimdall.amqp.connect import was_cancelled
+from heimdall.amqp.job_message import check_job_id
+from heimdall.amqp.subscriber import RawEvent
+from heimdall.errors import reason_of
+from heimdall.gateway.problems import GatewayProblem
+from heimdall.gateway.tokens import Caller
+
+logger = logging.getLogger(__name__)
+
+KEPT: Final = 1000
+"""Number of recent events kept for listeners that reconnect."""
+_WAITING: Final = 2 * KEPT
+"""Events that may wait for one listener. A slower listener is disconnected, and may reconnect for the recent events."""
+_BEAT_S: Final = 15.0
+_BEAT: Final = b": \n\n"
+_GAP: Final = b"event: gap\ndata: {}\n\n"
+_PATIENCE_S: Final = 5.0
+_READ_EVERY_S: Final = 60.0
+"""Interval for reading what the broker keeps while nobody listens. It may delete a queue that is not read for long."""
+_RETRY_S: Final = 2.0
+
+
+@dataclass(frozen=True, slots=True)
+class SentEvent:
+    """An event in the form in which it is sent.
+
+    Attributes:
+        name: the event's id, from the job id and the sample number; a listener sends it back when it reconnects.
+        session: the job's session.
+        publisher: the job's publisher.
+        frame: the Server-Sent Event.
+    """
+
+    name: str
+    session: str | None
+    publisher: str | None
+    frame: bytes
+
+
+_BREAK: Final = SentEvent("", None, None, _GAP)
+"""Stands between the events before and after a lost connection."""
+
+
+class Listener:
+    """One listener's stream of events.
+
+    Args:
+        caller: the listener; it gets only events that it may see.
+        session: only events of this session; None = all.
+    """
+
+    def __init__(self, caller: Caller, session: str | None) -> None:
+        self.caller, self._session = caller, session
+        self._waiting: asyncio.Queue[bytes | None] = asyncio.Queue(_WAITING)
+
+    def concerns(self, event: SentEvent) -> bool:
+        """Whether the listener gets this event."""
+        return event is _BREAK or (self._session in (None, event.session) and self.caller.owns(event.publisher))
+
+    def tell(self, frame: bytes) -> bool:
+        """Queue a frame. Returns False, and ends the stream, if the queue is full."""
+        try:
+            self._waiting.put_nowait(frame)
+        except asyncio.QueueFull:
+            self.end()
+            return False
+        return True
+
+    def end(self) -> None:
+        """End the stream and drop the queued frames; the listener can get them by reconnecting."""
+        while not self._waiting.empty():
+            self._waiting.get_nowait()
+        self._waiting.put_nowait(None)
+
+    async def frames(self) -> AsyncIterator[bytes]:
+        """Yield frames as they arrive, and a comment as keep-alive when there are none."""
+        yield _BEAT  # So that the response starts at once.
+        while True:
+            try:
+                async with asyncio.timeout(_BEAT_S):
+                    frame = await self._waiting.get()
+            except TimeoutError:
+                frame = _BEAT
+            if frame is None:
+                return
+            yield frame
+
+
+class EventHub:
+    """Receives events and passes them to the listeners. While there are none, the broker keeps the events.
+
+    Args:
+        url: the broker's URL, with a login that may follow events.
+        streams: maximum number of open streams.
+    """
+
+    def __init__(self, url: str, streams: int) -> None:
+        self._url, self._streams = url, streams
+        self._unread: deque[RawEvent] = deque(maxlen=KEPT)
+        self._kept: deque[SentEvent] = deque(maxlen=KEPT)
+        self._listeners: set[Listener] = set()
+        self._backlog: Backlog | None = None
+        self._reading = asyncio.Lock()
+        self.trouble: str | None = "connecting to the broker"
+        """Why no events are received; None while they are."""
+
+    @property
+    def listening(self) -> int:
+        """Number of open streams."""
+        return len(self._listeners)
+
+    async def run(self) -> None:
+        """Receive events until cancelled; reconnects after a lost connection."""
+        while not was_cancelled():  # The library may swallow it while it closes a connection.
+            try:
+                async with open_backlog(self._url, KEPT, self.take, timeout=_PATIENCE_S) as backlog:
+                    self._on_ready(backlog)
+                    self.trouble = await self._until_lost(backlog)
+            except Exception as error:  # Mostly `BrokerUnreachable`. Nobody else would try again.
+                self.trouble = reason_of(error)
+            logger.warning("no events are received: %s", self.trouble)
+            await asyncio.sleep(_RETRY_S)
+
+    def take(self, raw: RawEvent) -> None:
+        """Store an event and send it to the listeners that may see it."""
+        self._unread.append(raw)
+        if not self._listeners:
+            return
+        for event in self._read():
+            self._tell(event)
+
+    async def open(self, caller: Caller, session: str | None, last: str | None) -> Listener:
+        """Open a stream that continues after the listener's last event.
+
+        If that event is no longer stored, the stream starts with a `gap`, followed by all stored events.
+
+        Raises:
+            GatewayProblem: too many streams are open.
+        """
+        if self._backlog is not None:
+            async with self._reading:
+                await self._backlog.read()
+        own = sum(listener.caller.name == caller.name for listener in self._listeners)
+        if own >= self._streams // 2:  # So that one caller cannot block the others.
+            raise GatewayProblem("too_many_requests", f"{own} of your event streams are open already")
+        if len(self._listeners) >= self._streams:
+            raise GatewayProblem("unavailable", f"{self._streams} event streams are open already")
+        self._read()
+        listener = Listener(caller, session)
+        if last is not None:
+            missed = self._since(last)
+            if missed is None:
+                listener.tell(_GAP)
+            for event in self._kept if missed is None else missed:
+                if listener.concerns(event):
+                    listener.tell(event.frame)
+        self._listeners.add(listener)
+        return listener
+
+    def close(self, listener: Listener) -> None:
+        """Remove a stream that has ended."""
+        self._listeners.discard(listener)
+
+    def end(self) -> None:
+        """End all streams."""
+        for listener in self._listeners:
+            listener.end()
+
+    def _tell(self, event: SentEvent) -> None:
+        for listener in [one for one in self._listeners if one.concerns(event)]:
+            if not listener.tell(event.frame):
+                self._listeners.discard(listener)
+
+    def _read(self) -> list[SentEvent]:
+        """Parse new events; only called when there is a listener, because most events have none."""
+        new = [event for raw in self._unread if (event := _sent_event(raw)) is not None]
+        self._unread.clear()
+        self._kept.extend(new)
+        return new
+
+    def _since(self, last: str) -> list[SentEvent] | None:
+        names = [event.name for event in self._kept]
+        if last not in names:
+            return None
+        return [event for event in list(self._kept)[names.index(last) + 1 :] if event.name != last]
+
+    async def _until_lost(self, backlog: Backlog) -> str:
+        """Read the backlog now and then, or all the time if there are listeners. Returns why the connection is lost."""
+        while not backlog.lost.done():
+            async with self._reading:
+                await backlog.read()
+                if not self._listeners:
+                    await backlog.pause()
+            await asyncio.wait({backlog.lost}, timeout=_READ_EVERY_S)
+        return backlog.lost.result()
+
+    def _on_ready(self, backlog: Backlog) -> None:
+        self._backlog, self.trouble = backlog, None
+        self._read()
+        if self._kept:
+            self._kept.append(_BREAK)
+        self._tell(_BREAK)  # Also at the first connection: a stream may have been opened before it.
+
+
+def _sent_event(raw: RawEvent) -> SentEvent | None:
+    try:
+        data: dict[str, Any] = orjson.loads(raw.body)["data"]
+        name = f"{check_job_id(data['job_id'])}/{int(data.get('sample') or 0)}"
+    except (ValueError, KeyError, TypeError) as error:
+        logger.warning("ignored an invalid event: %r", error)
+        return None
+    lines = raw.body.replace(b"\r", b"").replace(b"\n", b"\ndata: ")
+    frame = b"id: %s\nevent: %s\ndata: %s\n\n" % (name.encode(), raw.key.encode(), lines)
+    return SentEvent(name, data.get("session_id"), data.get("publisher"), frame)

@@ -1,0 +1,182 @@
+"""OpenAPI descriptions of the request bodies and responses that FastAPI cannot derive."""
+
+from typing import Any, Final
+
+from fastapi import FastAPI
+from fastapi.openapi.utils import get_openapi
+from pydantic import BaseModel
+from pydantic.json_schema import models_json_schema
+
+from heimdall.gateway.problems import TABLE
+from heimdall.gateway.query import JobQuery
+from heimdall.gateway.workers import ReloadOrder
+from heimdall.wire.control import CommandReply
+from heimdall.wire.job import JOB_ID, JSON_CONTENT_TYPE, PROBLEM_CONTENT_TYPE, JsonJob
+from heimdall.wire.problems import ErrorCode
+from heimdall.wire.result import BatchResult, LocalizationResult
+
+SECURED: Final[dict[str, Any]] = {"security": [{"bearer": []}]}
+"""For routes that require a token."""
+_REF: Final = "#/components/schemas/"
+_WIRE: Final[tuple[type[BaseModel], ...]] = (BatchResult, CommandReply, JsonJob, LocalizationResult, ReloadOrder)
+
+_HEALTH: Final = {
+    "type": "object",
+    "required": ["status", "problems"],
+    "properties": {
+        "status": {"enum": ["ok", "unavailable"]},
+        "problems": {"type": "array", "items": {"type": "string"}},
+    },
+}
+_FORM: Final = {
+    "oneOf": [
+        {
+            "type": "object",
+            "required": ["metadata", "dataset"],
+            "properties": {
+                "metadata": {"type": "string", "description": "SigMF metadata, JSON, as on the wire."},
+                "dataset": {"type": "string", "format": "binary", "description": "Its dataset."},
+            },
+            "additionalProperties": False,
+        },
+        {
+            "type": "object",
+            "required": ["file"],
+            "properties": {
+                "file": {
+                    "type": "array",
+                    "minItems": 1,
+                    "items": {"type": "string", "format": "binary"},
+                    "description": "The files of one recording, in any format that `heimdall formats` lists.",
+                },
+                "receivers": {
+                    "type": "string",
+                    "format": "binary",
+                    "description": "GeoJSON or a table (CSV), instead of `rx`.",
+                },
+            },
+            "additionalProperties": False,
+        },
+    ]
+}
+ID_PATTERN: Final = f"^{JOB_ID.pattern}$"
+"""Pattern of job ids."""
+_KEY: Final = {
+    "name": "Idempotency-Key",
+    "in": "header",
+    "description": "The job id; default: a new one. The same key with the same body is answered with the same bytes.",
+    "schema": {"type": "string", "pattern": ID_PATTERN},
+}
+_IQ: Final = [[0.51, 0.02], [0.43, 0.29], [0.2, 0.47], [-0.09, 0.5]]
+_EXAMPLES: Final = {"JsonJob": {"iq_data": _IQ, "sample_rate": 48000}, "JsonBatch": {"iq_samples": [_IQ, _IQ]}}
+_TEXTS: Final = {
+    400: "The request is not valid",
+    401: "A valid bearer token is required",
+    403: "Not allowed",
+    404: "Not found for this caller",
+    409: "The request conflicts with the current state",
+    413: "The request is too large",
+    415: "The body's media type is not supported",
+    422: "The model does not accept this input",
+    429: "Too many requests, or the queue is full",
+    500: "The worker failed on this job",
+    502: "The worker's reply is not valid",
+    503: "A part of the system does not respond",
+    504: "No reply in time",
+}
+
+
+def ref(name: str) -> dict[str, Any]:
+    """A reference to a schema in the components."""
+    return {"$ref": _REF + name}
+
+
+def answers(
+    schema: dict[str, Any] | None, *statuses: int, content_type: str = JSON_CONTENT_TYPE
+) -> dict[int | str, Any]:
+    """The responses of a route: 200 with a schema, and problem documents for the other statuses."""
+    good = {"description": "The answer", "content": {content_type: {"schema": schema or {}}}}
+    problem = {PROBLEM_CONTENT_TYPE: {"schema": ref("Problem")}}
+    problems: dict[int | str, Any] = {
+        status: {"description": _TEXTS[status], "content": problem} for status in statuses
+    }
+    return {200: good} | problems
+
+
+def outcome_answers(schema: dict[str, Any], *statuses: int) -> dict[int | str, Any]:
+    """The responses of a lookup: 200 can be a result, or the problem with which the job ended."""
+    found = answers(schema, *statuses)
+    found[200]["content"][PROBLEM_CONTENT_TYPE] = {"schema": ref("Problem")}
+    return found
+
+
+def health_answers() -> dict[int | str, Any]:
+    """The responses of a health check."""
+    content: Any = {JSON_CONTENT_TYPE: {"schema": ref("Health")}}
+    texts: dict[int | str, str] = {200: "Yes", 503: "No"}
+    return {status: {"description": text, "content": content} for status, text in texts.items()}
+
+
+def job(schema: str) -> dict[str, Any]:
+    """The parameters and the request body for submitting a job."""
+    json = {"schema": ref(schema), "example": _EXAMPLES[schema]}
+    content = {JSON_CONTENT_TYPE: json, "multipart/form-data": {"schema": _FORM}}
+    return {"parameters": [*_query(), _KEY], "requestBody": {"required": True, "content": content}} | SECURED
+
+
+def _query() -> list[dict[str, Any]]:
+    """The fields of `JobQuery` as parameters."""
+    properties = JobQuery.model_json_schema()["properties"]
+    return [
+        {"name": name, "in": "query", "description": schema.pop("description"), "schema": schema}
+        for name, schema in properties.items()
+    ]
+
+
+def optional_body(schema: str) -> dict[str, Any]:
+    """An optional JSON request body."""
+    return {"requestBody": {"required": False, "content": {JSON_CONTENT_TYPE: {"schema": ref(schema)}}}}
+
+
+def describe(app: FastAPI, *, secured: bool) -> dict[str, Any]:
+    """Build the OpenAPI document."""
+    document = get_openapi(title=app.title, version=app.version, description=app.description, routes=app.routes)
+    components = document.setdefault("components", {})
+    components["schemas"] = components.get("schemas", {}) | _schemas()
+    for path in document["paths"].values():
+        for operation in path.values():
+            _correct(operation, secured=secured)
+    if secured:
+        components["securitySchemes"] = {"bearer": {"type": "http", "scheme": "bearer"}}
+    for unused in ("HTTPValidationError", "ValidationError"):
+        components["schemas"].pop(unused, None)
+    return document
+
+
+def _correct(operation: dict[str, Any], *, secured: bool) -> None:
+    unprocessable = str(operation["responses"].get("422"))
+    if "HTTPValidationError" in unprocessable:  # Invalid parameters are answered with 400 instead.
+        del operation["responses"]["422"]
+    if not secured:
+        operation.pop("security", None)
+
+
+def _only(field: str, other: str) -> dict[str, Any]:
+    return {"required": [field], "properties": {field: {"type": "array"}, other: {"type": "null"}}}
+
+
+def _schemas() -> dict[str, Any]:
+    _, wire = models_json_schema([(model, "validation") for model in _WIRE], ref_template=_REF + "{model}")
+    schemas: dict[str, Any] = wire["$defs"]
+    schemas["WireProblem"] = problem = schemas.pop("Problem")
+    codes = {"type": "string", "enum": sorted({*ErrorCode, *TABLE})}
+    both = {"description": "RFC 9457 problem details, of a worker or of the gateway."}
+    either = problem | both | {"properties": problem["properties"] | {"code": codes}}
+    predictions = schemas["BatchResult"]["properties"]["predictions"]["items"]["anyOf"]
+    schemas["BatchResult"]["properties"]["predictions"]["items"]["anyOf"] = [
+        ref("WireProblem") if one == ref("Problem") else one for one in predictions
+    ]
+    single = schemas["JsonJob"] | {"oneOf": [_only("iq_data", "iq_samples"), _only("iq_samples", "iq_data")]}
+    fields = single["properties"] | {"continue_on_error": {"type": "boolean"}}
+    batch = schemas["JsonJob"] | {"properties": fields, "allOf": [_only("iq_samples", "iq_data")]}
+    return schemas | {"JsonJob": single, "JsonBatch": batch, "Problem": either, "Health": _HEALTH}

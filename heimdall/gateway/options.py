@@ -1,0 +1,60 @@
+"""Options of the gateway."""
+
+from dataclasses import dataclass
+from typing import Final
+
+from heimdall.amqp.job_message import MAX_BODY_BYTES
+from heimdall.gateway.tokens import Tokens
+
+DEFAULT_TIMEOUT_S: Final = 30.0
+_MIB: Final = 1024 * 1024
+
+
+@dataclass(frozen=True, slots=True)
+class Limits:
+    """Resource limits of one gateway.
+
+    Attributes:
+        body_bytes: maximum size of a request body.
+        held_bytes: maximum total size of the bodies in memory; one token may use half of it.
+        under_way: requests of one token that may be pending at a time.
+        connections: connections served at a time; as many again may wait.
+        streams: event streams open at a time; one token may use half of them.
+        head_bytes: maximum size of a request head.
+        receive_s: time within which a complete request must arrive.
+        idle_s: maximum time between two requests on a connection.
+        stall_s: time after which a client that does not read its response is disconnected.
+    """
+
+    body_bytes: int = MAX_BODY_BYTES
+    held_bytes: int = 256 * _MIB
+    under_way: int = 2000
+    connections: int = 4000
+    streams: int = 500
+    head_bytes: int = 32 * 1024
+    receive_s: float = 20.0
+    idle_s: float = 15.0
+    stall_s: float = 20.0
+
+
+@dataclass(frozen=True, slots=True)
+class GatewayOptions:
+    """Options of one gateway.
+
+    Attributes:
+        url: the broker's URL, with the gateway's own login, which must be allowed to follow events.
+        redis_url: the Redis with the stored outcomes.
+        worker_url: HTTP address of a worker, or of a load balancer in front of several; None = no model pages.
+        tokens: the callers and their roles; None = no token is required, which is only allowed on loopback.
+        origins: foreign web origins that may call the gateway.
+        timeout_s: default time to wait for a reply.
+        limits: resource limits.
+    """
+
+    url: str
+    redis_url: str
+    worker_url: str | None = None
+    tokens: Tokens | None = None
+    origins: tuple[str, ...] = ()
+    timeout_s: float = DEFAULT_TIMEOUT_S
+    limits: Limits = Limits()

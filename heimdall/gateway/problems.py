@@ -1,0 +1,149 @@
+"""Errors as HTTP responses: the workers' problems, and the gateway's own in the same format (RFC 9457)."""
+
+from dataclasses import dataclass
+from typing import Any, Final
+
+import orjson
+from fastapi import Response
+
+from heimdall.amqp.channel import TooLarge
+from heimdall.errors import BrokerUnreachable, CaptureError, HeimdallError, LocalizationTimeout, PublishRefused
+from heimdall.outcomes import StoreUnreachable
+from heimdall.wire.job import PROBLEM_CONTENT_TYPE
+from heimdall.wire.problems import PROBLEM_TYPE_PREFIX, ErrorCode
+
+STATUS: Final[dict[ErrorCode, int]] = {
+    ErrorCode.MALFORMED_ENVELOPE: 400,
+    ErrorCode.MALFORMED_METADATA: 400,
+    ErrorCode.MALFORMED_IQ: 400,
+    ErrorCode.NON_FINITE_IQ: 422,
+    ErrorCode.TOO_FEW_SAMPLES: 422,
+    ErrorCode.TOO_LARGE: 413,
+    ErrorCode.UNSUPPORTED_DATATYPE: 422,
+    ErrorCode.SAMPLE_RATE_MISMATCH: 422,
+    ErrorCode.RECEIVER_MISMATCH: 422,
+    ErrorCode.JOB_ID_CONFLICT: 409,
+    ErrorCode.CLAIM_REFUSED: 422,
+    ErrorCode.CLAIM_MISSING: 422,
+    ErrorCode.CLAIM_MISMATCH: 422,
+    ErrorCode.CLAIM_UNAVAILABLE: 503,
+    ErrorCode.EXPIRED: 504,
+    ErrorCode.CRASHES_WORKER: 500,
+    ErrorCode.INFERENCE_FAILED: 500,
+    ErrorCode.INTERNAL: 500,
+}
+"""HTTP status of each worker error."""
+
+
+@dataclass(frozen=True, slots=True)
+class Row:
+    """The status and title of a gateway error."""
+
+    status: int
+    title: str
+    retriable: bool = False
+
+
+TABLE: Final[dict[str, Row]] = {
+    "malformed_request": Row(400, "The request is not valid"),
+    "unauthorized": Row(401, "A valid bearer token is required"),
+    "forbidden": Row(403, "The caller may not do this"),
+    "not_found": Row(404, "Not found for this caller"),
+    "method_not_allowed": Row(405, "The path does not support this method"),
+    "reload_refused": Row(409, "A worker did not reload"),
+    "too_large": Row(413, "The request is too large"),
+    "unsupported_media_type": Row(415, "The body's media type is not supported"),
+    "queue_full": Row(429, "The queue is full", retriable=True),
+    "too_many_requests": Row(429, "This caller has too many requests in progress", retriable=True),
+    "internal": Row(500, "The gateway failed unexpectedly"),
+    "bad_reply": Row(502, "The worker's reply is not valid"),
+    "unavailable": Row(503, "A part of the system does not respond", retriable=True),
+    "timeout": Row(504, "No reply in time; the job may still be computed", retriable=True),
+}
+"""Gateway errors by code."""
+RETRY_AFTER_S: Final = 1
+_BEARER: Final = {"WWW-Authenticate": "Bearer"}
+
+
+class GatewayProblem(Exception):
+    """An error of the gateway itself, answered as a problem document.
+
+    Args:
+        code: a key of `TABLE`.
+        detail: what is wrong, and what would be right.
+        job_id: the job concerned.
+        allow: the methods that the path accepts.
+    """
+
+    def __init__(self, code: str, detail: str, *, job_id: str | None = None, allow: str | None = None) -> None:
+        super().__init__(detail)
+        self.code, self.detail, self.job_id, self.allow = code, detail, job_id, allow
+
+    @property
+    def status(self) -> int:
+        """HTTP status."""
+        return TABLE[self.code].status
+
+    @property
+    def headers(self) -> dict[str, str]:
+        """Extra response headers."""
+        headers = dict(_BEARER) if self.code == "unauthorized" else {}
+        if TABLE[self.code].retriable:
+            headers["Retry-After"] = str(RETRY_AFTER_S)
+        return headers | ({"Allow": self.allow} if self.allow else {})
+
+    def body(self) -> bytes:
+        """The problem document, JSON."""
+        row = TABLE[self.code]
+        document: dict[str, Any] = {
+            "type": PROBLEM_TYPE_PREFIX + self.code,
+            "title": row.title,
+            "detail": self.detail,
+            "code": self.code,
+            "job_id": self.job_id,
+            "retriable": row.retriable,
+        }
+        return orjson.dumps(document)
+
+    def response(self) -> Response:
+        """The complete response."""
+        return Response(self.body(), self.status, self.headers, PROBLEM_CONTENT_TYPE)
+
+
+def of_client(error: HeimdallError, job_id: str | None = None) -> GatewayProblem:
+    """Convert a client error to the problem that the caller gets."""
+    if isinstance(error, CaptureError):
+        return GatewayProblem("malformed_request", str(error), job_id=job_id)
+    if isinstance(error, PublishRefused):
+        return GatewayProblem(_refusal(error), str(error), job_id=job_id)
+    if isinstance(error, LocalizationTimeout):
+        return GatewayProblem("timeout" if error.published else "unavailable", str(error), job_id=job_id)
+    if isinstance(error, BrokerUnreachable | StoreUnreachable):
+        return GatewayProblem("unavailable", str(error), job_id=job_id)
+    return GatewayProblem("bad_reply", str(error), job_id=job_id)
+
+
+def lacks_permission(error: HeimdallError) -> bool:
+    """Whether the broker refused the login, or what it asked for."""
+    return "ACCESS_REFUSED" in str(error.__cause__)
+
+
+def _refusal(error: PublishRefused) -> str:
+    """The code for a job that the broker refused."""
+    if error.retriable:
+        return "queue_full"
+    if isinstance(error, TooLarge):
+        return "too_large"
+    if lacks_permission(error):
+        return "forbidden"
+    return "unavailable"  # There is no queue until a worker starts.
+
+
+def outcome_response(body: bytes, content_type: str | None, code: str | None) -> Response:
+    """A response with a worker's unchanged reply, and the status for its error code; None = a result."""
+    if code is None:
+        return Response(body, media_type=content_type)
+    known = code in ErrorCode.__members__.values()
+    status = STATUS[ErrorCode(code)] if known else 500
+    retry = {"Retry-After": str(RETRY_AFTER_S)} if status == STATUS[ErrorCode.CLAIM_UNAVAILABLE] else None
+    return Response(body, status, retry, PROBLEM_CONTENT_TYPE)

@@ -1,0 +1,118 @@
+"""Query parameters of a job."""
+
+from pathlib import Path
+from typing import Annotated, Final, get_origin
+
+from pydantic import AfterValidator, BaseModel, BeforeValidator, ConfigDict, Field, ValidationError
+from starlette.datastructures import QueryParams
+
+from heimdall.amqp.job_message import MAX_BODY_BYTES
+from heimdall.files.reading import ReadOptions, Window
+from heimdall.gateway.problems import GatewayProblem
+from heimdall.quantities import given_receivers, parse_quantity
+from heimdall.wire.job import MAX_CONFIDENCES, ConfidenceLevel, SessionId
+from heimdall.wire.sigmf import MAX_CHANNELS
+from heimdall.wire.time import parse_datetime_ns
+from heimdall.wire.validation import explain
+
+MAX_TIMEOUT_S: Final = 60.0
+_UNPACKED_BYTES: Final = 4 * MAX_BODY_BYTES
+"""Maximum size of arrays in compressed files. Zeros are compressed to a thousandth."""
+
+
+def _check_instant(text: str) -> str:
+    parse_datetime_ns(text)
+    return text
+
+
+Instant = Annotated[
+    str, Field(max_length=64, json_schema_extra={"format": "date-time"}), AfterValidator(_check_instant)
+]
+
+
+Quantity: Final = BeforeValidator(
+    lambda given: parse_quantity(given, "a quantity") if isinstance(given, str) else given
+)
+
+
+class JobQuery(BaseModel):
+    """Query parameters of a job."""
+
+    model_config = ConfigDict(extra="forbid", frozen=True)
+
+    session_id: SessionId | None = Field(None, description="Groups the fixes of one source.")
+    confidence: Annotated[list[ConfidenceLevel], Field(max_length=MAX_CONFIDENCES)] = Field(
+        [], description="Confidence levels of the ellipses; default: 0.68 and 0.95."
+    )
+    timeout_s: Annotated[float, Field(ge=1, le=MAX_TIMEOUT_S)] | None = Field(
+        None, description="Seconds to wait for the reply; default: the gateway's."
+    )
+    cache_enabled: bool = Field(True, description="Whether a cached model output may be used.")
+    continue_on_error: bool = Field(True, description="Batch jobs: false = the first error fails the whole job.")
+    sample_rate: Annotated[float, Quantity, Field(gt=0, le=1e12)] | None = Field(
+        None, description="Sample rate of a `file`, hertz, such as 2400000 or 2.4M."
+    )
+    center_frequency: Annotated[float, Quantity, Field(allow_inf_nan=False)] | None = Field(
+        None, description="Centre frequency of a `file`, hertz, such as 433.92M."
+    )
+    datatype: Annotated[str, Field(max_length=32)] | None = Field(None, description="SigMF datatype of a raw `file`.")
+    channels: Annotated[int, Field(ge=1, le=MAX_CHANNELS)] | None = Field(
+        None, description="Number of interleaved channels in a raw `file`."
+    )
+    bits: Annotated[int, Field(ge=2, le=32)] | None = Field(
+        None, description="Significant bits of a `file`'s integer samples."
+    )
+    capture: Annotated[int, Field(ge=0)] | None = Field(
+        None, description="Index of the capture in a SigMF `file` with several."
+    )
+    capture_time: Instant | None = Field(None, description="Time of a `file`'s first sample.")
+    rx: Annotated[list[str], Field(max_length=MAX_CHANNELS)] = Field(
+        [], description="A receiver of a `file`, one per channel: ID=LAT,LON[,ALT]."
+    )
+    start_s: Annotated[float, Field(ge=0, allow_inf_nan=False)] = Field(0.0, description="Seconds of a `file` to skip.")
+    duration_s: Annotated[float, Field(gt=0, allow_inf_nan=False)] | None = Field(
+        None, description="Seconds of a `file` to locate."
+    )
+
+    @classmethod
+    def of(cls, query: bytes) -> "JobQuery":
+        """Parse the query of a request's URL.
+
+        Raises:
+            GatewayProblem: a parameter is unknown or not valid.
+        """
+        if not query:
+            return _NOTHING
+        params = QueryParams(query)
+        given = {name: params.getlist(name) if name in _SEVERAL else params[name] for name in params}
+        try:
+            return cls.model_validate(given)
+        except ValidationError as error:
+            raise GatewayProblem("malformed_request", f"query/{explain(error)}") from None
+
+    def reading(self, receivers: Path | None) -> ReadOptions:
+        """The options for reading uploaded files.
+
+        Args:
+            receivers: a receiver file, instead of `rx`.
+
+        Raises:
+            CaptureError: a receiver is not valid.
+        """
+        return ReadOptions(
+            sample_rate=self.sample_rate,
+            center_frequency=self.center_frequency,
+            datatype=self.datatype,
+            capture_time=self.capture_time,
+            receivers=given_receivers(self.rx, receivers),
+            channels=self.channels,
+            bits=self.bits,
+            capture=self.capture,
+            unpacked_bytes=_UNPACKED_BYTES,
+            window=Window(self.start_s, self.duration_s),
+        )
+
+
+_NOTHING: Final = JobQuery()
+_SEVERAL: Final = {name for name, field in JobQuery.model_fields.items() if get_origin(field.annotation) is list}
+"""Parameters that may be repeated."""

@@ -1,0 +1,72 @@
+"""Run the gateway's HTTP server until a signal stops it."""
+
+import gc
+import socket
+from collections.abc import Callable
+from ipaddress import ip_address
+from typing import Final
+
+import uvicorn
+
+from heimdall.errors import CaptureError
+from heimdall.gateway.app import make_app
+from heimdall.gateway.connections import Connections
+from heimdall.gateway.options import GatewayOptions
+from heimdall.gateway.service import Gateway
+from heimdall.http_server import BACKLOG, Server, listening, on_end, url_of
+
+_COLLECT_AFTER: Final = 50_000
+"""Allocations before the garbage collector runs. At Python's default it takes a fifth of the time of a job, and finds
+no cycles."""
+_GRACE_S: Final = 25
+"""Time to finish pending requests at shutdown. Kubernetes kills the process after 30 s."""
+
+
+async def serve(options: GatewayOptions, host: str, port: int, on_ready: Callable[[str], None]) -> None:
+    """Serve until SIGINT or SIGTERM, then finish pending requests.
+
+    Args:
+        options: the gateway's options.
+        host: address to listen on.
+        port: port to listen on; 0 = any free port.
+        on_ready: called with the URL when the gateway is listening.
+
+    Raises:
+        CaptureError: the address is not available, or would give others access without tokens.
+    """
+    gateway = Gateway(options)
+    with listening(host, port) as listener:
+        _check_exposed(listener, options)
+        connections = Connections(options.limits, gateway.metrics)
+        gateway.metrics.connections.set_function(lambda: connections.count)
+        server = Server(
+            uvicorn.Config(
+                make_app(gateway),
+                http=connections.protocol(),
+                ws="none",
+                lifespan="on",
+                backlog=BACKLOG,
+                log_config=None,
+                access_log=False,
+                server_header=False,
+                proxy_headers=False,
+                timeout_keep_alive=int(options.limits.idle_s),
+                timeout_graceful_shutdown=_GRACE_S,
+            )
+        )
+
+        def end() -> None:
+            server.should_exit = True
+            gateway.hub.end()
+
+        on_end(end)
+        on_ready(url_of(listener))
+        gc.freeze()
+        gc.set_threshold(_COLLECT_AFTER)
+        await server.serve(sockets=[listener])
+
+
+def _check_exposed(listener: socket.socket, options: GatewayOptions) -> None:
+    host = listener.getsockname()[0]
+    if options.tokens is None and not ip_address(host).is_loopback:
+        raise CaptureError(f"--host {host}: without tokens, anybody on that network could submit jobs: give --tokens")

@@ -1,0 +1,200 @@
+"""The gateway's operations, independent of routing: predict, look up results, stream events, reload."""
+
+import asyncio
+from collections import Counter
+from collections.abc import AsyncIterator, Coroutine, Iterator
+from contextlib import asynccontextmanager, contextmanager
+from typing import Any, TypeVar
+
+import orjson
+from fastapi import Request, Response
+from pydantic import ValidationError
+from starlette.requests import ClientDisconnect
+
+from heimdall.amqp.job_message import Job
+from heimdall.amqp.replies import RawReply
+from heimdall.errors import HeimdallError
+from heimdall.gateway.bodies import Bodies
+from heimdall.gateway.events import EventHub
+from heimdall.gateway.logins import Logins
+from heimdall.gateway.metrics import GatewayMetrics
+from heimdall.gateway.options import GatewayOptions
+from heimdall.gateway.problems import GatewayProblem, of_client, outcome_response
+from heimdall.gateway.query import JobQuery
+from heimdall.gateway.submission import read_job
+from heimdall.gateway.tokens import Caller, Role, everybody
+from heimdall.gateway.workers import ModelPages, ReloadOrder, reload
+from heimdall.outcomes import Outcomes
+from heimdall.wire.job import JSON_CONTENT_TYPE, PROBLEM_CONTENT_TYPE
+from heimdall.wire.validation import explain
+
+Value = TypeVar("Value")
+
+
+class Gateway:
+    """Connects the parts of one gateway.
+
+    Args:
+        options: the gateway's options.
+    """
+
+    def __init__(self, options: GatewayOptions) -> None:
+        self.options = options
+        self.metrics = GatewayMetrics()
+        self.hub = EventHub(options.url, options.limits.streams)
+        self.pages = ModelPages(options.worker_url)
+        self._everybody = everybody(options.url)
+        self._bodies = Bodies(options.limits)
+        self._logins = Logins()
+        self._outcomes = Outcomes(options.redis_url)
+        self._under_way: Counter[str] = Counter()
+        self.metrics.held.set_function(lambda: self._bodies.held)
+        self.metrics.streams.set_function(lambda: self.hub.listening)
+        self.metrics.in_flight.set_function(self._under_way.total)
+
+    @asynccontextmanager
+    async def running(self) -> AsyncIterator[None]:
+        """Receive events while the block runs, then close all connections."""
+        hearing = asyncio.create_task(self.hub.run())
+        async with self._outcomes:
+            try:
+                yield
+            finally:
+                hearing.cancel()
+                await asyncio.gather(hearing, return_exceptions=True)
+                await self._logins.close()
+                await self.pages.close()
+
+    def caller(self, request: Request, role: Role) -> Caller:
+        """Authenticate a request.
+
+        Raises:
+            GatewayProblem: the token is unknown, or its role is too low.
+        """
+        tokens = self.options.tokens
+        if tokens is None:
+            return self._everybody
+        authorization = request.headers.get("authorization")
+        caller = tokens.caller(authorization.encode("latin-1") if authorization else None)
+        if caller is None:
+            raise GatewayProblem("unauthorized", "send the header `Authorization: Bearer TOKEN` with a valid token")
+        if caller.role < role:
+            raise GatewayProblem("forbidden", f"a token of the role `{role.name.lower()}` is required")
+        return caller
+
+    async def predict(self, request: Request, *, batch: bool) -> Response:
+        """Publish a job and wait for its outcome.
+
+        Raises:
+            GatewayProblem: the caller may not submit jobs, or there is no reply from a worker.
+            ClientDisconnect: the client disconnected while waiting.
+        """
+        caller, query = self.caller(request, Role.SUBMIT), JobQuery.of(request.scope["query_string"])
+        with self._place(caller), self._bodies.reading(request, caller.name) as body:
+            try:
+                job = await read_job(request, body, query, caller, batch=batch)
+            except HeimdallError as error:
+                raise of_client(error) from None
+            reply = await unless_gone(request, self._ask(caller, job, query.timeout_s or self.options.timeout_s))
+        return _answer(reply)
+
+    async def result(self, caller: Caller, job_id: str) -> Response:
+        """The stored outcome of a job.
+
+        Raises:
+            GatewayProblem: there is none, or it belongs to another login; the response is the same for both.
+        """
+        try:
+            body = await self._outcomes.stored(job_id)
+        except HeimdallError as error:
+            raise of_client(error, job_id) from None
+        document: dict[str, Any] = {} if body is None else orjson.loads(body)
+        if body is None or not caller.owns(document.get("publisher")):
+            raise GatewayProblem(
+                "not_found",
+                "no outcome is stored: the job is unfinished, its outcome expired, or it is not your job",
+                job_id=job_id,
+            )
+        failed = document.get("code") is not None  # The lookup itself succeeded: status 200.
+        return Response(body, media_type=PROBLEM_CONTENT_TYPE if failed else JSON_CONTENT_TYPE)
+
+    async def events(self, caller: Caller, session: str | None, last: str | None) -> AsyncIterator[bytes]:
+        """Open a stream of events; it is registered before this returns.
+
+        Raises:
+            GatewayProblem: too many streams are open.
+        """
+        listener = await self.hub.open(caller, session, last)
+
+        async def frames() -> AsyncIterator[bytes]:
+            try:
+                async for frame in listener.frames():
+                    yield frame
+            finally:
+                self.hub.close(listener)
+
+        return frames()
+
+    async def reload(self, caller: Caller, request: Request) -> list[dict[str, Any]]:
+        """Tell all workers to reload; returns their replies.
+
+        Raises:
+            GatewayProblem: the request is not valid, or a worker did not reload.
+            ClientDisconnect: the client disconnected.
+        """
+        with self._place(caller), self._bodies.reading(request, caller.name) as body:
+            try:
+                order = ReloadOrder.model_validate_json(await body.read() or b"{}")
+            except ValidationError as error:
+                raise GatewayProblem("malformed_request", f"the body: {explain(error)}") from None
+            return await unless_gone(request, reload(caller, order))
+
+    async def _ask(self, caller: Caller, job: Job, timeout: float) -> RawReply:
+        try:
+            return await self._logins.ask(caller, job, timeout)
+        except HeimdallError as error:
+            raise of_client(error, job.job_id) from None
+
+    @contextmanager
+    def _place(self, caller: Caller) -> Iterator[None]:
+        if self._under_way[caller.name] >= self.options.limits.under_way:
+            raise GatewayProblem(
+                "too_many_requests", f"{self._under_way[caller.name]} requests are in progress: wait for their replies"
+            )
+        self._under_way[caller.name] += 1
+        try:
+            yield
+        finally:
+            self._under_way[caller.name] -= 1
+
+
+def _answer(reply: RawReply) -> Response:
+    code = None
+    if reply.content_type == PROBLEM_CONTENT_TYPE:
+        code = orjson.loads(reply.body)["code"]
+    return outcome_response(reply.body, reply.content_type, code)
+
+
+async def unless_gone(request: Request, wanted: Coroutine[Any, Any, Value]) -> Value:
+    """Await a coroutine, but cancel it if the client disconnects.
+
+    Raises:
+        ClientDisconnect: the client disconnected first.
+    """
+    try:
+        async with asyncio.timeout(None) as limit:
+            watching = asyncio.create_task(_expire_when_gone(request, limit))
+            try:
+                return await wanted
+            finally:
+                watching.cancel()
+    except TimeoutError:
+        if limit.expired():
+            raise ClientDisconnect from None
+        raise  # The coroutine's own.
+
+
+async def _expire_when_gone(request: Request, limit: asyncio.Timeout) -> None:
+    while (await request.receive())["type"] != "http.disconnect":
+        pass
+    limit.reschedule(0)

@@ -1,0 +1,94 @@
+"""Uploaded files of one recording, read as `heimdall locate` reads them."""
+
+import re
+import tempfile
+from collections.abc import Sequence
+from dataclasses import replace
+from pathlib import Path
+from typing import Final
+
+from heimdall.capture import Capture
+from heimdall.errors import CaptureError
+from heimdall.files.combine import is_one_scene
+from heimdall.files.load import load, load_together
+from heimdall.files.reading import Loaded, ReadOptions
+from heimdall.files.sigmf.suffixes import COLLECTION_SUFFIX, DATA_SUFFIX, META_SUFFIX
+from heimdall.gateway.forms import Form, Part
+from heimdall.gateway.problems import GatewayProblem
+from heimdall.gateway.query import JobQuery
+
+_LONGEST_NAME: Final = 200
+"""Bytes; file systems accept 255."""
+_RECEIVERS: Final = ".receivers"
+"""An uploaded file cannot have this name."""
+_PARAMETERS: Final = {
+    "rate": "sample_rate",
+    "freq": "center_frequency",
+    "time": "capture_time",
+    "start": "start_s",
+    "duration": "duration_s",
+}
+"""Option of `heimdall locate` → query parameter, where the names differ."""
+
+
+def read_files(form: Form, query: JobQuery) -> Capture:
+    """Read the parts `file` and, optionally, `receivers`.
+
+    Raises:
+        GatewayProblem, CaptureError: the files are not valid.
+    """
+    contents = {_name(file): file.content for file in form["file"]}
+    if len(contents) < len(form["file"]):
+        raise GatewayProblem("malformed_request", "two files have the same name")
+    with tempfile.TemporaryDirectory(prefix="heimdall-") as folder:
+        paths = [_written(Path(folder, name), content) for name, content in contents.items()]
+        places = _written(Path(folder, _RECEIVERS), form["receivers"][-1].content) if "receivers" in form else None
+        reading = query.reading(places)
+        each = replace(reading, unpacked_bytes=reading.unpacked_bytes // len(paths))
+        try:
+            return _recording(paths, each).capture
+        except (ValueError, OSError) as error:  # Also if a file refers to another by an invalid name.
+            raise CaptureError(_of_query(str(error).replace(f"{folder}/", ""))) from None
+
+
+def _written(path: Path, content: bytes) -> Path:
+    path.write_bytes(content)
+    return path
+
+
+def _of_query(text: str) -> str:
+    """Replace the command's options in a message by the query parameters."""
+    return re.sub(r"--([a-z]+)", lambda option: _PARAMETERS.get(option[1], option[1]), text)
+
+
+def _recording(paths: Sequence[Path], reading: ReadOptions) -> Loaded:
+    """Read the files as one recording: either one of them refers to the others, or each has a receiver."""
+    for suffix in (COLLECTION_SUFFIX, META_SUFFIX):
+        found = [path for path in paths if path.name.endswith(suffix)]
+        if len(found) == 1:
+            return load(found[0], reading)
+    if len(paths) == 1 and not paths[0].name.endswith(DATA_SUFFIX):
+        return load(paths[0], reading)
+    if is_one_scene(paths, reading):
+        return load_together(paths, reading)
+    raise GatewayProblem(
+        "malformed_request",
+        f"the files belong to one recording: {META_SUFFIX} and {DATA_SUFFIX}, all of a {COLLECTION_SUFFIX}, one file "
+        "of another format, or several of one channel each with an `rx` for each",
+    )
+
+
+def _name(file: Part) -> str:
+    name = file.filename
+    if (
+        not name
+        or name.startswith((".", "-"))
+        or "/" in name
+        or not name.isprintable()
+        or len(name.encode()) > _LONGEST_NAME
+    ):
+        raise GatewayProblem(
+            "malformed_request",
+            f"each `file` must have a filename of at most {_LONGEST_NAME} bytes, without folders",
+        )
+    return name

@@ -1,0 +1,112 @@
+"""Fixes and their error ellipses as GeoJSON (RFC 7946), for a whole batch at once."""
+
+import math
+from collections.abc import Iterator, Sequence
+from decimal import Decimal
+from functools import lru_cache
+from itertools import repeat
+from typing import Any, Final, NamedTuple
+
+from heimdall.geo.cut import enclosing_box
+from heimdall.geo.ellipse import ErrorEllipse
+from heimdall.geo.outlines import Outline, outlines
+from heimdall.geo.ring import Ring, coordinate_decimals
+from heimdall.geo.wgs84 import POLE_DEG, wrap_longitude
+
+# simplestyle-spec 1.1, which viewers such as geojson.io support. Fills of nested ellipses add up, so they are faint.
+_ELLIPSE_STYLE: Final = {
+    "stroke": "#1f78b4",
+    "stroke-width": 2,
+    "stroke-opacity": 0.9,
+    "fill": "#1f78b4",
+    "fill-opacity": 0.15,
+}
+_FIX_STYLE: Final = {"marker-color": "#e31a1c", "marker-size": "small"}
+
+
+class FixIdentity(NamedTuple):
+    """What identifies a fix on a map: job, index of the sample within the job, and origin."""
+
+    job_id: str
+    sample: int
+    session_id: str | None
+    capture_time: str | None
+    model_version: str
+
+
+def feature_collections(
+    identities: Sequence[FixIdentity],
+    latitude_deg: Sequence[float],
+    longitude_deg: Sequence[float],
+    ellipses: Sequence[Sequence[ErrorEllipse]],
+    every: Sequence[int] = (),
+) -> list[dict[str, Any]]:
+    """One FeatureCollection per fix: its ellipses, largest first so that small ones are drawn on top, then the fix.
+
+    Of ellipses with the same confidence, only one is drawn. A fix and its ellipses have the same number of decimals: 6,
+    or more if the smallest ellipse needs them to keep its shape.
+
+    Args:
+        identities: B fixes.
+        latitude_deg: (B,), in [-90, 90].
+        longitude_deg: (B,), any finite longitude.
+        ellipses: B lists, each with at least one ellipse of that fix.
+        every: step between the drawn points of each fix's rings (B,), see `Ring`; by default all are drawn.
+
+    Returns:
+        B documents. Their rings are arrays, which orjson serialises with `OPT_SERIALIZE_NUMPY`.
+
+    Raises:
+        ValueError: a position is invalid, a fix has no ellipse, or the lengths differ.
+    """
+    if not len(identities) == len(latitude_deg) == len(longitude_deg) == len(ellipses):
+        raise ValueError("identities, positions and ellipses differ in number")
+    drawn = list(map(_largest_first, ellipses))
+    rings = list(map(_rings, latitude_deg, map(wrap_longitude, longitude_deg), drawn, every or repeat(1)))
+    if not rings:
+        return []
+    shapes = iter(outlines([ring for of_fix in rings for ring in of_fix]))
+    return [
+        _collection(identity, around[0].centre, of_fix, shapes)
+        for identity, around, of_fix in zip(identities, rings, drawn, strict=True)
+    ]
+
+
+def _largest_first(ellipses: Sequence[ErrorEllipse]) -> list[ErrorEllipse]:
+    by_confidence = {ellipse.confidence: ellipse for ellipse in ellipses}
+    return [by_confidence[confidence] for confidence in sorted(by_confidence, reverse=True)]
+
+
+def _rings(latitude_deg: float, longitude_deg: float, ellipses: Sequence[ErrorEllipse], every: int) -> list[Ring]:
+    """The rings of one fix, whose smallest ellipse comes last."""
+    if not (abs(latitude_deg) <= POLE_DEG and math.isfinite(longitude_deg) and ellipses):
+        raise ValueError("each fix needs a finite position with a latitude in [-90, 90] and at least one ellipse")
+    decimals = coordinate_decimals(ellipses[-1].semi_minor_m)
+    return [Ring(latitude_deg, longitude_deg, a, b, azimuth, decimals, every) for a, b, azimuth, _ in ellipses]
+
+
+def _collection(
+    identity: FixIdentity, point: tuple[float, float], ellipses: Sequence[ErrorEllipse], shapes: Iterator[Outline]
+) -> dict[str, Any]:
+    """The document of one fix, from its longitude and latitude and its ellipses, for which it takes the next shapes."""
+    job_id, sample, session_id, capture_time, version = identity
+    name = f"{job_id}/{sample}"
+    about = {"job_id": job_id, "session_id": session_id, "capture_time": capture_time, "model_version": version}
+    features: list[dict[str, Any]] = []
+    boxes = []
+    for major_m, minor_m, azimuth_deg, confidence in ellipses:
+        geometry, box = next(shapes)
+        axes = {"confidence": confidence, "semi_major_m": major_m, "semi_minor_m": minor_m, "azimuth_deg": azimuth_deg}
+        properties = {"kind": "ellipse", **about, **axes, **_ELLIPSE_STYLE}
+        label = f"{name}/ellipse-{_percent(confidence)}"
+        features.append({"type": "Feature", "id": label, "bbox": box, "geometry": geometry, "properties": properties})
+        boxes.append(box)
+    geometry, properties = {"type": "Point", "coordinates": point}, {"kind": "fix", **about, **_FIX_STYLE}
+    features.append({"type": "Feature", "id": f"{name}/fix", "geometry": geometry, "properties": properties})
+    return {"type": "FeatureCollection", "bbox": enclosing_box(boxes, point[0]), "features": features}
+
+
+@lru_cache(maxsize=256)
+def _percent(confidence: float) -> str:
+    """95 for 0.95, 99.5 for 0.995. Decimal arithmetic gives different confidences different ids."""
+    return f"{(Decimal(str(confidence)) * 100).normalize():f}"

@@ -1,0 +1,138 @@
+"""Convert IQ samples between SigMF bytes and arrays.
+
+| bytes of R channels | c0[0].i c0[0].q c1[0].i c1[0].q … c0[1].i c0[1].q … |
+| array               | (R, N) complex64, full scale = 1                    |
+"""
+
+import logging
+import re
+from typing import Final
+
+import numpy as np
+from numpy.typing import NDArray
+
+from heimdall.errors import CaptureError
+from heimdall.wire.sigmf import Datatype, DatatypeError
+from heimdall.wire.text import printable
+
+logger = logging.getLogger(__name__)
+
+_ANY_DATATYPE: Final = re.compile(r"(?P<kind>[cr])[fiu](?P<bits>64|32|16|8)(?:_[lb]e)?")
+_SPELT: Final = re.compile(
+    r"(?P<kind>[cr][fiu]|cs|sc|uc|fc|complex)(?P<bits>8|16|32|64|128)(?P<sign>[su]?)(?:_?(?P<order>le|be))?", re.ASCII
+)
+_KINDS: Final = {"cs": "ci", "sc": "ci", "uc": "cu", "fc": "cf"}
+_SIGNS: Final = {"": "f", "s": "i", "u": "u"}
+_COMPONENTS: Final = frozenset(
+    f"{domain}{number}" for domain in "cr" for number in ("f64", "f32", "i32", "i16", "i8", "u32", "u16", "u8")
+)
+_CI16_FULL_SCALE: Final = 32768
+SENDABLE: Final = ("cf32_le", "ci16_le")
+"""Datatypes that `encode` writes: exact, or half the size."""
+
+
+def sample_bytes(datatype: str) -> int:
+    """Bytes per sample of one channel, for complex and real datatypes.
+
+    Raises:
+        CaptureError: it is not a SigMF datatype.
+    """
+    match = _ANY_DATATYPE.fullmatch(datatype)
+    if match is None:
+        raise CaptureError(f"unknown datatype {datatype[:32]!r}: give a SigMF datatype such as cf32_le, ci16_le or cu8")
+    return int(match["bits"]) // 8 * (2 if match["kind"] == "c" else 1)
+
+
+def normal_datatype(text: str, where: str) -> tuple[str, str | None]:
+    """Normalise the datatype names that recorders use: `CF32`, `complex64`, `cs16`, `cf32` without byte order.
+
+    Args:
+        text: as written.
+        where: file and field, or option, for error messages.
+
+    Returns:
+        The SigMF datatype, and a note if little-endian was assumed.
+
+    Raises:
+        CaptureError: it is not a datatype.
+    """
+    match = _SPELT.fullmatch(text.strip().lower())
+    component = None if match is None else _component(match)
+    if match is None or component not in _COMPONENTS:
+        raise CaptureError(
+            f"{where}: unknown datatype {printable(text[:32])!r}: give a SigMF datatype such as cf32_le, ci16_le or cu8"
+        )
+    if component.endswith("8"):  # A single byte has no order.
+        return component, None
+    if match["order"]:
+        return f"{component}_{match['order']}", None
+    return f"{component}_le", f"{where}: {printable(text)} is taken for {component}_le: little-endian"
+
+
+def _component(match: re.Match[str]) -> str:
+    """Remove the byte order from a datatype."""
+    kind, bits = _KINDS.get(match["kind"], match["kind"]), int(match["bits"])
+    if kind == "complex":  # The number counts the bits of both components.
+        return f"c{_SIGNS[match['sign']]}{bits // 2}"
+    return "" if match["sign"] else f"{kind}{bits}"
+
+
+def decode(body: bytes, datatype: str, channels: int) -> NDArray[np.complex64]:
+    """Decode interleaved bytes.
+
+    Args:
+        body: whole samples of all channels.
+        datatype: complex SigMF datatype.
+        channels: R.
+
+    Returns:
+        (R, N) complex64; integers are scaled to ±1.
+
+    Raises:
+        CaptureError: the datatype is real-valued or unknown.
+    """
+    try:
+        kind = Datatype.parse(datatype)
+    except DatatypeError as error:
+        raise CaptureError(str(error)) from None
+    components = _scale(np.frombuffer(body, kind.numpy_name), kind)
+    interleaved = np.ascontiguousarray(components).view(np.complex64).reshape(-1, channels)
+    return np.ascontiguousarray(interleaved.T)
+
+
+def _scale(components: NDArray[np.generic], kind: Datatype) -> NDArray[np.float32]:
+    if kind.kind == "f":
+        return components.astype(np.float32)
+    full_scale = float(2 ** (8 * kind.component_bytes - 1))
+    if kind.kind == "i":
+        return (components.astype(np.float64) / full_scale).astype(np.float32)
+    centre = full_scale - 0.5
+    return ((components.astype(np.float64) - centre) / centre).astype(np.float32)
+
+
+def encode(samples: NDArray[np.complex64], datatype: str) -> bytes:
+    """Encode an array as interleaved bytes.
+
+    Args:
+        samples: (R, N) complex, full scale = 1.
+        datatype: `cf32_le`, or `ci16_le`, which clips beyond full scale with a warning.
+
+    Raises:
+        CaptureError: the datatype is another one, or integers cannot represent NaN or infinity.
+    """
+    interleaved = np.ascontiguousarray(samples.T, dtype="<c8")
+    if datatype == "cf32_le":
+        return interleaved.tobytes()
+    if datatype != "ci16_le":
+        raise CaptureError(f"arrays are sent as {' or '.join(SENDABLE)}, not as {datatype!r}")
+    return _quantise(interleaved.view("<f4")).tobytes()
+
+
+def _quantise(components: NDArray[np.float32]) -> NDArray[np.int16]:
+    if not np.isfinite(components).all():
+        raise CaptureError("the samples contain NaN or infinity, which ci16_le cannot represent")
+    levels = np.rint(components.astype(np.float64) * _CI16_FULL_SCALE)
+    clipped = int(np.count_nonzero(np.abs(levels) > _CI16_FULL_SCALE))
+    if clipped:
+        logger.warning("%d values beyond full scale were clipped for ci16_le; send cf32_le, or scale them", clipped)
+    return np.clip(levels, -_CI16_FULL_SCALE, _CI16_FULL_SCALE - 1).astype("<i2")

@@ -1,0 +1,174 @@
+"""Errors that end a job, or one sample of it, with an answer. Each carries its code from the error table."""
+
+from collections.abc import Sequence
+from typing import Any, ClassVar, Final, Self
+
+from pydantic import ValidationError
+
+from heimdall.errors import HeimdallError
+from heimdall.wire.problems import ERROR_TABLE, PROBLEM_TYPE_PREFIX, ErrorCode, ErrorRow, ProblemError
+from heimdall.wire.validation import faults
+
+_MAX_FAULTS: Final = 5
+_MAX_TEXT: Final = 300
+
+
+class JobError(HeimdallError):
+    """A job that cannot be located. It is answered, stored, and dead-lettered if its row in the error table says so.
+
+    Args:
+        detail: what was wrong, where, and what would be right; shown to the publisher.
+        errors: the same in machine-readable form.
+    """
+
+    code: ClassVar[ErrorCode] = ErrorCode.INTERNAL
+
+    def __init__(self, detail: str, errors: Sequence[ProblemError] = ()) -> None:
+        super().__init__(detail)
+        self.detail = detail
+        self.errors = tuple(errors)
+
+    @classmethod
+    def explaining(cls, error: ValidationError, within: str = "") -> Self:
+        """The error for a document that is not valid. `within` is put before the place of each fault."""
+        found = [
+            ProblemError(detail=wrong[:_MAX_TEXT], pointer=f"{within}{place}"[:_MAX_TEXT] or None)
+            for place, wrong in faults(error, _MAX_FAULTS)
+        ]
+        return cls("; ".join(f"{one.pointer}: {one.detail}" if one.pointer else one.detail for one in found), found)
+
+    def detach_traceback(self) -> Self:
+        """Drop the traceback, so that a job can store the error. Returns the error.
+
+        The traceback's frames refer to the job and its whole micro-batch. Such a reference cycle would keep all message
+        bodies in memory until the garbage collector runs.
+        """
+        self.__traceback__ = self.__cause__ = self.__context__ = None
+        return self
+
+    @property
+    def row(self) -> ErrorRow:
+        """The error's row in the error table: title, disposition, retriable, remedy."""
+        return ERROR_TABLE[self.code]
+
+    def problem(self, job_id: str | None) -> dict[str, Any]:
+        """RFC 9457 problem details, as `heimdall.wire.problems.Problem` describes them."""
+        problem: dict[str, Any] = {
+            "type": PROBLEM_TYPE_PREFIX + self.code,
+            "title": self.row.title,
+            "detail": self.detail,
+            "code": str(self.code),
+            "job_id": job_id,
+            "retriable": self.row.retriable,
+        }
+        if self.errors:
+            problem["errors"] = [error.model_dump() for error in self.errors]
+        return problem
+
+
+class MalformedEnvelope(JobError):
+    """Message properties or headers are not valid."""
+
+    code = ErrorCode.MALFORMED_ENVELOPE
+
+
+class MalformedMetadata(JobError):
+    """The SigMF metadata or the JSON body is not valid."""
+
+    code = ErrorCode.MALFORMED_METADATA
+
+
+class MalformedIq(JobError):
+    """The body's length does not match its metadata."""
+
+    code = ErrorCode.MALFORMED_IQ
+
+
+class NonFiniteIq(JobError):
+    """The IQ contains NaN or infinity."""
+
+    code = ErrorCode.NON_FINITE_IQ
+
+
+class TooFewSamples(JobError):
+    """The recording is shorter than the model needs."""
+
+    code = ErrorCode.TOO_FEW_SAMPLES
+
+
+class TooLarge(JobError):
+    """The body, the metadata or the number of samples exceeds its limit."""
+
+    code = ErrorCode.TOO_LARGE
+
+
+class UnsupportedDatatype(JobError):
+    """The datatype is real-valued or unknown."""
+
+    code = ErrorCode.UNSUPPORTED_DATATYPE
+
+
+class SampleRateMismatch(JobError):
+    """The sample rate differs from the model's by more than 0.1 %."""
+
+    code = ErrorCode.SAMPLE_RATE_MISMATCH
+
+
+class ReceiverMismatch(JobError):
+    """The model does not accept these receivers."""
+
+    code = ErrorCode.RECEIVER_MISMATCH
+
+
+class JobIdConflict(JobError):
+    """The job id was used before, for other input or by another user."""
+
+    code = ErrorCode.JOB_ID_CONFLICT
+
+
+class ClaimRefused(JobError):
+    """The claim refers to a place that the operator does not allow."""
+
+    code = ErrorCode.CLAIM_REFUSED
+
+
+class ClaimMissing(JobError):
+    """The claimed dataset does not exist or may not be read."""
+
+    code = ErrorCode.CLAIM_MISSING
+
+
+class ClaimMismatch(JobError):
+    """The dataset's size or digest differs from the claim."""
+
+    code = ErrorCode.CLAIM_MISMATCH
+
+
+class ClaimUnavailable(JobError):
+    """The store of the claimed dataset did not answer in time."""
+
+    code = ErrorCode.CLAIM_UNAVAILABLE
+
+
+class Expired(JobError):
+    """The deadline passed before the job was computed."""
+
+    code = ErrorCode.EXPIRED
+
+
+class CrashesWorker(JobError):
+    """The worker process died every time it ran this job alone."""
+
+    code = ErrorCode.CRASHES_WORKER
+
+
+class InferenceFailed(JobError):
+    """The model failed on this item, or its output is not a valid position."""
+
+    code = ErrorCode.INFERENCE_FAILED
+
+
+class InternalError(JobError):
+    """A bug in the worker; the traceback is in the log."""
+
+    code = ErrorCode.INTERNAL

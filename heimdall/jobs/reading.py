@@ -1,0 +1,238 @@
+"""Read a job's SigMF metadata or JSON body, and check that body and metadata match."""
+
+import re
+from collections.abc import Sequence
+from contextlib import suppress
+from functools import lru_cache
+from itertools import chain
+from typing import Any, Final, TypeVar
+
+import numpy as np
+import orjson
+from numpy.typing import NDArray
+from pydantic import ValidationError
+
+from heimdall.job_errors import MalformedIq, MalformedMetadata, NonFiniteIq, TooLarge, UnsupportedDatatype
+from heimdall.jobs.recording import Recording
+from heimdall.wire.geo import Receiver
+from heimdall.wire.job import MAX_JSON_BODY_BYTES, MAX_SIGMF_HEADER_BYTES, JsonJob
+from heimdall.wire.problems import ProblemError
+from heimdall.wire.sigmf import (
+    MAX_CHANNELS,
+    MAX_SAMPLES_PER_JOB,
+    Datatype,
+    DatatypeError,
+    SampleRange,
+    SigmfGlobal,
+    SigmfMetadata,
+)
+from heimdall.wire.time import parse_datetime_ns
+
+MAX_KNOWN_BYTES: Final = 16 * 1024
+"""Maximum size of a cached header or global object; enough for more than a hundred receivers."""
+_TIME: Final = re.compile(r'datetime": ?"([^"]*)"')
+_ANY_TIME: Final = "1970-01-01T00:00:00Z"
+_PAIR: Final = 2  # [i, q]
+
+Model = TypeVar("Model", SigmfMetadata, JsonJob)
+
+
+def read_sigmf(header: str | bytes | None, body: bytes) -> Recording:
+    """Read the metadata of a SigMF Recording, and check the body's length. Does not decode the IQ.
+
+    Raises:
+        TooLarge: the metadata exceed 64 KiB, or the job has too many samples to locate.
+        MalformedMetadata: they are not valid; `errors` names each field.
+        UnsupportedDatatype: real-valued or unknown.
+        MalformedIq: the body is not a whole number of samples, or a range lies outside it.
+    """
+    if header is None:
+        raise MalformedMetadata("the header `sigmf` is missing: it holds the recording's metadata as JSON text")
+    if len(header) > MAX_SIGMF_HEADER_BYTES:
+        raise TooLarge(f"the header `sigmf` has {len(header)} bytes; the limit is {MAX_SIGMF_HEADER_BYTES}")
+    metadata, capture_time = _read_metadata(header)
+    info = metadata.global_
+    try:
+        datatype = Datatype.parse(info.datatype)
+    except DatatypeError as error:
+        raise UnsupportedDatatype(
+            str(error), [ProblemError(detail=str(error), pointer="global/core:datatype")]
+        ) from None
+    length = _length(len(body), datatype, info.num_channels)
+    return Recording(
+        datatype=datatype,
+        body=body,
+        channels=info.num_channels,
+        ranges=_ranges(info.samples, length),
+        batch=info.samples is not None,
+        sample_rate=info.sample_rate,
+        center_frequency_hz=metadata.center_frequency_hz,
+        capture_time=capture_time,
+        receivers=info.named,
+    )
+
+
+def read_json(body: bytes) -> Recording:
+    """Read a JSON job with its IQ.
+
+    Raises:
+        TooLarge: the body exceeds 1 MiB, or the job has too many samples to locate.
+        MalformedMetadata: it is not JSON, or a field is not valid.
+        MalformedIq: `iq_data` or `iq_samples` is not a rectangular array of [i, q] pairs.
+        NonFiniteIq: a number exceeds single precision.
+    """
+    if len(body) > MAX_JSON_BODY_BYTES:
+        raise TooLarge(
+            f"a JSON body has at most {MAX_JSON_BODY_BYTES} bytes, this one has {len(body)}: "
+            "publish a SigMF Recording (application/octet-stream) instead"
+        )
+    job = _validate(JsonJob, _parse_json(body, "the body"))
+    if (job.iq_data is None) == (job.iq_samples is None):
+        raise MalformedMetadata("a JSON job must have exactly one of `iq_data` and `iq_samples`")
+    batch = job.iq_samples is not None
+    lists = job.iq_samples if job.iq_samples is not None else [job.iq_data]
+    if len(lists) > MAX_SAMPLES_PER_JOB:
+        raise TooLarge(f"a job locates at most {MAX_SAMPLES_PER_JOB} samples, this one asks for {len(lists)}")
+    samples = tuple(_complex_array(iq, f"iq_samples/{i}" if batch else "iq_data") for i, iq in enumerate(lists))
+    channels = {len(sample) for sample in samples}
+    if len(channels) != 1:
+        raise MalformedIq(f"iq_samples differ in their number of receivers: {sorted(channels)}")
+    _check_receivers(job.receivers, channels.pop())
+    return Recording(
+        datatype=None,
+        body=samples,
+        channels=len(samples[0]),
+        ranges=tuple((0, sample.shape[1]) for sample in samples),
+        batch=batch,
+        sample_rate=job.sample_rate,
+        center_frequency_hz=job.center_frequency,
+        capture_time=None,
+        receivers=tuple(job.receivers or ()),
+        session_id=job.session_id,
+        cache_enabled=job.cache_enabled,
+    )
+
+
+def _read_metadata(header: str | bytes) -> tuple[SigmfMetadata, str | None]:
+    """Validate a header. Returns its metadata, whose own time may be a placeholder, and the capture time.
+
+    The headers of a source usually differ only in their time, so the rest of the text is validated once.
+    """
+    if found := _only_time(header):
+        with suppress(ValueError, MalformedMetadata):  # Reported below, with the place in the original text.
+            parse_datetime_ns(found[1])
+            metadata = _known_metadata(found.string[: found.start(1)] + _ANY_TIME + found.string[found.end(1) :])
+            if metadata.capture_time == _ANY_TIME:
+                return metadata, found[1]
+    metadata = _parse_metadata(header)
+    return metadata, metadata.capture_time
+
+
+def _only_time(header: str | bytes) -> re.Match[str] | None:
+    """Find the time in a short header that cannot contain a second one, not even under an escaped name."""
+    if not isinstance(header, str) or len(header) > MAX_KNOWN_BYTES or "\\" in header or header.count("datetime") != 1:
+        return None
+    return _TIME.search(header)
+
+
+def _parse_metadata(header: str | bytes) -> SigmfMetadata:
+    return _validate(SigmfMetadata, _with_known_global(_parse_json(header, "the header `sigmf`")))
+
+
+_known_metadata = lru_cache(maxsize=64)(_parse_metadata)
+
+
+def _parse_json(text: str | bytes, what: str) -> Any:
+    try:
+        return orjson.loads(text)
+    except orjson.JSONDecodeError as error:
+        raise MalformedMetadata(f"{what} is not valid JSON: {error}") from None
+
+
+def _with_known_global(document: Any) -> Any:
+    """Replace the global object by a cached, validated one; it is usually the same for all jobs of a source.
+
+    If it is not valid, leave it as it is: validating the whole document then reports the place.
+    """
+    try:
+        text = orjson.dumps(document["global"])
+        return document | {"global": _known_global(text)} if len(text) <= MAX_KNOWN_BYTES else document
+    except (TypeError, KeyError, ValidationError):
+        return document
+
+
+@lru_cache(maxsize=64)
+def _known_global(text: bytes) -> SigmfGlobal:
+    return SigmfGlobal.model_validate(orjson.loads(text))
+
+
+def _validate(model: type[Model], document: Any) -> Model:
+    try:
+        return model.model_validate(document)
+    except ValidationError as error:
+        raise MalformedMetadata.explaining(error) from None
+
+
+def _length(n_bytes: int, datatype: Datatype, channels: int) -> int:
+    frame = datatype.sample_bytes * channels
+    length, rest = divmod(n_bytes, frame)
+    if rest or not length:
+        raise MalformedIq(
+            f"the body has {n_bytes} bytes, which is not a whole number of samples of {channels} channel(s) of "
+            f"{datatype.name}: {frame} bytes each"
+        )
+    return length
+
+
+def _ranges(samples: Sequence[SampleRange] | None, length: int) -> tuple[tuple[int, int], ...]:
+    if samples is None:
+        return ((0, length),)
+    if len(samples) > MAX_SAMPLES_PER_JOB:
+        raise TooLarge(f"a job locates at most {MAX_SAMPLES_PER_JOB} samples, heimdall:samples names {len(samples)}")
+    for index, sample in enumerate(samples):
+        if sample.sample_start + sample.sample_count > length:
+            raise MalformedIq(
+                f"heimdall:samples[{index}] ends at {sample.sample_start + sample.sample_count}, "
+                f"but each channel has {length} samples"
+            )
+    return tuple((sample.sample_start, sample.sample_count) for sample in samples)
+
+
+def _complex_array(iq: Any, pointer: str) -> NDArray[np.complex64]:
+    shape = "[N][2] or [receiver][N][2]"
+    if _scalars(iq) - {int, float, list}:
+        raise MalformedIq(f"{pointer} contains something other than numbers: it must be {shape}")
+    try:
+        pairs = np.asarray(iq)
+    except ValueError:
+        raise MalformedIq(f"{pointer} is not a rectangular array: it must be {shape}") from None
+    if pairs.dtype.kind not in "iuf":
+        raise MalformedIq(f"{pointer} contains something other than numbers: it must be {shape}")
+    if pairs.ndim not in (2, 3) or pairs.shape[-1] != _PAIR or not pairs.size:
+        raise MalformedIq(f"{pointer} has the shape {list(pairs.shape)}; it must be {shape}")
+    if np.abs(pairs).max() > np.finfo(np.float32).max:
+        raise NonFiniteIq(f"{pointer} contains a number too large for single precision; full scale is 1")
+    flat = np.ascontiguousarray(pairs, dtype=np.float32).view(np.complex64)[..., 0]
+    return flat[np.newaxis] if flat.ndim == 1 else flat
+
+
+def _scalars(nested: list[Any]) -> set[type]:
+    """Types of the innermost elements of nested lists; includes `list` if the nesting is uneven.
+
+    Checked first, because numpy would store every number in as many bytes as the longest text among them.
+    """
+    level: list[Any] = nested
+    while (kinds := set(map(type, level))) == {list}:
+        level = list(chain.from_iterable(level))
+    return kinds
+
+
+def _check_receivers(receivers: Sequence[Receiver] | None, channels: int) -> None:
+    if channels > MAX_CHANNELS:
+        raise TooLarge(f"a job has at most {MAX_CHANNELS} receivers, this one has {channels}")
+    if receivers is None:
+        return
+    if len(receivers) != channels:
+        raise MalformedMetadata(f"receivers has {len(receivers)} entries, the IQ has {channels}: give one per receiver")
+    if len({receiver.id for receiver in receivers}) != channels:
+        raise MalformedMetadata("two receivers share an id")

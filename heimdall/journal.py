@@ -1,0 +1,126 @@
+"""A file that records confirmed jobs, so that an interrupted publisher can continue.
+
+The first line identifies the run and determines the job ids; every other line is a confirmed window. If a crash loses
+a line, that window is published again under the same id, and the workers answer it from the store.
+"""
+
+import json
+import uuid
+from contextlib import suppress
+from pathlib import Path
+from types import TracebackType
+from typing import IO, Final, Self
+
+from heimdall.errors import CaptureError, HeimdallError
+from heimdall.files.sidecars import is_file
+
+_FORMAT: Final = "heimdall publish journal 1"
+
+
+class Journal:
+    """Records confirmed windows, in memory only if there is no path.
+
+    Args:
+        path: of the file, which is created if necessary.
+
+    Raises:
+        CaptureError: the file cannot be read, or is not a journal.
+    """
+
+    def __init__(self, path: Path | None) -> None:
+        self.run = uuid.uuid4().hex
+        """Id shared by all runs with the same file."""
+        self._path = path
+        self._done: set[tuple[str, int]] = set()
+        self._file: IO[str] | None = None
+        if path is not None and is_file(path) and path.stat().st_size:
+            self._read(path)
+
+    def __enter__(self) -> Self:
+        """Open the file for writing.
+
+        Raises:
+            CaptureError: the file cannot be written.
+        """
+        if self._path is None:
+            return self
+        try:
+            fresh = not self._path.exists() or not self._path.stat().st_size
+            if not fresh:
+                _end_last_line(self._path)
+            self._file = self._path.open("a", encoding="utf-8")
+        except OSError as error:
+            raise CaptureError(f"--journal {self._path}: {error.strerror}") from None
+        if fresh:
+            self._begin()
+        return self
+
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        self._close()
+
+    def holds(self, key: str, index: int) -> bool:
+        """Whether a window was confirmed, in this run or an earlier one."""
+        return (key, index) in self._done
+
+    def add(self, key: str, index: int) -> None:
+        """Record a confirmed window.
+
+        Args:
+            key: identifies the recording and how it is cut; without spaces.
+            index: of the window.
+
+        Raises:
+            HeimdallError: the file cannot be written.
+        """
+        self._done.add((key, index))
+        self._write(f"{key} {index}")
+
+    def _begin(self) -> None:
+        try:
+            self._write(json.dumps({"format": _FORMAT, "run": self.run}))
+        except HeimdallError:  # `__exit__` is not called if `__enter__` fails.
+            self._close()
+            raise
+
+    def _close(self) -> None:
+        if self._file is not None:
+            with suppress(OSError):  # Errors were already reported by the write.
+                self._file.close()
+
+    def _write(self, line: str) -> None:
+        if self._file is None:
+            return
+        try:
+            self._file.write(line + "\n")
+            self._file.flush()
+        except OSError as error:  # It affects all recordings, so the run ends.
+            raise HeimdallError(f"--journal {self._path}: {error.strerror}") from None
+
+    def _read(self, path: Path) -> None:
+        try:
+            head, *lines = path.read_text(encoding="utf-8").splitlines(keepends=True)
+            self.run = _run_of(json.loads(head))
+        except OSError as error:
+            raise CaptureError(f"--journal {path}: {error.strerror}") from None
+        except (ValueError, KeyError, TypeError):
+            raise CaptureError(f"--journal {path}: not a journal: name a file that does not exist yet") from None
+        for line in lines:
+            key, _, index = line.rstrip("\n").partition(" ")
+            if line.endswith("\n") and index.isdecimal():  # Ignore a line truncated by a crash.
+                self._done.add((key, int(index)))
+
+
+def _end_last_line(path: Path) -> None:
+    """Remove a truncated last line, which could be mistaken for another window."""
+    text = path.read_bytes()
+    whole = text[: text.rfind(b"\n") + 1] or text + b"\n"
+    if whole != text:
+        path.write_bytes(whole)
+
+
+def _run_of(head: dict[str, str]) -> str:
+    if head["format"] != _FORMAT:
+        raise ValueError(head)
+    return head["run"]

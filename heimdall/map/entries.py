@@ -1,0 +1,96 @@
+"""What the map keeps, and the tables it is kept in: ordered by last update, and bounded for each publisher."""
+
+from collections import Counter, OrderedDict, deque
+from dataclasses import dataclass, field
+from typing import Any, Protocol, TypeVar
+
+from heimdall.wire.problems import Problem
+from heimdall.wire.result import ModelReference
+
+
+@dataclass(frozen=True, slots=True)
+class KeptFix:
+    """A stored fix, and the number of the change that added it."""
+
+    number: int
+    key: str
+    text: bytes
+    cot: str
+
+
+class Brought(Protocol):
+    """An entry with its publisher and the time of its last update."""
+
+    owner: str | None
+    seen_s: float
+
+
+Entry = TypeVar("Entry", bound=Brought)
+Key = TypeVar("Key")
+Named = tuple[str | None, str | None]
+"""Publisher and name."""
+
+
+@dataclass(slots=True)
+class Session:
+    """The last fixes of one source, in order of arrival.
+
+    Attributes:
+        identity: the session's id on the page; never reused.
+        owner: the publisher.
+        name: None = fixes without a session.
+    """
+
+    identity: str
+    owner: str | None
+    name: str | None
+    colour: int
+    fixes: deque[KeptFix] = field(default_factory=deque)
+    keys: set[str] = field(default_factory=set)
+    seen_s: float = 0.0
+
+
+@dataclass(slots=True)
+class Failure:
+    """An error for a job or sample."""
+
+    number: int
+    seen_s: float
+    owner: str | None
+    problem: Problem
+
+
+@dataclass(slots=True)
+class ModelSeen:
+    """A model version with results."""
+
+    model: ModelReference
+    owner: str | None = None
+    results: int = 0
+    seen_s: float = 0.0
+
+
+@dataclass(slots=True)
+class PlacedReceiver:
+    """A receiver, and where it stands."""
+
+    place: dict[str, Any]
+    owner: str | None
+    seen_s: float
+
+
+def refresh(table: OrderedDict[Key, Entry], key: Key, limit: int) -> None:
+    """Move an entry to the end. If the table is full, drop the oldest entry of the publisher with the most."""
+    table.move_to_end(key)
+    if len(table) > limit:
+        [(most, _)] = Counter(entry.owner for entry in table.values()).most_common(1)
+        del table[next(key for key, entry in table.items() if entry.owner == most)]
+
+
+def forget(table: OrderedDict[Key, Entry], before_s: float) -> int:
+    """Drop the entries last updated before a time, which come first; returns how many."""
+    gone = 0
+    while table and next(iter(table.values())).seen_s < before_s:
+        table.popitem(last=False)
+        gone += 1
+    return gone

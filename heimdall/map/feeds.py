@@ -1,0 +1,137 @@
+"""Background tasks of the map: receive events and workers' replies, probe the broker, and drop old data."""
+
+import asyncio
+import logging
+import math
+from collections.abc import AsyncIterator
+from contextlib import aclosing, asynccontextmanager
+from dataclasses import dataclass, field
+from typing import Final
+
+from aio_pika.abc import AbstractConnection
+
+from heimdall.amqp.channel import check_url
+from heimdall.amqp.connect import as_it_is, connect, disconnect, was_cancelled, without_password
+from heimdall.amqp.subscriber import follow
+from heimdall.errors import BrokerUnreachable, reason_of
+from heimdall.map.state import LiveState
+from heimdall.map.workers import Workers, ask_workers
+
+logger = logging.getLogger(__name__)
+
+_RETRY_S: Final = 2.0
+_PATIENCE_S: Final = 5.0
+"""How long to try connecting before the page shows the error."""
+_FORGET_EVERY_S: Final = 1.0
+_PROBE_EVERY_S: Final = 2.0
+_PROBE_S: Final = 4.0
+"""How long the broker may take to answer a probe. AMQP's own heartbeat would take half a minute to notice."""
+
+
+@dataclass(slots=True)
+class Heard:
+    """Everything that the page shows.
+
+    Attributes:
+        url: the broker's URL, including the password.
+        lost: why no events arrive; None while connected.
+        silence: why the broker seems unresponsive; None while it answers.
+        ready_s: time since when events are received.
+    """
+
+    url: str
+    state: LiveState
+    workers: Workers = field(default_factory=Workers)
+    lost: str | None = "connecting to the broker"
+    silence: str | None = None
+    ready_s: float = -math.inf
+
+    @property
+    def trouble(self) -> str | None:
+        """The reason why no events can arrive; None if they can."""
+        return self.silence or self.lost
+
+    @property
+    def broker(self) -> str:
+        """The broker's URL without its password."""
+        return without_password(check_url(self.url))
+
+    def now_s(self) -> float:
+        """The clock that all times here refer to."""
+        return asyncio.get_running_loop().time()
+
+
+@asynccontextmanager
+async def hearing(heard: Heard) -> AsyncIterator[None]:
+    """Receive events and replies while the block runs."""
+    tasks = [
+        asyncio.create_task(task)
+        for task in (_hear_events(heard), _probe(heard), ask_workers(heard.url, heard.workers), _forget(heard))
+    ]
+    try:
+        yield
+    finally:
+        for task in tasks:
+            task.cancel()
+        await asyncio.gather(*tasks, return_exceptions=True)
+
+
+async def _hear_events(heard: Heard) -> None:
+    def ready() -> None:
+        heard.lost, heard.ready_s = None, heard.now_s()
+
+    def lost(reason: str) -> None:
+        heard.lost = f"the connection to {heard.broker} was lost: {reason}"
+
+    while not was_cancelled():  # The library may swallow it while it closes a connection.
+        try:
+            async with aclosing(follow(heard.url, patience_s=_PATIENCE_S, on_ready=ready, on_lost=lost)) as events:
+                async for event in events:
+                    heard.state.add(event, heard.now_s())
+        except BrokerUnreachable as error:
+            heard.lost = str(error)
+        except Exception as error:  # Whatever it is, the page must not wait for events in vain.
+            heard.lost = f"no events are received: {reason_of(error)}"
+            logger.exception(heard.lost)
+        await asyncio.sleep(_RETRY_S)
+
+
+async def _probe(heard: Heard) -> None:
+    """Probe the broker regularly, on a separate connection."""
+    while not was_cancelled():
+        try:
+            connection = await connect(check_url(heard.url), as_it_is, timeout=_PROBE_S)
+        except Exception as error:  # Mostly `BrokerUnreachable`.
+            heard.silence = reason_of(error)
+        else:
+            try:
+                heard.silence = await _until_silent(connection, heard)
+            finally:
+                await disconnect(connection)
+        await asyncio.sleep(_PROBE_EVERY_S)
+
+
+async def _until_silent(connection: AbstractConnection, heard: Heard) -> str:
+    """Probe until the broker stops answering; returns the reason."""
+    try:
+        channel = await connection.channel()
+        while True:
+            async with asyncio.timeout(_PROBE_S):
+                await channel.set_qos(prefetch_count=1)  # Every login may do this.
+            heard.silence = None
+            await asyncio.sleep(_PROBE_EVERY_S)
+    except TimeoutError:
+        return f"{heard.broker} does not respond: the data shown is old"
+    except Exception as error:
+        return f"{heard.broker}: {reason_of(error)}"
+    except asyncio.CancelledError:  # aio-pika cancels pending calls itself when the connection breaks.
+        if was_cancelled():
+            raise
+        return f"{heard.broker} does not respond: the data shown is old"
+
+
+async def _forget(heard: Heard) -> None:
+    while True:
+        await asyncio.sleep(_FORGET_EVERY_S)
+        heard.state.forget(heard.now_s())
+        heard.workers.forget(heard.now_s() - heard.state.limits.forget_s)

@@ -1,0 +1,121 @@
+"""The content of the panels beside the map, independent of the page."""
+
+from typing import Any, Final
+
+from heimdall.map.entries import Failure
+from heimdall.map.feeds import Heard
+from heimdall.map.state import LiveState
+from heimdall.map.workers import ASK_EVERY_S, Workers
+from heimdall.output.event_data import problem_id
+from heimdall.output.terminal import format_age
+from heimdall.wire.problems import ERROR_TABLE, Problem
+from heimdall.wire.text import printable
+
+_SHOWN: Final = 50
+_MS_PER_S: Final = 1000.0
+
+Row = dict[str, Any]
+
+
+def panel(heard: Heard, now_s: float) -> dict[str, Any]:
+    """Everything for the panels beside the map.
+
+    Returns:
+        `status`, `well`, `trouble`, `quiet_s` (seconds since the last news from the workers; None while disconnected),
+        `note`, and the rows `workers`, `models` and `errors`.
+    """
+    text, well = status(heard, now_s)
+    content: dict[str, Any] = _escaped(
+        {
+            "status": text,
+            "well": well,
+            "trouble": heard.trouble,
+            "quiet_s": None if heard.trouble else now_s - max(heard.ready_s, heard.state.heard_s),
+            "note": worker_note(heard.workers),
+            "workers": worker_rows(heard.workers, now_s),
+            "models": model_rows(heard.state, now_s),
+            "errors": error_rows(heard.state, now_s),
+        }
+    )
+    return content
+
+
+def _escaped(value: Any) -> Any:
+    """Make every string in a value printable, because workers and publishers chose them."""
+    if isinstance(value, dict):
+        return {key: _escaped(one) for key, one in value.items()}
+    if isinstance(value, list):
+        return [_escaped(one) for one in value]
+    return printable(value) if isinstance(value, str) else value
+
+
+def status(heard: Heard, now_s: float) -> tuple[str, bool]:
+    """The connection's status and traffic in one line, and whether all is well."""
+    if heard.trouble is not None:
+        return heard.trouble, False
+    state = heard.state
+    figures = f"results {state.results} ({state.per_second(now_s):.1f} per second), errors {state.failed}"
+    return f"{heard.broker}: {figures}", True
+
+
+def worker_note(workers: Workers) -> str:
+    """Why no workers are listed; empty if there are some."""
+    if workers.refusal is not None:
+        return f"Workers are known only from their results: {workers.refusal}"
+    return "" if workers.seen else "No worker has responded yet"
+
+
+def worker_rows(workers: Workers, now_s: float) -> list[Row]:
+    """A row for each worker that answered."""
+    return [
+        {
+            "id": name,
+            "worker": name,
+            "state": f"silent (was {seen.reply.state})" if seen.silent(now_s) else seen.reply.state,
+            "serves": ", ".join(f"{one.alias} {one.version}" for one in seen.reply.serving) or "nothing",
+            "heard": _ago(now_s - seen.heard_s, step_s=1.5 * ASK_EVERY_S),
+        }
+        for name, seen in sorted(workers.seen.items())
+    ]
+
+
+def model_rows(state: LiveState, now_s: float) -> list[Row]:
+    """A row for each model version with results, latest first."""
+    return [
+        {
+            "id": "/".join(key),
+            "model": f"{seen.model.name} version {seen.model.version} ({seen.model.alias})",
+            "results": seen.results,
+            "last": _ago(now_s - seen.seen_s),
+        }
+        for key, seen in reversed(state.models.items())
+    ]
+
+
+def error_rows(state: LiveState, now_s: float) -> list[Row]:
+    """The last errors, latest first."""
+    return [_error_row(failure, now_s) for failure in list(reversed(state.failures.values()))[:_SHOWN]]
+
+
+def problem_lines(problem: Problem) -> list[str]:
+    """A problem in full, and its remedy."""
+    lines = [f"{problem_id(problem)}: {problem.title} ({problem.code})", problem.detail]
+    particulars = [error for error in problem.errors or () if error.detail != problem.detail]
+    lines += [f"{error.pointer}: {error.detail}" if error.pointer else error.detail for error in particulars]
+    return [*lines, f"What to do: {ERROR_TABLE[problem.code].remedy}"]
+
+
+def _error_row(failure: Failure, now_s: float) -> Row:
+    problem = failure.problem
+    return {
+        "id": failure.number,
+        "job": problem_id(problem),
+        "error": f"{problem.code}: {problem.detail}",
+        "lines": problem_lines(problem),
+        "last": _ago(now_s - failure.seen_s),
+    }
+
+
+def _ago(seconds: float, step_s: float = 5.0) -> str:
+    """A rounded age. Rows that changed every second would be sent every second."""
+    return "now" if seconds < step_s else format_age(_MS_PER_S * step_s * (seconds // step_s)).replace(".0 ", " ")

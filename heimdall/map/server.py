@@ -1,0 +1,77 @@
+"""The map's HTTP server. Needs NiceGUI."""
+
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+from functools import partial
+from typing import Final
+
+import uvicorn
+from fastapi import FastAPI
+from nicegui import ui
+
+from heimdall.amqp.channel import check_url
+from heimdall.amqp.connect import as_it_is, connect, disconnect
+from heimdall.http_server import Server, listening, on_end, url_of
+from heimdall.map.feeds import Heard, hearing
+from heimdall.map.guard import Guard
+from heimdall.map.page import Tiles, serve_page
+from heimdall.options import DEFAULT_TIMEOUT_S
+
+_CLOSE_S: Final = 2
+_HISTORY: Final = 50
+"""Messages kept for a page that reconnects. A page that missed more is reloaded."""
+
+_RECONNECT_S: Final = 60.0
+"""How long a page may be disconnected, such as on a sleeping phone, before it is reloaded and loses its state."""
+
+
+@dataclass(frozen=True, slots=True)
+class Listen:
+    """The address of the page.
+
+    Attributes:
+        host: address to listen on.
+        port: port to listen on; 0 = any free port.
+        names: allowed host names, in addition to `localhost`, IP addresses and `host`.
+    """
+
+    host: str
+    port: int
+    names: Sequence[str]
+
+
+async def serve(heard: Heard, listen: Listen, tiles: Tiles, on_ready: Callable[[str], None]) -> None:
+    """Serve the page until SIGINT or SIGTERM.
+
+    Args:
+        heard: the data to show; updated while the page is served.
+        listen: the address and the allowed host names.
+        tiles: the map's background.
+        on_ready: called with the page's URL when it can be opened.
+
+    Raises:
+        CaptureError: the address is not available, or the broker's URL is not valid.
+        BrokerUnreachable: the broker is unreachable at startup, or refuses the login.
+    """
+    with listening(listen.host, listen.port) as listener:
+        await _check_broker(heard.url)
+        serve_page(heard, tiles)
+        web = FastAPI(openapi_url=None)
+        ui.run_with(
+            web,
+            title="Heimdall: live map",
+            show_welcome_message=False,
+            message_history_length=_HISTORY,
+            reconnect_timeout=_RECONNECT_S,
+        )
+        guarded = Guard(web, listen.host, listen.names)
+        config = uvicorn.Config(guarded, log_level="warning", timeout_graceful_shutdown=_CLOSE_S)
+        server = Server(config)
+        on_end(partial(setattr, server, "should_exit", True))
+        on_ready(url_of(listener))
+        async with hearing(heard):
+            await server.serve(sockets=[listener])
+
+
+async def _check_broker(url: str) -> None:
+    await disconnect(await connect(check_url(url), as_it_is, timeout=DEFAULT_TIMEOUT_S))

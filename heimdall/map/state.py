@@ -1,0 +1,199 @@
+"""The map's state: the last fixes of each session, receivers, errors and models, all in bounded memory.
+
+There is no clock and no I/O here; times are arguments. Every change has a number, and a viewer asks for everything
+after the last number that it has seen, so slow viewers need no buffers.
+
+Publishers are kept apart: sessions with the same name from two publishers are two sessions. When a table is full, the
+publisher with the most entries loses its oldest. All publishers without a name count as one.
+"""
+
+import math
+from collections import OrderedDict, deque
+from collections.abc import Collection, Iterator
+from dataclasses import dataclass
+from itertools import takewhile
+from typing import Any, Final
+
+import orjson
+
+from heimdall.map.drawing import Drawn, drawn_fix, drawn_receivers
+from heimdall.map.entries import Failure, KeptFix, ModelSeen, Named, PlacedReceiver, Session, forget, refresh
+from heimdall.wire.events import CompleteEvent, FailedEvent
+from heimdall.wire.result import ModelReference
+from heimdall.wire.text import printable
+
+COLOURS: Final = 10
+"""Number of colours for sessions; after that they repeat."""
+_RATE_S: Final = 10
+"""Whole seconds over which the rate of results is averaged."""
+_FIXES_PER_UPDATE: Final = 500
+"""About 1.5 MB. A viewer that is further behind gets the rest with its next update."""
+
+
+@dataclass(frozen=True, slots=True)
+class Limits:
+    """Limits on the number and age of entries."""
+
+    fixes_per_session: int = 100
+    sessions: int = 50
+    receivers: int = 300
+    failures: int = 100
+    models: int = 20
+    forget_s: float = 1800.0
+    """Entries without news for this long are dropped."""
+
+
+class LiveState:
+    """The state of the map.
+
+    Args:
+        limits: on the number and age of entries.
+
+    Attributes:
+        sessions: by publisher and name, last updated at the end; name None = fixes without a session.
+        failures: by number, oldest first.
+        models: by name, version and alias, last updated at the end.
+        results: number of results since the start.
+        failed: number of errors since the start.
+        heard_s: time of the last event.
+    """
+
+    def __init__(self, limits: Limits) -> None:
+        self.limits = limits
+        self.sessions: OrderedDict[Named, Session] = OrderedDict()
+        self.failures: OrderedDict[int, Failure] = OrderedDict()
+        self.models: OrderedDict[tuple[str, str, str], ModelSeen] = OrderedDict()
+        self.results = 0
+        self.failed = 0
+        self.heard_s = -math.inf
+        self._receivers: OrderedDict[Named, PlacedReceiver] = OrderedDict()
+        self._changes = 0
+        self._receivers_changed = 0
+        self._begun = 0
+        self._per_second: deque[tuple[int, int]] = deque(maxlen=_RATE_S + 1)
+
+    def add(self, event: CompleteEvent | FailedEvent, now_s: float) -> None:
+        """Add an event; a duplicate fix is ignored."""
+        self.heard_s = now_s
+        if isinstance(event, FailedEvent):
+            self.failed += 1
+            number = self._changed()
+            self.failures[number] = Failure(number, now_s, event.data.publisher, event.data)
+            refresh(self.failures, number, self.limits.failures)
+            return
+        self.results += 1
+        self._count(now_s)
+        self._see_model(event.data.model, now_s)
+        for identity, place in drawn_receivers(event.data).items():
+            self._see_receiver((event.data.publisher, identity), place, now_s)
+        self._see_fix(drawn_fix(event.data), (event.data.publisher, event.data.session_id), now_s)
+
+    def forget(self, now_s: float) -> None:
+        """Drop entries that were not updated for `limits.forget_s`."""
+        before_s = now_s - self.limits.forget_s
+        if forget(self._receivers, before_s):
+            self._receivers_changed = self._changed()
+        tables: tuple[OrderedDict[Any, Any], ...] = (self.sessions, self.models, self.failures)
+        if sum(forget(table, before_s) for table in tables):
+            self._changed()
+
+    def since(self, seen: int) -> bytes | None:
+        """The changes that a viewer has not seen, as JSON.
+
+        Args:
+            seen: `change` of the last update that the viewer received; 0 = none.
+
+        Returns:
+            `{change, sessions: {identity: {first, colour, name, publisher}}, fixes: [...], receivers: [...] | null}`;
+            None if nothing changed. The viewer must drop fixes with a number below their session's `first`, and
+            sessions that are not listed. `receivers` holds all receivers, or null if they did not change. Fixes without
+            a session have an empty name. A viewer that is far behind gets the oldest fixes first.
+        """
+        if seen == self._changes:
+            return None
+        fixes = sorted(
+            (fix for session in self.sessions.values() for fix in _newer(session.fixes, seen)),
+            key=lambda fix: fix.number,
+        )
+        sent, more = fixes[:_FIXES_PER_UPDATE], len(fixes) > _FIXES_PER_UPDATE
+        return orjson.dumps(
+            {
+                "change": sent[-1].number if more else self._changes,
+                "sessions": {kept.identity: _heading(kept) for kept in self.sessions.values()},
+                "fixes": [orjson.Fragment(fix.text) for fix in sent],
+                "receivers": self._places() if self._receivers_changed > seen else None,
+            }
+        )
+
+    def as_cot(self, numbers: Collection[int]) -> str:
+        """Stored fixes as Cursor on Target events, one per line, as `heimdall follow --cot` writes them."""
+        found = (fix for session in self.sessions.values() for fix in session.fixes if fix.number in numbers)
+        return "".join(f"{fix.cot}\n" for fix in found)
+
+    def per_second(self, now_s: float) -> float:
+        """Results per second, over the last ten whole seconds."""
+        this = int(now_s)
+        return sum(count for second, count in self._per_second if this - _RATE_S <= second < this) / _RATE_S
+
+    def _places(self) -> list[dict[str, Any]]:
+        """All receiver positions, without duplicates from different publishers."""
+        places: list[dict[str, Any]] = []
+        for receiver in self._receivers.values():
+            if receiver.place not in places:
+                places.append(receiver.place)
+        return places
+
+    def _changed(self) -> int:
+        self._changes += 1
+        return self._changes
+
+    def _count(self, now_s: float) -> None:
+        second = int(now_s)
+        if self._per_second and self._per_second[-1][0] == second:
+            self._per_second[-1] = (second, self._per_second[-1][1] + 1)
+        else:
+            self._per_second.append((second, 1))
+
+    def _see_model(self, model: ModelReference, now_s: float) -> None:
+        key = (model.name, model.version, model.alias)
+        seen = self.models.setdefault(key, ModelSeen(model))
+        seen.results, seen.seen_s = seen.results + 1, now_s
+        refresh(self.models, key, self.limits.models)
+
+    def _see_receiver(self, key: Named, place: dict[str, Any], now_s: float) -> None:
+        known = self._receivers.get(key)
+        if known is None or known.place != place:
+            self._receivers[key] = PlacedReceiver(place, key[0], now_s)
+            self._receivers_changed = self._changed()
+        else:
+            known.seen_s = now_s
+        refresh(self._receivers, key, self.limits.receivers)
+
+    def _see_fix(self, fix: Drawn, key: Named, now_s: float) -> None:
+        session = self.sessions.get(key)
+        if session is None:
+            session = self.sessions[key] = Session(str(self._begun), *key, self._begun % COLOURS)
+            self._begun += 1
+        session.seen_s = now_s
+        refresh(self.sessions, key, self.limits.sessions)
+        if fix.key in session.keys:
+            return
+        number = self._changed()
+        session.keys.add(fix.key)
+        session.fixes.append(KeptFix(number, fix.key, fix.text(number, session.identity), fix.cot))
+        if len(session.fixes) > self.limits.fixes_per_session:
+            session.keys.discard(session.fixes.popleft().key)
+
+
+def _newer(fixes: deque[KeptFix], seen: int) -> Iterator[KeptFix]:
+    """The fixes after a change, newest first."""
+    return takewhile(lambda fix: fix.number > seen, reversed(fixes))
+
+
+def _heading(session: Session) -> dict[str, Any]:
+    return {
+        "first": session.fixes[0].number,
+        "colour": session.colour,
+        "name": printable(session.name or ""),
+        "publisher": None if session.owner is None else printable(session.owner),
+    }

@@ -1,0 +1,95 @@
+"""Ask the workers regularly what they serve, if the login may send commands.
+
+This uses the control command `info`, which changes nothing. However, a login that may send it may also pause the fleet,
+so most logins may not. The map then knows the workers only by their results.
+"""
+
+import asyncio
+from collections import OrderedDict
+from dataclasses import dataclass
+from typing import Final
+
+from heimdall.amqp.channel import check_url, user_of
+from heimdall.amqp.connect import was_cancelled
+from heimdall.amqp.control import Fleet, Replies, open_fleet
+from heimdall.errors import BrokerUnreachable
+from heimdall.wire.control import EXCHANGE, CommandReply
+
+ASK_EVERY_S: Final = 10.0
+SILENT_AFTER_S: Final = 2.5 * ASK_EVERY_S
+_KEPT: Final = 200
+
+
+@dataclass(frozen=True, slots=True)
+class WorkerSeen:
+    """A worker's last reply."""
+
+    reply: CommandReply
+    heard_s: float
+
+    def silent(self, now_s: float) -> bool:
+        """Whether the worker missed two requests."""
+        return now_s - self.heard_s > SILENT_AFTER_S
+
+
+class Workers:
+    """The workers that replied, in bounded memory.
+
+    Attributes:
+        seen: by instance, last reply at the end.
+        refusal: why the workers are not asked; None while they are.
+    """
+
+    def __init__(self) -> None:
+        self.seen: OrderedDict[str, WorkerSeen] = OrderedDict()
+        self.refusal: str | None = None
+
+    def add(self, reply: CommandReply, now_s: float) -> None:
+        """Store a reply. An error means that the login may not ask, so asking stops."""
+        if not reply.ok:
+            self.seen.clear()
+            self.refusal = reply.detail
+            return
+        self.seen[reply.instance] = WorkerSeen(reply, now_s)
+        self.seen.move_to_end(reply.instance)
+        if len(self.seen) > _KEPT:
+            self.seen.popitem(last=False)
+
+    def forget(self, before_s: float) -> None:
+        """Drop the workers whose last reply was before a time."""
+        for instance in [name for name, worker in self.seen.items() if worker.heard_s < before_s]:
+            del self.seen[instance]
+
+
+async def ask_workers(url: str, workers: Workers) -> None:
+    """Ask until refused; reconnects after a lost connection.
+
+    Args:
+        url: the broker's URL.
+        workers: stores the replies.
+    """
+    while workers.refusal is None and not was_cancelled():
+        try:
+            async with open_fleet(url, ASK_EVERY_S) as fleet:
+                await _ask(fleet, workers)
+        except BrokerUnreachable as error:
+            if "ACCESS_REFUSED" in str(error.__cause__):
+                workers.refusal = (
+                    f"the broker does not let {user_of(check_url(url)) or 'this login'} publish to {EXCHANGE}"
+                )
+            await asyncio.sleep(ASK_EVERY_S)
+        except Exception:  # Otherwise the map would never ask again.
+            await asyncio.sleep(ASK_EVERY_S)
+
+
+async def _ask(fleet: Fleet, workers: Workers) -> None:
+    def take(answers: Replies) -> None:
+        for reply in answers.values():
+            workers.add(reply, asyncio.get_running_loop().time())
+
+    while workers.refusal is None:
+        sent = await fleet.ask("info")
+        if sent is None:  # The exchange does not exist: no worker has ever run.
+            await asyncio.sleep(ASK_EVERY_S)
+        else:
+            await sent.until(lambda _: workers.refusal is not None, ASK_EVERY_S, take)

@@ -1,0 +1,148 @@
+"""Check whether a model accepts a job, from its metadata alone. Pure."""
+
+from collections.abc import Sequence
+from functools import lru_cache
+from typing import Final
+
+import numpy as np
+from numpy.typing import NDArray
+
+from heimdall.geo.wgs84 import distance_m
+from heimdall.job_errors import MalformedMetadata, ReceiverMismatch, SampleRateMismatch, TooFewSamples
+from heimdall.jobs.recording import Recording
+from heimdall.model.area import Area
+from heimdall.model.contract.document import ModelContract
+from heimdall.model.contract.inputs import ReceiverIdsInput
+from heimdall.model.contract.receivers import Slots
+from heimdall.model.seating import slot_rows
+from heimdall.wire.geo import Receiver
+from heimdall.wire.problems import ProblemError
+
+RATE_TOLERANCE: Final = 1e-3
+SLOT_TOLERANCE_M: Final = 200.0
+AREA_TOLERANCE_M: Final = 500_000.0
+_MAX_APPROVED: Final = 256
+"""Each combination keeps up to 64 receivers of its own in memory, 1 KB each."""
+
+
+class Admission:
+    """Applies the contract's rules to jobs and fixes.
+
+    Args:
+        contract: the model's.
+
+    Raises:
+        ValueError, shapely.errors.ShapelyError: the contract's area is not a polygon.
+    """
+
+    def __init__(self, contract: ModelContract) -> None:
+        self._contract = contract
+        self._needs_center_frequency = contract.needs_center_frequency
+        self._samples_at = lru_cache(maxsize=64)(contract.samples_at)
+        self._area = Area(contract.area)
+        self._rows = slot_rows(contract)
+        self._check_named = lru_cache(maxsize=_MAX_APPROVED)(self._check_each)
+        """Remembers valid receivers, because most jobs of a network have the same."""
+
+    def check(self, recording: Recording) -> None:
+        """Refuse jobs that the model does not accept, based on their metadata.
+
+        Raises:
+            SampleRateMismatch, TooFewSamples, MalformedMetadata, ReceiverMismatch: the message says what would be
+                right.
+        """
+        self._check_rate(recording.sample_rate)
+        self._check_length(recording)
+        self._check_frequency(recording)
+        self._check_receivers(recording)
+
+    def outside_area(self, latitude_deg: NDArray[np.float64], longitude_deg: NDArray[np.float64]) -> NDArray[np.bool_]:
+        """Whether each fix lies outside the area the model is valid in, (B,)."""
+        return self._area.outside(latitude_deg, longitude_deg)
+
+    def _check_rate(self, rate: float | None) -> None:
+        wanted = self._contract.sample_rate
+        if rate is None and wanted is None:
+            raise MalformedMetadata("sample_rate is missing: the model accepts any, so the job must state its own")
+        self._check_timing(rate)
+        if rate is None or wanted is None or abs(rate - wanted) <= RATE_TOLERANCE * wanted:
+            return
+        detail = f"the model takes {wanted:g} Hz (to 0.1 %), the job has {rate:g} Hz"
+        raise SampleRateMismatch(
+            detail, [ProblemError(detail=detail, pointer="global/core:sample_rate", expected=wanted)]
+        )
+
+    def _check_timing(self, rate: float | None) -> None:
+        """Check the rate against `timing`; a rate fixed by the contract was checked with the contract."""
+        timing = self._contract.timing
+        refused = None if rate is None or timing is None else timing.spec.refuse_rate(rate)
+        if refused and self._contract.sample_rate is None:
+            raise SampleRateMismatch(refused, [ProblemError(detail=refused, pointer="global/core:sample_rate")])
+
+    def _check_length(self, recording: Recording) -> None:
+        rate = recording.sample_rate or self._contract.sample_rate
+        assert rate is not None, "checked before"
+        wanted = self._samples_at(rate)
+        for index, (_, count) in enumerate(recording.ranges):
+            if count < wanted:
+                detail = f"sample {index} has {count} samples per receiver; the model needs at least {wanted}"
+                raise TooFewSamples(detail, [ProblemError(detail=detail, expected=wanted)])
+
+    def _check_frequency(self, recording: Recording) -> None:
+        if recording.center_frequency_hz is None and self._needs_center_frequency:
+            raise MalformedMetadata("the model needs the centre frequency: state core:frequency (or center_frequency)")
+
+    def _check_receivers(self, recording: Recording) -> None:
+        minimum = self._contract.receivers.min_present
+        if recording.channels < minimum:
+            raise ReceiverMismatch(f"the model needs at least {minimum} receivers, the job has {recording.channels}")
+        if not recording.receivers:
+            if self._contract.needs_positions:
+                raise ReceiverMismatch("the model needs the receivers: list them in heimdall:receivers")
+            if self._contract.level == "dbm":
+                raise ReceiverMismatch("the model works in dBm: state heimdall:receivers with their full_scale_dbm")
+        self._check_named(recording.receivers)
+
+    def _check_each(self, receivers: tuple[Receiver, ...]) -> None:
+        for index, receiver in enumerate(receivers):
+            self._check_receiver(receiver, f"heimdall:receivers[{index}] ({receiver.id})")
+
+    def _check_receiver(self, receiver: Receiver, where: str) -> None:
+        place = receiver.geolocation
+        if not self._area.within(place.latitude, place.longitude, AREA_TOLERANCE_M):
+            far = self._area.metres_to(place.latitude, place.longitude)
+            raise ReceiverMismatch(
+                f"{where} is at longitude {place.longitude:g}, latitude {place.latitude:g}, which is "
+                f"{far / 1000:.0f} km from the model's area: in GeoJSON longitude comes first"
+            )
+        if self._rows:
+            self._check_slot(receiver, where)
+        timing = self._contract.timing
+        if timing is not None and timing.time_sigma_ns is None and receiver.time_sigma_ns is None:
+            raise ReceiverMismatch(
+                f"{where} states no time_sigma_ns; the model uses times of arrival, and needs each receiver's"
+            )
+        if self._contract.level == "dbm" and receiver.full_scale_dbm is None:
+            raise ReceiverMismatch(f"{where} states no full_scale_dbm; the model works in dBm")
+        for bound in self._contract.inputs.values():
+            known = bound.known if isinstance(bound, ReceiverIdsInput) else None
+            if known is not None and receiver.id not in known:
+                raise ReceiverMismatch(f"{where} is not known to the model; known are {_some(known)}")
+
+    def _check_slot(self, receiver: Receiver, where: str) -> None:
+        row = self._rows.get(receiver.id)
+        if row is None:
+            raise ReceiverMismatch(f"{where} is not known to the model; known are {_some(self._rows)}")
+        assert isinstance(self._contract.receivers, Slots)
+        slot, place = self._contract.receivers.slots[row].geolocation, receiver.geolocation
+        off = distance_m(slot.latitude, slot.longitude, place.latitude, place.longitude)
+        if off > SLOT_TOLERANCE_M:
+            raise ReceiverMismatch(
+                f"{where} is {off:.0f} m from where the model was trained with it "
+                f"({slot.longitude:g}, {slot.latitude:g}); the tolerance is {SLOT_TOLERANCE_M:.0f} m"
+            )
+
+
+def _some(names: Sequence[str] | dict[str, int], limit: int = 8) -> str:
+    listed = list(names)
+    return ", ".join(listed[:limit]) + (f", … ({len(listed)})" if len(listed) > limit else "")

@@ -1,0 +1,66 @@
+"""The contract's `checks`: when to flag a fix as doubtful."""
+
+from typing import Final, Literal, Self
+
+import numpy as np
+from pydantic import Field, model_validator
+
+from heimdall.dsp.signal_statistics import STATISTICS
+from heimdall.model.contract.inputs import Document, Number
+
+CheckFlag = Literal["inconsistent", "poor_geometry", "unfamiliar"]
+CheckValue = Literal["dop", "gap_deg", "axis_ratio"]
+
+_SYMMETRIC: Final = 1e-6
+
+
+class Statistics(Document):
+    """Mean and inverse covariance of the statistics of the training data's jobs."""
+
+    names: list[str] = Field(min_length=1)
+    mean: list[Number]
+    precision: list[list[Number]]
+
+    @model_validator(mode="after")
+    def _consistent(self) -> Self:
+        unknown = sorted(set(self.names) - set(STATISTICS))
+        if unknown or len(set(self.names)) < len(self.names):
+            raise ValueError(f"names must differ and be among {', '.join(STATISTICS)}; not {unknown or self.names}")
+        size = len(self.names)
+        if len(self.mean) != size or [len(row) for row in self.precision] != [size] * size:
+            raise ValueError(f"{size} names need a mean of {size} and a precision of {size} x {size} numbers")
+        precision = np.array(self.precision)
+        if np.abs(precision - precision.T).max() > _SYMMETRIC * np.abs(precision).max():
+            raise ValueError("precision must be symmetric")
+        return self
+
+
+class Check(Document):
+    """The condition of a flag. Flagged fixes are still delivered."""
+
+    flag: CheckFlag
+    output: str | None = Field(None, description="Graph output with one number per item; below 0 = unknown.")
+    value: CheckValue | None = Field(None, description="Computed by the worker from fix, ellipse and receivers.")
+    statistics: Statistics | None = Field(None, description="Squared Mahalanobis distance of the job's statistics.")
+    above: Number | None = None
+    below: Number | None = None
+    false_alarm: float | None = Field(None, gt=0, lt=1, description="Measured share of good jobs that are flagged.")
+
+    @model_validator(mode="after")
+    def _one_of_each(self) -> Self:
+        if sum(source is not None for source in (self.output, self.value, self.statistics)) != 1:
+            raise ValueError(f"check {self.flag} reads exactly one of output, value and statistics")
+        if (self.above is None) == (self.below is None):
+            raise ValueError(f"check {self.flag} has exactly one of above and below")
+        return self
+
+    def raised(self, value: float | None) -> bool:
+        """Whether a value raises the flag; None (unknown) does not."""
+        if value is None:
+            return False
+        return value > self.above if self.above is not None else value < (self.below or 0.0)
+
+    @property
+    def limit(self) -> str:
+        """The limit in words."""
+        return f"above {self.above:g}" if self.above is not None else f"below {self.below:g}"

@@ -1,0 +1,247 @@
+"""The model contract: a JSON document that describes how to feed a model and how to read its outputs.
+
+It is read and validated once, when a version is loaded.
+"""
+
+import codecs
+from math import ceil
+from typing import Any, Final, Literal, Self
+
+import orjson
+from pydantic import Field, model_validator
+
+from heimdall.dsp.signal_statistics import SEGMENT
+from heimdall.model.contract.checks import Check
+from heimdall.model.contract.inputs import (
+    ARRIVAL_COLUMNS,
+    FEATURE_AXES,
+    RELATIVE_COLUMNS,
+    Document,
+    Input,
+    LogMelInput,
+    Number,
+    Positive,
+    ReceiverMaskInput,
+)
+from heimdall.model.contract.measurement import Measurement
+from heimdall.model.contract.receivers import ReceiverSet, Slots
+from heimdall.model.contract.timing import Timing
+from heimdall.wire.geo import Latitude, Longitude
+
+METADATA_KEY: Final = "heimdall.contract"
+"""Key of the contract in the `metadata_props` of an ONNX file."""
+
+
+def parse_contract(text: bytes) -> Any:
+    """Parse a contract's JSON, which editors may have saved with a byte order mark.
+
+    Raises:
+        orjson.JSONDecodeError: it is not JSON.
+    """
+    return orjson.loads(text.removeprefix(codecs.BOM_UTF8))
+
+
+PositionAxis = Literal["latitude", "longitude", "north", "east"]
+
+
+class Origin(Document):
+    """A fixed origin of relative positions."""
+
+    latitude: Latitude
+    longitude: Longitude
+
+
+class Position(Document):
+    """How to read the position output: raw * scale + offset, per axis, in `frame`."""
+
+    output: str
+    frame: Literal["wgs84_deg", "delta_deg", "enu_m"]
+    origin: Origin | Literal["centroid", "signal_centroid"] | None = None
+    axes: tuple[PositionAxis, PositionAxis]
+    scale: tuple[Number, Number] = (1.0, 1.0)
+    offset: tuple[Number, Number] = (0.0, 0.0)
+    metres_per_degree: tuple[Positive, Positive] | None = Field(
+        None, description="[latitude, longitude] of the flat plane used in training; absent = WGS84."
+    )
+
+    @model_validator(mode="after")
+    def _consistent(self) -> Self:
+        expected = {"north", "east"} if self.frame == "enu_m" else {"latitude", "longitude"}
+        if set(self.axes) != expected:
+            raise ValueError(f"frame {self.frame} has the axes {sorted(expected)}, not {list(self.axes)}")
+        if (self.frame == "wgs84_deg") != (self.origin is None):
+            raise ValueError("wgs84_deg takes no origin; delta_deg and enu_m need one: a centroid, or a fixed one")
+        if 0.0 in self.scale:
+            raise ValueError("a scale of 0 puts every fix at one place")
+        return self
+
+
+class Uncertainty(Document):
+    """How to read the uncertainty output, which has the unit of the raw position output."""
+
+    output: str
+    kind: Literal["sigma", "variance", "log_variance", "cholesky", "sigma_rho"]
+    of: Literal["axis", "total"] = "axis"
+    scale: float = Field(1.0, gt=0, description="Factor on the standard deviations, from recalibration.")
+
+    @model_validator(mode="after")
+    def _consistent(self) -> Self:
+        if self.of == "total" and self.kind in {"cholesky", "sigma_rho"}:
+            raise ValueError(f"{self.kind} describes both axes; `of: total` has no meaning with it")
+        return self
+
+
+class Confidence(Document):
+    """An output from 0 to 1: the model's own confidence."""
+
+    output: str
+
+
+class Golden(Document):
+    """An input that the model must reproduce before it may serve: IQ as in a job, or tensors."""
+
+    sigmf: dict[str, Any] | None = Field(None, description="Metadata of the recording, as in a job.")
+    body: str | None = Field(None, description="The dataset, base64.")
+    tensors: dict[str, list[Any]] | None = Field(None, description="Graph inputs, if a recording is not possible.")
+    expected: dict[str, list[Any]] = Field(
+        description="Raw outputs: of one item for a recording, with batch axis for tensors."
+    )
+    rtol: float = Field(1e-3, ge=0)
+    atol: float = Field(1e-4, ge=0)
+
+    @model_validator(mode="after")
+    def _one_source(self) -> Self:
+        if (self.tensors is None) == (self.body is None) or (self.body is None) != (self.sigmf is None):
+            raise ValueError("a golden vector has either sigmf and body, or tensors")
+        return self
+
+
+class ModelContract(Document):
+    """The contract document."""
+
+    version: Literal["1"] = "1"
+    sample_rate: float | None = Field(None, gt=0, description="Hertz; null = any.")
+    min_samples: int = Field(512, ge=1)
+    max_batch: int | None = Field(None, ge=1, description="Largest batch that the graph can run; null = any.")
+    area: tuple[Longitude, Latitude, Longitude, Latitude] | dict[str, Any] | None = Field(
+        None, description="Where the model is valid: a bbox [west, south, east, north] or a GeoJSON Polygon."
+    )
+    level: Literal["dbfs", "dbm"] = "dbfs"
+    receivers: Slots | ReceiverSet
+    measurement: Measurement = Field(Measurement(), description="How SNR and power of the receivers are measured.")
+    timing: Timing | None = Field(
+        None, description="How times of arrival are measured; required by columns that hold them."
+    )
+    inputs: dict[str, Input] = Field(min_length=1)
+    position: Position
+    uncertainty: Uncertainty
+    confidence: Confidence | None = None
+    checks: list[Check] = Field(default_factory=list, description="When to flag a fix as doubtful.")
+    golden: list[Golden] = Field(default_factory=list)
+    card: dict[str, Any] = Field(default_factory=dict)
+
+    @model_validator(mode="after")
+    def _axes_fit(self) -> Self:
+        for name, bound in self.inputs.items():
+            allowed = FEATURE_AXES[bound.feature]
+            missing = allowed - set(bound.axes)
+            if not set(bound.axes) <= allowed or (missing - {"receiver"}) or (missing and self.capacity > 1):
+                raise ValueError(f"input {name}: {bound.feature} has the axes {sorted(allowed)}, not {bound.axes}")
+        return self
+
+    @model_validator(mode="after")
+    def _relative_columns_have_an_origin(self) -> Self:
+        if self.position.origin is None:
+            for name, bound in self.inputs.items():
+                relative = [c.name for c in getattr(bound, "columns", ()) if c.name in RELATIVE_COLUMNS]
+                if relative:
+                    raise ValueError(f"input {name}: columns {relative} are relative, so position needs an origin")
+        return self
+
+    @model_validator(mode="after")
+    def _timing_fits(self) -> Self:
+        if self.timing is None and self.needs_arrivals:
+            raise ValueError("columns of times of arrival need `timing`: bands, max_lag_s and how they are measured")
+        if self.timing is not None and self.sample_rate is not None:
+            refused = self.timing.spec.refuse_rate(self.sample_rate)
+            if refused:
+                raise ValueError(f"timing: {refused}")
+        return self
+
+    @model_validator(mode="after")
+    def _signals_have_a_threshold(self) -> Self:
+        if self.needs_signals and self.measurement.signal_above_db is None:
+            raise ValueError("a mask of signals and `signal_centroid` need measurement/signal_above_db")
+        return self
+
+    @model_validator(mode="after")
+    def _flags_once(self) -> Self:
+        flags = [check.flag for check in self.checks]
+        if len(set(flags)) < len(flags):
+            raise ValueError(f"checks {flags} have one flag twice")
+        return self
+
+    @model_validator(mode="after")
+    def _area_is_polygon(self) -> Self:
+        if isinstance(self.area, dict) and not (self.area.get("type") == "Polygon" and self.area.get("coordinates")):
+            raise ValueError("area is a bbox [west, south, east, north] or a GeoJSON Polygon with coordinates")
+        return self
+
+    @property
+    def capacity(self) -> int:
+        """Rows of the receiver axis."""
+        return self.receivers.capacity
+
+    @property
+    def required_samples(self) -> int:
+        """Minimum number of samples per receiver: `min_samples`, an FFT, or a segment of statistics."""
+        segments = [SEGMENT for check in self.checks if check.statistics]
+        spectra = [bound.n_fft for bound in self.inputs.values() if isinstance(bound, LogMelInput)]
+        return max([self.min_samples, *spectra, *segments])
+
+    def samples_at(self, sample_rate_hz: float) -> int:
+        """Minimum number of samples per receiver at a rate, also for a chunk and for times of arrival."""
+        timed = ceil(self.timing.spec.required_s * sample_rate_hz) if self.timing and self.needs_arrivals else 0
+        return max(self.required_samples, timed, self.measurement.required_samples(sample_rate_hz))
+
+    def limited(self, batch_size: int) -> int:
+        """Limit a batch size to `max_batch`."""
+        return batch_size if self.max_batch is None else min(batch_size, self.max_batch)
+
+    @property
+    def outputs(self) -> tuple[str, ...]:
+        """Names of the graph outputs that the contract reads, each once."""
+        names = [self.position.output, self.uncertainty.output]
+        names += [self.confidence.output] if self.confidence else []
+        return tuple(dict.fromkeys([*names, *(check.output for check in self.checks if check.output)]))
+
+    @property
+    def needs_center_frequency(self) -> bool:
+        """Whether a job must state its centre frequency."""
+        return "center_frequency" in self.column_names
+
+    @property
+    def needs_arrivals(self) -> bool:
+        """Whether a column holds times of arrival."""
+        return bool(ARRIVAL_COLUMNS & self.column_names)
+
+    @property
+    def needs_signals(self) -> bool:
+        """Whether an input or the origin depends on which receivers have a signal."""
+        masks = (bound for bound in self.inputs.values() if isinstance(bound, ReceiverMaskInput))
+        return self.position.origin == "signal_centroid" or any(mask.of == "signals" for mask in masks)
+
+    @property
+    def column_names(self) -> set[str]:
+        """Names of the columns of all inputs."""
+        return {column.name for bound in self.inputs.values() for column in getattr(bound, "columns", ())}
+
+    @property
+    def needs_positions(self) -> bool:
+        """Whether a job must state its receivers' positions."""
+        features = {i.feature for i in self.inputs.values()}
+        return (
+            isinstance(self.receivers, Slots)
+            or self.position.origin in {"centroid", "signal_centroid"}
+            or bool(features & {"receiver_features", "receiver_positions", "receiver_ids"})
+        )

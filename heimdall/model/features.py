@@ -1,0 +1,210 @@
+"""Compute a graph's input tensors from captures, according to the contract. Pure.
+
+Tensors have a canonical axis order (batch, receiver, then the feature's axes), so that an item is a contiguous row.
+`FeaturePlan.feed` transposes them for graphs with another order.
+"""
+
+import math
+from collections.abc import Mapping, Sequence
+from functools import lru_cache
+from typing import Any, Final
+
+import numpy as np
+from blake3 import blake3
+from numpy.typing import NDArray
+
+from heimdall.dsp.crop_pad import crop_or_pad
+from heimdall.dsp.receiver_features import ReceiverFeatures, mean_power
+from heimdall.dsp.spectrogram.log_mel import LogMel
+from heimdall.job_errors import NonFiniteIq
+from heimdall.jobs.recording import IqCapture
+from heimdall.model.arrival_columns import Columns
+from heimdall.model.contract.document import ModelContract
+from heimdall.model.contract.inputs import (
+    IqInput,
+    LogMelInput,
+    ReceiverFeaturesInput,
+    ReceiverIdsInput,
+    ReceiverMaskInput,
+    ReceiverPositionsInput,
+)
+from heimdall.model.items import Alike, Item
+from heimdall.model.measures import Measures
+from heimdall.model.receiver_columns import ReceiverColumns
+from heimdall.model.seating import Seating, Seats
+
+Tensors = dict[str, NDArray[np.generic]]
+
+_CANONICAL: Final = ("batch", "receiver", "mel", "frame", "iq", "sample", "column")
+_IQ_COMPONENTS: Final = 2
+
+
+class FeaturePlan:
+    """Computes the inputs of a contract; prepares everything that does not depend on the job.
+
+    Args:
+        contract: the model's.
+
+    Raises:
+        ValueError: a mel filter is empty, or the parameters of a spectrogram contradict each other.
+    """
+
+    def __init__(self, contract: ModelContract) -> None:
+        self._contract = contract
+        self._needs_arrivals = contract.needs_arrivals
+        self.seating = Seating(contract)
+        """Assigns receivers to rows."""
+        self._measures = Measures(contract)
+        self._columns = ReceiverColumns(contract)
+        self._log_mels = {n: LogMel(i.spec) for n, i in contract.inputs.items() if isinstance(i, LogMelInput)}
+        self._layout = lru_cache(maxsize=64)(self._layout_of)
+        self.item_bytes = lru_cache(maxsize=64)(self._item_bytes)
+        """Bytes of an item in the tensors of a run, given its number of samples per receiver."""
+        self.shape_key = lru_cache(maxsize=64)(self._shape_key)
+        """Key that must be equal for items of one run, given the same."""
+
+    @property
+    def measures(self) -> tuple[str, ...]:
+        """Names of the additional tensors that only the checks of a fix use."""
+        return self._measures.names
+
+    def seat(self, capture: IqCapture) -> Item:
+        """Assign the receivers of a capture to rows; measure them first if the contract depends on their signals."""
+        measured: dict[str, ReceiverFeatures] = {}
+
+        def silent(channels: Sequence[int]) -> tuple[int, ...]:
+            found = measured["all"] = self._columns.measure(capture)
+            limit = self._contract.measurement.signal_above_db
+            assert limit is not None, "the contract has one where it asks for signals"
+            return tuple(channel for channel in channels if not found.snr_db[channel] > limit)
+
+        n_channels = len(capture.samples)
+        seats = self.seating.seat(capture.receivers, n_channels, lambda: mean_power(capture.samples), silent)
+        return Item(capture, seats, measured["all"].of(seats.occupied[1]) if measured else None)
+
+    def _shape_key(self, n_samples: int) -> tuple[int, ...]:
+        """The number of frames of each spectrogram."""
+        return tuple(log_mel.spec.frames_in(n_samples) for log_mel in self._log_mels.values())
+
+    def allocate(self, n_items: int, n_samples: int) -> Tensors:
+        """Allocate the tensors of a run in canonical axis order, filled as if all receivers were absent."""
+        layout = self._layout(n_samples)
+        tensors = {name: np.full((n_items, *shape), value, dtype) for name, shape, value, dtype in layout}
+        return tensors | self._measures.allocate(n_items)
+
+    def _item_bytes(self, n_samples: int) -> int:
+        return sum(math.prod(shape) * np.dtype(dtype).itemsize for _, shape, _, dtype in self._layout(n_samples))
+
+    def fill(self, tensors: Tensors, first: int, *items: Item) -> None:
+        """Compute the features of items with equal layout into the rows from `first` on.
+
+        Raises:
+            NonFiniteIq: the features overflow because samples are far beyond full scale.
+            ValueError: a capture has another level than the contract, or the items differ in layout.
+        """
+        alike = Alike.of(items, self._contract.level)
+        timed = self._columns.timed(alike) if self._needs_arrivals else None
+        for name, bound in self._contract.inputs.items():
+            target = tensors[name][first : first + len(items)]
+            self._write(name, target, alike, timed)
+            if isinstance(bound, LogMelInput) and bound.receiver_padding == "repeat":
+                _repeat(target, alike.rows)
+            if target.dtype.kind == "f" and not np.isfinite(target).all():
+                raise NonFiniteIq(f"the features of input {name} overflow: samples lie far beyond full scale (±1)")
+        heard = None if timed is None else [columns["arrival_heard"] for columns in timed]
+        self._measures.fill(tensors, first, alike, heard)
+
+    def feed(self, tensors: Tensors) -> Tensors:
+        """Return the graph's inputs in the graph's axis order."""
+        return {name: self._to_graph_axes(name, tensors[name]) for name in self._contract.inputs}
+
+    def _to_graph_axes(self, name: str, tensor: NDArray[np.generic]) -> NDArray[np.generic]:
+        axes = self._contract.inputs[name].axes
+        canonical = [axis for axis in _CANONICAL if axis in axes or axis == "receiver"]
+        ordered = [canonical.index(axis) for axis in axes]
+        if "receiver" not in axes:
+            return np.ascontiguousarray(tensor[:, 0].transpose([i - (i > 1) for i in ordered]))
+        if ordered == list(range(len(ordered))):
+            return tensor
+        return np.ascontiguousarray(tensor.transpose(ordered))
+
+    def _write(self, name: str, target: NDArray[Any], alike: Alike, timed: list[Columns] | None) -> None:
+        """Compute one input's features into the rows (B, seat, …) of the items."""
+        rows, samples = alike.rows, alike.samples
+        match self._contract.inputs[name]:
+            case LogMelInput() if len(rows) == target.shape[1]:
+                # The channels fill all rows: write directly, without a copy.
+                self._log_mels[name](samples, out=target)
+            case LogMelInput():
+                target[:, rows] = self._log_mels[name](samples)
+            case IqInput() as bound:
+                target[:, rows] = _iq_rows(samples, bound)
+            case ReceiverMaskInput() as bound:
+                target[:, rows] = bound.true_means == "present"
+                if bound.of == "signals":
+                    for row, item in zip(target, alike.items, strict=True):
+                        row[alike.silent_rows(item)] = bound.true_means == "absent"
+            case ReceiverIdsInput() as bound:
+                target[:, rows] = [_identities(bound, item, rows, alike.channels) for item in alike.items]
+            case ReceiverFeaturesInput() | ReceiverPositionsInput() as bound:
+                known = timed or [{} for _ in alike.items]
+                for row, item, iq, values in zip(target, alike.items, samples, known, strict=True):
+                    row[rows] = self._columns.compute(bound.columns, item, iq, alike.channels, values)
+
+    def _layout_of(self, n_samples: int) -> list[tuple[str, tuple[int, ...], float | bool, str]]:
+        """Name, item shape, fill value and dtype of each tensor."""
+        seats = self._contract.capacity
+        return [
+            (name, (seats, *self._item_shape(name, n_samples)), self._fill_value(name), bound.dtype)
+            for name, bound in self._contract.inputs.items()
+        ]
+
+    def _item_shape(self, name: str, n_samples: int) -> tuple[int, ...]:
+        match self._contract.inputs[name]:
+            case LogMelInput() as bound:
+                return (bound.n_mels, self._log_mels[name].spec.frames_in(n_samples))
+            case IqInput() as bound:
+                return (_IQ_COMPONENTS, bound.length)
+            case ReceiverFeaturesInput() | ReceiverPositionsInput() as bound:
+                return (len(bound.columns),)
+            case _:
+                return ()
+
+    def _fill_value(self, name: str) -> float | bool:
+        bound = self._contract.inputs[name]
+        return bound.true_means == "absent" if isinstance(bound, ReceiverMaskInput) else bound.fill
+
+
+def row_digest(tensors: Mapping[str, NDArray[np.generic]], index: int, seats: Seats) -> bytes:
+    """Digest of an item's row in every tensor and of the origin that decoding uses; 32 bytes."""
+    digest = blake3(repr(seats.origin).encode())
+    for name in sorted(tensors):
+        row = tensors[name][index]
+        digest.update(f"{name}{row.dtype}{row.shape}".encode())
+        digest.update(np.ascontiguousarray(row).reshape(-1).view(np.uint8).data)
+    return digest.digest()
+
+
+def _repeat(target: NDArray[np.generic], rows: NDArray[np.intp]) -> None:
+    """Fill the rows (B, row, …) of absent receivers by repeating the others in turn."""
+    if len(rows) == target.shape[1]:
+        return
+    empty = np.ones(target.shape[1], dtype=bool)
+    empty[rows] = False
+    absent = np.flatnonzero(empty)
+    target[:, absent] = target[:, rows[np.arange(len(absent)) % len(rows)]]
+
+
+def _iq_rows(samples: NDArray[np.complex64], bound: IqInput) -> NDArray[np.float32]:
+    cut = crop_or_pad(samples, bound.length, bound.place, bound.pad)
+    return np.stack([cut.real, cut.imag], axis=-2) * np.float32(bound.scale)
+
+
+def _identities(
+    bound: ReceiverIdsInput, item: Item, rows: NDArray[np.intp], channels: NDArray[np.intp]
+) -> NDArray[np.int64]:
+    if bound.table == "row":
+        return rows.astype(np.int64)
+    known = [bound.table.get(item.capture.receivers[channel].id, bound.unknown) for channel in channels]
+    assert None not in known, "admission refuses an unknown id"
+    return np.array(known, dtype=np.int64)

@@ -1,0 +1,149 @@
+"""Compare a contract with its graph: names, types, ranks and fixed sizes of inputs and outputs. Pure."""
+
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+from math import prod
+from typing import Final
+
+from heimdall.model.contract.document import ModelContract
+from heimdall.model.contract.inputs import Input, IqInput, LogMelInput, ReceiverFeaturesInput, ReceiverPositionsInput
+from heimdall.model.outputs import expected_components
+
+Size = int | str | None
+"""Size of an axis: fixed, named, or unknown."""
+_REAL: Final = ("float32", "float64", "float16")
+_PAIR: Final = 2
+_SET_BY: Final = {
+    "receiver": "receivers (slots, or set/max)",
+    "mel": "n_mels, or the order of axes",
+    "frame": "frames/count, or the order of axes",
+    "sample": "length, or the order of axes",
+    "column": "the number of columns, or the order of axes",
+    "iq": "the order of axes: that of i and q is 2",
+}
+
+
+@dataclass(frozen=True, slots=True)
+class Tensor:
+    """An input or output of a graph.
+
+    Attributes:
+        dtype: numpy's name of the element type; another description if numpy has none.
+        shape: None if unknown.
+    """
+
+    name: str
+    dtype: str
+    shape: tuple[Size, ...] | None
+
+    def __str__(self) -> str:
+        """For example `mel_spectrogram float32 [batch, 3, 128, 32]`."""
+        sizes = "?" if self.shape is None else ", ".join("?" if size is None else str(size) for size in self.shape)
+        return f"{self.name} {self.dtype} [{sizes}]"
+
+
+@dataclass(frozen=True, slots=True)
+class Difference:
+    """Where contract and graph do not fit together.
+
+    Attributes:
+        found: what differs.
+        remedy: what to change.
+    """
+
+    found: str
+    remedy: str
+
+
+def differences(inputs: Sequence[Tensor], outputs: Sequence[Tensor], contract: ModelContract) -> Iterator[Difference]:
+    """Yield every difference between a contract and a graph with these inputs and outputs."""
+    graph = {tensor.name: tensor for tensor in inputs}
+    for name in sorted(contract.inputs.keys() - graph.keys()):
+        yield Difference(f"the graph has no input {name!r}; it has {names(inputs)}", f"rename inputs/{name}")
+    for name in sorted(graph.keys() - contract.inputs.keys()):
+        remedy = f"bind it in inputs/{name}, or export the graph without it"
+        yield Difference(f"nothing feeds the graph's input {graph[name]}", remedy)
+    for name, bound in contract.inputs.items():
+        if name in graph:
+            yield from _of_input(bound, graph[name], contract)
+    for name, wanted in _read(contract):
+        yield from _of_output(name, wanted, outputs)
+
+
+def names(tensors: Sequence[Tensor]) -> str:
+    """List tensors, for messages."""
+    return ", ".join(map(str, tensors)) or "none"
+
+
+def axis_sizes(bound: Input, capacity: int) -> dict[str, int]:
+    """Axis → size, as the contract defines them for an input."""
+    sizes = {"receiver": capacity, "iq": _PAIR}
+    match bound:
+        case LogMelInput():
+            return sizes | {"mel": bound.n_mels} | ({"frame": bound.frames.count} if bound.frames else {})
+        case IqInput():
+            return sizes | {"sample": bound.length}
+        case ReceiverFeaturesInput() | ReceiverPositionsInput():
+            return sizes | {"column": len(bound.columns)}
+        case _:
+            return sizes
+
+
+def _of_input(bound: Input, tensor: Tensor, contract: ModelContract) -> Iterator[Difference]:
+    where = f"inputs/{tensor.name}"
+    if bound.dtype != tensor.dtype:
+        remedy = f"write {tensor.dtype!r}, or export it so"
+        yield Difference(f"{where}/dtype is {bound.dtype}, the graph takes {tensor.dtype}", remedy)
+    if tensor.shape is None:
+        return
+    if len(tensor.shape) != len(bound.axes):
+        found = f"{where}/axes are {len(bound.axes)} ({', '.join(bound.axes)}), the graph takes {tensor}"
+        yield Difference(found, "name the graph's axes in their order")
+        return
+    sizes = axis_sizes(bound, contract.capacity)
+    for axis, size in zip(bound.axes, tensor.shape, strict=True):
+        if not isinstance(size, int):
+            continue
+        if axis == "batch":
+            if size == contract.max_batch == 1:
+                continue  # The contract states that the graph takes one item at a time.
+            found = f"{where} has a fixed batch of {size} in the graph: jobs could not run together"
+            remedy = "export with a dynamic batch axis (dynamic_axes or dynamic_shapes of the exporter)"
+            yield Difference(found, remedy if size != 1 else f"{remedy}, or write max_batch: 1")
+        elif sizes.get(axis, size) != size:
+            found = f"{where}: the axis {axis} is {size} in the graph, {sizes[axis]} by the contract"
+            yield Difference(found, f"correct {_SET_BY[axis]}")
+
+
+def _read(contract: ModelContract) -> Iterator[tuple[str, tuple[str, tuple[int, ...]]]]:
+    """Outputs that the contract reads: name, meaning, and allowed numbers of components per item."""
+    yield contract.position.output, ("position", (_PAIR,))
+    kind = contract.uncertainty.kind
+    yield contract.uncertainty.output, (f"uncertainty ({kind})", expected_components(contract))
+    if contract.confidence:
+        yield contract.confidence.output, ("confidence", (1,))
+    for check in contract.checks:
+        if check.output:
+            yield check.output, (f"checks ({check.flag})", (1,))
+
+
+def _of_output(name: str, wanted: tuple[str, tuple[int, ...]], outputs: Sequence[Tensor]) -> Iterator[Difference]:
+    what, components = wanted
+    tensor = next((tensor for tensor in outputs if tensor.name == name), None)
+    if tensor is None:
+        found = f"the {what} is read from {name!r}, which the graph does not give; it gives {names(outputs)}"
+        yield Difference(found, f"name the right output in {what.split()[0]}/output")
+        return
+    if tensor.dtype not in _REAL:
+        yield Difference(f"the {what} is {tensor}, which does not contain real numbers", "export it as float32")
+    got = _components(tensor)
+    if got is not None and got not in components:
+        found = f"the {what} is {tensor}: {got} numbers per item where {' or '.join(map(str, components))} belong"
+        yield Difference(found, "correct the contract (uncertainty/kind, or the output), or the export")
+
+
+def _components(tensor: Tensor) -> int | None:
+    """Number of components per item; None if unknown."""
+    sizes = (tensor.shape or (None, None))[1:]
+    fixed = [size for size in sizes if isinstance(size, int)]
+    return prod(fixed) if len(fixed) == len(sizes) else None

@@ -1,0 +1,129 @@
+"""A loaded model: from a recording to seats, features, raw outputs and fixes."""
+
+import base64
+import binascii
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import Self
+
+import numpy as np
+import orjson
+from numpy.typing import NDArray
+from shapely.errors import ShapelyError
+
+from heimdall.errors import ModelRejected
+from heimdall.jobs.reading import read_sigmf
+from heimdall.jobs.recording import Recording, decode_capture
+from heimdall.model.admission import Admission
+from heimdall.model.contract.document import Golden, ModelContract
+from heimdall.model.features import FeaturePlan, Tensors
+from heimdall.model.items import Item
+from heimdall.model.outputs import Fixes, read_outputs
+from heimdall.model.session import OnnxSession
+
+Outputs = dict[str, NDArray[np.generic]]
+
+
+@dataclass(frozen=True, eq=False, slots=True)
+class Model:
+    """A loaded graph with its contract. Stateless and thread-safe.
+
+    Attributes:
+        contract: how to feed the graph and how to read it.
+        session: runs the graph.
+        plan: seats receivers, and computes the graph's input tensors.
+        admission: checks recordings and fixes.
+    """
+
+    contract: ModelContract
+    session: OnnxSession
+    plan: FeaturePlan
+    admission: Admission
+
+    @classmethod
+    def of(cls, contract: ModelContract, session: OnnxSession) -> Self:
+        """Combine a contract and a session.
+
+        Raises:
+            ModelRejected: the contract's area or features are not valid.
+        """
+        try:
+            return cls(contract, session, FeaturePlan(contract), Admission(contract))
+        except ShapelyError as error:
+            raise ModelRejected(f"the contract's area is not a polygon: {error}") from error
+        except ValueError as error:
+            raise ModelRejected(f"the contract's features cannot be computed: {error}") from error
+
+    def seat(self, recording: Recording, index: int = 0) -> Item:
+        """Decode one sample of a recording, and seat its receivers.
+
+        Raises:
+            JobError: its samples are not valid, or the model does not accept its receivers.
+        """
+        capture = decode_capture(recording, index, self.contract.level)
+        return self.plan.seat(capture)
+
+    def features(self, item: Item) -> Tensors:
+        """Compute the input tensors of one item, in canonical axis order.
+
+        Raises:
+            JobError: the samples are not suitable.
+        """
+        tensors = self.plan.allocate(1, item.capture.samples.shape[1])
+        self.plan.fill(tensors, 0, item)
+        return tensors
+
+    def run(self, tensors: Tensors) -> Outputs:
+        """Run the graph on tensors in canonical axis order. Returns the outputs that the contract reads.
+
+        Raises:
+            RuntimeError: the graph failed.
+        """
+        return self.session.run(self.contract.outputs, self.plan.feed(tensors))
+
+    def read(self, outputs: Outputs, origins: Sequence[tuple[float, float] | None]) -> Fixes:
+        """Read positions and covariances of a batch from the outputs.
+
+        Args:
+            outputs: of `run`.
+            origins: origin of relative positions per item: latitude and longitude, degrees.
+
+        Raises:
+            ValueError: the outputs have wrong shapes, which the message lists.
+        """
+        try:
+            return read_outputs(self.contract, outputs, origins)
+        except (ValueError, IndexError) as error:
+            shapes = ", ".join(f"{name} {list(values.shape)}" for name, values in outputs.items())
+            raise ValueError(f"{shapes} cannot be read for {len(origins)} items: {error}") from error
+
+    def reproduce(self, golden: Golden) -> tuple[Outputs, Tensors, Item | None]:
+        """Run a golden vector.
+
+        Returns:
+            The outputs that the vector expects (without batch axis for a recording); the graph's inputs in its own axis
+            order; the item, if the vector is a recording.
+
+        Raises:
+            JobError: the model does not accept its recording.
+            ValueError, TypeError, KeyError: its tensors do not match the graph.
+            RuntimeError: the graph failed.
+        """
+        names = tuple(golden.expected)
+        if golden.tensors is not None:
+            bound = self.contract.inputs  # Already in the graph's axis order.
+            feed = {name: np.asarray(golden.tensors[name], dtype=bound[name].dtype) for name in bound}
+            return self.session.run(names, feed), feed, None
+        recording = read_sigmf(orjson.dumps(golden.sigmf), _body(golden))
+        self.admission.check(recording)
+        item = self.seat(recording)
+        feed = self.plan.feed(self.features(item))
+        outputs = self.session.run(names, feed)
+        return {name: values[0] for name, values in outputs.items()}, feed, item
+
+
+def _body(golden: Golden) -> bytes:
+    try:
+        return base64.b64decode(golden.body or "", validate=True)
+    except binascii.Error as error:
+        raise ValueError(f"body is not valid base64: {error}") from error

@@ -1,0 +1,184 @@
+"""Read positions and covariances from a graph's raw outputs, according to the contract. Pure.
+
+Each item is read on its own, with Python's floats. Up to a full batch, this is no slower than numpy's calls on all.
+"""
+
+import math
+import sys
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from typing import Final, NamedTuple
+
+import numpy as np
+from numpy.typing import NDArray
+
+from heimdall.geo.ellipse import Covariance, is_positive_definite
+from heimdall.geo.wgs84 import POLE_DEG, destination, metres_per_degree, plane_to_wgs84, wrap_longitude
+from heimdall.model.contract.document import ModelContract, Position, Uncertainty
+
+Outputs = Mapping[str, NDArray[np.generic]]
+
+FARTHEST_M: Final = 2.01e7
+"""Slightly more than half the Earth's circumference (20,004 km along a meridian, 20,038 km along the equator): the
+largest possible distance between two places, and so of a fix from its origin."""
+NOT_FINITE: Final = "the model's position is not finite"
+_OUTPUT_COMPONENTS: Final = {"cholesky": (3,), "sigma_rho": (3,)}
+_EASTWARDS: Final = ("longitude", "east")
+_MAX_EXPONENT: Final = math.log(sys.float_info.max)
+
+
+class Fix(NamedTuple):
+    """One position in degrees on WGS84, with its covariance, and the model's confidence in 0..1 if it states one."""
+
+    latitude_deg: float
+    longitude_deg: float
+    covariance_m2: Covariance
+    confidence: float | None
+
+
+@dataclass(frozen=True, slots=True)
+class Fixes:
+    """Positions of a batch.
+
+    Attributes:
+        items: the fix of each item, including invalid ones.
+        faults: per item, why its position is not valid; None = valid.
+    """
+
+    items: Sequence[Fix]
+    faults: tuple[str | None, ...]
+
+    @property
+    def latitude_deg(self) -> NDArray[np.float64]:
+        """All latitudes, (B,)."""
+        return np.array([fix.latitude_deg for fix in self.items])
+
+    @property
+    def longitude_deg(self) -> NDArray[np.float64]:
+        """All longitudes, (B,)."""
+        return np.array([fix.longitude_deg for fix in self.items])
+
+    @property
+    def covariance_m2(self) -> NDArray[np.float64]:
+        """All covariances, (B, 2, 2)."""
+        return np.array([fix.covariance_m2 for fix in self.items])
+
+
+def read_outputs(contract: ModelContract, outputs: Outputs, origins: Sequence[tuple[float, float] | None]) -> Fixes:
+    """Read the raw outputs of a batch.
+
+    Args:
+        contract: the model's.
+        outputs: name → (B, …) arrays.
+        origins: per item, (latitude, longitude) of the origin; None for absolute positions.
+
+    Returns:
+        One fix per item, with a fault if it is not valid.
+
+    Raises:
+        ValueError: an output has the wrong number of components per item.
+    """
+    n_items, position, uncertainty = len(origins), contract.position, contract.uncertainty
+    places = np.asarray(outputs[position.output], np.float64).reshape(n_items, 2).tolist()
+    spreads = np.asarray(outputs[uncertainty.output], np.float64).reshape(n_items, -1).tolist()
+    check_components(contract, len(spreads[0]))
+    confidences: Sequence[float | None] = [None] * n_items
+    if contract.confidence is not None:
+        confidences = np.asarray(outputs[contract.confidence.output], np.float64).reshape(n_items).tolist()
+    fixes = []
+    for place, spread, confidence, origin in zip(places, spreads, confidences, origins, strict=True):
+        latitude, longitude = _position(position, place, origin or (0.0, 0.0))
+        fixes.append(Fix(latitude, longitude, _covariance(position, uncertainty, spread, latitude), confidence))
+    return Fixes(fixes, tuple(map(_fault, places, fixes)))
+
+
+def _position(position: Position, raw: Sequence[float], origin: tuple[float, float]) -> tuple[float, float]:
+    """Latitude and longitude; not finite if there is no such place."""
+    scale, offset = position.scale, position.offset
+    east, north = raw[0] * scale[0] + offset[0], raw[1] * scale[1] + offset[1]
+    if position.axes[0] not in _EASTWARDS:
+        east, north = north, east
+    if position.frame == "wgs84_deg":
+        return north, wrap_longitude(east)
+    if position.frame == "delta_deg":
+        return origin[0] + north, wrap_longitude(origin[1] + east)
+    if not math.hypot(east, north) <= FARTHEST_M:  # Longer geodesics wrap around, so any number would look valid.
+        return math.nan, math.nan
+    if position.metres_per_degree is None:
+        return destination(*origin, east, north)
+    return plane_to_wgs84(*origin, east, north, position.metres_per_degree)
+
+
+def _covariance(position: Position, uncertainty: Uncertainty, raw: Sequence[float], latitude_deg: float) -> Covariance:
+    ee, en, nn = _raw_covariance(uncertainty, raw)
+    east, north = position.scale
+    if position.axes[0] not in _EASTWARDS:
+        ee, nn, east, north = nn, ee, north, east
+    north_m, east_m = _metres(position, latitude_deg)
+    east, north = east * uncertainty.scale * east_m, north * uncertainty.scale * north_m
+    en = en * (east * north) + 0.0  # Adding 0 turns -0.0, which JSON would show, into 0.0.
+    return (ee * (east * east), en), (en, nn * (north * north))
+
+
+def _metres(position: Position, latitude_deg: float) -> tuple[float, float]:
+    """Metres per unit of the scaled position: north and east."""
+    if position.frame == "enu_m":
+        return 1.0, 1.0
+    if position.metres_per_degree is not None:
+        return position.metres_per_degree
+    north_m, east_m = metres_per_degree(latitude_deg if abs(latitude_deg) <= POLE_DEG else 0.0)  # Else a fault anyway.
+    return float(north_m), float(east_m)
+
+
+def _raw_covariance(uncertainty: Uncertainty, raw: Sequence[float]) -> tuple[float, float, float]:
+    """Variance of the first axis, covariance, variance of the second, in the contract's order and units.
+
+    Squares are products, because `**` raises an exception on overflow.
+    """
+    first, last = raw[0], raw[-1]
+    match uncertainty.kind:
+        case "cholesky":
+            return first * first, first * raw[1], raw[1] * raw[1] + last * last
+        case "sigma_rho":
+            return first * first, first * raw[1] * last, raw[1] * raw[1]
+        case "sigma":
+            first, last = first * first, last * last
+        case "log_variance":
+            first, last = (math.inf if value > _MAX_EXPONENT else math.exp(value) for value in (first, last))
+        case "variance":
+            pass
+    return (first / 2, 0.0, last / 2) if uncertainty.of == "total" else (first, 0.0, last)
+
+
+def expected_components(contract: ModelContract) -> tuple[int, ...]:
+    """Allowed numbers of components of the uncertainty output per item."""
+    return _OUTPUT_COMPONENTS.get(contract.uncertainty.kind, (1, 2))
+
+
+def check_components(contract: ModelContract, found: int) -> None:
+    """Check the number of components of the uncertainty output.
+
+    Raises:
+        ValueError: it is not one that the kind allows.
+    """
+    allowed = expected_components(contract)
+    if found not in allowed:
+        raise ValueError(
+            f"output {contract.uncertainty.output!r} has {found} components; "
+            f"{contract.uncertainty.kind} has {' or '.join(map(str, allowed))}"
+        )
+
+
+def _fault(raw: Sequence[float], fix: Fix) -> str | None:
+    """Why a fix is not valid, or None."""
+    latitude, longitude, covariance, confidence = fix
+    if not (math.isfinite(latitude) and math.isfinite(longitude)):
+        far = all(map(math.isfinite, raw))
+        return "the model's position is farther from its origin than any place on Earth" if far else NOT_FINITE
+    if abs(latitude) > POLE_DEG:
+        return f"the model's position is not a place on Earth (latitude {latitude:g})"
+    if not is_positive_definite(covariance):
+        return "the model's covariance is not positive definite"
+    if covariance[0][0] + covariance[1][1] > FARTHEST_M * FARTHEST_M:
+        return f"the model's uncertainty is larger than the Earth ({FARTHEST_M:g} m)"
+    return None if confidence is None or 0 <= confidence <= 1 else "the model's confidence is not within 0..1"

@@ -1,0 +1,171 @@
+"""Assign the receivers of a job to rows of the tensors. Pure."""
+
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+from functools import lru_cache, partial
+from typing import Final
+
+import numpy as np
+from numpy.typing import NDArray
+
+from heimdall.model.area import centroid
+from heimdall.model.contract.document import ModelContract, Origin
+from heimdall.model.contract.receivers import Slots
+from heimdall.wire.geo import Receiver
+
+Silent = Callable[[Sequence[int]], tuple[int, ...]]
+"""Returns those of the given channels that have no signal."""
+UNAMBIGUOUS_RECEIVERS: Final = 3
+"""With fewer receivers, a position in the plane is ambiguous."""
+
+
+@dataclass(frozen=True, slots=True)
+class Seats:
+    """The rows assigned to the receivers of a job.
+
+    Attributes:
+        channels: channel in each row of the receiver axis; -1 = empty.
+        ignored: receivers that are not used: (id, reason).
+        origin: (latitude, longitude) of the origin of relative positions, degrees; None for absolute ones.
+        silent: seated channels without a signal, if the contract distinguishes them.
+    """
+
+    channels: tuple[int, ...]
+    ignored: tuple[tuple[str, str], ...]
+    origin: tuple[float, float] | None
+    silent: tuple[int, ...] = ()
+
+    @property
+    def occupied(self) -> tuple[NDArray[np.intp], NDArray[np.intp]]:
+        """The occupied rows, and the channel in each; read-only."""
+        return _occupied(self.channels)
+
+    @property
+    def hearing(self) -> tuple[int, ...]:
+        """Seated channels that are not known to have no signal."""
+        return _hearing(self.channels, self.silent)
+
+    @property
+    def few(self) -> bool:
+        """Whether too few receivers were used for an unambiguous position, although the model accepts more."""
+        return len(self.hearing) < UNAMBIGUOUS_RECEIVERS <= len(self.channels)
+
+
+class Seating:
+    """Seats receivers by the contract: in their slots, or the strongest in the order of their channels.
+
+    Args:
+        contract: the model's.
+    """
+
+    def __init__(self, contract: ModelContract) -> None:
+        self._contract = contract
+        self._needs_signals = contract.needs_signals
+        self._rows = slot_rows(contract)
+        self._seat_all = lru_cache(maxsize=256)(partial(self._seat, powers=_never_needed, silent=None))
+        """Cached seats of jobs whose receivers all have a row: in a fixed network, every job has the same."""
+
+    def seat(
+        self,
+        receivers: tuple[Receiver, ...],
+        n_channels: int,
+        powers: Callable[[], NDArray[np.float64]],
+        silent: Silent | None = None,
+    ) -> Seats:
+        """Assign each channel to a row.
+
+        Args:
+            receivers: one per channel, or empty if the job names none.
+            n_channels: of the recording.
+            powers: returns the mean power per channel; called only if there are more channels than rows.
+            silent: returns the channels without a signal; called only if the contract depends on it.
+        """
+        if self._needs_signals or n_channels > self._contract.capacity:
+            return self._seat(receivers, n_channels, powers, silent)
+        return self._seat_all(receivers, n_channels)
+
+    def _seat(
+        self,
+        receivers: Sequence[Receiver],
+        n_channels: int,
+        powers: Callable[[], NDArray[np.float64]],
+        silent: Silent | None,
+    ) -> Seats:
+        capacity = self._contract.capacity
+        if self._rows:
+            channels = [-1] * capacity
+            for channel, receiver in enumerate(receivers):
+                channels[self._rows[receiver.id]] = channel
+            return self._seats(channels, (), receivers, range(n_channels), silent)
+        kept = list(range(n_channels))
+        if n_channels > capacity:
+            kept = sorted(np.argsort(-powers(), kind="stable")[:capacity].tolist())
+        dropped = sorted(set(range(n_channels)) - set(kept))
+        reason = f"the model takes {capacity} receivers: the strongest were kept"
+        ignored = tuple((receivers[c].id if receivers else f"channel {c}", reason) for c in dropped)
+        return self._seats(kept + [-1] * (capacity - len(kept)), ignored, receivers, kept, silent)
+
+    def reseat(
+        self, receivers: tuple[Receiver, ...], n_channels: int, channels: Sequence[int], silent: tuple[int, ...] = ()
+    ) -> Seats:
+        """Restore the seats of an identical earlier job without its samples."""
+        kept = set(channels)
+        powers = np.array([1.0 if channel in kept else 0.0 for channel in range(n_channels)])
+        return self.seat(receivers, n_channels, lambda: powers, lambda _: silent)
+
+    def _seats(
+        self,
+        channels: Sequence[int],
+        ignored: tuple[tuple[str, str], ...],
+        receivers: Sequence[Receiver],
+        kept: Sequence[int],
+        silent: Silent | None,
+    ) -> Seats:
+        if not self._needs_signals:
+            return Seats(tuple(channels), ignored, self._origin(receivers, kept, ()))
+        assert silent is not None, "who seats for such a contract has the samples"
+        without = silent(kept)
+        limit = self._contract.measurement.signal_above_db
+        names = ((receivers[c].id if receivers else f"channel {c}") for c in without)
+        unheard = tuple((name, f"no signal: its SNR is not above {limit:g} dB") for name in names)
+        return Seats(tuple(channels), ignored + unheard, self._origin(receivers, kept, without), without)
+
+    def _origin(
+        self, receivers: Sequence[Receiver], kept: Sequence[int], silent: tuple[int, ...]
+    ) -> tuple[float, float] | None:
+        match self._contract.position.origin:
+            case Origin(latitude=latitude, longitude=longitude):
+                return latitude, longitude
+            case "centroid":
+                return centroid([receivers[channel].geolocation for channel in kept])
+            case "signal_centroid":
+                hearing = [channel for channel in kept if channel not in silent] or kept
+                return centroid([receivers[channel].geolocation for channel in hearing])
+            case None:
+                return None
+
+
+def slot_rows(contract: ModelContract) -> dict[str, int]:
+    """The row of each receiver with a slot of its own; empty if the contract has no slots."""
+    receivers = contract.receivers
+    return {slot.id: row for row, slot in enumerate(receivers.slots)} if isinstance(receivers, Slots) else {}
+
+
+def _never_needed() -> NDArray[np.float64]:
+    raise AssertionError("powers decide only where there are more receivers than seats")
+
+
+@lru_cache(maxsize=1024)
+def _occupied(channels: tuple[int, ...]) -> tuple[NDArray[np.intp], NDArray[np.intp]]:
+    # Most jobs of a network have the same seats.
+    sitting = np.asarray(channels, dtype=np.intp)
+    rows = np.flatnonzero(sitting >= 0)
+    taken = sitting[rows]
+    for shared in (rows, taken):
+        shared.flags.writeable = False
+    return rows, taken
+
+
+@lru_cache(maxsize=1024)
+def _hearing(channels: tuple[int, ...], silent: tuple[int, ...]) -> tuple[int, ...]:
+    return tuple(channel for channel in channels if channel >= 0 and channel not in silent)

@@ -1,0 +1,137 @@
+"""An ONNX Runtime session, and the check of its graph against the contract."""
+
+import re
+from collections.abc import Sequence
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Final
+
+import numpy as np
+import onnxruntime as ort
+from numpy.typing import NDArray
+
+from heimdall.errors import ModelRejected
+from heimdall.model.contract.document import ModelContract
+from heimdall.model.features import Tensors
+from heimdall.model.graph import Tensor, differences
+
+_DTYPES: Final = {
+    "tensor(float)": "float32",
+    "tensor(double)": "float64",
+    "tensor(float16)": "float16",
+    "tensor(int64)": "int64",
+    "tensor(int32)": "int32",
+    "tensor(bool)": "bool",
+}
+_CUDA: Final = "CUDAExecutionProvider"
+_MAX_TEXT: Final = 600
+_SILENT: Final = 4  # Whatever fails is raised, too.
+_PLACE_IN_SOURCE: Final = re.compile(r"/\S+\.(?:cc|h):\d+ [^()]*\((?:[^()]|\([^()]*\))*\)(?: const)? ?")
+"""File and signature of the C++ function that failed. They are often longer than the reason, which follows them."""
+
+
+@dataclass(frozen=True, slots=True)
+class SessionOptions:
+    """Options of ONNX Runtime sessions.
+
+    Attributes:
+        providers: execution providers, preferred first.
+        fallback: run without missing providers instead of refusing the model.
+        intra_op_threads: threads per run. Always set, because the library's default is the number of the host's cores.
+    """
+
+    providers: tuple[str, ...] = ("CPUExecutionProvider",)
+    intra_op_threads: int = 1
+    fallback: bool = False
+
+
+class OnnxSession:
+    """A loaded graph. Thread-safe.
+
+    Args:
+        path: of the verified file. Loading from bytes would block the caller ten times longer.
+        options: providers and threads.
+
+    Raises:
+        ModelRejected: the runtime cannot load it, or cannot start a configured provider.
+    """
+
+    def __init__(self, path: Path, options: SessionOptions) -> None:
+        requested = _available(options)
+        settings = ort.SessionOptions()
+        settings.intra_op_num_threads = options.intra_op_threads
+        settings.inter_op_num_threads = 1
+        settings.log_severity_level = _SILENT
+        # Spinning threads would occupy the core that decodes the next batch.
+        settings.add_session_config_entry("session.intra_op.allow_spinning", "0")
+        try:
+            self._session = ort.InferenceSession(str(path), settings, providers=requested)
+        except Exception as error:
+            raise ModelRejected(f"onnxruntime cannot load the model: {_brief(error)}") from error
+        self.providers: tuple[str, ...] = tuple(self._session.get_providers())
+        """Providers in use, preferred first."""
+        self.missing_providers = tuple(name for name in options.providers if name not in self.providers)
+        """Configured providers that are not in use."""
+        if not options.fallback:
+            self._session.disable_fallback()  # Otherwise a failed run on the device would move the session to the CPU.
+            self._refuse_missing()
+        self.full_batch_s = float("inf")
+        """Duration of a run of the largest batch, measured in the warm-up."""
+        self.metadata: dict[str, str] = dict(self._session.get_modelmeta().custom_metadata_map)
+
+    def _refuse_missing(self) -> None:
+        # The runtime only prints this to standard error, and uses the CPU.
+        if self.missing_providers:
+            raise ModelRejected(
+                f"the session runs on {list(self.providers)} without {list(self.missing_providers)}: that provider "
+                "could not be started (are its libraries and its driver installed?); HEIMDALL_PROVIDER_FALLBACK=true "
+                "serves without it"
+            )
+
+    def run(self, outputs: Sequence[str], feed: Tensors) -> dict[str, NDArray[np.generic]]:
+        """Run the graph.
+
+        Returns:
+            The named outputs.
+
+        Raises:
+            RuntimeError: the graph failed on this input.
+        """
+        try:
+            values = self._session.run(list(outputs), feed)
+        except Exception as error:
+            raise RuntimeError(f"the model failed: {_brief(error)}") from error
+        return dict(zip(outputs, values, strict=True))
+
+    def check(self, contract: ModelContract) -> None:
+        """Compare the graph with the contract.
+
+        Raises:
+            ModelRejected: names the first difference, and what to change.
+        """
+        inputs, outputs = (
+            [_tensor(node) for node in nodes] for nodes in (self._session.get_inputs(), self._session.get_outputs())
+        )
+        for first in differences(inputs, outputs, contract):
+            raise ModelRejected(f"{first.found}: {first.remedy}")
+
+
+def _available(options: SessionOptions) -> list[str]:
+    """Select the available providers, and load CUDA's libraries if they were installed as wheels."""
+    known = ort.get_available_providers()
+    missing = [name for name in options.providers if name not in known]
+    if missing and not options.fallback:
+        raise ModelRejected(f"this onnxruntime has no {sorted(missing)}; it has {known}")
+    requested = [name for name in options.providers if name in known]
+    if _CUDA in requested:
+        ort.preload_dlls()
+    return requested
+
+
+def _tensor(node: ort.NodeArg) -> Tensor:
+    """Describe an input or output; dynamic axes have a name or None as size."""
+    return Tensor(node.name, _DTYPES.get(node.type, node.type), tuple(node.shape))
+
+
+def _brief(error: Exception) -> str:
+    return _PLACE_IN_SOURCE.sub("", " ".join(str(error).split()))[:_MAX_TEXT]

@@ -1,0 +1,91 @@
+"""Options of jobs."""
+
+import asyncio
+from collections.abc import Mapping, Sequence
+from typing import Final, TypedDict
+
+from heimdall.claim_store import ClaimStore
+
+DEFAULT_TIMEOUT_S: Final = 10.0
+DEFAULT_PATIENCE_S: Final = 60.0
+DEFAULT_OUTSTANDING: Final = 64
+
+
+class JobOptions(TypedDict, total=False):
+    """Options of a job that is answered.
+
+    Attributes:
+        job_id: 1-128 of `[A-Za-z0-9._-]`; default: a new one. The same id with the same capture returns the stored
+            outcome.
+        session_id: groups the fixes of one source.
+        confidence: of the ellipses, one or several in (0, 0.999]; default: 0.68 and 0.95.
+        timeout: for everything, with repeats and reconnects, seconds; default 10.
+        attempt_timeout: time without a reply after which the job is published again, seconds; default: 0.6 of the
+            timeout. Repeats are answered from the store, without a second inference.
+        expire: whether the worker may skip the job after the timeout; default true.
+        resample: whether to resample to the model's rate and send a new job if the worker answers
+            `sample_rate_mismatch`; default false.
+        cache_enabled: whether cached model output may be used; default true.
+        continue_on_error: for batch jobs: whether the others are located if one sample fails; default true.
+        compact: whether to omit the features of `geojson`, which are two thirds of the answer's bytes; default false.
+    """
+
+    job_id: str | None
+    session_id: str | None
+    confidence: float | Sequence[float] | None
+    timeout: float
+    attempt_timeout: float | None
+    expire: bool
+    resample: bool
+    cache_enabled: bool
+    continue_on_error: bool
+    compact: bool
+
+
+class PublishOptions(TypedDict, total=False):
+    """Options of a job that is only published.
+
+    Attributes:
+        session_id: groups the fixes of one source.
+        confidence: of the ellipses, one or several in (0, 0.999]; default: 0.68 and 0.95.
+        deadline_ms: Unix time in milliseconds after which the job expires; default: none.
+        patience_s: how long to retry if the broker refuses the job or is unreachable, seconds; default 60.
+        store: for bodies that are too large for a message; default: refuse them.
+        cache_enabled: whether cached model output may be used; default true.
+        continue_on_error: for batch jobs: whether the others are located if one sample fails; default true.
+        compact: whether to omit the features of `geojson`, which are two thirds of the answer's bytes; default false.
+    """
+
+    session_id: str | None
+    confidence: float | Sequence[float] | None
+    deadline_ms: int | None
+    patience_s: float
+    store: ClaimStore | None
+    cache_enabled: bool
+    continue_on_error: bool
+    compact: bool
+
+
+def check_options(given: Mapping[str, object], known: Mapping[str, object]) -> None:
+    """Refuse unknown options, which would have no effect: Python does not check the names in a `TypedDict`.
+
+    Args:
+        given: the options.
+        known: the annotations of `JobOptions` or `PublishOptions`.
+
+    Raises:
+        TypeError: an option is unknown; the message lists the known ones.
+    """
+    for name in given.keys() - known.keys():
+        raise TypeError(f"unknown option {name!r}; the options are {', '.join(known)}")
+
+
+def places(limit: int) -> asyncio.Semaphore:
+    """Create a semaphore for a number of concurrent jobs.
+
+    Raises:
+        ValueError: it is below 1, with which no job would ever start.
+    """
+    if limit < 1:
+        raise ValueError(f"the number of concurrent jobs must be at least 1, not {limit}")
+    return asyncio.Semaphore(limit)

@@ -1,0 +1,85 @@
+"""Format live results: table rows, GeoJSON text sequences, Cursor on Target, JSON lines."""
+
+from typing import Final
+
+import orjson
+from rich.cells import cell_len
+
+from heimdall.output.event_data import Located, fix_id, largest_ellipse, problem_id
+from heimdall.output.terminal import format_age, format_length, warnings
+from heimdall.wire.events import CompleteEvent, FailedEvent
+from heimdall.wire.text import printable
+
+RECORD_SEPARATOR: Final = b"\x1e"
+"""Record separator before each text (RFC 8142, section 2)."""
+
+COLUMNS: Final = {
+    "captured": 23,
+    "session": 16,
+    "latitude": 11,
+    "longitude": 11,
+    "semi-axes": 28,
+    "age": 10,
+    "model": 6,
+    "job": 40,
+}
+"""Column widths in cells. Longer values are not cut but shift the rest of the row."""
+_DATE_TIME: Final = len("2026-01-01T00:00:00.000")
+
+
+WIDTH: Final = sum(COLUMNS.values()) + 2 * (len(COLUMNS) - 1)
+"""Width of a row in cells."""
+_LINES: Final = (("captured", "latitude", "longitude", "semi-axes"), ("session", "age", "model", "job"))
+"""Columns of the two lines per row in a narrow terminal."""
+_INDENT: Final = "    "
+
+
+def header(width: int | None) -> str:
+    """The table's header; `width` as in `fix_row`."""
+    return _row(list(COLUMNS), "", width)
+
+
+def fix_row(fix: Located, width: int | None) -> str:
+    """Format a fix as a row, with the semi-axes and azimuth of its largest ellipse.
+
+    Args:
+        fix: to show.
+        width: of the terminal; a wider row is split into two lines. None = no limit.
+    """
+    largest = largest_ellipse(fix)
+    axes = f"{format_length(largest.semi_major_m)} x {format_length(largest.semi_minor_m)}"
+    minded = warnings(fix)
+    flags = f"({'; '.join(minded)})" if minded else ""
+    cells = [
+        (fix.capture_time or "-")[:_DATE_TIME],
+        fix.session_id or "-",
+        f"{fix.position.latitude:.6f}",
+        f"{fix.position.longitude:.6f}",
+        f"{largest.confidence * 100:g}% {axes} @{largest.azimuth_deg:.0f}°",
+        "-" if fix.age_ms is None else format_age(fix.age_ms),
+        fix.model_version,
+        fix_id(fix),
+    ]
+    return _row(cells, flags, width)
+
+
+def failure_row(event: FailedEvent) -> str:
+    """Format a failure as a row."""
+    problem = event.data
+    return printable(f"{problem_id(problem)}: {problem.title} ({problem.code}): {problem.detail}")
+
+
+def geojson_seq(event: CompleteEvent) -> bytes:
+    """Format a fix's features as an RFC 8142 sequence: its ellipses, largest first, then the position."""
+    features = event.data.geojson["features"]
+    return b"".join(RECORD_SEPARATOR + orjson.dumps(feature) + b"\n" for feature in features)
+
+
+def _row(cells: list[str], flags: str, width: int | None) -> str:
+    shown = [printable(cell) for cell in cells]
+    padded = [cell + " " * (size - cell_len(cell)) for cell, size in zip(shown, COLUMNS.values(), strict=True)]
+    if width is None or width >= WIDTH:
+        return "  ".join([*padded[:-1], shown[-1], flags] if flags else padded).rstrip()
+    by_name = dict(zip(COLUMNS, padded, strict=True))
+    lines = ["  ".join(by_name[name] for name in names).rstrip() for names in _LINES]
+    return f"\n{_INDENT}".join(filter(None, [*lines, flags]))

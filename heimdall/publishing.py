@@ -1,0 +1,219 @@
+"""Publish recordings window by window, at the model's sample rate, each window once."""
+
+import asyncio
+import hashlib
+import logging
+import time
+from collections.abc import Callable
+from dataclasses import dataclass, replace
+from functools import partial
+from typing import Final
+
+from heimdall.amqp.publisher import Sender
+from heimdall.amqp.replies import model_rate
+from heimdall.capture import Capture, as_ci16, with_time_sigma
+from heimdall.client import HeimdallClient
+from heimdall.errors import BrokerUnreachable, LocalizationError, LocalizationTimeout, PublishRefused
+from heimdall.files.folders import identity, slug
+from heimdall.files.sources import Source
+from heimdall.files.windows import Stretch, Windows
+from heimdall.journal import Journal
+from heimdall.options import PublishOptions
+from heimdall.wire.problems import ErrorCode
+from heimdall.wire.time import NANOSECONDS
+
+logger = logging.getLogger(__name__)
+
+LARGEST_TRIAL_BYTES: Final = 1024 * 1024
+"""If the first window is larger, only its beginning is sent as a test."""
+ASK_AGAIN_S: Final = 60.0
+"""Pause before asking again after no worker replied; otherwise every recording would wait."""
+TRIAL_SESSION: Final = "heimdall-publish-trial"
+"""Session of such tests, to keep them out of the recording's session."""
+_CF32_BYTES: Final = 8
+_OF_THE_JOB_ALONE: Final = frozenset(
+    {ErrorCode.INTERNAL, ErrorCode.CRASHES_WORKER, ErrorCode.EXPIRED, ErrorCode.INFERENCE_FAILED}
+)
+"""Errors of a first window that do not concern the others."""
+
+
+@dataclass(frozen=True, slots=True)
+class Confirmed:
+    """A confirmed window."""
+
+    source: str
+    session_id: str
+    job_id: str
+    stretch: Stretch
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class RecordingOptions:
+    """Options for publishing recordings.
+
+    Attributes:
+        windows: how to cut them.
+        options: of each job; without `session_id`, the recording's name is the session.
+        resample: rate in hertz; None = the recording's, or the model's if it differs.
+        ask_s: time to wait for a worker's reply to the first window, seconds; 0 = do not ask.
+        compact: send 16-bit integers.
+        time_sigma_ns: for receivers that do not state it; None = unknown.
+        realtime: publish no faster than the recording.
+    """
+
+    windows: Windows
+    options: PublishOptions
+    resample: float | None = None
+    ask_s: float = 0.0
+    compact: bool = False
+    time_sigma_ns: float | None = None
+    realtime: bool = False
+
+
+class Publishing:
+    """Publishes recordings through a client.
+
+    Args:
+        client: open.
+        sender: on the client's connection.
+        how: options.
+        journal: of confirmed windows.
+        confirmed: called with each confirmed window.
+    """
+
+    def __init__(
+        self,
+        client: HeimdallClient,
+        sender: Sender,
+        how: RecordingOptions,
+        journal: Journal,
+        confirmed: Callable[[Confirmed], None],
+    ) -> None:
+        self._client = client
+        self._sender = sender
+        self._how = how
+        self._journal = journal
+        self._confirmed = confirmed
+        self._accepted: dict[float, float] = {}
+        """Recording's rate → rate that a worker asked for."""
+        self._next_query_at = 0.0
+
+    def todo(self, source: Source) -> list[Stretch]:
+        """The windows of a recording that have not been published yet."""
+        key = self._key(source)
+        return [
+            one for one in self._how.windows.stretches(source.duration_s) if not self._journal.holds(key, one.index)
+        ]
+
+    async def publish(self, source: Source) -> None:
+        """Publish the remaining windows of a recording. Returns once all are submitted; some may be unconfirmed.
+
+        Raises:
+            CaptureError: it cannot be read or sent.
+            LocalizationError: a worker refused the first window for a reason that applies to all.
+            PublishRefused, BrokerUnreachable: see `Sender.submit`.
+        """
+        todo = self.todo(source)
+        if not todo:
+            return
+        rate = self._how.resample or await self._rate(source, todo[0])
+        key, began = self._key(source), time.monotonic()
+        for stretch in todo:
+            if self._journal.holds(key, stretch.index):  # The first window, already published as a question.
+                continue
+            if self._how.realtime:
+                due = began + (stretch.start_ns - todo[0].start_ns) / NANOSECONDS + (stretch.duration_s or 0.0)
+                await asyncio.sleep(max(0.0, due - time.monotonic()))
+            await self._submit(source, key, stretch, rate)
+
+    async def _submit(self, source: Source, key: str, stretch: Stretch, rate: float) -> None:
+        capture = await asyncio.to_thread(self._read, source, stretch, rate)
+        job_id = self._job_id(source, key, stretch, rate)
+        job = await self._client.prepared(capture, job_id, {**self._how.options, "session_id": self._session(source)})
+        await self._sender.submit(job, partial(self._on_confirm, source, key, stretch, job_id))
+
+    async def _rate(self, source: Source, first: Stretch) -> float:
+        """The rate that the workers accept for a recording; its own rate if unknown."""
+        own = source.sample_rate
+        if self._how.ask_s and own not in self._accepted and time.monotonic() >= self._next_query_at:
+            wanted = await self._ask(source, first)
+            if wanted is not None:
+                self._accepted[own] = wanted
+                if wanted != own:
+                    logger.info("%s: the model takes %.12g S/s, not %.12g: resampled", source.name, wanted, own)
+        return self._accepted.get(own, own)
+
+    async def _ask(self, source: Source, first: Stretch) -> float | None:
+        """Ask a worker by sending the first window, or its beginning if it is too large for a message.
+
+        Returns:
+            The rate that the worker accepts; None if unknown.
+        """
+        capture = await asyncio.to_thread(self._read, source, first, source.sample_rate)
+        key, options = self._key(source), self._how.options
+        job_id, session = self._job_id(source, key, first, source.sample_rate), self._session(source)
+        store = options.get("store")
+        # Otherwise the later claim would be other input under the same job id.
+        inline = LARGEST_TRIAL_BYTES if store is None else min(LARGEST_TRIAL_BYTES, store.above_bytes)
+        whole = len(capture.body()) <= inline
+        if not whole:
+            capture, job_id, session = _beginning(capture), f"{job_id}.trial", TRIAL_SESSION
+        try:
+            await self._client.request(
+                capture,
+                job_id=job_id,
+                session_id=session,
+                confidence=options.get("confidence"),
+                timeout=self._how.ask_s,
+                expire=False,  # The job may wait for the first worker to start and must not expire.
+            )
+        except LocalizationTimeout:
+            own = f"publishing at the recording's {source.sample_rate:.12g} S/s"
+            logger.info("%s: no reply from a worker within %g s; %s", source.name, self._how.ask_s, own)
+            self._next_query_at = time.monotonic() + ASK_AGAIN_S
+            return None
+        except (PublishRefused, BrokerUnreachable) as error:  # The sender handles both by waiting.
+            logger.info("%s: cannot ask a worker for its sample rate: %s", source.name, error)
+            return None
+        except LocalizationError as error:
+            return self._refused(source, error)
+        if whole:
+            self._on_confirm(source, key, first, job_id)
+        return source.sample_rate
+
+    def _refused(self, source: Source, error: LocalizationError) -> float | None:
+        if error.code is ErrorCode.SAMPLE_RATE_MISMATCH and (rate := model_rate(error.problem)) is not None:
+            return rate
+        if error.code not in _OF_THE_JOB_ALONE:
+            raise error
+        logger.warning("%s: the first window failed: %s", source.name, error)
+        return None
+
+    def _on_confirm(self, source: Source, key: str, stretch: Stretch, job_id: str) -> None:
+        self._journal.add(key, stretch.index)
+        self._confirmed(Confirmed(source.name, self._session(source), job_id, stretch))
+
+    def _session(self, source: Source) -> str:
+        return self._how.options.get("session_id") or slug(source.name)
+
+    def _read(self, source: Source, stretch: Stretch, rate: float) -> Capture:
+        capture = with_time_sigma(source.read(stretch, rate), self._how.time_sigma_ns)
+        if not self._how.compact or capture.datatype == "ci16_le":
+            return capture
+        return as_ci16(capture)
+
+    def _key(self, source: Source) -> str:
+        """Identify a recording's current content and how it is cut; the same in every run."""
+        windows = self._how.windows
+        cut = f"{identity(source.files)} {source.name} {windows.window_s} {windows.hop_s}"
+        return hashlib.sha256(cut.encode()).hexdigest()[:16]
+
+    def _job_id(self, source: Source, key: str, stretch: Stretch, rate: float) -> str:
+        """Deterministic job id of a window within a run, so that publishing it twice is one job."""
+        made = f"{self._journal.run} {key} {rate!r} {self._how.compact} {self._how.time_sigma_ns}"
+        return f"{slug(source.name)}-{hashlib.sha256(made.encode()).hexdigest()[:12]}-{stretch.index:06d}"
+
+
+def _beginning(capture: Capture) -> Capture:
+    count = max(1, LARGEST_TRIAL_BYTES // (_CF32_BYTES * capture.num_channels))
+    return replace(capture, samples=capture.array()[:, :count], datatype="cf32_le", channels=None, windows=())

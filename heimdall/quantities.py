@@ -1,0 +1,97 @@
+"""Parse command-line values: numbers with a prefix, and receivers as ID=LAT,LON[,ALT]."""
+
+import re
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Final
+
+from heimdall.capture import receiver
+from heimdall.errors import CaptureError
+from heimdall.files.receivers import read_receivers
+from heimdall.wire.geo import Receiver
+
+_NUMBER: Final = re.compile(r"([+-]?(?:\d+\.?\d*|\.\d+)(?:[eE][+-]?\d+)?)\s*([kKMG]?)(?:Hz|S/s|s)?", re.ASCII)
+_PREFIX: Final = {"": 1, "k": 1e3, "K": 1e3, "M": 1e6, "G": 1e9}
+_DURATION: Final = re.compile(r"(\d+\.?\d*|\.\d+)\s*(ns|us|µs|ms|s)", re.ASCII)
+_NANOSECONDS: Final = {"ns": 1, "us": 1_000, "µs": 1_000, "ms": 1_000_000, "s": 1_000_000_000}
+_WITHOUT_ALTITUDE: Final = 2
+_WITH_ALTITUDE: Final = 3
+
+
+def parse_quantity(text: str, what: str) -> float:
+    """Parse a number such as `2.4M`, `50k`, `433.92e6` or `433.92MHz`.
+
+    Args:
+        text: as typed.
+        what: the option, for error messages.
+
+    Raises:
+        CaptureError: it is not such a number.
+    """
+    match = _NUMBER.fullmatch(text.strip())
+    if match is None:
+        raise CaptureError(f"{what}: {text!r} is not a number such as 2.4M, 50k or 433.92e6")
+    # Rounding removes the binary error of 433.92 * 1e6; a microhertz is finer than any clock.
+    return round(float(match[1]) * _PREFIX[match[2]], 6)
+
+
+def parse_rate(text: str, what: str) -> float:
+    """Parse a sample rate, hertz.
+
+    Args:
+        text: as typed.
+        what: the option, for error messages.
+
+    Raises:
+        CaptureError: it is not a positive number.
+    """
+    rate = parse_quantity(text, what)
+    if rate <= 0:
+        raise CaptureError(f"{what}: a sample rate must be above zero, not {text}")
+    return rate
+
+
+def parse_duration_ns(text: str, what: str) -> float:
+    """Parse a duration such as `100ns`, `0.5us` or `2ms`. Returns nanoseconds.
+
+    Args:
+        text: as typed.
+        what: the option, for error messages.
+
+    Raises:
+        CaptureError: it is not a duration, or has no unit.
+    """
+    match = _DURATION.fullmatch(text.strip())
+    if match is None:
+        raise CaptureError(f"{what}: {text!r} is not a duration such as 100ns, 0.5us or 2ms")
+    return float(match[1]) * _NANOSECONDS[match[2]]
+
+
+def parse_receiver(text: str) -> Receiver:
+    """Parse `ID=LAT,LON[,ALT]`, in degrees and metres.
+
+    Raises:
+        CaptureError: the format is wrong, or the position does not exist on Earth.
+    """
+    form = f"--rx {text!r}: it must be ID=LAT,LON or ID=LAT,LON,ALT, such as Torino=45.044,7.672,250"
+    name, equals, place = text.partition("=")
+    parts = place.split(",")
+    if not (equals and name and len(parts) in (_WITHOUT_ALTITUDE, _WITH_ALTITUDE)):
+        raise CaptureError(form)
+    try:
+        numbers = [float(part) for part in parts]
+    except ValueError:
+        raise CaptureError(form) from None
+    altitude_m = numbers[2] if len(numbers) == _WITH_ALTITUDE else None
+    return receiver(name, latitude=numbers[0], longitude=numbers[1], altitude_m=altitude_m)
+
+
+def given_receivers(rx: Sequence[str], file: Path | None) -> tuple[Receiver, ...]:
+    """Read the receivers from `--rx` or `--receivers`.
+
+    Raises:
+        CaptureError: both are given, or a receiver is not valid.
+    """
+    if rx and file is not None:
+        raise CaptureError("--rx and --receivers: choose one")
+    return tuple(map(parse_receiver, rx)) if file is None else read_receivers(file)

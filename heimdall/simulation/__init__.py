@@ -1,0 +1,1 @@
+"""Simulated networks of receivers, and what they record."""

@@ -1,0 +1,75 @@
+"""A claim check: a reference to a dataset that is too large for a message.
+
+It is JSON text in the header `claim`, and the body is empty. The fetched dataset must have the size and digest of the
+claim, so that a job's input cannot change after publishing.
+"""
+
+import re
+from hashlib import sha256
+from typing import Annotated, Final, Self
+
+from pydantic import AfterValidator, BaseModel, ConfigDict, Field, TypeAdapter, model_validator
+
+from heimdall.wire.sigmf import MAX_CHANNELS
+
+MAX_CLAIM_URL: Final = 1100
+"""A bucket's name has at most 63 characters, a key at most 1024 bytes."""
+MAX_CLAIM_HEADER_BYTES: Final = 32 * 1024
+"""Together with the metadata, this stays within the broker's limit on headers."""
+
+_PATTERN: Final = r"^(?:s3://[a-z0-9][a-z0-9.-]{1,61}[a-z0-9]/|file:///)[^\x00-\x1f\x7f]+$"
+_KNOWN: Final = re.compile(_PATTERN)
+
+
+def _check(url: str) -> str:
+    if _KNOWN.fullmatch(url) is None:
+        raise ValueError(f"{url[:100]!r} is not a valid reference: it must be s3://bucket/key or file:///path")
+    return url
+
+
+Url = Annotated[str, Field(max_length=MAX_CLAIM_URL, json_schema_extra={"pattern": _PATTERN}), AfterValidator(_check)]
+
+
+class Claim(BaseModel):
+    """A reference to a dataset."""
+
+    model_config = ConfigDict(extra="forbid", frozen=True)
+
+    url: Url = Field(
+        description="`s3://bucket/key`, or `file:///path` on a file system that publisher and workers share. A worker "
+        "only reads places that its operator allows."
+    )
+    size: Annotated[int, Field(ge=1)] | None = Field(
+        None, description="Size of the dataset, bytes. May be omitted, with `sha256`, where datasets never change."
+    )
+    sha256: Annotated[str, Field(pattern=r"^[0-9a-f]{64}$")] | None = Field(
+        None, description="SHA-256 of the dataset, hexadecimal."
+    )
+
+    @model_validator(mode="after")
+    def _has_both_or_neither(self) -> Self:
+        if (self.size is None) != (self.sha256 is None):
+            raise ValueError("give both size and sha256, or neither")
+        return self
+
+    @property
+    def digest(self) -> bytes:
+        """Identifies the dataset: its SHA-256, or that of the URL if the claim consists of it alone."""
+        return sha256(self.url.encode()).digest() if self.sha256 is None else bytes.fromhex(self.sha256)
+
+
+ClaimHeader = Claim | Annotated[tuple[Claim, ...], Field(min_length=1, max_length=MAX_CHANNELS)]
+"""One dataset with all channels, or a list with one per channel, in their order."""
+CLAIM_HEADER: Final[TypeAdapter[ClaimHeader]] = TypeAdapter(ClaimHeader)
+
+
+def claims_of(header: ClaimHeader) -> tuple[Claim, ...]:
+    """The references in a header, as a list."""
+    return (header,) if isinstance(header, Claim) else header
+
+
+def claimed_digest(header: ClaimHeader) -> bytes:
+    """The digest that replaces the body's: that of the dataset, or the SHA-256 of a list's digests in order."""
+    if isinstance(header, Claim):
+        return header.digest
+    return sha256(b"".join(claim.digest for claim in header)).digest()

@@ -1,0 +1,70 @@
+"""GeoJSON objects used in other messages (RFC 7946)."""
+
+from functools import cached_property
+from typing import Annotated, Literal
+
+from pydantic import BaseModel, ConfigDict, Field
+
+from heimdall.wire.text import ShownText
+
+Longitude = Annotated[float, Field(ge=-180, le=180, allow_inf_nan=False)]
+Latitude = Annotated[float, Field(ge=-90, le=90, allow_inf_nan=False)]
+Altitude = Annotated[float, Field(ge=-500, le=50_000_000, allow_inf_nan=False)]
+
+
+class Point(BaseModel):
+    """A GeoJSON Point on WGS84: longitude comes first, altitude in metres is optional (RFC 7946 section 3.1.2)."""
+
+    model_config = ConfigDict(extra="forbid", frozen=True)
+
+    type: Literal["Point"] = "Point"
+    coordinates: tuple[Longitude, Latitude] | tuple[Longitude, Latitude, Altitude]
+
+    @property
+    def longitude(self) -> float:
+        """Degrees east."""
+        return self.coordinates[0]
+
+    @property
+    def latitude(self) -> float:
+        """Degrees north."""
+        return self.coordinates[1]
+
+    @property
+    def altitude_m(self) -> float:
+        """Metres above the ellipsoid; 0 if not given."""
+        return self.coordinates[2] if len(self.coordinates) == 3 else 0.0  # noqa: PLR2004 - RFC 7946's optional third
+
+
+ReceiverId = Annotated[ShownText, Field(min_length=1, max_length=64)]
+
+
+class Receiver(BaseModel):
+    """A receiver: its id, antenna position, clock errors and level calibration."""
+
+    model_config = ConfigDict(extra="forbid", frozen=True)
+
+    id: ReceiverId
+    geolocation: Point
+    time_error_ns: Annotated[float, Field(allow_inf_nan=False)] | None = Field(
+        None,
+        description="Known error of the receiver's time stamps, nanoseconds: true time = stamp - error, so positive = "
+        "its stamps are late.",
+    )
+    time_sigma_ns: Annotated[float, Field(ge=0, le=1e12, allow_inf_nan=False)] | None = Field(
+        None, description="Standard deviation of the remaining clock error, nanoseconds."
+    )
+    full_scale_dbm: Annotated[float, Field(ge=-200, le=100)] | None = Field(
+        None, description="Power at the antenna of a full-scale complex tone, dBm."
+    )
+
+
+class Receivers(tuple[Receiver, ...]):  # noqa: SLOT001 - it keeps its hash
+    """The receivers of a source, which come with each of its jobs: their hash is computed once."""
+
+    @cached_property
+    def _hash(self) -> int:
+        return super().__hash__()
+
+    def __hash__(self) -> int:
+        return self._hash

@@ -1,0 +1,160 @@
+"""Results, as in replies, in stored outcomes (`heimdall:result:{job_id}`) and in events."""
+
+from typing import Annotated, Any, Final, Literal
+
+from pydantic import BaseModel, ConfigDict, Field
+
+from heimdall.wire.geo import Latitude, Longitude, Point
+from heimdall.wire.job import MAX_CONFIDENCE
+from heimdall.wire.problems import Problem
+from heimdall.wire.time import DateTime
+
+RESULT_KEY_PREFIX: Final = "heimdall:result:"
+
+Finite = Annotated[float, Field(allow_inf_nan=False)]
+NonNegative = Annotated[float, Field(ge=0, allow_inf_nan=False)]
+Flag = Literal["few_receivers", "outside_area", "clipped", "stale", "inconsistent", "poor_geometry", "unfamiliar"]
+InputDigest = Annotated[
+    str, Field(pattern="^blake3:[0-9a-f]{64}$", description="Digest of publisher, metadata and body of the job.")
+]
+
+
+class _Wire(BaseModel):
+    # Clients must accept fields that later releases add.
+    model_config = ConfigDict(extra="ignore", frozen=True)
+
+
+class Coordinates(_Wire):
+    """A position on WGS84, degrees."""
+
+    latitude: Latitude
+    longitude: Longitude
+
+
+class SigmaUncertainty(_Wire):
+    """For older clients. Use `ellipses` to draw, not these."""
+
+    sigma_x: NonNegative = Field(description="1 sigma towards east, metres.")
+    sigma_y: NonNegative = Field(description="1 sigma towards north, metres.")
+    theta: Annotated[float, Field(gt=-90, le=90)] = Field(
+        description="Angle of the major axis, degrees counter-clockwise from east."
+    )
+    confidence_interval: Annotated[float, Field(gt=0, lt=1)]
+
+
+class Ellipse(_Wire):
+    """An error ellipse for one confidence level."""
+
+    semi_major_m: NonNegative
+    semi_minor_m: NonNegative
+    azimuth_deg: Annotated[float, Field(ge=0, lt=180)] = Field(
+        description="Of the major axis, clockwise from true north."
+    )
+    confidence: Annotated[float, Field(gt=0, le=MAX_CONFIDENCE)]
+    area_m2: NonNegative
+
+
+class ModelReference(_Wire):
+    """The model version that computed the fix, and its alias."""
+
+    name: str
+    version: str
+    digest: str
+    alias: str
+
+
+class UsedReceiver(_Wire):
+    """A receiver that was used."""
+
+    id: str
+    geolocation: Point | None
+
+
+class IgnoredReceiver(_Wire):
+    """A receiver that was not used, and the reason."""
+
+    id: str
+    reason: str
+
+
+class Timings(_Wire):
+    """Durations of the stages, milliseconds."""
+
+    queue: NonNegative = Field(description="From delivery to the start of the micro-batch.")
+    decode: NonNegative
+    features: NonNegative
+    inference: NonNegative
+    geometry: NonNegative
+    total: NonNegative = Field(description="From delivery to the encoded result.")
+
+
+class Quality(_Wire):
+    """Figures on the quality of a fix, whether flagged or not; null = unknown."""
+
+    dop: NonNegative | None = Field(description="Dilution of precision: sigma of the fix over that of one distance.")
+    gap_deg: Annotated[float, Field(ge=0, le=360)] | None = Field(
+        description="Largest angle without a receiver, seen from the fix."
+    )
+    consistency: NonNegative | None = Field(
+        description="Probability that correctly working receivers disagree as much."
+    )
+    unfamiliarity: NonNegative | None = Field(description="Squared Mahalanobis distance from the training data.")
+    receivers_heard: int = Field(ge=0, description="Number of receivers that hear the transmission.")
+    notes: list[str] = Field(description="Reasons of the flags in words, and what could not be checked.")
+
+
+class Fix(_Wire):
+    """Fields of a located sample."""
+
+    position: Coordinates
+    covariance_m2: tuple[tuple[Finite, Finite], tuple[Finite, Finite]] = Field(
+        description="[[ee, en], [en, nn]], east and north, square metres."
+    )
+    uncertainty: SigmaUncertainty
+    ellipse: Ellipse
+    ellipses: list[Ellipse] = Field(min_length=1)
+    confidence: Annotated[float, Field(ge=0, le=1)] | None
+    geojson: dict[str, Any] = Field(description="An RFC 7946 FeatureCollection: ellipses, largest first, then the fix.")
+    receivers_used: list[UsedReceiver]
+    receivers_ignored: list[IgnoredReceiver]
+    flags: list[Flag]
+    quality: Quality | None = Field(None, description="Null if the model's contract has no checks.")
+    cache_hit: bool
+
+
+class JobFields(_Wire):
+    """Fields of a job as a whole."""
+
+    job_id: str
+    session_id: str | None
+    capture_time: DateTime | None
+    timestamp: DateTime
+    age_ms: float | None
+    model: ModelReference
+    model_version: str
+    center_frequency_hz: float | None
+    input_digest: InputDigest
+    publisher: str | None = Field(None, description="User that published the job; null if unknown.")
+
+
+class LocalizationResult(JobFields, Fix):
+    """Result of a job with one sample."""
+
+    inference_time_ms: NonNegative
+    timings_ms: Timings
+
+
+class Prediction(Fix):
+    """One located sample of a batch job."""
+
+    sample: int = Field(ge=0)
+
+
+class BatchResult(JobFields):
+    """Result of a batch job: a prediction or an error per sample, in the order of the job."""
+
+    predictions: list[Prediction | Problem] = Field(min_length=1)
+    total_time_ms: NonNegative
+    samples_per_second: NonNegative
+    inference_time_ms: NonNegative
+    timings_ms: Timings

@@ -1,0 +1,1 @@
+from heimdall.wire.claim import *  # noqa: F403

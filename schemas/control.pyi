@@ -1,0 +1,1 @@
+from heimdall.wire.control import *  # noqa: F403

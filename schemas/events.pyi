@@ -1,0 +1,1 @@
+from heimdall.wire.events import *  # noqa: F403

@@ -1,0 +1,1 @@
+from heimdall.wire.geo import *  # noqa: F403

@@ -1,0 +1,1 @@
+from heimdall.wire.job import *  # noqa: F403

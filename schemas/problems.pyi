@@ -1,0 +1,1 @@
+from heimdall.wire.problems import *  # noqa: F403

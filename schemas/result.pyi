@@ -1,0 +1,1 @@
+from heimdall.wire.result import *  # noqa: F403

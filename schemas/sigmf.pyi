@@ -1,0 +1,1 @@
+from heimdall.wire.sigmf import *  # noqa: F403

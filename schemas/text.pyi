@@ -1,0 +1,1 @@
+from heimdall.wire.text import *  # noqa: F403

@@ -1,0 +1,1 @@
+from heimdall.wire.time import *  # noqa: F403

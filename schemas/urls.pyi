@@ -1,0 +1,1 @@
+from heimdall.wire.urls import *  # noqa: F403

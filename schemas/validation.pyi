@@ -1,0 +1,1 @@
+from heimdall.wire.validation import *  # noqa: F403

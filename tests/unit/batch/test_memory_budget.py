@@ -1,0 +1,48 @@
+import asyncio
+
+from worker.batch.compute.memory_budget import Room
+
+
+async def hold(room, size, begun, over):
+    """Reserve memory, record it, and release it when told."""
+    await room.take(size)
+    begun.append(size)
+    await over.wait()
+    room.give(size)
+
+
+async def settled():
+    """Run all callbacks that are ready."""
+    for _ in range(5):
+        await asyncio.sleep(0)
+
+
+async def test_who_finds_too_little_waits_and_nobody_overtakes():
+    """A small request behind a large one waits, too, and both continue when there is memory."""
+    room, begun, overs = Room(10), [], [asyncio.Event() for _ in range(3)]
+    tasks = [asyncio.create_task(hold(room, size, begun, over)) for size, over in zip((6, 8, 2), overs, strict=True)]
+    await settled()
+    assert begun == [6]
+    assert room.used == 6
+    overs[0].set()
+    await settled()
+    assert begun == [6, 8, 2]
+    assert room.used == 10
+    for over in overs:
+        over.set()
+    await asyncio.gather(*tasks)
+    assert room.used == 0
+
+
+async def test_who_gives_up_waiting_keeps_nobody():
+    """A cancelled request reserves nothing, and the next ones continue."""
+    room, begun, overs = Room(10), [], [asyncio.Event() for _ in range(3)]
+    tasks = [asyncio.create_task(hold(room, size, begun, over)) for size, over in zip((6, 8, 4), overs, strict=True)]
+    await settled()
+    tasks[1].cancel()
+    await settled()
+    assert begun == [6, 4]
+    overs[0].set()
+    overs[2].set()
+    await asyncio.gather(*tasks, return_exceptions=True)
+    assert room.used == 0

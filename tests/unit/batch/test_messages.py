@@ -1,0 +1,209 @@
+import gzip
+import json
+
+import pamqp.commands
+import pytest
+from pamqp.header import ContentHeader
+
+from heimdall.job_errors import Expired, InferenceFailed, MalformedIq
+from tests.unit.jobs.messages import Message
+from worker.batch.job import read_job
+from worker.batch.results.diagnostics import diagnostic_headers
+from worker.batch.results.encode import error_outcome
+from worker.batch.results.messages import dead_letter, event_publications, is_dead, reply
+from worker.batch.results.outcome import Outcome
+
+REPLAYED = {
+    "session_id": "s",
+    "capture_time": "2026-01-01T00:00:00Z",
+    "deadline_ms": 5,
+    "confidence": [0.5, 0.9],
+    "cache_enabled": False,
+    "continue_on_error": True,
+    "sigmf": "{}",
+}
+FRAME_MAX = 131_072
+RESULT = Outcome(b'{"job_id":"job-1"}', None)
+
+
+def job_of(error=None, outcome=None, **message):
+    """Build a job with an outcome: an error, or a given one."""
+    job = read_job(object(), Message(**message), 10_000_000)
+    job.digest_input()
+    job.outcome = error_outcome(job, error) if error is not None else outcome
+    return job
+
+
+def stored(outcome):
+    """Build the same outcome as read from the store."""
+    return Outcome(outcome.body, outcome.error, fresh=False)
+
+
+def header_bytes(publication):
+    """Size of the frame with properties and headers."""
+    properties = pamqp.commands.Basic.Properties(
+        content_type=publication.content_type,
+        headers=publication.headers,
+        delivery_mode=2,
+        correlation_id=publication.correlation_id,
+    )
+    return len(ContentHeader(0, len(publication.body), properties).marshal()) + 8
+
+
+def test_a_reply_is_the_outcome_to_the_address_of_this_delivery():
+    """It is mandatory, and has the requester's correlation id, but no other of its headers."""
+    job = job_of(outcome=RESULT, reply_to="amq.gen-x", correlation_id="c", headers={"CC": ["heimdall.inference"]})
+    publication = reply(job)
+    assert publication is not None
+    assert (publication.exchange, publication.routing_key) == ("", "amq.gen-x")
+    assert (publication.body, publication.content_type) == (RESULT.body, "application/json")
+    assert publication.mandatory
+    assert publication.correlation_id == "c"
+    assert publication.headers == {}
+
+
+def test_an_error_is_answered_as_a_problem():
+    """The media type tells clients how to parse it."""
+    publication = reply(job_of(Expired("late"), reply_to="amq.gen-x"))
+    assert publication is not None
+    assert publication.content_type == "application/problem+json"
+
+
+@pytest.mark.parametrize("reply_to", [None, "heimdall.inference"])
+def test_nobody_is_answered_who_did_not_ask_or_may_not(reply_to):
+    """There is no reply without an address, or to a refused one."""
+    assert reply(job_of(outcome=RESULT, reply_to=reply_to)) is None
+
+
+def test_a_job_without_outcome_has_nothing_to_publish():
+    """Nothing is published before there is an outcome."""
+    job = job_of(reply_to="amq.gen-x")
+    assert reply(job) is None
+    assert event_publications(job) == []
+    assert not is_dead(job)
+
+
+@pytest.mark.parametrize(
+    ("error", "fresh", "redelivered", "dead"),
+    [
+        (None, True, False, False),
+        (MalformedIq("x"), True, False, True),
+        (MalformedIq("x"), False, False, False),
+        (MalformedIq("x"), False, True, True),
+        (Expired("x"), True, False, False),
+        (Expired("x"), False, True, False),
+    ],
+)
+def test_errors_die_once_unless_the_broker_is_not_sure(error, fresh, redelivered, dead):
+    """A stored error is dead-lettered again only after a redelivery, because the first letter may be missing."""
+    job = job_of(error, None if error else RESULT, redelivered=redelivered)
+    if not fresh:
+        job.outcome = stored(job.outcome)
+    assert is_dead(job) is dead
+
+
+@pytest.mark.parametrize(
+    ("fresh", "redelivered", "count"), [(True, False, 1), (False, False, 0), (False, True, 1), (True, True, 1)]
+)
+def test_events_are_reported_once_unless_the_broker_is_not_sure(fresh, redelivered, count):
+    """A repeated job has no new event; a redelivered one may have."""
+    job = job_of(outcome=RESULT if fresh else stored(RESULT), redelivered=redelivered)
+    publications = event_publications(job)
+    assert len(publications) == count
+    for publication in publications:
+        assert (publication.exchange, publication.routing_key) == ("heimdall.events", "localization.complete")
+        assert not publication.mandatory
+        assert json.loads(publication.body)["data"] == {"job_id": "job-1"}
+
+
+def test_a_dead_letter_says_what_failed_and_whose_it_was():
+    """It has the original body with code, reason, publisher and worker; unknown values are omitted."""
+    job = job_of(InferenceFailed("no fix"), body=b"iq", user_id="alice", correlation_id="c", headers=dict(REPLAYED))
+    letter = dead_letter(job, "worker-1")
+    assert (letter.exchange, letter.mandatory, letter.persistent) == ("heimdall.dead", True, True)
+    assert (letter.body, letter.content_type, letter.correlation_id) == (b"iq", "application/octet-stream", "c")
+    beside = {name: value for name, value in letter.headers.items() if name not in diagnostic_headers(job)}
+    assert beside == REPLAYED | {
+        "heimdall-job-id": "job-1",
+        "heimdall-code": "inference_failed",
+        "heimdall-reason": "no fix",
+        "heimdall-publisher": "alice",
+        "heimdall-worker": "worker-1",
+    }
+
+
+@pytest.mark.parametrize("encoding", ["gzip", "br", "x" * 255])
+def test_a_dead_letter_has_the_body_as_sent(encoding):
+    """The broker accepted it in this size; with its encoding, a replay is the same job."""
+    body = gzip.compress(bytes(100))
+    job = job_of(InferenceFailed("no fix"), body=body, content_encoding=encoding)
+    job.decode_body()
+    letter = dead_letter(job, "worker-1")
+    assert letter.body == body
+    assert encoding.startswith(letter.content_encoding or "none")
+
+
+def test_a_stored_error_of_another_release():
+    """A worker that does not know its code still answers the repeated job with it."""
+    assert not is_dead(job_of(outcome=Outcome(b"{}", "later", fresh=False), redelivered=True))
+
+
+def test_a_dead_letter_names_even_an_invalid_id():
+    """The job can be found by the id it was sent with."""
+    assert dead_letter(job_of(MalformedIq("x"), message_id="a b"), "w").headers["heimdall-job-id"] == "a b"
+    assert "heimdall-job-id" not in dead_letter(job_of(MalformedIq("x"), message_id=None), "w").headers
+
+
+@pytest.mark.parametrize("name", ["CC", "BCC", "x-delay", "x-death", "x-match", "heimdall-code", "user_id", "other"])
+def test_no_other_header_is_copied(name):
+    """CC and BCC would add routes, and other headers could imitate those of the worker."""
+    letter = dead_letter(job_of(MalformedIq("x"), headers={name: ["heimdall.inference"]}), "w")
+    assert name not in letter.headers or letter.headers[name] == "malformed_iq"
+
+
+def test_a_long_reason_is_cut():
+    """The reason stays one sentence, however much of the input it quotes."""
+    assert len(dead_letter(job_of(MalformedIq("x" * 5000)), "w").headers["heimdall-reason"]) == 1000
+
+
+def test_an_oversize_header_is_left_out():
+    """Headers that cannot be published again do not prevent the dead letter."""
+    headers = REPLAYED | {"session_id": "x" * 70_000, "capture_time": ["y"] * 30_000}
+    letter = dead_letter(job_of(MalformedIq("x"), headers=headers), "w")
+    assert not {"session_id", "capture_time"} & set(letter.headers)
+    assert letter.headers["sigmf"] == "{}"
+
+
+def test_sound_metadata_travel_whole():
+    """A replay needs the metadata, so they are kept up to their own limit."""
+    letter = dead_letter(job_of(MalformedIq("x"), headers={"sigmf": "x" * 65_000}), "w")
+    assert len(letter.headers["sigmf"]) == 65_000
+
+
+@pytest.mark.parametrize("text", ["x" * 65_536, "\n" * 40_000, "'\"" * 30_000])
+def test_metadata_up_to_their_own_limit_are_kept(text):
+    """Line feeds and quotes count as one byte each, as on the wire."""
+    assert len(text) <= 65_536
+    letter = dead_letter(job_of(MalformedIq("x"), headers={"sigmf": text}), "w")
+    assert letter.headers.get("sigmf") == text
+
+
+@pytest.mark.parametrize(
+    "headers",
+    [
+        {"sigmf": "x" * 65_000, "session_id": "y" * 65_000},
+        {"sigmf": "é" * 65_000},
+        {"sigmf": "x" * 44_000, "session_id": "y" * 43_000, "capture_time": "z" * 43_000},
+    ],
+)
+def test_a_dead_letter_always_fits_a_frame(headers):
+    """Otherwise headers that fitted the publisher's frame would make the broker close our connection, repeatedly."""
+    assert header_bytes(dead_letter(job_of(MalformedIq("x"), headers=headers), "worker-1")) <= FRAME_MAX
+
+
+def test_a_valid_session_is_always_kept():
+    """A replay belongs to the same session, in any alphabet."""
+    session = "東" * 128
+    job = job_of(MalformedIq("x"), headers={"session_id": session})
+    assert job.session_id == session
+    assert dead_letter(job, "w").headers["session_id"] == session

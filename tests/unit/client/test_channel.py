@@ -1,0 +1,301 @@
+"""Connection failures that do not occur with a healthy broker."""
+
+import asyncio
+import socket
+import ssl
+import time
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from threading import Thread
+from types import SimpleNamespace
+from typing import Any
+from unittest.mock import AsyncMock
+
+import numpy as np
+import pytest
+import trustme
+from aio_pika.abc import AbstractChannel, AbstractConnection
+from aio_pika.exceptions import ChannelPreconditionFailed, DeliveryError
+from pamqp import commands, frame
+from yarl import URL
+
+from heimdall import (
+    BrokerUnreachable,
+    Capture,
+    CaptureError,
+    HeimdallClient,
+    HeimdallError,
+    LocalizationTimeout,
+    PublishRefused,
+)
+from heimdall.amqp.channel import Link, LinkLost
+from heimdall.amqp.connect import connect
+from heimdall.amqp.job_message import Job, make_job
+from heimdall.amqp.reconnecting import Connection
+from heimdall.amqp.rpc import Asker
+
+
+def job() -> Job:
+    """Build a job."""
+    return make_job(Capture(samples=np.ones(4, np.complex64), sample_rate=1e3), user_id=None)
+
+
+def link(publish: Any) -> Link:
+    """Build a link with a given publish function."""
+    callbacks = SimpleNamespace(add=lambda _: None)
+    channel, bare = SimpleNamespace(close_callbacks=callbacks), SimpleNamespace(basic_publish=publish)
+    return Link(SimpleNamespace(), channel, bare)  # type: ignore[arg-type]
+
+
+@pytest.mark.parametrize("accepted", [True, False])
+async def test_a_link_that_refuses_every_job_is_replaced(monkeypatch: pytest.MonkeyPatch, *, accepted: bool) -> None:
+    """If it has accepted one, the queue is full, and the link keeps waiting for its reply."""
+    monkeypatch.setattr("heimdall.amqp.channel.REFUSES_ALL_S", -1.0)
+    answers = iter([None] if accepted else [])
+
+    async def publish(*_: Any, **__: Any) -> None:
+        if next(answers, DeliveryError) is DeliveryError:
+            raise DeliveryError(None, None)  # type: ignore[arg-type]
+
+    tried = link(publish)
+    if accepted:
+        await tried.publish(job(), 1.0)
+    with pytest.raises(PublishRefused, match="the queue is full"):
+        await tried.publish(job(), 1.0)
+    assert tried.lost.done() is not accepted
+
+
+async def test_confirm_cancelled_by_the_library_is_a_lost_link() -> None:
+    """If the broker hangs, the library raises CancelledError although nobody cancelled; the caller must not end."""
+
+    async def publish(*_: Any, **__: Any) -> None:
+        raise asyncio.CancelledError
+
+    broken = link(publish)
+    with pytest.raises(LinkLost, match="stopped responding"):
+        await broken.publish(job(), 1.0)
+    assert broken.lost.done()
+
+
+async def test_a_confirm_that_fails_without_a_reason_is_a_lost_link() -> None:
+    """The library raises `Exception` itself for pending confirms if the broker ends the connection."""
+
+    async def publish(*_: Any, **__: Any) -> None:
+        raise Exception  # noqa: TRY002 - as the library does
+
+    with pytest.raises(LinkLost):
+        await link(publish).publish(job(), 1.0)
+
+
+async def test_a_job_that_is_too_large_is_refused_alone() -> None:
+    """The broker closes the channel because of one body; other jobs on the channel may have been queued."""
+
+    async def publish(*_: Any, **__: Any) -> None:
+        raise ChannelPreconditionFailed("PRECONDITION_FAILED - message size 32 is larger than configured max size 16")
+
+    small = make_job(Capture(samples=np.ones(2, np.complex64), sample_rate=1e3), user_id=None)
+    with pytest.raises(LinkLost, match="another job"):
+        await link(publish).publish(small, 1.0)
+    with pytest.raises(PublishRefused, match="message size 32"):
+        await link(publish).publish(job(), 1.0)
+
+
+async def test_cancelling_the_caller_cancels_it() -> None:
+    """A real cancellation is passed on."""
+    whole = link(lambda *_, **__: asyncio.sleep(10))
+    task = asyncio.create_task(whole.publish(job(), 1.0))
+    await asyncio.sleep(0)
+    task.cancel()
+    with pytest.raises(asyncio.CancelledError):
+        await task
+    assert not whole.lost.done()
+
+
+async def test_a_connection_that_does_not_close_is_left(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Closing the connection does not extend the time limit for connecting."""
+
+    async def for_ever(*_: object) -> Any:
+        await asyncio.sleep(60)
+
+    async def opened(_: URL) -> SimpleNamespace:
+        return SimpleNamespace(close=for_ever)
+
+    monkeypatch.setattr("heimdall.amqp.connect._CLOSE_TIMEOUT_S", 0.1)
+    monkeypatch.setattr("heimdall.amqp.connect.open_connection", opened)
+    async with asyncio.timeout(60):
+        with pytest.raises(BrokerUnreachable):
+            await connect(URL("amqp://localhost"), for_ever, timeout=0.1)
+
+
+def silent_at_once(_: ssl.SSLSocket) -> None:
+    """A peer that never sends anything."""
+
+
+def silent_when_open(peer: ssl.SSLSocket) -> None:
+    """A peer that opens a connection, and then hangs."""
+    start = commands.Connection.Start(server_properties={"capabilities": {"publisher_confirms": True}})
+    for output in (start, commands.Connection.Tune(2047, 131_072, 10), commands.Connection.OpenOk()):
+        peer.recv(4096)
+        peer.sendall(frame.marshal(output, 0))
+
+
+@pytest.mark.parametrize("talk", [silent_at_once, silent_when_open])
+async def test_a_peer_that_falls_silent_behind_tls_is_left(
+    talk: Callable[[ssl.SSLSocket], None], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The peer does not answer the end of TLS either, and the client does not wait for it."""
+    monkeypatch.setattr("heimdall.amqp.connect._CLOSE_TIMEOUT_S", 0.2)
+    authority, context = trustme.CA(), ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
+    authority.issue_cert("localhost").configure_cert(context)
+    authority.cert_pem.write_to_path(str(tmp_path / "ca.crt"))
+    held: list[ssl.SSLSocket] = []  # A peer of the same loop would end TLS all by itself.
+
+    def accept(listener: socket.socket) -> None:
+        held.append(context.wrap_socket(listener.accept()[0], server_side=True))
+        talk(held[0])
+
+    async def prepare(connection: AbstractConnection) -> AbstractChannel:
+        return await connection.channel()
+
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        accepting = Thread(target=accept, args=(listener,))
+        accepting.start()
+        url = URL(f"amqps://localhost:{listener.getsockname()[1]}/?cafile={tmp_path}/ca.crt")
+        began = time.monotonic()
+        with pytest.raises(BrokerUnreachable, match=r"within 1 s: it does not answer"):
+            await connect(url, prepare, timeout=1)
+        assert time.monotonic() - began < 5
+        accepting.join()
+    held[0].close()
+
+
+@pytest.mark.parametrize("url", ["localhost", "http://localhost", "amqp://", ""])
+def test_url_is_checked_before_connecting(url: str) -> None:
+    """An invalid AMQP URL is a usage error, not an unreachable broker."""
+    with pytest.raises(CaptureError, match="amqp://user:password@host"):
+        HeimdallClient(url)
+
+
+@pytest.mark.parametrize("call", ["locate", "request", "publish"])
+async def test_a_misspelt_option_is_refused(call: str) -> None:
+    """Otherwise it would silently have no effect."""
+    client, sample = HeimdallClient("amqp://localhost"), Capture(samples=np.ones(4, np.complex64), sample_rate=1e3)
+    with pytest.raises(TypeError, match=r"'sesion_id'; the options are .*session_id"):
+        await getattr(client, call)(sample, sesion_id="balloon-7")
+
+
+async def test_captures_are_taken_as_jobs_end(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A generator may therefore read more files than fit into memory."""
+    client, taken, ended = HeimdallClient("amqp://localhost"), 0, 0
+
+    def captures() -> Iterator[Capture]:
+        nonlocal taken
+        for taken in range(1, 21):
+            yield Capture(samples=np.ones(taken, np.complex64), sample_rate=1e3)
+
+    async def locate(capture: Capture) -> int:
+        nonlocal ended
+        assert taken - ended <= 4  # The three in progress, and the next.
+        await asyncio.sleep(0.001 * (taken % 3))
+        ended += 1
+        if capture.length == 7:
+            raise HeimdallError("the seventh")
+        return capture.length
+
+    monkeypatch.setattr(client, "locate", locate)
+    found = await client.locate_many(captures(), concurrency=3)
+    assert [str(one) for one in found] == [str(n) if n != 7 else "the seventh" for n in range(1, 21)]
+
+
+async def test_no_concurrency_is_refused() -> None:
+    """Otherwise the call would never end."""
+    client = HeimdallClient("amqp://localhost")
+    with pytest.raises(ValueError, match="at least 1, not 0"):
+        await client.locate_many([], concurrency=0)
+    with pytest.raises(ValueError, match="at least 1, not 0"):
+        await client.publish_many([], outstanding=0)
+
+
+def test_numbers_may_come_from_numpy() -> None:
+    """Confidence levels keep their decimals, and deadlines their milliseconds."""
+    sample = Capture(samples=np.ones(4, np.complex64), sample_rate=1e3)
+    headers = make_job(
+        sample, user_id=None, confidence=np.float32(0.9), deadline_ms=np.float64(1_797_828_400_123)
+    ).headers  # type: ignore[arg-type]
+    assert (str(headers["confidence"]), repr(headers["deadline_ms"])) == ("0.9", "1797828400123")
+
+
+async def test_a_client_that_is_closed_while_it_reconnects_leaves_no_connection(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """The link that a waiting call opens afterwards is closed, and the call ends."""
+    links, broker = [link(None), link(None)], asyncio.Event()
+    monkeypatch.setattr("heimdall.amqp.channel.disconnect", AsyncMock())
+
+    async def open_link(*_: Any, **__: Any) -> Link:
+        opened = links.pop(0)
+        if not links:
+            await broker.wait()
+        return opened
+
+    monkeypatch.setattr("heimdall.amqp.reconnecting.open_link", open_link)
+    connection, (first, second) = Connection("amqp://localhost", 1.0, lambda _: None), links.copy()
+    await connection.open()
+    first.lost.set_result("gone")
+    waiting = asyncio.create_task(connection.linked())
+    await asyncio.sleep(0)
+    await connection.close()
+    broker.set()
+    with pytest.raises(HeimdallError, match="the client is closed"):
+        await waiting
+    assert second.lost.done()
+
+
+@pytest.mark.parametrize("final", [True, False])
+async def test_callers_share_a_failed_attempt_to_connect(monkeypatch: pytest.MonkeyPatch, *, final: bool) -> None:
+    """While the broker is down, each learns it in the same time, however many there are. A later call tries again."""
+    attempts: list[float] = []
+
+    async def open_link(*_: Any, timeout: float) -> Link:
+        attempts.append(timeout)
+        await asyncio.sleep(0.01 if final else timeout)
+        raise BrokerUnreachable("it is down", final=final)
+
+    monkeypatch.setattr("heimdall.amqp.reconnecting.open_link", open_link)
+    connection = Connection("amqp://localhost", 0.2, lambda *_: None)
+    for begun in (1, 2):
+        reported = await asyncio.gather(*(connection.open() for _ in range(10)), return_exceptions=True)
+        assert [(str(error), getattr(error, "final", None)) for error in reported] == [("it is down", final)] * 10
+        assert len(attempts) == begun
+
+
+async def test_who_comes_late_still_waits_for_the_broker(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Another's attempt ends with that caller's time, not with everybody's."""
+    opened = link(None)
+
+    async def open_link(*_: Any, timeout: float) -> Link:
+        if not first.done():
+            await asyncio.sleep(timeout)
+            raise BrokerUnreachable("it is down")
+        return opened
+
+    monkeypatch.setattr("heimdall.amqp.reconnecting.open_link", open_link)
+    connection = Connection("amqp://localhost", 0.2, lambda *_: None)
+    first = asyncio.create_task(connection.open())
+    await asyncio.sleep(0.1)
+    second = asyncio.create_task(connection.linked())
+    with pytest.raises(BrokerUnreachable):
+        await first
+    assert await second is opened
+
+
+async def test_a_job_that_could_not_be_published_does_not_wait_in_the_queue() -> None:
+    """The timeout names the connection that is missing."""
+    with socket.create_server(("127.0.0.1", 0)) as taken:
+        connection = Connection(f"amqp://127.0.0.1:{taken.getsockname()[1]}/", 1.0, lambda *_: None)
+    opening = asyncio.create_task(connection.open())
+    await asyncio.sleep(0)
+    with pytest.raises(LocalizationTimeout, match=r"published 0 times; there is no connection to the broker"):
+        await Asker().ask(connection, job(), timeout=0.1)
+    with pytest.raises(BrokerUnreachable):
+        await opening

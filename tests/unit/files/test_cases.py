@@ -1,0 +1,135 @@
+"""Small recordings that once went wrong, kept beside the project: each gives what its README says."""
+
+from pathlib import Path
+
+import numpy as np
+import pytest
+
+from heimdall import CaptureError, ReadOptions, Window, load
+from heimdall.files.folders import files_in
+from heimdall.files.receivers import read_receivers
+from heimdall.files.sources import check, open_sources
+from heimdall.files.windows import Windows
+from tests.conftest import SHARED
+
+NOON = "2024-01-01T00:00:00.000000000Z"
+
+
+@pytest.fixture(scope="module")
+def cases() -> Path:
+    """The folder of these recordings."""
+    folder = SHARED / "cases/radio"
+    if not folder.is_dir():
+        pytest.skip(f"the recordings are not here: {folder} does not exist")
+    return folder
+
+
+@pytest.mark.parametrize(
+    ("name", "jobs"), [("twocaps", 10), ("ok", 9), ("tuples", 9), ("hashwrong", 9), ("subdir", 10)]
+)
+def test_collections(cases: Path, name: str, jobs: int) -> None:
+    """Every window of every capture, as --window-ms 100 would publish it; a wrong hash is noted."""
+    sources = open_sources(cases / f"coll/{name}.sigmf-collection", ReadOptions())
+    assert sum(Windows(0.1).count(one.duration_s) for one in sources) == jobs
+    for source in sources:
+        check(source)
+    noted = any("does not match it" in note for source in sources for note in source.notes)
+    assert noted == (name in {"hashwrong", "subdir"})
+
+
+@pytest.mark.parametrize(("folder", "recordings"), [("ncdheader", 1), ("midrun", 3)])
+def test_folders(cases: Path, folder: str, recordings: int) -> None:
+    """A dataset with a header is no recording of its own; old extensions are read."""
+    found = files_in(cases / folder)
+    sources = [source for file in found.recordings for source in open_sources(file, ReadOptions())]
+    for source in sources:
+        check(source)
+    assert (len(sources), found.others) == (recordings, [])
+
+
+def test_a_folder_with_a_bad_recording(cases: Path) -> None:
+    """The good ones can be published, the bad one is named."""
+    opened, refused = [], []
+    for file in files_in(cases / "watch").recordings:
+        try:
+            opened += open_sources(file, ReadOptions())
+        except CaptureError as error:
+            refused.append(str(error))
+    assert [one.name for one in opened] == ["later", "ok"]
+    assert len(refused) == 1
+    assert "z_bad.sigmf-meta" in refused[0]
+
+
+@pytest.mark.parametrize(
+    ("name", "time", "note"),
+    [
+        ("geo_foreign", NOON, "ignored: ntia-location:fix_quality"),
+        ("geo_bbox", NOON, "ignored: bbox"),
+        ("geo_4", NOON, "coordinates after longitude"),
+        ("cap_at_end", None, "capture 1 contains no samples"),
+        ("cap_dup", None, "capture 0 contains no samples"),
+        ("bom", NOON, None),
+        ("nan_json", NOON, None),
+        ("ext_dict", NOON, None),
+        ("ext_strings", NOON, None),
+        ("dt_01", NOON, None),
+        ("dt_04", NOON, None),
+        ("dt_05", "2024-01-01T00:01:00.000000000Z", None),
+        ("type_cf32", NOON, "little-endian"),
+        ("type_CF32_LE", NOON, None),
+        ("type_complex64", NOON, "little-endian"),
+        ("UPPER", NOON, None),
+        ("ncd_sub", NOON, None),
+        ("ok", NOON, None),
+        ("sha_bad", NOON, "does not match it"),
+    ],
+)
+def test_sigmf(cases: Path, name: str, time: str | None, note: str | None) -> None:
+    """Read in full, as what it is; each note names the file."""
+    suffix = ".SIGMF-META" if name.isupper() else ".sigmf-meta"
+    loaded = load(cases / f"sigmf/{name}{suffix}")
+    loaded.capture.metadata()
+    assert (loaded.capture.length, loaded.capture.datatype, loaded.capture.capture_time) == (4096, "cf32_le", time)
+    assert len(loaded.notes) == (note is not None)
+    assert all(note in one and name in one for one in loaded.notes if note)
+
+
+@pytest.mark.parametrize("path", ["sigmf/sha_bad.sigmf-meta", "coll/hashwrong.sigmf-collection"])
+def test_a_wrong_hash_is_an_error_where_it_is_requested(cases: Path, path: str) -> None:
+    """`--verify` takes nobody's word."""
+    with pytest.raises(CaptureError, match="does not match it"):
+        load(cases / path, ReadOptions(verify=True))
+
+
+@pytest.mark.parametrize(
+    ("name", "frequency", "time"),
+    [
+        ("SDRSharp_20240101_120000Z_145500000Hz_IQ.wav", 145.5e6, "2024-01-01T12:00:00.000000000Z"),
+        ("g001_433.92M_48k.cu8", 433.92e6, None),
+    ],
+)
+def test_files_that_say_all_themselves(cases: Path, name: str, frequency: float, time: str | None) -> None:
+    """Rate, frequency and time, and the tone on the right side."""
+    capture = load(cases / "raw" / name, ReadOptions(window=Window(samples=48_000))).capture
+    assert (capture.sample_rate, capture.length) == (48_000, 48_000)
+    assert (capture.center_frequency, capture.capture_time) == (frequency, time)
+    assert int(np.argmax(np.abs(np.fft.fft(capture.array()[0])))) == 9000
+
+
+def test_raw_files(cases: Path) -> None:
+    """Suffixes of UHD and of PortaPack; 12 bits in 16."""
+    for name in ("x.sc16", "x.c16"):
+        assert load(cases / "raw" / name, ReadOptions(sample_rate=48e3)).capture.datatype == "ci16_le"
+    low = load(cases / "raw/q11.cs16", ReadOptions(sample_rate=48e3))
+    full = load(cases / "raw/q11.cs16", ReadOptions(sample_rate=48e3, bits=12))
+    assert any("give --bits 12" in note for note in low.notes)
+    assert 10 * np.log10(np.mean(np.abs(full.capture.array()) ** 2)) == pytest.approx(-6.0, abs=0.1)
+
+
+def test_receivers(cases: Path) -> None:
+    """What QGIS and others write is read, and a list of properties is refused."""
+    for name in ("bbox", "multi", "qgis"):
+        (one,) = read_receivers(cases / f"rx_{name}.geojson")
+        assert one.geolocation.coordinates[:2] == (7.6, 45.0)
+    with pytest.raises(CaptureError, match="its properties an object"):
+        read_receivers(cases / "rx_propslist.geojson")

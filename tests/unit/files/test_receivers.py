@@ -1,0 +1,94 @@
+"""Files of receivers, as maps write them and as spreadsheets save them."""
+
+import codecs
+from pathlib import Path
+
+import pytest
+
+from heimdall.errors import CaptureError
+from heimdall.files.receivers import read_receivers
+
+TABLE = "name,latitude,longitude,altitude\nCuorgnè,45.391,7.65,414\nTorino,45.044,7.672,250\n"
+READ = [("Cuorgnè", (7.65, 45.391, 414.0)), ("Torino", (7.672, 45.044, 250.0))]
+
+
+def read(path: Path, text: str | bytes) -> list[tuple[str, tuple[float, ...]]]:
+    """Ids and coordinates that a file of this content gives."""
+    path.write_bytes(text.encode() if isinstance(text, str) else text)
+    return [(one.id, one.geolocation.coordinates) for one in read_receivers(path)]
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        TABLE,
+        codecs.BOM_UTF8 + TABLE.replace("\n", "\r\n").encode(),
+        TABLE.replace(",", "\t").encode("utf-16"),
+        TABLE.replace(",", ";").replace(".", ","),
+        "sep=;\n" + TABLE.replace(",", ";"),
+        f"Our receivers,,,\n,,,\n{TABLE},,,\n",
+        TABLE.replace("name,latitude,longitude,altitude", " ID , Lat , Lng , Alt "),
+        TABLE.replace("45.391", '"45.391"').replace("414", "414°"),
+        TABLE.replace("45.391", "4.5391E+01"),
+        TABLE.replace("name,latitude,longitude,altitude", "NAME,Latitude (°),longitude [deg],Altitude (m)"),
+        "Station,comment,elevation,lon,lat,name\nCuorgnè,old,414,7.65,45.391,a\nTorino,,250,7.672,45.044,b",
+    ],
+    ids=[
+        "plain",
+        "windows",
+        "unicode text",
+        "decimal comma",
+        "sep",
+        "title",
+        "short names",
+        "quotes",
+        "exponent",
+        "units",
+        "other columns",
+    ],
+)
+def test_tables(tmp_path: Path, text: str | bytes) -> None:
+    """However a spreadsheet saves a table, the receivers are the same."""
+    assert read(tmp_path / "rx.csv", text) == READ
+
+
+def test_what_a_receiver_states_of_itself(tmp_path: Path) -> None:
+    """Columns beside the place are taken over; an empty cell states nothing."""
+    path = tmp_path / "rx.csv"
+    read(path, "name,lat,lon,time_sigma_ns,full_scale_dbm\na,45,7,100,\nb,45,\N{MINUS SIGN}7.5,,-46\n")
+    first, second = read_receivers(path)
+    assert (first.time_sigma_ns, first.full_scale_dbm) == (100, None)
+    assert (second.time_sigma_ns, second.full_scale_dbm, second.geolocation.longitude) == (None, -46, -7.5)
+
+
+def test_names_of_columns_as_words(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+    """An accuracy is used however its column is written; a column that is not used is named."""
+    caplog.set_level("INFO")
+    path = tmp_path / "rx.csv"
+    read(path, "Name,Lat,Lon,Time Sigma (ns),Altitude (ft),\na,45,7,100,3000,\n")
+    (only,) = read_receivers(path)
+    assert (only.time_sigma_ns, only.geolocation.coordinates) == (100, (7, 45))
+    assert caplog.messages[-1].endswith("rx.csv: columns ignored: Altitude (ft)")
+
+
+@pytest.mark.parametrize(
+    ("text", "message"),
+    [
+        (TABLE.encode("cp1252"), "line 2 is not in UTF-8: save the file as UTF-8"),
+        (b"PK\x03\x04", "a workbook: save its sheet as CSV UTF-8"),
+        (b"\xff\xfea", "not in UTF-8"),
+        ("", "it must be a GeoJSON FeatureCollection of Points, or a table"),
+        ("a,45.0,7.6\n", "whose header names the columns name, latitude and longitude"),
+        ("name,lat,lon\n", "it contains no receivers"),
+        ("name,lat,lon\na,45.0\n", "line 2: no longitude"),
+        ("name,lat,lon\n\na,45°02'38\"N,7.6\n", "line 3: latitude: .* is not a decimal number such as 45.044"),
+        ('name,lat,lon,alt\na,45.0,7.6,"1,234"\n', "line 2: some numbers have a comma, others a point"),
+        ("name,lat,lon\na,145,7\n", "line 2: receiver 'a' at latitude 145"),
+        ("name,lat,lon\n" + "a" * 200_000, "line 2|not a valid table"),
+    ],
+)
+def test_what_is_wrong_is_reported(tmp_path: Path, text: str | bytes, message: str) -> None:
+    """With the file, the line, and what would be right; nothing ambiguous is guessed."""
+    with pytest.raises(CaptureError, match=message) as refused:
+        read(tmp_path / "rx.csv", text)
+    assert "rx.csv" in str(refused.value)

@@ -1,0 +1,171 @@
+"""Reading of SigMF recordings."""
+
+from pathlib import Path
+
+import numpy as np
+import orjson
+import pytest
+
+from heimdall import CaptureError, ReadOptions, Window, load
+
+PLACE = {"type": "Point", "coordinates": [7.672, 45.044]}
+SAMPLES = np.arange(1, 41, dtype="<i2").tobytes()  # Ten samples of two channels, I and Q counting up.
+
+
+def write(folder: Path, captures: list[object], data: bytes = SAMPLES, name: str = "x", **fields: object) -> Path:
+    """Write two channels of ci16_le at 1 kS/s, where `__` in a field's name stands for a colon."""
+    info = {
+        "core:datatype": "ci16_le",
+        "core:sample_rate": 1000.0,
+        "core:num_channels": 2,
+        "core:version": "1.2.0",
+        **{key.replace("__", ":"): value for key, value in fields.items()},
+    }
+    info = {key: value for key, value in info.items() if value is not None}
+    (folder / f"{name}.sigmf-meta").write_bytes(orjson.dumps({"global": info, "captures": captures, "annotations": []}))
+    (folder / f"{name}.sigmf-data").write_bytes(data)
+    return folder / f"{name}.sigmf-meta"
+
+
+def test_either_file_names_the_recording(tmp_path: Path) -> None:
+    """The path may be that of the data file, whose bytes are passed on unchanged."""
+    meta = write(tmp_path, [{"core:sample_start": 0, "core:frequency": 1e6}])
+    for path in (meta, meta.with_suffix(".sigmf-data")):
+        capture = load(path).capture
+        assert (capture.body(), capture.num_channels, capture.center_frequency) == (SAMPLES, 2, 1e6)
+
+
+def test_what_describes_the_file_is_left_behind(tmp_path: Path) -> None:
+    """Header and trailing bytes are removed with the fields about them; other fields are kept."""
+    meta = write(
+        tmp_path,
+        [{"core:sample_start": 0, "core:header_bytes": 3}],
+        data=b"HDR" + SAMPLES + b"TRAILER",
+        core__trailing_bytes=7,
+        core__sha512="00",
+        core__offset=0,
+        core__collection="y",
+        core__hw="RTL-SDR",
+    )
+    capture = load(meta).capture
+    assert capture.body() == SAMPLES
+    assert set(capture.metadata()["global"]) == {
+        f"core:{field}" for field in ("version", "datatype", "sample_rate", "num_channels", "hw")
+    }
+
+
+def test_dataset_of_another_name(tmp_path: Path) -> None:
+    """core:dataset names the file with the samples."""
+    meta = write(tmp_path, [], core__dataset="samples.raw")
+    meta.with_suffix(".sigmf-data").rename(tmp_path / "samples.raw")
+    assert load(meta).capture.body() == SAMPLES
+
+
+def test_one_of_several_captures(tmp_path: Path) -> None:
+    """One capture is read, and the others are reported; indices include core:offset."""
+    captures = [
+        {"core:sample_start": 100, "core:frequency": 1e6},
+        {"core:sample_start": 104, "core:frequency": 2e6, "core:datetime": "2026-01-01T00:00:00.000000001Z"},
+    ]
+    loaded = load(write(tmp_path, captures, core__offset=100), ReadOptions(capture=1))
+    assert loaded.capture.body() == SAMPLES[4 * 8 :]
+    assert loaded.capture.center_frequency == 2e6
+    assert "--capture" in loaded.notes[0]
+
+
+SAMPLES_TO_LOCATE = [{"sample_start": 0, "sample_count": 4}, {"sample_start": 4, "sample_count": 6}]
+
+
+def test_samples_to_locate_may_be_in_several_captures(tmp_path: Path) -> None:
+    """The recording is one batch job, with frequency and time of its first capture."""
+    captures = [
+        {"core:sample_start": 0, "core:frequency": 1e6, "core:datetime": "2026-01-01T00:00:00Z"},
+        {"core:sample_start": 4, "core:frequency": 1e6, "core:datetime": "2026-01-01T00:01:00Z"},
+    ]
+    loaded = load(write(tmp_path, captures, heimdall__samples=SAMPLES_TO_LOCATE))
+    assert loaded.capture.body() == SAMPLES
+    assert loaded.capture.metadata()["global"]["heimdall:samples"] == SAMPLES_TO_LOCATE
+    assert loaded.capture.capture_time == "2026-01-01T00:00:00.000000000Z"
+    assert not any("--capture" in note for note in loaded.notes)
+
+
+@pytest.mark.parametrize("difference", [{"core:frequency": 2e6}, {"core:header_bytes": 8}, {"core:geolocation": PLACE}])
+def test_samples_to_locate_cannot_be_in_different_captures(tmp_path: Path, difference: dict[str, object]) -> None:
+    """A job has one frequency and place, and its samples follow each other without other bytes."""
+    captures = [{"core:frequency": 1e6}, {"core:sample_start": 4, "core:frequency": 1e6} | difference]
+    with pytest.raises(CaptureError, match=r"x\.sigmf-meta: heimdall:samples needs captures with one core:frequency"):
+        load(write(tmp_path, captures, heimdall__samples=SAMPLES_TO_LOCATE))
+
+
+def test_window_moves_the_time(tmp_path: Path) -> None:
+    """The start time moves by whole samples, to the nanosecond."""
+    meta = write(tmp_path, [{"core:sample_start": 0, "core:datetime": "2026-01-01T00:00:00.123456789Z"}])
+    capture = load(meta, ReadOptions(window=Window(start_s=0.003, samples=2))).capture
+    assert capture.capture_time == "2026-01-01T00:00:00.126456789Z"
+    assert capture.body() == SAMPLES[24:40]
+
+
+def test_receivers_come_from_the_file(tmp_path: Path) -> None:
+    """A single channel gets the recording's geolocation; heimdall:receivers are used as they are."""
+    single = write(tmp_path, [{"core:geolocation": PLACE}], name="one", core__num_channels=1)
+    assert load(single).capture.receivers[0].id == "one"
+    stated = [{"id": name, "geolocation": PLACE} for name in "ab"]
+    several = write(
+        tmp_path, [], heimdall__receivers=stated, core__extensions=[{"name": "heimdall", "version": "1.0.0"}]
+    )
+    capture = load(several).capture
+    assert [one.id for one in capture.receivers] == ["a", "b"]
+    assert len(capture.metadata()["global"]["core:extensions"]) == 1
+
+
+def test_real_samples_are_passed_on(tmp_path: Path) -> None:
+    """The worker refuses real samples; the client only computes their size."""
+    meta = write(tmp_path, [], core__datatype="ri16_le")
+    assert load(meta).capture.length == 20
+
+
+@pytest.mark.parametrize(
+    ("captures", "fields", "message"),
+    [
+        ([], {"core__sample_rate": None}, "give --rate"),
+        ([], {"core__datatype": None}, "global/core:datatype: Field required"),
+        ([], {"core__datatype": "float"}, "unknown datatype"),
+        ([], {"core__metadata_only": True}, "without its samples"),
+        ([], {"core__dataset": "gone.raw"}, "gone.raw: no such file"),
+        ([{"core:datetime": "noon"}], {}, "captures/0/core:datetime"),
+        ([{"core:sample_start": 99}], {}, "holds 10"),
+        ([{"core:geolocation": {"type": "Point", "coordinates": [0, 99]}}], {}, "geolocation"),
+    ],
+)
+def test_bad_metadata_names_the_field(
+    tmp_path: Path, captures: list[object], fields: dict[str, object], message: str
+) -> None:
+    """The message names file and field, and shows a valid value."""
+    with pytest.raises(CaptureError, match=message):
+        load(write(tmp_path, captures, **fields))
+
+
+@pytest.mark.parametrize(
+    ("options", "message"),
+    [
+        (ReadOptions(sample_rate=5.0), "omit --rate 5"),
+        (ReadOptions(capture=3), "captures 0 to 0"),
+        (ReadOptions(window=Window(start_s=1.0)), "--start 1 s is outside"),
+        (ReadOptions(window=Window(samples=11)), "11 samples requested, but only 10"),
+        (ReadOptions(window=Window(duration_s=0.0)), "nothing to locate in 0 samples"),
+    ],
+)
+def test_options_that_do_not_fit(tmp_path: Path, options: ReadOptions, message: str) -> None:
+    """Options are checked against the file."""
+    with pytest.raises(CaptureError, match=message):
+        load(write(tmp_path, []), options)
+
+
+def test_meta_without_data_and_data_without_meta(tmp_path: Path) -> None:
+    """The message names the missing file."""
+    meta = write(tmp_path, [])
+    data = meta.with_suffix(".sigmf-data").rename(tmp_path / "lonely.sigmf-data")
+    with pytest.raises(CaptureError, match=r"x.sigmf-data: no such file"):
+        load(meta)
+    with pytest.raises(CaptureError, match=r"lonely.sigmf-meta: no such file"):
+        load(data)

@@ -1,0 +1,66 @@
+"""MATLAB and HDF5 files from people who may not read everything on this machine."""
+
+import subprocess
+import sys
+from pathlib import Path
+
+import numpy as np
+import pytest
+from scipy.io import savemat
+
+from heimdall import CaptureError, ReadOptions, load
+from heimdall.files.readers import variables
+
+RATE, LIMIT = 48_000.0, 64 * 1024**2
+MEASURED = """
+import resource, subprocess, sys
+subprocess.run(sys.argv[1:])
+print(resource.getrusage(resource.RUSAGE_CHILDREN).ru_maxrss)
+"""
+"""Runs a program, and prints its memory in KiB. A child of the tests would start with theirs."""
+
+
+@pytest.mark.parametrize("how", ["external", "virtual", "external link", "soft link"])
+def test_data_of_other_files_is_not_read(tmp_path: Path, how: str) -> None:
+    """An HDF5 file can name any file of the machine as the place of its data, and an error would quote the value."""
+    h5py = pytest.importorskip("h5py")
+    (tmp_path / "secret").write_bytes(np.float32(1234).tobytes())
+    with h5py.File(tmp_path / "secret.h5", "w") as file:
+        file["fc"] = 1234.0
+    with h5py.File(tmp_path / "iq.h5", "w") as file:
+        file["iq"] = np.ones(64, np.complex64)
+        if how == "external":
+            file.create_dataset("fc", (1,), "<f4", external=[(str(tmp_path / "secret"), 0, 4)])
+        elif how == "virtual":
+            layout = h5py.VirtualLayout((1,), "<f8")
+            layout[0] = h5py.VirtualSource(str(tmp_path / "secret.h5"), "fc", ())
+            file.create_virtual_dataset("fc", layout)
+        else:
+            file["group/fc"] = h5py.ExternalLink(str(tmp_path / "secret.h5"), "/fc")
+            file["fc"] = h5py.SoftLink("/group/fc") if how == "soft link" else file.get("group/fc", getlink=True)
+    capture = load(tmp_path / "iq.h5", ReadOptions(sample_rate=RATE, center_frequency=1.0)).capture
+    assert (capture.length, capture.center_frequency) == (64, 1.0)
+
+
+def test_samples_of_other_files_are_named(tmp_path: Path) -> None:
+    """The message says why the array is missing."""
+    h5py = pytest.importorskip("h5py")
+    with h5py.File(tmp_path / "iq.h5", "w") as file:
+        file["iq"] = h5py.ExternalLink("other.h5", "/iq")
+    with pytest.raises(CaptureError, match=r"it must hold one: iq \(stored elsewhere\)"):
+        load(tmp_path / "iq.h5", ReadOptions(sample_rate=RATE))
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="the reader's memory is only limited on Linux")
+@pytest.mark.parametrize("kind", ["mat", "hdf5"])
+def test_a_small_file_takes_little_memory(tmp_path: Path, kind: str) -> None:
+    """Zeros are compressed to a thousandth, so the size is checked before they are unpacked."""
+    if kind == "mat":
+        savemat(tmp_path / "iq", {"iq": np.zeros(10_000_000, np.complex128)}, appendmat=False, do_compression=True)
+    else:
+        with pytest.importorskip("h5py").File(tmp_path / "iq", "w") as file:
+            file.create_dataset("iq", (30_000_000,), np.complex128)
+    reader = [sys.executable, variables.__file__, kind, str(tmp_path / "iq"), str(tmp_path), str(LIMIT)]
+    ran = subprocess.run([sys.executable, "-c", MEASURED, *reader], capture_output=True, text=True, check=True)
+    assert "bytes when unpacked; the limit is" in ran.stderr
+    assert int(ran.stdout) * 1024 < 6 * LIMIT

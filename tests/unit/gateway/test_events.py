@@ -1,0 +1,66 @@
+"""Event streams of a gateway."""
+
+import asyncio
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager, suppress
+from types import SimpleNamespace
+from typing import Any, cast
+from unittest.mock import AsyncMock
+
+import pytest
+
+from heimdall.amqp.backlog import Backlog
+from heimdall.amqp.subscriber import RawEvent
+from heimdall.errors import BrokerUnreachable
+from heimdall.gateway import events
+from heimdall.gateway.events import EventHub, Listener
+from heimdall.gateway.tokens import Caller, Role
+
+CALLER = Caller("everybody", Role.OPERATE, "amqp://localhost", None)
+
+
+async def reported(listener: Listener, count: int) -> list[bytes]:
+    """The first lines of a stream's frames, after the one that opens it."""
+    frames = listener.frames()
+    await anext(frames)
+    return [(await anext(frames)).splitlines()[0] for _ in range(count)]
+
+
+async def test_a_stream_opened_before_there_is_a_broker_has_a_gap() -> None:
+    """What was told until the gateway was connected is missing. Later streams miss nothing, or have one gap."""
+    hub, backlog = EventHub("amqp://localhost", 10), cast("Backlog", SimpleNamespace(read=AsyncMock()))
+    early = await hub.open(CALLER, None, None)
+    hub._on_ready(backlog)
+    new, resumed = await hub.open(CALLER, None, None), await hub.open(CALLER, None, "unknown/0")
+    hub.take(RawEvent("localization.complete", b'{"data": {"job_id": "a"}}'))
+    assert await reported(early, 2) == [b"event: gap", b"id: a/0"]
+    assert await reported(new, 1) == [b"id: a/0"]
+    assert await reported(resumed, 2) == [b"event: gap", b"id: a/0"]
+
+
+async def test_a_stream_is_resumed_after_the_first_copy_of_its_last_event() -> None:
+    """A redelivered job tells its event again, and the listener may have seen only the first."""
+    hub = EventHub("amqp://localhost", 10)
+    for job_id in (b"a", b"b", b"a", b"c"):
+        hub.take(RawEvent("localization.complete", b'{"data": {"job_id": "%s"}}' % job_id))
+    async with asyncio.timeout(10):
+        assert await reported(await hub.open(CALLER, None, "a/0"), 2) == [b"id: b/0", b"id: c/0"]
+
+
+async def test_the_end_of_a_gateway_reaches_a_failed_connection(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The library swallows a cancellation while it closes a connection; the gateway must not wait for ever."""
+
+    @asynccontextmanager
+    async def open_backlog(*_: Any, **__: Any) -> AsyncIterator[None]:
+        with suppress(asyncio.CancelledError):
+            await asyncio.sleep(60)
+        raise BrokerUnreachable("there is no event exchange")
+        yield
+
+    monkeypatch.setattr(events, "open_backlog", open_backlog)
+    monkeypatch.setattr(events, "_RETRY_S", 0.0)
+    running = asyncio.create_task(EventHub("amqp://localhost", 10).run())
+    await asyncio.sleep(0)
+    running.cancel()
+    done, _ = await asyncio.wait({running}, timeout=5)
+    assert done

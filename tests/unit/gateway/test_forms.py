@@ -1,0 +1,62 @@
+"""Forms cut at their boundaries."""
+
+import pytest
+
+from heimdall.gateway.forms import Part, read_form
+from heimdall.gateway.problems import GatewayProblem
+
+TYPE = "multipart/form-data; boundary=xyz"
+
+
+def body(*parts: bytes, end: bytes = b"--xyz--\r\n") -> bytes:
+    """Parts between boundaries."""
+    return b"".join(b"--xyz\r\n" + part + b"\r\n" for part in parts) + end
+
+
+def named(name: str, content: bytes = b"x", more: str = "") -> bytes:
+    """A part."""
+    return f'Content-Disposition: form-data; name="{name}"{more}\r\n\r\n'.encode() + content
+
+
+def test_parts_are_what_was_sent() -> None:
+    """Binary content to the byte, several of one name in their order, names of files as browsers write them."""
+    content = b"\r\n--xy\r\n\r\n\0\xff--xyz\r\n"
+    file = named("file", content, '; filename="a \\"b\\" \u00e9;.cf32"').replace(b"Content-D", b"content-d")
+    form = read_form(TYPE, body(named("metadata", b"{}"), file, named("file", b"")))
+    assert form["metadata"] == [Part(b"{}", None)]
+    assert form["file"] == [Part(content, 'a "b" \u00e9;.cf32'), Part(b"", None)]
+
+
+def test_what_stands_around_the_parts_says_nothing() -> None:
+    """A preamble, an epilogue, further headers of a part, and a quoted boundary."""
+    part = b"Content-Type: text/plain\r\n" + named("a")
+    form = read_form('multipart/form-data; boundary="xyz"', b"hello\r\n" + body(part) + b"bye")
+    assert form == {"a": [Part(b"x", None)]}
+
+
+@pytest.mark.parametrize("boundary", ["Boundary=xyz; charset=utf-8", 'boundary="xyz";a=b', "boundary =xyz"])
+def test_a_boundary_may_be_written_in_several_ways(boundary: str) -> None:
+    """With other parameters, in other letters, and with a space before the equals sign."""
+    assert read_form(f"multipart/form-data; {boundary}", body(named("a"))) == {"a": [Part(b"x", None)]}
+
+
+@pytest.mark.parametrize(
+    ("content_type", "sent", "why"),
+    [
+        ("multipart/form-data", body(named("a")), "no boundary"),
+        (TYPE, b"", "does not end"),
+        (TYPE, b"{}", "does not end"),
+        (TYPE, body(named("a"), end=b""), "does not end"),
+        (TYPE, body(named("a"))[:-5], "does not end"),
+        (TYPE, body(b"name=a"), "no name"),
+        (TYPE, body(b"Content-Disposition: form-data\r\n\r\nx"), "no name"),
+        (TYPE, body(named("a", more="; a=b" * 2_000)), "at most 8192 bytes"),
+        (TYPE, body(*[named("a")] * 131), "more than 130"),
+        (TYPE, body(*[named("a")] * 100_000), "more than 130"),
+    ],
+)
+def test_what_is_no_form(content_type: str, sent: bytes, why: str) -> None:
+    """Each is refused with its reason."""
+    with pytest.raises(GatewayProblem, match=why) as refused:
+        read_form(content_type, sent)
+    assert refused.value.status == 400

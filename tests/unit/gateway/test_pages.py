@@ -1,0 +1,93 @@
+"""Calls from web pages, and from behind a proxy."""
+
+import asyncio
+from typing import Any
+from unittest.mock import AsyncMock
+
+import httpx
+import pytest
+from typer.testing import CliRunner
+
+from heimdall.cli import app
+from heimdall.gateway.app import make_app
+from heimdall.gateway.options import GatewayOptions
+from heimdall.gateway.problems import GatewayProblem
+from heimdall.gateway.service import Gateway
+from heimdall.gateway.workers import ModelPages
+
+
+def served(*origins: str) -> httpx.AsyncClient:
+    """A client of a gateway without a broker."""
+    options = GatewayOptions("amqp://localhost:1/", "redis://localhost:1/", origins=origins)
+    return httpx.AsyncClient(transport=httpx.ASGITransport(make_app(Gateway(options))), base_url="http://localhost")
+
+
+@pytest.fixture
+def given(monkeypatch: pytest.MonkeyPatch) -> list[GatewayOptions]:
+    """The options with which the command would have served."""
+    options: list[GatewayOptions] = []
+
+    async def serve(served: GatewayOptions, *_: Any) -> None:
+        options.append(served)
+
+    monkeypatch.setattr("heimdall.gateway.server.serve", serve)
+    return options
+
+
+@pytest.mark.parametrize(
+    ("option", "origin"),
+    [
+        ("https://Map.example/", "https://map.example"),
+        ("https://map.example:443", "https://map.example"),
+        ("http://map.example:3000/locate?x=1", "http://map.example:3000"),
+        ("https://a.example, https://map.example", "https://map.example"),
+        ("null", "null"),
+    ],
+)
+def test_a_page_is_allowed_by_its_address(option: str, origin: str, given: list[GatewayOptions]) -> None:
+    """Browsers state it in another form than people do."""
+    CliRunner().invoke(app, ["gateway", "--cors-origin", option])
+    answer = asyncio.run(served(*given[0].origins).get("/health/live", headers={"Origin": origin}))
+    assert (answer.status_code, answer.headers["access-control-allow-origin"]) == (200, origin)
+
+
+async def test_a_public_page_may_call_a_gateway_in_a_private_network() -> None:
+    """Some browsers ask for it before the request, and refuse to send it otherwise."""
+    requested = {
+        "Origin": "https://map.example",
+        "Access-Control-Request-Method": "POST",
+        "Access-Control-Request-Private-Network": "true",
+    }
+    async with served("https://map.example") as http:
+        answer = await http.options("/api/v1/inference/predict", headers=requested)
+    assert (answer.status_code, answer.headers["access-control-allow-private-network"]) == (200, "true")
+
+
+@pytest.mark.parametrize("option", ["*", "map.example", "localhost:3000"])
+def test_what_is_no_address_of_a_page(option: str, given: list[GatewayOptions]) -> None:
+    """It would never match, and every request of the page would be refused."""
+    ran = CliRunner().invoke(app, ["gateway", "--cors-origin", option])
+    assert (ran.exit_code, ran.stdout, given) == (2, "", [])
+    assert f"--cors-origin {option}: it must be one address such as https://map.example" in ran.stderr
+
+
+@pytest.mark.parametrize("url", ["http://worker:80a0", "worker:8080", "worker", "ftp://worker", "http://"])
+def test_what_is_no_address_of_a_worker(url: str, given: list[GatewayOptions]) -> None:
+    """The gateway does not start, instead of finding no worker later."""
+    ran = CliRunner().invoke(app, ["gateway", "--worker-url", url])
+    assert (ran.exit_code, given) == (2, [])
+    assert "--worker-url must be http://host:port, or https://" in ran.stderr
+
+
+async def test_a_slash_too_many_is_no_redirect() -> None:
+    """A redirect would name the gateway's own address, without the proxy's prefix and TLS."""
+    async with served() as http:
+        answer = await http.post("/api/v1/inference/predict/", json={})
+    assert (answer.status_code, answer.json()["code"]) == (404, "not_found")
+
+
+async def test_a_timeout_without_a_message_is_named(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The text of most timeouts is empty."""
+    monkeypatch.setattr(httpx.AsyncClient, "get", AsyncMock(side_effect=httpx.ReadTimeout("")))
+    with pytest.raises(GatewayProblem, match="no worker answers: ReadTimeout"):
+        await ModelPages("http://localhost:1/").get("/model/info")

@@ -1,0 +1,101 @@
+"""Results as text for people."""
+
+import io
+
+import pytest
+from rich.console import Console
+
+from heimdall.commands.common.messages import stdout
+from heimdall.errors import LocalizationError
+from heimdall.output.terminal import (
+    describe_error,
+    describe_result,
+    format_age,
+    format_decimal,
+    format_dms,
+    format_length,
+    merged_geojson,
+)
+from heimdall.wire.problems import ErrorCode, ProblemError
+from heimdall.wire.result import Coordinates
+from tests.unit.client.fakes import batch_result, problem, result
+
+
+@pytest.mark.parametrize(
+    ("latitude", "longitude", "shown"),
+    [
+        (45.044, 7.672, "45°02\u203238.4\u2033 N 7°40\u203219.2\u2033 E"),
+        (-0.00001, -179.99999, "0°00\u203200.0\u2033 S 180°00\u203200.0\u2033 W"),
+        (59.9999999, 0.0, "60°00\u203200.0\u2033 N 0°00\u203200.0\u2033 E"),
+    ],
+)
+def test_dms_carries(latitude: float, longitude: float, shown: str) -> None:
+    """Seconds are never rounded up to 60.0."""
+    assert format_dms(Coordinates(latitude=latitude, longitude=longitude)) == shown
+
+
+def test_decimal_names_the_hemisphere() -> None:
+    """There are letters instead of signs."""
+    assert format_decimal(Coordinates(latitude=-33.85, longitude=-70.5)) == "33.850000° S 70.500000° W"
+
+
+@pytest.mark.parametrize(("metres", "shown"), [(0.4, "0 m"), (999.4, "999 m"), (2410.0, "2.41 km")])
+def test_lengths(metres: float, shown: str) -> None:
+    """Lengths below a kilometre are in metres."""
+    assert format_length(metres) == shown
+
+
+@pytest.mark.parametrize(
+    ("age_ms", "shown"),
+    [(12.0, "12 ms"), (-3.0, "-3 ms"), (1500.0, "1.5 s"), (6e5, "10.0 min"), (1.9e11, "6.0 years"), (-2e3, "-2.0 s")],
+)
+def test_ages(age_ms: float, shown: str) -> None:
+    """Units range from milliseconds to years."""
+    assert format_age(age_ms) == shown
+
+
+def test_one_collection_is_left_as_it_came() -> None:
+    """Only several results are merged; failed samples have no feature."""
+    assert merged_geojson([result("a")]) == result("a").geojson
+    assert len(merged_geojson([result("a"), batch_result("b", 3)])["features"]) == 3
+
+
+def test_particulars_do_not_repeat_the_detail() -> None:
+    """An entry of `errors` is shown only for what it adds: place, other faults and valid values."""
+    errors = [
+        ProblemError(detail="what was wrong with it", pointer="global/core:sample_rate", expected=48000),
+        ProblemError(detail="what was wrong with it"),
+        ProblemError(detail="something else"),
+    ]
+    console = Console(file=io.StringIO(), width=200)
+    console.print(describe_error("iq", LocalizationError(problem("j", ErrorCode.SAMPLE_RATE_MISMATCH, errors))))
+    shown = console.file.getvalue()
+    assert "- global/core:sample_rate: expected: 48000" in shown
+    assert "- something else" in shown
+    assert shown.count("what was wrong with it") == 1
+
+
+@pytest.mark.parametrize("name", ["truck:a:7", "amqp://[fd00::ab:1]:5672/", "[b]x[/b]"])
+def test_names_are_printed_as_they_are(capsys: pytest.CaptureFixture[str], name: str) -> None:
+    """No emoji or style takes the place of a part of them."""
+    stdout().print(name)
+    assert capsys.readouterr().out == f"{name}\n"
+
+
+def test_a_file_name_may_be_no_utf_8(capsys: pytest.CaptureFixture[str]) -> None:
+    """Files from old archives have such names; their results are printed all the same."""
+    stdout().print(describe_result("Gr\udcfcn.wav", result("j")))
+    stdout().print(describe_result("Gr\udcfcn.wav", batch_result("j", 2)))
+    stdout().print(describe_error("Gr\udcfcn.wav", LocalizationError(problem("j", ErrorCode.INTERNAL))))
+    assert capsys.readouterr().out.count("Gr\\udcfcn.wav") == 4
+
+
+def test_full_answer_of_a_batch() -> None:
+    """Position, problem and job are shown; missing values have no line."""
+    console = Console(file=io.StringIO(), width=200)
+    console.print(describe_result("iq", batch_result("j", 2)))
+    console.print(describe_result("bare", result("k", session_id=None, capture_time=None, confidence=0.8, flags=[])))
+    shown = console.file.getvalue()
+    assert "iq[1]: The IQ contains NaN" in shown
+    assert "80% by the model" in shown
+    assert shown.count("captured") == 1

@@ -1,0 +1,157 @@
+import json
+import os
+import socket
+import sqlite3
+import threading
+from contextlib import closing
+
+import pytest
+from aiohttp import web
+from aiohttp.test_utils import TestServer
+
+from worker.rollout.registry import fingerprint
+from worker.rollout.registry.fingerprint import registry_stamp
+
+PATIENCE_S = 60.0
+
+
+class Server:
+    """Answers as MLflow's REST API does."""
+
+    def __init__(self):
+        self.model = {"registered_model": {"name": "m", "aliases": [{"alias": "production", "version": "1"}]}}
+        self.versions = {"model_versions": [{"name": "m", "version": "1"}]}
+        self.seen = []
+        app = web.Application()
+        app.router.add_get("/mlflow/api/2.0/mlflow/registered-models/get", self.answer)
+        app.router.add_get("/mlflow/api/2.0/mlflow/model-versions/search", self.answer)
+        self.http = TestServer(app)
+
+    async def answer(self, request):
+        """What was asked for, and how."""
+        self.seen.append(request.headers)
+        return web.Response(body=json.dumps(self.model if "name" in request.query else self.versions))
+
+
+@pytest.fixture
+async def server():
+    """One that is reached under a path."""
+    it = Server()
+    async with it.http:
+        yield it
+
+
+async def read_stamp(server):
+    """The stamp of its model."""
+    return await fingerprint._of_server(str(server.http.make_url("/mlflow")), "m")
+
+
+async def test_a_server_that_says_the_same_has_the_same_stamp(server):
+    """And another one after any change of aliases, tags or versions."""
+    before = await read_stamp(server)
+    assert before is not None
+    assert await read_stamp(server) == before
+    server.model["registered_model"]["tags"] = [{"key": "heimdall.paused", "value": "me"}]
+    paused = await read_stamp(server)
+    server.versions["model_versions"][0]["tags"] = [{"key": "heimdall.canary_weight", "value": "5"}]
+    assert len({before, paused, await read_stamp(server)}) == 3
+
+
+async def test_a_server_that_does_not_say_all_has_none(server):
+    """More versions than fit one answer, a refusal, silence: MLflow's client must be asked."""
+    server.versions["next_page_token"] = "more"
+    assert await read_stamp(server) is None
+    assert await fingerprint._of_server(str(server.http.make_url("/elsewhere")), "m") is None
+    address = str(server.http.make_url("/mlflow"))
+    await server.http.close()
+    assert await fingerprint._of_server(address, "m") is None
+
+
+@pytest.mark.parametrize(
+    ("login", "header"),
+    [
+        ({}, None),
+        ({"USERNAME": "me", "PASSWORD": "pässword"}, "Basic bWU6cMOkc3N3b3Jk"),
+        ({"TOKEN": "abc"}, "Bearer abc"),
+    ],
+)
+async def test_the_login_is_that_of_the_client(server, monkeypatch, login, header):
+    """By the variables that MLflow documents."""
+    for name in ("USERNAME", "PASSWORD", "TOKEN"):
+        monkeypatch.delenv(f"MLFLOW_TRACKING_{name}", raising=False)
+    for name, value in login.items():
+        monkeypatch.setenv(f"MLFLOW_TRACKING_{name}", value)
+    await read_stamp(server)
+    assert [seen.get("Authorization") for seen in server.seen] == [header, header]
+
+
+async def test_the_workspace_is_that_of_the_client(server, monkeypatch):
+    """The default workspace may have a model of the same name, which would hide all changes of the one that serves."""
+    monkeypatch.setenv("MLFLOW_WORKSPACE", "radio")
+    await read_stamp(server)
+    assert [seen.get("X-MLFLOW-WORKSPACE") for seen in server.seen] == ["radio", "radio"]
+
+
+def test_a_name_that_nobody_resolves(monkeypatch):
+    """Where DNS is silent, neither a look at the registry nor an exit waits for it."""
+    answers, resolvers = threading.Event(), []
+
+    def getaddrinfo(*_, **__):
+        resolvers.append(threading.current_thread())
+        answers.wait(PATIENCE_S)
+        raise socket.gaierror("Temporary failure in name resolution")
+
+    monkeypatch.setattr(socket, "getaddrinfo", getaddrinfo)
+    monkeypatch.setattr(fingerprint, "STAMP_S", 0.1)
+    assert registry_stamp("http://mlflow:5000", "m") is None
+    (resolver,) = resolvers
+    assert resolver.is_alive()
+    assert resolver.daemon
+    answers.set()
+    resolver.join(PATIENCE_S)
+
+
+@pytest.mark.parametrize("mode", ["DELETE", "WAL"])
+def test_a_file_has_another_stamp_after_each_transaction(tmp_path, mode):
+    """However quickly one follows the other, and whichever journal is kept."""
+    uri = f"sqlite:///{tmp_path}/mlflow.db"
+    with closing(sqlite3.connect(tmp_path / "mlflow.db")) as database:
+        database.execute(f"PRAGMA journal_mode={mode}")
+        database.execute("CREATE TABLE tags (value)")
+        database.commit()
+        found = [registry_stamp(uri, "m")]
+        for number in range(20):
+            database.execute("INSERT INTO tags VALUES (?)", (number,))
+            database.commit()
+            found.append(registry_stamp(uri, "m"))
+            assert registry_stamp(uri, "m") == found[-1]
+    assert None not in found
+    assert len(set(found)) == len(found)
+
+
+def test_a_log_that_is_overwritten_at_the_same_time(tmp_path):
+    """Its size and its header stay, and so does its time where clocks tick slowly. A link leads to the same file."""
+    file, link = tmp_path / "mlflow.db", tmp_path / "link.db"
+    link.symlink_to(file)
+    with closing(sqlite3.connect(file)) as database:
+        database.execute("PRAGMA journal_mode=WAL")
+        database.execute("CREATE TABLE tags (value)")
+        for number in range(20):
+            database.execute("INSERT INTO tags VALUES (?)", (number,))
+            database.commit()
+        database.execute("PRAGMA wal_checkpoint(RESTART)")
+        found = []
+        for number in range(10):
+            database.execute("UPDATE tags SET value = ?", (number,))
+            database.commit()
+            for journal in (file, file.with_name("mlflow.db-wal")):
+                os.utime(journal, (0, 0))
+            found.append(registry_stamp(f"sqlite:///{link}", "m"))
+            assert registry_stamp(f"sqlite:///{file}", "m") == found[-1]
+    assert len(set(found)) == len(found)
+
+
+@pytest.mark.parametrize("uri", ["postgresql://db/mlflow", "databricks", "http://127.0.0.1:9", "sqlite:///nowhere.db"])
+def test_other_registries_have_none(uri):
+    """Those are asked by MLflow's client each time."""
+    assert registry_stamp(uri, "m") is None

@@ -1,0 +1,306 @@
+import os
+import shutil
+import time
+from contextlib import contextmanager
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+from structlog.testing import capture_logs
+
+from heimdall.errors import ModelRejected
+from tests.support.graphs import contract, write
+from worker.errors import Unavailable
+from worker.rollout.loading import LoadOptions, load_version
+from worker.rollout.model_cache import Library
+from worker.rollout.plan import Rollout
+
+
+class Registry:
+    """A registry with one real model, which can be made unavailable."""
+
+    def __init__(self, folder):
+        self.source = folder / "source"
+        self.source.mkdir()
+        self.record = write(self.source, beside=contract())
+        self.downloads = 0
+        self.away = False
+
+    @contextmanager
+    def download(self, record):
+        """Copy the files to a temporary directory."""
+        if self.away:
+            raise Unavailable("away")
+        self.downloads += 1
+        directory = self.source.parent / f"download-{self.downloads}"
+        shutil.copytree(self.source, directory)
+        try:
+            yield directory
+        finally:
+            shutil.rmtree(directory)
+
+
+@pytest.fixture
+def registry(tmp_path):
+    """Create a registry for one test."""
+    return Registry(tmp_path)
+
+
+@pytest.fixture
+def home(tmp_path):
+    """Directory of the kept files."""
+    return tmp_path / "state"
+
+
+@pytest.fixture
+def library(registry, home):
+    """Create a library for one test."""
+    return Library(registry, home, "heimdall")
+
+
+def use(library, record):
+    """Use the files of a version, and return their names."""
+    with library.files(record) as directory:
+        return sorted(path.name for path in directory.iterdir())
+
+
+def kept(home):
+    """List the files of a library."""
+    return sorted(path.name for path in (home / "heimdall").iterdir())
+
+
+def load(directory, record):
+    """Load a version with all checks."""
+    return load_version(directory, record, LoadOptions(1, require_golden=False))
+
+
+def test_a_second_use_downloads_nothing(library, registry):
+    """This works even while the registry is down."""
+    assert use(library, registry.record) == ["contract.json", "model.onnx"]
+    registry.away = True
+    assert use(library, registry.record) == ["contract.json", "contract.sha256", "model.onnx"]
+    assert registry.downloads == 1
+
+
+def test_what_was_refused_is_not_kept(library, registry, home):
+    """The files of a rejected version are downloaded again."""
+
+    def refuse():
+        with library.files(registry.record):
+            raise ModelRejected("golden")
+
+    with pytest.raises(ModelRejected):
+        refuse()
+    use(library, registry.record)
+    assert registry.downloads == 2
+
+
+@pytest.mark.parametrize("without", ["directory", "digest"])
+def test_nothing_is_kept_without_a_place_or_a_digest(registry, home, without):
+    """Without a digest, the files could not be verified later."""
+    library = Library(registry, None if without == "directory" else home, "heimdall")
+    record = replace(registry.record, digest=None) if without == "digest" else registry.record
+    use(library, record)
+    use(library, record)
+    assert registry.downloads == 2
+    assert not home.exists()
+
+
+def test_versions_with_one_digest_keep_their_own_contracts(library, registry):
+    """The digest does not cover a separate contract file."""
+    use(library, registry.record)
+    use(library, replace(registry.record, version="8"))
+    assert registry.downloads == 2
+
+
+def test_what_served_last_is_remembered(library, registry, home):
+    """All parts are restored, also in another process; only the owner can read the file."""
+    canary = replace(registry.record, version="8", alias="canary", tags={"heimdall.canary_weight": "5"})
+    rollout = Rollout(registry.record, canary, 5.0, None)
+    library.remember(rollout)
+    assert Library(registry, home, "heimdall").last_known() == rollout
+    assert (home / "heimdall").stat().st_mode & 0o777 == 0o700
+    assert (home / "heimdall" / "rollout.json").stat().st_mode & 0o077 == 0
+    library.remember(Rollout(canary))
+    assert library.last_known() == Rollout(canary)
+
+
+@pytest.mark.parametrize("text", [b"", b"{", b"null", b"[]", b"{}", b'{"primary": 1, "canary": null}', b"\xff"])
+def test_a_damaged_memory_is_no_memory(library, registry, home, text):
+    """Truncated files and those of another release are ignored."""
+    library.remember(Rollout(registry.record))
+    (home / "heimdall" / "rollout.json").write_bytes(text)
+    with pytest.raises(Unavailable, match="no last-known roll-out"):
+        library.last_known()
+
+
+def test_a_memory_of_another_release_is_none(library, registry, home):
+    """Fields may be unknown or missing."""
+    library.remember(Rollout(registry.record))
+    file = home / "heimdall" / "rollout.json"
+    file.write_bytes(file.read_bytes().replace(b'"run_id"', b'"job_id"'))
+    with pytest.raises(Unavailable):
+        library.last_known()
+
+
+def test_nothing_is_known_at_first(library, registry):
+    """Without a folder, the error names the setting."""
+    with pytest.raises(Unavailable, match="no last-known roll-out"):
+        library.last_known()
+    nowhere = Library(registry, None, "heimdall")
+    nowhere.remember(Rollout(registry.record))
+    with pytest.raises(Unavailable, match="HEIMDALL_STATE_DIR is not set"):
+        nowhere.last_known()
+
+
+def test_what_the_registry_named_just_now_is_known_as_such(library, registry, home):
+    """Other processes see it, too, by the time of the file; not after a change, a doubt, or too long a time."""
+    assert library.just_confirmed(1e9) is None
+    library.confirm(stands=True)
+    library.remember(Rollout(registry.record))
+    assert library.just_confirmed(100.0) is None
+    library.confirm(stands=True)
+    assert Library(registry, home, "heimdall").just_confirmed(100.0) == Rollout(registry.record)
+    assert library.just_confirmed(0.0) is None
+    long_ago = time.time() - 101.0
+    os.utime(home / "heimdall" / "rollout.json", (long_ago, long_ago))
+    assert library.just_confirmed(100.0) is None
+    library.confirm(stands=True)
+    library.confirm(stands=False)
+    assert library.just_confirmed(100.0) is None
+    Library(registry, None, "heimdall").confirm(stands=True)
+
+
+def test_files_of_what_serves_no_longer_go(library, registry, home):
+    """Only the files of served versions stay on disk."""
+    old, new = registry.record, replace(registry.record, version="8")
+    use(library, old)
+    use(library, new)
+    library.remember(Rollout(old, new, 5.0))
+    assert len(kept(home)) == 3
+    library.remember(Rollout(new))
+    assert len(kept(home)) == 3, "another worker on this disk may still load what is new"
+    for folder in home.rglob("sha256-*"):
+        os.utime(folder, (0, 0))
+    library.remember(Rollout(new))
+    assert len(kept(home)) == 2
+    registry.away = True
+    assert use(library, new)
+    with pytest.raises(Unavailable):
+        use(library, old)
+
+
+def test_two_workers_share_a_disk(library, registry, home):
+    """The second worker that keeps the same files adds nothing, and leaves no temporary files."""
+    other = Library(registry, home, "heimdall")
+    with library.files(registry.record), other.files(registry.record):
+        pass
+    assert registry.downloads == 2
+    assert len(kept(home)) == 1
+    assert use(library, registry.record) == ["contract.json", "contract.sha256", "model.onnx"]
+
+
+def test_a_disk_that_takes_no_files_says_so(registry, tmp_path):
+    """The error is an OSError with the path; a version that cannot be kept is still used."""
+    (tmp_path / "file").write_text("not a folder")
+    library = Library(registry, tmp_path / "file", "heimdall")
+    with capture_logs() as logs:
+        assert use(library, registry.record) == ["contract.json", "model.onnx"]
+    [line] = logs
+    assert line["event"] == "model.not_kept"
+    assert "file/heimdall" in line["error"]
+    with pytest.raises(OSError, match="file/heimdall"):
+        library.remember(Rollout(registry.record))
+
+
+@pytest.mark.parametrize("error", [PermissionError(13, "Permission denied"), OSError(116, "Stale file handle")])
+def test_a_disk_that_cannot_be_read_ends_no_start(registry, home, library, monkeypatch, error):
+    """As if nothing had been kept there, the registry is asked, and its version is used."""
+    use(library, registry.record)
+    stat = Path.stat
+
+    def fail(self, **options):
+        if home in self.parents:
+            raise error
+        return stat(self, **options)
+
+    monkeypatch.setattr(Path, "stat", fail)
+    monkeypatch.setattr(Path, "is_dir", fail)  # Since Python 3.14, it does not use `stat`.
+    assert library.just_confirmed(100.0) is None
+    assert use(library, registry.record) == ["contract.json", "model.onnx"]
+    assert registry.downloads == 2
+
+
+def test_a_disk_that_is_full_in_the_middle_keeps_no_half(registry, home, library, monkeypatch):
+    """The partial copy is removed, and never used as a version."""
+    copytree = shutil.copytree
+
+    def full(source, target, **options):
+        if home not in Path(target).parents:
+            return copytree(source, target, **options)
+        (target / "model.onnx").write_bytes(b"half")
+        raise OSError(28, "No space left on device")
+
+    monkeypatch.setattr("worker.rollout.model_cache.shutil.copytree", full)
+    assert use(library, registry.record) == ["contract.json", "model.onnx"]
+    assert list((home / "heimdall").iterdir()) == []
+
+
+def test_kept_files_load(library, registry):
+    """A worker can start from them without a registry."""
+    use(library, registry.record)
+    registry.away = True
+    with library.files(registry.record) as directory:
+        assert load(directory, registry.record).digest == registry.record.digest
+
+
+@pytest.mark.parametrize("name", ["model.onnx", "contract.json"])
+@pytest.mark.parametrize("damage", ["changed", "emptied", "gone"])
+def test_damaged_files_never_serve(library, registry, home, name, damage):
+    """The digests detect a flipped bit."""
+    use(library, registry.record)
+    (file,) = (home / "heimdall").glob(f"*/{name}")
+    if damage == "gone":
+        file.unlink()
+    else:
+        file.write_bytes(file.read_bytes()[:-1] + b"?" if damage == "changed" else b"")
+
+    def start():
+        with library.files(registry.record) as directory:
+            load(directory, registry.record)
+
+    registry.away = True
+    with pytest.raises(Unavailable):
+        start()
+    registry.away = False
+    start()
+    assert registry.downloads == 2, "a disk's damage is no fault of the version"
+    registry.away = True
+    start()
+
+
+def test_files_that_an_earlier_release_kept_serve(library, registry, home):
+    """It kept no digest of the contract."""
+    use(library, registry.record)
+    (digest,) = (home / "heimdall").glob("*/contract.sha256")
+    digest.unlink()
+    registry.away = True
+    assert use(library, registry.record) == ["contract.json", "model.onnx"]
+
+
+def test_a_folder_that_another_worker_takes_away_disturbs_nobody(library, registry, home, monkeypatch):
+    """A folder may disappear between listing and reading."""
+    use(library, registry.record)
+    stat = Path.stat
+
+    def gone(self, **options):
+        found = stat(self, **options)
+        if self.name.startswith("sha256-") and not options:
+            shutil.rmtree(self)
+            raise FileNotFoundError(str(self))
+        return found
+
+    monkeypatch.setattr(Path, "is_dir", lambda _: True)
+    monkeypatch.setattr(Path, "stat", gone)
+    library.remember(Rollout(replace(registry.record, version="8")))
+    assert kept(home) == ["rollout.json"]

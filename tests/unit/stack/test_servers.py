@@ -1,0 +1,142 @@
+import json
+import subprocess
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+from urllib.parse import urlsplit, urlunsplit
+
+import aio_pika
+import pytest
+import redis as redis_client
+
+from tests.support.stack import management
+from worker.stack import Broker, LocalStackError, RedisServer, Stack, rabbit_node, rabbitmq, redis
+
+ROOT = Path(__file__).parents[3]
+RABBITMQ = ROOT / "deploy" / "rabbitmq"
+
+pytest_plugins = ["tests.support.stack"]
+
+
+@pytest.fixture
+def own_redis() -> Iterator[RedisServer]:
+    """Start a Redis that a test may kill; skip the test if Redis is given by URL."""
+    with redis({"appendonly": "yes", "appendfsync": "always", "maxmemory": "64mb"}) as server:
+        yield server
+
+
+@pytest.fixture
+def installed(broker: Broker, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Let `rabbitmq()` start a private node, which accepts our configuration; skip the test if that is impossible."""
+    monkeypatch.delenv("HEIMDALL_TEST_AMQP_URL", raising=False)
+    if rabbit_node.scripts() is None:
+        pytest.skip("RabbitMQ is not installed here")
+
+
+async def test_a_test_gets_a_vhost_of_its_own(broker: Broker, amqp_url: str, vhost: str) -> None:
+    """The next test does not see what this one declares."""
+    async with await aio_pika.connect(amqp_url) as connection:
+        channel = await connection.channel()
+        await channel.declare_queue("jobs", durable=True, arguments={"x-queue-type": "quorum"})
+    assert [queue["name"] for queue in management(broker, "GET", f"/queues/{vhost}")] == ["jobs"]
+
+
+def test_a_test_gets_an_empty_database_of_its_own(redis_url: str, redis_server: RedisServer) -> None:
+    """Other tests do not see its keys."""
+    with redis_client.Redis.from_url(redis_url) as mine:
+        assert mine.dbsize() == 0
+        mine.set("key", 1)
+    other = (int(urlsplit(redis_url).path[1:]) + 1) % redis_server.databases
+    with redis_client.Redis.from_url(urlunsplit(urlsplit(redis_url)._replace(path=f"/{other}"))) as neighbour:
+        assert neighbour.get("key") is None
+
+
+def test_a_killed_redis_comes_back_with_port_and_data(own_redis: RedisServer) -> None:
+    """Options are passed to the server; after a kill, start uses the same URL and directory."""
+    with redis_client.Redis.from_url(own_redis.url) as client:
+        assert client.config_get("maxmemory-policy") == {"maxmemory-policy": "noeviction"}
+        assert client.config_get("maxmemory") == {"maxmemory": str(64 * 1024 * 1024)}
+        client.set("kept", "yes")
+        own_redis.kill()
+        with pytest.raises(redis_client.ConnectionError):
+            client.get("kept")
+        own_redis.start()
+        assert client.get("kept") == b"yes"
+
+
+def test_a_paused_redis_is_silent_not_gone(own_redis: RedisServer) -> None:
+    """A paused server looks like a hung one: the connection stays open without a reply."""
+    with redis_client.Redis.from_url(own_redis.url, socket_timeout=0.3, retry=None) as client:
+        client.ping()
+        own_redis.pause()
+        with pytest.raises(redis_client.TimeoutError):
+            client.ping()
+        own_redis.resume()
+        assert client.ping()
+
+
+async def test_the_deployed_definitions_make_the_topology(installed: None) -> None:
+    """definitions.json creates the exchanges, queues and bindings at start."""
+    definitions = json.loads((RABBITMQ / "definitions.json").read_text())
+    with rabbitmq(config={"load_definitions": str(RABBITMQ / "definitions.json")}) as broker:
+        declared = broker.ctl("list_queues", "name", "arguments", "--formatter", "json")
+        assert sorted(row["name"] for row in json.loads(declared)) == sorted(q["name"] for q in definitions["queues"])
+        await _check_routes(broker.url.replace("guest:guest@", "heimdall:heimdall@"))
+
+
+async def _check_routes(url: str) -> None:
+    async with await aio_pika.connect(url) as connection:
+        channel = await connection.channel(on_return_raises=True)
+        exchange = await channel.get_exchange("heimdall.iq")
+        await exchange.publish(aio_pika.Message(b"job"), "localize")
+        await exchange.publish(aio_pika.Message(b"lost"), "no-such-key")
+        for queue, body in (("heimdall.inference", b"job"), ("heimdall.unrouted", b"lost")):
+            message = await (await channel.get_queue(queue)).get(timeout=10)
+            assert message.body == body
+
+
+def test_a_failing_rabbitmqctl_says_what_it_said(broker: Broker) -> None:
+    """The error has the message of the tool."""
+    _ = broker.pid
+    with pytest.raises(LocalStackError, match="no_such_user"):  # Deleting one that is missing is no failure on 4.
+        broker.ctl("set_user_tags", "no_such_user", "management")
+
+
+@pytest.mark.slow
+def test_the_machine_s_own_configuration_does_not_count(installed: None, tmp_path: Path) -> None:
+    """A private node starts even if /etc/rabbitmq/conf.d has an invalid line."""
+    if subprocess.run(["unshare", "--mount", "true"], check=False, capture_output=True).returncode != 0:
+        pytest.skip("only a root with namespaces of mounts can show a node another /etc/rabbitmq")
+    (tmp_path / "conf.d").mkdir()
+    (tmp_path / "conf.d/10-wrong.conf").write_text("no_such_key = 1\n")
+    start = "from worker.stack import rabbitmq\nwith rabbitmq(): print('answers')"
+    mount_then_start = f'mount --bind {tmp_path} /etc/rabbitmq && exec "{sys.executable}" -c "{start}"'
+    done = subprocess.run(
+        ["unshare", "--mount", "sh", "-c", mount_then_start], check=False, capture_output=True, text=True, cwd=ROOT
+    )
+    assert done.stdout == "answers\n", done.stderr
+
+
+def test_a_broker_that_cannot_boot_shows_its_log(installed: None) -> None:
+    """An invalid configuration is reported in RabbitMQ's words, and no process is left."""
+    with (
+        pytest.raises(LocalStackError, match=r"(?s)ended with code \d+.*no_such_key"),
+        rabbitmq(config={"no_such_key": "1"}),
+    ):
+        pass
+
+
+def test_a_stack_comes_back_when_killed_and_is_gone_after_its_block() -> None:
+    """A killed broker restarts on its port; after the block, processes and directories are gone."""
+    with Stack.running() as stack:
+        first = stack.broker.pid
+        stack.broker.kill()
+        stack.broker.start()
+        pids = [first, stack.broker.pid, stack.store.pid]
+        assert len(set(pids)) == 3
+        directory = stack.directory
+        assert stack.tracking_uri == f"sqlite:///{directory}/mlflow.db"
+        assert stack.worker_env()["HEIMDALL_AMQP_URL"] == stack.broker.url
+    assert not directory.exists()
+    for pid in pids:
+        assert not Path(f"/proc/{pid}").exists()

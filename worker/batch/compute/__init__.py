@@ -1,0 +1,1 @@
+"""From the jobs of a micro-batch to the model's raw outputs."""

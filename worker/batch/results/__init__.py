@@ -1,0 +1,1 @@
+"""From raw outputs to outcomes that are stored, sent and acknowledged."""

@@ -1,0 +1,84 @@
+"""Detect faulty model versions: a failing canary is rolled back; if production fails, its jobs are kept."""
+
+import asyncio
+from collections.abc import Awaitable, Callable, Sequence
+
+from heimdall.errors import HeimdallError
+from worker.batch.job import Job
+from worker.batch.shadow import Shadow
+from worker.rollout.plan import Rollout
+from worker.rollout.verdict import CanaryTrial, ProductionWatch
+from worker.rollout.versions import ModelVersion
+from worker.telemetry.metrics import Metrics
+
+
+class VersionAtFault(HeimdallError):
+    """Production is at fault, not the jobs. They are kept, and computed again when another version serves."""
+
+    def __init__(self, rollout: Rollout[ModelVersion]) -> None:
+        super().__init__(f"version {rollout.primary.label} is at fault")
+        self.rollout = rollout
+
+
+class Trial:
+    """Judges versions by the failures of their samples.
+
+    Args:
+        fail: marks a version as failed and lets another one serve.
+        shadow: compares a version that does not answer jobs.
+        metrics: counts failures.
+    """
+
+    def __init__(self, fail: Callable[[ModelVersion, str], Awaitable[None]], shadow: Shadow, metrics: Metrics) -> None:
+        self._fail = fail
+        self._shadow = shadow
+        self._metrics = metrics
+        self._trials: dict[ModelVersion, CanaryTrial] = {}
+        self._watches: dict[ModelVersion, ProductionWatch] = {}
+        self._failing: dict[ModelVersion, asyncio.Task[None]] = {}
+
+    def judge_production(self, jobs: Sequence[Job], rollout: Rollout[ModelVersion]) -> None:
+        """Record the results of a batch on production.
+
+        Raises:
+            VersionAtFault: production is at fault; the batch's failures must not be sent.
+        """
+        version = rollout.primary
+        tried = [job for job in jobs if job.version is version]
+        failed = sum(job.model_failures for job in tried)
+        self._metrics.failures.labels(version.label).inc(failed)
+        samples = sum(len(job.samples) for job in tried)
+        reason = self._watches.setdefault(version, ProductionWatch()).observe(samples, failed)
+        if reason is not None:
+            self._begin_to_fail(version, reason)
+            raise VersionAtFault(rollout)
+
+    def compare(self, jobs: Sequence[Job], rollout: Rollout[ModelVersion]) -> None:
+        """Offer jobs that production answered to the shadow, if there is one. Returns at once."""
+        if rollout.shadow is not None:
+            self._shadow.offer([job for job in jobs if job.version is rollout.primary], rollout.shadow)
+
+    def judge_canary(self, version: ModelVersion, samples: int, rescued: int) -> None:
+        """Record how many samples the canary computed, and how many of its failures production then located."""
+        self._metrics.failures.labels(version.label).inc(rescued)
+        reason = self._trials.setdefault(version, CanaryTrial()).observe(samples, rescued)
+        if reason is not None:
+            self._begin_to_fail(version, reason)
+
+    def forget(self, version: ModelVersion) -> None:
+        """Forget a retired version."""
+        self._trials.pop(version, None)
+        self._watches.pop(version, None)
+
+    async def close(self) -> None:
+        """Cancel running rollbacks, and close the shadow."""
+        for task in self._failing.values():
+            task.cancel()
+        await asyncio.gather(*self._failing.values(), return_exceptions=True)
+        await self._shadow.close()
+
+    def _begin_to_fail(self, version: ModelVersion, reason: str) -> None:
+        if version not in self._failing:
+            task = asyncio.ensure_future(self._fail(version, reason))
+            self._failing[version] = task
+            task.add_done_callback(lambda _: self._failing.pop(version, None))

@@ -1,0 +1,1 @@
+"""`heimdall model check`: whether a model can serve, and if not, why."""

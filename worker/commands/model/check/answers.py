@@ -1,0 +1,231 @@
+"""Checks of a model's answers to synthetic recordings: valid, plausible, and the same in any batch."""
+
+from dataclasses import dataclass
+from itertools import compress
+from typing import Final
+
+import numpy as np
+from numpy.typing import NDArray
+
+from heimdall.geo.ellipse import principal_axes
+from heimdall.geo.wgs84 import distance_m
+from heimdall.model.model import Model
+from heimdall.model.outputs import NOT_FINITE, Fix, Fixes
+from worker.commands.model.check.batches import Batch, batch_of, metres, run_batch
+from worker.commands.model.check.findings import Report
+from worker.commands.model.check.trials import KINDS, trials
+
+ANSWERS: Final = "answers"
+BATCH: Final = "batch"
+PLAUSIBLE: Final = "position"
+UNCERTAINTY: Final = "uncertainty"
+
+_RECORDINGS: Final = 32
+_SHOWN: Final = 3
+# Rounding in single precision moves a fix in absolute degrees by less than a metre.
+_SHIFT_M: Final = 1.0
+_SHIFT_OF_SIGMA: Final = 0.01
+_WIDENING: Final = 0.01
+_NARROWEST_M: Final = 1.0
+_WIDEST_M: Final = 500_000.0
+
+
+def check_answers(model: Model, max_batch: int, report: Report) -> None:
+    """Run silence, noise and tones with the fewest to the most receivers; each must give a fix."""
+    batch, refused = batch_of(model, trials(model.contract, _RECORDINGS))
+    for label, error in refused[:_SHOWN]:
+        report.fail(
+            ANSWERS,
+            f"a job with {label} would be refused ({error.code}): {error}",
+            "the contract contradicts itself: compare receivers, area, min_present and inputs",
+        )
+    if not len(batch):
+        return
+    try:
+        outputs, fixes = run_batch(model, batch, max_batch)
+    except RuntimeError as error:
+        report.fail(
+            ANSWERS,
+            f"a batch of {min(len(batch), max_batch)} varied recordings fails: {error}",
+            _one_by_one(model, batch),
+        )
+        return
+    except ValueError as error:
+        report.fail(ANSWERS, str(error), "the first axis of each output is the batch; see position and uncertainty")
+        return
+    finite = {name: bool(np.isfinite(np.asarray(values, np.float64)).all()) for name, values in outputs.items()}
+    _check_faults(batch, fixes, [name for name, all_finite in finite.items() if not all_finite], report)
+    if not _valid(fixes).any():
+        for check in (PLAUSIBLE, UNCERTAINTY, BATCH):
+            report.skip(check, "not run: there are no fixes")
+        return
+    _check_plausible(model, batch, fixes, report)
+    _check_uncertainty(fixes, report)
+    if max_batch > 1:
+        _check_batch(model, batch, fixes, report)
+    else:
+        report.skip(BATCH, "not run: the largest batch is 1")
+
+
+def _one_by_one(model: Model, batch: Batch) -> str:
+    """Run the items one by one, and return a hint on why the batch fails."""
+    failing = []
+    for row, label in enumerate(batch.labels):
+        try:
+            run_batch(model, batch.part([row]))
+        except (RuntimeError, ValueError):
+            failing.append(label)
+    if not failing:
+        return "each item runs alone: the graph takes one item at a time; export it with a dynamic batch axis"
+    return f"these also fail alone: {_list(failing)}"
+
+
+def _check_faults(batch: Batch, fixes: Fixes, infinite: list[str], report: Report) -> None:
+    faults: dict[str, list[str]] = {}
+    for label, fault in zip(batch.labels, fixes.faults, strict=True):
+        if fault is not None:
+            faults.setdefault(fault, []).append(label)
+    for fault, labels in faults.items():
+        if batch.unheard.issuperset(labels):
+            report.warn(
+                ANSWERS,
+                f"{fault}, with {_list(labels)}: no receiver has a signal there (measurement/signal_above_db)",
+                "such jobs end as inference_failed; to answer them, the graph must accept an empty mask",
+                items=labels,
+            )
+            continue
+        hint = f"not finite: {', '.join(infinite)}; " if infinite else ""
+        report.fail(
+            ANSWERS,
+            f"{fault}, with {_list(labels)} ({len(labels)} of {len(batch)} recordings)",
+            f"{hint}{_REMEDIES.get(fault, _ELSE)}",
+            items=labels,
+        )
+    if not faults:
+        kinds = ", ".join(KINDS)
+        report.ok(ANSWERS, f"{len(batch)} recordings ({kinds}; fewest to most receivers) each end in a fix")
+
+
+_ELSE: Final = "jobs like these would end as inference_failed"
+_REMEDIES: Final = {
+    "the model's covariance is not positive definite": "see uncertainty/kind and its order, or bound the output in the "
+    "graph (softplus on a scale, tanh on a correlation)",
+    NOT_FINITE: "look for a division by the number of receivers, a log of 0, an overflow, "
+    "or a fill of empty rows that differs from training",
+}
+
+
+def _check_plausible(model: Model, batch: Batch, fixes: Fixes, report: Report) -> None:
+    valid = _valid(fixes)
+    if model.contract.area is None:
+        report.warn(PLAUSIBLE, "the contract has no area, so fixes cannot be checked against it", "add an area")
+        return
+    outside = model.admission.outside_area(fixes.latitude_deg, fixes.longitude_deg) & valid
+    tones = np.array(["tone" in label for label in batch.labels])
+    if (outside & tones).any():
+        row = int(np.flatnonzero(outside & tones)[0])
+        report.warn(
+            PLAUSIBLE,
+            f"{(outside & tones).sum()} of {tones.sum()} synthetic tones are located outside the area, for example at "
+            f"{fixes.latitude_deg[row]:.4f}, {fixes.longitude_deg[row]:.4f}",
+            "if golden vectors of real recordings lie inside, this may be fine; otherwise compare position/frame, axes "
+            "(order), scale and offset with training",
+            outside=int((outside & tones).sum()),
+        )
+    else:
+        report.ok(PLAUSIBLE, f"all {tones.sum()} synthetic tones are located inside the area")
+
+
+def _check_uncertainty(fixes: Fixes, report: Report) -> None:
+    sigmas = [principal_axes(fix.covariance_m2) for fix in compress(fixes.items, _valid(fixes))]
+    low, high = min(axes.sigma_minor_m for axes in sigmas), max(axes.sigma_major_m for axes in sigmas)
+    found = f"1 sigma is {metres(low)} to {metres(high)}"
+    if low >= _NARROWEST_M and high <= _WIDEST_M:
+        report.ok(UNCERTAINTY, found, least_m=low, greatest_m=high)
+        return
+    report.warn(
+        UNCERTAINTY,
+        f"{found}: is the unit right?",
+        "it must be the unit of the raw position output; see uncertainty/kind, of and scale",
+        least_m=low,
+        greatest_m=high,
+    )
+
+
+def _check_batch(model: Model, batch: Batch, together: Fixes, report: Report) -> None:
+    """Check that an item gets the same answer alone and in a batch."""
+    found = _Differences(np.zeros(len(batch)), np.zeros(len(batch)), [])
+    for row, label in enumerate(batch.labels):
+        try:
+            _, alone = run_batch(model, batch.part([row]))
+        except (RuntimeError, ValueError) as error:
+            report.fail(BATCH, f"{label} runs in a batch of {len(batch)}, but not alone: {error}", _BATCH_REMEDY)
+            return
+        if (alone.faults[0] is None) != (together.faults[row] is None):
+            found.fix_or_none.append(label)
+        elif alone.faults[0] is None:
+            found.shift_m[row], found.widening[row] = _difference(together.items[row], alone.items[0])
+    _judge_batch(batch, together, found, report)
+
+
+_BATCH_REMEDY: Final = (
+    "something in the graph depends on the other items: batch statistics (export in eval mode), a reduction or softmax "
+    "over axis 0, a reshape with a fixed size"
+)
+
+
+@dataclass(frozen=True, slots=True)
+class _Differences:
+    """Differences between an item's answers alone and in a batch.
+
+    Attributes:
+        shift_m: of the positions, metres, (B,).
+        widening: relative change of the larger sigma, (B,).
+        fix_or_none: labels of items that get a fix only alone, or only in a batch.
+    """
+
+    shift_m: NDArray[np.float64]
+    widening: NDArray[np.float64]
+    fix_or_none: list[str]
+
+
+def _judge_batch(batch: Batch, fixes: Fixes, differences: _Differences, report: Report) -> None:
+    shift, widening = differences.shift_m, differences.widening
+    judged = zip(fixes.items, fixes.faults, strict=True)
+    narrowest = np.array([0.0 if fault else principal_axes(fix.covariance_m2).sigma_minor_m for fix, fault in judged])
+    excess = np.maximum(shift / np.maximum(_SHIFT_M, _SHIFT_OF_SIGMA * narrowest), widening / _WIDENING)
+    worst = int(np.argmax(excess))
+    found = (
+        f"alone and in a batch of {len(batch)}: positions differ by at most {metres(float(shift.max()))}, "
+        f"sigmas by {100 * widening.max():.2g} %"
+    )
+    figures = {"shift_m": float(shift.max()), "sigma_change": float(widening.max()), "items": len(batch)}
+    if differences.fix_or_none:
+        report.fail(
+            BATCH,
+            f"a fix only alone, or only in a batch: {_list(differences.fix_or_none)}",
+            _BATCH_REMEDY,
+            **figures,
+        )
+    elif excess[worst] > 1.0:
+        report.fail(
+            BATCH, f"{found}; allowed are 1 m or 1 % of sigma (worst: {batch.labels[worst]})", _BATCH_REMEDY, **figures
+        )
+    else:
+        report.ok(BATCH, found, **figures)
+
+
+def _difference(together: Fix, alone: Fix) -> tuple[float, float]:
+    """Distance between two fixes in metres, and the larger relative change of their sigmas."""
+    distance = distance_m(together.latitude_deg, together.longitude_deg, alone.latitude_deg, alone.longitude_deg)
+    before, after = (np.array(principal_axes(fix.covariance_m2)[:2]) for fix in (together, alone))
+    return distance, float(np.max(np.abs(after - before) / before))
+
+
+def _valid(fixes: Fixes) -> NDArray[np.bool_]:
+    return np.array([fault is None for fault in fixes.faults])
+
+
+def _list(labels: list[str]) -> str:
+    names = list(dict.fromkeys(labels))
+    return "; ".join(names[:_SHOWN]) + (f"; … ({len(names)} kinds)" if len(names) > _SHOWN else "")

@@ -1,0 +1,69 @@
+"""`heimdall model check`: whether a model can serve, and if not, why."""
+
+import sys
+from dataclasses import asdict
+from pathlib import Path
+from typing import Any
+
+import orjson
+
+from heimdall.commands.common.messages import stderr, stdout
+from worker.child import Limits, run_child
+from worker.commands.model.check.candidate import Candidate, candidate
+from worker.commands.model.check.findings import Finding, Report, Status
+from worker.commands.model.check.rendering import show
+
+
+def check_model(  # noqa: PLR0913 - a command's options
+    source: str, contract: Path | None, tracking_uri: str, max_batch: int, limits: Limits, *, json: bool
+) -> bool:
+    """Check a model, and print the report.
+
+    Returns:
+        Whether nothing failed.
+
+    Raises:
+        NoSuchModel, ModelRejected, Unavailable: the model cannot be read.
+    """
+    with candidate(source, contract, tracking_uri) as found:
+        report = examine_in_child(found, max_batch, limits)
+    if json:
+        sys.stdout.buffer.write(orjson.dumps(report.document(), option=orjson.OPT_APPEND_NEWLINE))
+        sys.stdout.buffer.flush()
+    else:
+        show(report, stdout())
+    return report.passed
+
+
+def examine_in_child(found: Candidate, max_batch: int, limits: Limits) -> Report:
+    """Check a model in a child process, since it may crash, hang or exhaust memory. Shows progress on a terminal."""
+    report, begun = Report(found.name), "start"
+    progress = stderr()
+
+    with progress.status("") as status:
+
+        def take(line: dict[str, Any]) -> None:
+            nonlocal begun
+            report.facts = line.get("facts", report.facts)
+            if "finding" in line:
+                report.add(Finding(**line["finding"] | {"status": Status(line["finding"]["status"])}))
+            if "begins" in line:
+                begun = line["begins"]
+                status.update(begun)
+
+        order = {
+            "name": found.name,
+            "model": str(found.model),
+            "contract": found.contract and str(found.contract),
+            "version": found.version and asdict(found.version),
+            "max_batch": max_batch,
+        }
+        ended = run_child("worker.commands.model.check.examine", order, limits, take)
+    if ended.death is not None:
+        report.fail(
+            "process",
+            f"the model {ended.death} during {begun}: a worker would refuse it",
+            "lower --max-batch (HEIMDALL_MAX_BATCH_SIZE), or raise --time-limit and --memory-mib; "
+            "look for a custom operator or an endless loop; try the export in plain onnxruntime",
+        )
+    return report

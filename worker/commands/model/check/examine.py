@@ -1,0 +1,221 @@
+"""All checks of a model, in the order of their dependencies. Writes and downloads nothing."""
+
+import shutil
+import sys
+import tempfile
+import time
+from collections.abc import Callable
+from dataclasses import asdict
+from pathlib import Path
+from typing import Final
+
+import numpy as np
+from shapely.errors import ShapelyError
+
+from heimdall.dsp.spectrogram.log_mel import LogMel
+from heimdall.errors import ModelRejected
+from heimdall.model.admission import Admission
+from heimdall.model.contract.document import ModelContract
+from heimdall.model.contract.inputs import LogMelInput
+from heimdall.model.graph import differences, names
+from heimdall.model.model import Model
+from heimdall.model.session import OnnxSession, SessionOptions
+from worker.child import Line, carry_out
+from worker.commands.model.check.answers import check_answers
+from worker.commands.model.check.batches import Batch, batch_of, run_batch
+from worker.commands.model.check.candidate import Candidate
+from worker.commands.model.check.document import read_document
+from worker.commands.model.check.findings import Report, Status
+from worker.commands.model.check.golden import check_golden
+from worker.commands.model.check.trials import trials
+from worker.commands.model.onnx_file import CURE, OnnxFile, external_data, read_onnx
+from worker.rollout.files import CONTRACT_NAME, MODEL_NAME, file_digest
+from worker.rollout.loading import LoadOptions, batch_buckets, load_version
+from worker.rollout.plan import VersionRecord
+
+_REPEATS: Final = 3
+_CHECKS: Final = ("file", "contract", "graph", "runtime", "features", "golden", "answers", "batch", "timing", "worker")
+_MEBIBYTE: Final = 1024 * 1024
+
+
+def examine(candidate: Candidate, max_batch: int, report: Report, begin: Callable[[str], None]) -> None:
+    """Run every check whose prerequisites passed.
+
+    Args:
+        candidate: the model's files and registry entry.
+        max_batch: largest batch that a worker would run.
+        report: takes the findings.
+        begin: called with the name of each check before it runs the model, which may crash the process.
+    """
+    file = _check_file(candidate, report)
+    inside = file.metadata if file else {}
+    read = read_document(inside, candidate.contract, report) if file or candidate.contract else None
+    if file and read:
+        _check_graph(file, read[0], report)
+    begin("runtime")
+    session = _load(candidate, file, report)
+    computable = read is not None and _check_features(read[0], report)
+    if session and read and computable and not _failed(report, "graph"):
+        model = Model.of(read[0], session)
+        begin("golden")
+        check_golden(model, report)
+        _time(model, read[0].limited(max_batch), report, begin)
+        begin("answers")
+        check_answers(model, read[0].limited(max_batch), report)
+        begin("worker")
+        _as_a_worker(candidate, read[1], max_batch, report)
+    mentioned = {finding.check for finding in report.findings}
+    for check in _CHECKS:
+        if check not in mentioned:
+            report.skip(check, "not run: it depends on a failed check")
+
+
+def _failed(report: Report, check: str) -> bool:
+    return any(finding.check == check and finding.status is Status.FAIL for finding in report.findings)
+
+
+def _check_file(candidate: Candidate, report: Report) -> OnnxFile | None:
+    digest, size = file_digest(candidate.model), candidate.model.stat().st_size
+    report.facts = {"bytes": size, "digest": digest}
+    if candidate.version is not None:
+        _check_digest(candidate.version, digest, report)
+    try:
+        file = read_onnx(candidate.model)
+    except ValueError as error:
+        report.fail("file", f"not an ONNX model: {error}", "is the file complete? export it again")
+        return None
+    report.facts |= {"opset": file.opset, "ir_version": file.ir_version, "producer": file.producer}
+    if file.external:
+        report.fail("file", external_data(file), CURE)
+        return file
+    report.ok("file", f"{_megabytes(size)}, opset {file.opset}, IR {file.ir_version}, weights inside")
+    return file
+
+
+def _megabytes(size: int) -> str:
+    return f"{size / _MEBIBYTE:.1f} MiB" if size >= _MEBIBYTE else f"{size / 1024:.1f} KiB"
+
+
+def _check_digest(record: VersionRecord, digest: str, report: Report) -> None:
+    if record.digest is None:
+        report.fail(
+            "digest",
+            f"version {record.version} has no tag heimdall.digest: a worker refuses it",
+            f"register it with `heimdall model register models:/{record.name}/{record.version}`, or set the tag",
+        )
+    elif record.digest != digest:
+        report.fail("digest", f"the file has {digest}, the registry has {record.digest}", "register the file again")
+    else:
+        report.ok("digest", "matches the registry")
+
+
+def _check_graph(file: OnnxFile, contract: ModelContract, report: Report) -> None:
+    different = list(differences(file.inputs, file.outputs, contract))
+    for one in different:
+        report.fail("graph", one.found, one.remedy)
+    if not different:
+        report.ok("graph", f"takes {names(file.inputs)} and gives {names(file.outputs)}, as in the contract")
+
+
+def _load(candidate: Candidate, file: OnnxFile | None, report: Report) -> OnnxSession | None:
+    if file is None or file.external:
+        return None  # Loading would read the external files.
+    try:
+        session = OnnxSession(candidate.model, SessionOptions())
+    except ModelRejected as error:
+        report.fail("runtime", str(error), "export with an opset that this ONNX Runtime supports, no custom operators")
+        return None
+    report.ok("runtime", "ONNX Runtime loads it")
+    return session
+
+
+def _check_features(contract: ModelContract, report: Report) -> bool:
+    before = len(report.findings)
+    for name, bound in contract.inputs.items():
+        if isinstance(bound, LogMelInput):
+            try:
+                LogMel(bound.spec)
+            except ValueError as error:
+                report.fail("features", f"inputs/{name}: {error}", "use the values of the training")
+    try:
+        Admission(contract)
+    except (ValueError, ShapelyError) as error:
+        report.fail("features", f"area is not a polygon: {error}", "a GeoJSON Polygon is closed, longitude comes first")
+    if len(report.findings) > before:
+        return False
+    report.ok("features", f"{', '.join(sorted({i.feature for i in contract.inputs.values()}))} can be computed")
+    return True
+
+
+def _time(model: Model, max_batch: int, report: Report, begin: Callable[[str], None]) -> None:
+    """Measure the features, and a run of every batch size that a worker warms up."""
+    made = trials(model.contract, max_batch)
+    started = time.perf_counter()
+    batch, _ = batch_of(model, made)
+    features_ms = (time.perf_counter() - started) * 1e3 / len(made)
+    if not len(batch):
+        return
+    runs: dict[int, float] = {}
+    for size in batch_buckets(max_batch):
+        part = batch.part([row % len(batch) for row in range(size)])
+        begin(f"timing, a batch of {size}")
+        try:
+            runs[size] = _median_ms(model, part)
+        except (RuntimeError, ValueError) as error:
+            report.fail(
+                "timing", f"a batch of {size} fails: {error}", "lower HEIMDALL_MAX_BATCH_SIZE, or export it again"
+            )
+            return
+    shown = ", ".join(f"{size}: {ms:.2g} ms" for size, ms in runs.items())
+    report.ok(
+        "timing",
+        f"features {features_ms:.2g} ms per item; a run of {shown} (one thread)",
+        features_ms=features_ms,
+        run_ms={str(size): ms for size, ms in runs.items()},
+    )
+
+
+def _median_ms(model: Model, batch: Batch) -> float:
+    run_batch(model, batch)  # The first run of a size allocates memory.
+    taken = []
+    for _ in range(_REPEATS):
+        started = time.perf_counter()
+        run_batch(model, batch)
+        taken.append(time.perf_counter() - started)
+    return float(np.median(taken)) * 1e3
+
+
+def _as_a_worker(candidate: Candidate, contract: bytes, max_batch: int, report: Report) -> None:
+    """Load the model exactly as a worker does, from the same files."""
+    with tempfile.TemporaryDirectory(prefix="heimdall-check-") as name:
+        directory = Path(name)
+        if sys.platform == "win32":  # Only administrators may create links there.
+            shutil.copyfile(candidate.model, directory / MODEL_NAME)
+        else:
+            (directory / MODEL_NAME).symlink_to(candidate.model.resolve())
+        (directory / CONTRACT_NAME).write_bytes(contract)
+        record = candidate.version or VersionRecord("", "", "", report.facts["digest"], "", None, 0)
+        try:
+            load_version(directory, record, LoadOptions(max_batch))
+        except ModelRejected as error:
+            report.fail("worker", f"a worker refuses it: {error}", "see the checks above")
+        else:
+            report.ok("worker", f"a worker accepts it, with batches of up to {max_batch}")
+
+
+def _examine(order: Line, tell: Callable[[Line], None]) -> None:
+    """Run in the child process: send a line per started check and per finding."""
+    version = VersionRecord(**order["version"]) if order["version"] else None
+    contract = Path(order["contract"]) if order["contract"] else None
+    report = Report(order["name"], on_finding=lambda finding: tell({"finding": asdict(finding)}))
+    examine(
+        Candidate(order["name"], Path(order["model"]), contract, version),
+        order["max_batch"],
+        report,
+        lambda check: tell({"begins": check, "facts": report.facts}),
+    )
+    tell({"facts": report.facts})
+
+
+if __name__ == "__main__":
+    carry_out(_examine)

@@ -1,0 +1,138 @@
+"""Checks of golden vectors: the deviation of the model's outputs, and whether the tolerance is meaningful."""
+
+from typing import Final
+
+import numpy as np
+from numpy.typing import NDArray
+
+from heimdall.geo.wgs84 import metres_per_degree
+from heimdall.job_errors import JobError
+from heimdall.model.contract.document import Golden
+from heimdall.model.model import Model
+from worker.commands.model.check.batches import Batch, metres, run_batch
+from worker.commands.model.check.findings import Report
+
+CHECK: Final = "golden"
+_LOOSE_M: Final = 1000.0
+_MIDDLE_LATITUDE_DEG: Final = 45.0
+
+
+def check_golden(model: Model, report: Report) -> None:
+    """Run every golden vector, and report its deviation from the expected outputs."""
+    vectors = model.contract.golden
+    if not vectors:
+        report.fail(
+            CHECK,
+            "there are no golden vectors to show that the model computes the same as in training",
+            "add recordings with the outputs of your training code (docs/model-contract.md, golden); "
+            "workers refuse a model without them, unless HEIMDALL_REQUIRE_GOLDEN is false",
+        )
+    for index, golden in enumerate(vectors):
+        _check(model, golden, f"golden[{index}]", report)
+    if vectors and all(golden.body is None for golden in vectors):
+        report.warn(CHECK, "no vector has a recording, so preprocessing is not tested", "add one with sigmf and body")
+
+
+def _check(model: Model, golden: Golden, where: str, report: Report) -> None:
+    try:
+        outputs, _, item = model.reproduce(golden)
+    except (JobError, RuntimeError, ValueError, TypeError, KeyError) as error:
+        report.fail(CHECK, f"{where} cannot be run: {error}", "it needs all inputs, or a recording like those in jobs")
+        return
+    deviations = {}
+    for name, expected in golden.expected.items():
+        deviation = _deviation(outputs[name], expected, golden, f"{where}, {name}", report)
+        if deviation is None:
+            return
+        deviations[name] = deviation
+    _judge(deviations, golden, where, report)
+    _check_tolerance(model, golden, where, report)
+    if item is not None:
+        _check_place(model, Batch(("golden",), model.features(item), (item.seats.origin,)), where, report)
+
+
+def _judge(deviations: dict[str, float], golden: Golden, where: str, report: Report) -> None:
+    if not deviations:
+        report.fail(CHECK, f"{where} expects nothing", "add its outputs by name")
+        return
+    worst = max(deviations, key=lambda name: deviations[name])
+    share = deviations[worst]
+    amount = f"{100 * share:.2g} % of" if share <= 1.0 else f"{share:.3g} times"
+    found = f"{where}: largest deviation is {amount} the tolerance ({worst})"
+    figures = {"deviation_of_tolerance": deviations}
+    if share <= 1.0:
+        report.ok(CHECK, found, **figures)
+        return
+    source = "the inputs of a graph" if golden.body is None else "a recording"
+    report.fail(
+        CHECK,
+        f"{found}, which is rtol {golden.rtol:g}, atol {golden.atol:g}",
+        f"it is {source}: compare the contract's preprocessing with that of training, and the vector with this export",
+        **figures,
+    )
+
+
+def _deviation(
+    got: NDArray[np.generic], expected: list[object], golden: Golden, where: str, report: Report
+) -> float | None:
+    """Largest |got - expected| in units of the tolerance. If they cannot be compared, report why and return None."""
+    try:
+        wanted = np.asarray(expected, dtype=np.float64)
+    except (ValueError, TypeError):
+        report.fail(CHECK, f"{where}: the expected output is not a rectangular array of numbers", "correct it")
+        return None
+    values = np.asarray(got, dtype=np.float64)
+    if values.shape != wanted.shape:
+        hint = "with their batch axis" if golden.body is None else "of the one item, without batch axis"
+        report.fail(
+            CHECK,
+            f"{where}: the output has the shape {list(values.shape)}, expected has {list(wanted.shape)}",
+            f"write expected outputs {hint}",
+        )
+        return None
+    return in_tolerances(values, wanted, golden)
+
+
+def in_tolerances(got: NDArray[np.float64], expected: NDArray[np.float64], golden: Golden) -> float:
+    """Largest |got - expected| in units of the vector's tolerance, for arrays of equal shape."""
+    allowed = np.maximum(golden.atol + golden.rtol * np.abs(expected), np.finfo(float).tiny)
+    return float(np.max(np.nan_to_num(np.abs(got - expected) / allowed, nan=np.inf), initial=0.0))
+
+
+def _check_place(model: Model, recording: Batch, where: str, report: Report) -> None:
+    """Check that a golden recording gives a fix inside the model's area."""
+    try:
+        _, fixes = run_batch(model, recording)
+    except (RuntimeError, ValueError) as error:
+        report.fail(CHECK, f"{where} gives no fix: {error}", "see position, uncertainty and confidence")
+        return
+    if fixes.faults[0] is not None:
+        report.fail(CHECK, f"{where} gives no fix: {fixes.faults[0]}", "see position, uncertainty and confidence")
+    elif model.admission.outside_area(fixes.latitude_deg, fixes.longitude_deg)[0]:
+        report.warn(
+            CHECK,
+            f"{where} is located at {fixes.latitude_deg[0]:.4f}, {fixes.longitude_deg[0]:.4f}, outside the area",
+            "compare position/frame, axes (order), scale and offset with training; longitude comes first in area",
+        )
+
+
+def _check_tolerance(model: Model, golden: Golden, where: str, report: Report) -> None:
+    """Warn of tolerances that prove nothing; a relative one on absolute degrees easily means kilometres."""
+    position = model.contract.position
+    if position.output not in golden.expected:
+        report.warn(CHECK, f"{where} expects no {position.output}: so the position is not tested", "add it to expected")
+        return
+    expected = np.abs(np.asarray(golden.expected[position.output], dtype=np.float64))
+    allowed = (golden.atol + golden.rtol * expected.reshape(-1, 2)) * np.abs(position.scale) * _unit_m(model)
+    if allowed.max() > _LOOSE_M:
+        report.warn(
+            CHECK,
+            f"{where} tolerates {metres(float(allowed.max()))}: it would pass with a very different position",
+            "lower rtol (0 where the outputs are absolute degrees), and give atol in the output's own unit",
+        )
+
+
+def _unit_m(model: Model) -> float:
+    """Metres per unit of the scaled position, to a few percent."""
+    in_metres = model.contract.position.frame == "enu_m"
+    return 1.0 if in_metres else float(metres_per_degree(_MIDDLE_LATITUDE_DEG)[0])

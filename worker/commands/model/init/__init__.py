@@ -1,0 +1,1 @@
+"""`heimdall model init`: draft a contract from a graph."""

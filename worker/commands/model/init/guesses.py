@@ -1,0 +1,204 @@
+"""Guess the feature of each input from the graph.
+
+A value that the graph does not show is null, with a question that describes it. A guessed value is filled in, with a
+question whether it is right.
+"""
+
+from dataclasses import dataclass
+from typing import Any, Final
+
+from heimdall.model.graph import Size, Tensor
+
+Document = dict[str, Any]
+Questions = dict[str, str]
+
+_INTEGERS: Final = ("int32", "int64")
+_PAIR: Final = 2
+_WITHOUT_RECEIVER: Final = 3
+_WITH_RECEIVER: Final = 4
+_PER_RECEIVER: Final = 2
+
+# Typical parts of names, the more specific first.
+_FEATURES: Final = (
+    ("receiver_mask", ("mask", "present", "active", "valid", "heard")),
+    ("log_mel", ("mel", "spec")),
+    ("iq", ("iq", "wave", "samples")),
+    ("receiver_ids", ("id",)),
+    ("receiver_positions", ("position", "location", "coord", "geo")),
+)
+
+
+@dataclass(slots=True)
+class Guess:
+    """A drafted part of a contract, and its open questions: place within the part → question."""
+
+    document: Document
+    questions: Questions
+
+
+def guess_input(tensor: Tensor, rows: int | None) -> Guess:
+    """Draft the binding of an input.
+
+    Args:
+        tensor: the input.
+        rows: size of the receiver axis according to the other inputs; None if unknown.
+    """
+    feature = _feature(tensor)
+    common: Document = {"feature": feature, "dtype": tensor.dtype}
+    match feature:
+        case "log_mel":
+            return _log_mel(tensor, common, rows)
+        case "iq":
+            return _iq(tensor, common)
+        case "receiver_mask":
+            question = "does true (or 1) mean `present` or `absent`?"
+            document = common | {"axes": ["batch", "receiver"], "true_means": None, "of": None}
+            of = "`receivers` in the job, or only those with `signals` (see measurement)"
+            return Guess(document, {"true_means": question, "of": of})
+        case "receiver_ids":
+            question = "{id: integer} as in training, with `unknown` for other ids; or `row`, the receiver's row number"
+            return Guess(common | {"axes": ["batch", "receiver"], "table": None}, {"table": question})
+        case "receiver_features" | "receiver_positions":
+            return _columns(tensor, common)
+        case _:
+            question = "which feature is it? log_mel, iq, receiver_features, receiver_positions, _ids or _mask"
+            return Guess(common | {"axes": None}, {"feature": question})
+
+
+def rows_elsewhere(inputs: list[Tensor]) -> int | None:
+    """Size of the receiver axis, from inputs with no other axis than that and the batch."""
+    sizes = {tensor.shape[1] for tensor in inputs if tensor.shape is not None and len(tensor.shape) == _PER_RECEIVER}
+    return next((size for size in sizes if isinstance(size, int)), None)
+
+
+def receiver_rows(tensor: Tensor, guess: Guess) -> Size:
+    """Size of an input's receiver axis; 1 if it has none, None if unknown."""
+    axes = guess.document.get("axes") or []
+    if "receiver" not in axes:
+        return 1 if axes else None
+    place = axes.index("receiver")
+    return tensor.shape[place] if tensor.shape is not None and place < len(tensor.shape) else None
+
+
+def _feature(tensor: Tensor) -> str | None:
+    rank = len(tensor.shape) if tensor.shape is not None else 0
+    named = next((feature for feature, words in _FEATURES if has_any(tensor.name, words)), None)
+    if tensor.dtype == "bool":
+        return "receiver_mask"
+    if tensor.dtype in _INTEGERS:
+        return named if named == "receiver_mask" else "receiver_ids"
+    if rank == _PER_RECEIVER:
+        return "receiver_mask" if named == "receiver_mask" else None
+    if rank == _WITH_RECEIVER:
+        likely = "iq" if _PAIR in (tensor.shape or ())[1:] else "log_mel"
+        return named if named in {"iq", "log_mel"} else likely
+    if rank == _WITHOUT_RECEIVER:
+        return named if named in {"iq", "log_mel", "receiver_positions"} else "receiver_features"
+    return None
+
+
+def _log_mel(tensor: Tensor, common: Document, rows: int | None) -> Guess:
+    axes = _with_receiver(tensor, ["mel", "frame"], rows)
+    count, n_mels = _fixed(tensor, axes, "frame"), _fixed(tensor, axes, "mel")
+    document = common | {
+        "axes": axes,
+        "signal": None,
+        "n_fft": None,
+        "hop": None,
+        "window": None,
+        "boundary": None,
+        "sides": None,
+        "n_mels": n_mels,
+        "fmin": None,
+        "fmax": None,
+        "sample_rate": None,
+        "mel_scale": None,
+        "filter_norm": None,
+        "power_scale": None,
+        "floor": {"kind": None, "value": None},
+        "log": None,
+        "normalise": {"kind": None},
+        "frames": {"count": count, "place": None, "pad": None} if count else None,
+        "receiver_padding": None,
+    }
+    relevant = {place: text for place, text in _LOG_MEL_QUESTIONS.items() if count or not place.startswith("frames")}
+    return Guess(document, relevant)
+
+
+_LOG_MEL_QUESTIONS: Final = {
+    "axes": "is this the order of the graph's axes?",
+    "n_fft": "FFT length in samples",
+    "hop": "distance between frames in samples",
+    "fmin": "lowest frequency in hertz: minus half the sample rate for complex IQ, 0 for the envelope",
+    "fmax": "highest frequency in hertz, such as half the sample rate",
+    "sample_rate": "sample rate for which the filters were built in training, in hertz",
+    "window": "hann, hamming, blackman or boxcar; periodic",
+    "floor/kind": "`add` before the logarithm, or `clamp`",
+    "floor/value": "the value added before the logarithm, or the minimum power, such as 1e-9",
+    "boundary": "`none`, or `zeros` if frames are centred on k·hop, as scipy.signal.stft has it",
+    "signal": "`iq`, or `envelope`: the magnitude of the samples",
+    "sides": "`two` (iq, or envelope), or `one` (envelope only)",
+    "mel_scale": "htk, slaney or linear; librosa's default is slaney",
+    "filter_norm": "slaney or none; librosa's default is slaney",
+    "power_scale": "none, 1/n_fft or 1/sum(w)²: the factor on powers in the training's library",
+    "log": "`db` (10·lg) or `ln`",
+    "normalise/kind": "none, fixed (mean, std), per_sample or per_receiver",
+    "frames/place": "where to crop and pad: start or centre",
+    "frames/pad": "zeros, reflect or edge",
+    "receiver_padding": "`fill`, or `repeat`: empty rows repeat the others in turn",
+}
+
+
+def _iq(tensor: Tensor, common: Document) -> Guess:
+    last = (tensor.shape or (None,))[-1] == _PAIR
+    axes = _with_receiver(tensor, ["sample", "iq"] if last else ["iq", "sample"])
+    document = common | {
+        "axes": axes,
+        "length": _fixed(tensor, axes, "sample"),
+        "place": None,
+        "pad": None,
+        "scale": None,
+    }
+    return Guess(
+        document,
+        {
+            "length": "number of samples per receiver in training",
+            "place": "where to crop and pad: start or centre",
+            "pad": "zeros, reflect or edge",
+            "scale": "factor for samples with full scale 1, such as 1; were samples normalised in training?",
+        },
+    )
+
+
+def _columns(tensor: Tensor, common: Document) -> Guess:
+    axes = ["batch", "receiver", "column"]
+    count = _fixed(tensor, axes, "column")
+    question = (
+        "the columns in order: lat, lon, alt (degrees, metres), or delta_lat, delta_lon or north_m, east_m (from "
+        "the origin)"
+        if common["feature"] == "receiver_positions"
+        else "the columns in order: snr_db, psd_dbm_hz, freq_offset_hz, rssi_dbm, signal_present, lat, lon, alt, "
+        "north_m, east_m, delta_lat, delta_lon, center_frequency; offset and scale as in training, (value - "
+        "offset)/scale"
+    )
+    return Guess(common | {"axes": axes, "columns": [{"name": None}] * (count or 1)}, {"columns": question})
+
+
+def _with_receiver(tensor: Tensor, own: list[str], rows: int | None = None) -> list[str]:
+    sizes = list((tensor.shape or ())[1:])
+    if tensor.shape is not None and len(tensor.shape) == _WITHOUT_RECEIVER:
+        return ["batch", *own]
+    place = sizes.index(rows) if rows is not None and sizes.count(rows) == 1 else 0
+    return ["batch", *own[:place], "receiver", *own[place:]]
+
+
+def _fixed(tensor: Tensor, axes: list[str], axis: str) -> int | None:
+    if tensor.shape is None or len(tensor.shape) != len(axes):
+        return None
+    size = tensor.shape[axes.index(axis)]
+    return size if isinstance(size, int) else None
+
+
+def has_any(name: str, words: tuple[str, ...]) -> bool:
+    """Whether a name contains one of the words."""
+    return any(word in name.lower() for word in words)

@@ -1,0 +1,160 @@
+"""Build the parts of a worker from its settings. Nothing is started here; `worker.service` does that."""
+
+from collections.abc import Callable
+from functools import partial
+from typing import Final
+
+import structlog
+
+from heimdall.model.session import SessionOptions
+from worker.amqp.session import AmqpSession, open_session
+from worker.amqp.topology import Topology, published_routes
+from worker.batch.batcher import MicroBatcher
+from worker.batch.compute.executor import Locator
+from worker.batch.compute.plan import ComputeLimits
+from worker.batch.intake import Intake
+from worker.batch.job import Job
+from worker.batch.pipeline import Pipeline
+from worker.batch.policy import BatchPolicy
+from worker.batch.results.settle import AnswerPolicy, Settler
+from worker.child import Limits
+from worker.config import Settings
+from worker.jobs.claim_stores import ClaimStores
+from worker.jobs.claims import Claims
+from worker.rollout.loading import LoadOptions
+from worker.rollout.model_cache import Library, kept_view
+from worker.rollout.proof import load_proven
+from worker.rollout.registry.process import RegistryProcess
+from worker.rollout.swap import Swapper
+from worker.rollout.version_source import VersionSource
+from worker.rollout.versions import Models
+from worker.store.cache import OutputCache
+from worker.store.client import connect
+from worker.store.connection import StoreConnection
+from worker.store.outcomes import Outcomes
+from worker.store.shares import Shares
+from worker.telemetry.metrics import Metrics
+from worker.telemetry.performance import Performance
+
+log = structlog.get_logger(__name__)
+
+BATCHES_IN_FLIGHT: Final = 4
+"""One batch in features, one in the session, and two being settled. The prefetch count covers four batches."""
+
+
+def build_store(settings: Settings, metrics: Metrics, on_change: Callable[[bool], None]) -> StoreConnection:
+    """Build the connection to Redis.
+
+    Args:
+        settings: settings of the worker.
+        metrics: counts failures.
+        on_change: called when the store goes up or down.
+    """
+    return StoreConnection(
+        connect(settings.redis_url.get_secret_value(), settings.redis_timeout_s),
+        hold=settings.redis_hold_s,
+        failures=metrics.store_failures,
+        on_change=on_change,
+    )
+
+
+def build_locator(settings: Settings, store: StoreConnection, metrics: Metrics) -> Locator:
+    """Build the part that computes samples, with a cache of raw outputs if enabled."""
+    cache = OutputCache(store, settings.cache_ttl_s) if settings.cache_enabled else None
+    limits = ComputeLimits(settings.max_batch_size, settings.compute_bytes, settings.max_overlap)
+    return Locator(cache, metrics, limits)
+
+
+def build_swapper(
+    settings: Settings, models: Models, metrics: Metrics, on_registry: Callable[[str | None], None]
+) -> Swapper:
+    """Build the part that keeps the serving versions in line with the registry.
+
+    Args:
+        settings: settings of the worker.
+        models: holds the versions that serve.
+        metrics: counts swaps.
+        on_registry: called after each look at the registry with who paused the fleet, or None.
+    """
+    registry = build_registry(settings, keep_view=True)
+    library = Library(registry, settings.state_dir, settings.model_name)
+    source = VersionSource(registry, library, partial(load_proven, options=load_options(settings)))
+    return Swapper(source, models, metrics, on_registry)
+
+
+def build_registry(settings: Settings, *, keep_view: bool = False) -> RegistryProcess:
+    """Build the client of the model registry.
+
+    Args:
+        settings: settings of the worker.
+        keep_view: keep the last view in the state directory, and use it while the registry is unchanged.
+    """
+    return RegistryProcess(
+        settings.mlflow_tracking_uri.get_secret_value(),
+        settings.model_name,
+        look_s=settings.registry_timeout_s,
+        download_s=settings.download_timeout_s,
+        kept=kept_view(settings.state_dir, settings.model_name) if keep_view else None,
+    )
+
+
+def build_settler(
+    settings: Settings, store: StoreConnection, shares: Shares, metrics: Metrics, performance: Performance
+) -> Settler:
+    """Build the part that settles jobs."""
+    policy = AnswerPolicy(
+        settings.instance, settings.events_enabled, settings.stale_after_s, settings.max_outcome_bytes
+    )
+    return Settler(Outcomes(store, settings.result_ttl_s), metrics, performance, policy, shares)
+
+
+def build_intake(settings: Settings, pipeline: Pipeline, metrics: Metrics) -> Intake:
+    """Build the part that receives messages, fetches claimed datasets, and collects jobs into micro-batches."""
+    batcher: MicroBatcher[Job] = MicroBatcher(
+        BatchPolicy(settings.max_batch_size, settings.max_wait_ms / 1000, settings.eager, BATCHES_IN_FLIGHT),
+        pipeline.run,
+        is_suspect=lambda job: job.suspect,
+        size_of=lambda job: job.weight_bytes,
+        on_crash=lambda error: log.error("batch.crashed", exc_info=error),
+    )
+    claims: Claims[Job] = Claims(
+        ClaimStores.of(settings.claim_sources, settings.claim_immutable_sources),
+        max_bytes=settings.claim_max_bytes,
+        memory_bytes=settings.claim_memory_bytes,
+        timeout_s=settings.claim_timeout_s,
+    )
+    return Intake(claims, batcher, metrics, settings.max_body_bytes)
+
+
+def topology_of(settings: Settings) -> Topology:
+    """Exchanges and queues of a worker, and the routes it publishes to."""
+    return Topology(
+        queue=settings.queue,
+        routing_key=settings.routing_key,
+        queue_max_bytes=settings.queue_max_bytes,
+        dead_max_bytes=settings.dead_max_bytes,
+        declare=settings.declare_topology,
+        published=published_routes(events_enabled=settings.events_enabled),
+        events_durable=settings.events_durable,
+    )
+
+
+async def open_worker_session(settings: Settings) -> AmqpSession:
+    """Open a session with the broker. Raises the errors of `worker.amqp.session.open_session`."""
+    return await open_session(
+        settings.amqp_url.get_secret_value(),
+        topology_of(settings),
+        prefetch_count=settings.prefetch_count,
+        confirm_timeout=settings.confirm_timeout_s,
+        name=settings.instance,
+    )
+
+
+def load_options(settings: Settings) -> LoadOptions:
+    """Options for proving, loading and running model versions."""
+    return LoadOptions(
+        settings.max_batch_size,
+        settings.require_golden,
+        SessionOptions(settings.providers, settings.intra_op_threads, settings.provider_fallback),
+        Limits(settings.proof_timeout_s, settings.proof_memory_bytes),
+    )

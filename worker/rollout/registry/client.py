@@ -1,0 +1,282 @@
+"""The MLflow registry: roles of versions, and their files. Blocking: run it in a thread.
+
+Without an alias `production`, the newest version in the stage `Production` is used. MLflow creates an SQLite file that
+does not exist, with its folders, even to read it; here only `register` does, so that a mistyped path is noticed.
+"""
+
+import math
+import shutil
+import tempfile
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+from pathlib import Path
+from typing import Any, Final, TypeVar
+
+from heimdall.errors import HeimdallError, ModelRejected
+from worker.errors import Unavailable
+from worker.rollout.files import CONTRACT_NAME, MODEL_NAME, file_digest
+from worker.rollout.plan import (
+    CANARY,
+    FAILED_TAG,
+    PAUSED_TAG,
+    PREVIOUS_TAG,
+    PRODUCTION,
+    SHADOW,
+    RegistryView,
+    VersionRecord,
+)
+from worker.rollout.registry.mlflow_library import NOT_THERE, file_transfer, load_mlflow, sqlite_file, translated
+from worker.rollout.registry.sources import check_source
+
+DIGEST_TAG: Final = "heimdall.digest"
+_SQLITE: Final = "sqlite:///"
+PARTS: Final = (PRODUCTION, CANARY, SHADOW)
+_STAGE: Final = "Production"
+_MAX_TEXT: Final = 300
+_NOT_READABLE: Final = NOT_THERE | {"PERMISSION_DENIED"}
+
+ResultT = TypeVar("ResultT")
+
+
+class Registry:
+    """One registered model.
+
+    Args:
+        tracking_uri: of the MLflow server, or `sqlite:///…`.
+        name: of the registered model.
+    """
+
+    def __init__(self, tracking_uri: str, name: str) -> None:
+        self._uri = tracking_uri
+        self._name = name
+        self._made: Any = None
+
+    def prepare(self) -> None:
+        """Import MLflow, and what a registry of this kind needs, before the first call; what fails here fails there."""
+        with suppress(Exception):
+            load_mlflow()
+            self._ask(self._client)
+
+    def absent_file(self) -> Path | None:
+        """The registry's SQLite file if it does not exist yet. None if it does, and for any other registry."""
+        file = sqlite_file(self._uri)
+        return None if file is None or file.exists() else file
+
+    def view(self) -> RegistryView:
+        """Read the aliases, versions and tags.
+
+        Raises:
+            ModelRejected: it answers, but does not have this model.
+            Unavailable: it does not answer.
+        """
+        return self._ask(self._view)
+
+    def mark_failed(self, version: str, reason: str) -> None:
+        """Mark a version as rolled back. Idempotent.
+
+        Raises:
+            ModelRejected: there is no such version.
+            Unavailable: the registry does not answer.
+        """
+        self._ask(lambda: self._client().set_model_version_tag(self._name, version, FAILED_TAG, reason[:_MAX_TEXT]))
+
+    def find(self, *, alias: str | None = None, version: str | None = None) -> VersionRecord:
+        """Find a version by its number or alias.
+
+        Raises:
+            ModelRejected: there is no such version.
+            Unavailable: the registry does not answer.
+        """
+        return self._ask(lambda: self._find(version or self._of_alias(str(alias)), alias or ""))
+
+    @contextmanager
+    def download(self, record: VersionRecord, *, weights: bool = False) -> Iterator[Path]:
+        """Provide a temporary directory with `model.onnx` and, if there is one, `contract.json` of a version.
+
+        Args:
+            record: the version.
+            weights: also provide the files beside the model, which may contain its weights.
+
+        Raises:
+            ModelRejected: the version does not have exactly one ONNX file.
+            Unavailable: the artifacts cannot be downloaded now.
+        """
+        with tempfile.TemporaryDirectory(prefix="heimdall-model-") as directory:  # Created with mode 0700.
+            self.fetch(record, Path(directory), weights=weights)
+            yield Path(directory)
+
+    def fetch(self, record: VersionRecord, directory: Path, *, weights: bool = False) -> None:
+        """Download the files of one version into a directory; see `download`.
+
+        Raises:
+            ModelRejected: the version does not have exactly one ONNX file.
+            Unavailable: the artifacts cannot be downloaded now.
+        """
+        failing = f"the files of version {record.version} are not available"
+        self._ask(lambda: self._fetch(record, directory, weights=weights), failing)
+
+    def register(
+        self,
+        model: Path,
+        *,
+        contract: Path | None = None,
+        alias: str | None = PRODUCTION,
+        metrics: dict[str, float] | None = None,
+    ) -> str:
+        """Register a model file as a new version with its digest, and point `alias` to it, if given.
+
+        Creates the registry if it is an SQLite file that does not exist.
+
+        Returns:
+            The new version.
+
+        Raises:
+            Unavailable: the registry does not answer.
+        """
+        return self._ask(lambda: self._register(model, contract, alias, metrics or {}), creates=True)
+
+    def _ask(
+        self, question: Callable[[], ResultT], failing: str = "the registry does not answer", *, creates: bool = False
+    ) -> ResultT:
+        try:
+            if not creates:
+                self._refuse_absent()
+            return question()
+        except HeimdallError:
+            raise
+        except Exception as error:
+            raise translated(error, failing) from error
+
+    def _refuse_absent(self) -> None:
+        if (file := self.absent_file()) is not None:
+            raise Unavailable(f"there is no registry: the file {file} does not exist")
+
+    def _client(self) -> Any:
+        """MLflow's client, created on first use."""
+        if self._made is None:
+            self._made = load_mlflow().tracking.MlflowClient(self._uri, registry_uri=self._uri)
+        return self._made
+
+    def _view(self) -> RegistryView:
+        model = self._client().get_registered_model(self._name)
+        aliases = {str(alias): str(version) for alias, version in model.aliases.items()}
+        if PRODUCTION not in aliases and (staged := self._staged()) is not None:
+            aliases[PRODUCTION] = staged
+        parts: dict[str, str] = {alias: aliases[alias] for alias in PARTS if alias in aliases}
+        records = {version: self._find(version, alias) for alias, version in reversed(parts.items())}
+        production = records.get(parts.get(PRODUCTION, ""))
+        previous = production.tags.get(PREVIOUS_TAG) if production is not None else None
+        # Even if production has not failed yet: a worker may know earlier than the registry.
+        if previous is not None and previous not in records and (found := self._find_perhaps(previous)) is not None:
+            records[previous] = found
+        return RegistryView(parts, records, model.tags.get(PAUSED_TAG))
+
+    def _staged(self) -> str | None:
+        """The newest version in the stage Production, for registries that use stages."""
+        found = self._client().search_model_versions(f"name = '{self._name}'")
+        staged = [int(version.version) for version in found if version.current_stage == _STAGE]
+        return str(max(staged)) if staged else None
+
+    def _of_alias(self, alias: str) -> str:
+        return str(self._client().get_model_version_by_alias(self._name, alias).version)
+
+    def _find(self, version: str, alias: str) -> VersionRecord:
+        return self._record(self._client().get_model_version(self._name, version), alias)
+
+    def _find_perhaps(self, version: str) -> VersionRecord | None:
+        """Find a version named by a tag; None if it does not exist."""
+        try:
+            return self._find(version, PRODUCTION)
+        except load_mlflow().exceptions.MlflowException as error:
+            if error.error_code in NOT_THERE:
+                return None
+            raise
+
+    def _record(self, found: Any, alias: str) -> VersionRecord:
+        return VersionRecord(
+            name=self._name,
+            version=str(found.version),
+            alias=alias,
+            digest=found.tags.get(DIGEST_TAG),
+            source=self._client().get_model_version_download_uri(self._name, found.version),
+            run_id=found.run_id or None,
+            created_ms=int(found.creation_timestamp),
+            tags=dict(found.tags),
+            metrics=self._metrics(found.run_id) if found.run_id else {},
+        )
+
+    def _metrics(self, run_id: str) -> dict[str, float]:
+        """Metrics of a training run; empty if it was deleted, or if the login may not read it. They are only shown."""
+        try:
+            run = self._client().get_run(run_id)
+        except load_mlflow().exceptions.MlflowException as error:
+            if error.error_code in _NOT_READABLE:
+                return {}
+            raise
+        # NaN is not equal to itself, so a record with one would always seem to have changed.
+        return {key: value for key, value in run.data.metrics.items() if math.isfinite(value)}
+
+    def _fetch(self, record: VersionRecord, directory: Path, *, weights: bool) -> None:
+        check_source(record.source, self._uri)
+        files = self._files(record.source.rstrip("/"))
+        graphs = [address for address, name in files.items() if name.endswith(".onnx")]
+        if len(graphs) != 1:
+            raise ModelRejected(f"version {record.version} holds {len(graphs)} .onnx files; it must be one")
+        wanted = {address: name for address, name in files.items() if weights or name == CONTRACT_NAME}
+        wanted[graphs[0]] = MODEL_NAME
+        for address, name in wanted.items():
+            with tempfile.TemporaryDirectory(dir=directory) as staging:
+                self._download(address, staging).replace(directory / name)
+
+    @file_transfer()
+    def _download(self, address: str, directory: str) -> Path:
+        got = load_mlflow().artifacts.download_artifacts(
+            artifact_uri=address, dst_path=directory, tracking_uri=self._uri
+        )
+        return Path(got)
+
+    def _files(self, source: str) -> dict[str, str]:
+        """Address → name of each file of a version, whose source is their folder, or the model's file itself."""
+        listed = load_mlflow().artifacts.list_artifacts(artifact_uri=source, tracking_uri=self._uri)
+        names = [str(file.path).rsplit("/", 1)[-1] for file in listed if not file.is_dir]
+        if not listed and source.endswith(".onnx"):
+            return {source: source.rsplit("/", 1)[-1]}
+        return {f"{source}/{name}": name for name in names}
+
+    def _create_experiment(self) -> str:
+        # Beside a registry in a file, not in the current directory.
+        file = self._uri.removeprefix(_SQLITE)
+        beside = (Path(file).absolute().parent / "artifacts").as_uri() if file != self._uri else None
+        return str(self._client().create_experiment(self._name, artifact_location=beside))
+
+    def _register(self, model: Path, contract: Path | None, alias: str | None, metrics: dict[str, float]) -> str:
+        try:
+            self._client().create_registered_model(self._name)
+        except load_mlflow().exceptions.MlflowException as error:
+            if error.error_code != "RESOURCE_ALREADY_EXISTS":
+                raise
+        experiment = self._client().get_experiment_by_name(self._name)
+        experiment_id = experiment.experiment_id if experiment else self._create_experiment()
+        run = self._client().create_run(experiment_id)
+        with tempfile.TemporaryDirectory() as staging:
+            shutil.copy(model, Path(staging, MODEL_NAME))
+            if contract is not None:
+                shutil.copy(contract, Path(staging, CONTRACT_NAME))
+            self._upload(run.info.run_id, staging)
+        for key, value in metrics.items():
+            self._client().log_metric(run.info.run_id, key, value)
+        self._client().set_terminated(run.info.run_id)
+        tags = {DIGEST_TAG: file_digest(model)}
+        made = self._client().create_model_version(self._name, run.info.artifact_uri, run.info.run_id, tags=tags)
+        if alias is not None:
+            self._client().set_registered_model_alias(self._name, alias, made.version)
+        return str(made.version)
+
+    @file_transfer()
+    def _upload(self, run_id: str, directory: str) -> None:
+        try:
+            self._ask(lambda: self._client().log_artifacts(run_id, directory), "the model's files cannot be stored")
+        except HeimdallError:
+            with suppress(Exception):
+                self._client().set_terminated(run_id, "FAILED")
+            raise

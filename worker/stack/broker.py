@@ -1,0 +1,123 @@
+"""`rabbitmq()`: a running broker, from any source available on this machine."""
+
+import os
+import socket
+from collections.abc import Iterator, Mapping
+from contextlib import AbstractContextManager, contextmanager, suppress
+from functools import partial
+from urllib.parse import urlsplit
+
+from worker.stack import containers, rabbit_node
+from worker.stack.errors import LocalStackError, NotControllable
+from worker.stack.ports import PortLease
+from worker.stack.server import Controls, NoControls, Server
+from worker.stack.source import ServerSource
+
+URL_VARIABLE = "HEIMDALL_TEST_AMQP_URL"
+MANAGEMENT_VARIABLE = "HEIMDALL_TEST_MANAGEMENT_URL"
+"""URL of the HTTP API of a broker given by URL. Default: same host and user, port 15672."""
+
+IMAGE = "rabbitmq:4.3-management-alpine"
+AMQP_HEADER = b"AMQP\x00\x00\x09\x01"
+PROBE_TIMEOUT_S = 2.0
+ALONE = {"raft.wal_max_size_bytes": "64000000"}
+"""Settings of a node outside a cluster, as in deploy/rabbitmq/rabbitmq.conf, so that benchmarks match deployments."""
+
+
+class Broker(Server):
+    """A RabbitMQ node. `url` includes user and password, and ends in `/`, the default vhost."""
+
+    def __init__(self, url: str, controls: Controls, management_url: str | None) -> None:
+        super().__init__(url, controls)
+        self._management_url = management_url
+
+    @property
+    def management_url(self) -> str:
+        """URL of the HTTP API with user and password, without `/api`.
+
+        Raises:
+            NotControllable: the broker was started without management.
+        """
+        if self._management_url is None:
+            raise NotControllable("this broker has no management API; ask for it: rabbitmq(management=True)")
+        return self._management_url
+
+    def ctl(self, *arguments: str) -> str:
+        """Run `rabbitmqctl` on this node, and return its output. Takes about half a second.
+
+        Raises:
+            NotControllable: the broker was given by URL.
+            LocalStackError: rabbitmqctl failed; the message contains its output.
+        """
+        return self._controls.execute(["rabbitmqctl", "-q", *arguments])
+
+
+def rabbitmq(*, management: bool = False, config: Mapping[str, str] | None = None) -> AbstractContextManager[Broker]:
+    """Provide a running broker. If it was started here, it is stopped at the end of the block, and its data is deleted.
+
+    Args:
+        management: enable the HTTP API, which takes about one more second to start.
+        config: additional lines of rabbitmq.conf for a private node, e.g. `{"vm_memory_high_watermark.absolute":
+            "80MB"}`.
+
+    Raises:
+        NotControllable: there is a `config`, but the broker is given by URL or runs in a container.
+        MissingProgram: no source of a broker is available here.
+        StartFailed: the broker was started, but does not respond.
+    """
+    source = ServerSource(
+        name="RabbitMQ",
+        variable=URL_VARIABLE,
+        package="rabbitmq-server",
+        installed=lambda: rabbit_node.scripts() is not None,
+        external=partial(_external, config or {}),
+        private=partial(_private, management=management, config=config or {}),
+        container=partial(_container, config or {}),
+    )
+    return source.open()
+
+
+@contextmanager
+def _external(config: Mapping[str, str], url: str) -> Iterator[Broker]:
+    controls = NoControls("RabbitMQ", URL_VARIABLE)
+    controls.configure(config)
+    parts = urlsplit(url)
+    host, port = parts.hostname or "localhost", parts.port or 5672
+    if parts.scheme == "amqp" and not answers(host, port):
+        raise LocalStackError(f"{URL_VARIABLE}: no broker answers at {host}:{port}; start it, or unset the variable")
+    login = f"{parts.username or 'guest'}:{parts.password or 'guest'}"
+    management = os.environ.get(MANAGEMENT_VARIABLE) or f"http://{login}@{host}:15672"
+    yield Broker(url, controls, management.rstrip("/"))
+
+
+@contextmanager
+def _private(*, management: bool, config: Mapping[str, str]) -> Iterator[Broker]:
+    node = rabbit_node.RabbitNode(management=management, config={**ALONE, **config}, answers=answers)
+    try:
+        node.start()
+        yield Broker(f"amqp://guest:guest@127.0.0.1:{node.port}/", node, node.management_url)
+    finally:
+        node.close()
+
+
+@contextmanager
+def _container(config: Mapping[str, str]) -> Iterator[Broker]:
+    if config:
+        raise NotControllable("RabbitMQ in a container keeps its own configuration; install rabbitmq-server instead")
+    amqp, http = PortLease.take(), PortLease.take()
+    ready = partial(answers, "127.0.0.1", amqp.port)
+    try:
+        with containers.running(IMAGE, {5672: amqp.port, 15672: http.port}, ready) as controls:
+            management_url = f"http://guest:guest@127.0.0.1:{http.port}"
+            yield Broker(f"amqp://guest:guest@127.0.0.1:{amqp.port}/", controls, management_url)
+    finally:
+        amqp.release()
+        http.release()
+
+
+def answers(host: str, port: int) -> bool:
+    """Whether a broker starts the AMQP 0-9-1 handshake. Its port is open while it is still booting."""
+    with suppress(OSError), socket.create_connection((host, port), PROBE_TIMEOUT_S) as connection:
+        connection.sendall(AMQP_HEADER)
+        return connection.recv(1) == b"\x01"  # A method frame: Connection.Start.
+    return False

@@ -1,0 +1,69 @@
+"""Reserve loopback ports, which stay reserved while the server behind them is stopped.
+
+The ports lie below the kernel's ephemeral range, so no outgoing connection can take one. Each is reserved by an
+abstract Unix socket with the port number in its name, which is visible to all users in this network namespace, and
+disappears with its process.
+"""
+
+import random
+import socket
+from dataclasses import dataclass
+from typing import Self
+
+from worker.stack.errors import LocalStackError
+
+FIRST, LAST = 20_000, 32_000
+"""By default, Linux uses 32768-60999 for outgoing connections."""
+
+ATTEMPTS = 200
+
+
+@dataclass(frozen=True)
+class PortLease:
+    """A reserved TCP port on 127.0.0.1. It was free when reserved, and stays reserved until released."""
+
+    port: int
+    _claim: socket.socket
+
+    @classmethod
+    def take(cls) -> Self:
+        """Reserve a free port. Never blocks.
+
+        Raises:
+            LocalStackError: no free port was found.
+        """
+        for _ in range(ATTEMPTS):
+            port = random.randint(FIRST, LAST)  # noqa: S311 - spreads parallel runs, no secret
+            claim = _claim(port)
+            if claim is not None:
+                return cls(port, claim)
+        raise LocalStackError(
+            f"no free TCP port on 127.0.0.1 between {FIRST} and {LAST} in {ATTEMPTS} tries; free some"
+        )
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.release()
+
+    def release(self) -> None:
+        """Release the port. May be called more than once."""
+        self._claim.close()
+
+
+def _claim(port: int) -> socket.socket | None:
+    claim = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
+    try:
+        claim.bind(f"\0heimdall-port-{port}")
+        _check_free(port)
+    except OSError:
+        claim.close()
+        return None
+    return claim
+
+
+def _check_free(port: int) -> None:
+    with socket.socket(socket.AF_INET, socket.SOCK_STREAM) as probe:
+        probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        probe.bind(("127.0.0.1", port))

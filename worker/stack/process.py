@@ -1,0 +1,175 @@
+"""Child processes that end with their parent: the kernel kills them if the parent dies without stopping them."""
+
+import os
+import shutil
+import signal
+import subprocess
+import time
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager, suppress
+from pathlib import Path
+
+from worker.stack.errors import LocalStackError, StartFailed
+
+TAIL_LINES = 60
+"""RabbitMQ reports why it cannot boot about fifty lines before the end of its log."""
+POLL_S = 0.05
+
+_launcher = ThreadPoolExecutor(max_workers=1, thread_name_prefix="deploy.local.launcher")
+"""Forks all processes. PR_SET_PDEATHSIG fires when the forking *thread* ends (prctl(2)), so this one must persist."""
+
+
+class OwnedProcess:
+    """A command with its environment and log file. It can be restarted after it ended.
+
+    It leads its own session. A Ctrl-C in the terminal therefore only reaches the parent, which stops its children in
+    order.
+    """
+
+    def __init__(self, name: str, argv: Sequence[str], env: Mapping[str, str], log: Path) -> None:
+        self.name = name
+        self.log = log
+        self._argv = [*_tied_to_parent(), *argv]
+        self._env = dict(env)
+        self._popen: subprocess.Popen[bytes] | None = None
+
+    def start(self) -> None:
+        """Start the process, and return immediately; see `wait_ready`.
+
+        Raises:
+            LocalStackError: it is already running.
+        """
+        if self.running:
+            raise LocalStackError(f"{self.name} is already running (pid {self.pid}); stop it first")
+        self._popen = _launcher.submit(self._fork).result()
+
+    def _fork(self) -> subprocess.Popen[bytes]:
+        with self.log.open("ab") as log:
+            return subprocess.Popen(
+                self._argv, env=self._env, stdin=subprocess.DEVNULL, stdout=log, stderr=log, start_new_session=True
+            )
+
+    @property
+    def running(self) -> bool:
+        """Whether the process is running or paused."""
+        return self._popen is not None and self._popen.poll() is None
+
+    @property
+    def pid(self) -> int:
+        """Process id, also after the process ended."""
+        return self._started().pid
+
+    @property
+    def returncode(self) -> int | None:
+        """Exit code, negative for a signal; None while the process is running."""
+        return self._started().poll()
+
+    def signal(self, number: signal.Signals) -> None:
+        """Send a signal to the process alone. Does nothing if it has ended."""
+        self._started().send_signal(number)
+
+    def wait(self, timeout: float) -> int:
+        """Wait for the process to end, and return its exit code.
+
+        Raises:
+            LocalStackError: it is still running after `timeout` seconds.
+        """
+        try:
+            return self._started().wait(timeout)
+        except subprocess.TimeoutExpired:
+            raise LocalStackError(
+                f"{self.name} (pid {self.pid}) is still running after {timeout:g} s\n{self.log_tail()}"
+            ) from None
+
+    def kill(self) -> None:
+        """Send SIGKILL, and wait for the end of the process."""
+        self.signal(signal.SIGKILL)
+        self._started().wait()
+
+    def stop(self, timeout: float = 10.0) -> None:
+        """Send SIGTERM, wait, then kill the process and its children. Does nothing if it was never started."""
+        if self._popen is None:
+            return
+        self.signal(signal.SIGCONT)
+        self.signal(signal.SIGTERM)
+        with suppress(subprocess.TimeoutExpired):
+            self._popen.wait(timeout)
+        with suppress(ProcessLookupError):
+            os.killpg(self._popen.pid, signal.SIGKILL)
+        self._popen.wait()
+
+    def pause(self) -> None:
+        """Send SIGSTOP: connections stay open, but the process does not respond."""
+        self.signal(signal.SIGSTOP)
+
+    def resume(self) -> None:
+        """Send SIGCONT."""
+        self.signal(signal.SIGCONT)
+
+    def wait_ready(self, probe: Callable[[], bool], timeout: float, what: str) -> None:
+        """Wait until `probe` returns True.
+
+        Raises:
+            StartFailed: the process ended, or `timeout` seconds passed. The message contains the end of the log.
+        """
+        deadline = time.monotonic() + timeout
+        while not probe():
+            if not self.running:
+                raise StartFailed(f"{self.name} ended with code {self.returncode} before {what}\n{self.log_tail()}")
+            if time.monotonic() > deadline:
+                raise StartFailed(f"{self.name}: no {what} within {timeout:g} s\n{self.log_tail()}")
+            time.sleep(POLL_S)
+
+    @contextmanager
+    def serving(self, probe: Callable[[], bool], timeout: float, what: str, *, stop_s: float = 10.0) -> Iterator[None]:
+        """Run the process until the end of the block, which begins once `probe` returns True.
+
+        Raises:
+            StartFailed: see `wait_ready`.
+        """
+        self.start()
+        try:
+            self.wait_ready(probe, timeout, what)
+            yield
+        finally:
+            self.stop(stop_s)
+
+    def log_tail(self, lines: int = TAIL_LINES) -> str:
+        """Return the last lines of the log, below its file name."""
+        text = self.log.read_text(errors="replace") if self.log.exists() else ""
+        return "\n".join([f"--- last lines of {self.log.name} ---", *text.splitlines()[-lines:]])
+
+    def _started(self) -> subprocess.Popen[bytes]:
+        if self._popen is None:
+            raise LocalStackError(f"{self.name} was never started; call start() first")
+        return self._popen
+
+
+class SignalledProcess:
+    """A program that runs as one `OwnedProcess`, which gets its signals."""
+
+    _process: OwnedProcess
+
+    @property
+    def pid(self) -> int:
+        """Process id; changes after a restart."""
+        return self._process.pid
+
+    def kill(self) -> None:
+        """Send SIGKILL to the process alone, and wait for its end."""
+        self._process.kill()
+
+    def pause(self) -> None:
+        """Send SIGSTOP: connections stay open, but the process does not respond."""
+        self._process.pause()
+
+    def resume(self) -> None:
+        """Send SIGCONT."""
+        self._process.resume()
+
+
+def _tied_to_parent() -> list[str]:
+    """Command prefix that makes the kernel kill the child when its parent dies; empty without util-linux."""
+    setpriv = shutil.which("setpriv")
+    return [setpriv, "--pdeathsig", "KILL", "--"] if setpriv else []

@@ -1,0 +1,165 @@
+"""A private RabbitMQ node with its own ports, data, cookie and epmd."""
+
+import os
+import secrets
+import shutil
+import socket
+import subprocess
+import tempfile
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
+from pathlib import Path
+
+from worker.stack.errors import LocalStackError, MissingProgram
+from worker.stack.ports import PortLease
+from worker.stack.process import OwnedProcess, SignalledProcess
+
+START_TIMEOUT_S = 300.0
+STOP_TIMEOUT_S = 20.0
+TOOL_TIMEOUT_S = 60.0
+LOOPBACK = "127.0.0.1"
+
+SCRIPTS = Path("/usr/lib/rabbitmq/bin")
+"""The packages' commands in /usr/sbin switch to the user rabbitmq. Those in this directory run as the current user."""
+
+PLUGINS = "rabbitmq_management"
+
+
+def scripts() -> Path | None:
+    """Directory of RabbitMQ's own scripts, or None if it is not installed."""
+    if (SCRIPTS / "rabbitmq-server").exists():
+        return SCRIPTS
+    found = shutil.which("rabbitmq-server")
+    return Path(found).resolve().parent if found else None
+
+
+class RabbitNode(SignalledProcess):
+    """A private node and the epmd where it registers. Implements `Controls` for a broker.
+
+    `stop`, `kill` and `start` act on the node; epmd runs from the first `start` to `close`.
+    """
+
+    def __init__(self, *, management: bool, config: Mapping[str, str], answers: Callable[[str, int], bool]) -> None:
+        self._answers = answers
+        self._home = Path(tempfile.mkdtemp(prefix="heimdall-rabbitmq-"))
+        self._leases = {role: PortLease.take() for role in ("amqp", "dist", "epmd", "http")}
+        self._management = management
+        self._write_files(config)
+        self._env = self._environment()
+        self._epmd = OwnedProcess("epmd", self._epmd_command(), self._env, self._home / "epmd.log")
+        self._process = OwnedProcess(
+            "RabbitMQ", [self._script("rabbitmq-server")], self._env, self._home / "rabbitmq.log"
+        )
+
+    @property
+    def port(self) -> int:
+        """AMQP port."""
+        return self._leases["amqp"].port
+
+    @property
+    def management_url(self) -> str | None:
+        """URL of the HTTP API; None without management."""
+        return f"http://guest:guest@{LOOPBACK}:{self._leases['http'].port}" if self._management else None
+
+    def start(self) -> None:
+        """Start the node, and epmd if necessary. Returns when the broker accepts AMQP connections."""
+        if not self._epmd.running:
+            self._epmd.start()
+            self._epmd.wait_ready(self._epmd_listens, START_TIMEOUT_S, "a listening socket")
+        self._process.start()
+        self._process.wait_ready(lambda: self._answers(LOOPBACK, self.port), START_TIMEOUT_S, "an AMQP handshake")
+
+    def stop(self) -> None:
+        """Send SIGTERM, which shuts RabbitMQ down gracefully."""
+        self._process.stop(STOP_TIMEOUT_S)
+
+    def execute(self, argv: Sequence[str]) -> str:
+        """Run one of RabbitMQ's tools on this node.
+
+        Raises:
+            LocalStackError: it failed or did not respond; the message contains its output.
+        """
+        command = [self._script(argv[0]), *argv[1:]]
+        try:
+            done = subprocess.run(
+                command, env=self._env, check=False, capture_output=True, text=True, timeout=TOOL_TIMEOUT_S
+            )
+        except subprocess.TimeoutExpired:
+            raise LocalStackError(
+                f"{' '.join(argv)} gave no answer in {TOOL_TIMEOUT_S:g} s; is the node paused?"
+            ) from None
+        if done.returncode != 0:
+            raise LocalStackError(
+                f"{' '.join(argv)} ended with code {done.returncode}: {(done.stderr + done.stdout).strip()}"
+            )
+        return done.stdout
+
+    def close(self) -> None:
+        """Stop the node and epmd, release the ports, and delete the data. May be called before `start`.
+
+        The node is killed, because its data is no longer needed, and a graceful shutdown with management takes up to
+        six seconds.
+        """
+        self._process.stop(0)
+        self._epmd.stop()
+        for lease in self._leases.values():
+            lease.release()
+        shutil.rmtree(self._home, ignore_errors=True)
+
+    def _script(self, name: str) -> str:
+        directory = scripts()
+        if directory is None:
+            raise MissingProgram(f"{name} not found; install the package rabbitmq-server")
+        return str(directory / name)
+
+    def _epmd_command(self) -> list[str]:
+        found = shutil.which("epmd")
+        if found is None:
+            raise MissingProgram("epmd, Erlang's port mapper, was not found on PATH; install the package erlang-base")
+        return [found, "-address", LOOPBACK, "-port", str(self._leases["epmd"].port)]
+
+    def _epmd_listens(self) -> bool:
+        with suppress(OSError), socket.create_connection((LOOPBACK, self._leases["epmd"].port), 1.0):
+            return True
+        return False
+
+    def _write_files(self, config: Mapping[str, str]) -> None:
+        lines = {"listeners.tcp.1": f"{LOOPBACK}:{self.port}"}
+        if self._management:
+            lines |= {"management.tcp.ip": LOOPBACK, "management.tcp.port": str(self._leases["http"].port)}
+            lines |= {"collect_statistics_interval": "1000"}
+        text = "".join(f"{key} = {value}\n" for key, value in (lines | dict(config)).items())
+        (self._home / "rabbitmq.conf").write_text(text)
+        (self._home / "enabled_plugins").write_text(f"[{PLUGINS if self._management else ''}].\n")
+        cookie = self._home / ".erlang.cookie"
+        cookie.write_text(secrets.token_hex(16))
+        cookie.chmod(0o400)
+
+    def _environment(self) -> dict[str, str]:
+        """The complete environment, so that the configuration of an installed RabbitMQ has no effect."""
+        home, port = self._home, {role: str(lease.port) for role, lease in self._leases.items()}
+        return {
+            "PATH": os.environ.get("PATH", os.defpath),
+            "LANG": "C.UTF-8",
+            "HOME": str(home),
+            "ERL_EPMD_ADDRESS": LOOPBACK,
+            "ERL_EPMD_PORT": port["epmd"],
+            "ERL_CRASH_DUMP": os.devnull,
+            "RABBITMQ_NODENAME": f"heimdall-{port['amqp']}@localhost",
+            "RABBITMQ_NODE_PORT": port["amqp"],
+            "RABBITMQ_DIST_PORT": port["dist"],
+            "RABBITMQ_CONF_ENV_FILE": os.devnull,
+            "RABBITMQ_CONFIG_FILE": str(home / "rabbitmq.conf"),
+            "RABBITMQ_CONFIG_FILES": str(home / "conf.d"),  # Otherwise the installed broker's files are read as well.
+            "RABBITMQ_ADVANCED_CONFIG_FILE": str(home / "advanced.config"),
+            "RABBITMQ_MNESIA_BASE": str(home / "data"),
+            "RABBITMQ_LOG_BASE": str(home),
+            "RABBITMQ_LOGS": "-",
+            "RABBITMQ_ENABLED_PLUGINS_FILE": str(home / "enabled_plugins"),
+            "RABBITMQ_GENERATED_CONFIG_DIR": str(home / "config"),
+            # With input allowed, the script replaces itself by the Erlang VM instead of supervising it, so that signals
+            # reach the VM. The arguments are those that the script would add otherwise: no shell, no Ctrl-C handler.
+            "RABBITMQ_ALLOW_INPUT": "1",
+            "RABBITMQ_SERVER_START_ARGS": "-noinput +B i",
+            "RABBITMQ_SERVER_ADDITIONAL_ERL_ARGS": "-kernel inet_dist_use_interface {127,0,0,1}",
+        }

@@ -11,7 +11,7 @@ from heimdall.model.contract.document import ModelContract
 from heimdall.wire.claim import CLAIM_HEADER
 from heimdall.wire.control import COMMAND, CommandReply
 from heimdall.wire.events import CompleteEvent, FailedEvent
-from heimdall.wire.job import JobHeaders, JsonJob
+from heimdall.wire.job import Arrivals, JobHeaders, JsonJob
 from heimdall.wire.problems import Problem
 from heimdall.wire.result import BatchResult, LocalizationResult
 from heimdall.wire.sigmf import SigmfMetadata
@@ -82,6 +82,7 @@ class WireSchema:
 SCHEMAS: Final = (
     WireSchema("job-headers", "Headers of a job that the worker reads", JobHeaders),
     WireSchema("job-json", "Body of an application/json job", JsonJob, _one_kind_of_iq),
+    WireSchema("job-arrivals", "Body of an application/json job with times of arrival", Arrivals),
     WireSchema("claim", "Where the dataset of a job lies, in the header `claim`", CLAIM_HEADER),
     WireSchema("sigmf-metadata", "SigMF metadata of a job, in the header `sigmf`", SigmfMetadata, _transport_form),
     WireSchema("result", "Answer to a job with one sample", LocalizationResult),

@@ -9,7 +9,7 @@ from pydantic import SecretStr
 from pydantic.fields import FieldInfo
 from yarl import URL
 
-from heimdall.wire.problems import ERROR_TABLE, PROBLEM_TYPE_PREFIX, Disposition
+from heimdall.wire.problems import ERROR_TABLE, PROBLEM_TYPE_PREFIX, REASON_TABLE, Disposition
 from worker.config import ENV_PREFIX, Settings
 from worker.config.aliases import COMPOSED, DIRECT
 from worker.telemetry.metrics import STAGES, Metrics
@@ -133,7 +133,17 @@ def _errors() -> str:
         (f"`{row.code}`", row.title, str(row.disposition), "yes" if row.retriable else "no", row.remedy)
         for row in ERROR_TABLE.values()
     ]
-    return _table(("code", "title", "job", "retriable", "what to do"), rows)
+    reasons = [
+        (f"`{reason}`", f"`{row.code}`", row.title, str(row.disposition), row.remedy)
+        for reason, row in REASON_TABLE.items()
+    ]
+    return "\n\n".join(
+        [
+            _table(("code", "title", "job", "retriable", "what to do"), rows),
+            "A problem may have a `reason`, which is more exact than its code. Accept unknown codes and reasons.",
+            _table(("reason", "code", "title", "job", "what to do"), reasons),
+        ]
+    )
 
 
 def _settings() -> str:

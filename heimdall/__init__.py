@@ -41,11 +41,15 @@ if TYPE_CHECKING:
     from heimdall.files.windows import cut
     from heimdall.options import JobOptions, PublishOptions
     from heimdall.wire.geo import Point, Receiver
+    from heimdall.wire.job import Arrival, Arrivals
     from heimdall.wire.problems import ErrorCode, Problem
     from heimdall.wire.result import BatchResult, LocalizationResult
     from heimdall.wire.sigmf import SampleRange
+    from heimdall.wire.transmitter import Transmitter
 
 __all__ = [
+    "Arrival",
+    "Arrivals",
     "BadReply",
     "BatchResult",
     "BrokerUnreachable",
@@ -70,6 +74,7 @@ __all__ = [
     "ReadOptions",
     "Receiver",
     "SampleRange",
+    "Transmitter",
     "Window",
     "cut",
     "follow",
@@ -104,9 +109,11 @@ _MODULES: Final = {
     "files.windows": ("cut",),
     "options": ("JobOptions", "PublishOptions"),
     "wire.geo": ("Point", "Receiver"),
+    "wire.job": ("Arrival", "Arrivals"),
     "wire.problems": ("ErrorCode", "Problem"),
     "wire.result": ("BatchResult", "LocalizationResult"),
     "wire.sigmf": ("SampleRange",),
+    "wire.transmitter": ("Transmitter",),
 }
 
 if not TYPE_CHECKING:  # Type checkers would accept any misspelt name.

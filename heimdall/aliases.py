@@ -12,7 +12,7 @@ class _Aliases(MetaPathFinder, Loader):
     def __init__(self, moved: Mapping[str, str]) -> None:
         self._moved = moved
 
-    def find_spec(self, fullname: str, *_: object) -> ModuleSpec | None:  # type: ignore[override]
+    def find_spec(self, fullname: str, *_: object) -> ModuleSpec | None:
         return ModuleSpec(fullname, self) if fullname in self._moved else None
 
     def exec_module(self, module: ModuleType) -> None:

@@ -15,6 +15,7 @@ from heimdall.iq import decode, encode, sample_bytes
 from heimdall.wire.geo import Point, Receiver
 from heimdall.wire.sigmf import EXTENSION_NAME, EXTENSION_VERSION, SampleRange, SigmfMetadata
 from heimdall.wire.time import parse_datetime_ns
+from heimdall.wire.transmitter import Transmitter
 from heimdall.wire.validation import explain
 
 SIGMF_VERSION: Final = "1.2.0"
@@ -75,6 +76,7 @@ class Capture:
         channels: number of channels in bytes; default: one per receiver, or one.
         windows: for a batch job, the samples to locate; empty = the whole capture is one sample.
         description: additional fields of the SigMF global object.
+        transmitter: its band, propagation or height, where they are known.
 
     Raises:
         CaptureError: an argument is not valid, or they contradict each other.
@@ -89,6 +91,7 @@ class Capture:
     channels: int | None = None
     windows: Sequence[SampleRange] = ()
     description: Mapping[str, JsonValue] = field(default_factory=dict)
+    transmitter: Transmitter | None = None
 
     def __post_init__(self) -> None:
         _check_samples(self.samples)
@@ -206,7 +209,9 @@ def _global(capture: Capture) -> dict[str, Any]:
         fields["heimdall:receivers"] = [one.model_dump(mode="json", exclude_none=True) for one in capture.receivers]
     if capture.windows:
         fields["heimdall:samples"] = [window.model_dump() for window in capture.windows]
-    if capture.receivers or capture.windows:
+    if capture.transmitter is not None:
+        fields["heimdall:transmitter"] = capture.transmitter.model_dump(mode="json", exclude_none=True)
+    if capture.receivers or capture.windows or capture.transmitter:
         fields["core:extensions"] = [*_other_extensions(capture.description), _EXTENSION]
     return fields
 

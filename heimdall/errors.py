@@ -1,6 +1,6 @@
 """The library's exceptions, all derived from `HeimdallError`."""
 
-from heimdall.wire.problems import ERROR_TABLE, ErrorCode, Problem
+from heimdall.wire.problems import ErrorCode, Problem
 
 
 def reason_of(error: BaseException) -> str:
@@ -85,6 +85,11 @@ class LocalizationError(HeimdallError):
         return self.problem.code
 
     @property
+    def reason(self) -> str | None:
+        """A more exact cause than the code, such as `no_common_signal`; None if there is none."""
+        return self.problem.reason
+
+    @property
     def retriable(self) -> bool:
         """Whether the same input may succeed later."""
         return self.problem.retriable
@@ -92,7 +97,7 @@ class LocalizationError(HeimdallError):
     @property
     def remedy(self) -> str:
         """What to do about it."""
-        return ERROR_TABLE[self.problem.code].remedy
+        return self.problem.remedy
 
 
 class BadReply(HeimdallError):

@@ -6,7 +6,15 @@ from typing import Any, ClassVar, Final, Self
 from pydantic import ValidationError
 
 from heimdall.errors import HeimdallError
-from heimdall.wire.problems import ERROR_TABLE, PROBLEM_TYPE_PREFIX, ErrorCode, ErrorRow, ProblemError
+from heimdall.wire.problems import (
+    ERROR_TABLE,
+    PROBLEM_TYPE_PREFIX,
+    REASON_TABLE,
+    ErrorCode,
+    ErrorRow,
+    ProblemError,
+    Reason,
+)
 from heimdall.wire.validation import faults
 
 _MAX_FAULTS: Final = 5
@@ -22,6 +30,7 @@ class JobError(HeimdallError):
     """
 
     code: ClassVar[ErrorCode] = ErrorCode.INTERNAL
+    reason: ClassVar[Reason | None] = None
 
     def __init__(self, detail: str, errors: Sequence[ProblemError] = ()) -> None:
         super().__init__(detail)
@@ -49,7 +58,7 @@ class JobError(HeimdallError):
     @property
     def row(self) -> ErrorRow:
         """The error's row in the error table: title, disposition, retriable, remedy."""
-        return ERROR_TABLE[self.code]
+        return REASON_TABLE[self.reason] if self.reason else ERROR_TABLE[self.code]
 
     def problem(self, job_id: str | None) -> dict[str, Any]:
         """RFC 9457 problem details, as `heimdall.wire.problems.Problem` describes them."""
@@ -61,6 +70,8 @@ class JobError(HeimdallError):
             "job_id": job_id,
             "retriable": self.row.retriable,
         }
+        if self.reason:
+            problem["reason"] = str(self.reason)
         if self.errors:
             problem["errors"] = [error.model_dump() for error in self.errors]
         return problem
@@ -118,6 +129,18 @@ class ReceiverMismatch(JobError):
     """The model does not accept these receivers."""
 
     code = ErrorCode.RECEIVER_MISMATCH
+
+
+class NoCommonSignal(ReceiverMismatch):
+    """Fewer than three receivers hear a common signal. Silence is normal, and no fault of the job or the model."""
+
+    reason = Reason.NO_COMMON_SIGNAL
+
+
+class NeedsIq(ReceiverMismatch):
+    """The job has times of arrival, and the model needs IQ."""
+
+    reason = Reason.NEEDS_IQ
 
 
 class JobIdConflict(JobError):

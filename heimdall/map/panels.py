@@ -8,7 +8,7 @@ from heimdall.map.state import LiveState
 from heimdall.map.workers import ASK_EVERY_S, Workers
 from heimdall.output.event_data import problem_id
 from heimdall.output.terminal import format_age
-from heimdall.wire.problems import ERROR_TABLE, Problem
+from heimdall.wire.problems import Problem
 from heimdall.wire.text import printable
 
 _SHOWN: Final = 50
@@ -102,7 +102,7 @@ def problem_lines(problem: Problem) -> list[str]:
     lines = [f"{problem_id(problem)}: {problem.title} ({problem.code})", problem.detail]
     particulars = [error for error in problem.errors or () if error.detail != problem.detail]
     lines += [f"{error.pointer}: {error.detail}" if error.pointer else error.detail for error in particulars]
-    return [*lines, f"What to do: {ERROR_TABLE[problem.code].remedy}"]
+    return [*lines, f"What to do: {problem.remedy}"]
 
 
 def _error_row(failure: Failure, now_s: float) -> Row:

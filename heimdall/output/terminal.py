@@ -23,7 +23,7 @@ from heimdall.wire.result import (
 )
 from heimdall.wire.text import printable
 
-FLAGS: Final[dict[Flag, str]] = {
+FLAGS: Final[dict[str, str]] = {
     "few_receivers": "few receivers took part",
     "outside_area": "outside the model's area",
     "clipped": "over 1 % of the samples at full scale: reduce the gain",
@@ -74,8 +74,8 @@ def format_dms(position: Coordinates) -> str:
 def warnings(fix: Fix) -> list[str]:
     """Explain a fix's flags with their figures, and what could not be checked."""
     notes = fix.quality.notes if fix.quality else []
-    plain = [FLAGS[flag] for flag in fix.flags if flag not in CHECKED or not notes]
-    return [*plain, *notes]
+    plain = [FLAGS.get(flag, flag) for flag in fix.flags if flag not in CHECKED or not notes]
+    return list(dict.fromkeys([*plain, *notes, *(warning.detail for warning in fix.warnings)]))
 
 
 def format_decimal(position: Coordinates) -> str:

@@ -61,9 +61,9 @@ class Graph:
         self, name: str, inputs: Mapping[str, Sequence[int | str]], outputs: Mapping[str, Sequence[int | str]]
     ) -> onnx.ModelProto:
         """Return the finished model; inputs and outputs are float32 with these shapes."""
-        values = [
+        given, returned = [
             [helper.make_tensor_value_info(n, TensorProto.FLOAT, shape) for n, shape in named.items()]
             for named in (inputs, outputs)
         ]
-        body = helper.make_graph(self.nodes, name, *values, self.constants)
+        body = helper.make_graph(self.nodes, name, given, returned, self.constants)
         return helper.make_model(body, opset_imports=[helper.make_opsetid("", OPSET)], ir_version=IR_VERSION)

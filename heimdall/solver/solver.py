@@ -30,7 +30,11 @@ INPUT: Final = "receivers"
 OUTPUTS: Final = ("position", "cholesky", "consistency")
 PLACES: Final = ("lat", "delta_lat", "delta_lon", "alt")
 """Degrees, except the last, in kilometres."""
-_SHAPES: Final = {"position": ["batch", 2], "cholesky": ["batch", 3], "consistency": ["batch", 1]}
+_SHAPES: Final[dict[str, list[int | str]]] = {
+    "position": ["batch", 2],
+    "cholesky": ["batch", 3],
+    "consistency": ["batch", 1],
+}
 COLUMNS: Final = ("arrival_ns", "arrival_sigma_ns", "arrival_tilt_ns", "time_sigma_ns", "arrival_heard")
 
 STEPS: Final = 6

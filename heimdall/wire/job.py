@@ -1,18 +1,19 @@
-"""A job's message properties and headers, and the JSON body for manual tests.
+"""A job's message properties and headers, and the JSON bodies: IQ for manual tests, and times of arrival.
 
 SigMF Recordings, the other kind of body, are described in `heimdall.wire.sigmf`.
 """
 
 import re
-from typing import Annotated, Any, Final, Literal
+from typing import Annotated, Any, Final, Literal, Self
 
-from pydantic import BaseModel, ConfigDict, Field, Json, WithJsonSchema
+from pydantic import BaseModel, ConfigDict, Field, Json, WithJsonSchema, model_validator
 
 from heimdall.wire.claim import ClaimHeader
 from heimdall.wire.geo import Receiver
 from heimdall.wire.sigmf import MAX_CHANNELS, MAX_SAMPLES_PER_JOB
 from heimdall.wire.text import ShownText
 from heimdall.wire.time import DateTime
+from heimdall.wire.transmitter import Transmitter
 
 EXCHANGE: Final = "heimdall.iq"
 ROUTING_KEY: Final = "localize"
@@ -85,3 +86,36 @@ class JsonJob(BaseModel):
     receivers: Annotated[list[Receiver], Field(min_length=1, max_length=MAX_CHANNELS)] | None = None
     session_id: SessionId | None = None
     cache_enabled: bool | None = None
+    transmitter: Transmitter | None = None
+
+
+class Arrival(Receiver):
+    """A receiver with its time stamp of one transmission."""
+
+    arrival_ns: Annotated[int, Field(gt=-(2**63), lt=2**63)] | Annotated[float, Field(gt=-1e15, lt=1e15)] = Field(
+        description="Nanoseconds from any origin that the job's receivers share. Unix time must be an integer, "
+        "because a float would round it to 256 ns."
+    )
+    arrival_sigma_ns: Annotated[float, Field(ge=0, le=1e12)] | None = Field(
+        None, description="Standard deviation of this stamp without the clock's, nanoseconds; default 0."
+    )
+
+
+class Arrivals(BaseModel):
+    """Body of an `application/json` job without IQ: the times at which receivers heard one transmission."""
+
+    model_config = ConfigDict(extra="forbid", frozen=True)
+
+    receivers: Annotated[list[Arrival], Field(min_length=1, max_length=MAX_CHANNELS)]
+    transmitter: Transmitter | None = None
+    capture_time: DateTime | None = None
+    center_frequency: float | None = Field(None, allow_inf_nan=False)
+    session_id: SessionId | None = None
+    cache_enabled: bool | None = None
+
+    @model_validator(mode="after")
+    def _ids_differ(self) -> Self:
+        ids = [receiver.id for receiver in self.receivers]
+        if twice := [one for one in ids if ids.count(one) > 1]:
+            raise ValueError(f"receiver {twice[0]!r} has more than one arrival")
+        return self

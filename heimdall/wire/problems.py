@@ -3,17 +3,23 @@
 docs/errors.md is generated from the table, and the worker's exceptions refer to its rows.
 """
 
+import re
 from dataclasses import dataclass, field
 from enum import StrEnum
-from typing import Annotated, Final
+from typing import Annotated, Final, Self
 
-from pydantic import BaseModel, ConfigDict, Field
+from pydantic import BaseModel, ConfigDict, Field, WithJsonSchema
 
 PROBLEM_TYPE_PREFIX: Final = "urn:heimdall:problem:"
+_CODE: Final = "[a-z][a-z0-9_]{0,63}"
 
 
 class ErrorCode(StrEnum):
-    """Why a job has no position; stable across releases."""
+    """Why a job has no position; stable across releases.
+
+    Released clients refuse any other code, so what is new is a `Reason` beside the nearest of these. This client reads
+    an unknown code as a value of this class that equals its text.
+    """
 
     MALFORMED_ENVELOPE = "malformed_envelope"
     MALFORMED_METADATA = "malformed_metadata"
@@ -33,6 +39,21 @@ class ErrorCode(StrEnum):
     CRASHES_WORKER = "crashes_worker"
     INFERENCE_FAILED = "inference_failed"
     INTERNAL = "internal"
+
+    @classmethod
+    def _missing_(cls, value: object) -> Self | None:
+        if not isinstance(value, str) or not re.fullmatch(_CODE, value):
+            return None
+        unknown = str.__new__(cls, value)
+        unknown._name_, unknown._value_ = value.upper(), value
+        return unknown
+
+
+class Reason(StrEnum):
+    """A cause that is more exact than its `ErrorCode`. Later releases add reasons."""
+
+    NO_COMMON_SIGNAL = "no_common_signal"
+    NEEDS_IQ = "needs_iq"
 
 
 class Disposition(StrEnum):
@@ -154,8 +175,29 @@ ERROR_TABLE: Final[dict[ErrorCode, ErrorRow]] = {
         ),
     )
 }
+_ROWS: Final = {str(code): row for code, row in ERROR_TABLE.items()}
+REASON_TABLE: Final[dict[str, ErrorRow]] = {
+    Reason.NO_COMMON_SIGNAL: ErrorRow(
+        ErrorCode.RECEIVER_MISMATCH,
+        "Fewer than three receivers hear a common signal",
+        "Check that the transmitter was on, and each receiver's frequency and clock. State the signal's band, record "
+        "longer, or add receivers.",
+        disposition=Disposition.ANSWERED,
+    ),
+    Reason.NEEDS_IQ: ErrorRow(
+        ErrorCode.RECEIVER_MISMATCH,
+        "The model needs IQ, and the job has only times of arrival",
+        "Send recordings, or use a model that takes times of arrival, such as the built-in one.",
+    ),
+}
+"""Rows that replace the row of their code."""
 DEAD_CODES: Final = tuple(str(row.code) for row in ERROR_TABLE.values() if row.disposition is Disposition.DEAD)
 """Codes of the errors after which a copy of the job is kept in the dead-letter queue."""
+
+
+def error_row(code: str, reason: str | None = None) -> ErrorRow | None:
+    """The row of a reason, else of its code; None if this release knows neither."""
+    return REASON_TABLE.get(reason or "") or _ROWS.get(code)
 
 
 class ProblemError(BaseModel):
@@ -173,10 +215,11 @@ class Problem(BaseModel):
 
     model_config = ConfigDict(extra="ignore", frozen=True)
 
-    type: Annotated[str, Field(pattern=rf"^{PROBLEM_TYPE_PREFIX}[a-z_]+$")]
+    type: Annotated[str, Field(pattern=rf"^{PROBLEM_TYPE_PREFIX}[a-z0-9_]+$")]
     title: str
     detail: str
-    code: ErrorCode
+    code: Annotated[ErrorCode, WithJsonSchema({"type": "string", "examples": list(_ROWS)})]
+    reason: str | None = Field(None, description="A more exact cause than `code`. Accept unknown ones.")
     job_id: str | None
     session_id: str | None = Field(None, description="The job's session; null if it has none or could not be read.")
     retriable: bool
@@ -184,3 +227,9 @@ class Problem(BaseModel):
     sample: int | None = Field(None, description="Index of the sample within a batch job.", ge=0)
     input_digest: str | None = Field(None, description="Digest of publisher and input.")
     publisher: str | None = Field(None, description="User that published the job; null if unknown.")
+
+    @property
+    def remedy(self) -> str:
+        """What to do about it."""
+        row = error_row(self.code, self.reason)
+        return row.remedy if row else "This error is newer than the client: follow its detail, or update the client."

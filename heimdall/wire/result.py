@@ -1,6 +1,6 @@
 """Results, as in replies, in stored outcomes (`heimdall:result:{job_id}`) and in events."""
 
-from typing import Annotated, Any, Final, Literal
+from typing import Annotated, Any, Final, Literal, get_args
 
 from pydantic import BaseModel, ConfigDict, Field
 
@@ -14,6 +14,11 @@ RESULT_KEY_PREFIX: Final = "heimdall:result:"
 Finite = Annotated[float, Field(allow_inf_nan=False)]
 NonNegative = Annotated[float, Field(ge=0, allow_inf_nan=False)]
 Flag = Literal["few_receivers", "outside_area", "clipped", "stale", "inconsistent", "poor_geometry", "unfamiliar"]
+"""The flags that workers send. Released clients refuse any other, so what is new is a `FixWarning`."""
+Covariance = Annotated[
+    tuple[tuple[Finite, Finite], tuple[Finite, Finite]],
+    Field(description="[[ee, en], [en, nn]], east and north, square metres."),
+]
 InputDigest = Annotated[
     str, Field(pattern="^blake3:[0-9a-f]{64}$", description="Digest of publisher, metadata and body of the job.")
 ]
@@ -103,13 +108,55 @@ class Quality(_Wire):
     notes: list[str] = Field(description="Reasons of the flags in words, and what could not be checked.")
 
 
+class FixWarning(_Wire):
+    """A doubt about a fix, or an assumption behind it. The nearest flag is raised beside it."""
+
+    code: str = Field(description="Stable name, such as `sky_wave`. Later releases add codes.")
+    detail: str = Field(description="The same in words, with figures.")
+
+
+class MeasuredArrival(_Wire):
+    """What was measured at one receiver; null = not measured."""
+
+    id: str
+    geolocation: Point
+    heard: bool
+    coherence: NonNegative | None = Field(None, description="With the reference receiver, 0 to 1.")
+    delay_ns: Finite | None = Field(None, description="Arrival after the mean of those that hear, clocks corrected.")
+    offset_hz: Finite | None = Field(None, description="Frequency offset from the mean.")
+    residual_ns: Finite | None = Field(None, description="Measured delay minus the delay that the fix predicts.")
+
+
+class Signal(_Wire):
+    """The part of the recording that was located."""
+
+    band_hz: tuple[Finite, Finite] = Field(description="[low, high], hertz from the centre frequency.")
+    start_s: NonNegative = Field(description="From the first sample.")
+    duration_s: NonNegative
+    source: str = Field(description="Of the band: `found` in the recording, `stated` by the job, or the `contract`.")
+
+
+class SignalPath(_Wire):
+    """How the signal was taken to travel."""
+
+    propagation: str = Field(description="`ground`, `sky` or `line_of_sight`.")
+    height_m: Finite | None = Field(None, description="Estimated: the transmitter's, or the reflection's for `sky`.")
+    height_sigma_m: NonNegative | None = None
+
+
+class SecondPosition(_Wire):
+    """Another position that fits the measurements."""
+
+    position: Coordinates
+    covariance_m2: Covariance
+    ellipses: list[Ellipse] = Field(min_length=1)
+
+
 class Fix(_Wire):
     """Fields of a located sample."""
 
     position: Coordinates
-    covariance_m2: tuple[tuple[Finite, Finite], tuple[Finite, Finite]] = Field(
-        description="[[ee, en], [en, nn]], east and north, square metres."
-    )
+    covariance_m2: Covariance
     uncertainty: SigmaUncertainty
     ellipse: Ellipse
     ellipses: list[Ellipse] = Field(min_length=1)
@@ -117,9 +164,14 @@ class Fix(_Wire):
     geojson: dict[str, Any] = Field(description="An RFC 7946 FeatureCollection: ellipses, largest first, then the fix.")
     receivers_used: list[UsedReceiver]
     receivers_ignored: list[IgnoredReceiver]
-    flags: list[Flag]
+    flags: list[Annotated[str, Field(examples=list(get_args(Flag)))]] = Field(description="Accept unknown ones.")
+    warnings: list[FixWarning] = []
     quality: Quality | None = Field(None, description="Null if the model's contract has no checks.")
     cache_hit: bool
+    arrivals: list[MeasuredArrival] = Field([], description="One per receiver, if the model uses times of arrival.")
+    signal: Signal | None = None
+    path: SignalPath | None = None
+    second_position: SecondPosition | None = None
 
 
 class JobFields(_Wire):

@@ -21,6 +21,7 @@ from pydantic import (
 
 from heimdall.wire.geo import Receiver, Receivers
 from heimdall.wire.time import DateTime
+from heimdall.wire.transmitter import Transmitter
 
 _DATATYPE: Final = re.compile(r"^(?P<kind>[cr])(?P<number>f64|f32|i32|i16|u32|u16|i8|u8)(?:_(?P<endian>le|be))?$")
 
@@ -133,6 +134,7 @@ class SigmfGlobal(BaseModel):
     extensions: list[Extension] = Field([], alias="core:extensions", max_length=32)
     receivers: list[Receiver] | None = Field(None, alias="heimdall:receivers", max_length=MAX_CHANNELS)
     samples: Annotated[list[SampleRange], Field(min_length=1)] | None = Field(None, alias="heimdall:samples")
+    transmitter: Transmitter | None = Field(None, alias="heimdall:transmitter")
 
     @model_validator(mode="after")
     def _is_transport_form(self) -> Self:
@@ -146,7 +148,7 @@ class SigmfGlobal(BaseModel):
     @model_validator(mode="after")
     def _extensions_known(self) -> Self:
         declared = {extension.name for extension in self.extensions}
-        uses = self.receivers is not None or self.samples is not None
+        uses = self.receivers is not None or self.samples is not None or self.transmitter is not None
         if uses and EXTENSION_NAME not in declared:
             raise ValueError(
                 "heimdall:* fields need the extension declared: core:extensions = "

@@ -44,7 +44,8 @@ def test_the_image_has_what_its_commands_need() -> None:
     extras = {"gateway", "hdf5", *re.findall(r"(\w+)[],]", commands)}
     needed = {re.match(r"[\w-]+", line)[0] for extra in extras for line in project["optional-dependencies"][extra]}
     lock = (ROOT / "requirements/worker.lock").read_text(encoding="utf-8")
-    assert needed <= set(re.findall(r"^([\w-]+)==", lock, re.MULTILINE))
+    needed |= {re.match(r"[\w-]+", line)[0] for line in project["optional-dependencies"]["local"]}  # Part of `worker`.
+    assert needed - {project["name"]} <= set(re.findall(r"^([\w-]+)==", lock, re.MULTILINE))
 
 
 def test_targets_are_those_that_are_built_and_tried() -> None:

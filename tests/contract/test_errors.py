@@ -1,7 +1,7 @@
 """Error codes, their table and the worker's exceptions match."""
 
 from heimdall.job_errors import JobError
-from heimdall.wire.problems import ERROR_TABLE, PROBLEM_TYPE_PREFIX, ErrorCode, Problem
+from heimdall.wire.problems import ERROR_TABLE, PROBLEM_TYPE_PREFIX, ErrorCode, Problem, error_row
 from tests.contract.examples import ROOT
 
 
@@ -26,7 +26,7 @@ def test_every_code_has_a_row_and_every_row_is_complete() -> None:
 
 def test_every_job_error_has_a_code_of_its_own_and_every_code_an_exception() -> None:
     """Exceptions and rows match one to one."""
-    codes = [error.code for error in job_errors()]
+    codes = [error.code for error in job_errors() if error.reason is None]
     assert sorted(codes) == sorted(ErrorCode)
 
 
@@ -35,7 +35,7 @@ def test_what_an_exception_says_is_a_problem_of_the_wire() -> None:
     for error in job_errors():
         problem = Problem.model_validate(error("why").problem("job-1"))
         assert problem.type == PROBLEM_TYPE_PREFIX + problem.code
-        assert problem.title == ERROR_TABLE[problem.code].title
+        assert problem.title == error_row(problem.code, problem.reason).title
 
 
 def test_the_page_has_a_row_for_every_code() -> None:

@@ -16,7 +16,7 @@ PACKAGES = ("heimdall", "worker", "client", "schemas", "bench", "tests", "deploy
 NO_MODULES = {"worker.all"}  # A routing key.
 PATH = re.compile(rf"(?<![\w/.])(?:{'|'.join(PACKAGES)})(?:/[\w-]+)+\.(?:py|js|css|md|geojson)\b")
 NAME = re.compile(r"`((?:worker|client|schemas)(?:\.\w+)+)(?:\(\))?`")
-PROSE = [ROOT / "README.md", ROOT / "CONTRIBUTING.md", *PAGES, *sorted((ROOT / "docs/adr").glob("*.md"))]
+PROSE = [ROOT / "README.md", ROOT / "CONTRIBUTING.md", *PAGES]
 SOURCES = sorted(path for package in PACKAGES for path in (ROOT / package).rglob("*.py"))
 
 

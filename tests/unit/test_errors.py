@@ -3,7 +3,7 @@ import pytest
 from heimdall import job_errors as errors
 from heimdall.errors import HeimdallError, ModelRejected
 from heimdall.job_errors import InternalError, JobError
-from heimdall.wire.problems import ERROR_TABLE, ErrorCode, Problem, ProblemError
+from heimdall.wire.problems import ErrorCode, Problem, ProblemError, error_row
 from worker.errors import Unavailable
 
 JOB_ERRORS = [value for value in vars(errors).values() if isinstance(value, type) and issubclass(value, JobError)]
@@ -11,7 +11,7 @@ JOB_ERRORS = [value for value in vars(errors).values() if isinstance(value, type
 
 def test_every_code_has_its_exception():
     """Exactly one class raises each code; only the base class shares its code."""
-    codes = [error.code for error in JOB_ERRORS if error is not JobError]
+    codes = [error.code for error in JOB_ERRORS if error is not JobError and error.reason is None]
     assert sorted(codes) == sorted(ErrorCode)
 
 
@@ -24,8 +24,8 @@ def test_a_problem_is_as_the_wire_describes_it(error, job_id):
     problem = Problem.model_validate(written)
     assert (problem.code, problem.detail, problem.job_id) == (error.code, "what was wrong", job_id)
     assert problem.type == f"urn:heimdall:problem:{error.code}"
-    assert problem.title == ERROR_TABLE[error.code].title
-    assert problem.retriable is ERROR_TABLE[error.code].retriable
+    assert problem.title == error_row(error.code, error.reason).title
+    assert problem.retriable is error_row(error.code, error.reason).retriable
     assert problem.errors == [particular]
 
 

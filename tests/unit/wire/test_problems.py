@@ -42,9 +42,9 @@ def test_a_problem_reads_back():
 
 
 @pytest.mark.parametrize(
-    "changes", [{"type": "about:blank"}, {"code": "no_such_code"}, {"sample": -1}, {"retriable": None}]
+    "changes", [{"type": "about:blank"}, {"code": "Not a code"}, {"sample": -1}, {"retriable": None}]
 )
 def test_a_wrong_problem_does_not_validate(changes):
-    """Unknown types and codes and impossible sample names are refused."""
+    """Foreign types, malformed codes and impossible sample names are refused."""
     with pytest.raises(ValidationError):
         Problem.model_validate(PROBLEM | changes)

@@ -1,0 +1,33 @@
+"""What a publisher knows of the transmitter, beyond what was recorded."""
+
+from typing import Annotated, Literal, Self
+
+from pydantic import BaseModel, ConfigDict, Field, model_validator
+
+Propagation = Literal["ground", "sky", "line_of_sight"]
+_Hertz = Annotated[float, Field(allow_inf_nan=False)]
+
+
+class Transmitter(BaseModel):
+    """Which signal is meant, and how it travels. The model finds or assumes what is not stated."""
+
+    model_config = ConfigDict(extra="forbid", frozen=True)
+
+    band_hz: tuple[_Hertz, _Hertz] | None = Field(None, description="[low, high], hertz from the centre frequency.")
+    propagation: Propagation | None = Field(None, description="Ground wave, one hop of sky wave, or line of sight.")
+    height_m: Annotated[float, Field(ge=-500, le=100_000)] | None = Field(
+        None, description="Expected height above the ellipsoid, metres. Implies line of sight."
+    )
+    height_sigma_m: Annotated[float, Field(gt=0, le=100_000)] | None = Field(
+        None, description="Standard deviation of `height_m`, metres."
+    )
+
+    @model_validator(mode="after")
+    def _is_consistent(self) -> Self:
+        if self.band_hz is not None and self.band_hz[0] >= self.band_hz[1]:
+            raise ValueError("band_hz must be [low, high], with low below high")
+        if self.height_sigma_m is not None and self.height_m is None:
+            raise ValueError("height_sigma_m needs height_m")
+        if self.height_m is not None and self.propagation not in {None, "line_of_sight"}:
+            raise ValueError(f"height_m applies to line_of_sight, not to the propagation {self.propagation}")
+        return self

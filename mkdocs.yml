@@ -64,6 +64,7 @@ nav:
       - Logins and permissions: docs/permissions.md
       - Watch the map: docs/map.md
       - Evaluate a model: docs/evaluation.md
+      - docs/data.md
       - Contribute: CONTRIBUTING.md
       - Report a vulnerability: SECURITY.md
   - Reference:

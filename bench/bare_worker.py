@@ -26,7 +26,7 @@ from worker.amqp.topology import Topology
 from worker.jobs.reply_to import reply_publication
 from worker.store.client import connect
 from worker.store.connection import StoreConnection
-from worker.store.outcomes import Outcomes
+from worker.store.outcomes import OutcomeStore
 
 TTL_S = 3600
 TIMEOUT_S = 60.0
@@ -40,7 +40,7 @@ class BareWorker:
         self._session = session
         self._recipe = Recipe(settings.model, settings.threads)
         client, failures = connect(settings.redis_url, TIMEOUT_S), Counter("failures", "Failed calls to Redis.")
-        self._outcomes = Outcomes(
+        self._outcomes = OutcomeStore(
             StoreConnection(client, hold=TIMEOUT_S, failures=failures, on_change=lambda _: None), TTL_S
         )
         self._inbox: asyncio.Queue[Message] = asyncio.Queue()

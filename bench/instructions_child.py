@@ -28,25 +28,25 @@ from worker.amqp.frames import ACK, MULTIPLE
 from worker.amqp.publishing import Publication, Publisher
 from worker.amqp.receiving import read_delivery_frames
 from worker.amqp.session import AmqpSession
-from worker.batch.batcher import Place
+from worker.batch.batcher import BatchSlot
 from worker.batch.compute.executor import Locator
 from worker.batch.compute.plan import ComputeLimits
 from worker.batch.job import Job, read_job
 from worker.batch.pipeline import Pipeline
 from worker.batch.results.settle import AnswerPolicy, Settler
 from worker.batch.shadow import Shadow
-from worker.batch.version_monitor import Trial
+from worker.batch.version_monitor import VersionMonitor
 from worker.memory import tune_memory
 from worker.rollout.files import MODEL_NAME, file_digest
 from worker.rollout.loading import LoadOptions, load_version
 from worker.rollout.plan import Rollout, VersionRecord
 from worker.rollout.versions import Models, ModelVersion
 from worker.store.connection import StoreConnection
-from worker.store.outcomes import Outcomes
+from worker.store.outcomes import OutcomeStore
 from worker.telemetry.metrics import Metrics
 from worker.telemetry.performance import Performance
 
-_NOWHERE: Final = Place(lambda: None, lambda: None)
+_NOWHERE: Final = BatchSlot(lambda: None, lambda: None)
 _MAX_BODY: Final = 1 << 20
 _WARM_UP: Final = 3
 """Number of batches that fill caches before counting starts."""
@@ -103,13 +103,13 @@ class Session(AmqpSession):
 
 
 class EmptyStore:
-    """An empty Redis with the interface that `Outcomes` needs."""
+    """An empty Redis with the interface that `OutcomeStore` needs."""
 
     def __init__(self) -> None:
         self.client = SimpleNamespace(register_script=lambda _: SimpleNamespace(sha="0"))
         self.commands = self
 
-    async def insist(self, call: Callable[[], Awaitable[Any]]) -> Any:
+    async def call_with_retry(self, call: Callable[[], Awaitable[Any]]) -> Any:
         """Call once."""
         return await call()
 
@@ -174,9 +174,9 @@ def _pipeline(models: Models, metrics: Metrics) -> Pipeline:
         sys.exit(f"the model is at fault: {reason}")
 
     locator = Locator(None, metrics, ComputeLimits(BATCH))
-    outcomes = Outcomes(cast(StoreConnection, EmptyStore()), 3600)
+    outcomes = OutcomeStore(cast(StoreConnection, EmptyStore()), 3600)
     settler = Settler(outcomes, metrics, Performance(), AnswerPolicy("bench", events_enabled=True, stale_after_s=10.0))
-    return Pipeline(models, locator, settler, Trial(never, cast(Shadow, None), metrics), metrics)
+    return Pipeline(models, locator, settler, VersionMonitor(never, cast(Shadow, None), metrics), metrics)
 
 
 def _version(directory: Path) -> ModelVersion:

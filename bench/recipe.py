@@ -26,7 +26,7 @@ from heimdall.model.contract.document import METADATA_KEY, ModelContract
 from heimdall.model.contract.inputs import LogMelInput, ReceiverFeaturesInput, ReceiverMaskInput
 from heimdall.model.contract.receivers import Slots
 from heimdall.model.items import TOGETHER_IQ
-from heimdall.model.outputs import Fix, read_outputs
+from heimdall.model.outputs import Estimate, read_outputs
 from heimdall.model.seating import UNAMBIGUOUS_RECEIVERS
 from heimdall.wire.events import COMPLETE
 from heimdall.wire.job import DEFAULT_CONFIDENCE
@@ -253,7 +253,7 @@ def _captured(metadata: dict[str, Any]) -> str | None:
     return captures[0].get("core:datetime") if captures else None
 
 
-def _located(fix: Fix, axes: PrincipalAxes, ellipses: Sequence[ErrorEllipse]) -> dict[str, Any]:
+def _located(fix: Estimate, axes: PrincipalAxes, ellipses: Sequence[ErrorEllipse]) -> dict[str, Any]:
     latitude, longitude, covariance, confidence = fix
     wire = [
         {

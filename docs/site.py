@@ -19,7 +19,7 @@ from typer.cli import get_docs_for_click
 
 import heimdall
 from heimdall.cli import app
-from heimdall.commands.common.loading import Commands
+from heimdall.commands.common.loading import LazyCommands
 
 ROOT: Final = Path(__file__).resolve().parent.parent
 SOURCE: Final = ROOT / "out/docs/source"
@@ -74,7 +74,7 @@ def _copy(file: Path) -> None:
 def _commands() -> str:
     """Generate the reference of all commands, as in `--help`."""
     group = typer.main.get_command(app)
-    assert isinstance(group, Commands)
+    assert isinstance(group, LazyCommands)
     context = typer.Context(group, info_name="heimdall")
     loaded = [(name, group.load(name)) for name in group.list_commands(context)]
     parts = [get_docs_for_click(obj=command, ctx=context, name=f"heimdall {name}") for name, command in loaded]

@@ -6,11 +6,11 @@ from typing import Annotated
 
 import typer
 
-from heimdall.commands.common.loading import Commands
+from heimdall.commands.common.loading import LazyCommands
 
 app = typer.Typer(
     name="heimdall",
-    cls=Commands,
+    cls=LazyCommands,
     help="Locate radio transmitters from IQ recordings.",
     no_args_is_help=True,
     pretty_exceptions_show_locals=False,  # A local may hold the broker's password.

@@ -10,11 +10,11 @@ from functools import partial
 from types import TracebackType
 from typing import Self, Unpack
 
-from heimdall.amqp.job_message import MAX_BODY_BYTES, Job, make_job, resampled_id, with_claim
+from heimdall.amqp.job_message import MAX_BODY_BYTES, JobMessage, make_job, resampled_id, with_claim
 from heimdall.amqp.publisher import Sender
 from heimdall.amqp.reconnecting import Connection
 from heimdall.amqp.replies import JobResult, RawReply, model_rate, read_reply
-from heimdall.amqp.rpc import Asker
+from heimdall.amqp.rpc import RpcClient
 from heimdall.capture import Capture
 from heimdall.errors import CaptureError, HeimdallError, LocalizationError
 from heimdall.options import (
@@ -48,7 +48,7 @@ class HeimdallClient:
     """
 
     def __init__(self, url: str, *, connect_timeout: float = DEFAULT_TIMEOUT_S) -> None:
-        self._asker = Asker()
+        self._asker = RpcClient()
         self._connection = Connection(url, connect_timeout, self._asker.on_reply)
 
     async def __aenter__(self) -> Self:
@@ -148,7 +148,7 @@ class HeimdallClient:
         capture = await asyncio.to_thread(capture.resampled, rate)
         return await self._ask(capture, left, again)
 
-    async def ask(self, job: Job, *, timeout: float, attempt_timeout: float | None = None) -> RawReply:
+    async def ask(self, job: JobMessage, *, timeout: float, attempt_timeout: float | None = None) -> RawReply:
         """Publish a job, and return the worker's reply unparsed.
 
         Args:
@@ -246,7 +246,7 @@ class HeimdallClient:
         reply = await self.ask(job, timeout=timeout, attempt_timeout=options.get("attempt_timeout"))
         return read_reply(job.job_id, reply.content_type, reply.body, batch=bool(capture.windows))
 
-    async def prepared(self, capture: Capture, job_id: str | None, options: PublishOptions) -> Job:
+    async def prepared(self, capture: Capture, job_id: str | None, options: PublishOptions) -> JobMessage:
         """Make a job without a reply address. Stores the body first if it is too large for a message."""
         check_options(options, PublishOptions.__annotations__)
         store = options.get("store")

@@ -16,7 +16,7 @@ BACKLOG: Final = 4096
 """Connections that wait to be accepted. uvicorn sets its own limit again when it starts."""
 
 
-class Server(uvicorn.Server):
+class HttpServer(uvicorn.Server):
     """A uvicorn server without its own signal handling, which would raise the signals again after shutdown."""
 
     @contextmanager

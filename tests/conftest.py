@@ -11,6 +11,8 @@ import pytest
 import structlog
 from hypothesis import HealthCheck, settings
 
+from tests.support.real_data import real_data
+
 # Idle threads of OpenBLAS spin, which takes the cores from tests in other processes.
 os.environ.setdefault("OPENBLAS_NUM_THREADS", "1")
 # With every library and thousands of tests in one process, garbage collection is a large part of the work.
@@ -35,8 +37,6 @@ signal.signal(signal.SIGINT, signal.default_int_handler)
 pytest_plugins = ["tests.support.stack", "tests.support.worlds"] if sys.platform == "linux" else []
 collect_ignore = [] if sys.platform == "linux" else ["unit/client/test_outcomes.py"]
 
-SHARED = Path(__file__).resolve().parents[2] / "shared"
-
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     """Start the tests with the longest time limits first, so that at the end no process waits for one of them."""
@@ -56,10 +56,7 @@ def pytest_collection_finish() -> None:
 @pytest.fixture
 def recordings() -> Path:
     """Folder of real recordings, which are not part of the project."""
-    folder = SHARED / "iq"
-    if not folder.is_dir():
-        pytest.skip(f"the real recordings are not here: {folder} does not exist")
-    return folder
+    return real_data("iq")
 
 
 @pytest.fixture

@@ -46,7 +46,7 @@ _running: "set[subprocess.Popen[bytes]]" = set()
 
 
 @dataclass(frozen=True, slots=True)
-class Limits:
+class ChildLimits:
     """Limits of a child.
 
     Attributes:
@@ -76,7 +76,7 @@ class Ended:
     death: str | None
 
 
-def run_child(module: str, order: Line, limits: Limits, on_line: Callable[[Line], None] = lambda _: None) -> Ended:
+def run_child(module: str, order: Line, limits: ChildLimits, on_line: Callable[[Line], None] = lambda _: None) -> Ended:
     """Run a module as a child, and wait for its end. Blocking: call it in a thread.
 
     Args:
@@ -172,7 +172,7 @@ def carry_out(work: Callable[[Line, Callable[[Line], None]], None]) -> None:
     answers = os.fdopen(os.dup(1), "w")
     os.dup2(2, 1)  # Native libraries may print to standard output.
     document = json.load(sys.stdin)
-    limits = Limits(**document["limits"])
+    limits = ChildLimits(**document["limits"])
     _confine(limits.cpu_s, limits.data_bytes)
     die_with(document["parent"])
 

@@ -17,12 +17,12 @@ from worker.batch.job import Job
 from worker.batch.pipeline import Pipeline
 from worker.batch.policy import BatchPolicy
 from worker.batch.results.settle import AnswerPolicy, Settler
-from worker.child import Limits
+from worker.child import ChildLimits
 from worker.config import Settings
 from worker.jobs.claim_stores import ClaimStores
 from worker.jobs.claims import Claims
 from worker.rollout.loading import LoadOptions
-from worker.rollout.model_cache import Library, kept_view
+from worker.rollout.model_cache import ModelCache, kept_view
 from worker.rollout.proof import load_proven
 from worker.rollout.registry.process import RegistryProcess
 from worker.rollout.swap import Swapper
@@ -31,7 +31,7 @@ from worker.rollout.versions import Models
 from worker.store.cache import OutputCache
 from worker.store.client import connect
 from worker.store.connection import StoreConnection
-from worker.store.outcomes import Outcomes
+from worker.store.outcomes import OutcomeStore
 from worker.store.shares import Shares
 from worker.telemetry.metrics import Metrics
 from worker.telemetry.performance import Performance
@@ -77,7 +77,7 @@ def build_swapper(
         on_registry: called after each look at the registry with who paused the fleet, or None.
     """
     registry = build_registry(settings, keep_view=True)
-    library = Library(registry, settings.state_dir, settings.model_name)
+    library = ModelCache(registry, settings.state_dir, settings.model_name)
     source = VersionSource(registry, library, partial(load_proven, options=load_options(settings)))
     return Swapper(source, models, metrics, on_registry)
 
@@ -105,7 +105,7 @@ def build_settler(
     policy = AnswerPolicy(
         settings.instance, settings.events_enabled, settings.stale_after_s, settings.max_outcome_bytes
     )
-    return Settler(Outcomes(store, settings.result_ttl_s), metrics, performance, policy, shares)
+    return Settler(OutcomeStore(store, settings.result_ttl_s), metrics, performance, policy, shares)
 
 
 def build_intake(settings: Settings, pipeline: Pipeline, metrics: Metrics) -> Intake:
@@ -156,5 +156,5 @@ def load_options(settings: Settings) -> LoadOptions:
         settings.max_batch_size,
         settings.require_golden,
         SessionOptions(settings.providers, settings.intra_op_threads, settings.provider_fallback),
-        Limits(settings.proof_timeout_s, settings.proof_memory_bytes),
+        ChildLimits(settings.proof_timeout_s, settings.proof_memory_bytes),
     )

@@ -15,7 +15,7 @@ from worker.amqp.connect import CLOSE_TIMEOUT_S
 from worker.amqp.session import AmqpSession
 from worker.batch.pipeline import Pipeline
 from worker.batch.shadow import Shadow
-from worker.batch.version_monitor import Trial
+from worker.batch.version_monitor import VersionMonitor
 from worker.config import Settings
 from worker.factory import build_intake, build_locator, build_settler, build_store, build_swapper, open_worker_session
 from worker.memory import return_memory_soon, tune_memory
@@ -61,7 +61,7 @@ class Service:
         self._locator = build_locator(settings, self._store, metrics)
         self._swapper = build_swapper(settings, self._models, metrics, self._readiness.on_registry)
         shadow = Shadow(metrics, self._locator.limits, lambda: self._intake.waiting > 0)
-        self._trial = Trial(self._fail, shadow, metrics)
+        self._trial = VersionMonitor(self._fail, shadow, metrics)
         self._shares = Shares(self._store, settings.publisher_share, settings.result_ttl_s)
         settler = build_settler(settings, self._store, self._shares, metrics, self._performance)
         self._pipeline = pipeline = Pipeline(self._models, self._locator, settler, self._trial, metrics)

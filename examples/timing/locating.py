@@ -15,7 +15,7 @@ from heimdall.jobs.reading import read_sigmf
 from heimdall.model.contract.document import METADATA_KEY, ModelContract
 from heimdall.model.measures import HEARD, UNFAMILIARITY
 from heimdall.model.model import Model
-from heimdall.model.outputs import Fix
+from heimdall.model.outputs import Estimate
 from heimdall.model.session import OnnxSession, SessionOptions
 from heimdall.simulation.network import Array
 from heimdall.simulation.scenes import FreshScene
@@ -34,7 +34,7 @@ class ScoredFix:
         flags: flags raised by the contract's checks.
     """
 
-    fix: Fix
+    fix: Estimate
     error_m: float
     covered: bool
     flags: tuple[str, ...]

@@ -17,7 +17,7 @@ from aiormq.abc import DeliveredMessage
 from yarl import URL
 
 from heimdall.amqp.connect import connect, disconnect, was_cancelled, why_lost
-from heimdall.amqp.job_message import REPLY_TO, Job
+from heimdall.amqp.job_message import REPLY_TO, JobMessage
 from heimdall.amqp.replies import RawReply
 from heimdall.errors import CaptureError, PublishRefused
 from heimdall.wire.job import EXCHANGE, ROUTING_KEY
@@ -60,12 +60,12 @@ class LinkLost(ConnectionError):
     """The link broke; unconfirmed jobs may or may not have arrived."""
 
 
-class TooLarge(PublishRefused):
+class MessageTooLarge(PublishRefused):
     """The broker takes no messages of this size."""
 
 
-class Link:
-    """A connection with its channel and reply consumer. Created by `open_link`.
+class JobChannel:
+    """A connection with its channel and reply consumer. Created by `open_channel`.
 
     Args:
         connection: an open one.
@@ -81,7 +81,7 @@ class Link:
         self.lost: asyncio.Future[str] = asyncio.get_running_loop().create_future()
         channel.close_callbacks.add(self._on_close)
 
-    async def publish(self, job: Job, timeout: float) -> None:
+    async def publish(self, job: JobMessage, timeout: float) -> None:
         """Publish a job, and wait until the broker confirms it.
 
         Raises:
@@ -110,7 +110,7 @@ class Link:
             size = _refused_size(error)
             if size is not None and size != len(job.body):
                 raise self._break("another job on it was too large") from error
-            refused = PublishRefused if size is None else TooLarge
+            refused = PublishRefused if size is None else MessageTooLarge
             raise refused(job.job_id, f"it closed the channel: {error}") from error
         except TimeoutError:
             raise self._break(f"no confirm within {timeout:.3g} s: is the broker blocked by an alarm?") from None
@@ -138,7 +138,7 @@ class Link:
         return LinkLost(reason)
 
 
-async def open_link(url: URL, on_reply: OnReply, *, timeout: float) -> Link:
+async def open_channel(url: URL, on_reply: OnReply, *, timeout: float) -> JobChannel:
     """Open a link, with retries.
 
     Args:
@@ -152,10 +152,10 @@ async def open_link(url: URL, on_reply: OnReply, *, timeout: float) -> Link:
     return await connect(url, lambda connection: _prepare(connection, on_reply), timeout=timeout)
 
 
-async def _prepare(connection: AbstractConnection, on_reply: OnReply) -> Link:
+async def _prepare(connection: AbstractConnection, on_reply: OnReply) -> JobChannel:
     channel = await connection.channel(publisher_confirms=True, on_return_raises=True)
     bare = await channel.get_underlay_channel()
-    link = Link(connection, channel, bare)
+    link = JobChannel(connection, channel, bare)
 
     async def deliver(message: DeliveredMessage) -> None:
         properties = message.header.properties

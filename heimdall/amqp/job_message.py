@@ -27,7 +27,7 @@ _DECIMALS: Final = 9  # AMQP decimals are a 32-bit integer and a power of ten.
 
 
 @dataclass(frozen=True, slots=True)
-class Job:
+class JobMessage:
     """A job's message, which can be repeated exactly.
 
     Attributes:
@@ -91,7 +91,7 @@ def make_job(  # noqa: PLR0913 - the options of a job
     compact: bool = False,
     reply_to: str | None = REPLY_TO,
     max_body_bytes: int = MAX_BODY_BYTES,
-) -> Job:
+) -> JobMessage:
     """Make a job from a capture.
 
     Args:
@@ -134,7 +134,7 @@ def make_raw_job(
     job_id: str | None = None,
     reply_to: str | None = REPLY_TO,
     **headers: Any,
-) -> Job:
+) -> JobMessage:
     """Make a job from a body in wire format.
 
     Args:
@@ -151,10 +151,10 @@ def make_raw_job(
     chosen = new_job_id() if job_id is None else check_job_id(job_id)
     given = {name: value for name, value in headers.items() if value is not None}
     _check(given)
-    return Job(chosen, uuid.uuid4().hex, body, given, user_id, reply_to, content_type)
+    return JobMessage(chosen, uuid.uuid4().hex, body, given, user_id, reply_to, content_type)
 
 
-def with_claim(job: Job, claim: Claim) -> Job:
+def with_claim(job: JobMessage, claim: Claim) -> JobMessage:
     """Replace a job's body by a claim."""
     return replace(job, body=b"", headers={**job.headers, "claim": claim.model_dump_json()})
 

@@ -14,7 +14,7 @@ from tenacity import AsyncRetrying, RetryCallState, RetryError, retry_if_excepti
 from tenacity import wait_random_exponential as backoff
 
 from heimdall.amqp.channel import LinkLost
-from heimdall.amqp.job_message import Job
+from heimdall.amqp.job_message import JobMessage
 from heimdall.amqp.reconnecting import Connection
 from heimdall.errors import BrokerUnreachable, PublishRefused
 from heimdall.options import places
@@ -44,7 +44,7 @@ class Sender:
         self._failure: BaseException | None = None
         self._logged_at = -_LOG_EVERY_S
 
-    async def submit(self, job: Job, confirmed: Callable[[], None]) -> None:
+    async def submit(self, job: JobMessage, confirmed: Callable[[], None]) -> None:
         """Start publishing a job. Waits while too many are unconfirmed.
 
         Args:
@@ -87,7 +87,7 @@ class Sender:
             last = error.last_attempt.exception()
             raise BrokerUnreachable(f"{last}; gave up after {self._patience_s:g} s") from last
 
-    async def send(self, job: Job) -> None:
+    async def send(self, job: JobMessage) -> None:
         """Publish one job until it is confirmed.
 
         Raises:
@@ -110,11 +110,11 @@ class Sender:
             before_sleep=self._log,
         )
 
-    async def _attempt(self, job: Job) -> None:
+    async def _attempt(self, job: JobMessage) -> None:
         link = await self._connection.linked()
         await link.publish(job, min(CONFIRM_TIMEOUT_S, self._patience_s))
 
-    async def _run(self, job: Job, confirmed: Callable[[], None]) -> None:
+    async def _run(self, job: JobMessage, confirmed: Callable[[], None]) -> None:
         try:
             await self.send(job)
             confirmed()

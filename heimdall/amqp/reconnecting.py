@@ -4,7 +4,7 @@ import asyncio
 import time
 from copy import copy
 
-from heimdall.amqp.channel import Link, OnReply, check_url, open_link, user_of
+from heimdall.amqp.channel import JobChannel, OnReply, check_url, open_channel, user_of
 from heimdall.errors import BrokerUnreachable, HeimdallError
 
 
@@ -24,7 +24,7 @@ class Connection:
         self._url = check_url(url)
         self._timeout = timeout
         self._on_reply = on_reply
-        self._link: Link | None = None
+        self._link: JobChannel | None = None
         self._linking = asyncio.Lock()
         self._failure: BrokerUnreachable | None = None  # Of the last attempt to connect that failed.
         self._loop: asyncio.AbstractEventLoop | None = None  # While the connection is open.
@@ -49,7 +49,7 @@ class Connection:
         if self._link is not None:
             await self._link.close()
 
-    async def linked(self) -> Link:
+    async def linked(self) -> JobChannel:
         """Return an open link, reconnecting if necessary.
 
         Raises:
@@ -75,9 +75,9 @@ class Connection:
                 self._link = await self._new_link(max(left_s, min_s))
             return self._link
 
-    async def _new_link(self, timeout: float) -> Link:
+    async def _new_link(self, timeout: float) -> JobChannel:
         try:
-            link = await open_link(self._url, self._on_reply, timeout=timeout)
+            link = await open_channel(self._url, self._on_reply, timeout=timeout)
         except BrokerUnreachable as error:
             self._failure = copy(error)  # The original's traceback would keep the caller's job in memory.
             raise

@@ -6,8 +6,8 @@ import random
 from dataclasses import dataclass, field
 from typing import Any, Final
 
-from heimdall.amqp.channel import Link, LinkLost
-from heimdall.amqp.job_message import Job
+from heimdall.amqp.channel import JobChannel, LinkLost
+from heimdall.amqp.job_message import JobMessage
 from heimdall.amqp.reconnecting import Connection
 from heimdall.amqp.replies import RawReply
 from heimdall.errors import LocalizationTimeout, PublishRefused
@@ -30,7 +30,7 @@ class _NoReplyYet(Exception):
 class _Call:
     """A job that waits for its reply."""
 
-    job: Job
+    job: JobMessage
     attempt_timeout: float
     reply: asyncio.Future[RawReply] = field(default_factory=lambda: asyncio.get_running_loop().create_future())
     publishes: int = 0
@@ -38,7 +38,7 @@ class _Call:
     trouble: str = "there is no connection to the broker"
 
 
-class Asker:
+class RpcClient:
     """Assigns replies to the waiting jobs."""
 
     def __init__(self) -> None:
@@ -53,7 +53,7 @@ class Asker:
             call.reply.set_result(reply)
 
     async def ask(
-        self, connection: Connection, job: Job, *, timeout: float, attempt_timeout: float | None = None
+        self, connection: Connection, job: JobMessage, *, timeout: float, attempt_timeout: float | None = None
     ) -> RawReply:
         """Publish a job until it is answered.
 
@@ -105,7 +105,7 @@ class Asker:
         raise _NoReplyYet
 
 
-async def _publish(link: Link, call: _Call) -> None:
+async def _publish(link: JobChannel, call: _Call) -> None:
     call.publishes += 1
     call.trouble = "the broker has not confirmed it: is it blocked by an alarm?"
     try:

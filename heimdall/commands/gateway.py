@@ -18,12 +18,12 @@ from heimdall.commands.common.exits import ExitCode, command_app, reporting_erro
 from heimdall.commands.common.messages import showing_log, stderr
 from heimdall.errors import CaptureError
 from heimdall.files.documents import decode_text, read_bytes
-from heimdall.gateway.options import DEFAULT_TIMEOUT_S, GatewayOptions, Limits
+from heimdall.gateway.options import DEFAULT_TIMEOUT_S, GatewayLimits, GatewayOptions
 from heimdall.gateway.tokens import read_tokens
 
 _EXTRA: Final = "heimdall-worker[gateway]"
 _PORT: Final = 8090
-_DEFAULTS: Final = Limits()
+_DEFAULTS: Final = GatewayLimits()
 _LIMITS: Final = "Limits"
 _LOCAL_FILE: Final = "null"
 """The origin of a page that was opened from a file."""
@@ -141,7 +141,7 @@ def gateway(  # noqa: PLR0913 - a command's options
             tokens=None if text is None else read_tokens(text, url),
             origins=tuple(_origin(one.strip()) for given in cors_origin or () for one in given.split(",")),
             timeout_s=timeout,
-            limits=Limits(body_bytes=max_body_bytes, connections=max_connections, receive_s=receive_timeout),
+            limits=GatewayLimits(body_bytes=max_body_bytes, connections=max_connections, receive_s=receive_timeout),
         )
 
         def ready(address: str) -> None:

@@ -17,11 +17,11 @@ from heimdall.commands.common.exits import ExitCode, command_app, reporting_erro
 from heimdall.commands.common.messages import showing_log, stderr
 from heimdall.errors import CaptureError
 from heimdall.map.feeds import Heard
-from heimdall.map.state import Limits, LiveState
+from heimdall.map.state import LiveState, MapLimits
 
 _EXTRA: Final = "heimdall-worker[map]"
 _DEFAULT_PORT: Final = 8080
-_LIMITS: Final = Limits()
+_LIMITS: Final = MapLimits()
 
 Url = Annotated[str, typer.Option("--amqp-url", "--url", "--amqp", envvar="HEIMDALL_AMQP_URL", help="URL of RabbitMQ.")]
 Host = Annotated[str, typer.Option("--host", help="Address to listen on. The page has no login: see docs/map.md.")]
@@ -72,7 +72,7 @@ def map_command(  # noqa: PLR0913 - a command's options
         from heimdall.map.page import Tiles  # noqa: PLC0415 - needs the extra
         from heimdall.map.server import Listen, serve  # noqa: PLC0415
 
-        heard = Heard(url, LiveState(Limits(fixes_per_session=keep, forget_s=forget)))
+        heard = Heard(url, LiveState(MapLimits(fixes_per_session=keep, forget_s=forget)))
 
         def ready(page: str) -> None:
             typer.echo(f"map: {page}")

@@ -12,10 +12,10 @@ import numpy as np
 
 from heimdall.amqp.channel import check_url
 from heimdall.amqp.connect import connect, disconnect
-from heimdall.amqp.job_message import Job, make_job
+from heimdall.amqp.job_message import JobMessage, make_job
 from heimdall.amqp.reconnecting import Connection
 from heimdall.amqp.replies import read_reply
-from heimdall.amqp.rpc import Asker
+from heimdall.amqp.rpc import RpcClient
 from heimdall.amqp.subscriber import subscribe
 from heimdall.capture import Capture, receiver
 from heimdall.doctor.finding import Finding, Findings, Part
@@ -56,7 +56,7 @@ async def examine_client(url: str, redis_url: str | None, timeout_s: float) -> F
     Raises:
         CaptureError: a URL is not valid.
     """
-    asker = Asker()
+    asker = RpcClient()
     connection = Connection(url, timeout_s, asker.on_reply)
     try:
         await connection.open()
@@ -75,7 +75,7 @@ async def examine_client(url: str, redis_url: str | None, timeout_s: float) -> F
         yield await _stored(redis_url)
 
 
-async def _sent(asker: Asker, connection: Connection, job: Job, timeout_s: float) -> Findings:
+async def _sent(asker: RpcClient, connection: Connection, job: JobMessage, timeout_s: float) -> Findings:
     published, answered = "publish to heimdall.iq", "answer"
     try:
         reply = await asker.ask(connection, job, timeout=timeout_s, attempt_timeout=timeout_s)
@@ -91,7 +91,7 @@ async def _sent(asker: Asker, connection: Connection, job: Job, timeout_s: float
     yield _judged(answered, job, reply.content_type, reply.body)
 
 
-def _judged(what: str, job: Job, content_type: str | None, body: bytes) -> Finding:
+def _judged(what: str, job: JobMessage, content_type: str | None, body: bytes) -> Finding:
     try:
         read_reply(job.job_id, content_type, body, batch=False)
     except LocalizationError as error:

@@ -13,7 +13,7 @@ from heimdall.capture import Capture
 from heimdall.errors import CaptureError
 from heimdall.files.instants import write_instant
 from heimdall.files.reading import Loaded, ReadOptions
-from heimdall.files.recording import Recording
+from heimdall.files.recording import StoredRecording
 from heimdall.files.windows import Stretch
 from heimdall.wire.geo import Receiver
 from heimdall.wire.time import NANOSECONDS
@@ -33,7 +33,7 @@ class Span:
 
     start_ns: int
     end_ns: int
-    streams: tuple[Recording, ...]
+    streams: tuple[StoredRecording, ...]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -55,7 +55,7 @@ class Aligned:
     name: str
     title: str
     files: tuple[Path, ...]
-    streams: tuple[Recording, ...]
+    streams: tuple[StoredRecording, ...]
     start_ns: int
     end_ns: int
     receivers: tuple[Receiver, ...]
@@ -112,7 +112,7 @@ class Aligned:
         )
 
 
-def shared_spans(path: Path, streams: Sequence[Sequence[Recording]]) -> tuple[list[Span], list[str]]:
+def shared_spans(path: Path, streams: Sequence[Sequence[StoredRecording]]) -> tuple[list[Span], list[str]]:
     """Find the spans in which all streams record at the same frequency.
 
     Args:
@@ -145,7 +145,7 @@ def shared_spans(path: Path, streams: Sequence[Sequence[Recording]]) -> tuple[li
 
 
 def read_streams(
-    streams: Sequence[Recording], receivers: Sequence[Receiver], start_ns: int, rate: float, count: int
+    streams: Sequence[StoredRecording], receivers: Sequence[Receiver], start_ns: int, rate: float, count: int
 ) -> tuple[NDArray[np.complex64], tuple[Receiver, ...]]:
     """Read all streams from one instant, resampling those with another rate.
 
@@ -171,7 +171,7 @@ def read_streams(
     return np.stack(samples), tuple(_late_by(receiver, left_ns) for receiver, (_, left_ns) in cut)
 
 
-def _read_aligned(stream: Recording, start_ns: int, rate: float, count: int) -> NDArray[np.complex64]:
+def _read_aligned(stream: StoredRecording, start_ns: int, rate: float, count: int) -> NDArray[np.complex64]:
     """Read (count,) samples from an instant that may lie between two samples."""
     assert stream.start_ns is not None
     first = (start_ns - stream.start_ns) * stream.sample_rate / NANOSECONDS
@@ -179,7 +179,7 @@ def _read_aligned(stream: Recording, start_ns: int, rate: float, count: int) -> 
     return aligned
 
 
-def _whole_sample(stream: Recording, start_ns: int, count: int) -> tuple[int, float]:
+def _whole_sample(stream: StoredRecording, start_ns: int, count: int) -> tuple[int, float]:
     """The sample nearest to an instant, and the nanoseconds from that sample to the instant."""
     assert stream.start_ns is not None
     since_ns = start_ns - stream.start_ns
@@ -188,7 +188,7 @@ def _whole_sample(stream: Recording, start_ns: int, count: int) -> tuple[int, fl
     return first, since_ns - first * NANOSECONDS / stream.sample_rate
 
 
-def _with_sigma(receiver: Receiver, stream: Recording) -> Receiver:
+def _with_sigma(receiver: Receiver, stream: StoredRecording) -> Receiver:
     """Copy the clock's uncertainty from the recording, unless the receiver already states one."""
     if stream.time_sigma_ns is None or receiver.time_sigma_ns is not None:
         return receiver
@@ -201,7 +201,7 @@ def _late_by(receiver: Receiver, late_ns: float) -> Receiver:
     return receiver.model_copy(update={"time_error_ns": error_ns}) if error_ns else receiver
 
 
-def _overlaps(streams: Sequence[Sequence[Recording]]) -> list[Span]:
+def _overlaps(streams: Sequence[Sequence[StoredRecording]]) -> list[Span]:
     """The spans of at least one sample that every stream covers, in order of time."""
     queues = [sorted(captures, key=_start_ns) for captures in streams]
     at, spans = [0] * len(queues), []
@@ -215,16 +215,16 @@ def _overlaps(streams: Sequence[Sequence[Recording]]) -> list[Span]:
     return spans
 
 
-def _start_ns(recording: Recording) -> int:
+def _start_ns(recording: StoredRecording) -> int:
     assert recording.start_ns is not None
     return recording.start_ns
 
 
-def _end_ns(recording: Recording) -> int:
+def _end_ns(recording: StoredRecording) -> int:
     return _start_ns(recording) + math.floor(recording.length * NANOSECONDS / recording.sample_rate)
 
 
-def _all_spans(streams: Sequence[Sequence[Recording]]) -> str:
+def _all_spans(streams: Sequence[Sequence[StoredRecording]]) -> str:
     return "; ".join(
         f"{one.name} {write_instant(_start_ns(one), one.title)} to {write_instant(_end_ns(one), one.title)}"
         for captures in streams

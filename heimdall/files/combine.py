@@ -8,7 +8,7 @@ from heimdall.errors import CaptureError
 from heimdall.files.alignment import Aligned, shared_spans
 from heimdall.files.instants import MILLISECOND_NS
 from heimdall.files.reading import ReadOptions
-from heimdall.files.recording import Recording
+from heimdall.files.recording import StoredRecording
 from heimdall.files.sources import Source, open_sources
 from heimdall.wire.geo import Receiver
 
@@ -64,14 +64,14 @@ def open_together(paths: Sequence[Path], options: ReadOptions) -> list[Aligned]:
 
 def _are_single(paths: Sequence[Path], options: ReadOptions) -> bool:
     sources: Iterator[Source] = (one for path in paths for one in open_sources(path, options))
-    return all(isinstance(one, Recording) and one.channels == 1 and not one.windows for one in sources)
+    return all(isinstance(one, StoredRecording) and one.channels == 1 and not one.windows for one in sources)
 
 
-def _captures(path: Path, options: ReadOptions) -> list[Recording]:
-    return [one for one in open_sources(path, options) if isinstance(one, Recording)]
+def _captures(path: Path, options: ReadOptions) -> list[StoredRecording]:
+    return [one for one in open_sources(path, options) if isinstance(one, StoredRecording)]
 
 
-def _coarse_starts(opened: Sequence[Sequence[Recording]]) -> list[str]:
+def _coarse_starts(opened: Sequence[Sequence[StoredRecording]]) -> list[str]:
     """A note about start times such as those from file names; only receivers started by GPS begin exactly then."""
     coarse = [captures[0].title for captures in opened if (captures[0].start_ns or 0) % MILLISECOND_NS == 0]
     what = "the start time is a whole millisecond; to locate by time of arrival, it must be right to the microsecond"

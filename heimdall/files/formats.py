@@ -13,16 +13,16 @@ from heimdall.files.readers.raw_iq import BY_SUFFIX, open_raw
 from heimdall.files.readers.sdriq import open_sdriq
 from heimdall.files.readers.wav import open_wav
 from heimdall.files.reading import ReadOptions
-from heimdall.files.recording import Recording
+from heimdall.files.recording import StoredRecording
 from heimdall.files.sigmf.archive import open_archive
 from heimdall.files.sigmf.collection import open_collection
 from heimdall.files.sigmf.recording import open_sigmf
 from heimdall.files.sigmf.suffixes import ARCHIVE_SUFFIX, COLLECTION_SUFFIX, DATA_SUFFIX, META_SUFFIX
 
-Opener = Callable[[Path, ReadOptions], Sequence[Recording | Aligned]]
+Opener = Callable[[Path, ReadOptions], Sequence[StoredRecording | Aligned]]
 
 
-def _open_raw(path: Path, options: ReadOptions) -> list[Recording]:
+def _open_raw(path: Path, options: ReadOptions) -> list[StoredRecording]:
     return [open_raw(path, options)]
 
 

@@ -22,7 +22,7 @@ from heimdall.wire.time import NANOSECONDS
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Recording:
+class StoredRecording:
     """One capture of a stored recording.
 
     Attributes:
@@ -164,7 +164,7 @@ class Recording:
         return [scaled(one, ratio, length) for one in self.windows]
 
 
-def with_notes(recordings: Sequence[Recording], notes: Iterable[str]) -> list[Recording]:
+def with_notes(recordings: Sequence[StoredRecording], notes: Iterable[str]) -> list[StoredRecording]:
     """Add notes about a file to the first of its recordings, so that they are shown once."""
     first, *others = recordings
     return [replace(first, notes=(*first.notes, *notes)), *others]

@@ -7,11 +7,11 @@ from heimdall.files.alignment import Aligned
 from heimdall.files.formats import opener
 from heimdall.files.readers.raw_iq import STDIN
 from heimdall.files.reading import ReadOptions
-from heimdall.files.recording import Recording
+from heimdall.files.recording import StoredRecording
 from heimdall.files.sidecars import is_file, missing
 from heimdall.files.windows import Stretch
 
-Source = Recording | Aligned
+Source = StoredRecording | Aligned
 """A recording with one or more receivers."""
 
 

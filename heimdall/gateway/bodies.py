@@ -7,7 +7,7 @@ from functools import partial
 
 from fastapi import Request
 
-from heimdall.gateway.options import Limits
+from heimdall.gateway.options import GatewayLimits
 from heimdall.gateway.problems import GatewayProblem
 
 
@@ -18,7 +18,7 @@ class Bodies:
         limits: for one body and for all together.
     """
 
-    def __init__(self, limits: Limits) -> None:
+    def __init__(self, limits: GatewayLimits) -> None:
         self._limits = limits
         self._held: Counter[str] = Counter()
 

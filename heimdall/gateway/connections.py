@@ -15,7 +15,7 @@ from httptools import HttpRequestParser
 from uvicorn.protocols.http.httptools_impl import HttpToolsProtocol
 
 from heimdall.gateway.metrics import GatewayMetrics
-from heimdall.gateway.options import Limits
+from heimdall.gateway.options import GatewayLimits
 
 _SECURE_S: Final = 1.0
 """A connection cannot be replaced for this long; an honest client has sent its request by then."""
@@ -30,7 +30,7 @@ class Connections:
         metrics: counts aborted connections.
     """
 
-    def __init__(self, limits: Limits, metrics: GatewayMetrics) -> None:
+    def __init__(self, limits: GatewayLimits, metrics: GatewayMetrics) -> None:
         self.limits = limits
         self._metrics = metrics
         self._served: set[_Connection] = set()

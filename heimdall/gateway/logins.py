@@ -2,10 +2,10 @@
 
 from typing import Final
 
-from heimdall.amqp.job_message import Job
+from heimdall.amqp.job_message import JobMessage
 from heimdall.amqp.reconnecting import Connection
 from heimdall.amqp.replies import RawReply
-from heimdall.amqp.rpc import Asker
+from heimdall.amqp.rpc import RpcClient
 from heimdall.gateway.tokens import Caller
 
 _CONNECT_S: Final = 3.0
@@ -15,15 +15,15 @@ class Logins:
     """Publishes each job with its caller's login. Connects when a login is first used, and keeps the connection."""
 
     def __init__(self) -> None:
-        self._asker = Asker()
+        self._asker = RpcClient()
         self._connections: dict[str, Connection] = {}
 
-    async def ask(self, caller: Caller, job: Job, timeout: float) -> RawReply:
+    async def ask(self, caller: Caller, job: JobMessage, timeout: float) -> RawReply:
         """Publish a job, and return the worker's reply.
 
         Raises:
             BrokerUnreachable: no connection within a few seconds, or the login is refused.
-            LocalizationTimeout, PublishRefused: see `Asker.ask`.
+            LocalizationTimeout, PublishRefused: see `RpcClient.ask`.
         """
         connection = self._connections.get(caller.url)
         if connection is None:

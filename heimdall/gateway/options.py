@@ -11,7 +11,7 @@ _MIB: Final = 1024 * 1024
 
 
 @dataclass(frozen=True, slots=True)
-class Limits:
+class GatewayLimits:
     """Resource limits of one gateway.
 
     Attributes:
@@ -57,4 +57,4 @@ class GatewayOptions:
     tokens: Tokens | None = None
     origins: tuple[str, ...] = ()
     timeout_s: float = DEFAULT_TIMEOUT_S
-    limits: Limits = Limits()
+    limits: GatewayLimits = GatewayLimits()

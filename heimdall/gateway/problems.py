@@ -6,7 +6,7 @@ from typing import Any, Final
 import orjson
 from fastapi import Response
 
-from heimdall.amqp.channel import TooLarge
+from heimdall.amqp.channel import MessageTooLarge
 from heimdall.errors import BrokerUnreachable, CaptureError, HeimdallError, LocalizationTimeout, PublishRefused
 from heimdall.outcomes import StoreUnreachable
 from heimdall.wire.job import PROBLEM_CONTENT_TYPE
@@ -132,7 +132,7 @@ def _refusal(error: PublishRefused) -> str:
     """The code for a job that the broker refused."""
     if error.retriable:
         return "queue_full"
-    if isinstance(error, TooLarge):
+    if isinstance(error, MessageTooLarge):
         return "too_large"
     if lacks_permission(error):
         return "forbidden"

@@ -11,7 +11,7 @@ from fastapi import Request, Response
 from pydantic import ValidationError
 from starlette.requests import ClientDisconnect
 
-from heimdall.amqp.job_message import Job
+from heimdall.amqp.job_message import JobMessage
 from heimdall.amqp.replies import RawReply
 from heimdall.errors import HeimdallError
 from heimdall.gateway.bodies import Bodies
@@ -23,7 +23,7 @@ from heimdall.gateway.problems import GatewayProblem, of_client, outcome_respons
 from heimdall.gateway.query import JobQuery
 from heimdall.gateway.submission import read_job
 from heimdall.gateway.tokens import Caller, Role, everybody
-from heimdall.gateway.workers import ModelPages, ReloadOrder, reload
+from heimdall.gateway.workers import ReloadOrder, WorkerPages, reload
 from heimdall.outcomes import Outcomes
 from heimdall.wire.job import JSON_CONTENT_TYPE, PROBLEM_CONTENT_TYPE
 from heimdall.wire.validation import explain
@@ -42,7 +42,7 @@ class Gateway:
         self.options = options
         self.metrics = GatewayMetrics()
         self.hub = EventHub(options.url, options.limits.streams)
-        self.pages = ModelPages(options.worker_url)
+        self.pages = WorkerPages(options.worker_url)
         self._everybody = everybody(options.url)
         self._bodies = Bodies(options.limits)
         self._logins = Logins()
@@ -149,7 +149,7 @@ class Gateway:
                 raise GatewayProblem("malformed_request", f"the body: {explain(error)}") from None
             return await unless_gone(request, reload(caller, order))
 
-    async def _ask(self, caller: Caller, job: Job, timeout: float) -> RawReply:
+    async def _ask(self, caller: Caller, job: JobMessage, timeout: float) -> RawReply:
         try:
             return await self._logins.ask(caller, job, timeout)
         except HeimdallError as error:

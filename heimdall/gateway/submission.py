@@ -8,7 +8,7 @@ from typing import Any, Final
 import orjson
 from fastapi import Request
 
-from heimdall.amqp.job_message import Job, confidence_header, make_job, make_raw_job
+from heimdall.amqp.job_message import JobMessage, confidence_header, make_job, make_raw_job
 from heimdall.gateway.bodies import Body
 from heimdall.gateway.forms import Form, read_form
 from heimdall.gateway.problems import GatewayProblem
@@ -22,7 +22,7 @@ _READING: Final = ThreadPoolExecutor(2, "files")
 """Reads uploaded files, two at a time: each may take 400 MiB of memory, if it is compressed."""
 
 
-async def read_job(request: Request, body: Body, query: JobQuery, caller: Caller, *, batch: bool) -> Job:
+async def read_job(request: Request, body: Body, query: JobQuery, caller: Caller, *, batch: bool) -> JobMessage:
     """Parse the job in a request.
 
     Args:
@@ -50,7 +50,7 @@ async def read_job(request: Request, body: Body, query: JobQuery, caller: Caller
     )
 
 
-def _json_job(body: bytes, query: JobQuery, options: dict[str, Any], *, batch: bool) -> Job:
+def _json_job(body: bytes, query: JobQuery, options: dict[str, Any], *, batch: bool) -> JobMessage:
     if len(body) > MAX_JSON_BODY_BYTES:
         raise GatewayProblem(
             "too_large", f"a JSON body has at most {MAX_JSON_BODY_BYTES} bytes: send the recording as {MULTIPART}"
@@ -78,7 +78,7 @@ def _batch_body(body: bytes) -> tuple[bytes, bool | None]:
     return orjson.dumps(document), continues
 
 
-async def _form_job(form: Form, query: JobQuery, options: dict[str, Any], *, batch: bool) -> Job:
+async def _form_job(form: Form, query: JobQuery, options: dict[str, Any], *, batch: bool) -> JobMessage:
     names = set(form)
     if names == {"metadata", "dataset"}:
         return _recording_job(form["metadata"][-1].content, form["dataset"][-1].content, query, options, batch=batch)
@@ -91,7 +91,9 @@ async def _form_job(form: Form, query: JobQuery, options: dict[str, Any], *, bat
     )
 
 
-def _recording_job(metadata: bytes, dataset: bytes, query: JobQuery, options: dict[str, Any], *, batch: bool) -> Job:
+def _recording_job(
+    metadata: bytes, dataset: bytes, query: JobQuery, options: dict[str, Any], *, batch: bool
+) -> JobMessage:
     if len(metadata) > MAX_SIGMF_HEADER_BYTES:
         raise GatewayProblem("too_large", f"the metadata has at most {MAX_SIGMF_HEADER_BYTES} bytes")
     if batch and b'"heimdall:samples"' not in metadata:
@@ -103,7 +105,7 @@ def _recording_job(metadata: bytes, dataset: bytes, query: JobQuery, options: di
     return make_raw_job(dataset, SIGMF_CONTENT_TYPE, sigmf=sigmf, **options, **_headers(query))
 
 
-def _file_job(form: Form, query: JobQuery, options: dict[str, Any], *, batch: bool) -> Job:
+def _file_job(form: Form, query: JobQuery, options: dict[str, Any], *, batch: bool) -> JobMessage:
     capture = read_files(form, query)
     if batch and not capture.windows:
         raise GatewayProblem("malformed_request", "the recording of a batch must list its samples in heimdall:samples")

@@ -25,7 +25,7 @@ class ReloadOrder(BaseModel):
     )
 
 
-class ModelPages:
+class WorkerPages:
     """Fetches a worker's HTTP pages and returns them unchanged.
 
     Args:

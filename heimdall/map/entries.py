@@ -18,14 +18,14 @@ class KeptFix:
     cot: str
 
 
-class Brought(Protocol):
+class Published(Protocol):
     """An entry with its publisher and the time of its last update."""
 
     owner: str | None
     seen_s: float
 
 
-Entry = TypeVar("Entry", bound=Brought)
+Entry = TypeVar("Entry", bound=Published)
 Key = TypeVar("Key")
 Named = tuple[str | None, str | None]
 """Publisher and name."""

@@ -11,7 +11,7 @@ from nicegui import ui
 
 from heimdall.amqp.channel import check_url
 from heimdall.amqp.connect import as_it_is, connect, disconnect
-from heimdall.http_server import Server, listening, on_end, url_of
+from heimdall.http_server import HttpServer, listening, on_end, url_of
 from heimdall.map.feeds import Heard, hearing
 from heimdall.map.guard import Guard
 from heimdall.map.page import Tiles, serve_page
@@ -66,7 +66,7 @@ async def serve(heard: Heard, listen: Listen, tiles: Tiles, on_ready: Callable[[
         )
         guarded = Guard(web, listen.host, listen.names)
         config = uvicorn.Config(guarded, log_level="warning", timeout_graceful_shutdown=_CLOSE_S)
-        server = Server(config)
+        server = HttpServer(config)
         on_end(partial(setattr, server, "should_exit", True))
         on_ready(url_of(listener))
         async with hearing(heard):

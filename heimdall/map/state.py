@@ -31,7 +31,7 @@ _FIXES_PER_UPDATE: Final = 500
 
 
 @dataclass(frozen=True, slots=True)
-class Limits:
+class MapLimits:
     """Limits on the number and age of entries."""
 
     fixes_per_session: int = 100
@@ -58,7 +58,7 @@ class LiveState:
         heard_s: time of the last event.
     """
 
-    def __init__(self, limits: Limits) -> None:
+    def __init__(self, limits: MapLimits) -> None:
         self.limits = limits
         self.sessions: OrderedDict[Named, Session] = OrderedDict()
         self.failures: OrderedDict[int, Failure] = OrderedDict()

@@ -28,10 +28,10 @@ from heimdall.model.contract.inputs import (
     ReceiverMaskInput,
     ReceiverPositionsInput,
 )
-from heimdall.model.items import Alike, Item
+from heimdall.model.items import Item, ItemGroup
 from heimdall.model.measures import Measures
 from heimdall.model.receiver_columns import ReceiverColumns
-from heimdall.model.seating import Seating, Seats
+from heimdall.model.seating import ReceiverRows, Seating
 
 Tensors = dict[str, NDArray[np.generic]]
 
@@ -102,7 +102,7 @@ class FeaturePlan:
             NonFiniteIq: the features overflow because samples are far beyond full scale.
             ValueError: a capture has another level than the contract, or the items differ in layout.
         """
-        alike = Alike.of(items, self._contract.level)
+        alike = ItemGroup.of(items, self._contract.level)
         timed = self._columns.timed(alike) if self._needs_arrivals else None
         for name, bound in self._contract.inputs.items():
             target = tensors[name][first : first + len(items)]
@@ -128,7 +128,7 @@ class FeaturePlan:
             return tensor
         return np.ascontiguousarray(tensor.transpose(ordered))
 
-    def _write(self, name: str, target: NDArray[Any], alike: Alike, timed: list[Columns] | None) -> None:
+    def _write(self, name: str, target: NDArray[Any], alike: ItemGroup, timed: list[Columns] | None) -> None:
         """Compute one input's features into the rows (B, seat, …) of the items."""
         rows, samples = alike.rows, alike.samples
         match self._contract.inputs[name]:
@@ -175,7 +175,7 @@ class FeaturePlan:
         return bound.true_means == "absent" if isinstance(bound, ReceiverMaskInput) else bound.fill
 
 
-def row_digest(tensors: Mapping[str, NDArray[np.generic]], index: int, seats: Seats) -> bytes:
+def row_digest(tensors: Mapping[str, NDArray[np.generic]], index: int, seats: ReceiverRows) -> bytes:
     """Digest of an item's row in every tensor and of the origin that decoding uses; 32 bytes."""
     digest = blake3(repr(seats.origin).encode())
     for name in sorted(tensors):

@@ -9,7 +9,7 @@ from numpy.typing import NDArray
 
 from heimdall.dsp.receiver_features import ReceiverFeatures
 from heimdall.jobs.recording import IqCapture, Level
-from heimdall.model.seating import Seats
+from heimdall.model.seating import ReceiverRows
 
 TOGETHER_IQ: Final = 1 << 17
 """Number of complex samples whose features are computed at once: 1 MiB."""
@@ -23,7 +23,7 @@ class Item(NamedTuple):
     """
 
     capture: IqCapture
-    seats: Seats
+    seats: ReceiverRows
     measured: ReceiverFeatures | None = None
 
     @property
@@ -33,7 +33,7 @@ class Item(NamedTuple):
 
 
 @dataclass(frozen=True, slots=True)
-class Alike:
+class ItemGroup:
     """Items with equal layout: occupied rows, the channel of each, and samples (B, R, N) in this order."""
 
     items: Sequence[Item]
@@ -46,7 +46,7 @@ class Alike:
         return self.rows[np.isin(self.channels, item.seats.silent)]
 
     @classmethod
-    def of(cls, items: Sequence[Item], level: Level) -> "Alike":
+    def of(cls, items: Sequence[Item], level: Level) -> "ItemGroup":
         """Combine items. A single item is not copied.
 
         Args:

@@ -13,7 +13,7 @@ from numpy.typing import NDArray
 from heimdall.dsp.signal_statistics import job_statistics
 from heimdall.model.contract.document import ModelContract
 from heimdall.model.familiarity import Familiarity
-from heimdall.model.items import Alike
+from heimdall.model.items import ItemGroup
 
 HEARD: Final = "heimdall.heard"
 """(B, R): 1 if a receiver hears the transmission. Without times of arrival, 1 for every receiver that is not known to
@@ -50,7 +50,7 @@ class Measures:
         self,
         tensors: Mapping[str, NDArray[np.generic]],
         first: int,
-        alike: Alike,
+        alike: ItemGroup,
         heard: list[NDArray[np.float64]] | None,
     ) -> None:
         """Measure items into the rows from `first` on.

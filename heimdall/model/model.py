@@ -18,7 +18,7 @@ from heimdall.model.admission import Admission
 from heimdall.model.contract.document import Golden, ModelContract
 from heimdall.model.features import FeaturePlan, Tensors
 from heimdall.model.items import Item
-from heimdall.model.outputs import Fixes, read_outputs
+from heimdall.model.outputs import Estimates, read_outputs
 from heimdall.model.session import OnnxSession
 
 Outputs = dict[str, NDArray[np.generic]]
@@ -81,7 +81,7 @@ class Model:
         """
         return self.session.run(self.contract.outputs, self.plan.feed(tensors))
 
-    def read(self, outputs: Outputs, origins: Sequence[tuple[float, float] | None]) -> Fixes:
+    def read(self, outputs: Outputs, origins: Sequence[tuple[float, float] | None]) -> Estimates:
         """Read positions and covariances of a batch from the outputs.
 
         Args:

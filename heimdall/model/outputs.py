@@ -27,7 +27,7 @@ _EASTWARDS: Final = ("longitude", "east")
 _MAX_EXPONENT: Final = math.log(sys.float_info.max)
 
 
-class Fix(NamedTuple):
+class Estimate(NamedTuple):
     """One position in degrees on WGS84, with its covariance, and the model's confidence in 0..1 if it states one."""
 
     latitude_deg: float
@@ -37,7 +37,7 @@ class Fix(NamedTuple):
 
 
 @dataclass(frozen=True, slots=True)
-class Fixes:
+class Estimates:
     """Positions of a batch.
 
     Attributes:
@@ -45,7 +45,7 @@ class Fixes:
         faults: per item, why its position is not valid; None = valid.
     """
 
-    items: Sequence[Fix]
+    items: Sequence[Estimate]
     faults: tuple[str | None, ...]
 
     @property
@@ -64,7 +64,7 @@ class Fixes:
         return np.array([fix.covariance_m2 for fix in self.items])
 
 
-def read_outputs(contract: ModelContract, outputs: Outputs, origins: Sequence[tuple[float, float] | None]) -> Fixes:
+def read_outputs(contract: ModelContract, outputs: Outputs, origins: Sequence[tuple[float, float] | None]) -> Estimates:
     """Read the raw outputs of a batch.
 
     Args:
@@ -88,8 +88,8 @@ def read_outputs(contract: ModelContract, outputs: Outputs, origins: Sequence[tu
     fixes = []
     for place, spread, confidence, origin in zip(places, spreads, confidences, origins, strict=True):
         latitude, longitude = _position(position, place, origin or (0.0, 0.0))
-        fixes.append(Fix(latitude, longitude, _covariance(position, uncertainty, spread, latitude), confidence))
-    return Fixes(fixes, tuple(map(_fault, places, fixes)))
+        fixes.append(Estimate(latitude, longitude, _covariance(position, uncertainty, spread, latitude), confidence))
+    return Estimates(fixes, tuple(map(_fault, places, fixes)))
 
 
 def _position(position: Position, raw: Sequence[float], origin: tuple[float, float]) -> tuple[float, float]:
@@ -169,7 +169,7 @@ def check_components(contract: ModelContract, found: int) -> None:
         )
 
 
-def _fault(raw: Sequence[float], fix: Fix) -> str | None:
+def _fault(raw: Sequence[float], fix: Estimate) -> str | None:
     """Why a fix is not valid, or None."""
     latitude, longitude, covariance, confidence = fix
     if not (math.isfinite(latitude) and math.isfinite(longitude)):

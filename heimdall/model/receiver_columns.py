@@ -13,7 +13,7 @@ from heimdall.jobs.recording import IqCapture
 from heimdall.model.arrival_columns import Columns, arrival_columns
 from heimdall.model.contract.document import ModelContract
 from heimdall.model.contract.inputs import Column
-from heimdall.model.items import Alike, Item
+from heimdall.model.items import Item, ItemGroup
 
 _DB_PER_KILO: Final = 30.0
 
@@ -33,7 +33,7 @@ class ReceiverColumns:
         """Measure the signal of every channel."""
         return receiver_features(capture.samples, self._rate(capture), self._spec)
 
-    def timed(self, alike: Alike) -> list[Columns]:
+    def timed(self, alike: ItemGroup) -> list[Columns]:
         """Compute the columns that hold times of arrival, for each item."""
         assert self._contract.timing is not None, "the contract has it where a column needs it"
         return [

@@ -20,7 +20,7 @@ UNAMBIGUOUS_RECEIVERS: Final = 3
 
 
 @dataclass(frozen=True, slots=True)
-class Seats:
+class ReceiverRows:
     """The rows assigned to the receivers of a job.
 
     Attributes:
@@ -71,7 +71,7 @@ class Seating:
         n_channels: int,
         powers: Callable[[], NDArray[np.float64]],
         silent: Silent | None = None,
-    ) -> Seats:
+    ) -> ReceiverRows:
         """Assign each channel to a row.
 
         Args:
@@ -90,7 +90,7 @@ class Seating:
         n_channels: int,
         powers: Callable[[], NDArray[np.float64]],
         silent: Silent | None,
-    ) -> Seats:
+    ) -> ReceiverRows:
         capacity = self._contract.capacity
         if self._rows:
             channels = [-1] * capacity
@@ -107,7 +107,7 @@ class Seating:
 
     def reseat(
         self, receivers: tuple[Receiver, ...], n_channels: int, channels: Sequence[int], silent: tuple[int, ...] = ()
-    ) -> Seats:
+    ) -> ReceiverRows:
         """Restore the seats of an identical earlier job without its samples."""
         kept = set(channels)
         powers = np.array([1.0 if channel in kept else 0.0 for channel in range(n_channels)])
@@ -120,15 +120,15 @@ class Seating:
         receivers: Sequence[Receiver],
         kept: Sequence[int],
         silent: Silent | None,
-    ) -> Seats:
+    ) -> ReceiverRows:
         if not self._needs_signals:
-            return Seats(tuple(channels), ignored, self._origin(receivers, kept, ()))
+            return ReceiverRows(tuple(channels), ignored, self._origin(receivers, kept, ()))
         assert silent is not None, "who seats for such a contract has the samples"
         without = silent(kept)
         limit = self._contract.measurement.signal_above_db
         names = ((receivers[c].id if receivers else f"channel {c}") for c in without)
         unheard = tuple((name, f"no signal: its SNR is not above {limit:g} dB") for name in names)
-        return Seats(tuple(channels), ignored + unheard, self._origin(receivers, kept, without), without)
+        return ReceiverRows(tuple(channels), ignored + unheard, self._origin(receivers, kept, without), without)
 
     def _origin(
         self, receivers: Sequence[Receiver], kept: Sequence[int], silent: tuple[int, ...]

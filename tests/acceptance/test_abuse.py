@@ -20,7 +20,7 @@ from tests.support.models import metadata, tone
 from tests.support.stack import EVERYTHING, management
 from tests.support.station import PATIENCE_S, Publisher, Station, publisher
 from tests.support.traps import control_queues, hostile_addresses, properties_of, set_traps
-from worker.stack import Broker
+from worker.stack import BrokerServer
 
 HOSTILE = 10_000
 AT_ONCE = 500
@@ -50,7 +50,7 @@ async def shows(station: Station, name: str, peak: float, **labels: str) -> None
 
 
 @pytest.mark.slow
-async def test_ten_thousand_hostile_reply_addresses(own_station: Station, broker: Broker) -> None:
+async def test_ten_thousand_hostile_reply_addresses(own_station: Station, broker: BrokerServer) -> None:
     """Nothing is sent to our queues, control queues, other users' queues or similar names."""
     own_station.worker(**QUIET)
     rng = Random(1)
@@ -89,7 +89,7 @@ def forged(rng: Random) -> aio_pika.Message:
 
 
 @pytest.mark.slow
-async def test_ten_thousand_forged_commands(own_station: Station, broker: Broker) -> None:
+async def test_ten_thousand_forged_commands(own_station: Station, broker: BrokerServer) -> None:
     """Commands from other users have no effect, and nobody can pretend to be an operator."""
     worker = own_station.worker(**QUIET, HEIMDALL_CONTROL_USERS="operator")
     rng = Random(2)
@@ -113,7 +113,7 @@ async def test_ten_thousand_forged_commands(own_station: Station, broker: Broker
     assert own_station.registry.view().paused is None
 
 
-async def test_a_job_id_that_another_user_took_first(shared_station: Station, broker: Broker) -> None:
+async def test_a_job_id_that_another_user_took_first(shared_station: Station, broker: BrokerServer) -> None:
     """The second user gets a conflict, and never sees the outcome of the first."""
     place, user = urlsplit(shared_station.amqp_url), f"eve-{uuid4().hex[:8]}"
     management(broker, "PUT", f"/users/{user}", {"password": "secret", "tags": ""})
@@ -130,7 +130,7 @@ async def test_a_job_id_that_another_user_took_first(shared_station: Station, br
         management(broker, "DELETE", f"/users/{user}")
 
 
-async def test_routes_in_headers_are_not_copied(shared_station: Station, broker: Broker) -> None:
+async def test_routes_in_headers_are_not_copied(shared_station: Station, broker: BrokerServer) -> None:
     """`CC` and `BCC` of a job do not add routes to the worker's messages."""
     async with publisher(shared_station.amqp_url) as jobs:
         traps = await set_traps(jobs.channel, broker, shared_station)
@@ -146,7 +146,7 @@ async def test_routes_in_headers_are_not_copied(shared_station: Station, broker:
 
 
 @pytest.mark.slow
-async def test_a_reply_into_the_workers_own_ear(own_station: Station, broker: Broker) -> None:
+async def test_a_reply_into_the_workers_own_ear(own_station: Station, broker: BrokerServer) -> None:
     """Results sent to a control queue, whose name somebody found out, are not commands and start no loop."""
     worker = own_station.worker(HEIMDALL_CONTROL_USERS="operator")
     [ear] = control_queues(broker, own_station)

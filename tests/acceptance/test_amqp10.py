@@ -24,7 +24,7 @@ from tests.support.amqp10 import (
 from tests.support.models import metadata, tone
 from tests.support.stack import management
 from tests.support.station import Station, publisher
-from worker.stack import Broker
+from worker.stack import BrokerServer
 
 ROOT = Path(__file__).parents[2]
 JOBS = 1000
@@ -33,7 +33,7 @@ NORMAL_AGAIN_S = 30.0
 
 
 @pytest.fixture(autouse=True)
-def rabbitmq_4(broker: Broker) -> None:
+def rabbitmq_4(broker: BrokerServer) -> None:
     """Skip the tests unless the broker is RabbitMQ 4."""
     need_rabbitmq(broker)
 
@@ -115,7 +115,7 @@ async def test_what_amqp10_cannot_say_is_named(own_station: Station) -> None:
     assert any("AMQP 1.0 value" in reason for reason in reasons)
 
 
-def login(broker: Broker, station: Station, read: str) -> str:
+def login(broker: BrokerServer, station: Station, read: str) -> str:
     """URL of a user who may publish jobs and read these queues."""
     at = urlsplit(station.amqp_url)
     user = f"user-{uuid4().hex[:8]}"
@@ -125,7 +125,7 @@ def login(broker: Broker, station: Station, read: str) -> str:
     return at._replace(netloc=f"{user}:{user}@{at.hostname}:{at.port}").geturl()
 
 
-def test_direct_replies_of_amqp10(own_station: Station, broker: Broker) -> None:
+def test_direct_replies_of_amqp10(own_station: Station, broker: BrokerServer) -> None:
     """From RabbitMQ 4.2 on, a link can have a reply address, with the permission in docs/wire.md."""
     need_rabbitmq(broker, (4, 2))
     own_station.worker()

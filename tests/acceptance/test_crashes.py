@@ -13,7 +13,7 @@ from tests.support.metrics import get, value
 from tests.support.models import tone
 from tests.support.stack import management
 from tests.support.station import Publisher, Station, publisher
-from worker.stack import Broker, ServiceProcess, redis
+from worker.stack import BrokerServer, ServiceProcess, redis
 
 JOBS = 300
 
@@ -143,7 +143,7 @@ async def test_redis_away_at_start(own_station: Station) -> None:
 
 
 @pytest.mark.slow
-async def test_connections_closed_by_the_broker(own_station: Station, broker: Broker) -> None:
+async def test_connections_closed_by_the_broker(own_station: Station, broker: BrokerServer) -> None:
     """The worker reconnects under load; no job is lost, and repeated replies are the same."""
     worker = own_station.worker()
     vhost = urlsplit(own_station.amqp_url).path.removeprefix("/")
@@ -163,7 +163,7 @@ async def test_connections_closed_by_the_broker(own_station: Station, broker: Br
         assert_each_answered_alike(jobs, own_station, sent)
 
 
-def close_connections(broker: Broker, vhost: str) -> None:
+def close_connections(broker: BrokerServer, vhost: str) -> None:
     """Close the worker's connections with the management API."""
     closed = 0
     while not closed:  # The management plugin learns of a connection with some delay.

@@ -14,7 +14,7 @@ from tests.support.families import EVERYBODY, FAMILIES, NETWORK, SET_FAMILIES, E
 from tests.support.metrics import value
 from tests.support.stack import fresh_database, fresh_vhost
 from tests.support.station import Publisher, publisher, station
-from worker.stack import Broker, RedisServer, ServiceProcess
+from worker.stack import BrokerServer, RedisServer, ServiceProcess
 
 pytestmark = [pytest.mark.slow, pytest.mark.xdist_group("families")]
 
@@ -51,7 +51,7 @@ class Served:
 @pytest.fixture(scope="module")
 def served(
     request: pytest.FixtureRequest,
-    broker: Broker,
+    broker: BrokerServer,
     redis_server: RedisServer,
     registry_file: Path,
     tmp_path_factory: pytest.TempPathFactory,

@@ -27,7 +27,7 @@ from tests.support.gateways import ALICE, BOB, OPERATOR, RunningGateway, running
 from tests.support.models import metadata, tone
 from tests.support.station import PATIENCE_S, Station, station
 from tests.support.worlds import copied_registry
-from worker.stack import Broker, rabbitmq
+from worker.stack import BrokerServer, rabbitmq
 
 ROOT = Path(__file__).parents[2]
 PREDICT, RESULTS = "/api/v1/inference/predict", "/api/v1/results"
@@ -36,7 +36,7 @@ MIB = 1024 * 1024
 
 @pytest.fixture(scope="module")
 def secured(
-    shared_station: Station, broker: Broker, tmp_path_factory: pytest.TempPathFactory
+    shared_station: Station, broker: BrokerServer, tmp_path_factory: pytest.TempPathFactory
 ) -> Iterator[RunningGateway]:
     """A gateway with tokens, that waits a second for a request and has 50 places."""
     tokens = write_tokens(broker, shared_station, tmp_path_factory.mktemp("tokens"))
@@ -51,7 +51,7 @@ def parts(seed: int) -> dict[str, Any]:
 
 
 @pytest.mark.parametrize("examples", [3, pytest.param(150, marks=[pytest.mark.slow, pytest.mark.timeout(1800)])])
-def test_generated_requests(shared_station: Station, broker: Broker, tmp_path: Path, examples: int) -> None:
+def test_generated_requests(shared_station: Station, broker: BrokerServer, tmp_path: Path, examples: int) -> None:
     """schemathesis, with all its checks, finds nothing: each answer is one that the OpenAPI document promises."""
     tokens = write_tokens(broker, shared_station, tmp_path)
     with running_gateway(shared_station, "--tokens", str(tokens)) as gateway:
@@ -130,7 +130,7 @@ async def test_a_hostile_client_is_answered_or_cut_off(secured: RunningGateway, 
     assert expected or not answer, answer[:200]
 
 
-async def insist(client: httpx.AsyncClient, number: int) -> httpx.Response:
+async def call_with_retry(client: httpx.AsyncClient, number: int) -> httpx.Response:
     """Repeat a request under its key if the connection was closed while it was idle (RFC 9112, 9.3.1)."""
     key = uuid4().hex
     while True:
@@ -159,7 +159,7 @@ async def test_hostile_clients_change_nothing_and_starve_nobody(
         hostile = asyncio.gather(*(attack() for _ in range(100)))
         honest = []
         while not hostile.done():
-            honest.append(await insist(alice, len(honest) % 7))
+            honest.append(await call_with_retry(alice, len(honest) % 7))
         await hostile
     assert {answer.status_code for answer in honest} == {200}
     keys = set(shared_station.redis.keys("heimdall:result:*")) - set(before)
@@ -194,7 +194,7 @@ async def test_a_client_that_goes_away_leaves_nothing(own_station: Station) -> N
 
 
 @pytest.fixture(scope="module")
-def own_broker() -> Iterator[Broker]:
+def own_broker() -> Iterator[BrokerServer]:
     """A broker that may be killed."""
     with rabbitmq(management=True) as server:
         yield server
@@ -203,7 +203,7 @@ def own_broker() -> Iterator[Broker]:
 @pytest.mark.slow
 @pytest.mark.parametrize("victim", ["gateway", "broker", "worker"])
 async def test_no_confirmed_job_is_lost(
-    own_broker: Broker, redis_url: str, registry_file: Path, tmp_path: Path, victim: str
+    own_broker: BrokerServer, redis_url: str, registry_file: Path, tmp_path: Path, victim: str
 ) -> None:
     """Under load one of the three is killed and comes back: each job is answered, or found later under its id."""
     with station(own_broker.url, redis_url, copied_registry(registry_file, tmp_path)) as world:
@@ -266,7 +266,9 @@ def example(page: str, name: str) -> str:
     return found
 
 
-async def test_the_pages_function_follows_with_a_token(shared_station: Station, broker: Broker, tmp_path: Path) -> None:
+async def test_the_pages_function_follows_with_a_token(
+    shared_station: Station, broker: BrokerServer, tmp_path: Path
+) -> None:
     """The function of the documentation hears events, and goes on after the last when the gateway comes back."""
     if (node := shutil.which("node")) is None:
         pytest.skip("node is not installed")

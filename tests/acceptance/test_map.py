@@ -36,7 +36,7 @@ from tests.support.models import metadata, tone
 from tests.support.stack import management
 from tests.support.station import PATIENCE_S, Publisher, Station
 from tests.unit.client import fakes
-from worker.stack import Broker, rabbitmq
+from worker.stack import BrokerServer, rabbitmq
 
 OUT = Path("out/map")
 KEEP = 4
@@ -280,7 +280,7 @@ def test_other_pages_and_names_read_nothing(shared_map: RunningMap, headers: dic
 
 @pytest.mark.slow
 def test_a_login_that_may_not_command(
-    driver: webdriver.Chrome, shared_station: Station, broker: Broker, tmp_path: Path
+    driver: webdriver.Chrome, shared_station: Station, broker: BrokerServer, tmp_path: Path
 ) -> None:
     """It is not asked for twice; the page says that workers are known by their results, and follows these."""
     url = _login_of_a_client(broker, shared_station.amqp_url)
@@ -578,7 +578,7 @@ def declare(url: str) -> None:
     asyncio.run(act())
 
 
-def _login_of_a_client(broker: Broker, url: str) -> str:
+def _login_of_a_client(broker: BrokerServer, url: str) -> str:
     """A user who hears events and publishes to nothing."""
     parts = urlsplit(url)
     management(broker, "PUT", "/users/looker", {"password": "looks", "tags": ""})

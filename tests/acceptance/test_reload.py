@@ -15,7 +15,7 @@ from tests.support.models import DEGREES_PER_DB, LATITUDE, tone, write_model
 from tests.support.stack import fresh_vhost
 from tests.support.station import AS_IN_SERVICE, Publisher, Station, command, publisher, station
 from tests.support.worlds import copied_registry
-from worker.stack import Broker
+from worker.stack import BrokerServer
 
 JOBS = 500
 LONE_JOBS = 100
@@ -65,7 +65,7 @@ def p99(load: list[tuple[str, float]]) -> float:
 
 @pytest.fixture
 def reference_station(
-    broker: Broker, redis_url: str, registry_file: Path, tmp_path_factory: pytest.TempPathFactory
+    broker: BrokerServer, redis_url: str, registry_file: Path, tmp_path_factory: pytest.TempPathFactory
 ) -> Iterator[Station]:
     """A worker with a queue and a registry of its own."""
     uri = copied_registry(registry_file, tmp_path_factory.mktemp("reference"))

@@ -20,7 +20,7 @@ from tests.support.metrics import get
 from tests.support.models import tone
 from tests.support.stack import EVERYTHING, management
 from tests.support.station import Publisher, Station, command, publisher
-from worker.stack import Broker, ServiceProcess
+from worker.stack import BrokerServer, ServiceProcess
 from worker.stack.ports import PortLease
 
 CANARY = "c4nary-in-the-m1ne"
@@ -36,7 +36,7 @@ class Login:
 
     name: str
     station: Station
-    broker: Broker
+    broker: BrokerServer
 
     @property
     def urls(self) -> dict[str, str]:
@@ -71,7 +71,7 @@ class Login:
 
 
 @pytest.fixture
-def login(own_station: Station, broker: Broker) -> Iterator[Login]:
+def login(own_station: Station, broker: BrokerServer) -> Iterator[Login]:
     """Create a user for the test."""
     it = Login(f"w-{uuid4().hex[:8]}", own_station, broker)
     vhost = urlsplit(own_station.amqp_url).path

@@ -17,7 +17,7 @@ from tests.support.models import metadata, tone
 from tests.support.rfc7946 import assert_rfc7946
 from tests.support.stack import management
 from tests.support.station import Answer, Station, publisher
-from worker.stack import Broker
+from worker.stack import BrokerServer
 
 pytestmark = pytest.mark.slow
 
@@ -47,7 +47,7 @@ def good_job(number: int) -> dict[str, Any]:
             return {"body": tone(number, n=1536), "sigmf": metadata(1, **{"heimdall:samples": ranges})}
 
 
-async def test_a_thousand_jobs(own_station: Station, broker: Broker) -> None:
+async def test_a_thousand_jobs(own_station: Station, broker: BrokerServer) -> None:
     """Each good job has its result as reply and in Redis; each bad one its error there and in the dead-letter queue."""
     own_station.worker()
     bad_kinds = cycle([*BAD_JOBS, "job_id_conflict"])
@@ -87,7 +87,7 @@ def assert_published_form(answer: Answer) -> None:
         assert_rfc7946(fix["geojson"])
 
 
-async def _settled(broker: Broker, vhost: str) -> bool:
+async def _settled(broker: BrokerServer, vhost: str) -> bool:
     # The broker's own figures lag behind by its collection interval.
     for _ in range(100):
         queue = management(broker, "GET", f"/queues{vhost}/heimdall.inference")

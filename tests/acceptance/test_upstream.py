@@ -11,7 +11,7 @@ from tests.support.families import NETWORK, Scene
 from tests.support.stack import fresh_database, fresh_vhost
 from tests.support.station import Publisher, publisher, station
 from tests.support.upstream import LEVELS, UPSTREAM, recording
-from worker.stack import Broker, RedisServer
+from worker.stack import BrokerServer, RedisServer
 
 pytestmark = pytest.mark.slow
 
@@ -21,7 +21,7 @@ SILENT: tuple[tuple[int, ...], ...] = ((), (0,), (1, 4, 5))
 @pytest.fixture(scope="module")
 def served(
     request: pytest.FixtureRequest,
-    broker: Broker,
+    broker: BrokerServer,
     redis_server: RedisServer,
     registry_file: Path,
     tmp_path_factory: pytest.TempPathFactory,

@@ -6,7 +6,7 @@ from functools import partial
 from typing import Final
 
 from tests.chaos.workers import wait_for
-from worker.stack import Broker, LocalStackError
+from worker.stack import BrokerServer, LocalStackError
 from worker.stack.broker import answers
 from worker.stack.rabbit_node import RabbitNode
 
@@ -74,7 +74,9 @@ class Cluster:
         """
         for member in self.members:
             try:
-                listed = Broker(member.url, member, None).ctl("list_queues", "--no-table-headers", "name", "leader")
+                listed = BrokerServer(member.url, member, None).ctl(
+                    "list_queues", "--no-table-headers", "name", "leader"
+                )
             except LocalStackError:
                 continue
             leaders = dict(line.split("\t", 1) for line in listed.splitlines() if "\t" in line)

@@ -14,7 +14,7 @@ from tests.chaos.jobs import LONGITUDE_DEG, Bodies
 from tests.support.models import expected_position, metadata, tone, write_model
 from tests.support.own_servers import given_by_url
 from worker.rollout.registry.client import Registry
-from worker.stack import Broker, LocalStackError, RedisServer, Stack
+from worker.stack import BrokerServer, LocalStackError, RedisServer, Stack
 
 NAME: Final = "heimdall"
 _SAMPLES: Final = 600
@@ -32,7 +32,7 @@ class Site:
         directory: private directory for all other files.
     """
 
-    broker: Broker
+    broker: BrokerServer
     store: RedisServer
     registry: Path
     bodies: Path

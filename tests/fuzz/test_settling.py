@@ -21,7 +21,7 @@ from worker.batch.pipeline import Pipeline
 from worker.batch.policy import BatchPolicy
 from worker.batch.results.settle import AnswerPolicy, Settler
 from worker.batch.shadow import Shadow
-from worker.batch.version_monitor import Trial
+from worker.batch.version_monitor import VersionMonitor
 from worker.rollout.plan import Rollout
 from worker.rollout.versions import Models
 from worker.telemetry.metrics import Metrics
@@ -73,7 +73,7 @@ class Settling(RuleBasedStateMachine):
         self.fragile, self.sturdy = versions()
         self.broker, self.store, self.flow, metrics = MemoryBroker(), MemoryStore(), Flow(), Metrics()
         self.crashes = []
-        self.trial = Trial(self._replace, Shadow(metrics, ComputeLimits(MAX_BATCH), lambda: True), metrics)
+        self.trial = VersionMonitor(self._replace, Shadow(metrics, ComputeLimits(MAX_BATCH), lambda: True), metrics)
         self.models = Models(self.trial.forget)
         self.models.replace(Rollout(self.fragile))
         self.locator = Locator(None, metrics, ComputeLimits(MAX_BATCH))

@@ -27,7 +27,7 @@ from bench.source import JobSource
 from bench.subjects import BARE_WORKER, HEIMDALL, PLAIN_SCRIPT, Conditions, Program, Running, Subject, running
 from bench.traffic import Traffic, traffic
 from bench.workloads import WORKLOADS, Workload
-from worker.stack import Broker, RedisServer, Stack, StartFailed
+from worker.stack import BrokerServer, RedisServer, Stack, StartFailed
 from worker.stack.server import NoControls
 
 pytestmark = pytest.mark.slow
@@ -61,7 +61,7 @@ def workload(tmp_path: Path) -> SmallWorkload:
 def where(amqp_url: str, redis_url: str, registry_file: Path, tmp_path: Path) -> Place:
     """A place with the test's own virtual host and database."""
     shutil.copy(registry_file, tmp_path / "mlflow.db")
-    broker = Broker(amqp_url, NoControls("RabbitMQ", ""), None)
+    broker = BrokerServer(amqp_url, NoControls("RabbitMQ", ""), None)
     store = RedisServer(redis_url, NoControls("Redis", ""))
     return Place(Stack(broker, store, tmp_path), [], [])
 

@@ -15,7 +15,7 @@ from tests.support.models import expected_position, metadata, tone
 from tests.support.object_store import ObjectStore, object_store
 from tests.support.stack import fresh_database, fresh_vhost
 from tests.support.station import Publisher, Station, publisher, station
-from worker.stack import Broker, RedisServer
+from worker.stack import BrokerServer, RedisServer
 
 MIB = 1024 * 1024
 LARGE = 530_000
@@ -48,7 +48,7 @@ def disk(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 @pytest.fixture(scope="module")
 def claim_station(
-    broker: Broker, redis_server: RedisServer, registry_file: Path, store: ObjectStore, disk: Path
+    broker: BrokerServer, redis_server: RedisServer, registry_file: Path, store: ObjectStore, disk: Path
 ) -> Iterator[Station]:
     """A world whose one worker follows references to `s3://jobs/iq/` and to one folder."""
     with (

@@ -19,7 +19,7 @@ from tests.support.models import tone
 from tests.support.stack import fresh_database
 from tests.support.station import Station, publisher, station
 from tests.support.worlds import copied_registry
-from worker.stack import Broker, RedisServer, rabbit_node, rabbitmq
+from worker.stack import BrokerServer, RedisServer, rabbit_node, rabbitmq
 from worker.stack.ports import PortLease
 
 pytestmark = [pytest.mark.slow, pytest.mark.xdist_group("dashboard")]
@@ -45,7 +45,7 @@ NEEDS_MORE_THAN_JOBS = {
 
 
 @pytest.fixture(scope="module")
-def measured_broker(monkeypatch_module: pytest.MonkeyPatch) -> Iterator[tuple[Broker, int]]:
+def measured_broker(monkeypatch_module: pytest.MonkeyPatch) -> Iterator[tuple[BrokerServer, int]]:
     """A broker with its metrics, and their port."""
     monkeypatch_module.setattr(rabbit_node, "PLUGINS", "rabbitmq_management,rabbitmq_prometheus")
     with PortLease.take() as lease:
@@ -63,7 +63,7 @@ def monkeypatch_module() -> Iterator[pytest.MonkeyPatch]:
 
 @pytest.fixture(scope="module")
 def world(
-    measured_broker: tuple[Broker, int],
+    measured_broker: tuple[BrokerServer, int],
     redis_server: RedisServer,
     registry_file: Path,
     tmp_path_factory: pytest.TempPathFactory,
@@ -76,7 +76,7 @@ def world(
 
 
 @pytest.fixture(scope="module")
-def server(world: Station, measured_broker: tuple[Broker, int]) -> Iterator[str]:
+def server(world: Station, measured_broker: tuple[BrokerServer, int]) -> Iterator[str]:
     """A Prometheus with the deployed jobs, local addresses and a short interval, after some jobs."""
     places = {
         "heimdall-worker": f"127.0.0.1:{urlsplit(world.workers[0].http_url).port}",

@@ -26,7 +26,7 @@ from worker.amqp.topology import Topology
 from worker.commands.dead.actions import replay
 from worker.commands.dead.cli import app
 from worker.commands.dead.selection import Selection
-from worker.stack import Broker
+from worker.stack import BrokerServer
 
 QUEUE = "heimdall.inference"
 DEAD = "heimdall.dead"
@@ -128,7 +128,7 @@ async def test_what_a_replay_publishes(world: World) -> None:
     await world.until_empty()
 
 
-def publish_unwritable(broker: Broker, vhost: str) -> None:
+def publish_unwritable(broker: BrokerServer, vhost: str) -> None:
     """Publish a letter whose header can be decoded but not encoded: the library writes all integers in 32 bits."""
     headers = {"heimdall-code": "inference_failed", "heimdall-job-id": "odd", "confidence": 1e300, "sigmf": SIGMF}
     message = {
@@ -140,7 +140,9 @@ def publish_unwritable(broker: Broker, vhost: str) -> None:
     management(broker, "POST", f"/exchanges/{vhost}/amq.default/publish", message)
 
 
-async def test_a_letter_that_cannot_be_written_again_stays_alone(world: World, broker: Broker, vhost: str) -> None:
+async def test_a_letter_that_cannot_be_written_again_stays_alone(
+    world: World, broker: BrokerServer, vhost: str
+) -> None:
     """Its replay is refused with the reason, the others are replayed, and it can be dropped."""
     await world.die("before")
     await asyncio.to_thread(publish_unwritable, broker, vhost)
@@ -202,7 +204,7 @@ async def test_a_full_queue_keeps_letters_and_their_errors(world: World) -> None
 
 
 @pytest.mark.parametrize(("tags", "code"), [("", 3), ("impersonator", 0)])
-async def test_a_job_of_another_user(tags: str, code: int, world: World, broker: Broker) -> None:
+async def test_a_job_of_another_user(tags: str, code: int, world: World, broker: BrokerServer) -> None:
     """With the permission, it is published in its publisher's name; without it, the letter is kept, with a remedy."""
     vhost = urlsplit(world.amqp_url).path
     user = f"op-{uuid4().hex[:8]}"

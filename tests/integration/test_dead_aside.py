@@ -9,13 +9,13 @@ import pytest
 from tests.integration.test_dead import BODY, DEAD, QUEUE, SIGMF, World
 from tests.support.amqp10 import amqp10_sender, need_rabbitmq, proton
 from worker.amqp.topology import Topology
-from worker.stack import Broker
+from worker.stack import BrokerServer
 
 CULPRITS = {"uuid": uuid4(), "char": proton.char("x")}
 
 
 @pytest.fixture
-async def world(broker: Broker, amqp_url: str, redis_url: str) -> AsyncIterator[World]:
+async def world(broker: BrokerServer, amqp_url: str, redis_url: str) -> AsyncIterator[World]:
     """A queue with a letter, an undeliverable one of each kind, and another letter."""
     need_rabbitmq(broker)
     async with await aio_pika.connect(amqp_url) as connection:

@@ -22,7 +22,7 @@ from tests.support.secured import Secured
 from tests.support.stack import management
 from tests.support.station import Station, publisher
 from tests.support.worlds import copied_registry
-from worker.stack import Broker
+from worker.stack import BrokerServer
 
 NOBODY = "127.0.0.1:9"
 
@@ -143,7 +143,9 @@ def test_settings_that_cannot_be_read(examine: Callable[..., Diagnosis], own_sta
         ("amqp://guest:guest@HOST/nowhere", "virtual host"),
     ],
 )
-def test_a_broker_that_lets_nobody_in(examine: Callable[..., Diagnosis], broker: Broker, url: str, cure: str) -> None:
+def test_a_broker_that_lets_nobody_in(
+    examine: Callable[..., Diagnosis], broker: BrokerServer, url: str, cure: str
+) -> None:
     """Nobody there, a wrong login, a virtual host that is missing."""
     diagnosis = examine(
         "--only", "rabbitmq", AMQP_URL=url.replace("HOST", urlsplit(broker.url).netloc.rpartition("@")[2])
@@ -154,7 +156,9 @@ def test_a_broker_that_lets_nobody_in(examine: Callable[..., Diagnosis], broker:
     assert list(diagnosis.of("skipped")) == ["RabbitMQ: exchanges, queues and rights"]
 
 
-def test_a_broker_that_takes_no_more_connections(examine: Callable[..., Diagnosis], broker: Broker, vhost: str) -> None:
+def test_a_broker_that_takes_no_more_connections(
+    examine: Callable[..., Diagnosis], broker: BrokerServer, vhost: str
+) -> None:
     """Login and virtual host are right, and are not blamed."""
     management(broker, "PUT", f"/vhost-limits/{vhost}/max-connections", {"value": 0})
     assert "limit" in examine("--only", "rabbitmq").one_fault("RabbitMQ: connection")["cure"]
@@ -179,7 +183,7 @@ def test_a_broker_without_queues(examine: Callable[..., Diagnosis]) -> None:
     assert all("definitions.json" in fault["cure"] for fault in diagnosis.wrong().values())
 
 
-def test_a_queue_of_another_kind(examine: Callable[..., Diagnosis], broker: Broker, vhost: str) -> None:
+def test_a_queue_of_another_kind(examine: Callable[..., Diagnosis], broker: BrokerServer, vhost: str) -> None:
     """It was declared by hand; only it is wrong."""
     management(broker, "PUT", f"/queues/{vhost}/heimdall.inference", {"durable": True})
     diagnosis = examine("--only", "rabbitmq")
@@ -199,7 +203,7 @@ def test_a_queue_of_another_kind(examine: Callable[..., Diagnosis], broker: Brok
     ],
 )
 def test_a_right_that_is_missing(
-    examine: Callable[..., Diagnosis], broker: Broker, vhost: str, permissions: dict[str, str], faults: list[str]
+    examine: Callable[..., Diagnosis], broker: BrokerServer, vhost: str, permissions: dict[str, str], faults: list[str]
 ) -> None:
     """Each right is tried for itself, on exchanges and queues that are there."""
     assert examine("--only", "rabbitmq").code == 0

@@ -14,7 +14,7 @@ from tests.support.metrics import value
 from tests.support.models import metadata, tone
 from tests.support.stack import EVERYTHING, management
 from tests.support.station import Publisher, Station, publisher
-from worker.stack import Broker
+from worker.stack import BrokerServer
 
 UNDELIVERABLE = "heimdall_undeliverable_replies_total"
 
@@ -84,7 +84,7 @@ async def test_the_same_id_twice_in_one_batch(jobs: Publisher) -> None:
 
 
 async def test_the_same_id_from_another_user_is_a_conflict(
-    jobs: Publisher, shared_station: Station, broker: Broker
+    jobs: Publisher, shared_station: Station, broker: BrokerServer
 ) -> None:
     """Another user with the same id and body does not get the stored result."""
     vhost = urlsplit(shared_station.amqp_url).path

@@ -24,7 +24,7 @@ from heimdall.wire.problems import ErrorCode
 from tests.support.stack import management
 from tests.support.teller import Teller
 from tests.unit.client.fakes import FIX, Proxy, batch_result, eventually, problem, result
-from worker.stack import Broker
+from worker.stack import BrokerServer
 
 Run = Callable[..., Awaitable[Result]]
 
@@ -41,7 +41,7 @@ def heimdall(amqp_url: str, redis_url: str) -> Run:
 
 
 @pytest.fixture
-def followed(heimdall: Run, broker: Broker, vhost: str) -> Run:
+def followed(heimdall: Run, broker: BrokerServer, vhost: str) -> Run:
     """Run `heimdall follow`, and publish events once it is bound to both kinds."""
 
     async def run(tell: Callable[[], Awaitable[None]], *arguments: object) -> Result:

@@ -18,7 +18,7 @@ from heimdall.gateway.service import Gateway
 from tests.support.gateways import ALICE, BOB, OPERATOR, READER, RunningGateway, running_gateway, write_tokens
 from tests.support.models import SAMPLE_RATE, metadata, tone
 from tests.support.station import Station
-from worker.stack import Broker, rabbitmq
+from worker.stack import BrokerServer, rabbitmq
 
 PREDICT, BATCH, RESULTS = "/api/v1/inference/predict", "/api/v1/inference/predict/batch", "/api/v1/results"
 
@@ -39,7 +39,7 @@ async def http(gateway: RunningGateway) -> AsyncIterator[httpx.AsyncClient]:
 
 @pytest.fixture(scope="module")
 def secured(
-    shared_station: Station, broker: Broker, tmp_path_factory: pytest.TempPathFactory
+    shared_station: Station, broker: BrokerServer, tmp_path_factory: pytest.TempPathFactory
 ) -> Iterator[RunningGateway]:
     """A gateway with tokens."""
     tokens = write_tokens(broker, shared_station, tmp_path_factory.mktemp("tokens"))
@@ -178,7 +178,7 @@ async def test_a_problem_has_its_status(http: httpx.AsyncClient, body: bytes, st
 
 
 @pytest.fixture(scope="module")
-def strict_broker() -> Iterator[Broker]:
+def strict_broker() -> Iterator[BrokerServer]:
     """A broker that takes only small messages, and a login that may publish nothing."""
     with rabbitmq(config={"max_message_size": "65536"}) as broker:
         broker.ctl("add_user", "reader", "reader")
@@ -190,7 +190,9 @@ def strict_broker() -> Iterator[Broker]:
     ("login", "length", "status", "code"),
     [("guest", 10_000, 413, "too_large"), ("reader", 1, 403, "forbidden"), ("guest", 1, 503, "unavailable")],
 )
-async def test_what_the_broker_refuses(strict_broker: Broker, login: str, length: int, status: int, code: str) -> None:
+async def test_what_the_broker_refuses(
+    strict_broker: BrokerServer, login: str, length: int, status: int, code: str
+) -> None:
     """Only a missing queue is a reason to try again: a worker that starts declares it."""
     url = strict_broker.url.replace("guest:guest", f"{login}:{login}")
     gateway = Gateway(GatewayOptions(url, "redis://127.0.0.1:1/"))
@@ -348,7 +350,7 @@ async def test_tokens_say_who_may_do_what(secured: RunningGateway) -> None:
 
 
 async def test_an_operator_whom_the_workers_do_not_know(
-    shared_station: Station, broker: Broker, tmp_path: Path
+    shared_station: Station, broker: BrokerServer, tmp_path: Path
 ) -> None:
     """A login that is on no worker's list is refused with their words; the file has an editor's byte order mark."""
     tokens = write_tokens(broker, shared_station, tmp_path)

@@ -14,7 +14,7 @@ from urllib.parse import urlsplit, urlunsplit
 import pytest
 
 from tests.support.station import PATIENCE_S, Station
-from worker.stack import Broker, ServiceProcess
+from worker.stack import BrokerServer, ServiceProcess
 
 ROOT = Path(__file__).parents[2]
 NOBODY = "127.0.0.1:9"
@@ -80,7 +80,7 @@ def test_an_http_address_that_cannot_be_listened_on(host: str, taken: str) -> No
     assert f"HEIMDALL_HTTP_HOST '{host}', HEIMDALL_HTTP_PORT {taken}: " in line["error"]
 
 
-def test_every_line_is_json_while_the_broker_refuses(broker: Broker) -> None:
+def test_every_line_is_json_while_the_broker_refuses(broker: BrokerServer) -> None:
     """This includes Python's warnings about coroutines that the library leaves behind."""
     url = urlsplit(broker.url)
     wrong = urlunsplit(url._replace(netloc=f"nobody:wrong@{url.hostname}:{url.port or 5672}"))
@@ -99,7 +99,7 @@ def test_every_line_is_json_while_the_broker_refuses(broker: Broker) -> None:
     assert any("ACCESS_REFUSED" in line.get("error", "") for line in output)
 
 
-def test_a_vhost_that_is_missing_is_named(broker: Broker) -> None:
+def test_a_vhost_that_is_missing_is_named(broker: BrokerServer) -> None:
     """The message is RabbitMQ's, not the library's exception for an unexpected frame."""
     url = urlunsplit(urlsplit(broker.url)._replace(path="/nowhere"))
     worker = Station(url, f"redis://{NOBODY}/0", f"http://{NOBODY}").unready_worker()

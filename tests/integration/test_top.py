@@ -10,7 +10,7 @@ from typer.testing import CliRunner
 from tests.support.models import tone
 from tests.support.station import Publisher, Station
 from worker.commands.top.cli import app
-from worker.stack import Broker
+from worker.stack import BrokerServer
 
 
 def top(station: Station, *arguments: str, code: int = 0) -> str:
@@ -36,7 +36,7 @@ async def viewed(station: Station, jobs: Publisher, *arguments: str) -> dict[str
         load.cancel()
 
 
-async def test_a_worker_at_work(shared_station: Station, jobs: Publisher, broker: Broker) -> None:
+async def test_a_worker_at_work(shared_station: Station, jobs: Publisher, broker: BrokerServer) -> None:
     """Rates, p95 and version come from its metrics; depth, consumers and rates of the queue from the management API."""
     url = shared_station.workers[0].http_url
     async with asyncio.timeout(120):  # The management API learns of a new queue some seconds later.

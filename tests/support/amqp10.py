@@ -8,7 +8,7 @@ from urllib.parse import urlsplit
 import pika
 import pytest
 
-from worker.stack import Broker
+from worker.stack import BrokerServer
 
 proton = pytest.importorskip("proton", reason="AMQP 1.0 needs python-qpid-proton, of the dependency group amqp10")
 proton_reactor = pytest.importorskip("proton.reactor")
@@ -18,7 +18,7 @@ QUEUE = "/queues/heimdall.inference"
 EXCHANGE = "/exchanges/heimdall.iq/localize"
 
 
-def need_rabbitmq(broker: Broker, first: tuple[int, int] = (4, 0)) -> None:
+def need_rabbitmq(broker: BrokerServer, first: tuple[int, int] = (4, 0)) -> None:
     """Skip the test with an older broker."""
     with pika.BlockingConnection(pika.URLParameters(broker.url)) as connection:
         version = connection._impl.server_properties["version"]  # The HTTP API of a busy node may answer 500.

@@ -11,7 +11,7 @@ import httpx
 
 from tests.support.stack import EVERYTHING, management
 from tests.support.station import Station
-from worker.stack import Broker, ServiceProcess
+from worker.stack import BrokerServer, ServiceProcess
 
 GATEWAY = (sys.executable, "-m", "heimdall.cli", "gateway")
 ALICE, BOB, READER, OPERATOR = (f"{name}-token-0123456789" for name in ("alice", "bob", "reader", "operator"))
@@ -44,7 +44,7 @@ def running_gateway(station: Station, *options: str, **settings: str) -> Iterato
         yield RunningGateway(process)
 
 
-def write_tokens(broker: Broker, station: Station, directory: Path) -> Path:
+def write_tokens(broker: BrokerServer, station: Station, directory: Path) -> Path:
     """Create logins at the broker, and write the file with a token for each."""
     vhost = urlsplit(station.amqp_url).path.removeprefix("/")
     guest = urlsplit(station.amqp_url)

@@ -22,7 +22,7 @@ from onnx import TensorProto, helper, numpy_helper
 from heimdall.model.contract.document import METADATA_KEY, ModelContract
 from heimdall.model.features import FeaturePlan
 from heimdall.model.items import Item
-from heimdall.model.seating import Seats
+from heimdall.model.seating import ReceiverRows
 from tests.support import models
 from worker.rollout.loading import LoadOptions, load_version
 from worker.rollout.versions import ModelVersion, VersionRecord
@@ -220,7 +220,7 @@ def iq_golden(document: dict[str, Any], shape: Shape = LINEAR) -> dict[str, Any]
     iq = np.frombuffer(body, "<c8").reshape(-1, channels).T.copy()
     plan = FeaturePlan(ModelContract.model_validate(document))
     tensors = plan.allocate(1, iq.shape[1])
-    seats = Seats((*range(channels), *[-1] * (RECEIVERS - channels)), (), None)
+    seats = ReceiverRows((*range(channels), *[-1] * (RECEIVERS - channels)), (), None)
     capture = _Capture(iq)
     plan.fill(tensors, 0, Item(capture, seats))  # type: ignore[arg-type]
     mean = float(tensors[shape.mel].astype(np.float64).mean())

@@ -12,7 +12,7 @@ import pytest
 import trustme
 
 from tests.support.own_servers import OWN_SERVERS, may_configure
-from worker.stack import Broker, RedisServer, rabbitmq, redis
+from worker.stack import BrokerServer, RedisServer, rabbitmq, redis
 from worker.stack.ports import PortLease
 
 DEPLOY = Path(__file__).parents[2] / "deploy"
@@ -32,7 +32,7 @@ class Secured:
         other_ca: certificate of an unrelated authority.
     """
 
-    broker: Broker
+    broker: BrokerServer
     store: RedisServer
     amqp_port: int
     amqps_port: int
@@ -108,7 +108,7 @@ def _redis(files: dict[str, Path], port: int, more: Mapping[str, str]) -> Abstra
     return redis({**settings, **more, "tls-port": str(port), "aclfile": str(DEPLOY / "redis/users.acl")})
 
 
-def _rabbitmq(files: dict[str, Path], port: int) -> AbstractContextManager[Broker]:
+def _rabbitmq(files: dict[str, Path], port: int) -> AbstractContextManager[BrokerServer]:
     settings = settings_of(DEPLOY / "rabbitmq/rabbitmq.conf", "=") | settings_of(DEPLOY / "rabbitmq/tls.conf", "=")
     for listener in ("listeners.tcp", "listeners.ssl.default"):
         del settings[listener]

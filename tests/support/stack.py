@@ -19,7 +19,7 @@ import pytest
 import redis as redis_client
 
 from tests.support.own_servers import OWN_SERVERS, may_configure
-from worker.stack import Broker, NotControllable, RedisServer, rabbitmq, redis
+from worker.stack import BrokerServer, NotControllable, RedisServer, rabbitmq, redis
 
 EVERYTHING = {"configure": ".*", "write": ".*", "read": ".*"}
 ERRORS_FROM = 400
@@ -28,7 +28,7 @@ _database_numbers = itertools.count()
 
 
 @pytest.fixture(scope="session")
-def broker() -> Iterator[Broker]:
+def broker() -> Iterator[BrokerServer]:
     """One broker with its HTTP API for the whole run."""
     with rabbitmq(management=True) as server:
         yield server
@@ -51,7 +51,7 @@ def start_redis() -> Iterator[Callable[..., RedisServer]]:
 
 
 @contextmanager
-def fresh_vhost(broker: Broker) -> Iterator[str]:
+def fresh_vhost(broker: BrokerServer) -> Iterator[str]:
     """URL of a new vhost with all permissions for the broker's user; deleted afterwards."""
     name = f"test-{uuid4().hex[:12]}"
     user = urlsplit(broker.url).username or "guest"
@@ -72,7 +72,7 @@ def fresh_database(redis_server: RedisServer) -> Iterator[str]:
 
 
 @pytest.fixture
-def amqp_url(broker: Broker) -> Iterator[str]:
+def amqp_url(broker: BrokerServer) -> Iterator[str]:
     """URL of the broker with a vhost for the test."""
     with fresh_vhost(broker) as url:
         yield url
@@ -91,7 +91,7 @@ def vhost(amqp_url: str) -> str:
     return urlsplit(amqp_url).path.removeprefix("/")
 
 
-def management(broker: Broker, method: str, path: str, body: object = None) -> Any:
+def management(broker: BrokerServer, method: str, path: str, body: object = None) -> Any:
     """Call the broker's HTTP API and return the decoded response, None if it is empty.
 
     Args:

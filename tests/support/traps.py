@@ -10,7 +10,7 @@ import aio_pika
 
 from tests.support.stack import management
 from tests.support.station import PATIENCE_S, Station
-from worker.stack import Broker
+from worker.stack import BrokerServer
 
 JOB_KEYS = ("localize", "dead", "localization.complete", "localization.failed", "worker.all")
 OTHERS_QUEUES = (
@@ -79,7 +79,7 @@ class Traps:
         return {what: count for what, count in counts.items() if count}
 
 
-async def set_traps(channel: aio_pika.abc.AbstractChannel, broker: Broker, station: Station) -> Traps:
+async def set_traps(channel: aio_pika.abc.AbstractChannel, broker: BrokerServer, station: Station) -> Traps:
     """Bind a queue to every existing exchange, and declare queues with names that an attacker would try."""
     vhost = urlsplit(station.amqp_url).path
     traps = Traps(channel)
@@ -97,7 +97,7 @@ async def set_traps(channel: aio_pika.abc.AbstractChannel, broker: Broker, stati
     return traps
 
 
-def control_queues(broker: Broker, station: Station) -> list[str]:
+def control_queues(broker: BrokerServer, station: Station) -> list[str]:
     """Names of the workers' control queues."""
     vhost = urlsplit(station.amqp_url).path
     bindings = management(broker, "GET", f"/exchanges{vhost}/{quote('heimdall.control')}/bindings/source")

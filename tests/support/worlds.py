@@ -13,11 +13,11 @@ from tests.support.stack import fresh_database, fresh_vhost
 from tests.support.station import STATE, Publisher, Station, publisher, station
 from worker.config import Settings
 from worker.factory import build_registry, load_options
-from worker.rollout.model_cache import Library
+from worker.rollout.model_cache import ModelCache
 from worker.rollout.plan import plan_rollout
 from worker.rollout.proof import load_proven
 from worker.rollout.registry.client import Registry
-from worker.stack import Broker, RedisServer
+from worker.stack import BrokerServer, RedisServer
 
 
 @pytest.fixture(scope="session")
@@ -40,7 +40,7 @@ def registry_file(tmp_path_factory: pytest.TempPathFactory, worker_id: str) -> P
 
 @pytest.fixture(scope="module")
 def shared_station(
-    broker: Broker, redis_server: RedisServer, registry_file: Path, tmp_path_factory: pytest.TempPathFactory
+    broker: BrokerServer, redis_server: RedisServer, registry_file: Path, tmp_path_factory: pytest.TempPathFactory
 ) -> Iterator[Station]:
     """An environment with one ready worker, shared by the tests of a module."""
     uri = copied_registry(registry_file, tmp_path_factory.mktemp("station"))
@@ -79,7 +79,7 @@ def _keep_state(tracking_uri: str, directory: Path) -> Path:
     settings = Settings(mlflow_tracking_uri=tracking_uri, state_dir=directory)
     registry = build_registry(settings, keep_view=True)
     record = plan_rollout(registry.view()).primary
-    with Library(registry, directory, settings.model_name).files(record) as files:
+    with ModelCache(registry, directory, settings.model_name).files(record) as files:
         load_proven(files, record, load_options(settings))
     registry.close()
     return directory

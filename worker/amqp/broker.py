@@ -12,7 +12,7 @@ from tenacity import AsyncRetrying, RetryCallState, retry_if_exception_type, wai
 from worker.amqp.connect import LOST
 from worker.amqp.flow import Flow
 from worker.amqp.message import Message
-from worker.amqp.reconnect_policy import Caution, SessionEnd
+from worker.amqp.reconnect_policy import ReconnectPolicy, SessionEnd
 from worker.amqp.session import AmqpSession
 from worker.errors import Unavailable
 from worker.tasks import cancel_all
@@ -48,7 +48,7 @@ class Broker:
         self._flow = flow
         self._take = take
         self._on_open = on_open
-        self._caution = Caution(prefetch_count)
+        self._caution = ReconnectPolicy(prefetch_count)
         self.session: AmqpSession | None = None
         """The open session; None while disconnected."""
         self.trouble = ""

@@ -38,7 +38,7 @@ class SessionEnd:
     undeliverable: bool = False
 
 
-class Caution:
+class ReconnectPolicy:
     """Chooses how the next session starts.
 
     Args:

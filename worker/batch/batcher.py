@@ -21,7 +21,7 @@ _CANCEL_AGAIN_S: Final = 1.0
 
 
 @dataclass(frozen=True, slots=True)
-class Place:
+class BatchSlot:
     """The place of a running batch. Both functions may be called more than once.
 
     Attributes:
@@ -50,7 +50,7 @@ class MicroBatcher(Generic[Arrival]):
     def __init__(
         self,
         policy: BatchPolicy,
-        run_batch: Callable[[list[Arrival], Place], Awaitable[None]],
+        run_batch: Callable[[list[Arrival], BatchSlot], Awaitable[None]],
         *,
         is_suspect: Callable[[Arrival], bool],
         size_of: Callable[[Arrival], int],
@@ -171,12 +171,12 @@ class MicroBatcher(Generic[Arrival]):
                 self._wake.set()
 
         self.progress_at = time.monotonic()
-        task = asyncio.create_task(self._guarded(batch, Place(leave, step_aside)))
+        task = asyncio.create_task(self._guarded(batch, BatchSlot(leave, step_aside)))
         self._running.add(task)
         task.add_done_callback(self._ended)
         return task
 
-    async def _guarded(self, batch: list[Arrival], place: Place) -> None:
+    async def _guarded(self, batch: list[Arrival], place: BatchSlot) -> None:
         try:
             await self._run_batch(batch, place)
         except Exception as error:  # A failed batch must not stop the others.

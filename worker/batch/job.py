@@ -12,8 +12,8 @@ from numpy.typing import NDArray
 from heimdall.job_errors import InferenceFailed, JobError
 from heimdall.jobs.digests import input_digest
 from heimdall.jobs.recording import Recording
-from heimdall.model.outputs import Fix
-from heimdall.model.seating import Seats
+from heimdall.model.outputs import Estimate
+from heimdall.model.seating import ReceiverRows
 from heimdall.wire.claim import claimed_digest
 from heimdall.wire.job import JSON_CONTENT_TYPE, JobHeaders
 from worker.amqp.message import Message
@@ -27,7 +27,7 @@ from worker.rollout.versions import ModelVersion
 
 _SUSPICIOUS_DELIVERIES: Final = 2
 STEPS: Final = ("queue", "decode", "features", "inference", "geometry")
-"""Steps of a micro-batch, in the order of `Timings`."""
+"""Steps of a micro-batch, in the order of `StageTimes`."""
 _JSON_WEIGHT: Final = 8
 """Reading a byte of JSON takes this many times as long as reading a byte of IQ."""
 
@@ -56,13 +56,13 @@ class Sample:
     index: int
     length: int = 0
     iq_count: int = 0
-    seats: Seats | None = None
+    seats: ReceiverRows | None = None
     clipped: bool = False
     front_key: bytes | None = None
     row_key: bytes | None = None
     row: dict[str, NDArray[np.generic]] | None = None
     cache_hit: bool = False
-    fix: Fix | None = None
+    fix: Estimate | None = None
     flags: tuple[str, ...] = ()
     error: JobError | None = None
 
@@ -75,7 +75,7 @@ class Sample:
 
 
 @dataclass(slots=True)
-class Timings:
+class StageTimes:
     """Seconds that a job spent in each step of its micro-batch."""
 
     queue: float = 0.0
@@ -135,7 +135,7 @@ class Job:
     error: JobError | None = None
     outcome: Outcome | None = None
     batch_job_ids: tuple[str, ...] = ()
-    timings: Timings = field(default_factory=Timings)
+    timings: StageTimes = field(default_factory=StageTimes)
 
     def again(self) -> "Job":
         """A copy of the job without any computed fields."""

@@ -13,7 +13,7 @@ from typing import Final
 import structlog
 
 from heimdall.job_errors import Expired
-from worker.batch.batcher import LeaveFeatures, Place
+from worker.batch.batcher import BatchSlot, LeaveFeatures
 from worker.batch.compute.executor import Locator
 from worker.batch.compute.plan import TURN_IQ
 from worker.batch.compute.threads import Stage, all_of
@@ -21,7 +21,7 @@ from worker.batch.compute.validate import unexpected
 from worker.batch.job import Job, Sample
 from worker.batch.results.encode import decode_rows
 from worker.batch.results.settle import Settler, take_stored
-from worker.batch.version_monitor import Trial, VersionAtFault
+from worker.batch.version_monitor import VersionAtFault, VersionMonitor
 from worker.errors import Unavailable
 from worker.rollout.plan import Rollout
 from worker.rollout.versions import Models, ModelVersion
@@ -46,7 +46,9 @@ class Pipeline:
         metrics: counts batches.
     """
 
-    def __init__(self, models: Models, locator: Locator, settler: Settler, trial: Trial, metrics: Metrics) -> None:
+    def __init__(
+        self, models: Models, locator: Locator, settler: Settler, trial: VersionMonitor, metrics: Metrics
+    ) -> None:
         self._models = models
         self._locator = locator
         self._settler = settler
@@ -58,7 +60,7 @@ class Pipeline:
         """Stop the thread."""
         self._geometry.close()
 
-    async def run(self, jobs: Sequence[Job], place: Place) -> None:
+    async def run(self, jobs: Sequence[Job], place: BatchSlot) -> None:
         """Run one micro-batch to completion. Every job is settled, released, or left to a lost session.
 
         Args:
@@ -74,7 +76,7 @@ class Pipeline:
         except VersionAtFault as fault:
             log.warning("batch.kept", jobs=len(jobs), reason=str(fault))
             place.leave_features()
-            await self._settler.forgive(jobs)
+            await self._settler.clear_suspects(jobs)
             lost = [session.lost.wait() for session in {job.session for job in jobs}]
             await first_of(self._models.replaced(fault.rollout), *lost)
             await self.run([job.again() for job in jobs], place)
@@ -82,12 +84,12 @@ class Pipeline:
             log.warning("batch.released", jobs=len(jobs), reason=str(error))
             await self._settler.release(jobs)
         except asyncio.CancelledError:  # The worker stops, which is no fault of a suspect.
-            await self._settler.forgive([job for job in jobs if job.open])
+            await self._settler.clear_suspects([job for job in jobs if job.open])
             raise
         except Exception as error:
             await self._after_bug([job for job in jobs if job.open], error, place)
 
-    async def _run(self, jobs: list[Job], place: Place) -> None:
+    async def _run(self, jobs: list[Job], place: BatchSlot) -> None:
         _start_clock(jobs)
         await self._settler.count_suspects(jobs)
         with self._models.lease() as rollout:
@@ -161,7 +163,7 @@ class Pipeline:
         located = [job for job in failures if job.error is None and not job.model_failures]
         self._trial.judge_canary(canary, samples, sum(failures[job] for job in located))
 
-    async def _after_bug(self, jobs: list[Job], error: Exception, place: Place) -> None:
+    async def _after_bug(self, jobs: list[Job], error: Exception, place: BatchSlot) -> None:
         """Handle a bug that no single job accounts for: run each job alone, so that only those at fault fail."""
         if len(jobs) > 1:
             log.error("batch.internal_error", jobs=len(jobs), exc_info=error)

@@ -12,7 +12,7 @@ import numpy as np
 import structlog
 
 from heimdall.geo.wgs84 import wgs84_to_enu
-from heimdall.model.outputs import Fix
+from heimdall.model.outputs import Estimate
 from worker.batch.compute.plan import ComputeLimits, Run, plan_runs, sound_runs
 from worker.batch.compute.threads import Stage
 from worker.batch.compute.validate import read_jobs
@@ -78,7 +78,7 @@ class Shadow:
                 if sample.fix is not None:
                     self._note(sample.fix, fixes.get(sample.index))
 
-    def _note(self, fix: Fix, shadow: Fix | None) -> None:
+    def _note(self, fix: Estimate, shadow: Estimate | None) -> None:
         metrics = self._metrics
         metrics.shadow_runs.labels("failed" if shadow is None else "compared").inc()
         if shadow is None:

@@ -20,7 +20,7 @@ class VersionAtFault(HeimdallError):
         self.rollout = rollout
 
 
-class Trial:
+class VersionMonitor:
     """Judges versions by the failures of their samples.
 
     Args:

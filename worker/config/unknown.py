@@ -5,7 +5,7 @@ from difflib import get_close_matches
 
 from worker.config.settings import ENV_PREFIX, Settings
 
-_OF_TOOLS = ("HEIMDALL_TEST_", "HEIMDALL_CHAOS_", "HEIMDALL_LOCAL_", "HEIMDALL_GATEWAY_")
+_OF_TOOLS = ("HEIMDALL_TEST_", "HEIMDALL_CHAOS_", "HEIMDALL_LOCAL_", "HEIMDALL_GATEWAY_", "HEIMDALL_DATA")
 """Prefixes of variables that belong to other programs: tests, fault injection, `make run`, the gateway."""
 _ALIKE = 0.8  # Similarity, 0 to 1; the common prefix alone gives 0.6.
 

@@ -22,7 +22,7 @@ from heimdall.model.features import Tensors
 from heimdall.model.model import Model
 from heimdall.model.session import OnnxSession, SessionOptions
 from heimdall.wire.validation import explain
-from worker.child import Limits
+from worker.child import ChildLimits
 from worker.rollout.files import CONTRACT_NAME, MODEL_NAME, file_digest
 from worker.rollout.mixing import check_independence
 from worker.rollout.plan import VersionRecord
@@ -35,7 +35,7 @@ FEATURES_VERSION: Final = b"2"
 """Increase it when features change for the same contract and input, to invalidate the cache."""
 _MAX_REPORTED: Final = 3
 _ONE_THREAD: Final = SessionOptions()
-_LIMITS: Final = Limits(cpu_s=120.0, data_bytes=4 * 1024**3)
+_LIMITS: Final = ChildLimits(cpu_s=120.0, data_bytes=4 * 1024**3)
 
 
 @dataclass(frozen=True, slots=True)
@@ -52,7 +52,7 @@ class LoadOptions:
     max_batch_size: int
     require_golden: bool = True
     session: SessionOptions = _ONE_THREAD
-    proof: Limits = _LIMITS
+    proof: ChildLimits = _LIMITS
 
 
 def load_version(directory: Path, record: VersionRecord, options: LoadOptions) -> ModelVersion:

@@ -38,7 +38,7 @@ _NEVER: Final = (0.0, 0.0)
 
 
 def kept_view(directory: Path | None, name: str) -> Path | None:
-    """The file for the registry's last view, beside the models that a `Library` keeps; None = keep nothing."""
+    """The file for the registry's last view, beside the models that a `ModelCache` keeps; None = keep nothing."""
     home = _home(directory, name)
     return home / _VIEW if home else None
 
@@ -47,7 +47,7 @@ def _home(directory: Path | None, name: str) -> Path | None:
     return directory / name if directory else None
 
 
-class Library:
+class ModelCache:
     """Files of versions; each is downloaded once.
 
     Args:

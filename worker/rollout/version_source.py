@@ -12,7 +12,7 @@ import structlog
 from heimdall.errors import HeimdallError, ModelRejected
 from worker.child import end_all
 from worker.errors import Unavailable
-from worker.rollout.model_cache import Library
+from worker.rollout.model_cache import ModelCache
 from worker.rollout.plan import Rollout, VersionRecord
 from worker.rollout.registry.process import RegistryProcess
 from worker.rollout.versions import ModelVersion
@@ -33,7 +33,7 @@ class VersionSource:
     """
 
     def __init__(
-        self, registry: RegistryProcess, library: Library, load: Callable[[Path, VersionRecord], ModelVersion]
+        self, registry: RegistryProcess, library: ModelCache, load: Callable[[Path, VersionRecord], ModelVersion]
     ) -> None:
         self.registry = registry
         self.library = library

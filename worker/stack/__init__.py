@@ -19,14 +19,14 @@ not the worker's own settings, so that tests never reach a production broker who
 shell. `HEIMDALL_TEST_REDIS_PROGRAM` selects another server program than `redis-server`, such as `valkey-server`.
 """
 
-from worker.stack.broker import Broker, rabbitmq
+from worker.stack.broker import BrokerServer, rabbitmq
 from worker.stack.errors import LocalStackError, MissingProgram, NotControllable, StartFailed
 from worker.stack.service import ServiceProcess
 from worker.stack.stack import Stack
 from worker.stack.store import RedisServer, redis
 
 __all__ = [
-    "Broker",
+    "BrokerServer",
     "LocalStackError",
     "MissingProgram",
     "NotControllable",

@@ -24,7 +24,7 @@ ALONE = {"raft.wal_max_size_bytes": "64000000"}
 """Settings of a node outside a cluster, as in deploy/rabbitmq/rabbitmq.conf, so that benchmarks match deployments."""
 
 
-class Broker(Server):
+class BrokerServer(Server):
     """A RabbitMQ node. `url` includes user and password, and ends in `/`, the default vhost."""
 
     def __init__(self, url: str, controls: Controls, management_url: str | None) -> None:
@@ -52,7 +52,9 @@ class Broker(Server):
         return self._controls.execute(["rabbitmqctl", "-q", *arguments])
 
 
-def rabbitmq(*, management: bool = False, config: Mapping[str, str] | None = None) -> AbstractContextManager[Broker]:
+def rabbitmq(
+    *, management: bool = False, config: Mapping[str, str] | None = None
+) -> AbstractContextManager[BrokerServer]:
     """Provide a running broker. If it was started here, it is stopped at the end of the block, and its data is deleted.
 
     Args:
@@ -78,7 +80,7 @@ def rabbitmq(*, management: bool = False, config: Mapping[str, str] | None = Non
 
 
 @contextmanager
-def _external(config: Mapping[str, str], url: str) -> Iterator[Broker]:
+def _external(config: Mapping[str, str], url: str) -> Iterator[BrokerServer]:
     controls = NoControls("RabbitMQ", URL_VARIABLE)
     controls.configure(config)
     parts = urlsplit(url)
@@ -87,21 +89,21 @@ def _external(config: Mapping[str, str], url: str) -> Iterator[Broker]:
         raise LocalStackError(f"{URL_VARIABLE}: no broker answers at {host}:{port}; start it, or unset the variable")
     login = f"{parts.username or 'guest'}:{parts.password or 'guest'}"
     management = os.environ.get(MANAGEMENT_VARIABLE) or f"http://{login}@{host}:15672"
-    yield Broker(url, controls, management.rstrip("/"))
+    yield BrokerServer(url, controls, management.rstrip("/"))
 
 
 @contextmanager
-def _private(*, management: bool, config: Mapping[str, str]) -> Iterator[Broker]:
+def _private(*, management: bool, config: Mapping[str, str]) -> Iterator[BrokerServer]:
     node = rabbit_node.RabbitNode(management=management, config={**ALONE, **config}, answers=answers)
     try:
         node.start()
-        yield Broker(f"amqp://guest:guest@127.0.0.1:{node.port}/", node, node.management_url)
+        yield BrokerServer(f"amqp://guest:guest@127.0.0.1:{node.port}/", node, node.management_url)
     finally:
         node.close()
 
 
 @contextmanager
-def _container(config: Mapping[str, str]) -> Iterator[Broker]:
+def _container(config: Mapping[str, str]) -> Iterator[BrokerServer]:
     if config:
         raise NotControllable("RabbitMQ in a container keeps its own configuration; install rabbitmq-server instead")
     amqp, http = PortLease.take(), PortLease.take()
@@ -109,7 +111,7 @@ def _container(config: Mapping[str, str]) -> Iterator[Broker]:
     try:
         with containers.running(IMAGE, {5672: amqp.port, 15672: http.port}, ready) as controls:
             management_url = f"http://guest:guest@127.0.0.1:{http.port}"
-            yield Broker(f"amqp://guest:guest@127.0.0.1:{amqp.port}/", controls, management_url)
+            yield BrokerServer(f"amqp://guest:guest@127.0.0.1:{amqp.port}/", controls, management_url)
     finally:
         amqp.release()
         http.release()

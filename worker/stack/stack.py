@@ -7,7 +7,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
-from worker.stack.broker import Broker, rabbitmq
+from worker.stack.broker import BrokerServer, rabbitmq
 from worker.stack.store import RedisServer, redis
 
 
@@ -21,7 +21,7 @@ class Stack:
         directory: private directory (0700), deleted with the stack.
     """
 
-    broker: Broker
+    broker: BrokerServer
     store: RedisServer
     directory: Path
 

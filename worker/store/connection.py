@@ -113,7 +113,7 @@ class StoreConnection:
         """Fraction of `maxmemory` in use at the last check; 0 without a limit."""
         return self.used_memory / self.max_memory if self.max_memory else 0.0
 
-    async def insist(self, call: Callable[[], Awaitable[ResultT]]) -> ResultT:
+    async def call_with_retry(self, call: Callable[[], Awaitable[ResultT]]) -> ResultT:
         """Retry a call until Redis answers. A call that uses `client` instead of `commands` must be `shielded`.
 
         Raises:

@@ -31,7 +31,7 @@ return before
 """
 
 
-class Outcomes:
+class OutcomeStore:
     """Stored outcomes.
 
     Unless noted otherwise, methods retry while Redis is down, and raise `Unavailable` if this takes too long.
@@ -53,7 +53,9 @@ class Outcomes:
         if not job_ids:
             return {}
         keys = [RESULT_KEY_PREFIX + job_id for job_id in job_ids]
-        found: list[Any] = await self._connection.insist(partial(self._connection.commands.execute, "MGET", *keys))
+        found: list[Any] = await self._connection.call_with_retry(
+            partial(self._connection.commands.execute, "MGET", *keys)
+        )
         return {job_id: stored for job_id, stored in zip(job_ids, found, strict=True) if stored is not None}
 
     async def save(self, outcomes: Sequence[tuple[str, bytes]], lives_s: Sequence[int] = ()) -> list[bytes]:
@@ -77,7 +79,7 @@ class Outcomes:
             answers = await self._run(len(keys), *keys, *values)
             return [_judged(answer) for answer in answers]
 
-        before = await self._connection.insist(call)
+        before = await self._connection.call_with_retry(call)
         return [new if stored is None else stored for (_, new), stored in zip(outcomes, before, strict=True)]
 
     async def _run(self, *words: Any) -> list[Any]:
@@ -114,7 +116,7 @@ class Outcomes:
         Returns:
             Number of starts, including this one.
         """
-        return await self._connection.insist(partial(self._count, SUSPECT_KEY_PREFIX + job_id, 1))
+        return await self._connection.call_with_retry(partial(self._count, SUSPECT_KEY_PREFIX + job_id, 1))
 
     async def clear_suspects(self, job_ids: Sequence[str]) -> None:
         """Delete the counts of settled jobs. If Redis is down, they expire. Never raises `Unavailable`."""

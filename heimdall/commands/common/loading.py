@@ -20,7 +20,7 @@ PLUGINS: Final = "heimdall.commands"
 DISTRIBUTION: Final = "heimdall-worker"
 
 
-class Commands(typer.core.TyperGroup):
+class LazyCommands(typer.core.TyperGroup):
     """The client's commands, and those that installed packages provide by the entry point `heimdall.commands`.
 
     A command is the typer app `app` in a module; the first line of the module's docstring is its summary. The worker's

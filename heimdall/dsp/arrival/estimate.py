@@ -47,7 +47,7 @@ WINDOW_CORRELATION: Final[dict[ArrivalWindow, float]] = {
 
 
 @dataclass(frozen=True, slots=True)
-class Arrivals:
+class ArrivalEstimates:
     """Times of arrival at R receivers, each float64 (R,).
 
     Attributes:
@@ -69,7 +69,7 @@ class Arrivals:
 
 def arrivals(
     iq: npt.NDArray[np.complex64], sample_rate_hz: float, spec: ArrivalSpec, time_error_s: Floats | None = None
-) -> Arrivals:
+) -> ArrivalEstimates:
     """Measure times of arrival with the formulas of this module. Results are bit-identical for identical arguments.
 
     Args:
@@ -128,14 +128,14 @@ class _Bench:
     snr: SignalToNoise
     search: OffsetSearch | None
 
-    def compare(self, iq: npt.NDArray[np.complex64], reference: int) -> Arrivals:
+    def compare(self, iq: npt.NDArray[np.complex64], reference: int) -> ArrivalEstimates:
         """Measure recordings (R, N) relative to one of them, instead of relative to the mean."""
         spectrum, offset_hz, delay = self.transform(iq, reference)
         spectra, power = _normalised(self.bins.of_spectrum(spectrum))
         lag_s, covariance_s2, tilt_s, coherence = self.measure(spectra, reference, delay)
         heard = (coherence >= self.threshold) & (power > 0)
         sigma_s = own_sigma(covariance_s2, heard, reference, self.spec.max_lag_s)
-        return Arrivals(lag_s, sigma_s, tilt_s, coherence, offset_hz, heard.astype(np.float64))
+        return ArrivalEstimates(lag_s, sigma_s, tilt_s, coherence, offset_hz, heard.astype(np.float64))
 
     def transform(self, iq: npt.NDArray[np.complex64], reference: int) -> tuple[Spectra, Floats, Reals | None]:
         """DFT (R, N) of the tapered recordings without offsets, the offsets (R,), and the reference's group delay."""

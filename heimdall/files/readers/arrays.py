@@ -19,7 +19,7 @@ from heimdall.files.instants import read_instant
 from heimdall.files.readers.isolated_reader import Contents, one_array, read_in_child
 from heimdall.files.readers.magic import HDF5, head
 from heimdall.files.reading import ReadOptions, file_or_option
-from heimdall.files.recording import Recording
+from heimdall.files.recording import StoredRecording
 from heimdall.files.samples import ArraySamples
 
 _RATES: Final = ("sample_rate", "samp_rate", "sampling_rate", "samplerate", "fs", "rate")
@@ -29,7 +29,7 @@ _USER_BLOCK_BYTES: Final = 512
 """Size of the text header that MATLAB 7.3 puts before the HDF5 data."""
 
 
-def open_npy(path: Path, options: ReadOptions) -> list[Recording]:
+def open_npy(path: Path, options: ReadOptions) -> list[StoredRecording]:
     """Open a `.npy` file as a memory map.
 
     Raises:
@@ -43,7 +43,7 @@ def open_npy(path: Path, options: ReadOptions) -> list[Recording]:
     return [_recording(path, array, {}, options)]
 
 
-def open_npz(path: Path, options: ReadOptions) -> list[Recording]:
+def open_npz(path: Path, options: ReadOptions) -> list[StoredRecording]:
     """Open a `.npz` file with one complex array; raises what `open_npy` raises."""
     try:
         with zipfile.ZipFile(path) as archive:
@@ -56,14 +56,14 @@ def open_npz(path: Path, options: ReadOptions) -> list[Recording]:
     return [_of(path, one_array(path, named), options)]
 
 
-def open_mat(path: Path, options: ReadOptions) -> list[Recording]:
+def open_mat(path: Path, options: ReadOptions) -> list[StoredRecording]:
     """Open a `.mat` file with one complex array; raises what `open_npy` raises."""
     if head(path).startswith(HDF5) or head(path, _USER_BLOCK_BYTES).startswith(HDF5):
         return open_hdf5(path, options)
     return [_of(path, read_in_child(path, "mat", "MATLAB file", options.unpacked_bytes), options)]
 
 
-def open_hdf5(path: Path, options: ReadOptions) -> list[Recording]:
+def open_hdf5(path: Path, options: ReadOptions) -> list[StoredRecording]:
     """Open an HDF5 file with one complex dataset; raises what `open_npy` raises."""
     return [_of(path, read_in_child(path, "hdf5", "HDF5 file", options.unpacked_bytes), options)]
 
@@ -73,12 +73,12 @@ def _load_npz(path: Path) -> dict[str, Any]:
         return {name: file[name] for name in file.files}
 
 
-def _of(path: Path, contents: Contents, options: ReadOptions) -> Recording:
+def _of(path: Path, contents: Contents, options: ReadOptions) -> StoredRecording:
     recording = _recording(path, contents.array, contents.numbers, options)
     return replace(recording, notes=(f"{path.name}: the array {contents.name}",))
 
 
-def _recording(path: Path, array: NDArray[Any], numbers: Mapping[str, float], options: ReadOptions) -> Recording:
+def _recording(path: Path, array: NDArray[Any], numbers: Mapping[str, float], options: ReadOptions) -> StoredRecording:
     if not np.iscomplexobj(array) or array.ndim not in (1, _MAX_DIMENSIONS):
         raise CaptureError(f"{path}: {array.dtype} {array.shape}; it must be complex, (N,) or (receivers, N)")
     samples = ArraySamples(np.atleast_2d(array))
@@ -89,7 +89,7 @@ def _recording(path: Path, array: NDArray[Any], numbers: Mapping[str, float], op
     if rate is None:
         raise CaptureError(f"{path.name}: its sample rate is unknown: give --rate, such as 2.4M")
     own = _first(positive, _FREQUENCIES)
-    return Recording(
+    return StoredRecording(
         name=path.stem,
         title=path.name,
         files=(path,),

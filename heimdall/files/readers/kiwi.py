@@ -24,7 +24,7 @@ from numpy.typing import NDArray
 from heimdall.errors import CaptureError
 from heimdall.files.readers.riff import Chunk
 from heimdall.files.reading import ReadOptions
-from heimdall.files.recording import Recording, with_notes
+from heimdall.files.recording import StoredRecording, with_notes
 from heimdall.files.samples import FileBytes, Interleaved
 from heimdall.wire.time import NANOSECONDS
 
@@ -111,7 +111,9 @@ def stamps(whole: FileBytes, found: Sequence[Chunk], frame_bytes: int, title: st
     return stamped if any(one.week_ns for one in stamped) else [], notes
 
 
-def recordings(template: Recording, blocks: Blocks, options: ReadOptions, notes: Sequence[str]) -> list[Recording]:
+def recordings(
+    template: StoredRecording, blocks: Blocks, options: ReadOptions, notes: Sequence[str]
+) -> list[StoredRecording]:
     """Make a recording of each run of consecutive blocks.
 
     Raises:
@@ -156,7 +158,7 @@ def _follows(one: Stamp, other: Stamp, rate: float) -> bool:
     return one.week_ns > 0 and abs(step_ns - block_ns) <= _TOLERANCE * block_ns
 
 
-def _recording(template: Recording, blocks: Blocks, run: tuple[int, int], about_ns: int) -> Recording:
+def _recording(template: StoredRecording, blocks: Blocks, run: tuple[int, int], about_ns: int) -> StoredRecording:
     first, last = run
     line = _line(blocks.stamps[first:last])
     content, frame = blocks.samples.data, blocks.samples.frame_bytes

@@ -22,7 +22,7 @@ from heimdall.files.instants import MILLISECOND_NS
 from heimdall.files.readers.hints import Hints
 from heimdall.files.readers.integers import raised, unused_bits
 from heimdall.files.reading import ReadOptions, check_header
-from heimdall.files.recording import Recording
+from heimdall.files.recording import StoredRecording
 from heimdall.files.samples import Interleaved, whole_file
 from heimdall.wire.time import NANOSECONDS
 
@@ -33,7 +33,7 @@ _SECONDS_BEFORE: Final = 100_000_000_000
 """Smaller times are seconds: as milliseconds they would be before 1973, as seconds this is the year 5138."""
 
 
-def open_sdriq(path: Path, options: ReadOptions) -> list[Recording]:
+def open_sdriq(path: Path, options: ReadOptions) -> list[StoredRecording]:
     """Open a recording of SDRangel.
 
     Raises:
@@ -55,7 +55,7 @@ def open_sdriq(path: Path, options: ReadOptions) -> list[Recording]:
     start = time * (NANOSECONDS if time < _SECONDS_BEFORE else MILLISECOND_NS) or None
     frequency_hz, start_ns = Hints("its header", None, float(frequency) or None, start).unless_given(options)
     return [
-        Recording(
+        StoredRecording(
             name=path.stem,
             title=title,
             files=(path,),

@@ -25,7 +25,7 @@ from heimdall.files.readers.hints import Hints, hints_of
 from heimdall.files.readers.integers import raised, unused_bits
 from heimdall.files.readers.riff import Chunk, byte_order, chunks
 from heimdall.files.reading import ReadOptions, check_header
-from heimdall.files.recording import Recording, with_notes
+from heimdall.files.recording import StoredRecording, with_notes
 from heimdall.files.samples import FileBytes, Interleaved, whole_file
 
 _FMT: Final = "HHIIHH"
@@ -50,7 +50,7 @@ _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 
 
 @dataclass(frozen=True, slots=True)
-class Format:
+class FmtChunk:
     """The content of the `fmt ` chunk.
 
     Attributes:
@@ -66,7 +66,7 @@ class Format:
     packed: bool
 
 
-def open_wav(path: Path, options: ReadOptions) -> list[Recording]:
+def open_wav(path: Path, options: ReadOptions) -> list[StoredRecording]:
     """Open a WAV file; an interrupted KiwiSDR file gives several recordings.
 
     Raises:
@@ -92,10 +92,10 @@ def open_wav(path: Path, options: ReadOptions) -> list[Recording]:
     return kiwi.recordings(template, kiwi.Blocks(full, stamps, template.start_ns), options, notes)
 
 
-def _recording(path: Path, options: ReadOptions, form: Format, samples: Interleaved, hints: Hints) -> Recording:
+def _recording(path: Path, options: ReadOptions, form: FmtChunk, samples: Interleaved, hints: Hints) -> StoredRecording:
     title = path.name
     frequency, start_ns = hints.unless_given(options)
-    return Recording(
+    return StoredRecording(
         name=path.stem,
         title=title,
         files=(path,),
@@ -108,7 +108,7 @@ def _recording(path: Path, options: ReadOptions, form: Format, samples: Interlea
     )
 
 
-def _format(whole: FileBytes, found: Sequence[Chunk], order: str, title: str) -> Format:
+def _format(whole: FileBytes, found: Sequence[Chunk], order: str, title: str) -> FmtChunk:
     chunk = next((one for one in found if one.name == b"fmt "), None)
     size = struct.calcsize(f"{order}{_FMT}")
     if chunk is None or chunk.size < size:
@@ -125,10 +125,10 @@ def _format(whole: FileBytes, found: Sequence[Chunk], order: str, title: str) ->
     if rate == 0:
         raise CaptureError(f"{title}: its sample rate is 0")
     suffix = "" if name == "cu8" else "_be" if order == ">" else "_le"
-    return Format(rate, channels // 2, name + suffix, packed)
+    return FmtChunk(rate, channels // 2, name + suffix, packed)
 
 
-def _samples(whole: FileBytes, data: Sequence[Chunk], form: Format) -> Interleaved:
+def _samples(whole: FileBytes, data: Sequence[Chunk], form: FmtChunk) -> Interleaved:
     empty = Interleaved(FileBytes(whole.path, ()), form.datatype, form.channels, packed=form.packed)
     # Drop partial samples at the end of a chunk; they would swap I and Q in all later chunks.
     extents = tuple((one.first, one.size - one.size % empty.frame_bytes) for one in data)

@@ -8,7 +8,7 @@ from pathlib import Path, PurePosixPath
 from heimdall.errors import CaptureError
 from heimdall.files.documents import parse_as
 from heimdall.files.reading import ReadOptions
-from heimdall.files.recording import Recording, with_notes
+from heimdall.files.recording import StoredRecording, with_notes
 from heimdall.files.samples import FileBytes
 from heimdall.files.sigmf.metadata import MetadataOnDisk
 from heimdall.files.sigmf.recording import SigmfPair, captures_of
@@ -19,7 +19,7 @@ _MAX_META_BYTES = 64 * 1024 * 1024
 _MAX_MEMBERS = 10_000
 
 
-def open_archive(path: Path, options: ReadOptions) -> list[Recording]:
+def open_archive(path: Path, options: ReadOptions) -> list[StoredRecording]:
     """Open every capture of every recording in an archive.
 
     Raises:

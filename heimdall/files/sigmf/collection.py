@@ -15,7 +15,7 @@ from heimdall.errors import CaptureError
 from heimdall.files.alignment import Aligned, shared_spans
 from heimdall.files.documents import read_as
 from heimdall.files.reading import ReadOptions
-from heimdall.files.recording import Recording
+from heimdall.files.recording import StoredRecording
 from heimdall.files.samples import whole_file
 from heimdall.files.sidecars import below
 from heimdall.files.sigmf.hashes import check_hash
@@ -62,7 +62,7 @@ def stream_path(collection: Path, stream: Stream) -> Path:
     return below(collection, stream.name + META_SUFFIX, f"{collection}: core:streams")
 
 
-def stream_receivers(streams: Sequence[Recording]) -> tuple[Receiver, ...]:
+def stream_receivers(streams: Sequence[StoredRecording]) -> tuple[Receiver, ...]:
     """The receiver of each stream, named after the stream.
 
     Raises:
@@ -74,7 +74,7 @@ def stream_receivers(streams: Sequence[Recording]) -> tuple[Receiver, ...]:
     return tuple(stream.receivers[0].model_copy(update={"id": receiver_id(stream.title)}) for stream in streams)
 
 
-def _open_stream(path: Path, stream: Stream, options: ReadOptions) -> tuple[list[Recording], list[str]]:
+def _open_stream(path: Path, stream: Stream, options: ReadOptions) -> tuple[list[StoredRecording], list[str]]:
     """Open a stream's captures and check its hash; returns the captures and notes."""
     meta = stream_path(path, stream)
     captures = open_sigmf(meta, options, separate=True)  # They are aligned by their times.

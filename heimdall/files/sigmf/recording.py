@@ -19,7 +19,7 @@ from heimdall.files.places import read_place
 from heimdall.files.readers.integers import raised, unused_bits
 from heimdall.files.readers.magic import WAVE, starts_with
 from heimdall.files.reading import ReadOptions, file_or_option, given_datatype
-from heimdall.files.recording import Recording, with_notes
+from heimdall.files.recording import StoredRecording, with_notes
 from heimdall.files.samples import FileBytes, Interleaved, whole_file
 from heimdall.files.sidecars import below, is_file, missing, sibling
 from heimdall.files.sigmf.hashes import check_hash
@@ -52,7 +52,7 @@ class SigmfPair:
     files: tuple[Path, ...]
 
 
-def open_sigmf(path: Path, options: ReadOptions, *, separate: bool = False) -> list[Recording]:
+def open_sigmf(path: Path, options: ReadOptions, *, separate: bool = False) -> list[StoredRecording]:
     """Open a recording, given either of its files; arguments and result are those of `captures_of`.
 
     Raises:
@@ -79,7 +79,7 @@ def dataset_path(meta: Path, info: GlobalOnDisk) -> Path:
     return sibling(meta, DATA_SUFFIX)
 
 
-def captures_of(found: SigmfPair, options: ReadOptions, *, separate: bool = False) -> list[Recording]:
+def captures_of(found: SigmfPair, options: ReadOptions, *, separate: bool = False) -> list[StoredRecording]:
     """Make a recording of each capture that holds samples, or one of all if the file lists samples to locate.
 
     Args:
@@ -167,10 +167,10 @@ def _extents(found: SigmfPair, whole: Interleaved) -> tuple[list[_Part], list[st
     return parts, notes
 
 
-def _capture(found: SigmfPair, options: ReadOptions, rate: float, *, several: bool, part: _Part) -> Recording:
+def _capture(found: SigmfPair, options: ReadOptions, rate: float, *, several: bool, part: _Part) -> StoredRecording:
     info, capture, where = found.document.global_, part.capture, f"{found.where}: captures/{part.index}"
     receivers, notes = _receivers(found, capture, where)
-    return Recording(
+    return StoredRecording(
         name=f"{found.name}.{part.index}" if several else found.name,
         title=found.name,
         files=found.files,

@@ -10,7 +10,7 @@ import trustme
 
 from tests.chaos.workers import Worker, wait_for
 from tests.chaos.world import World
-from worker.stack import Broker, rabbitmq
+from worker.stack import BrokerServer, rabbitmq
 from worker.stack.ports import PortLease
 
 PASSWORD: Final = "not-the-password"
@@ -69,7 +69,7 @@ def _check(world: World, case: Case, worker: Worker) -> None:
 
 
 @contextmanager
-def _tls_broker(directory: Path) -> Iterator[tuple[Broker, int, Path, Path]]:
+def _tls_broker(directory: Path) -> Iterator[tuple[BrokerServer, int, Path, Path]]:
     """A broker with a TLS port, its CA, and an unrelated CA."""
     authority, stranger = trustme.CA(), trustme.CA()
     ca, other_ca = directory / "ca.pem", directory / "other-ca.pem"

@@ -19,7 +19,7 @@ from tests.fuzz.mutations import spoil_bytes
 from tests.fuzz.target import REFUSED, TAKEN, Target
 from tests.fuzz.targets import amqp
 from worker.commands.dead.letter import UNREADABLE, Letter, read_letter
-from worker.commands.dead.queue import Held, Place
+from worker.commands.dead.queue import DeliveryKey, Held
 from worker.commands.dead.replay import ReplayOptions, unwritable
 from worker.commands.dead.selection import Selection
 from worker.commands.dead.view import show_letter, show_list
@@ -59,7 +59,7 @@ def run(data: bytes) -> str:
     if zlib.crc32(data) % _SHOWN_EACH == 0:
         _check_shown(letter)
     assert letter in Selection()
-    held = Held(letter, message.body, Place(1, 1))
+    held = Held(letter, message.body, DeliveryKey(1, 1))
     writable = [unwritable(ReplayOptions(new_id=new, user="operator").message(held)) is None for new in (False, True)]
     return TAKEN if letter.code != UNREADABLE and all(writable) else REFUSED
 

@@ -1,6 +1,6 @@
 import asyncio
 
-from worker.batch.compute.memory_budget import Room
+from worker.batch.compute.memory_budget import MemoryBudget
 
 
 async def hold(room, size, begun, over):
@@ -19,7 +19,7 @@ async def settled():
 
 async def test_who_finds_too_little_waits_and_nobody_overtakes():
     """A small request behind a large one waits, too, and both continue when there is memory."""
-    room, begun, overs = Room(10), [], [asyncio.Event() for _ in range(3)]
+    room, begun, overs = MemoryBudget(10), [], [asyncio.Event() for _ in range(3)]
     tasks = [asyncio.create_task(hold(room, size, begun, over)) for size, over in zip((6, 8, 2), overs, strict=True)]
     await settled()
     assert begun == [6]
@@ -36,7 +36,7 @@ async def test_who_finds_too_little_waits_and_nobody_overtakes():
 
 async def test_who_gives_up_waiting_keeps_nobody():
     """A cancelled request reserves nothing, and the next ones continue."""
-    room, begun, overs = Room(10), [], [asyncio.Event() for _ in range(3)]
+    room, begun, overs = MemoryBudget(10), [], [asyncio.Event() for _ in range(3)]
     tasks = [asyncio.create_task(hold(room, size, begun, over)) for size, over in zip((6, 8, 4), overs, strict=True)]
     await settled()
     tasks[1].cancel()

@@ -7,13 +7,13 @@ import pytest
 from heimdall.wire.result import LocalizationResult
 from tests.support.graphs import Shape, load, tone
 from tests.unit.jobs.messages import sigmf_message
-from worker.batch.batcher import Place
+from worker.batch.batcher import BatchSlot
 from worker.batch.compute.executor import Locator
 from worker.batch.compute.plan import ComputeLimits
 from worker.batch.job import read_job
 from worker.batch.pipeline import Pipeline
 from worker.batch.results import settle as settling
-from worker.batch.version_monitor import Trial
+from worker.batch.version_monitor import VersionMonitor
 from worker.errors import Unavailable
 from worker.rollout.plan import Rollout
 from worker.rollout.versions import Models
@@ -21,7 +21,7 @@ from worker.telemetry.metrics import Metrics
 from worker.telemetry.performance import Performance
 
 MAX_BATCH = 4
-NOWHERE = Place(lambda: None, lambda: None)
+NOWHERE = BatchSlot(lambda: None, lambda: None)
 LOUD = tone(0, amplitude=1000.0)
 FAILS = Shape(fails_above=0.0)
 
@@ -109,7 +109,7 @@ class Line:
         self.metrics = Metrics()
         self.models = Models(lambda _: None)
         self.failed = []
-        self.trial = Trial(self.fail, self.shadow, self.metrics)
+        self.trial = VersionMonitor(self.fail, self.shadow, self.metrics)
         self.outcomes = Outcomes()
         self.settler = Settler(self.outcomes, self.metrics)
         self.limit()

@@ -9,7 +9,7 @@ from tests.unit.jobs.messages import Message
 from worker.batch.compute.plan import ComputeLimits
 from worker.batch.job import Sample, read_job
 from worker.batch.shadow import Shadow
-from worker.batch.version_monitor import Trial, VersionAtFault
+from worker.batch.version_monitor import VersionAtFault, VersionMonitor
 from worker.rollout.plan import Rollout
 from worker.telemetry.metrics import Metrics
 
@@ -30,7 +30,7 @@ class Desk:
         self.gate = asyncio.Event()
         self.metrics = Metrics()
         shadow = Shadow(self.metrics, ComputeLimits(8), lambda: True)
-        self.trial = Trial(self.fail, shadow, self.metrics)
+        self.trial = VersionMonitor(self.fail, shadow, self.metrics)
         self.rollout = Rollout(Version("1"), Version("2"), 50.0)
 
     async def fail(self, version, reason):

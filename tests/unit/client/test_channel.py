@@ -28,23 +28,23 @@ from heimdall import (
     LocalizationTimeout,
     PublishRefused,
 )
-from heimdall.amqp.channel import Link, LinkLost
+from heimdall.amqp.channel import JobChannel, LinkLost
 from heimdall.amqp.connect import connect
-from heimdall.amqp.job_message import Job, make_job
+from heimdall.amqp.job_message import JobMessage, make_job
 from heimdall.amqp.reconnecting import Connection
-from heimdall.amqp.rpc import Asker
+from heimdall.amqp.rpc import RpcClient
 
 
-def job() -> Job:
+def job() -> JobMessage:
     """Build a job."""
     return make_job(Capture(samples=np.ones(4, np.complex64), sample_rate=1e3), user_id=None)
 
 
-def link(publish: Any) -> Link:
+def link(publish: Any) -> JobChannel:
     """Build a link with a given publish function."""
     callbacks = SimpleNamespace(add=lambda _: None)
     channel, bare = SimpleNamespace(close_callbacks=callbacks), SimpleNamespace(basic_publish=publish)
-    return Link(SimpleNamespace(), channel, bare)  # type: ignore[arg-type]
+    return JobChannel(SimpleNamespace(), channel, bare)  # type: ignore[arg-type]
 
 
 @pytest.mark.parametrize("accepted", [True, False])
@@ -232,7 +232,7 @@ async def test_a_client_that_is_closed_while_it_reconnects_leaves_no_connection(
     links, broker = [link(None), link(None)], asyncio.Event()
     monkeypatch.setattr("heimdall.amqp.channel.disconnect", AsyncMock())
 
-    async def open_link(*_: Any, **__: Any) -> Link:
+    async def open_link(*_: Any, **__: Any) -> JobChannel:
         opened = links.pop(0)
         if not links:
             await broker.wait()
@@ -256,7 +256,7 @@ async def test_callers_share_a_failed_attempt_to_connect(monkeypatch: pytest.Mon
     """While the broker is down, each learns it in the same time, however many there are. A later call tries again."""
     attempts: list[float] = []
 
-    async def open_link(*_: Any, timeout: float) -> Link:
+    async def open_link(*_: Any, timeout: float) -> JobChannel:
         attempts.append(timeout)
         await asyncio.sleep(0.01 if final else timeout)
         raise BrokerUnreachable("it is down", final=final)
@@ -273,7 +273,7 @@ async def test_who_comes_late_still_waits_for_the_broker(monkeypatch: pytest.Mon
     """Another's attempt ends with that caller's time, not with everybody's."""
     opened = link(None)
 
-    async def open_link(*_: Any, timeout: float) -> Link:
+    async def open_link(*_: Any, timeout: float) -> JobChannel:
         if not first.done():
             await asyncio.sleep(timeout)
             raise BrokerUnreachable("it is down")
@@ -296,6 +296,6 @@ async def test_a_job_that_could_not_be_published_does_not_wait_in_the_queue() ->
     opening = asyncio.create_task(connection.open())
     await asyncio.sleep(0)
     with pytest.raises(LocalizationTimeout, match=r"published 0 times; there is no connection to the broker"):
-        await Asker().ask(connection, job(), timeout=0.1)
+        await RpcClient().ask(connection, job(), timeout=0.1)
     with pytest.raises(BrokerUnreachable):
         await opening

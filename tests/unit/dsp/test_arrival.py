@@ -6,7 +6,7 @@ import numpy as np
 import numpy.typing as npt
 import pytest
 
-from heimdall.dsp.arrival.estimate import Arrivals, ArrivalSpec, arrivals
+from heimdall.dsp.arrival.estimate import ArrivalEstimates, ArrivalSpec, arrivals
 from heimdall.dsp.arrival.reference import SignalToNoise, own_sigma
 from tests.unit.dsp.arrival_reference import lag_and_noise, spectra_in_bands
 
@@ -56,7 +56,7 @@ def scene(
     return Scene(iq.astype(np.complex64), delays, offsets)
 
 
-def errors_s(found: Arrivals, truth: Scene) -> Floats:
+def errors_s(found: ArrivalEstimates, truth: Scene) -> Floats:
     """Of the lags of the receivers that hear, from their common mean."""
     heard = found.heard > 0
     return found.lag_s[heard] - (truth.delay_s[heard] - truth.delay_s[heard].mean())
@@ -292,7 +292,7 @@ def test_the_bits_depend_on_the_recording_alone() -> None:
     first = arrivals(iq, RATE_HZ, spec)
     arrivals(scene(8).iq, RATE_HZ, spec)
     second = arrivals(np.concatenate([iq, iq])[6:], RATE_HZ, spec)
-    assert all((getattr(first, name) == getattr(second, name)).all() for name in Arrivals.__slots__)
+    assert all((getattr(first, name) == getattr(second, name)).all() for name in ArrivalEstimates.__slots__)
 
 
 def test_bands_that_hold_no_bin_are_refused() -> None:

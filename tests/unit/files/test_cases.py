@@ -10,7 +10,7 @@ from heimdall.files.folders import files_in
 from heimdall.files.receivers import read_receivers
 from heimdall.files.sources import check, open_sources
 from heimdall.files.windows import Windows
-from tests.conftest import SHARED
+from tests.support.real_data import real_data
 
 NOON = "2024-01-01T00:00:00.000000000Z"
 
@@ -18,7 +18,7 @@ NOON = "2024-01-01T00:00:00.000000000Z"
 @pytest.fixture(scope="module")
 def cases() -> Path:
     """The folder of these recordings."""
-    folder = SHARED / "cases/radio"
+    folder = real_data("cases/radio")
     if not folder.is_dir():
         pytest.skip(f"the recordings are not here: {folder} does not exist")
     return folder

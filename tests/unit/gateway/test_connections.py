@@ -11,14 +11,14 @@ from uvicorn.server import ServerState
 
 from heimdall.gateway.connections import Connections
 from heimdall.gateway.metrics import GatewayMetrics
-from heimdall.gateway.options import Limits
+from heimdall.gateway.options import GatewayLimits
 
 COUNT = 1_000
 CHUNKED = b"POST / HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\n\r\n"
 
 
 @asynccontextmanager
-async def serving(limits: Limits) -> AsyncIterator[tuple[str, int]]:
+async def serving(limits: GatewayLimits) -> AsyncIterator[tuple[str, int]]:
     """A server that answers every request at once, without its body."""
     config = Config(PlainTextResponse("ok"), ws="none", log_config=None)
     protocol = Connections(limits, GatewayMetrics()).protocol()
@@ -30,7 +30,7 @@ async def serving(limits: Limits) -> AsyncIterator[tuple[str, int]]:
 @asynccontextmanager
 async def connected() -> AsyncIterator[tuple[asyncio.StreamReader, asyncio.StreamWriter]]:
     """A connection to such a server."""
-    async with serving(Limits()) as address:
+    async with serving(GatewayLimits()) as address:
         reader, writer = await asyncio.open_connection(*address)
         yield reader, writer
         writer.close()
@@ -67,7 +67,7 @@ async def test_a_long_body_in_chunks_is_not_limited_as_a_head() -> None:
 
 async def test_a_body_after_its_answer_does_not_keep_the_place() -> None:
     """The connection is idle, and makes room like any other. Otherwise such clients could block the gateway."""
-    async with serving(Limits(connections=1)) as address:
+    async with serving(GatewayLimits(connections=1)) as address:
         reader, writer = await asyncio.open_connection(*address)
         writer.write(b"POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 1\r\n\r\n")
         await reader.readuntil(b"\r\n\r\nok")

@@ -13,7 +13,7 @@ from heimdall.gateway.app import make_app
 from heimdall.gateway.options import GatewayOptions
 from heimdall.gateway.problems import GatewayProblem
 from heimdall.gateway.service import Gateway
-from heimdall.gateway.workers import ModelPages
+from heimdall.gateway.workers import WorkerPages
 
 
 def served(*origins: str) -> httpx.AsyncClient:
@@ -90,4 +90,4 @@ async def test_a_timeout_without_a_message_is_named(monkeypatch: pytest.MonkeyPa
     """The text of most timeouts is empty."""
     monkeypatch.setattr(httpx.AsyncClient, "get", AsyncMock(side_effect=httpx.ReadTimeout("")))
     with pytest.raises(GatewayProblem, match="no worker answers: ReadTimeout"):
-        await ModelPages("http://localhost:1/").get("/model/info")
+        await WorkerPages("http://localhost:1/").get("/model/info")

@@ -5,7 +5,7 @@ from fastapi import Request
 
 from heimdall.gateway.bodies import Bodies
 from heimdall.gateway.events import EventHub
-from heimdall.gateway.options import Limits
+from heimdall.gateway.options import GatewayLimits
 from heimdall.gateway.problems import GatewayProblem
 from heimdall.gateway.tokens import Caller, Role
 
@@ -23,7 +23,7 @@ def request(body: bytes) -> Request:
 
 async def test_bodies() -> None:
     """Whoever holds half of the bytes must wait; another's body is still taken, and all is given back."""
-    bodies = Bodies(Limits(body_bytes=100, held_bytes=100))
+    bodies = Bodies(GatewayLimits(body_bytes=100, held_bytes=100))
     with bodies.reading(request(b"x" * 50), "mallory") as first:
         await first.read()
         with bodies.reading(request(b"x"), "mallory") as second, pytest.raises(GatewayProblem) as refused:

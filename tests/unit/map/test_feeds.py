@@ -7,7 +7,7 @@ import pytest
 
 from heimdall.map import feeds
 from heimdall.map.feeds import Heard
-from heimdall.map.state import Limits, LiveState
+from heimdall.map.state import LiveState, MapLimits
 from heimdall.wire.events import COMPLETE, CompleteEvent
 from tests.unit.client.fakes import eventually, result
 
@@ -24,7 +24,7 @@ async def test_an_unexpected_error_is_shown_and_passes(monkeypatch: pytest.Monke
 
     monkeypatch.setattr(feeds, "follow", follow)
     monkeypatch.setattr(feeds, "_RETRY_S", 0.01)
-    heard = Heard("amqp://127.0.0.1:1/", LiveState(Limits()))
+    heard = Heard("amqp://127.0.0.1:1/", LiveState(MapLimits()))
     async with feeds.hearing(heard):
         await eventually(lambda: heard.state.results > 0)
     assert attempts[1] == "no events are received: 'it'"

@@ -8,7 +8,7 @@ import pytest
 
 from heimdall.map import page
 from heimdall.map.feeds import Heard
-from heimdall.map.state import Limits, LiveState
+from heimdall.map.state import LiveState, MapLimits
 
 
 async def test_a_page_that_loads_slowly_is_asked_again(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -17,7 +17,7 @@ async def test_a_page_that_loads_slowly_is_asked_again(monkeypatch: pytest.Monke
     timers: list[Any] = []
     leaflet = SimpleNamespace(initialized=AsyncMock())
     drawing: Any = _Drawing()
-    await page._keep_drawing(leaflet, drawing, Heard("amqp://localhost/", LiveState(Limits())))  # type: ignore[arg-type]
+    await page._keep_drawing(leaflet, drawing, Heard("amqp://localhost/", LiveState(MapLimits())))  # type: ignore[arg-type]
     assert (drawing.requested, len(timers)) == (["start", "start", "start"], 1)
 
 

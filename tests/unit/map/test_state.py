@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 
 from heimdall.map.feeds import Heard
 from heimdall.map.panels import error_rows, model_rows, panel, problem_lines, status, worker_note, worker_rows
-from heimdall.map.state import Limits, LiveState
+from heimdall.map.state import LiveState, MapLimits
 from heimdall.map.workers import ASK_EVERY_S, Workers
 from heimdall.wire.control import CommandReply, ServedVersion
 from heimdall.wire.events import COMPLETE, FAILED, CompleteEvent, FailedEvent
@@ -86,7 +86,7 @@ def seen_whole(state: LiveState) -> dict[str, list[str]]:
 
 def test_a_session_keeps_its_last_fixes() -> None:
     """The oldest fix goes when one too many has come; a viewer who had it lets it go."""
-    state, viewer = LiveState(Limits(fixes_per_session=3)), Viewer()
+    state, viewer = LiveState(MapLimits(fixes_per_session=3)), Viewer()
     for number in range(5):
         state.add(fix(f"job-{number}"), now_s=number)
         viewer.look(state)
@@ -95,7 +95,7 @@ def test_a_session_keeps_its_last_fixes() -> None:
 
 def test_a_repeated_result_is_held_once() -> None:
     """A redelivered job tells its result again: no second dot; a sample of the same job is another."""
-    state = LiveState(Limits())
+    state = LiveState(MapLimits())
     for _ in range(3):
         state.add(fix("one"), now_s=0.0)
     assert seen_whole(state) == {"walk": ["one"]}
@@ -104,7 +104,7 @@ def test_a_repeated_result_is_held_once() -> None:
 
 def test_the_session_heard_of_last_stays() -> None:
     """Over the limit, the session goes that was silent for longest, whenever it began."""
-    state = LiveState(Limits(sessions=2))
+    state = LiveState(MapLimits(sessions=2))
     for number, name in enumerate(["first", "second", "first", "third"]):
         state.add(fix(f"job-{number}", name), now_s=number)
     assert seen_whole(state) == {"first": ["job-0", "job-2"], "third": ["job-3"]}
@@ -112,7 +112,7 @@ def test_the_session_heard_of_last_stays() -> None:
 
 def test_everything_is_bounded() -> None:
     """Whatever comes, and however often: sessions, receivers, failures and models stay within their limits."""
-    limits = Limits(fixes_per_session=2, sessions=3, receivers=4, failures=5, models=2)
+    limits = MapLimits(fixes_per_session=2, sessions=3, receivers=4, failures=5, models=2)
     state, viewer = LiveState(limits), Viewer()
     for number in range(50):
         model = {"name": "m", "version": str(number), "digest": "sha256:0", "alias": "canary"}
@@ -127,7 +127,7 @@ def test_everything_is_bounded() -> None:
 
 def test_one_publisher_pushes_nobody_off() -> None:
     """Sixty sessions, receivers and errors of one: what another brought before, and later, stays."""
-    state, viewer = LiveState(Limits(sessions=50, receivers=50, failures=50)), Viewer()
+    state, viewer = LiveState(MapLimits(sessions=50, receivers=50, failures=50)), Viewer()
     state.add(fix("early", "balloon", "ann ", receivers_used=receivers("hers")), now_s=0.0)
     state.add(failure("failed", "ann "), now_s=0.0)
     for number in range(60):
@@ -144,7 +144,7 @@ def test_one_publisher_pushes_nobody_off() -> None:
 
 def test_publishers_who_state_no_name_count_as_one() -> None:
     """They push each other off, and nobody who states it."""
-    state = LiveState(Limits(sessions=3))
+    state = LiveState(MapLimits(sessions=3))
     state.add(fix("named", "hers", "ann "), now_s=0.0)
     for number in range(10):
         state.add(fix(f"{number}", f"s{number}"), now_s=number)
@@ -153,7 +153,7 @@ def test_publishers_who_state_no_name_count_as_one() -> None:
 
 def test_what_is_old_is_forgotten() -> None:
     """Sessions, receivers, failures and models that were not heard of for the time that is set go, others stay."""
-    state, viewer = LiveState(Limits(forget_s=10)), Viewer()
+    state, viewer = LiveState(MapLimits(forget_s=10)), Viewer()
     state.add(fix("old", "gone", receivers_used=receivers("away")), now_s=0.0)
     state.add(failure("old"), now_s=0.0)
     state.add(fix("new", "here", receivers_used=receivers("near")), now_s=8.0)
@@ -170,7 +170,7 @@ def test_what_is_old_is_forgotten() -> None:
 
 def test_nothing_new_is_nothing_to_send() -> None:
     """A viewer who has seen everything is sent nothing, also after a look at what is old."""
-    state, viewer = LiveState(Limits()), Viewer()
+    state, viewer = LiveState(MapLimits()), Viewer()
     state.add(fix(), now_s=0.0)
     assert viewer.look(state)
     state.forget(now_s=1.0)
@@ -179,7 +179,7 @@ def test_nothing_new_is_nothing_to_send() -> None:
 
 def test_receivers_are_sent_when_they_change() -> None:
     """The same receivers again are not sent again; one that moved is."""
-    state = LiveState(Limits())
+    state = LiveState(MapLimits())
     state.add(fix("one", receivers_used=receivers("a", "b")), now_s=0.0)
     first = orjson.loads(state.since(0) or b"")
     state.add(fix("two", receivers_used=receivers("a", "b")), now_s=1.0)
@@ -193,7 +193,7 @@ def test_receivers_are_sent_when_they_change() -> None:
 
 def test_a_viewer_far_behind_gets_it_in_parts() -> None:
     """Updates are bounded too: a newcomer to a full state takes several, and ends with all of it."""
-    state = LiveState(Limits(fixes_per_session=2000))
+    state = LiveState(MapLimits(fixes_per_session=2000))
     for number in range(1203):
         state.add(fix(f"{number}", f"s{number % 5}"), now_s=0.0)
     viewer, sizes = Viewer(), []
@@ -219,7 +219,7 @@ STEPS = st.lists(
 def test_viewers_agree_whenever_they_look(steps: list[tuple[str, int, str | None]]) -> None:
     """However late and seldom he looks, a viewer ends with what one sees who comes now."""
     state, viewers, now_s = (
-        LiveState(Limits(fixes_per_session=3, sessions=2, forget_s=5)),
+        LiveState(MapLimits(fixes_per_session=3, sessions=2, forget_s=5)),
         [Viewer() for _ in "abc"],
         0.0,
     )
@@ -241,7 +241,7 @@ def test_viewers_agree_whenever_they_look(steps: list[tuple[str, int, str | None
 
 def test_the_rate_is_of_whole_seconds() -> None:
     """Thirty results in three seconds are three per second over ten; the second under way does not count."""
-    state = LiveState(Limits())
+    state = LiveState(MapLimits())
     for number in range(30):
         state.add(fix(str(number)), now_s=100.0 + number / 10)
     assert state.per_second(103.0) == pytest.approx(3.0)
@@ -251,7 +251,7 @@ def test_the_rate_is_of_whole_seconds() -> None:
 
 def test_a_fix_says_what_a_click_shows() -> None:
     """Session, capture time, age, ellipses by falling confidence, model and receivers are there, rings as drawn."""
-    state = LiveState(Limits())
+    state = LiveState(MapLimits())
     ellipses = [{**ELLIPSE, "confidence": 0.5, "semi_major_m": 900.0}, ELLIPSE]
     state.add(fix("one", ellipses=ellipses), now_s=0.0)
     (drawn,) = orjson.loads(state.since(0) or b"")["fixes"]
@@ -269,7 +269,7 @@ def test_a_fix_says_what_a_click_shows() -> None:
 def test_a_fix_without_times_and_places() -> None:
     """What a job does not say is not shown, and is no error."""
     nowhere = [{"id": "somewhere", "geolocation": None}]
-    state, viewer = LiveState(Limits()), Viewer()
+    state, viewer = LiveState(MapLimits()), Viewer()
     event = fix("one", None, capture_time=None, age_ms=None, center_frequency_hz=None, receivers_used=nowhere)
     state.add(event, now_s=0.0)
     viewer.look(state)
@@ -281,7 +281,7 @@ def test_a_fix_without_times_and_places() -> None:
 @pytest.fixture
 def heard() -> Heard:
     """What a page shows after one fix and one failure."""
-    it = Heard("amqp://me:s3cret@broker/", LiveState(Limits()))
+    it = Heard("amqp://me:s3cret@broker/", LiveState(MapLimits()))
     it.state.add(fix("one"), now_s=100.0)
     it.state.add(failure("two"), now_s=100.0)
     return it
@@ -316,7 +316,7 @@ def test_quiet_is_counted_while_something_could_be_heard(heard: Heard) -> None:
 def test_what_a_publisher_says_is_shown_escaped() -> None:
     """Whatever gets to the page from a worker of an older release: no character moves a cursor or turns the writing."""
     hostile = "a\x1b[2J\u202eb\nc"
-    it = Heard("amqp://broker/", LiveState(Limits()))
+    it = Heard("amqp://broker/", LiveState(MapLimits()))
     it.state.add(fix("one", model={"name": hostile, "version": "3", "digest": "sha256:0", "alias": "production"}), 0.0)
     it.state.add(FailedEvent(event=FAILED, timestamp=STAMP, data=problem(hostile, ErrorCode.INTERNAL)), 0.0)
     it.workers.add(reply(hostile), 0.0)

@@ -11,7 +11,7 @@ from heimdall.jobs.recording import IqCapture
 from heimdall.model.contract.document import ModelContract
 from heimdall.model.features import FeaturePlan, row_digest
 from heimdall.model.items import Item
-from heimdall.model.seating import Seats
+from heimdall.model.seating import ReceiverRows
 from heimdall.wire.geo import Point, Receiver
 from tests.support.graphs import contract, mask_input, mel_input
 
@@ -39,7 +39,7 @@ def iq_of(seed, channels, n=512):
 def item_of(samples, channels=(0, 1, -1), *, origin=None, receivers=None, frequency=None, rate=RATE, level="dbfs"):
     """Build an item with these seats."""
     named = receivers_of(len(samples)) if receivers is None else receivers
-    return Item(IqCapture(samples, rate, frequency, named, False, level), Seats(channels, (), origin))
+    return Item(IqCapture(samples, rate, frequency, named, False, level), ReceiverRows(channels, (), origin))
 
 
 def filled(plan, *items):
@@ -347,7 +347,7 @@ def test_an_impossible_spectrogram_is_found_at_once():
 
 def test_the_digest_of_a_row_tells_inputs_apart():
     """Names, dtypes, shapes, values and the origin make a difference."""
-    seats = Seats((0,), (), None)
+    seats = ReceiverRows((0,), (), None)
     tensors = {"a": np.zeros((1, 2), np.float32), "b": np.ones((1, 2), np.float32)}
     variants = [
         (tensors, seats),
@@ -356,7 +356,7 @@ def test_the_digest_of_a_row_tells_inputs_apart():
         ({"a": tensors["a"].astype(np.float16), "b": tensors["b"]}, seats),
         ({"a": tensors["a"].reshape(1, 2, 1), "b": tensors["b"]}, seats),
         ({"a": tensors["a"], "c": tensors["b"]}, seats),
-        (tensors, Seats((0,), (), (45.0, 7.0))),
+        (tensors, ReceiverRows((0,), (), (45.0, 7.0))),
         ({"a": np.zeros((1, 0), np.float32)}, seats),
     ]
     digests = [row_digest(t, 0, s) for t, s in variants]

@@ -13,7 +13,7 @@ from heimdall.model.admission import Admission
 from heimdall.model.contract.document import ModelContract
 from heimdall.model.features import FeaturePlan
 from heimdall.model.items import Item
-from heimdall.model.seating import Seats
+from heimdall.model.seating import ReceiverRows
 from heimdall.wire.geo import Point, Receiver
 from tests.unit.dsp.test_arrival import RATE_HZ, SAMPLES, scene
 
@@ -72,7 +72,7 @@ def recording(count: int = 4, samples: int = SAMPLES, rate: float = RATE_HZ, **s
 def columns(contract: ModelContract, iq: np.ndarray, seats: tuple[int, ...], *named: Receiver) -> dict[str, np.ndarray]:
     """Compute each column over the receiver axis."""
     plan = FeaturePlan(contract)
-    item = Item(IqCapture(iq, RATE_HZ, None, named, clipped=False), Seats(seats, (), (45.0, 7.0)))
+    item = Item(IqCapture(iq, RATE_HZ, None, named, clipped=False), ReceiverRows(seats, (), (45.0, 7.0)))
     tensors = plan.allocate(1, iq.shape[1])
     plan.fill(tensors, 0, item)
     return dict(zip(COLUMNS, tensors["x"][0].T, strict=True))
@@ -103,7 +103,8 @@ def test_the_bits_of_an_item_are_the_same_in_any_batch() -> None:
     plan = FeaturePlan(ModelContract.model_validate(document({"time_sigma_ns": 100, "max_offset_hz": 60})))
     items = [
         Item(
-            IqCapture(scene(seed, 3).iq, RATE_HZ, None, receivers(3), clipped=False), Seats((0, 1, 2, -1), (), (45, 7))
+            IqCapture(scene(seed, 3).iq, RATE_HZ, None, receivers(3), clipped=False),
+            ReceiverRows((0, 1, 2, -1), (), (45, 7)),
         )
         for seed in range(2)
     ]

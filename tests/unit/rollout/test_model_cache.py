@@ -12,7 +12,7 @@ from heimdall.errors import ModelRejected
 from tests.support.graphs import contract, write
 from worker.errors import Unavailable
 from worker.rollout.loading import LoadOptions, load_version
-from worker.rollout.model_cache import Library
+from worker.rollout.model_cache import ModelCache
 from worker.rollout.plan import Rollout
 
 
@@ -55,7 +55,7 @@ def home(tmp_path):
 @pytest.fixture
 def library(registry, home):
     """Create a library for one test."""
-    return Library(registry, home, "heimdall")
+    return ModelCache(registry, home, "heimdall")
 
 
 def use(library, record):
@@ -98,7 +98,7 @@ def test_what_was_refused_is_not_kept(library, registry, home):
 @pytest.mark.parametrize("without", ["directory", "digest"])
 def test_nothing_is_kept_without_a_place_or_a_digest(registry, home, without):
     """Without a digest, the files could not be verified later."""
-    library = Library(registry, None if without == "directory" else home, "heimdall")
+    library = ModelCache(registry, None if without == "directory" else home, "heimdall")
     record = replace(registry.record, digest=None) if without == "digest" else registry.record
     use(library, record)
     use(library, record)
@@ -118,7 +118,7 @@ def test_what_served_last_is_remembered(library, registry, home):
     canary = replace(registry.record, version="8", alias="canary", tags={"heimdall.canary_weight": "5"})
     rollout = Rollout(registry.record, canary, 5.0, None)
     library.remember(rollout)
-    assert Library(registry, home, "heimdall").last_known() == rollout
+    assert ModelCache(registry, home, "heimdall").last_known() == rollout
     assert (home / "heimdall").stat().st_mode & 0o777 == 0o700
     assert (home / "heimdall" / "rollout.json").stat().st_mode & 0o077 == 0
     library.remember(Rollout(canary))
@@ -147,7 +147,7 @@ def test_nothing_is_known_at_first(library, registry):
     """Without a folder, the error names the setting."""
     with pytest.raises(Unavailable, match="no last-known roll-out"):
         library.last_known()
-    nowhere = Library(registry, None, "heimdall")
+    nowhere = ModelCache(registry, None, "heimdall")
     nowhere.remember(Rollout(registry.record))
     with pytest.raises(Unavailable, match="HEIMDALL_STATE_DIR is not set"):
         nowhere.last_known()
@@ -160,7 +160,7 @@ def test_what_the_registry_named_just_now_is_known_as_such(library, registry, ho
     library.remember(Rollout(registry.record))
     assert library.just_confirmed(100.0) is None
     library.confirm(stands=True)
-    assert Library(registry, home, "heimdall").just_confirmed(100.0) == Rollout(registry.record)
+    assert ModelCache(registry, home, "heimdall").just_confirmed(100.0) == Rollout(registry.record)
     assert library.just_confirmed(0.0) is None
     long_ago = time.time() - 101.0
     os.utime(home / "heimdall" / "rollout.json", (long_ago, long_ago))
@@ -168,7 +168,7 @@ def test_what_the_registry_named_just_now_is_known_as_such(library, registry, ho
     library.confirm(stands=True)
     library.confirm(stands=False)
     assert library.just_confirmed(100.0) is None
-    Library(registry, None, "heimdall").confirm(stands=True)
+    ModelCache(registry, None, "heimdall").confirm(stands=True)
 
 
 def test_files_of_what_serves_no_longer_go(library, registry, home):
@@ -192,7 +192,7 @@ def test_files_of_what_serves_no_longer_go(library, registry, home):
 
 def test_two_workers_share_a_disk(library, registry, home):
     """The second worker that keeps the same files adds nothing, and leaves no temporary files."""
-    other = Library(registry, home, "heimdall")
+    other = ModelCache(registry, home, "heimdall")
     with library.files(registry.record), other.files(registry.record):
         pass
     assert registry.downloads == 2
@@ -203,7 +203,7 @@ def test_two_workers_share_a_disk(library, registry, home):
 def test_a_disk_that_takes_no_files_says_so(registry, tmp_path):
     """The error is an OSError with the path; a version that cannot be kept is still used."""
     (tmp_path / "file").write_text("not a folder")
-    library = Library(registry, tmp_path / "file", "heimdall")
+    library = ModelCache(registry, tmp_path / "file", "heimdall")
     with capture_logs() as logs:
         assert use(library, registry.record) == ["contract.json", "model.onnx"]
     [line] = logs

@@ -12,14 +12,14 @@ import pytest
 from heimdall.errors import ModelRejected
 from tests.support.graphs import LINEAR, Shape, contract, iq_golden, record, write
 from worker import child
-from worker.child import Limits, end_all
+from worker.child import ChildLimits, end_all
 from worker.errors import Unavailable
 from worker.rollout.loading import LoadOptions
 from worker.rollout.proof import prove_in_child
 
 MIB = 1024 * 1024
 DRIFTED = Shape(position=(45.1, 7.6))
-LIMITS = Limits(cpu_s=60.0, data_bytes=4096 * MIB)
+LIMITS = ChildLimits(cpu_s=60.0, data_bytes=4096 * MIB)
 DEADLY = Path(__file__).resolve().parents[2] / "support" / "deadly"
 
 
@@ -127,7 +127,7 @@ def test_a_model_that_takes_too_long_is_ended(tmp_path, at_load, monkeypatch, ac
     monkeypatch.setattr(child, "_SHARE", share)
     at_load([f"open({str(tmp_path / 'pid')!r}, 'w').write(str(os.getpid()))", action])
     with pytest.raises(ModelRejected, match=reason):
-        prove(tmp_path, write(tmp_path, beside=contract()), Limits(1.0, LIMITS.data_bytes))
+        prove(tmp_path, write(tmp_path, beside=contract()), ChildLimits(1.0, LIMITS.data_bytes))
     with pytest.raises(ProcessLookupError):
         os.kill(int((tmp_path / "pid").read_text()), 0)
 
@@ -135,7 +135,7 @@ def test_a_model_that_takes_too_long_is_ended(tmp_path, at_load, monkeypatch, ac
 def test_a_busy_machine_is_no_fault_of_the_model(tmp_path, at_load):
     """Time without a core does not count."""
     at_load(["time.sleep(3)"])
-    prove(tmp_path, write(tmp_path, beside=contract()), Limits(2.0, LIMITS.data_bytes))
+    prove(tmp_path, write(tmp_path, beside=contract()), ChildLimits(2.0, LIMITS.data_bytes))
 
 
 def test_a_file_that_the_child_cannot_read_is_no_refusal(tmp_path):
@@ -149,14 +149,14 @@ def test_a_model_that_takes_too_much_memory_is_refused(tmp_path, at_load):
     at_load([f"bytearray({1024 * MIB})"])
     written = write(tmp_path, beside=contract())
     with pytest.raises(ModelRejected, match="cannot load the model"):
-        prove(tmp_path, written, Limits(60.0, 768 * MIB))
+        prove(tmp_path, written, ChildLimits(60.0, 768 * MIB))
     prove(tmp_path, written)
 
 
 def test_the_smallest_limit_refuses_any_model(tmp_path):
     """Libraries fail in various ways without memory; each is a rejection."""
     with pytest.raises(ModelRejected):
-        prove(tmp_path, proven(tmp_path), Limits(60.0, MIB))
+        prove(tmp_path, proven(tmp_path), ChildLimits(60.0, MIB))
 
 
 def test_the_child_gives_way(tmp_path, at_load):
@@ -191,7 +191,7 @@ def test_a_child_without_a_verdict_is_a_refusal(tmp_path, interpreter, script, r
 def test_a_slow_start_is_no_fault_of_the_model(tmp_path, interpreter):
     """Its time begins when the child has imported what it needs, which other work on the machine may delay."""
     interpreter("""cat > /dev/null; sleep 3; echo '{}'; echo '{"ended": null}'""")
-    prove(tmp_path, record("sha256:0"), Limits(0.1, LIMITS.data_bytes))
+    prove(tmp_path, record("sha256:0"), ChildLimits(0.1, LIMITS.data_bytes))
 
 
 def test_the_child_dies_with_its_parent(tmp_path, at_load):

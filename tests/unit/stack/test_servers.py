@@ -10,7 +10,7 @@ import pytest
 import redis as redis_client
 
 from tests.support.stack import management
-from worker.stack import Broker, LocalStackError, RedisServer, Stack, rabbit_node, rabbitmq, redis
+from worker.stack import BrokerServer, LocalStackError, RedisServer, Stack, rabbit_node, rabbitmq, redis
 
 ROOT = Path(__file__).parents[3]
 RABBITMQ = ROOT / "deploy" / "rabbitmq"
@@ -26,14 +26,14 @@ def own_redis() -> Iterator[RedisServer]:
 
 
 @pytest.fixture
-def installed(broker: Broker, monkeypatch: pytest.MonkeyPatch) -> None:
+def installed(broker: BrokerServer, monkeypatch: pytest.MonkeyPatch) -> None:
     """Let `rabbitmq()` start a private node, which accepts our configuration; skip the test if that is impossible."""
     monkeypatch.delenv("HEIMDALL_TEST_AMQP_URL", raising=False)
     if rabbit_node.scripts() is None:
         pytest.skip("RabbitMQ is not installed here")
 
 
-async def test_a_test_gets_a_vhost_of_its_own(broker: Broker, amqp_url: str, vhost: str) -> None:
+async def test_a_test_gets_a_vhost_of_its_own(broker: BrokerServer, amqp_url: str, vhost: str) -> None:
     """The next test does not see what this one declares."""
     async with await aio_pika.connect(amqp_url) as connection:
         channel = await connection.channel()
@@ -95,7 +95,7 @@ async def _check_routes(url: str) -> None:
             assert message.body == body
 
 
-def test_a_failing_rabbitmqctl_says_what_it_said(broker: Broker) -> None:
+def test_a_failing_rabbitmqctl_says_what_it_said(broker: BrokerServer) -> None:
     """The error has the message of the tool."""
     _ = broker.pid
     with pytest.raises(LocalStackError, match="no_such_user"):  # Deleting one that is missing is no failure on 4.

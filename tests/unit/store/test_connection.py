@@ -13,7 +13,7 @@ from worker.errors import Unavailable
 from worker.stack import redis
 from worker.store.client import connect
 from worker.store.connection import FAILURES, StoreConnection
-from worker.store.outcomes import Outcomes
+from worker.store.outcomes import OutcomeStore
 
 PATIENCE_S = 30.0
 
@@ -58,11 +58,11 @@ class Station:
 
     async def set(self, value):
         """A call that writes."""
-        return await self.connection.insist(lambda: self.connection.client.set("key", value))
+        return await self.connection.call_with_retry(lambda: self.connection.client.set("key", value))
 
     async def get(self):
         """A call that reads."""
-        return await self.connection.insist(lambda: self.connection.client.get("key"))
+        return await self.connection.call_with_retry(lambda: self.connection.client.get("key"))
 
 
 @pytest.fixture
@@ -154,12 +154,12 @@ async def test_connections_that_redis_closed_are_no_failure(server, station):
     """Redis closes what is idle (`timeout`), and an operator may: no job is held and nothing is reported for that."""
     asking = [lambda: station.connection.client.get("key"), lambda: station.connection.commands.execute("GET", "key")]
     for ask in asking:
-        await station.connection.insist(ask)
+        await station.connection.call_with_retry(ask)
     with Redis.from_url(server.url) as operator:
         operator.client_kill_filter(_type="normal", skipme=True)
     await asyncio.sleep(0.1)  # The event loop hears of it.
     for ask in asking:
-        await station.connection.insist(ask)
+        await station.connection.call_with_retry(ask)
     assert station.failures == 0
     assert station.changes == [True]
 
@@ -171,7 +171,7 @@ async def test_another_callers_answer_is_never_read(server, station):
     commands = station.connection.commands
 
     def reading(i):
-        return asyncio.create_task(station.connection.insist(lambda: commands.execute("GET", f"k{i}")))
+        return asyncio.create_task(station.connection.call_with_retry(lambda: commands.execute("GET", f"k{i}")))
 
     await asyncio.gather(*(reading(i) for i in range(50)))  # With open connections, a call sends at once.
     cancelled = [reading(i) for i in range(50)]
@@ -239,7 +239,7 @@ async def test_a_bug_in_a_call_is_not_repeated(station):
         raise KeyError("bug")
 
     with pytest.raises(KeyError):
-        await station.connection.insist(broken)
+        await station.connection.call_with_retry(broken)
     with pytest.raises(KeyError):
         await station.connection.attempt(broken)
     assert len(calls) == 2
@@ -282,7 +282,7 @@ class Work:
 
     def __init__(self, url):
         self.station = Station(url)
-        self.outcomes = Outcomes(self.station.connection, 60)
+        self.outcomes = OutcomeStore(self.station.connection, 60)
 
     async def __aenter__(self):
         return self

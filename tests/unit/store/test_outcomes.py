@@ -5,7 +5,7 @@ from prometheus_client import CollectorRegistry, Counter
 
 from worker.store.client import connect
 from worker.store.connection import StoreConnection
-from worker.store.outcomes import Outcomes
+from worker.store.outcomes import OutcomeStore
 
 
 @pytest.mark.parametrize("parameters", ["decode_responses=yes", "protocol=3&decode_responses=1", "encoding=utf-16"])
@@ -14,7 +14,7 @@ async def test_outcomes_are_bytes_whatever_the_url_says(redis_url, parameters):
     failures = Counter("failures", "x", registry=CollectorRegistry())
     url = f"{redis_url}?{parameters}"
     made = StoreConnection(connect(url, 2.0), hold=5.0, failures=failures, on_change=lambda _: None)
-    outcomes = Outcomes(made, 60)
+    outcomes = OutcomeStore(made, 60)
     assert await outcomes.save([("a", b"first")]) == [b"first"]
     assert await outcomes.save([("a", b"second")]) == [b"first"]
     assert await outcomes.lookup(["a"]) == {"a": b"first"}
@@ -24,7 +24,7 @@ async def test_outcomes_are_bytes_whatever_the_url_says(redis_url, parameters):
 @pytest.fixture
 def outcomes(connection):
     """Outcomes that live for a minute."""
-    return Outcomes(connection, 60)
+    return OutcomeStore(connection, 60)
 
 
 async def test_what_is_stored_first_stays(outcomes):
@@ -42,7 +42,7 @@ async def test_of_two_outcomes_in_one_save_the_first_counts(outcomes):
 
 async def test_of_two_workers_one_is_heard(outcomes, connection):
     """Whoever comes second gets what the first stored, whichever that was."""
-    other = Outcomes(connection, 60)
+    other = OutcomeStore(connection, 60)
     saves = await asyncio.gather(*(o.save([("a", bytes([i]))]) for i, o in enumerate([outcomes, other] * 10)))
     assert len({answer for (answer,) in saves}) == 1
 

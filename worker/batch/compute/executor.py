@@ -12,7 +12,7 @@ from typing import Final
 from heimdall.wire.job import JSON_CONTENT_TYPE
 from worker.batch.batcher import LeaveFeatures
 from worker.batch.compute.inference import Inference
-from worker.batch.compute.memory_budget import Room
+from worker.batch.compute.memory_budget import MemoryBudget
 from worker.batch.compute.plan import TURN_IQ, ComputeLimits, Run, plan_runs, sound_runs, turns
 from worker.batch.compute.threads import SMALL_BYTES, SMALL_IQ, Stage, all_of
 from worker.batch.compute.validate import read_jobs
@@ -43,7 +43,7 @@ class Locator:
         self.limits = limits
         self.max_batch_size = limits.max_batch_size
         self._filled_at = time.monotonic()
-        self._room = Room(limits.memory_bytes)
+        self._room = MemoryBudget(limits.memory_bytes)
         self._large = asyncio.Semaphore(_LARGE_AT_ONCE)  # Fair: large jobs take turns.
         self._features = Stage("features")
         self._inference = Inference(metrics)

@@ -4,7 +4,7 @@ import asyncio
 from collections import deque
 
 
-class Room:
+class MemoryBudget:
     """A budget of bytes. Requests that do not fit wait, and are granted in order.
 
     Args:

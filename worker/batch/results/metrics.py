@@ -15,7 +15,7 @@ from worker.telemetry.performance import Performance
 log = structlog.get_logger(__name__)
 
 
-class Tally:
+class JobMetrics:
     """Counts settled jobs.
 
     Args:

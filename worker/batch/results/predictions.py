@@ -11,10 +11,10 @@ import orjson
 
 from heimdall.geo.ellipse import ErrorEllipse, PrincipalAxes, error_ellipses, principal_axes
 from heimdall.geo.geojson import FixIdentity, feature_collections
-from heimdall.model.outputs import Fix
+from heimdall.model.outputs import Estimate
 from heimdall.wire.geo import Receiver
 from worker.batch.job import Job, Sample
-from worker.batch.results.quality import Quality, judge
+from worker.batch.results.quality import Assessment, judge
 from worker.rollout.versions import ModelVersion
 
 Members = dict[str, Any]
@@ -30,7 +30,7 @@ class _Located(NamedTuple):
 
     job: Job
     sample: Sample
-    fix: Fix
+    fix: Estimate
     axes: PrincipalAxes
     ellipses: list[ErrorEllipse]
 
@@ -77,7 +77,7 @@ def _every(job: Job, ellipses: Sequence[ErrorEllipse]) -> int:
     return 1 if rings <= _WHOLE_RINGS else 2 if rings <= 2 * _WHOLE_RINGS else 4
 
 
-def _prediction(located: _Located, collection: Members, quality: Quality) -> Members:
+def _prediction(located: _Located, collection: Members, quality: Assessment) -> Members:
     job, sample, (latitude, longitude, covariance, confidence), axes, ellipses = located
     recording, seats = job.recording, sample.seats
     assert recording is not None
@@ -129,7 +129,7 @@ def _receivers(named: tuple[Receiver, ...], channels: tuple[int, ...]) -> orjson
     return orjson.Fragment(orjson.dumps(used))
 
 
-def _flags(sample: Sample, quality: Quality, *, outside: bool, stale: bool) -> tuple[str, ...]:
+def _flags(sample: Sample, quality: Assessment, *, outside: bool, stale: bool) -> tuple[str, ...]:
     few = sample.seats is not None and sample.seats.few
     before = compress(("few_receivers", "outside_area", "clipped"), (few, outside, sample.clipped))
     return (*before, *quality.flags, "stale") if stale else (*before, *quality.flags)

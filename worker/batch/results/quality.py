@@ -13,7 +13,7 @@ from heimdall.geo.receiver_geometry import azimuthal_gap_deg, dilution, directio
 from heimdall.model.contract.checks import Check
 from heimdall.model.measures import HEARD, UNFAMILIARITY
 from heimdall.model.model import Model
-from heimdall.model.outputs import Fix
+from heimdall.model.outputs import Estimate
 from worker.batch.job import Sample
 
 Row = Mapping[str, NDArray[np.generic]]
@@ -28,7 +28,7 @@ _REASONS: Final = {
 
 
 @dataclass(frozen=True, slots=True)
-class Quality:
+class Assessment:
     """Quality of one fix.
 
     Attributes:
@@ -40,10 +40,10 @@ class Quality:
     flags: tuple[str, ...] = ()
 
 
-UNCHECKED: Final = Quality()
+UNCHECKED: Final = Assessment()
 
 
-def judge(model: Model, sample: Sample, axes: PrincipalAxes) -> Quality:
+def judge(model: Model, sample: Sample, axes: PrincipalAxes) -> Assessment:
     """Judge the quality of a fix.
 
     Args:
@@ -56,7 +56,7 @@ def judge(model: Model, sample: Sample, axes: PrincipalAxes) -> Quality:
     return _judged(model, sample, axes.sigma_major_m / axes.sigma_minor_m if axes.sigma_minor_m else math.inf)
 
 
-def _judged(model: Model, sample: Sample, axis_ratio: float) -> Quality:
+def _judged(model: Model, sample: Sample, axis_ratio: float) -> Assessment:
     assert sample.row is not None
     assert sample.fix is not None
     checks, heard = model.contract.checks, sample.row[HEARD].astype(bool)
@@ -80,7 +80,7 @@ def _judged(model: Model, sample: Sample, axis_ratio: float) -> Quality:
         "receivers_heard": int(heard.sum()),
         "notes": notes,
     }
-    return Quality(figures, tuple(check.flag for check in raised))
+    return Assessment(figures, tuple(check.flag for check in raised))
 
 
 def _hearing_places(sample: Sample, heard: NDArray[np.bool_]) -> NDArray[np.float64] | None:
@@ -95,7 +95,7 @@ def _hearing_places(sample: Sample, heard: NDArray[np.bool_]) -> NDArray[np.floa
     return np.array([receivers[channel].geolocation.coordinates[1::-1] for channel in hearing]).reshape(-1, 2)
 
 
-def _geometry(fix: Fix, places: NDArray[np.float64] | None) -> dict[str, Any]:
+def _geometry(fix: Estimate, places: NDArray[np.float64] | None) -> dict[str, Any]:
     """Dilution of precision and azimuthal gap of receivers."""
     if places is None:
         return {"dop": None, "gap_deg": None}
@@ -103,7 +103,7 @@ def _geometry(fix: Fix, places: NDArray[np.float64] | None) -> dict[str, Any]:
     return {"dop": dilution(units), "gap_deg": azimuthal_gap_deg(units)}
 
 
-def _second_position(model: Model, fix: Fix, places: NDArray[np.float64]) -> tuple[float, float] | None:
+def _second_position(model: Model, fix: Estimate, places: NDArray[np.float64]) -> tuple[float, float] | None:
     """Another position in the model's area that fits the same times of arrival; None if it does not use any."""
     if not model.contract.needs_arrivals:
         return None

@@ -16,10 +16,10 @@ from worker.amqp.session import AmqpSession
 from worker.batch.job import Job
 from worker.batch.results.encode import encode_results, error_outcome
 from worker.batch.results.messages import dead_letter, event_publications, is_dead, reply
-from worker.batch.results.metrics import Tally
+from worker.batch.results.metrics import JobMetrics
 from worker.batch.results.outcome import Outcome, stored_outcome
 from worker.errors import Unavailable
-from worker.store.outcomes import Outcomes
+from worker.store.outcomes import OutcomeStore
 from worker.store.shares import Shares, Stored
 from worker.telemetry import tracing
 from worker.telemetry.metrics import Metrics
@@ -60,7 +60,7 @@ class Settler:
 
     def __init__(
         self,
-        outcomes: Outcomes,
+        outcomes: OutcomeStore,
         metrics: Metrics,
         performance: Performance,
         policy: AnswerPolicy,
@@ -69,7 +69,7 @@ class Settler:
         self._outcomes = outcomes
         self._shares = shares
         self._metrics = metrics
-        self._tally = Tally(metrics, performance)
+        self._tally = JobMetrics(metrics, performance)
         self._policy = policy
 
     async def count_suspects(self, jobs: Sequence[Job]) -> None:
@@ -83,7 +83,7 @@ class Settler:
                         f"the worker process died {starts - 1} times while it worked on this job alone"
                     )
 
-    async def forgive(self, jobs: Sequence[Job]) -> None:
+    async def clear_suspects(self, jobs: Sequence[Job]) -> None:
         """Undo `count_suspects` for jobs that ended without an outcome, but also without a crash."""
         await self._outcomes.forgive_suspects(_suspect_ids(jobs))
 
@@ -179,7 +179,7 @@ class Settler:
         """Return unsettled jobs to the queue."""
         for session, members in _by_session(jobs).items():
             self._metrics.released.inc(session.release(job.message for job in members))
-        await self.forgive(jobs)
+        await self.clear_suspects(jobs)
 
 
 def take_stored(job: Job, body: bytes) -> None:

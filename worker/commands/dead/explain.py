@@ -13,7 +13,7 @@ from rich.text import Text
 
 from heimdall.commands.common.tables import print_whole
 from heimdall.errors import HeimdallError
-from worker.child import Limits, run_child
+from worker.child import ChildLimits, run_child
 from worker.commands.dead.letter import MAX_DECODED_BYTES, Letter
 from worker.rollout.plan import PRODUCTION, VersionRecord
 from worker.rollout.registry.client import Registry
@@ -118,7 +118,7 @@ def explain(letter: Letter, body: bytes, registry: Registry, version: str | None
             "no_model": f"no model to try it with: {missing}",
             "directory": str(directory),
         }
-        ended = run_child("worker.commands.dead.rerun", order, Limits(timeout, _DATA_BYTES))
+        ended = run_child("worker.commands.dead.rerun", order, ChildLimits(timeout, _DATA_BYTES))
     tried, notes = record.version if record else None, _notes(letter, record)
     return Explanation(letter, tried, missing, notes, _steps(ended.lines), ended.death)
 

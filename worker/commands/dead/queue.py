@@ -41,7 +41,7 @@ class Undeliverable(BrokerUnreachable):
 
 
 @dataclass(frozen=True, slots=True)
-class Place:
+class DeliveryKey:
     """Identifies a held letter by its round and delivery tag."""
 
     round: int
@@ -60,7 +60,7 @@ class Held:
 
     letter: Letter
     body: bytes
-    place: Place
+    place: DeliveryKey
 
 
 @dataclass(slots=True)
@@ -128,7 +128,7 @@ class DeadLetters:
         """
         for letter, body, tag in self._aside.letters() if self._aside else ():
             self.fetched += 1
-            yield Held(letter, body, Place(0, tag))
+            yield Held(letter, body, DeliveryKey(0, tag))
         while self.fetched < min(self.ready, MAX_LETTERS):
             with self._connected():
                 round_ = _Round(await self.connection.channel(publisher_confirms=False))
@@ -138,9 +138,11 @@ class DeadLetters:
             if not messages:
                 return
             for message in messages:
-                yield Held(read_letter(message), message.body, Place(len(self._rounds) - 1, message.delivery_tag or 0))
+                yield Held(
+                    read_letter(message), message.body, DeliveryKey(len(self._rounds) - 1, message.delivery_tag or 0)
+                )
 
-    async def acknowledge(self, places: Iterable[Place]) -> None:
+    async def acknowledge(self, places: Iterable[DeliveryKey]) -> None:
         """Remove letters from the queue permanently.
 
         Raises:

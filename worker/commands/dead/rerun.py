@@ -20,7 +20,7 @@ from heimdall.jobs.recording import Recording
 from heimdall.model.features import Tensors
 from heimdall.model.items import Item
 from heimdall.model.model import Model, Outputs
-from heimdall.model.outputs import Fix
+from heimdall.model.outputs import Estimate
 from heimdall.wire.job import JOB_ID, JSON_CONTENT_TYPE, JobHeaders
 from heimdall.wire.validation import explain
 from worker.child import Line, carry_out
@@ -142,7 +142,7 @@ def _infer(model: Model, tensors: Tensors) -> Outputs:
         raise InferenceFailed(str(error)) from error
 
 
-def _read_fix(model: Model, outputs: Outputs, item: Item) -> Fix:
+def _read_fix(model: Model, outputs: Outputs, item: Item) -> Estimate:
     fixes = model.read(outputs, [item.seats.origin])
     if fixes.faults[0] is not None:
         raise InferenceFailed(fixes.faults[0])
@@ -173,7 +173,7 @@ def _describe_outputs(outputs: Outputs) -> str:
     return ", ".join(f"{name} {values[0].tolist()}" for name, values in outputs.items())
 
 
-def _describe_fix(fix: Fix) -> str:
+def _describe_fix(fix: Estimate) -> str:
     sigma = [fix.covariance_m2[axis][axis] ** 0.5 for axis in (0, 1)]
     return f"{fix.latitude_deg:.5f}, {fix.longitude_deg:.5f}; 1 sigma {sigma[0]:.0f} m east, {sigma[1]:.0f} m north"
 

@@ -10,7 +10,7 @@ from worker.commands.doctor.releases import older
 from worker.config import Settings
 from worker.factory import build_store
 from worker.store.connection import FAILURES, StoreConnection
-from worker.store.outcomes import Outcomes
+from worker.store.outcomes import OutcomeStore
 from worker.telemetry.metrics import Metrics
 
 STORE: Final = Part("Redis")
@@ -28,7 +28,7 @@ async def examine_store(settings: Settings) -> Findings:
         The result of each check.
     """
     store = build_store(settings, Metrics(), lambda _: None)
-    Outcomes(store, settings.result_ttl_s)  # Registers the calls that the connection must test.
+    OutcomeStore(store, settings.result_ttl_s)  # Registers the calls that the connection must test.
     try:
         try:
             await store.client.ping()

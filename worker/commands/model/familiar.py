@@ -13,7 +13,7 @@ from heimdall.model.admission import Admission
 from heimdall.model.contract.document import ModelContract
 from heimdall.model.familiarity import Floats, fit
 from heimdall.model.features import FeaturePlan
-from heimdall.model.items import Alike
+from heimdall.model.items import ItemGroup
 from worker.commands.model.check.candidate import NoSuchModel
 from worker.commands.model.inputs import Document, contract_document, read_recording, recording_files, validated
 
@@ -93,4 +93,4 @@ def statistics_of(contract: ModelContract, recordings: Iterable[Recording]) -> I
         admission.check(recording)
         for index in range(len(recording.ranges)):
             capture = decode_capture(recording, index, contract.level)
-            yield job_statistics(Alike.of([plan.seat(capture)], contract.level).samples[0])
+            yield job_statistics(ItemGroup.of([plan.seat(capture)], contract.level).samples[0])

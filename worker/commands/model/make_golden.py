@@ -16,7 +16,7 @@ from heimdall.jobs.recording import Recording
 from heimdall.model.contract.document import Golden, ModelContract
 from heimdall.model.model import Model
 from heimdall.model.session import OnnxSession, SessionOptions
-from worker.child import Limits, Line, carry_out, run_child
+from worker.child import ChildLimits, Line, carry_out, run_child
 from worker.commands.model.check.candidate import NoSuchModel
 from worker.commands.model.check.golden import in_tolerances
 from worker.commands.model.inputs import Document, contract_document, read_recording, recording_files, validated
@@ -52,7 +52,7 @@ class Wanted:
     rtol: float | None
     atol: float | None
     add: bool
-    limits: Limits
+    limits: ChildLimits
 
 
 def golden_contract(wanted: Wanted, messages: Console) -> tuple[Document, bool]:

@@ -9,7 +9,7 @@ from typing import Annotated, Any, Final
 import orjson
 import typer
 
-from worker.child import Limits
+from worker.child import ChildLimits
 from worker.commands.model.check.candidate import NoSuchModel
 
 _MEBIBYTE: Final = 1024 * 1024
@@ -51,9 +51,9 @@ class RunOptions:
     ] = 4096
 
     @property
-    def limits(self) -> Limits:
+    def limits(self) -> ChildLimits:
         """The limits in seconds and bytes."""
-        return Limits(self.time_limit, self.memory_mib * _MEBIBYTE)
+        return ChildLimits(self.time_limit, self.memory_mib * _MEBIBYTE)
 
 
 @dataclass(frozen=True, slots=True)

@@ -7,7 +7,7 @@ from pathlib import Path
 from rich.console import Console
 
 from heimdall.errors import ModelRejected
-from worker.child import Limits
+from worker.child import ChildLimits
 from worker.commands.ctl.options import DEFAULT_NAME
 from worker.commands.model.check.candidate import Candidate, candidate
 from worker.commands.model.check.command import examine_in_child
@@ -36,7 +36,7 @@ class Registration:
     name: str
     alias: str | None
     max_batch: int | None
-    limits: Limits
+    limits: ChildLimits
     metrics: dict[str, float]
     embed: bool
 

@@ -122,7 +122,7 @@ class RegistryProcess:
         with self._one_at_a_time:
             if self._child is not None and time.monotonic() - self._requested_at > REST_S:
                 self._child.kill()
-                _bury(self._child)
+                _reap(self._child)
                 self._child = None
 
     def _ask(self, call: str, limit_s: float, **arguments: Any) -> Any:
@@ -155,7 +155,7 @@ class RegistryProcess:
             line = child.stdout.readline()
         if line.endswith(b"\n"):
             return line
-        _bury(child)
+        _reap(child)
         if late.is_set():
             raise Unavailable(f"{too_late} within {limit_s:g} s")
         raise Unavailable(f"the process that queries the registry ended: {self._last_words()}")
@@ -165,7 +165,7 @@ class RegistryProcess:
             return self._child
         replaced = self._words is not None
         if self._child is not None:
-            _bury(self._child)
+            _reap(self._child)
         self._words = tempfile.TemporaryFile()  # noqa: SIM115 - lives as long as the child
         self._child = subprocess.Popen(  # noqa: S603 - our own interpreter and module
             [sys.executable, "-P", "-m", _CHILD], stdin=PIPE, stdout=PIPE, stderr=self._words
@@ -189,7 +189,7 @@ class RegistryProcess:
         return " ".join(self._words.read().decode(errors="replace").split())[-_MAX_TEXT:]
 
 
-def _bury(child: "subprocess.Popen[bytes]") -> None:
+def _reap(child: "subprocess.Popen[bytes]") -> None:
     """Close the pipes of a child that has ended, and collect its exit code."""
     with suppress(BrokenPipeError):  # Closing sends what it has not read.
         child.__exit__(None, None, None)

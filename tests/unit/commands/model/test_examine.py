@@ -20,13 +20,13 @@ from tests.unit.commands.models import (
     statuses,
     unknown_operator,
 )
-from worker.child import Limits
+from worker.child import ChildLimits
 from worker.commands.model.check.candidate import Candidate
 from worker.commands.model.check.command import examine_in_child
 from worker.commands.model.check.findings import Status
 from worker.rollout.files import file_digest
 
-LIMITS = Limits(120.0, 4 * 1024**3)
+LIMITS = ChildLimits(120.0, 4 * 1024**3)
 DEADLY = Path(__file__).resolve().parents[3] / "support" / "deadly"
 ALL = {"file", "contract", "graph", "runtime", "features", "golden", "answers"}
 ALL |= {"position", "uncertainty", "batch", "timing", "worker"}
@@ -98,7 +98,7 @@ def test_features_that_fill_the_memory_are_a_finding(tmp_path):
 @pytest.mark.parametrize(
     ("change", "limits", "verdict"),
     [
-        (endless, Limits(3.0, LIMITS.data_bytes), "does not end within"),
+        (endless, ChildLimits(3.0, LIMITS.data_bytes), "does not end within"),
         (greedy, LIMITS, "alloc"),
     ],
 )

@@ -10,7 +10,7 @@ from numpy.typing import NDArray
 from heimdall.geo.ellipse import principal_axes
 from heimdall.geo.wgs84 import distance_m
 from heimdall.model.model import Model
-from heimdall.model.outputs import NOT_FINITE, Fix, Fixes
+from heimdall.model.outputs import NOT_FINITE, Estimate, Estimates
 from worker.commands.model.check.batches import Batch, batch_of, metres, run_batch
 from worker.commands.model.check.findings import Report
 from worker.commands.model.check.trials import KINDS, trials
@@ -80,7 +80,7 @@ def _one_by_one(model: Model, batch: Batch) -> str:
     return f"these also fail alone: {_list(failing)}"
 
 
-def _check_faults(batch: Batch, fixes: Fixes, infinite: list[str], report: Report) -> None:
+def _check_faults(batch: Batch, fixes: Estimates, infinite: list[str], report: Report) -> None:
     faults: dict[str, list[str]] = {}
     for label, fault in zip(batch.labels, fixes.faults, strict=True):
         if fault is not None:
@@ -115,7 +115,7 @@ _REMEDIES: Final = {
 }
 
 
-def _check_plausible(model: Model, batch: Batch, fixes: Fixes, report: Report) -> None:
+def _check_plausible(model: Model, batch: Batch, fixes: Estimates, report: Report) -> None:
     valid = _valid(fixes)
     if model.contract.area is None:
         report.warn(PLAUSIBLE, "the contract has no area, so fixes cannot be checked against it", "add an area")
@@ -136,7 +136,7 @@ def _check_plausible(model: Model, batch: Batch, fixes: Fixes, report: Report) -
         report.ok(PLAUSIBLE, f"all {tones.sum()} synthetic tones are located inside the area")
 
 
-def _check_uncertainty(fixes: Fixes, report: Report) -> None:
+def _check_uncertainty(fixes: Estimates, report: Report) -> None:
     sigmas = [principal_axes(fix.covariance_m2) for fix in compress(fixes.items, _valid(fixes))]
     low, high = min(axes.sigma_minor_m for axes in sigmas), max(axes.sigma_major_m for axes in sigmas)
     found = f"1 sigma is {metres(low)} to {metres(high)}"
@@ -152,7 +152,7 @@ def _check_uncertainty(fixes: Fixes, report: Report) -> None:
     )
 
 
-def _check_batch(model: Model, batch: Batch, together: Fixes, report: Report) -> None:
+def _check_batch(model: Model, batch: Batch, together: Estimates, report: Report) -> None:
     """Check that an item gets the same answer alone and in a batch."""
     found = _Differences(np.zeros(len(batch)), np.zeros(len(batch)), [])
     for row, label in enumerate(batch.labels):
@@ -189,7 +189,7 @@ class _Differences:
     fix_or_none: list[str]
 
 
-def _judge_batch(batch: Batch, fixes: Fixes, differences: _Differences, report: Report) -> None:
+def _judge_batch(batch: Batch, fixes: Estimates, differences: _Differences, report: Report) -> None:
     shift, widening = differences.shift_m, differences.widening
     judged = zip(fixes.items, fixes.faults, strict=True)
     narrowest = np.array([0.0 if fault else principal_axes(fix.covariance_m2).sigma_minor_m for fix, fault in judged])
@@ -215,14 +215,14 @@ def _judge_batch(batch: Batch, fixes: Fixes, differences: _Differences, report: 
         report.ok(BATCH, found, **figures)
 
 
-def _difference(together: Fix, alone: Fix) -> tuple[float, float]:
+def _difference(together: Estimate, alone: Estimate) -> tuple[float, float]:
     """Distance between two fixes in metres, and the larger relative change of their sigmas."""
     distance = distance_m(together.latitude_deg, together.longitude_deg, alone.latitude_deg, alone.longitude_deg)
     before, after = (np.array(principal_axes(fix.covariance_m2)[:2]) for fix in (together, alone))
     return distance, float(np.max(np.abs(after - before) / before))
 
 
-def _valid(fixes: Fixes) -> NDArray[np.bool_]:
+def _valid(fixes: Estimates) -> NDArray[np.bool_]:
     return np.array([fault is None for fault in fixes.faults])
 
 

@@ -8,7 +8,7 @@ import numpy as np
 from heimdall.job_errors import JobError
 from heimdall.model.features import Tensors
 from heimdall.model.model import Model, Outputs
-from heimdall.model.outputs import Fixes
+from heimdall.model.outputs import Estimates
 from worker.commands.model.check.trials import TrialRecording
 
 
@@ -61,7 +61,7 @@ def batch_of(model: Model, recordings: Sequence[TrialRecording]) -> tuple[Batch,
     return Batch(labels, tensors, origins, unheard).part(computed), refused
 
 
-def run_batch(model: Model, batch: Batch, limit: int | None = None) -> tuple[Outputs, Fixes]:
+def run_batch(model: Model, batch: Batch, limit: int | None = None) -> tuple[Outputs, Estimates]:
     """Run a batch, in runs of up to `limit` items, and read its outputs.
 
     Raises:

@@ -8,14 +8,14 @@ from typing import Any
 import orjson
 
 from heimdall.commands.common.messages import stderr, stdout
-from worker.child import Limits, run_child
+from worker.child import ChildLimits, run_child
 from worker.commands.model.check.candidate import Candidate, candidate
 from worker.commands.model.check.findings import Finding, Report, Status
 from worker.commands.model.check.rendering import show
 
 
 def check_model(  # noqa: PLR0913 - a command's options
-    source: str, contract: Path | None, tracking_uri: str, max_batch: int, limits: Limits, *, json: bool
+    source: str, contract: Path | None, tracking_uri: str, max_batch: int, limits: ChildLimits, *, json: bool
 ) -> bool:
     """Check a model, and print the report.
 
@@ -35,7 +35,7 @@ def check_model(  # noqa: PLR0913 - a command's options
     return report.passed
 
 
-def examine_in_child(found: Candidate, max_batch: int, limits: Limits) -> Report:
+def examine_in_child(found: Candidate, max_batch: int, limits: ChildLimits) -> Report:
     """Check a model in a child process, since it may crash, hang or exhaust memory. Shows progress on a terminal."""
     report, begun = Report(found.name), "start"
     progress = stderr()

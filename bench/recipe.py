@@ -25,9 +25,8 @@ from heimdall.model.admission import Admission
 from heimdall.model.contract.document import METADATA_KEY, ModelContract
 from heimdall.model.contract.inputs import LogMelInput, ReceiverFeaturesInput, ReceiverMaskInput
 from heimdall.model.contract.receivers import Slots
-from heimdall.model.items import TOGETHER_IQ
 from heimdall.model.outputs import Estimate, read_outputs
-from heimdall.model.seating import UNAMBIGUOUS_RECEIVERS
+from heimdall.model.seating import TOGETHER_IQ, UNAMBIGUOUS_RECEIVERS
 from heimdall.wire.events import COMPLETE
 from heimdall.wire.job import DEFAULT_CONFIDENCE
 from heimdall.wire.sigmf import Datatype

@@ -16,7 +16,7 @@ from heimdall.model.admission import Admission
 from heimdall.model.contract.document import ModelContract
 from heimdall.model.contract.inputs import LogMelInput
 from heimdall.model.features import FeaturePlan, Tensors
-from heimdall.model.items import Item
+from heimdall.model.seating import Item
 from heimdall.simulation.scenes import FreshScene
 from heimdall.simulation.simulator import SAMPLE_RATE_HZ
 

@@ -1,16 +1,19 @@
-"""Check whether a model accepts a job, from its metadata alone. Pure."""
+"""Check whether a model accepts a job, from its metadata alone, and whether a fix lies in its area. Pure."""
 
 from collections.abc import Sequence
 from functools import lru_cache
-from typing import Final
+from typing import Any, Final
 
 import numpy as np
+import shapely
 from numpy.typing import NDArray
+from shapely.affinity import translate
+from shapely.geometry import box, shape
+from shapely.geometry.base import BaseGeometry
 
 from heimdall.geo.wgs84 import distance_m
 from heimdall.job_errors import MalformedMetadata, ReceiverMismatch, SampleRateMismatch, TooFewSamples
 from heimdall.jobs.recording import Recording
-from heimdall.model.area import Area
 from heimdall.model.contract.document import ModelContract
 from heimdall.model.contract.inputs import ReceiverIdsInput
 from heimdall.model.contract.receivers import Slots
@@ -23,6 +26,7 @@ SLOT_TOLERANCE_M: Final = 200.0
 AREA_TOLERANCE_M: Final = 500_000.0
 _MAX_APPROVED: Final = 256
 """Each combination keeps up to 64 receivers of its own in memory, 1 KB each."""
+Stated = tuple[float, float, float, float] | dict[str, Any] | None
 
 
 class Admission:
@@ -146,3 +150,61 @@ class Admission:
 def _some(names: Sequence[str] | dict[str, int], limit: int = 8) -> str:
     listed = list(names)
     return ", ".join(listed[:limit]) + (f", … ({len(listed)})" if len(listed) > limit else "")
+
+
+class Area:
+    """The contract's area; the whole Earth if it has none.
+
+    Args:
+        stated: [west, south, east, north], or a GeoJSON Polygon.
+
+    Raises:
+        ValueError, shapely.errors.ShapelyError: it is not a polygon.
+    """
+
+    def __init__(self, stated: Stated) -> None:
+        self._shape = _geometry(stated)
+        self._corners: list[list[float]] = shapely.get_coordinates(self._shape)[:1].tolist()
+
+    def outside(self, latitude_deg: NDArray[np.float64], longitude_deg: NDArray[np.float64]) -> NDArray[np.bool_]:
+        """Whether each position lies outside, (B,)."""
+        if self._shape is None:
+            return np.zeros(len(latitude_deg), dtype=bool)
+        return np.asarray(~shapely.intersects_xy(self._shape, longitude_deg, latitude_deg))
+
+    def within(self, latitude: float, longitude: float, limit_m: float) -> bool:
+        """Whether a position is at most this far from the area."""
+        # The distance to one corner takes a fraction of the time, and usually decides it.
+        near = any(distance_m(latitude, longitude, north, east) <= limit_m for east, north in self._corners)
+        return near or self.metres_to(latitude, longitude) <= limit_m
+
+    def metres_to(self, latitude: float, longitude: float) -> float:
+        """Distance of a position from the area, metres; 0 inside."""
+        if self._shape is None or shapely.intersects_xy(self._shape, longitude, latitude):
+            return 0.0
+        nearest = shapely.shortest_line(shapely.Point(longitude, latitude), self._shape).coords[1]
+        return distance_m(latitude, longitude, nearest[1], nearest[0])
+
+
+def _geometry(stated: Stated) -> BaseGeometry | None:
+    match stated:
+        case None:
+            return None
+        case dict() as polygon:
+            area = _polygon(polygon)
+        case west, south, east, north:
+            parts = [(west, east)] if west <= east else [(west, 180.0), (-180.0, east)]  # RFC 7946, section 5.2
+            area = shapely.union_all([box(left, south, right, north) for left, right in parts])
+    # Repeated on either side, so that distances are right near ±180°, whatever the sign of a longitude.
+    around = [translate(area, turn) for turn in (-360.0, 0.0, 360.0)]
+    area = shapely.multipolygons(shapely.get_parts(around))
+    shapely.prepare(area)
+    return area
+
+
+def _polygon(area: dict[str, Any]) -> BaseGeometry:
+    """Read a GeoJSON Polygon; raise ValueError for any invalid coordinates."""
+    try:
+        return shape(area)
+    except (TypeError, LookupError, AttributeError) as error:
+        raise ValueError(f"its coordinates are not rings of [longitude, latitude]: {error}") from error

@@ -28,10 +28,9 @@ from heimdall.model.contract.inputs import (
     ReceiverMaskInput,
     ReceiverPositionsInput,
 )
-from heimdall.model.items import Item, ItemGroup
 from heimdall.model.measures import Measures
 from heimdall.model.receiver_columns import ReceiverColumns
-from heimdall.model.seating import ReceiverRows, Seating
+from heimdall.model.seating import Item, ItemGroup, ReceiverRows, Seating
 
 Tensors = dict[str, NDArray[np.generic]]
 

@@ -17,8 +17,8 @@ from heimdall.jobs.recording import Recording, decode_capture
 from heimdall.model.admission import Admission
 from heimdall.model.contract.document import Golden, ModelContract
 from heimdall.model.features import FeaturePlan, Tensors
-from heimdall.model.items import Item
 from heimdall.model.outputs import Estimates, read_outputs
+from heimdall.model.seating import Item
 from heimdall.model.session import OnnxSession
 
 Outputs = dict[str, NDArray[np.generic]]

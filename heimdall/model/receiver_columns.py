@@ -13,7 +13,7 @@ from heimdall.jobs.recording import IqCapture
 from heimdall.model.arrival_columns import Columns, arrival_columns
 from heimdall.model.contract.document import ModelContract
 from heimdall.model.contract.inputs import Column
-from heimdall.model.items import Item, ItemGroup
+from heimdall.model.seating import Item, ItemGroup
 
 _DB_PER_KILO: Final = 30.0
 

@@ -1,22 +1,25 @@
-"""Assign the receivers of a job to rows of the tensors. Pure."""
+"""Assign the receivers of a job to rows of the tensors, and group jobs that have the same rows. Pure."""
 
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from functools import lru_cache, partial
-from typing import Final
+from typing import Final, NamedTuple
 
 import numpy as np
 from numpy.typing import NDArray
 
-from heimdall.model.area import centroid
+from heimdall.dsp.receiver_features import ReceiverFeatures
+from heimdall.jobs.recording import IqCapture, Level
 from heimdall.model.contract.document import ModelContract, Origin
 from heimdall.model.contract.receivers import Slots
-from heimdall.wire.geo import Receiver
+from heimdall.wire.geo import Point, Receiver
 
 Silent = Callable[[Sequence[int]], tuple[int, ...]]
 """Returns those of the given channels that have no signal."""
 UNAMBIGUOUS_RECEIVERS: Final = 3
 """With fewer receivers, a position in the plane is ambiguous."""
+TOGETHER_IQ: Final = 1 << 17
+"""Number of complex samples whose features are computed at once: 1 MiB."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -151,6 +154,14 @@ def slot_rows(contract: ModelContract) -> dict[str, int]:
     return {slot.id: row for row, slot in enumerate(receivers.slots)} if isinstance(receivers, Slots) else {}
 
 
+def centroid(places: Sequence[Point]) -> tuple[float, float]:
+    """Mean latitude and longitude, degrees. Longitudes are taken relative to the first, to be correct near ±180°."""
+    first = places[0].longitude
+    offsets = [(place.longitude - first + 180.0) % 360.0 - 180.0 for place in places]
+    longitude = (first + float(np.mean(offsets)) + 180.0) % 360.0 - 180.0
+    return float(np.mean([place.latitude for place in places])), longitude
+
+
 def _never_needed() -> NDArray[np.float64]:
     raise AssertionError("powers decide only where there are more receivers than seats")
 
@@ -169,3 +180,57 @@ def _occupied(channels: tuple[int, ...]) -> tuple[NDArray[np.intp], NDArray[np.i
 @lru_cache(maxsize=1024)
 def _hearing(channels: tuple[int, ...], silent: tuple[int, ...]) -> tuple[int, ...]:
     return tuple(channel for channel in channels if channel >= 0 and channel not in silent)
+
+
+class Item(NamedTuple):
+    """A capture and the seats of its receivers.
+
+    Attributes:
+        measured: figures of the receivers in the order of their rows, if seating needed them.
+    """
+
+    capture: IqCapture
+    seats: ReceiverRows
+    measured: ReceiverFeatures | None = None
+
+    @property
+    def layout(self) -> tuple[tuple[int, ...], tuple[int, ...]]:
+        """Key that must be equal for items computed together: shape of the samples, and channel per row."""
+        return self.capture.samples.shape, self.seats.channels
+
+
+@dataclass(frozen=True, slots=True)
+class ItemGroup:
+    """Items with equal layout: occupied rows, the channel of each, and samples (B, R, N) in this order."""
+
+    items: Sequence[Item]
+    rows: NDArray[np.intp]
+    channels: NDArray[np.intp]
+    samples: NDArray[np.complex64]
+
+    def silent_rows(self, item: Item) -> NDArray[np.intp]:
+        """Rows of an item's receivers that have no signal."""
+        return self.rows[np.isin(self.channels, item.seats.silent)]
+
+    @classmethod
+    def of(cls, items: Sequence[Item], level: Level) -> "ItemGroup":
+        """Combine items. A single item is not copied.
+
+        Args:
+            items: one or more.
+            level: the contract's.
+
+        Raises:
+            ValueError: the items differ in layout or level.
+        """
+        layout = items[0].layout
+        for item in items:
+            if item.capture.level != level:
+                raise ValueError(f"the capture is in {item.capture.level}, the contract in {level}")
+            if item.layout != layout:
+                raise ValueError(f"items of the layouts {layout} and {item.layout} are not alike")
+        rows, channels = items[0].seats.occupied
+        recorded = [item.capture.samples for item in items]
+        samples = recorded[0][np.newaxis] if len(recorded) == 1 else np.array(recorded)
+        in_order = channels.tolist() == list(range(samples.shape[1]))
+        return cls(items, rows, channels, samples if in_order else samples[:, channels])

@@ -21,8 +21,7 @@ from onnx import TensorProto, helper, numpy_helper
 
 from heimdall.model.contract.document import METADATA_KEY, ModelContract
 from heimdall.model.features import FeaturePlan
-from heimdall.model.items import Item
-from heimdall.model.seating import ReceiverRows
+from heimdall.model.seating import Item, ReceiverRows
 from tests.support import models
 from worker.rollout.loading import LoadOptions, load_version
 from worker.rollout.versions import ModelVersion, VersionRecord

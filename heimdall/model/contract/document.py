@@ -19,11 +19,11 @@ from heimdall.model.contract.inputs import (
     Document,
     Input,
     LogMelInput,
+    Measurement,
     Number,
     Positive,
     ReceiverMaskInput,
 )
-from heimdall.model.contract.measurement import Measurement
 from heimdall.model.contract.receivers import ReceiverSet, Slots
 from heimdall.model.contract.timing import Timing
 from heimdall.wire.geo import Latitude, Longitude

@@ -10,8 +10,7 @@ from heimdall.job_errors import NonFiniteIq
 from heimdall.jobs.recording import IqCapture
 from heimdall.model.contract.document import ModelContract
 from heimdall.model.features import FeaturePlan, row_digest
-from heimdall.model.items import Item
-from heimdall.model.seating import ReceiverRows
+from heimdall.model.seating import Item, ReceiverRows
 from heimdall.wire.geo import Point, Receiver
 from tests.support.graphs import contract, mask_input, mel_input
 

@@ -12,8 +12,7 @@ from heimdall.jobs.recording import IqCapture, Recording
 from heimdall.model.admission import Admission
 from heimdall.model.contract.document import ModelContract
 from heimdall.model.features import FeaturePlan
-from heimdall.model.items import Item
-from heimdall.model.seating import ReceiverRows
+from heimdall.model.seating import Item, ReceiverRows
 from heimdall.wire.geo import Point, Receiver
 from tests.unit.dsp.test_arrival import RATE_HZ, SAMPLES, scene
 

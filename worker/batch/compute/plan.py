@@ -10,7 +10,7 @@ import numpy as np
 
 from heimdall.job_errors import JobError, TooLarge
 from heimdall.model.features import Tensors, row_digest
-from heimdall.model.items import TOGETHER_IQ, Item
+from heimdall.model.seating import TOGETHER_IQ, Item
 from worker.batch.compute.threads import SMALL_RUN_S, pieces
 from worker.batch.compute.validate import unexpected
 from worker.batch.job import Sample

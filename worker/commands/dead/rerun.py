@@ -18,9 +18,9 @@ from heimdall.job_errors import InferenceFailed, JobError, MalformedEnvelope
 from heimdall.jobs.reading import read_json, read_sigmf
 from heimdall.jobs.recording import Recording
 from heimdall.model.features import Tensors
-from heimdall.model.items import Item
 from heimdall.model.model import Model, Outputs
 from heimdall.model.outputs import Estimate
+from heimdall.model.seating import Item
 from heimdall.wire.job import JOB_ID, JSON_CONTENT_TYPE, JobHeaders
 from heimdall.wire.validation import explain
 from worker.child import Line, carry_out

@@ -11,9 +11,9 @@ from heimdall.dsp.signal_statistics import STATISTICS, job_statistics
 from heimdall.jobs.recording import Recording, decode_capture
 from heimdall.model.admission import Admission
 from heimdall.model.contract.document import ModelContract
-from heimdall.model.familiarity import Floats, fit
 from heimdall.model.features import FeaturePlan
-from heimdall.model.items import ItemGroup
+from heimdall.model.measures import Floats, fit
+from heimdall.model.seating import ItemGroup
 from worker.commands.model.check.candidate import NoSuchModel
 from worker.commands.model.inputs import Document, contract_document, read_recording, recording_files, validated
 

@@ -12,6 +12,7 @@ from numpy.typing import NDArray
 from heimdall.job_errors import InferenceFailed, JobError
 from heimdall.jobs.digests import input_digest
 from heimdall.jobs.recording import Recording
+from heimdall.locating.fixes import JobSpec, LocatedSample
 from heimdall.model.outputs import Estimate
 from heimdall.model.seating import ReceiverRows
 from heimdall.wire.claim import claimed_digest
@@ -63,6 +64,7 @@ class Sample:
     row: dict[str, NDArray[np.generic]] | None = None
     cache_hit: bool = False
     fix: Estimate | None = None
+    located: LocatedSample | None = None
     flags: tuple[str, ...] = ()
     error: JobError | None = None
 
@@ -230,6 +232,12 @@ class Job:
         """Whether the job allows cached results."""
         in_body = self.recording.cache_enabled if self.recording else None
         return self.headers.cache_enabled if in_body is None else in_body
+
+    @property
+    def spec(self) -> JobSpec:
+        """What the result needs to know of the job, once it is read."""
+        assert self.recording is not None
+        return JobSpec(self.job_id or "", self.recording, self.headers, self.input_digest, self.publisher)
 
     def decode_body(self) -> None:
         """Decompress the message's body. Sets `error` if this fails."""

@@ -1,20 +1,21 @@
 """Quality figures of a fix beyond its ellipse, and the flags raised by the checks of the model's contract."""
 
 import math
-from collections.abc import Mapping
-from dataclasses import dataclass
-from typing import Any, Final
+from collections.abc import Mapping, Sequence
+from types import MappingProxyType
+from typing import Any, Final, NamedTuple
 
 import numpy as np
 from numpy.typing import NDArray
 
-from heimdall.geo.ellipse import PrincipalAxes
+from heimdall.geo.ellipse import principal_axes
 from heimdall.geo.receiver_geometry import azimuthal_gap_deg, dilution, directions, second_position
+from heimdall.jobs.recording import Recording
 from heimdall.model.contract.checks import Check
 from heimdall.model.measures import HEARD, UNFAMILIARITY
 from heimdall.model.model import Model
 from heimdall.model.outputs import Estimate
-from worker.batch.job import Sample
+from heimdall.model.seating import ReceiverRows
 
 Row = Mapping[str, NDArray[np.generic]]
 
@@ -27,46 +28,59 @@ _REASONS: Final = {
 }
 
 
-@dataclass(frozen=True, slots=True)
-class Assessment:
-    """Quality of one fix.
+class Assessment(NamedTuple):
+    """What the checks found out about one fix.
 
     Attributes:
-        figures: the `quality` member of the result; None if the contract has no checks.
-        flags: flags raised by the checks.
+        flags: released flags to raise.
+        warnings: each with `code` and `detail`.
+        members: further members of the fix's JSON. They replace those of the same name, such as `quality` or
+            `receivers_used`. Leave out what is empty.
+        estimate: replaces the model's estimate; None keeps it.
     """
 
-    figures: dict[str, Any] | None = None
-    flags: tuple[str, ...] = ()
+    flags: Sequence[str] = ()
+    warnings: Sequence[Mapping[str, str]] = ()
+    members: Mapping[str, Any] = MappingProxyType({})
+    estimate: Estimate | None = None
 
 
 UNCHECKED: Final = Assessment()
 
 
-def judge(model: Model, sample: Sample, axes: PrincipalAxes) -> Assessment:
-    """Judge the quality of a fix.
+def assess(  # noqa: PLR0913, PLR0917
+    model: Model,
+    recording: Recording,
+    rows: ReceiverRows,
+    row: Row,
+    fix: Estimate,
+    confidences: Sequence[float],  # noqa: ARG001
+) -> Assessment:
+    """Judge a fix. Pure: `row` may come from the cache, so the IQ is not read.
 
     Args:
-        model: that located it.
-        sample: with seats, row and fix.
-        axes: principal axes of its covariance.
+        model: located the sample.
+        recording: the job's metadata.
+        rows: the receivers' rows in the model's tensors.
+        row: the sample's raw outputs and measures.
+        fix: position and covariance read from `row`.
+        confidences: levels of the ellipses that the job asks for.
+
+    Raises:
+        JobError: the sample has no position after all.
     """
     if not model.contract.checks:
         return UNCHECKED
-    return _judged(model, sample, axes.sigma_major_m / axes.sigma_minor_m if axes.sigma_minor_m else math.inf)
-
-
-def _judged(model: Model, sample: Sample, axis_ratio: float) -> Assessment:
-    assert sample.row is not None
-    assert sample.fix is not None
-    checks, heard = model.contract.checks, sample.row[HEARD].astype(bool)
-    places = _hearing_places(sample, heard)
-    figures = _geometry(sample.fix, places)
+    axes = principal_axes(fix.covariance_m2)
+    axis_ratio = axes.sigma_major_m / axes.sigma_minor_m if axes.sigma_minor_m else math.inf
+    checks, heard = model.contract.checks, row[HEARD].astype(bool)
+    places = _hearing_places(recording, rows, heard)
+    figures = _geometry(fix, places)
     values = {**figures, "axis_ratio": axis_ratio}
-    second = None if places is None else _second_position(model, sample.fix, places)
+    second = None if places is None else _second_position(model, fix, places)
     if places is not None and (figures["dop"] is None or second):  # They do not determine the position.
         values["dop"] = math.inf
-    found = {check.flag: _value(check, sample.row, values) for check in checks}
+    found = {check.flag: _value(check, row, values) for check in checks}
     raised = [check for check in checks if check.raised(found[check.flag])]
     testable = any(check.flag == "inconsistent" for check in checks)
     notes = [f"{_REASONS[check.flag]}: {found[check.flag]:.3g}, {check.limit}" for check in raised]
@@ -80,17 +94,15 @@ def _judged(model: Model, sample: Sample, axis_ratio: float) -> Assessment:
         "receivers_heard": int(heard.sum()),
         "notes": notes,
     }
-    return Assessment(figures, tuple(check.flag for check in raised))
+    return Assessment([check.flag for check in raised], members={"quality": figures})
 
 
-def _hearing_places(sample: Sample, heard: NDArray[np.bool_]) -> NDArray[np.float64] | None:
+def _hearing_places(recording: Recording, seated: ReceiverRows, heard: NDArray[np.bool_]) -> NDArray[np.float64] | None:
     """Latitude and longitude of the receivers that hear it (n, 2); None if their positions are unknown."""
-    assert sample.job.recording is not None
-    assert sample.seats is not None
-    receivers = sample.job.recording.receivers
+    receivers = recording.receivers
     if not receivers:
         return None
-    rows, channels = sample.seats.occupied
+    rows, channels = seated.occupied
     hearing = channels[heard[rows]].tolist()
     return np.array([receivers[channel].geolocation.coordinates[1::-1] for channel in hearing]).reshape(-1, 2)
 

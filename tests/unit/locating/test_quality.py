@@ -9,12 +9,12 @@ import pytest
 
 from examples.timing import anywhere
 from heimdall.dsp.signal_statistics import STATISTICS, job_statistics
+from heimdall.locating.quality import NOTHING_TO_CHECK
 from heimdall.model.measures import HEARD, UNFAMILIARITY
 from heimdall.wire.result import LocalizationResult
 from tests.support.graphs import Shape, load
 from tests.unit.batch.test_results import located, result_of
 from tests.unit.jobs.messages import sigmf_message
-from worker.batch.results.quality import NOTHING_TO_CHECK
 from worker.rollout.files import MODEL_NAME, file_digest
 from worker.rollout.loading import LoadOptions, load_version
 from worker.rollout.plan import VersionRecord

@@ -1,0 +1,1 @@
+"""From a job's samples to its result: the code that the worker and `heimdall.locate` share."""

@@ -1,0 +1,84 @@
+"""Read the raw outputs of a batch as fixes, and flag them. Pure."""
+
+from collections.abc import Sequence
+from itertools import compress
+from typing import NamedTuple
+
+import numpy as np
+
+from heimdall.job_errors import InferenceFailed, JobError
+from heimdall.jobs.recording import Recording
+from heimdall.locating.quality import Assessment, Row, assess
+from heimdall.model.model import Model
+from heimdall.model.outputs import Estimate
+from heimdall.model.seating import ReceiverRows
+from heimdall.wire.job import JobHeaders
+
+
+class JobSpec(NamedTuple):
+    """A job that has been read: what to locate, and how to answer."""
+
+    job_id: str
+    recording: Recording
+    headers: JobHeaders
+    input_digest: str
+    publisher: str | None
+
+    @property
+    def session_id(self) -> str | None:
+        """From the header, or else from the JSON body."""
+        return self.headers.session_id or self.recording.session_id
+
+    @property
+    def capture_time(self) -> str | None:
+        """From the recording, or else from the header."""
+        return self.recording.capture_time or self.headers.capture_time
+
+
+class RawOutput(NamedTuple):
+    """What an ONNX run, or the cache, gives for one sample."""
+
+    rows: ReceiverRows
+    row: Row
+    clipped: bool
+    cache_hit: bool = False
+
+
+class LocatedSample(NamedTuple):
+    """A sample with a valid position. `flags` lacks `stale`, which depends on when the result is written."""
+
+    output: RawOutput
+    estimate: Estimate
+    flags: tuple[str, ...]
+    assessment: Assessment
+
+
+def read_fixes(model: Model, samples: Sequence[tuple[JobSpec, RawOutput]]) -> list[LocatedSample | JobError]:
+    """The fix of each sample, or why it has none."""
+    if not samples:
+        return []
+    outputs = {name: np.array([output.row[name] for _, output in samples]) for name in model.contract.outputs}
+    estimates = model.read(outputs, [output.rows.origin for _, output in samples])
+    found: list[LocatedSample | JobError] = []
+    for (job, output), estimate, fault in zip(samples, estimates.items, estimates.faults, strict=True):
+        found.append(InferenceFailed(fault) if fault else _assessed(model, job, output, estimate))
+    return _with_flags(model, found)
+
+
+def _assessed(model: Model, job: JobSpec, output: RawOutput, estimate: Estimate) -> LocatedSample | JobError:
+    try:
+        assessment = assess(model, job.recording, output.rows, output.row, estimate, job.headers.confidences)
+    except JobError as error:
+        return error.detach_traceback()
+    return LocatedSample(output, assessment.estimate or estimate, (), assessment)
+
+
+def _with_flags(model: Model, found: list[LocatedSample | JobError]) -> list[LocatedSample | JobError]:
+    located = {index: one for index, one in enumerate(found) if not isinstance(one, JobError)}
+    if not located:
+        return found
+    outside = model.admission.outside_area(*np.array([one.estimate[:2] for one in located.values()]).T).tolist()
+    for (index, (output, estimate, _, assessment)), is_outside in zip(located.items(), outside, strict=True):
+        raised = compress(("few_receivers", "outside_area", "clipped"), (output.rows.few, is_outside, output.clipped))
+        found[index] = LocatedSample(output, estimate, tuple(dict.fromkeys((*raised, *assessment.flags))), assessment)
+    return found

@@ -1,0 +1,187 @@
+"""Write fixes as the JSON of results: positions, ellipses and GeoJSON, for a whole batch of jobs at once."""
+
+import math
+import time
+from collections.abc import Mapping, Sequence
+from functools import lru_cache
+from typing import Any, Final, NamedTuple
+
+import orjson
+
+from heimdall.geo.ellipse import ErrorEllipse, PrincipalAxes, error_ellipses, principal_axes
+from heimdall.geo.geojson import FixIdentity, feature_collections
+from heimdall.job_errors import JobError
+from heimdall.locating.fixes import JobSpec, LocatedSample
+from heimdall.wire.geo import Receiver
+from heimdall.wire.job import JobHeaders
+from heimdall.wire.time import format_datetime_ns, parse_datetime_ns
+
+Members = dict[str, Any]
+"""Members of a JSON object. They may contain arrays."""
+
+STEPS: Final = ("queue", "decode", "features", "inference", "geometry")
+"""The steps that a result times."""
+_TIMINGS: Final = (*STEPS, "total")
+_NS_PER_MS: Final = 1_000_000
+_WHOLE_RINGS: Final = 200
+"""Rings of one job that are drawn in full. Above this, every second point is drawn; above twice this, every fourth."""
+_NO_FEATURES: Final = {"type": "FeatureCollection", "features": []}
+
+
+class LocatedJob(NamedTuple):
+    """A job with the fix or the error of each sample. `model` is the result's member of that name."""
+
+    spec: JobSpec
+    model: Mapping[str, str]
+    samples: Sequence[LocatedSample | JobError]
+
+
+class _Drawing(NamedTuple):
+    """A fix whose GeoJSON is still to be put into its members."""
+
+    members: Members
+    identity: FixIdentity
+    latitude_deg: float
+    longitude_deg: float
+    ellipses: list[ErrorEllipse]
+    every: int
+
+
+def fatal_error(samples: Sequence[LocatedSample | JobError], headers: JobHeaders) -> JobError | None:
+    """The error that fails the whole job: all samples failed, or one did and the job does not continue on errors."""
+    errors = [sample for sample in samples if isinstance(sample, JobError)]
+    if errors and (len(errors) == len(samples) or not headers.continue_on_error):
+        return errors[0]
+    return None
+
+
+def result_members(jobs: Sequence[LocatedJob], stale_after_s: float) -> list[Members]:
+    """The result of each job without its timings. No job may have a `fatal_error`."""
+    now_ns = time.time_ns()
+    timestamp = format_datetime_ns(now_ns)
+    drawings: list[_Drawing] = []
+    results = []
+    for job in jobs:
+        captured = job.spec.capture_time
+        age_ms = (now_ns - parse_datetime_ns(captured)) / _NS_PER_MS if captured else None
+        result = _about(job, timestamp, age_ms)
+        answers = [{} for _ in job.samples] if job.spec.recording.batch else [result]
+        drawings += _write_samples(job, answers, stale=age_ms is not None and age_ms > stale_after_s * 1000)
+        if job.spec.recording.batch:
+            result["predictions"] = answers
+        results.append(result)
+    _draw(drawings)
+    return results
+
+
+def encode_result(members: Members, step_s: Sequence[float], total_s: float) -> bytes:
+    """The JSON of a result, given the seconds of each of `STEPS` and of the whole job."""
+    timings = {step: round(1e7 * seconds) / 1e4 for step, seconds in zip(_TIMINGS, (*step_s, total_s), strict=True)}
+    if "predictions" in members:
+        members["total_time_ms"] = timings["total"]
+        members["samples_per_second"] = len(members["predictions"]) / max(timings["total"] / 1000, 1e-9)
+    members["inference_time_ms"] = timings["inference"]
+    members["timings_ms"] = timings
+    return orjson.dumps(members, option=orjson.OPT_SERIALIZE_NUMPY)
+
+
+def ellipse_members(ellipse: ErrorEllipse) -> Members:
+    """An ellipse as `heimdall.wire.result.Ellipse` describes it."""
+    return {
+        "semi_major_m": ellipse.semi_major_m,
+        "semi_minor_m": ellipse.semi_minor_m,
+        "azimuth_deg": ellipse.azimuth_deg,
+        "confidence": ellipse.confidence,
+        "area_m2": ellipse.area_m2,
+    }
+
+
+def _about(job: LocatedJob, timestamp: str, age_ms: float | None) -> Members:
+    spec = job.spec
+    return {
+        "job_id": spec.job_id,
+        "session_id": spec.session_id,
+        "capture_time": spec.capture_time,
+        "timestamp": timestamp,
+        "age_ms": age_ms,
+        "model": job.model,
+        "model_version": job.model["version"],
+        "center_frequency_hz": spec.recording.center_frequency_hz,
+        "input_digest": spec.input_digest,
+        "publisher": spec.publisher,
+    }
+
+
+def _write_samples(job: LocatedJob, answers: Sequence[Members], *, stale: bool) -> list[_Drawing]:
+    """Add each sample's fix or problem to its answer. Returns the fixes that need GeoJSON."""
+    spec, confidences = job.spec, job.spec.headers.confidences
+    rings = len(job.samples) * len(confidences)
+    every = 1 if rings <= _WHOLE_RINGS else 2 if rings <= 2 * _WHOLE_RINGS else 4
+    drawings = []
+    for index, (sample, answer) in enumerate(zip(job.samples, answers, strict=True)):
+        if isinstance(sample, JobError):
+            answer.update(sample.problem(spec.job_id))
+        else:
+            latitude, longitude, covariance, _ = sample.estimate
+            axes = principal_axes(covariance)
+            ellipses = error_ellipses(axes, confidences)
+            answer.update(_fix(spec, sample, axes, ellipses, stale=stale))
+            if spec.headers.answer == "full":
+                identity = FixIdentity(spec.job_id, index, spec.session_id, spec.capture_time, job.model["version"])
+                drawings.append(_Drawing(answer, identity, latitude, longitude, ellipses, every))
+        if spec.recording.batch:
+            answer["sample"] = index
+    return drawings
+
+
+def _draw(drawings: Sequence[_Drawing]) -> None:
+    if drawings:
+        fixes, *arguments = zip(*drawings, strict=True)
+        for fix, collection in zip(fixes, feature_collections(*arguments), strict=True):
+            fix["geojson"] = collection
+
+
+def _fix(
+    job: JobSpec, sample: LocatedSample, axes: PrincipalAxes, ellipses: Sequence[ErrorEllipse], *, stale: bool
+) -> Members:
+    output, (latitude, longitude, covariance, confidence), flags, assessment = sample
+    written = list(map(ellipse_members, ellipses))
+    members = {
+        "position": {"latitude": latitude, "longitude": longitude},
+        "covariance_m2": covariance,
+        "uncertainty": {
+            "sigma_x": math.sqrt(covariance[0][0]),
+            "sigma_y": math.sqrt(covariance[1][1]),
+            "theta": axes.theta_deg,
+            "confidence_interval": ellipses[0].confidence,
+        },
+        "ellipse": written[0],
+        "ellipses": written,
+        "confidence": confidence,
+        "geojson": _NO_FEATURES,
+        "receivers_used": _receivers(job.recording.receivers, output.rows.hearing),
+        "receivers_ignored": [{"id": receiver_id, "reason": reason} for receiver_id, reason in output.rows.ignored],
+        "flags": (*flags, "stale") if stale else flags,
+        "quality": None,
+        "cache_hit": output.cache_hit,
+    }
+    if assessment.warnings:
+        members["warnings"] = assessment.warnings
+    if assessment.members:
+        members.update(assessment.members)
+    return members
+
+
+@lru_cache(maxsize=256)
+def _receivers(named: tuple[Receiver, ...], channels: tuple[int, ...]) -> orjson.Fragment:
+    """The receivers that were used. Cached, because most jobs of a network have the same ones."""
+    used = [
+        {
+            "id": named[channel].id,
+            "geolocation": {"type": "Point", "coordinates": named[channel].geolocation.coordinates},
+        }
+        if named
+        else {"id": f"channel {channel}", "geolocation": None}
+        for channel in channels
+    ]
+    return orjson.Fragment(orjson.dumps(used))

@@ -40,6 +40,7 @@ if TYPE_CHECKING:
     from heimdall.files.reading import Loaded, ReadOptions, Window
     from heimdall.files.windows import cut
     from heimdall.options import JobOptions, PublishOptions
+    from heimdall.tracking.track import Track, TrackPoint
     from heimdall.wire.geo import Point, Receiver
     from heimdall.wire.job import Arrival, Arrivals
     from heimdall.wire.problems import ErrorCode, Problem
@@ -74,6 +75,8 @@ __all__ = [
     "ReadOptions",
     "Receiver",
     "SampleRange",
+    "Track",
+    "TrackPoint",
     "Transmitter",
     "Window",
     "cut",
@@ -108,6 +111,7 @@ _MODULES: Final = {
     "files.reading": ("Loaded", "ReadOptions", "Window"),
     "files.windows": ("cut",),
     "options": ("JobOptions", "PublishOptions"),
+    "tracking.track": ("Track", "TrackPoint"),
     "wire.geo": ("Point", "Receiver"),
     "wire.job": ("Arrival", "Arrivals"),
     "wire.problems": ("ErrorCode", "Problem"),

@@ -1,0 +1,168 @@
+"""The track of one transmitter on the Earth, from fixes that may come late or twice."""
+
+import math
+from bisect import bisect_right
+from dataclasses import dataclass
+from typing import Final, NamedTuple
+
+import numpy as np
+from geographiclib.geodesic import Geodesic
+from numpy.typing import ArrayLike
+
+from heimdall.errors import CaptureError
+from heimdall.tracking.imm import Array, ImmFilter, Mixture
+
+_HISTORY: Final = 16
+"""Fixes that are kept, so that a late one can be put into its place."""
+_LATE_IN_A_ROW: Final = 8
+"""After so many fixes that are too late, the source's time has gone back, as when a recording is published again."""
+_LEAST_VARIANCE_M2: Final = 1e-6
+
+
+@dataclass(frozen=True, slots=True)
+class TrackPoint:
+    """Where a track is at the time of its latest fix.
+
+    Attributes:
+        time_s: of that fix.
+        latitude: degrees north, WGS84.
+        longitude: degrees east.
+        covariance_m2: [[ee, en], [en, nn]], east and north.
+        speed_m_s: over the ground.
+        course_deg: clockwise from true north; meaningless while the transmitter rests.
+        fixes: number of fixes since the track began.
+    """
+
+    time_s: float
+    latitude: float
+    longitude: float
+    covariance_m2: tuple[tuple[float, float], tuple[float, float]]
+    speed_m_s: float
+    course_deg: float
+    fixes: int
+
+
+class _Observation(NamedTuple):
+    time_s: float
+    latitude: float
+    longitude: float
+    covariance_m2: Array
+
+
+class _Step(NamedTuple):
+    """A fix, and the track after it. The state's origin is the point, so the plane travels with the track."""
+
+    fix: _Observation
+    state: Mixture
+    point: TrackPoint
+
+
+class Track:
+    """Follows one transmitter, at rest or fast, and rejects outliers.
+
+    Args:
+        shared_error: the part of a fix's covariance that neighbouring fixes share, such as that of echoes or a clock's
+            offset. Averaging cannot reduce it, so it is added to the track's covariance. Use 1 if fixes hardly vary.
+        max_gap_s: time without a fix after which the track begins again.
+        imm: parameters of the filter.
+
+    Attributes:
+        late: number of fixes that came too late to be used.
+    """
+
+    def __init__(self, *, shared_error: float = 0.5, max_gap_s: float = 600.0, imm: ImmFilter | None = None) -> None:
+        if not (0 <= shared_error <= 1 and max_gap_s > 0):
+            raise CaptureError(f"shared_error must be 0 to 1 and max_gap_s above 0, not {shared_error}, {max_gap_s}")
+        self._shared_error = shared_error
+        self._max_gap_s = max_gap_s
+        self._imm = imm or ImmFilter()
+        self._steps: list[_Step] = []
+        self._late_in_a_row = 0
+        self.late = 0
+
+    def update(self, time_s: float, latitude: float, longitude: float, covariance_m2: ArrayLike) -> TrackPoint:
+        """Add a fix, and return the track's latest point.
+
+        A repeated fix changes nothing. A late one is put into its place, or counted in `late` if it is too old.
+
+        Args:
+            time_s: of the transmission, seconds from any origin.
+            latitude: degrees north, WGS84.
+            longitude: degrees east.
+            covariance_m2: [[ee, en], [en, nn]], east and north, as in a result.
+
+        Raises:
+            CaptureError: a value is not valid; the track is unchanged.
+        """
+        fix = _checked(time_s, latitude, longitude, covariance_m2)
+        steps = self._steps
+        if any(step.fix[:3] == fix[:3] for step in steps):
+            return steps[-1].point
+        place = bisect_right(steps, fix.time_s, key=lambda step: step.fix.time_s)
+        if steps and not place and (steps[0].point.fixes > 1 or steps[0].fix.time_s - time_s > self._max_gap_s):
+            self._late_in_a_row += 1
+            if self._late_in_a_row < _LATE_IN_A_ROW:
+                self.late += 1
+                return steps[-1].point
+            steps.clear()
+        self._late_in_a_row = 0
+        pending = [fix, *(step.fix for step in steps[place:])]
+        del steps[place:]
+        for one in pending:
+            steps.append(self._step(steps[-1] if steps else None, one))
+        del steps[:-_HISTORY]
+        return steps[-1].point
+
+    def _step(self, last: _Step | None, fix: _Observation) -> _Step:
+        if last is None or fix.time_s - last.fix.time_s > self._max_gap_s:
+            covariance = _tuples(fix.covariance_m2)
+            first = TrackPoint(fix.time_s, fix.latitude, fix.longitude, covariance, 0.0, 0.0, 1)
+            return _Step(fix, self._imm.start(fix.covariance_m2), first)
+        origin = last.point.latitude, last.point.longitude
+        line = Geodesic.WGS84.Inverse(*origin, fix.latitude, fix.longitude)
+        position_m = _rotation(line["azi1"]) @ [0, line["s12"]]
+        back = _rotation(line["azi1"] - line["azi2"])
+        state = self._imm.predict(last.state, fix.time_s - last.fix.time_s)
+        state = self._imm.update(state, position_m, back @ fix.covariance_m2 @ back.T)
+        east_m, north_m = centre_m = state.weights @ state.means[:, :2]
+        line = Geodesic.WGS84.Direct(*origin, math.degrees(math.atan2(east_m, north_m)), math.hypot(east_m, north_m))
+        state = state.moved(centre_m, _rotation(line["azi2"] - line["azi1"]))
+        mean, spread = state.merged()
+        point = TrackPoint(
+            time_s=fix.time_s,
+            latitude=line["lat2"],
+            longitude=line["lon2"],
+            covariance_m2=_tuples(spread[:2, :2] + self._shared_error * fix.covariance_m2),
+            speed_m_s=math.hypot(*mean[2:]),
+            course_deg=(math.degrees(math.atan2(*mean[2:])) + 360) % 360,
+            fixes=last.point.fixes + 1,
+        )
+        return _Step(fix, state, point)
+
+
+def _checked(time_s: float, latitude: float, longitude: float, covariance_m2: ArrayLike) -> _Observation:
+    if not (math.isfinite(time_s) and abs(latitude) <= 90 and abs(longitude) <= 180):  # noqa: PLR2004 - degrees
+        raise CaptureError(f"no time and place on Earth: {time_s} s, latitude {latitude}, longitude {longitude}")
+    try:
+        covariance = np.array(covariance_m2, np.float64)
+    except (TypeError, ValueError):
+        covariance = np.empty(0)
+    if covariance.shape != (2, 2) or not np.isfinite(covariance).all():
+        raise CaptureError(f"covariance_m2 must be finite [[ee, en], [en, nn]], not {covariance_m2!r}")
+    covariance = (covariance + covariance.T) / 2
+    least, greatest = np.linalg.eigvalsh(covariance)
+    floor = max(_LEAST_VARIANCE_M2, 1e-10 * greatest)  # Needles and points must stay invertible.
+    if least < -floor:
+        raise CaptureError(f"covariance_m2 {covariance.tolist()} has a negative variance in one direction")
+    return _Observation(time_s, latitude, longitude, covariance + max(0.0, floor - least) * np.eye(2))
+
+
+def _rotation(clockwise_deg: float) -> Array:
+    """The matrix that turns a vector (east, north) clockwise."""
+    sine, cosine = math.sin(math.radians(clockwise_deg)), math.cos(math.radians(clockwise_deg))
+    return np.array([[cosine, sine], [-sine, cosine]])
+
+
+def _tuples(covariance: Array) -> tuple[tuple[float, float], tuple[float, float]]:
+    (east, cross), (_, north) = covariance.tolist()
+    return (east, cross), (cross, north)

@@ -1,0 +1,61 @@
+"""The tracks of all sources that results come from."""
+
+from collections import OrderedDict, deque
+from dataclasses import dataclass, field
+from typing import Final
+
+from heimdall.errors import CaptureError
+from heimdall.tracking.track import Track, TrackPoint
+from heimdall.wire.events import SampleResult
+from heimdall.wire.result import LocalizationResult
+from heimdall.wire.time import NANOSECONDS, parse_datetime_ns
+
+_REMEMBERED_JOBS: Final = 128
+
+
+@dataclass(slots=True)
+class _Source:
+    track: Track
+    point: TrackPoint | None = None
+    seen: deque[tuple[str, int]] = field(default_factory=lambda: deque(maxlen=_REMEMBERED_JOBS))
+
+
+class Tracks:
+    """One track for each publisher and session.
+
+    Args:
+        limit: number of tracks; the one that has waited longest for a fix gives way to a new one.
+        shared_error: see `Track`.
+    """
+
+    def __init__(self, *, limit: int = 1000, shared_error: float = 0.5) -> None:
+        self._limit = limit
+        self._shared_error = shared_error
+        self._sources: OrderedDict[tuple[str | None, str], _Source] = OrderedDict()
+
+    def __len__(self) -> int:
+        return len(self._sources)
+
+    def update(self, result: LocalizationResult | SampleResult) -> TrackPoint | None:
+        """Add a fix to its source's track, and return that track's latest point.
+
+        Returns None for a fix without a session, because such fixes need not be of one transmitter.
+        """
+        if result.session_id is None:
+            return None
+        key = (result.publisher, result.session_id)
+        source = self._sources.pop(key, None) or _Source(Track(shared_error=self._shared_error))
+        self._sources[key] = source
+        if len(self._sources) > self._limit:
+            self._sources.popitem(last=False)
+        job = (result.job_id, result.sample if isinstance(result, SampleResult) else 0)
+        if job in source.seen:
+            return source.point
+        source.seen.append(job)
+        time_s = parse_datetime_ns(result.capture_time or result.timestamp) / NANOSECONDS
+        position = result.position
+        try:
+            source.point = source.track.update(time_s, position.latitude, position.longitude, result.covariance_m2)
+        except CaptureError:  # One publisher's bad covariance must not end the stream of all.
+            return source.point
+        return source.point

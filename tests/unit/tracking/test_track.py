@@ -1,0 +1,132 @@
+import numpy as np
+import pytest
+from filterpy.common import Q_continuous_white_noise
+from filterpy.kalman import KalmanFilter
+from geographiclib.geodesic import Geodesic
+
+from examples.tracks import read_series, score, simulate
+from heimdall import CaptureError, Track
+from heimdall.tracking.imm import ImmFilter
+from heimdall.tracking.tracks import Tracks
+from tests.support.real_data import real_data
+from tests.unit.client.fakes import result
+
+C = [[100.0, 20.0], [20.0, 50.0]]
+
+
+def distance_m(point, latitude, longitude):
+    """From a track's point to a place."""
+    return Geodesic.WGS84.Inverse(point.latitude, point.longitude, latitude, longitude)["s12"]
+
+
+def test_one_model_without_outliers_is_a_kalman_filter():
+    """Mean and covariance equal filterpy's after every step."""
+    imm = ImmFilter(acceleration_noise=(3.0,), speed_sigma_m_s=(15.0,), noise_hypotheses=((1.0, 1.0),))
+    state = imm.start(np.array(C))
+    reference = KalmanFilter(dim_x=4, dim_z=2)
+    reference.x, reference.P, reference.H = np.zeros(4), state.covariances[0].copy(), np.eye(2, 4)
+    random = np.random.default_rng(1)
+    for step in range(30):
+        dt, position = random.uniform(0.1, 5), random.normal(size=2) * 10 + 20 * step
+        state = imm.update(imm.predict(state, dt), position, np.array(C))
+        noise = Q_continuous_white_noise(2, dt, 3.0, block_size=2, order_by_dim=False)
+        reference.predict(F=np.eye(4) + dt * np.eye(4, k=2), Q=noise)
+        reference.update(position, R=np.array(C))
+        np.testing.assert_allclose(state.means[0], reference.x, rtol=1e-9)
+        np.testing.assert_allclose(state.covariances[0], reference.P, rtol=1e-8, atol=1e-9)
+
+
+@pytest.mark.parametrize(
+    ("motion", "quantile", "ratio"),
+    [({}, 0.5, 0.3), ({"speed_m_s": 200}, 0.5, 1.0), ({"speed_m_s": 15, "outliers": 0.15}, 0.9, 0.4)],
+)
+def test_a_track_is_better_than_its_fixes(motion, quantile, ratio):
+    """At rest, fast, and with gross outliers; and its ellipse holds the truth."""
+    raw, track = score([simulate(seed, **motion) for seed in (100, 101)])
+    assert np.quantile(track.error_m, quantile) <= ratio * np.quantile(raw.error_m, quantile)
+    assert track.covered(0.9).mean() >= 0.85
+
+
+def test_real_fixes_whose_errors_are_shared():
+    """The ellipse stays honest on a carried transmitter, and on windows of one recording."""
+    _, powder = score(list(read_series(real_data("tracks/powder/fixes.csv"))))
+    assert (np.quantile(powder.error_m, [0.5, 0.9]) <= [103, 250]).all()
+    assert 0.85 <= powder.covered(0.9).mean() <= 0.95
+    _, dcf77 = score(list(read_series(real_data("tracks/dcf77/fixes.csv"))))
+    assert dcf77.covered(0.9).mean() >= 0.9
+
+
+@pytest.mark.parametrize(("start", "course"), [((45, 7), 60), ((10, 179.5), 90), ((89.5, 20), 1)])
+def test_speed_and_course_on_a_long_flight(start, course):
+    """Also across the antimeridian and past a pole, where north turns."""
+    track, line = Track(), Geodesic.WGS84.Line(*start, course)
+    for time_s in range(0, 600, 5):
+        place = line.Position(250 * time_s)
+        point = track.update(time_s, place["lat2"], place["lon2"], C)
+    assert distance_m(point, place["lat2"], place["lon2"]) < 1
+    assert point.speed_m_s == pytest.approx(250, abs=0.5)
+    assert point.course_deg == pytest.approx(place["azi2"] % 360, abs=0.1)
+
+
+def test_late_and_repeated_fixes_give_the_same_track():
+    """The order of arrival does not matter within the history."""
+    fixes = [(time_s, 45 + time_s * 1e-4, 7 + (time_s % 3) * 1e-4, C) for time_s in range(12)]
+    ordered, shuffled = Track(), Track()
+    expected = [ordered.update(*fix) for fix in fixes][-1]
+    found = [shuffled.update(*fixes[index]) for index in (1, 0, 2, 2, 5, 3, 4, 6, 11, 7, 8, 0, 10, 9, 11)][-1]
+    assert (found, shuffled.late) == (expected, 0)
+
+
+def test_a_fix_that_is_far_too_late_is_counted_but_many_begin_again():
+    """One replayed job must not reset the track, and one wrong time must not freeze it."""
+    track = Track()
+    latest = [track.update(5000 + time_s, 45, 7, C) for time_s in range(30)][-1]
+    assert (track.update(0, 46, 8, C), track.late) == (latest, 1)
+    point = [track.update(time_s, 46, 8, C) for time_s in range(1, 12)][-1]
+    assert (point.time_s, distance_m(point, 46, 8)) == (11, pytest.approx(0, abs=0.01))
+
+
+def test_a_track_leaves_a_wrong_place():
+    """After a first fix that is far off, or a transmitter that is switched on elsewhere."""
+    for wrong in (1, 50):
+        track = Track()
+        for time_s in range(wrong):
+            track.update(time_s, 45.1, 7, C)
+        point = [track.update(wrong + time_s, 45, 7, C) for time_s in range(12)][-1]
+        assert distance_m(point, 45, 7) < 20
+
+
+def test_a_track_begins_again_after_a_long_gap():
+    """Its point is then the fix."""
+    track = Track()
+    track.update(0, 45, 7, C)
+    point = track.update(601, 46, 8, C)
+    assert (point.latitude, point.longitude, point.fixes) == (46, 8, 1)
+
+
+@pytest.mark.parametrize(
+    ("fix", "cause"),
+    [
+        ((float("nan"), 45, 7, C), "no time and place"),
+        ((0, 95, 7, C), "latitude 95"),
+        ((0, 45, 7, 100), "must be finite"),
+        ((0, 45, 7, [[1, 5], [5, 1]]), "negative variance"),
+    ],
+)
+def test_bad_fixes_are_refused(fix, cause):
+    """With the cause."""
+    with pytest.raises(CaptureError, match=cause):
+        Track().update(*fix)
+
+
+def test_tracks_are_kept_by_publisher_and_session_and_bounded():
+    """A repeated job counts once, and the longest silent source gives way."""
+
+    def fixes(job, session, publisher="ann"):
+        changes = {"session_id": session, "publisher": publisher, "capture_time": f"2026-01-01T00:00:{job:02}Z"}
+        point = tracks.update(result(f"job-{job}", **changes))
+        return point and point.fixes
+
+    tracks = Tracks(limit=2)
+    assert [fixes(1, "a"), fixes(2, "a"), fixes(2, "a"), fixes(3, "a", "bob"), fixes(4, None)] == [1, 2, 2, 1, None]
+    assert [fixes(5, "a"), fixes(6, "b"), fixes(7, "a"), fixes(8, "a", "bob"), len(tracks)] == [3, 1, 4, 1, 2]

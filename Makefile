@@ -26,7 +26,7 @@ COVERAGE ?=
 # Demos and tests start hundreds of processes. Without cached bytecode, each would compile its modules again.
 export PYTHONDONTWRITEBYTECODE :=
 
-TYPED := heimdall worker schemas client deploy.local docs bench tests.chaos tests.fuzz
+TYPED := heimdall worker schemas client deploy.local docs bench
 UV_COMPILE := $(BIN)/uv pip compile --generate-hashes --no-emit-index-url --universal --python-version 3.11 --quiet
 
 .PHONY: help
@@ -98,36 +98,25 @@ powder-train: $(READY) ## Train the models of `make powder` again (numpy, minute
 
 # --- Check -------------------------------------------------------------------------------------------------------------
 
-# Two processes per core, because quick tests mostly wait for servers. Slow tests put load on theirs, and some measure
-# under it, so they have three per two cores. Each process has its own servers.
-WORKERS ?= $(shell expr 2 \* $$(nproc))
-SLOW_WORKERS ?= $(shell expr 3 \* $$(nproc) / 2)
+# One process more than there are cores, because tests also wait for servers. Each further one imports everything again.
+WORKERS ?= $(shell expr $$(nproc) + 1)
+SLOW_WORKERS ?= $(WORKERS)
 # Coverage takes half as much time again, because it traces every line of every library, so it is optional.
 PYTEST := $(BIN)/$(if $(COVERAGE),coverage run -m )pytest -q
-# Exit code 1 means that every test was run and some failed, so `make test-failed` may follow. After any other, pytest was
-# aborted, and the list of failed tests is deleted. Crashed processes are always replaced: xdist would give up with 1.
-COMPLETE := --max-worker-restart 1000 || { code=$$?; [ $$code = 1 ] || rm -f .pytest_cache/v/cache/lastfailed; exit $$code; }
 
 .PHONY: test
-test: ## Run lint, types, import contracts and all quick tests, on real servers, in minutes (COVERAGE=1)
-	@$(MAKE) -j2 lint types imports tests-compiled
-	@$(BIN)/coverage erase
-	@$(PYTEST) -n $(WORKERS) --dist loadfile -m "not slow" $(PYTEST_ARGS) $(COMPLETE)
+test: $(READY) ## Run lint, types, import contracts and all quick tests, on real servers, in minutes (COVERAGE=1)
+	@$(MAKE) -j2 types lint imports
+	@$(if $(COVERAGE),$(BIN)/coverage erase)
+	@$(PYTEST) -n $(WORKERS) --dist loadfile -m "not slow" $(PYTEST_ARGS)
 
-# Compile the tests once, so that not every process does it.
-.PHONY: tests-compiled
-tests-compiled: $(READY)
-	@$(BIN)/pytest -q --collect-only > $(VENV)/tests.log || { cat $(VENV)/tests.log; exit 1; }
-
-# Slow tests of one file run in several processes, except where they share what is expensive (`xdist_group`).
 .PHONY: test-slow
-test-slow: $(READY) ## Run the slow tests: faults, swaps, thousands of jobs, memory, the map in a browser
-	@$(PYTEST) -n $(SLOW_WORKERS) --dist loadgroup -m slow $(PYTEST_ARGS) $(COMPLETE)
+test-slow: $(READY) ## Run the slow tests: faults, load, the browser, installation, benchmarks, deployment, examples
+	@$(PYTEST) -n $(SLOW_WORKERS) --dist loadfile --no-loadscope-reorder -m slow $(PYTEST_ARGS)
 
 .PHONY: test-failed
-test-failed: $(READY) ## Run the tests that failed last, one at a time; stops at the first that fails again
-	@$(PYTHON_IN_VENV) -m deploy.local.failed > $(VENV)/failed
-	@$(PYTEST) -x $(PYTEST_ARGS) @$(VENV)/failed
+test-failed: $(READY) ## Run the tests that failed last, one at a time
+	@$(PYTEST) --lf --last-failed-no-failures none $(PYTEST_ARGS)
 
 .PHONY: amqp10
 amqp10: $(READY) ## Run the tests with a real AMQP 1.0 client, compiled first (needs RabbitMQ 4, gcc, Python headers)

@@ -34,12 +34,30 @@ structlog.configure(
 signal.signal(signal.SIGINT, signal.default_int_handler)
 
 # The servers need Linux. Elsewhere, only the client's unit tests are run.
-pytest_plugins = ["tests.support.stack", "tests.support.worlds"] if sys.platform == "linux" else []
+_SERVERS = ["tests.support.shared_brokers", "tests.support.stack", "tests.support.worlds"]
+pytest_plugins = _SERVERS if sys.platform == "linux" else []
 collect_ignore = [] if sys.platform == "linux" else ["unit/client/test_outcomes.py"]
 
 
+SLOW = ("unit/bench/*", "unit/chaos/*", "unit/deploy/*", "unit/examples/*", "*/test_deploy*", "*/test_bench.py")
+"""Tests of the project's tools and deployment files, not of the installed package: all are in the slow tier."""
+
+
+def _slow_by_place(path: Path) -> bool:
+    return any(path.match(f"tests/{pattern}") for pattern in SLOW)
+
+
+def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
+    """Spare the quick tier the import of files that have only slow tests."""
+    return (config.getoption("markexpr") == "not slow" and _slow_by_place(collection_path)) or None
+
+
+@pytest.hookimpl(tryfirst=True)
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Start the tests with the longest time limits first, so that at the end no process waits for one of them."""
+    """Mark slow tests. Start those with the longest time limits first, so that at the end nothing waits for them."""
+    for item in items:
+        if _slow_by_place(item.path):
+            item.add_marker(pytest.mark.slow)
 
     def limit_s(item: pytest.Item) -> float:
         marker = item.get_closest_marker("timeout")

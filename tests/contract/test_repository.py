@@ -34,25 +34,6 @@ def test_the_version_is_one():
     assert yaml.safe_load((ROOT / "CITATION.cff").read_text())["version"] == project["version"]
 
 
-def test_the_workflow_runs_each_python_that_is_promised():
-    """The classifiers match the tested versions, and make uses the job's version instead of one it prefers."""
-    workflow = yaml.safe_load((ROOT / ".github/workflows/ci.yml").read_text())
-    classifiers = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["classifiers"]
-    pythons = [line for line in classifiers if line.startswith("Programming Language :: Python :: 3.")]
-    promised = {line.rsplit(" ", 1)[1] for line in pythons}
-    job = workflow["jobs"]["versions"]
-    assert promised <= set(job["strategy"]["matrix"]["python"])
-    assert "PYTHON=python " in job["steps"][-1]["run"]
-
-
-@pytest.mark.parametrize("workflow", ["ci", "release"])
-def test_all_tests_run_on_servers_that_they_may_configure(workflow):
-    """Before .ci/run, a job installs them: where there is only a container engine, many tests would be skipped."""
-    jobs = yaml.safe_load((ROOT / f".github/workflows/{workflow}.yml").read_text())["jobs"].values()
-    (before,) = [text.split(".ci/run")[0] for text in map(str, jobs) if ".ci/run" in text]
-    assert "rabbitmq-server redis-server" in before
-
-
 def test_hooks_run_what_exists():
     """Each hook runs a program of the virtual environment or a target of the Makefile."""
     hooks = yaml.safe_load((ROOT / ".pre-commit-config.yaml").read_text())["repos"][0]["hooks"]

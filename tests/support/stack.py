@@ -1,8 +1,7 @@
-"""Fixtures for RabbitMQ and Redis: one server of each per run, a vhost and a database per test.
+"""Fixtures for RabbitMQ and Redis: one broker per run and one Redis per process, a vhost and a database per test.
 
-`pytest_plugins = ["tests.support.stack"]` in a conftest makes them known. A test that stops, pauses or configures a
-server given by URL is skipped with that reason; one that must not disturb its neighbours opens `rabbitmq()` or
-`redis()` for itself.
+A test that stops, pauses or configures a server opens `rabbitmq()` or `redis()` for itself. It is skipped where the
+servers are given by URL or run in containers.
 """
 
 import base64
@@ -19,7 +18,8 @@ import pytest
 import redis as redis_client
 
 from tests.support.own_servers import OWN_SERVERS, may_configure
-from worker.stack import BrokerServer, NotControllable, RedisServer, rabbitmq, redis
+from tests.support.shared_brokers import shared_broker
+from worker.stack import BrokerServer, NotControllable, RedisServer, redis
 
 EVERYTHING = {"configure": ".*", "write": ".*", "read": ".*"}
 ERRORS_FROM = 400
@@ -28,10 +28,15 @@ _database_numbers = itertools.count()
 
 
 @pytest.fixture(scope="session")
-def broker() -> Iterator[BrokerServer]:
-    """One broker with its HTTP API for the whole run."""
-    with rabbitmq(management=True) as server:
-        yield server
+def broker(pytestconfig: pytest.Config) -> BrokerServer:
+    """The broker of the whole run, with its HTTP API. Users that a test adds need names of their own."""
+    return shared_broker(pytestconfig, {})
+
+
+@pytest.fixture(scope="session")
+def strict_broker(pytestconfig: pytest.Config) -> BrokerServer:
+    """The same with RabbitMQ's smallest frames (8 KiB), and messages of at most 64 KiB."""
+    return shared_broker(pytestconfig, {"frame_max": "8192", "max_message_size": "65536"})
 
 
 @pytest.fixture(scope="session")
@@ -75,6 +80,13 @@ def fresh_database(redis_server: RedisServer) -> Iterator[str]:
 def amqp_url(broker: BrokerServer) -> Iterator[str]:
     """URL of the broker with a vhost for the test."""
     with fresh_vhost(broker) as url:
+        yield url
+
+
+@pytest.fixture
+def strict_amqp_url(strict_broker: BrokerServer) -> Iterator[str]:
+    """URL of the strict broker with a vhost for the test."""
+    with fresh_vhost(strict_broker) as url:
         yield url
 
 

@@ -81,7 +81,7 @@ def rabbitmq(
 
 @contextmanager
 def _external(config: Mapping[str, str], url: str) -> Iterator[BrokerServer]:
-    controls = NoControls("RabbitMQ", URL_VARIABLE)
+    controls = NoControls.given_by(URL_VARIABLE)
     controls.configure(config)
     parts = urlsplit(url)
     host, port = parts.hostname or "localhost", parts.port or 5672

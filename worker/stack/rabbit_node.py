@@ -155,6 +155,7 @@ class RabbitNode(SignalledProcess):
             "RABBITMQ_MNESIA_BASE": str(home / "data"),
             "RABBITMQ_LOG_BASE": str(home),
             "RABBITMQ_LOGS": "-",
+            "RABBITMQ_SCHEDULER_BIND_TYPE": "u",  # Bound to a core, a scheduler waits for it while another is idle.
             "RABBITMQ_ENABLED_PLUGINS_FILE": str(home / "enabled_plugins"),
             "RABBITMQ_GENERATED_CONFIG_DIR": str(home / "config"),
             # With input allowed, the script replaces itself by the Erlang VM instead of supervising it, so that signals

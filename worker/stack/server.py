@@ -1,7 +1,7 @@
 """Operations common to all servers of the stack, whatever their source."""
 
 from collections.abc import Mapping, Sequence
-from typing import NoReturn, Protocol
+from typing import NoReturn, Protocol, Self
 
 from worker.stack.errors import NotControllable
 
@@ -33,12 +33,15 @@ class Controls(Protocol):
 
 
 class NoControls:
-    """Controls of a server given by URL. Every method raises `NotControllable`."""
+    """Controls of a server that belongs to somebody else. Every method raises `NotControllable` with the reason."""
 
-    def __init__(self, name: str, variable: str) -> None:
-        self._reason = (
-            f"{name} comes from {variable} and cannot be controlled from here; unset it to start a private one"
-        )
+    def __init__(self, reason: str) -> None:
+        self._reason = reason
+
+    @classmethod
+    def given_by(cls, variable: str) -> Self:
+        """Controls of the server whose URL is in an environment variable."""
+        return cls(f"this server comes from {variable} and cannot be controlled; unset it to start a private one")
 
     @property
     def pid(self) -> int:

@@ -71,7 +71,7 @@ def redis(config: Mapping[str, str] | None = None) -> AbstractContextManager[Red
 
 @contextmanager
 def _external(config: Mapping[str, str], url: str) -> Iterator[RedisServer]:
-    controls = NoControls("Redis", URL_VARIABLE)
+    controls = NoControls.given_by(URL_VARIABLE)
     controls.configure(config)
     if not answers(url):
         where = urlsplit(url)

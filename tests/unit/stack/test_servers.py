@@ -10,12 +10,19 @@ import pytest
 import redis as redis_client
 
 from tests.support.stack import management
-from worker.stack import BrokerServer, LocalStackError, RedisServer, Stack, rabbit_node, rabbitmq, redis
+from worker.stack import (
+    BrokerServer,
+    LocalStackError,
+    NotControllable,
+    RedisServer,
+    Stack,
+    rabbit_node,
+    rabbitmq,
+    redis,
+)
 
 ROOT = Path(__file__).parents[3]
 RABBITMQ = ROOT / "deploy" / "rabbitmq"
-
-pytest_plugins = ["tests.support.stack"]
 
 
 @pytest.fixture
@@ -26,7 +33,7 @@ def own_redis() -> Iterator[RedisServer]:
 
 
 @pytest.fixture
-def installed(broker: BrokerServer, monkeypatch: pytest.MonkeyPatch) -> None:
+def installed(monkeypatch: pytest.MonkeyPatch) -> None:
     """Let `rabbitmq()` start a private node, which accepts our configuration; skip the test if that is impossible."""
     monkeypatch.delenv("HEIMDALL_TEST_AMQP_URL", raising=False)
     if rabbit_node.scripts() is None:
@@ -75,6 +82,7 @@ def test_a_paused_redis_is_silent_not_gone(own_redis: RedisServer) -> None:
         assert client.ping()
 
 
+@pytest.mark.slow
 async def test_the_deployed_definitions_make_the_topology(installed: None) -> None:
     """definitions.json creates the exchanges, queues and bindings at start."""
     definitions = json.loads((RABBITMQ / "definitions.json").read_text())
@@ -95,11 +103,10 @@ async def _check_routes(url: str) -> None:
             assert message.body == body
 
 
-def test_a_failing_rabbitmqctl_says_what_it_said(broker: BrokerServer) -> None:
-    """The error has the message of the tool."""
-    _ = broker.pid
-    with pytest.raises(LocalStackError, match="no_such_user"):  # Deleting one that is missing is no failure on 4.
-        broker.ctl("set_user_tags", "no_such_user", "management")
+def test_no_test_can_stop_the_broker_that_all_share(broker: BrokerServer) -> None:
+    """The error says how to get another."""
+    with pytest.raises(NotControllable, match=r"rabbitmq\(\)"):
+        broker.kill()
 
 
 @pytest.mark.slow
@@ -126,6 +133,7 @@ def test_a_broker_that_cannot_boot_shows_its_log(installed: None) -> None:
         pass
 
 
+@pytest.mark.slow
 def test_a_stack_comes_back_when_killed_and_is_gone_after_its_block() -> None:
     """A killed broker restarts on its port; after the block, processes and directories are gone."""
     with Stack.running() as stack:
@@ -134,6 +142,8 @@ def test_a_stack_comes_back_when_killed_and_is_gone_after_its_block() -> None:
         stack.broker.start()
         pids = [first, stack.broker.pid, stack.store.pid]
         assert len(set(pids)) == 3
+        with pytest.raises(LocalStackError, match="no_such_user"):  # The tool's own words.
+            stack.broker.ctl("set_user_tags", "no_such_user", "management")
         directory = stack.directory
         assert stack.tracking_uri == f"sqlite:///{directory}/mlflow.db"
         assert stack.worker_env()["HEIMDALL_AMQP_URL"] == stack.broker.url

@@ -58,7 +58,7 @@ def test_with_no_way_the_message_lists_what_helps(way) -> None:
 
 def test_a_server_by_url_refuses_control() -> None:
     """The error names the variable with the URL of the external server."""
-    server = Server("redis://x", NoControls("Redis", "SOME_URL"))
+    server = Server("redis://x", NoControls.given_by("SOME_URL"))
     for control in (server.start, server.stop, server.kill, server.pause, server.resume, lambda: server.pid):
         with pytest.raises(NotControllable, match="SOME_URL"):
             control()

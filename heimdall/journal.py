@@ -104,6 +104,8 @@ class Journal:
             self.run = _run_of(json.loads(head))
         except OSError as error:
             raise CaptureError(f"--journal {path}: {error.strerror}") from None
+        except CaptureError as error:
+            raise CaptureError(f"--journal {path}: {error}") from None
         except (ValueError, KeyError, TypeError):
             raise CaptureError(f"--journal {path}: not a journal: name a file that does not exist yet") from None
         for line in lines:
@@ -122,5 +124,7 @@ def _end_last_line(path: Path) -> None:
 
 def _run_of(head: dict[str, str]) -> str:
     if head["format"] != _FORMAT:
+        if str(head["format"]).startswith(_FORMAT.removesuffix("1")):
+            raise CaptureError("a later release wrote it, in a format that this one cannot read: update this one")
         raise ValueError(head)
     return head["run"]

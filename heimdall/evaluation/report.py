@@ -19,6 +19,8 @@ from heimdall.evaluation.scoring import CONFIDENCES, Scores, pit_distance
 from heimdall.wire.text import printable
 from heimdall.wire.validation import explain
 
+FORMAT_VERSION: Final = 1
+"""Of a report; one without the member `format_version` has version 1."""
 COVERAGES: Final = {f"coverage{round(100 * level)}": level for level in CONFIDENCES}
 METRICS: Final = ("n", "failed", "median_m", "mean_m", "p90_m", *COVERAGES, "nll", "pit_ks")
 """Names of the metrics in the report, in the last line and for `--fail-if`."""
@@ -123,6 +125,7 @@ def as_document(evaluation: Evaluation, datasets: Sequence[str]) -> dict[str, An
     scores = evaluation.scores
     rows = zip(evaluation.located, scores.error_m, scores.squared, scores.nll, scores.pit, strict=True)
     return {
+        "format_version": FORMAT_VERSION,
         "datasets": list(map(printable, datasets)),
         "n": len(evaluation.located),
         "failed": len(evaluation.failed),
@@ -150,6 +153,10 @@ def write_report(evaluation: Evaluation, datasets: Sequence[str], path: Path) ->
         raise CaptureError(f"--out {path.parent}: {error.strerror}") from None
 
 
+class _Versioned(BaseModel):
+    format_version: int = 1
+
+
 class _Report(BaseModel):
     model_config = ConfigDict(extra="ignore", frozen=True)
 
@@ -164,7 +171,12 @@ def read_report(path: Path) -> list[Scene]:
         CaptureError: the file cannot be read, or is not a report.
     """
     try:
-        report = _Report.model_validate_json(path.read_bytes())
+        text = path.read_bytes()
+        if (version := _Versioned.model_validate_json(text).format_version) > FORMAT_VERSION:
+            raise CaptureError(
+                f"{path}: a report of format version {version}; this release reads up to {FORMAT_VERSION}: update it"
+            )
+        report = _Report.model_validate_json(text)
     except OSError as error:
         raise CaptureError(f"{path}: {error.strerror}") from None
     except ValidationError as error:

@@ -19,7 +19,7 @@ from heimdall.files.sources import Source
 from heimdall.files.windows import Stretch, Windows
 from heimdall.journal import Journal
 from heimdall.options import PublishOptions
-from heimdall.wire.problems import ErrorCode
+from heimdall.wire.problems import ErrorCode, Reason
 from heimdall.wire.time import NANOSECONDS
 
 logger = logging.getLogger(__name__)
@@ -184,6 +184,8 @@ class Publishing:
     def _refused(self, source: Source, error: LocalizationError) -> float | None:
         if error.code is ErrorCode.SAMPLE_RATE_MISMATCH and (rate := model_rate(error.problem)) is not None:
             return rate
+        if error.reason == Reason.NO_COMMON_SIGNAL:  # Silence is normal, and the worker has accepted the rate.
+            return source.sample_rate
         if error.code not in _OF_THE_JOB_ALONE:
             raise error
         logger.warning("%s: the first window failed: %s", source.name, error)
@@ -209,7 +211,10 @@ class Publishing:
         return hashlib.sha256(cut.encode()).hexdigest()[:16]
 
     def _job_id(self, source: Source, key: str, stretch: Stretch, rate: float) -> str:
-        """Deterministic job id of a window within a run, so that publishing it twice is one job."""
+        """Deterministic job id of a window within a run, so that publishing it twice is one job.
+
+        Journals outlive releases, so neither this text nor that of `_key` may ever change.
+        """
         made = f"{self._journal.run} {key} {rate!r} {self._how.compact} {self._how.time_sigma_ns}"
         return f"{slug(source.name)}-{hashlib.sha256(made.encode()).hexdigest()[:12]}-{stretch.index:06d}"
 

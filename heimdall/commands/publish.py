@@ -8,11 +8,13 @@ Confirmed jobs go to standard output with `--json`, everything else to standard 
 import asyncio
 import logging
 from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 import typer
+import typer.core
 from rich.console import Console
 
 from heimdall.claim_store import ClaimStore
@@ -56,10 +58,26 @@ class _Task:
     watch: bool
 
 
+class _PublishCommand(typer.core.TyperCommand):
+    """Reads a small `--rate` beside `--sample-rate` by its former meaning; they are two names of one option."""
+
+    def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
+        options = args[: args.index("--")] if "--" in args else args
+        names = [one.partition("=")[0] for one in options]
+        if "--rate" in names and "--sample-rate" in names and "--windows-per-s" not in names:
+            index = names.index("--rate")
+            _, equals, value = args[index].partition("=")
+            with suppress(CaptureError):  # The command reports it.
+                if _meant_as_windows(value if equals else "".join(args[index + 1 : index + 2])):
+                    args = [*args[:index], f"--windows-per-s{equals}{value}", *args[index + 1 :]]
+        return super().parse_args(ctx, args)
+
+
 app = command_app()
 
 
 @app.command(
+    cls=_PublishCommand,
     epilog="Exit codes: 0 all confirmed; 1 a worker refuses the first window, or there is none; 2 wrong input, nothing "
     "sent; 3 the broker does not accept a job; 130 Ctrl-C. Example: heimdall publish --window-ms 200 --windows-per-s 5 "
     "drive.sigmf-collection",

@@ -1,4 +1,4 @@
-"""Renamed options: the old names keep working for a release, with a warning."""
+"""Renamed options: the old names keep working, with a warning."""
 
 from collections.abc import Sequence
 from typing import Final

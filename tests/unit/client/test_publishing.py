@@ -9,11 +9,12 @@ from typing import Any
 import numpy as np
 import pytest
 
-from heimdall import BrokerUnreachable, LocalizationError, LocalizationTimeout, PublishRefused, ReadOptions
+from heimdall import BrokerUnreachable, LocalizationError, LocalizationTimeout, Problem, PublishRefused, ReadOptions
 from heimdall.commands.common.messages import stderr
 from heimdall.commands.publish_progress import Progress
 from heimdall.files.sources import Source, open_sources
 from heimdall.files.windows import Stretch, Windows
+from heimdall.job_errors import NoCommonSignal
 from heimdall.journal import Journal
 from heimdall.publishing import TRIAL_SESSION, Confirmed, Publishing, RecordingOptions
 from tests.unit.client.fakes import rate_mismatch
@@ -121,3 +122,9 @@ def test_a_file_name_may_be_no_utf_8(capsys: pytest.CaptureFixture[str]) -> None
     progress = Progress(stderr(), Windows(), by_line=True)
     progress.confirmed(Confirmed("Gr\udcfcn", "Gr-n", "Gr-n-0", Stretch(0, 0, None)))
     assert json.loads(capsys.readouterr().out)["source"] == "Gr\\udcfcn"
+
+
+async def test_publishing_carries_on_after_a_silent_first_window(tmp_path):
+    """Silence says nothing about the other windows."""
+    silence = Problem.model_validate(NoCommonSignal("only Torino hears a signal").problem("j"))
+    assert await Desk([LocalizationError(silence)]).publish(recording(tmp_path, "one")) == [RATE] * 5

@@ -58,3 +58,12 @@ def test_help_names_the_new_spelling(command: str) -> None:
 def test_new_names_are_no_old_ones(name: str) -> None:
     """No option is renamed twice."""
     assert name not in OLD
+
+
+@pytest.mark.parametrize("line", ["--rate 10 --sample-rate 48k", "--sample-rate=48k --rate=10"])
+def test_a_rate_beside_a_sample_rate_means_windows(line, monkeypatch):
+    """Neither of them is ignored."""
+    tasks = []
+    monkeypatch.setattr("heimdall.commands.publish._run", lambda task, *_, **__: tasks.append(task))
+    CliRunner().invoke(app, ["publish", "iq.cu8", "--window-ms", "50", *line.split()], env=NOBODY)
+    assert (tasks[0].reading.sample_rate, tasks[0].how.windows.hop_s) == (48_000, 0.1)

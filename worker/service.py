@@ -20,15 +20,13 @@ from worker.config import Settings
 from worker.factory import build_intake, build_locator, build_settler, build_store, build_swapper, open_worker_session
 from worker.memory import return_memory_soon, tune_memory
 from worker.operate.control import Control
-from worker.operate.health import Probes
+from worker.operate.health import DISCONNECTED, OBSTACLES, LoopBeat, Probes, Readiness
 from worker.operate.http import HttpServer, Pages
 from worker.operate.operations import Operations
-from worker.operate.pages import LATENCIES, SNAPSHOT, ModelPages
-from worker.operate.readiness import DISCONNECTED, OBSTACLES, Readiness
+from worker.operate.pages import LATENCIES, SNAPSHOT, ServedModelPages
 from worker.rollout.versions import Models, ModelVersion
 from worker.store.shares import Shares
 from worker.tasks import cancel_all
-from worker.telemetry.lag import LoopBeat
 from worker.telemetry.metrics import Metrics
 from worker.telemetry.performance import Performance
 from worker.telemetry.sums import snapshot
@@ -61,10 +59,10 @@ class Service:
         self._locator = build_locator(settings, self._store, metrics)
         self._swapper = build_swapper(settings, self._models, metrics, self._readiness.on_registry)
         shadow = Shadow(metrics, self._locator.limits, lambda: self._intake.waiting > 0)
-        self._trial = VersionMonitor(self._fail, shadow, metrics)
+        self._monitor = VersionMonitor(self._fail, shadow, metrics)
         self._shares = Shares(self._store, settings.publisher_share, settings.result_ttl_s)
         settler = build_settler(settings, self._store, self._shares, metrics, self._performance)
-        self._pipeline = pipeline = Pipeline(self._models, self._locator, settler, self._trial, metrics)
+        self._pipeline = pipeline = Pipeline(self._models, self._locator, settler, self._monitor, metrics)
         self._intake = build_intake(settings, pipeline, metrics)
         self._broker = Broker(
             partial(open_worker_session, settings),
@@ -106,7 +104,7 @@ class Service:
         await self._shares.close()
         await self._store.close()
         await self._control.close()
-        await self._trial.close()
+        await self._monitor.close()
         self._locator.close()
         self._pipeline.close()
         self._intake.close()
@@ -176,7 +174,7 @@ class Service:
         self._metrics.serving(parts, primary.model.contract.card.get("accuracy_m"))
 
     def _on_retired(self, version: ModelVersion) -> None:
-        self._trial.forget(version)
+        self._monitor.forget(version)
         return_memory_soon()
         rollout = self._models.current
         if rollout is None or version.label not in {serving.label for serving in rollout.versions}:
@@ -238,7 +236,7 @@ class Service:
     async def _start_http(self) -> HttpServer:
         settings = self._settings
         probes = self._probes()
-        pages = ModelPages(self._models, self._performance, self._metrics).by_path()
+        pages = ServedModelPages(self._models, self._performance, self._metrics).by_path()
         if self._address is None:
             server = HttpServer(self._metrics, probes, pages)
             await server.start(settings.http_host, settings.http_port)

@@ -11,7 +11,7 @@ from heimdall.commands.gateway import app as gateway
 from heimdall.wire.control import COMMAND
 from tests.contract.examples import PAGES, ROOT
 from worker.config import ENV_PREFIX, Settings
-from worker.operate.readiness import OBSTACLES
+from worker.operate.health import OBSTACLES
 from worker.stack import broker, store
 
 OPERATIONS = (ROOT / "docs/operations.md").read_text(encoding="utf-8")

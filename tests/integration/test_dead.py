@@ -25,7 +25,7 @@ from tests.support.stack import EVERYTHING, management
 from worker.amqp.topology import Topology
 from worker.commands.dead.actions import replay
 from worker.commands.dead.cli import app
-from worker.commands.dead.selection import Selection
+from worker.commands.dead.letter import Selection
 from worker.stack import BrokerServer
 
 QUEUE = "heimdall.inference"

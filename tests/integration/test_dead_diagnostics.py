@@ -5,8 +5,7 @@ from types import SimpleNamespace
 
 from tests.support.models import tone
 from tests.support.station import Publisher, Station, publisher
-from worker.commands.dead.letter import read_letter
-from worker.commands.dead.selection import Selection, since
+from worker.commands.dead.letter import Selection, read_letter, since
 
 POISON = tone(1, amplitude=1e5)
 

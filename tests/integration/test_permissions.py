@@ -18,7 +18,7 @@ from pika.exceptions import ChannelClosedByBroker
 from redis.exceptions import NoPermissionError
 
 from tests.support.secured import DEFINITIONS, Secured
-from worker.commands.dead.stored import _TAKE_IF_SAME
+from worker.commands.dead.replay import _TAKE_IF_SAME
 from worker.store.outcomes import _SAVE
 from worker.store.shares import _FILL
 

@@ -215,7 +215,6 @@ async def test_a_silent_redis_can_be_left(secured: Secured) -> None:
         failures=Counter("failures", "x", registry=CollectorRegistry()),
         on_change=lambda _: None,
     )
-    await store.client.ping()
     await store.commands.execute("PING")
     secured.store.pause()
     try:

@@ -1,8 +1,10 @@
 """Keep a session with the broker open: consume, and reconnect when the session is lost."""
 
 import asyncio
+import math
 import random
 from collections.abc import Awaitable, Callable
+from dataclasses import dataclass
 from functools import partial
 from typing import Final
 
@@ -12,16 +14,80 @@ from tenacity import AsyncRetrying, RetryCallState, retry_if_exception_type, wai
 from worker.amqp.connect import LOST
 from worker.amqp.flow import Flow
 from worker.amqp.message import Message
-from worker.amqp.reconnect_policy import ReconnectPolicy, SessionEnd
 from worker.amqp.session import AmqpSession
+from worker.amqp.topology import DELIVERY_LIMIT
 from worker.errors import Unavailable
 from worker.tasks import cancel_all
 
 log = structlog.get_logger(__name__)
 
+MAX_PAUSE_S: Final = 10.0
+_FIRST_PAUSE_S: Final = 0.5
+_UNDELIVERABLE_PAUSE_S: Final = 0.05
+"""Short, so that the broker's delivery limit is reached within seconds. Until then, nothing else is delivered."""
+_SHORT_LIVED_S: Final = 5.0
+_MAX_DOUBLINGS: Final = 5
 MAX_BACKOFF_S: Final = 10.0
 _CANCEL_AGAIN_S: Final = 0.5
 """A consumer that is cancelled has nothing to finish: its connection is closed next."""
+
+
+@dataclass(frozen=True, slots=True)
+class SessionEnd:
+    """How a session ended.
+
+    Attributes:
+        lasted_s: duration of the session, seconds.
+        delivered: number of delivered messages.
+        settled: number of acknowledged messages.
+        refused: whether the broker closed a channel, for example because it refused a message.
+        undeliverable: whether the broker failed during a delivery (code 541), because it could not convert a message.
+    """
+
+    lasted_s: float
+    delivered: int = 0
+    settled: int = 0
+    refused: bool = False
+    undeliverable: bool = False
+
+
+class ReconnectPolicy:
+    """Chooses the pause before the next session, and how many jobs it takes at once. Pure.
+
+    Losing a session raises the delivery count of every unacknowledged job, and the broker's delivery limit cannot tell
+    the job at fault from the others. After an end that a job may have caused, jobs are therefore taken one by one, so
+    that only the count of the job at fault rises.
+
+    Args:
+        prefetch_count: prefetch count of a normal session.
+    """
+
+    def __init__(self, prefetch_count: int) -> None:
+        self._prefetch_count = prefetch_count
+        self._undeliverable = 0
+        """Number of consecutive sessions that ended with an undeliverable message, and settled none."""
+        self._unproductive = 0
+        """Number of sessions that a refusal ended, or that settled none of their jobs, since one that did."""
+        self.one_by_one = 0
+        """Number of jobs to settle one by one, before several are taken at once."""
+
+    def after(self, end: SessionEnd) -> float:
+        """Record how a session ended. Returns the pause before the next one, seconds, without jitter."""
+        self._undeliverable = self._undeliverable + 1 if end.undeliverable and not end.settled else 0
+        if end.undeliverable:
+            # The message at fault was among those held, and these are delivered first.
+            self.one_by_one = self._prefetch_count
+            # More failures than this mean that the queue has a higher delivery limit than this worker declares, or
+            # none.
+            return _UNDELIVERABLE_PAUSE_S if self._undeliverable <= 2 * DELIVERY_LIMIT else MAX_PAUSE_S
+        if end.refused or (end.delivered and not end.settled):
+            self._unproductive += 1
+            self.one_by_one = max(1, self.one_by_one - end.settled)
+            return min(MAX_PAUSE_S, math.ldexp(_FIRST_PAUSE_S, min(self._unproductive, _MAX_DOUBLINGS)))
+        if end.settled:
+            self._unproductive = 0
+            self.one_by_one = max(0, self.one_by_one - end.settled)
+        return 2 * _FIRST_PAUSE_S if end.lasted_s < _SHORT_LIVED_S else 0.0
 
 
 class Broker:
@@ -48,7 +114,7 @@ class Broker:
         self._flow = flow
         self._take = take
         self._on_open = on_open
-        self._caution = ReconnectPolicy(prefetch_count)
+        self._policy = ReconnectPolicy(prefetch_count)
         self.session: AmqpSession | None = None
         """The open session; None while disconnected."""
         self.trouble = ""
@@ -76,9 +142,9 @@ class Broker:
                 self.session = None
                 await session.close()
             self.trouble = session.reason
-            pause = self._caution.after(_end_of(session, loop.time() - opened)) * random.uniform(0.5, 1.5)  # noqa: S311
+            pause = self._policy.after(_end_of(session, loop.time() - opened)) * random.uniform(0.5, 1.5)  # noqa: S311
             log.warning(
-                "broker.lost", reason=session.reason, one_by_one=self._caution.one_by_one, pause_s=round(pause, 3)
+                "broker.lost", reason=session.reason, one_by_one=self._policy.one_by_one, pause_s=round(pause, 3)
             )
             await asyncio.sleep(pause)
 
@@ -100,7 +166,7 @@ class Broker:
         await self._on_open(session)
         self.session = session
         log.info("broker.connected")
-        await session.consume(self._flow, partial(self._take, session), one_by_one=self._caution.one_by_one)
+        await session.consume(self._flow, partial(self._take, session), one_by_one=self._policy.one_by_one)
 
     def _retrying(self) -> AsyncRetrying:
         return AsyncRetrying(

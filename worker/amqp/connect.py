@@ -8,7 +8,7 @@ import structlog
 from pamqp.common import FieldTable
 from yarl import URL
 
-from worker.amqp.lenient import tolerate_bad_content
+from worker.amqp.message import tolerate_bad_content
 from worker.amqp.stream import StreamConnection
 from worker.errors import Unavailable
 from worker.tls import explain

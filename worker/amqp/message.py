@@ -1,8 +1,37 @@
-"""A delivered message with the properties that the worker uses."""
+"""A delivered message, decoded from its frames (AMQP 0-9-1, sections 1.8.3.13 and 4.2.6.1).
 
+Properties and headers are decoded leniently. The broker forwards any bytes that a publisher puts there, and a consumer
+that drops its connection over them does so at each redelivery, with all other jobs in flight. Here the message arrives,
+and its envelope is refused like any other invalid one.
+"""
+
+import struct
+from collections.abc import Callable
 from dataclasses import dataclass, field
 from datetime import datetime
-from typing import Any
+from functools import lru_cache
+from typing import Any, Final
+
+import pamqp.decode
+from aiormq.exceptions import InvalidFrameError
+
+from worker.amqp.frames import ID_BYTES
+from worker.amqp.tables import read_table
+
+UNREADABLE: Final = "heimdall-unreadable"
+"""Header that replaces a header table that could not be read. Its value is the name of the error."""
+
+_TIMESTAMP_BYTES: Final = 8
+_LENGTH_BYTES: Final = 4
+_FAILURES: Final = (ValueError, TypeError, LookupError, ArithmeticError, OSError, RecursionError, struct.error)
+
+_read_timestamp = pamqp.decode.timestamp
+_TAG: Final = struct.Struct(">QB")
+_FLAGS: Final = struct.Struct(">H")
+_FLAGS_AT: Final = 12
+_FIRST_FLAG: Final = 1 << 15
+_MORE_FLAGS: Final = 1
+_Property = tuple[str, Callable[[bytes], tuple[int, Any]]]
 
 
 @dataclass(eq=False, slots=True)
@@ -31,3 +60,135 @@ class Message:
     message_type: str | None = None
     headers: dict[str, Any] = field(default_factory=dict)
     timestamp: datetime | None = None
+
+
+def tolerate_bad_content() -> None:
+    """Make pamqp decode properties and headers leniently in this process.
+
+    pamqp has no public hook for this, so pyproject.toml bounds its version, and a test fails if `METHODS` goes.
+    """
+    pamqp.decode.METHODS |= {"shortstr": read_short_string, "table": read_headers, "timestamp": read_timestamp}
+
+
+def read_short_string(value: bytes) -> tuple[int, str]:
+    """Read a short string: a length octet, then that many octets (AMQP 0-9-1, section 4.2.5.3).
+
+    Invalid UTF-8 is replaced by `?`, one per octet, so that the text still fits a short string.
+
+    Returns:
+        Number of bytes read, and the text.
+    """
+    if not value:
+        raise ValueError("a short string without its length")
+    length = value[0]
+    if len(value) <= length:
+        raise ValueError(f"a short string of {length} bytes, of which {len(value) - 1} came")
+    return length + 1, value[1 : length + 1].decode(errors="replace").replace("\ufffd", "?")
+
+
+def read_headers(value: bytes) -> tuple[int, Any]:
+    """Read a field table. Returns the bytes read and the table. Skips an unreadable table by its length (4.2.5.5)."""
+    try:
+        return read_table(value)
+    except _FAILURES as error:
+        length = int.from_bytes(value[:_LENGTH_BYTES], "big")
+        return _LENGTH_BYTES + length, {UNREADABLE: type(error).__name__}
+
+
+def read_timestamp(value: bytes) -> tuple[int, Any]:
+    """Read a timestamp. Returns the bytes read and the time, or None if it is out of range."""
+    try:
+        return _read_timestamp(value)
+    except _FAILURES:
+        return _TIMESTAMP_BYTES, None
+
+
+def _octet(value: bytes) -> tuple[int, int]:
+    return 1, value[0]
+
+
+_PROPERTIES: Final[tuple[_Property, ...]] = (
+    ("content_type", read_short_string),
+    ("content_encoding", read_short_string),
+    ("headers", read_headers),
+    ("delivery_mode", _octet),
+    ("priority", _octet),
+    ("correlation_id", read_short_string),
+    ("reply_to", read_short_string),
+    ("expiration", read_short_string),
+    ("message_id", read_short_string),
+    ("timestamp", read_timestamp),
+    ("message_type", read_short_string),
+    ("user_id", read_short_string),
+    ("app_id", read_short_string),
+    ("cluster_id", read_short_string),
+)
+"""In the order of their flags, from the highest bit down."""
+
+
+def read_delivery_frames(method: bytes, header: bytes, body: bytes) -> Message:
+    """Decode a delivery.
+
+    Args:
+        method: payload of Basic.Deliver: consumer tag, delivery tag, redelivered, exchange, routing key.
+        header: payload of the content header.
+        body: the complete body.
+
+    Raises:
+        InvalidFrameError: a frame is truncated. Values set by the publisher are decoded leniently.
+    """
+    try:
+        tag, redelivered, key = _read_arguments(method)
+        read = read_properties(header)
+    except (ValueError, LookupError, struct.error) as error:
+        raise InvalidFrameError(f"a delivery cannot be read: {error}") from error
+    return Message(
+        tag,
+        redelivered,
+        body,
+        routing_key=key,
+        message_id=read.get("message_id") or None,
+        content_type=read.get("content_type") or None,
+        correlation_id=read.get("correlation_id") or None,
+        reply_to=read.get("reply_to") or None,
+        user_id=read.get("user_id") or None,
+        content_encoding=read.get("content_encoding") or None,
+        message_type=read.get("message_type") or None,
+        headers=read.get("headers") or {},
+        timestamp=read.get("timestamp"),
+    )
+
+
+def _read_arguments(method: bytes) -> tuple[int, bool, str]:
+    at = ID_BYTES
+    at += 1 + method[at]
+    tag, redelivered = _TAG.unpack_from(method, at)
+    at += _TAG.size
+    at += 1 + method[at]
+    return tag, bool(redelivered), method[at + 1 : at + 1 + method[at]].decode(errors="replace")
+
+
+def read_properties(header: bytes) -> dict[str, Any]:
+    """Decode the properties of a content header.
+
+    Raises:
+        ValueError, LookupError, struct.error: the header is truncated.
+    """
+    (flags,) = _FLAGS.unpack_from(header, _FLAGS_AT)
+    at = _FLAGS_AT + _FLAGS.size
+    more = flags
+    while more & _MORE_FLAGS:  # Flags of properties that AMQP 0-9-1 does not define.
+        (more,) = _FLAGS.unpack_from(header, at)
+        at += _FLAGS.size
+    found: dict[str, Any] = {}
+    for name, read in _present(flags):
+        size, found[name] = read(header[at:])
+        at += size
+    if at > len(header):
+        raise ValueError("a content header ends within a property")
+    return found
+
+
+@lru_cache(maxsize=64)
+def _present(flags: int) -> list[_Property]:
+    return [known for position, known in enumerate(_PROPERTIES) if flags & (_FIRST_FLAG >> position)]

@@ -19,13 +19,10 @@ from worker.amqp.direct_reply import ReplyNodes
 from worker.amqp.flow import Flow
 from worker.amqp.frames import DELIVER, ack_frame, requeue_frame
 from worker.amqp.ledger import AckLedger
-from worker.amqp.message import Message
-from worker.amqp.nack_retry import SecondTry
-from worker.amqp.permissions import prove_may_publish
-from worker.amqp.publishing import Confirm, Publication, Publisher
-from worker.amqp.receiving import read_delivery_frames
+from worker.amqp.message import Message, read_delivery_frames
+from worker.amqp.publishing import Confirm, NackRetry, Publication, Publisher
 from worker.amqp.stream import StreamConnection
-from worker.amqp.topology import Topology
+from worker.amqp.topology import Topology, prove_may_publish
 from worker.errors import Unavailable
 from worker.tasks import first_of
 
@@ -50,7 +47,7 @@ class AmqpSession:
         self.delivered = self.settled = 0
         """Numbers of delivered and of acknowledged messages."""
         self.refused = self.undeliverable = False
-        """How the broker ended the session; see `worker.amqp.reconnect_policy.SessionEnd`."""
+        """How the broker ended the session; see `worker.amqp.broker.SessionEnd`."""
         self.lost = asyncio.Event()
         self.reason = ""
         """Why the session was lost."""
@@ -68,7 +65,7 @@ class AmqpSession:
         self.control: AbstractChannel
         self._inbox: aiormq.abc.AbstractChannel
         self._publisher: Publisher
-        self._second_try = SecondTry(publisher)
+        self._nack_retry = NackRetry(publisher)
         self._queue = ""
         self._prefetch_count = 1
         self._one_by_one = 0
@@ -150,7 +147,7 @@ class AmqpSession:
         try:
             async with asyncio.timeout(self._confirm_timeout):
                 confirms = await self._publisher.publish(await self._reply_nodes.without_unreachable(publications))
-                await self._second_try.publish(publications, confirms)
+                await self._nack_retry.publish(publications, confirms)
                 return [confirm is Confirm.ACCEPTED for confirm in confirms]
         except LOST as error:
             missing = isinstance(error, TimeoutError)

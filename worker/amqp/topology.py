@@ -1,21 +1,26 @@
-"""Names of exchanges and queues, and their declaration. Keep deploy/rabbitmq/definitions.json in line with it."""
+"""Exchanges and queues: their names, their declaration, and checks that a login may use them.
+
+Keep deploy/rabbitmq/definitions.json in line with it.
+"""
 
 import asyncio
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from functools import partial
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
+import aiormq.abc
 import structlog
 from aio_pika import ExchangeType
-from aio_pika.abc import AbstractChannel
+from aio_pika.abc import AbstractChannel, AbstractConnection
 from aiormq.exceptions import ChannelAccessRefused, ChannelPreconditionFailed
+from pamqp.commands import Basic
 
 from heimdall.wire import control, events, job
-from worker.amqp.permissions import Route
 
 log = structlog.get_logger(__name__)
 
+_INVALID: Final = "none"
 OpenChannel = Callable[[], AbstractChannel]
 """Creates a channel that is not open yet."""
 Act = Callable[[AbstractChannel], Awaitable[object]]
@@ -39,8 +44,55 @@ _EXCHANGES: Final[dict[str, tuple[ExchangeType, dict[str, Any]]]] = {
 }
 
 
+class Route(NamedTuple):
+    """Exchange and routing key of a message."""
+
+    exchange: str
+    routing_key: str
+
+
+async def prove_may_publish(connection: AbstractConnection, route: Route, timeout: float) -> None:
+    """Check that a login may publish, on a channel of its own, without publishing anything.
+
+    The broker checks permissions before arguments. An invalid argument, such as an expiration that is not a number, is
+    therefore refused with 406 if the login has the permission, and with 403 if it does not.
+
+    Args:
+        connection: connection of the login.
+        route: exchange and routing key. Brokers before version 4 also check a permission for the key.
+        timeout: seconds to wait for the broker.
+
+    Raises:
+        aiormq.exceptions.AMQPError: it may not publish, or the exchange does not exist.
+        TimeoutError: the broker did not answer.
+    """
+    async with asyncio.timeout(timeout), connection.channel() as channel:
+        underlay = await channel.get_underlay_channel()
+        invalid = Basic.Properties(expiration=_INVALID)
+        try:
+            await underlay.basic_publish(
+                b"", exchange=route.exchange, routing_key=route.routing_key, properties=invalid
+            )
+        except ChannelPreconditionFailed:
+            return
+
+
+async def prove_may_consume(connection: AbstractConnection, queue: str, timeout: float) -> None:
+    """Check that a login may consume from a queue; see `prove_may_publish`."""
+    async with asyncio.timeout(timeout), connection.channel() as channel:
+        underlay = await channel.get_underlay_channel()
+        try:
+            await underlay.basic_consume(queue, _nothing, arguments={"x-priority": _INVALID})
+        except ChannelPreconditionFailed:
+            return
+
+
+async def _nothing(_: aiormq.abc.DeliveredMessage) -> None:
+    """Never called, because the consumer is refused."""
+
+
 @dataclass(frozen=True, slots=True)
-class Step:
+class TopologyStep:
     """One step of setting up the topology.
 
     Attributes:
@@ -100,11 +152,11 @@ class Topology:
                     raise
                 log.info("topology.unknown", what=step.what, error=str(error))
 
-    def steps(self) -> list[Step]:
+    def steps(self) -> list[TopologyStep]:
         """The steps of `establish`, in order."""
         return self._declarations() if self.declare else self._checks()
 
-    def _declarations(self) -> list[Step]:
+    def _declarations(self) -> list[TopologyStep]:
         bounded = _bounded(self.dead_max_bytes)
         return [
             *(self._exchange(name) for name in _EXCHANGES),
@@ -113,20 +165,20 @@ class Topology:
             *_bound_queue(self.queue, self._job_arguments(), job.EXCHANGE, self.routing_key),
         ]
 
-    def _exchange(self, name: str) -> Step:
+    def _exchange(self, name: str) -> TopologyStep:
         kind, arguments = _EXCHANGES[name]
         durable = self.events_durable or name != events.EXCHANGE
 
         async def declare(channel: AbstractChannel) -> None:
             await channel.declare_exchange(name, kind, durable=durable, arguments=arguments)
 
-        return Step(f"exchange {name}", declare, may_differ=True)
+        return TopologyStep(f"exchange {name}", declare, may_differ=True)
 
-    def _checks(self) -> list[Step]:
+    def _checks(self) -> list[TopologyStep]:
         exchanges = (DEAD, events.EXCHANGE, control.EXCHANGE)
         return [
-            *(Step(f"exchange {name}", partial(_check_exchange, name)) for name in exchanges),
-            *(Step(f"queue {name}", partial(_check_queue, name)) for name in (DEAD, self.queue)),
+            *(TopologyStep(f"exchange {name}", partial(_check_exchange, name)) for name in exchanges),
+            *(TopologyStep(f"queue {name}", partial(_check_queue, name)) for name in (DEAD, self.queue)),
         ]
 
     def _job_arguments(self) -> dict[str, Any]:
@@ -150,14 +202,16 @@ def published_routes(*, events_enabled: bool) -> tuple[Route, ...]:
     return (*routes, Route(events.EXCHANGE, events.COMPLETE)) if events_enabled else routes
 
 
-def _bound_queue(name: str, arguments: dict[str, Any], exchange: str, routing_key: str) -> tuple[Step, Step]:
+def _bound_queue(
+    name: str, arguments: dict[str, Any], exchange: str, routing_key: str
+) -> tuple[TopologyStep, TopologyStep]:
     async def declare(channel: AbstractChannel) -> None:
         await channel.declare_queue(name, durable=True, arguments={"x-queue-type": "quorum", **arguments})
 
     async def bind(channel: AbstractChannel) -> None:
         await (await channel.get_queue(name, ensure=False)).bind(exchange, routing_key)
 
-    return Step(f"queue {name}", declare), Step(f"binding of {name} to {exchange}", bind)
+    return TopologyStep(f"queue {name}", declare), TopologyStep(f"binding of {name} to {exchange}", bind)
 
 
 async def _check_exchange(name: str, channel: AbstractChannel) -> None:

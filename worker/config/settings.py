@@ -2,12 +2,14 @@
 
 import os
 import socket
+from collections.abc import Iterable
+from difflib import get_close_matches
 from importlib.util import find_spec
 from pathlib import Path
 from secrets import token_hex
 from typing import Annotated, Literal, Self
 
-from pydantic import Field, SecretStr, ValidationInfo, field_validator, model_validator
+from pydantic import Field, SecretStr, ValidationError, ValidationInfo, field_validator, model_validator
 from pydantic_settings import (
     BaseSettings,
     InitSettingsSource,
@@ -16,7 +18,8 @@ from pydantic_settings import (
     SettingsConfigDict,
 )
 
-from worker.config.aliases import specified
+from heimdall.wire.validation import faults
+from worker.config.aliases import specified, variables_of
 from worker.config.urls import check_amqp_url, check_redis_url, check_registry_uri
 from worker.jobs.claim_stores import source_prefix
 
@@ -33,6 +36,10 @@ _URL_CHECKS = {
 }
 
 Names = Annotated[tuple[str, ...], NoDecode]
+
+_OF_TOOLS = ("HEIMDALL_TEST_", "HEIMDALL_CHAOS_", "HEIMDALL_LOCAL_", "HEIMDALL_GATEWAY_", "HEIMDALL_DATA")
+"""Prefixes of variables that belong to other programs: tests, fault injection, `make run`, the gateway."""
+_MIN_SIMILARITY = 0.8  # Similarity, 0 to 1; the common prefix alone gives 0.6.
 
 
 class Settings(BaseSettings):
@@ -265,3 +272,30 @@ class Settings(BaseSettings):
         """Bytes of the memory budget left for decoding and computing when all bodies are in memory."""
         fetched = self.claim_memory_bytes if self.claim_sources else 0
         return self.memory_budget_bytes - self.prefetch_count * self.max_body_bytes - fetched
+
+
+def refusals(error: ValidationError) -> list[str]:
+    """Say what is wrong with each refused setting, after the variable that the operator has set."""
+    # A check across several settings names them itself.
+    return [
+        f"{_variable(setting)}: {wrong}" if setting else wrong
+        for setting, wrong in faults(error, len(Settings.model_fields))
+    ]
+
+
+def _variable(setting: str) -> str:
+    own = f"{ENV_PREFIX}{setting.upper()}"
+    is_set = any(name.upper() == own for name in os.environ)
+    return own if is_set else variables_of(setting, os.environ) or own
+
+
+def unknown_variables(environment: Iterable[str]) -> dict[str, str | None]:
+    """Variables with the prefix of settings that are none, each with the setting of a similar name, if there is one.
+
+    Args:
+        environment: names of all variables.
+    """
+    known = [ENV_PREFIX + name.upper() for name in Settings.model_fields]
+    ours = [name for name in sorted(environment) if name.upper().startswith(ENV_PREFIX)]
+    unknown = [name for name in ours if name.upper() not in known and not name.upper().startswith(_OF_TOOLS)]
+    return {name: next(iter(get_close_matches(name.upper(), known, 1, _MIN_SIMILARITY)), None) for name in unknown}

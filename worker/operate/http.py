@@ -74,7 +74,7 @@ class HttpServer:
         self._runner = web.AppRunner(
             app, access_log=None, handle_signals=False, shutdown_timeout=1.0, keepalive_timeout=_IDLE_S
         )
-        self._connections: dict[_Connection, None] = {}
+        self._connections: dict[_LimitedConnection, None] = {}
         self._server: asyncio.Server | None = None
 
     async def start(self, host: str, port: int) -> int:
@@ -128,10 +128,10 @@ class HttpServer:
 
     def _accept(self) -> asyncio.Protocol:
         assert self._runner.server is not None
-        return _Connection(self._runner.server(), self._connections)
+        return _LimitedConnection(self._runner.server(), self._connections)
 
 
-class _Connection(asyncio.Protocol):
+class _LimitedConnection(asyncio.Protocol):
     """A client's connection with a time limit. Everything else is passed to aiohttp's handler.
 
     aiohttp itself waits indefinitely for a request, and accepts any number of connections.
@@ -141,7 +141,7 @@ class _Connection(asyncio.Protocol):
         open_: all open connections, the oldest first.
     """
 
-    def __init__(self, handler: Any, open_: "dict[_Connection, None]") -> None:
+    def __init__(self, handler: Any, open_: "dict[_LimitedConnection, None]") -> None:
         self._handler = handler
         self._open = open_
         self._transport: asyncio.Transport | None = None  # uvloop's transport is not a subclass of asyncio's.

@@ -8,7 +8,7 @@ from typing import Final
 from heimdall.errors import HeimdallError
 from worker.amqp.broker import Broker
 from worker.batch.intake import Intake
-from worker.operate.readiness import Readiness
+from worker.operate.health import Readiness
 from worker.rollout.swap import Swapper
 
 LOOK_S: Final = 5.0

@@ -16,7 +16,7 @@ SNAPSHOT: Final = "/share/metrics"
 LATENCIES: Final = "/share/latencies"
 
 
-class ModelPages:
+class ServedModelPages:
     """The model pages, computed at each request.
 
     Args:

@@ -1,15 +1,12 @@
 """The connection to Redis. While Redis is down, calls are retried, and the worker does not consume."""
 
 import asyncio
-import re
 from collections.abc import Awaitable, Callable
-from contextlib import suppress
 from functools import partial
-from typing import Any, Final, TypeVar
+from typing import Final, TypeVar
 
 import structlog
 from prometheus_client import Counter
-from redis.asyncio import Redis, SSLConnection
 from redis.exceptions import (
     AuthenticationError,
     ClusterCrossSlotError,
@@ -30,17 +27,13 @@ from tenacity import (
 )
 
 from worker.errors import Unavailable
-from worker.store.commands import Commands
-from worker.tasks import shield
+from worker.store.client import FAILURES, RedisClient
 from worker.tls import explain
 
 log = structlog.get_logger(__name__)
 
 ResultT = TypeVar("ResultT")
-FAILURES = (RedisError, OSError, TimeoutError)
 _PROBE_INTERVAL = 0.5
-_IN_PIPELINE: Final = re.compile(r"Command # \d+ \(.*?\) of pipeline caused error: ")
-"""Added by redis-py. With it, one cause would be logged as several."""
 _KEEPS: Final = "noeviction"
 _NO_CLUSTER: Final = "this is a Redis Cluster, which is not supported: use a single Redis, with replicas if needed"
 _CURES: Final[tuple[tuple[type[RedisError] | str, str], ...]] = (
@@ -76,17 +69,15 @@ class StoreConnection:
 
     def __init__(
         self,
-        client: Redis,
+        client: RedisClient,
         *,
         hold: float,
         failures: Counter,
         on_change: Callable[[bool], None],
     ) -> None:
-        self.client = client
-        self.commands = Commands(client)
-        """Sends the commands of jobs."""
+        self.commands = client
         self._hold = hold
-        self.prove: Callable[[], Awaitable[object]] = client.ping
+        self.prove: Callable[[], Awaitable[object]] = partial(client.execute, "PING")
         """Must succeed before Redis counts as up; otherwise it raises one of `FAILURES`.
 
         It should make the calls of normal operation, because an open connection alone proves little.
@@ -114,7 +105,7 @@ class StoreConnection:
         return self.used_memory / self.max_memory if self.max_memory else 0.0
 
     async def call_with_retry(self, call: Callable[[], Awaitable[ResultT]]) -> ResultT:
-        """Retry a call until Redis answers. A call that uses `client` instead of `commands` must be `shielded`.
+        """Retry a call until Redis answers.
 
         Raises:
             Unavailable: Redis did not answer within `hold` seconds.
@@ -150,7 +141,7 @@ class StoreConnection:
         while True:
             await self._down.wait()
             try:
-                await self.shielded(self._check)
+                await self._check()
             except FAILURES as error:
                 self._note_trouble(error)
                 log.debug("store.still_away", error=self.trouble)
@@ -162,15 +153,9 @@ class StoreConnection:
                 self._on_change(True)
 
     async def _check(self) -> None:
-        await self._renew()
+        await self.commands.close()  # Idle connections may lead to a server that has become a replica.
         await self.prove()
         await self.refuse_eviction()
-
-    async def _renew(self) -> None:
-        """Close idle connections, because they may lead to a server that is no longer the primary."""
-        await self.commands.close()
-        with suppress(*FAILURES):
-            await self.client.connection_pool.disconnect(inuse_connections=False)
 
     async def refuse_eviction(self) -> None:
         """Refuse a Redis that may evict keys, because an evicted outcome is lost.
@@ -186,23 +171,28 @@ class StoreConnection:
 
     def explain(self, error: BaseException) -> str:
         """Describe an error, with the remedy if it is known."""
-        described = _IN_PIPELINE.sub("", explain(error, encrypted=self._encrypted))
+        described = explain(error, encrypted=self.commands.encrypted)
         cure = next((cure for refusal, cure in _CURES if _is(error, refusal)), "")
         return f"{described} - {cure}" if cure else described
 
-    async def _read_memory(self) -> dict[str, Any]:
-        """Redis's memory usage and policy, empty if the login may not read them. Updates the limits."""
+    async def info(self, section: str) -> dict[str, str]:
+        """A section of Redis's `INFO`; empty if the login may not read it."""
         try:
-            info = await self.client.info("memory")
+            text: bytes = await self.commands.execute("INFO", section)
         except NoPermissionError:
             return {}
-        self.max_memory = int(info.get("maxmemory", 0))
-        self.used_memory = int(info.get("used_memory", 0))
-        return dict(info)
+        return dict(line.split(":", 1) for line in text.decode(errors="replace").splitlines() if ":" in line)
+
+    async def _read_memory(self) -> dict[str, str]:
+        """Redis's memory usage and policy, as far as known. Updates the limits."""
+        if info := await self.info("memory"):
+            self.max_memory = int(info.get("maxmemory", 0))
+            self.used_memory = int(info.get("used_memory", 0))
+        return info
 
     async def memory_bytes(self) -> int:
         """Memory used by Redis, bytes; 0 if unknown."""
-        info = await self.attempt(partial(self.shielded, self._read_memory)) or {}
+        info = await self.attempt(self._read_memory) or {}
         policy = info.get("maxmemory_policy", _KEEPS)
         if policy != _KEEPS and not self._warned:
             self._warned = True
@@ -212,17 +202,6 @@ class StoreConnection:
     async def close(self) -> None:
         """Close all connections. One that cannot be closed in time is abandoned."""
         await self.commands.close()
-        with suppress(*FAILURES):
-            await self.client.aclose()
-
-    @property
-    def _encrypted(self) -> bool:
-        return issubclass(self.client.connection_pool.connection_class, SSLConnection)
-
-    async def shielded(self, call: Callable[[], Awaitable[ResultT]]) -> ResultT:
-        """Call once. The call runs to its end even if the caller is cancelled."""
-        # The client uses `asyncio.wait_for`, which in Python 3.11 may ignore a cancellation.
-        return await shield(asyncio.ensure_future(call()))
 
     def _note_trouble(self, error: BaseException) -> None:
         before, self.trouble = self.trouble, self.explain(error)

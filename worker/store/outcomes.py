@@ -10,9 +10,10 @@ from functools import partial
 from typing import Any, Final
 from uuid import uuid4
 
-from redis.exceptions import NoScriptError, ResponseError
+from redis.exceptions import ResponseError
 
 from heimdall.wire.result import RESULT_KEY_PREFIX
+from worker.store.client import run_script
 from worker.store.connection import StoreConnection
 
 SUSPECT_KEY_PREFIX = "heimdall:suspect:"
@@ -44,7 +45,6 @@ class OutcomeStore:
     def __init__(self, connection: StoreConnection, ttl_s: int) -> None:
         self._connection = connection
         self._ttl_s = ttl_s
-        self._script = connection.client.register_script(_SAVE)
         self._proof = f":{uuid4().hex}"  # Job ids contain no colon.
         connection.prove = self._prove
 
@@ -76,25 +76,16 @@ class OutcomeStore:
         values = [word for (_, outcome), life_s in zip(outcomes, lives, strict=True) for word in (outcome, life_s)]
 
         async def call() -> list[Any]:
-            answers = await self._run(len(keys), *keys, *values)
+            answers = await run_script(self._connection.commands, _SAVE, keys, values)
             return [_judged(answer) for answer in answers]
 
         before = await self._connection.call_with_retry(call)
         return [new if stored is None else stored for (_, new), stored in zip(outcomes, before, strict=True)]
 
-    async def _run(self, *words: Any) -> list[Any]:
-        """Run the script, and load it first if Redis does not have it."""
-        run = partial(self._connection.commands.execute, "EVALSHA", self._script.sha, *words)
-        try:
-            return list(await run())
-        except NoScriptError:
-            await self._connection.commands.execute("SCRIPT", "LOAD", _SAVE)
-            return list(await run())
-
     async def _prove(self) -> None:
         """Run the commands of normal operation with test keys; see `StoreConnection.prove`."""
         keys = [RESULT_KEY_PREFIX + self._proof + side for side in ("a", "b")]
-        for answer in await self._run(len(keys), *keys, b"", _PROOF_TTL_S, b"", _PROOF_TTL_S):
+        for answer in await run_script(self._connection.commands, _SAVE, keys, (b"", _PROOF_TTL_S) * len(keys)):
             _judged(answer)
         await self._connection.commands.execute("MGET", *keys)
         suspect = SUSPECT_KEY_PREFIX + self._proof

@@ -29,7 +29,8 @@ from typing import Final, NamedTuple
 import structlog
 
 from heimdall.wire.result import RESULT_KEY_PREFIX
-from worker.store.connection import FAILURES, StoreConnection
+from worker.store.client import FAILURES, run_script
+from worker.store.connection import StoreConnection
 
 log = structlog.get_logger(__name__)
 
@@ -99,7 +100,6 @@ class Shares:
         self._connection = connection
         self._share = share
         self._life_s = life_s
-        self._script = connection.client.register_script(_FILL)
         self._levels: dict[str, _Level] = {}
         self._brief: deque[tuple[float, Stored]] = deque()
         """Outcomes that live for seconds, each with the time at which it has expired."""
@@ -166,8 +166,8 @@ class Shares:
 
     def _allowance(self) -> float:
         """Size of a share in bytes, given how full Redis is."""
-        room = (_SHRUNK_AT - self._connection.usage) / (_SHRUNK_AT - _SHRINKS_FROM)
-        return self.limit_bytes * min(1.0, max(_SMALLEST, room))
+        left = (_SHRUNK_AT - self._connection.usage) / (_SHRUNK_AT - _SHRINKS_FROM)
+        return self.limit_bytes * min(1.0, max(_SMALLEST, left))
 
     def _filled(self, name: str, now: float) -> float:
         """Level of a publisher's bucket in bytes."""
@@ -180,16 +180,12 @@ class Shares:
         for one in outcomes:
             changes[one.publisher or ""] += sign * (one.size + OVERHEAD_BYTES)
         for name, change in changes.items():
+            arguments = [change, self.limit_bytes, self._life_s, time.time()]
             try:
-                filled = float(await self._connection.shielded(partial(self._fill, name, change)))
+                filled = float(await run_script(self._connection.commands, _FILL, [KEY_PREFIX + name], arguments))
             except FAILURES as error:
                 if not self._warned:
                     log.warning("store.uncounted", error=str(error))
                 self._warned = True
                 return
             self._levels[name] = _Level(filled, time.monotonic())
-
-    async def _fill(self, publisher: str, size: float) -> bytes:
-        arguments = [size, self.limit_bytes, self._life_s, time.time()]
-        level: bytes = await self._script(keys=[KEY_PREFIX + publisher], args=arguments)
-        return level

@@ -4,18 +4,20 @@ Labels have few possible values: never use a job, session or receiver. Series of
 retires. The second half repeats some figures under the names that existing dashboards of the Heimdall system use.
 """
 
-from collections import Counter as Tally
+import collections
+from bisect import bisect_left
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
+from functools import partial
 from typing import Any, Final, cast, get_args
 
+import prometheus_client
 from prometheus_client import CollectorRegistry, Counter, Gauge, ProcessCollector, generate_latest
 from prometheus_client.metrics import MetricWrapperBase
 
 from heimdall.wire.problems import ErrorCode
 from heimdall.wire.result import Flag
-from worker.telemetry.histogram import Histogram
 
 SECONDS: Final = (0.0005, 0.001, 0.002, 0.005, 0.01, 0.02, 0.05, 0.1, 0.2, 0.5, 1.0, 2.0, 5.0, 30.0)
 MILLISECONDS: Final = tuple(1000 * bound for bound in SECONDS)
@@ -25,6 +27,19 @@ METRES: Final = (1.0, 10.0, 30.0, 100.0, 300.0, 1000.0, 3000.0, 10_000.0, 100_00
 SIGMAS: Final = (0.1, 0.3, 1.0, 2.0, 3.0, 5.0, 10.0)
 RATIOS: Final = (0.1, 0.3, 0.5, 0.8, 1.25, 2.0, 3.0, 10.0)
 STAGES: Final = ("queue", "decode", "features", "inference", "geometry", "store", "reply", "total")
+
+
+class Histogram(prometheus_client.Histogram):
+    """A Prometheus histogram with a faster method for batches: `observe` takes two locks per observation.
+
+    prometheus-client has no public way to add several, so pyproject.toml bounds its version, and a test compares both.
+    """
+
+    def observe_all(self, amounts: Sequence[float]) -> None:
+        """Observe several values."""
+        self._sum.inc(sum(amounts))
+        for bucket, count in collections.Counter(map(partial(bisect_left, self._upper_bounds), amounts)).items():
+            self._buckets[bucket].inc(count)
 
 
 @dataclass(frozen=True, slots=True)
@@ -214,7 +229,7 @@ class Metrics:
 
     def flagged(self, flags: Iterable[str]) -> None:
         """Count the flags of samples."""
-        for flag, count in Tally(flags).items():
+        for flag, count in collections.Counter(flags).items():
             self.flags.labels(flag).inc(count)
 
     def failed(self, code: str) -> None:

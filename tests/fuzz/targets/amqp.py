@@ -21,8 +21,7 @@ from tests.fuzz.target import REFUSED, TAKEN, Target
 from tests.fuzz.targets.recordings import check_refusal
 from tests.support.addresses import direct_address
 from worker.amqp.frames import DELIVER
-from worker.amqp.message import Message
-from worker.amqp.receiving import read_delivery_frames
+from worker.amqp.message import Message, read_delivery_frames
 from worker.amqp.session import AmqpSession
 from worker.amqp.stream import FrameReader
 from worker.batch.job import Job, read_job

@@ -18,10 +18,9 @@ from tests.fuzz import field_tables as wire
 from tests.fuzz.mutations import spoil_bytes
 from tests.fuzz.target import REFUSED, TAKEN, Target
 from tests.fuzz.targets import amqp
-from worker.commands.dead.letter import UNREADABLE, Letter, read_letter
+from worker.commands.dead.letter import UNREADABLE, Letter, Selection, read_letter
 from worker.commands.dead.queue import DeliveryKey, Held
 from worker.commands.dead.replay import ReplayOptions, unwritable
-from worker.commands.dead.selection import Selection
 from worker.commands.dead.view import show_letter, show_list
 
 _HEADER_NAMES: Final = tuple(

@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from worker.amqp import reconnect_policy
+from worker.amqp import broker as reconnecting
 from worker.amqp.broker import Broker
 from worker.amqp.flow import Flow
 from worker.tasks import cancel_all
@@ -37,7 +37,7 @@ class Session:
 @pytest.mark.parametrize("steps", range(6))
 async def test_a_session_lost_while_the_broker_replies_is_replaced(steps, monkeypatch):
     """In Python 3.11, `asyncio.wait_for` ignores a cancellation that arrives just after a reply."""
-    monkeypatch.setattr(reconnect_policy, "_FIRST_PAUSE_S", 0.0)
+    monkeypatch.setattr(reconnecting, "_FIRST_PAUSE_S", 0.0)
     sessions = []
 
     async def open_session():

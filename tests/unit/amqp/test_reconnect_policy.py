@@ -1,6 +1,6 @@
 """How carefully a new session starts, depending on how the previous ones ended."""
 
-from worker.amqp.reconnect_policy import MAX_PAUSE_S, ReconnectPolicy, SessionEnd
+from worker.amqp.broker import MAX_PAUSE_S, ReconnectPolicy, SessionEnd
 from worker.amqp.topology import DELIVERY_LIMIT
 
 PREFETCH = 128

@@ -12,13 +12,12 @@ from pamqp import commands, frame
 
 from tests.unit.client.fakes import Proxy, eventually
 from worker.amqp import connect as connecting
-from worker.amqp import nack_retry, session
+from worker.amqp import publishing, session
 from worker.amqp.direct_reply import ReplyNodes
 from worker.amqp.flow import Flow
-from worker.amqp.permissions import Route
 from worker.amqp.publishing import Publication
 from worker.amqp.session import AmqpSession, open_session
-from worker.amqp.topology import Topology
+from worker.amqp.topology import Route, Topology
 from worker.errors import Unavailable
 
 PREFETCH = 4
@@ -173,11 +172,11 @@ async def test_headers_too_large_for_a_frame_do_not_end_a_new_session(broker):
 
 async def test_a_full_queue_delays_only_a_new_session(broker, monkeypatch):
     """Later, nothing is tried again, and others' messages are accepted all the same."""
-    monkeypatch.setattr(nack_retry, "PATIENCE_S", 0.5)
+    monkeypatch.setattr(publishing, "PATIENCE_S", 0.5)
     async with opened(broker.url) as it, full_queue(broker.url) as queue:
         reply = Publication("", queue.name, b"reply", "application/json")
         assert await it.publish([reply]) == [False]
-        monkeypatch.setattr(nack_retry, "_accepts", None)
+        monkeypatch.setattr(publishing, "_accepts", None)
         assert await it.publish([reply, Publication("", it._queue, b"", "application/json")]) == [False, True]
         assert not it.lost.is_set()
 

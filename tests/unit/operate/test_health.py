@@ -3,8 +3,7 @@ from dataclasses import replace
 
 import pytest
 
-from worker.operate.health import LOOP_TIMEOUT_S, Probes
-from worker.operate.readiness import Readiness
+from worker.operate.health import LOOP_TIMEOUT_S, Probes, Readiness
 
 
 def probes(*, beat_s=0.0, progress_s=0.0, busy=False, obstacles=(), troubles=None, started=True):

@@ -5,8 +5,8 @@ import pytest
 from heimdall.errors import ModelRejected
 from worker.errors import Unavailable
 from worker.operate import operations
+from worker.operate.health import Readiness
 from worker.operate.operations import Operations
-from worker.operate.readiness import Readiness
 
 
 class Session:

@@ -3,7 +3,7 @@ import pytest
 
 from heimdall.wire.time import parse_datetime_ns
 from tests.support.graphs import load
-from worker.operate.pages import ModelPages
+from worker.operate.pages import ServedModelPages
 from worker.rollout.plan import Rollout
 from worker.rollout.versions import Models
 from worker.telemetry.metrics import Metrics
@@ -25,7 +25,7 @@ def performance():
 @pytest.fixture
 def pages(models, performance):
     """The pages of these components."""
-    return ModelPages(models, performance, Metrics())
+    return ServedModelPages(models, performance, Metrics())
 
 
 def test_before_a_model_serves_the_pages_are_empty(pages):

@@ -1,4 +1,4 @@
-from worker.operate.readiness import Readiness
+from worker.operate.health import Readiness
 
 
 def serving(**changes):

@@ -2,7 +2,9 @@ import asyncio
 
 import pytest
 from prometheus_client import CollectorRegistry, Counter
+from redis.asyncio import Redis
 
+from tests.support.waiting import until
 from worker.store.client import connect
 from worker.store.connection import StoreConnection
 
@@ -13,9 +15,15 @@ async def connection(redis_url):
     failures = Counter("failures", "x", registry=CollectorRegistry())
     made = StoreConnection(connect(redis_url, 2.0), hold=5.0, failures=failures, on_change=lambda _: None)
     watching = asyncio.create_task(made.watch())
-    while not made.up:
-        await asyncio.sleep(0.01)
+    await until(lambda: made.up)
     yield made
     watching.cancel()
     await asyncio.gather(watching, return_exceptions=True)
     await made.close()
+
+
+@pytest.fixture
+async def admin(redis_url):
+    """Another client of the same database."""
+    async with Redis.from_url(redis_url) as client:
+        yield client

@@ -82,28 +82,28 @@ async def test_what_is_stored_is_found(connection):
     await cache.store({}, {})
 
 
-async def test_entries_live_for_their_time(connection):
+async def test_entries_live_for_their_time(connection, admin):
     """Every entry has the cache's TTL."""
     await OutputCache(connection, 60).store({b"f1": ENTRY}, {b"r1": ROW})
     for key in (b"f1", b"r1"):
-        assert 0 < await connection.client.ttl(key) <= 60
+        assert 0 < await admin.ttl(key) <= 60
 
 
 @pytest.mark.parametrize("garbage", [b"", b"garbage", b"{}", b'{"a": ["<f4", [9]]}\nx', b'["zz", [], false]', b"[1]"])
-async def test_an_entry_that_cannot_be_read_is_a_miss(connection, garbage):
+async def test_an_entry_that_cannot_be_read_is_a_miss(connection, garbage, admin):
     """A failure of the cache is a miss, never more: whatever lies under a key."""
-    await connection.client.mset({b"f1": garbage, b"r1": garbage})
+    await admin.mset({b"f1": garbage, b"r1": garbage})
     cache = OutputCache(connection, 60)
     assert await cache.fronts([b"f1"]) == {}
     assert await cache.rows([b"r1"]) == {}
 
 
-async def test_a_cache_that_is_away_is_a_miss(redis_url):
+async def test_a_cache_that_is_away_is_a_miss(redis_url, admin):
     """While Redis is not known to be up, nothing is asked, nothing found and nothing raised."""
     failures = Counter("failures", "x", registry=CollectorRegistry())
     down = StoreConnection(connect(redis_url, 2.0), hold=5.0, failures=failures, on_change=lambda _: None)
     cache = OutputCache(down, 60)
     await cache.store({b"f1": ENTRY}, {})
     assert await cache.fronts([b"f1"]) == {}
-    assert await down.client.exists(b"f1") == 0
+    assert await admin.exists(b"f1") == 0
     await down.close()

@@ -1,18 +1,18 @@
 import asyncio
-import gc
+from functools import partial
 
 import pytest
 import uvloop
 from prometheus_client import CollectorRegistry, Counter
 from redis import Redis
-from redis.exceptions import ConnectionError as RedisConnectionError
 from structlog.testing import capture_logs
 
 from tests.chaos.passages import through
+from tests.support.waiting import until
 from worker.errors import Unavailable
 from worker.stack import redis
-from worker.store.client import connect
-from worker.store.connection import FAILURES, StoreConnection
+from worker.store.client import FAILURES, connect
+from worker.store.connection import StoreConnection
 from worker.store.outcomes import OutcomeStore
 
 PATIENCE_S = 30.0
@@ -30,26 +30,18 @@ class Station:
 
     def __init__(self, url, *, hold=PATIENCE_S, timeout=0.2):
         self.changes = []
-        self.changed = asyncio.Event()
         self.registry = CollectorRegistry()
         self.connection = StoreConnection(
             connect(url, timeout),
             hold=hold,
             failures=Counter("failures", "x", registry=self.registry),
-            on_change=self._note,
+            on_change=self.changes.append,
         )
         self.watching = asyncio.create_task(self.connection.watch())
 
-    def _note(self, up):
-        self.changes.append(up)
-        self.changed.set()
-
     async def until(self, *changes):
         """Wait until it was told all of this."""
-        async with asyncio.timeout(PATIENCE_S):
-            while self.changes != list(changes):
-                self.changed.clear()
-                await self.changed.wait()
+        await until(lambda: self.changes == list(changes))
 
     @property
     def failures(self):
@@ -58,11 +50,11 @@ class Station:
 
     async def set(self, value):
         """A call that writes."""
-        return await self.connection.call_with_retry(lambda: self.connection.client.set("key", value))
+        return await self.connection.call_with_retry(lambda: self.connection.commands.execute("SET", "key", value))
 
     async def get(self):
         """A call that reads."""
-        return await self.connection.call_with_retry(lambda: self.connection.client.get("key"))
+        return await self.connection.call_with_retry(lambda: self.connection.commands.execute("GET", "key"))
 
 
 @pytest.fixture
@@ -111,12 +103,12 @@ async def test_limits_stay_while_redis_is_away(server, station):
 
 async def test_an_attempt_is_none_while_redis_is_away(server, station):
     """What may be missing is asked once: it fails quietly, and is not asked at all while Redis is known to be away."""
-    client = station.connection.client
-    assert await station.connection.attempt(client.ping)
+    ping = partial(station.connection.commands.execute, "PING")
+    assert await station.connection.attempt(ping)
     assert await station.connection.memory_bytes() > 0
     server.pause()
     try:
-        assert await station.connection.attempt(client.ping) is None
+        assert await station.connection.attempt(ping) is None
         assert station.failures == 1
         assert station.changes == [True], "an attempt says nothing about jobs"
         calling = asyncio.create_task(station.set(b"x"))
@@ -152,14 +144,11 @@ async def test_a_call_gives_up_after_the_hold(server):
 
 async def test_connections_that_redis_closed_are_no_failure(server, station):
     """Redis closes what is idle (`timeout`), and an operator may: no job is held and nothing is reported for that."""
-    asking = [lambda: station.connection.client.get("key"), lambda: station.connection.commands.execute("GET", "key")]
-    for ask in asking:
-        await station.connection.call_with_retry(ask)
+    await station.get()
     with Redis.from_url(server.url) as operator:
         operator.client_kill_filter(_type="normal", skipme=True)
     await asyncio.sleep(0.1)  # The event loop hears of it.
-    for ask in asking:
-        await station.connection.call_with_retry(ask)
+    await station.get()
     assert station.failures == 0
     assert station.changes == [True]
 
@@ -167,7 +156,7 @@ async def test_connections_that_redis_closed_are_no_failure(server, station):
 async def test_another_callers_answer_is_never_read(server, station):
     """A cancelled call leaves no answer behind for the next one."""
     for i in range(50):
-        await station.connection.client.set(f"k{i}", f"v{i}")
+        await station.connection.commands.execute("SET", f"k{i}", f"v{i}")
     commands = station.connection.commands
 
     def reading(i):
@@ -181,42 +170,6 @@ async def test_another_callers_answer_is_never_read(server, station):
     answers = await asyncio.gather(*(reading(i) for i in range(50)))
     assert answers == [f"v{i}".encode() for i in range(50)]
     await asyncio.gather(*cancelled, return_exceptions=True)
-
-
-async def test_a_shielded_call_that_is_cancelled_still_ends(station):
-    """A command under way is never torn: its answer is read by the call that asked, even when nobody waits for it."""
-    started, gate, ended = asyncio.Event(), asyncio.Event(), asyncio.Event()
-
-    async def call():
-        started.set()
-        await gate.wait()
-        ended.set()
-
-    asking = asyncio.create_task(station.connection.shielded(call))
-    await asyncio.wait_for(started.wait(), PATIENCE_S)
-    asking.cancel()
-    assert (await asyncio.gather(asking, return_exceptions=True))[0].__class__ is asyncio.CancelledError
-    gate.set()
-    await asyncio.wait_for(ended.wait(), PATIENCE_S)
-
-
-async def test_a_failure_that_nobody_waits_for_is_no_traceback(station, caplog):
-    """When a task is deleted whose exception was never retrieved, asyncio logs it with a traceback."""
-    started, ended = asyncio.Event(), asyncio.Event()
-
-    async def call():
-        started.set()
-        await ended.wait()
-        raise RedisConnectionError("away")
-
-    asking = asyncio.create_task(station.connection.shielded(call))
-    await asyncio.wait_for(started.wait(), PATIENCE_S)
-    asking.cancel()
-    await asyncio.gather(asking, return_exceptions=True)
-    ended.set()
-    await asyncio.sleep(0.01)
-    gc.collect()
-    assert caplog.text == ""
 
 
 async def test_the_watch_ends_whenever_it_is_cancelled(server):
@@ -258,23 +211,11 @@ async def test_a_redis_that_was_never_up_is_not_counted_on(server):
         assert not made.connection.up
     finally:
         server.resume()
-    async with asyncio.timeout(PATIENCE_S):
-        while True not in made.changes:
-            made.changed.clear()
-            await made.changed.wait()
+    await until(lambda: True in made.changes)
     assert made.connection.up
     made.watching.cancel()
     await asyncio.gather(made.watching, return_exceptions=True)
     await made.connection.close()
-
-
-def test_the_client_repeats_nothing_by_itself():
-    """Retries are the connection's own business: the library's are off."""
-    client = connect("redis://127.0.0.1:1/0", 1.0)
-    arguments = client.connection_pool.connection_kwargs
-    assert arguments["retry_on_error"] == []
-    assert arguments["retry"] is None
-    assert (arguments["socket_timeout"], arguments["socket_connect_timeout"]) == (1.0, 1.0)
 
 
 class Work:
@@ -295,9 +236,7 @@ class Work:
 
 async def reason(log):
     """Why the store counts as down, as the log has it."""
-    async with asyncio.timeout(PATIENCE_S):
-        while not (reasons := [entry["error"] for entry in log if entry["event"] == "store.down"]):
-            await asyncio.sleep(0.01)
+    reasons = await until(lambda: [entry["error"] for entry in log if entry["event"] == "store.down"])
     return reasons[-1]
 
 
@@ -371,7 +310,7 @@ async def test_a_redis_that_takes_no_more_clients_says_so(start_redis):
             assert "max number of clients reached - raise its maxclients" in await reason(log)
             for _ in range(8):  # Each is a new connection.
                 with pytest.raises(FAILURES, match="max number of clients reached"):
-                    await work.station.connection.client.ping()
+                    await work.station.connection.commands.execute("PING")
             admin.config_set("maxclients", 100)
             await work.station.until(True)
 
@@ -382,9 +321,7 @@ async def test_a_redis_cluster_is_no_store(start_redis):
     with Redis.from_url(server.url) as admin, capture_logs() as log:
         admin.execute_command("CLUSTER", "ADDSLOTSRANGE", 0, 16383)
         async with Work(server.url) as work:
-            async with asyncio.timeout(PATIENCE_S):
-                while not any("Redis Cluster" in entry.get("error", "") for entry in log):
-                    await asyncio.sleep(0.01)
+            await until(lambda: any("Redis Cluster" in entry.get("error", "") for entry in log))
             assert work.station.changes == []
 
 
@@ -393,13 +330,13 @@ def test_a_connection_that_closes_under_a_write_is_a_lost_one(server):
 
     async def write_to_what_is_closed():
         client = connect(server.url, PATIENCE_S)
-        connection = client.connection_pool.make_connection()
+        connection = client._new_connection()
         await connection.connect()
         connection._writer.transport.abort()
         await asyncio.sleep(0.01)
         with pytest.raises(FAILURES):
             await connection.send_command("PING")
-        await client.aclose()
+        await connection.disconnect()
 
     with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
         runner.run(write_to_what_is_closed())

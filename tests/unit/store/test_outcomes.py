@@ -53,21 +53,21 @@ async def test_saving_again_what_is_stored_changes_nothing(outcomes):
     assert await outcomes.save([("a", b"x")]) == [b"x"]
 
 
-async def test_a_script_that_redis_forgot_is_loaded_again(outcomes, connection):
+async def test_a_script_that_redis_forgot_is_loaded_again(outcomes, connection, admin):
     """A restart, or an operator, may empty Redis's scripts at any time."""
     await outcomes.save([("a", b"x")])
-    await connection.client.script_flush()
+    await admin.script_flush()
     assert await outcomes.save([("a", b"y"), ("b", b"y")]) == [b"x", b"y"]
 
 
-async def test_outcomes_have_their_key_and_their_time(outcomes, connection):
+async def test_outcomes_have_their_key_and_their_time(outcomes, connection, admin):
     """`heimdall:result:{job_id}` is a promise to clients; a repeat does not prolong it."""
     await outcomes.save([("a", b"x")])
-    assert await connection.client.get("heimdall:result:a") == b"x"
-    assert 0 < await connection.client.ttl("heimdall:result:a") <= 60
-    await connection.client.expire("heimdall:result:a", 5)
+    assert await admin.get("heimdall:result:a") == b"x"
+    assert 0 < await admin.ttl("heimdall:result:a") <= 60
+    await admin.expire("heimdall:result:a", 5)
     await outcomes.save([("a", b"y")])
-    assert await connection.client.ttl("heimdall:result:a") <= 5
+    assert await admin.ttl("heimdall:result:a") <= 5
 
 
 async def test_nothing_is_asked_for_nothing(outcomes):
@@ -84,11 +84,11 @@ async def test_an_empty_outcome_is_found(outcomes):
     assert await outcomes.save([("a", b"x")]) == [b""]
 
 
-async def test_starts_of_suspects_are_counted_until_they_are_settled(outcomes, connection):
+async def test_starts_of_suspects_are_counted_until_they_are_settled(outcomes, connection, admin):
     """Each solo start counts; settling forgets; the count does not outlive its use."""
     assert [await outcomes.count_suspect("a") for _ in range(3)] == [1, 2, 3]
     assert await outcomes.count_suspect("b") == 1
-    assert 0 < await connection.client.ttl("heimdall:suspect:a") <= 60
+    assert 0 < await admin.ttl("heimdall:suspect:a") <= 60
     await outcomes.clear_suspects(["a", "never"])
     assert await outcomes.count_suspect("a") == 1
     assert await outcomes.count_suspect("b") == 2
@@ -96,7 +96,7 @@ async def test_starts_of_suspects_are_counted_until_they_are_settled(outcomes, c
     assert await outcomes.count_suspect("b") == 2
 
 
-async def test_a_count_that_is_only_forgiven_expires_too(outcomes, connection):
+async def test_a_count_that_is_only_forgiven_expires_too(outcomes, connection, admin):
     """A job that is refused before its start is counted can return to the queue, and never be settled by a worker."""
     await outcomes.forgive_suspects(["a"])
-    assert 0 < await connection.client.ttl("heimdall:suspect:a") <= 60
+    assert 0 < await admin.ttl("heimdall:suspect:a") <= 60

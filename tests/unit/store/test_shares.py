@@ -23,7 +23,7 @@ async def connection(connection, memory, monkeypatch):
     async def info(_section):
         return memory
 
-    monkeypatch.setattr(connection.client, "info", info)
+    monkeypatch.setattr(connection, "info", info)
     await connection.memory_bytes()
     return connection
 
@@ -81,11 +81,11 @@ async def test_admitted_outcomes_count_before_they_are_stored(shares):
     assert shares.life_s("eve") == SHORTEST_LIFE_S
 
 
-async def test_what_lives_for_seconds_is_freed_and_no_longer_counted(shares, connection, monkeypatch):
+async def test_what_lives_for_seconds_is_freed_and_no_longer_counted(shares, connection, monkeypatch, admin):
     """Redis finds an expired key at random, which takes minutes among many others: each is read again instead."""
     others, count = 5000, 1
     brief = stored("eve", 150, life_s=1)
-    async with connection.client.pipeline(transaction=False) as pipeline:
+    async with admin.pipeline(transaction=False) as pipeline:
         for number in range(others):
             pipeline.set(f"other-{number}", b"", ex=600)
         for one in brief:
@@ -94,56 +94,56 @@ async def test_what_lives_for_seconds_is_freed_and_no_longer_counted(shares, con
     await shares.fill(brief)
     assert shares.life_s("eve") == SHORTEST_LIFE_S
     await shares.free_expired()
-    assert await connection.client.dbsize() > others + 100, "nothing is due yet"
+    assert await admin.dbsize() > others + 100, "nothing is due yet"
     later = time.monotonic() + 2.5
     monkeypatch.setattr(time, "monotonic", lambda: later)
     await shares.free_expired()
-    assert await connection.client.dbsize() == others + count
+    assert await admin.dbsize() == others + count
     assert shares.life_s("eve") == LIFE_S
 
 
-async def test_a_worker_that_ends_leaves_nothing_in_the_bucket(shares, connection):
+async def test_a_worker_that_ends_leaves_nothing_in_the_bucket(shares, connection, admin):
     """Nobody else would take out what it stored for seconds."""
     await shares.fill(stored("eve", 100) + stored("eve", 100, life_s=SHORTEST_LIFE_S))
     await shares.close()
-    level = (await connection.client.get("heimdall:publisher:eve")).partition(b":")[0]
+    level = (await admin.get("heimdall:publisher:eve")).partition(b":")[0]
     assert float(level) == pytest.approx(1_000_000, rel=0.02)
 
 
-async def test_a_fleet_counts_together_and_the_bucket_leaks(shares, connection):
+async def test_a_fleet_counts_together_and_the_bucket_leaks(shares, connection, admin):
     """Another worker knows what was stored as soon as it stores; after half a life half a share has leaked."""
     await shares.fill(stored("eve", 115))
     other = Shares(connection, SHARE, LIFE_S)
     assert other.life_s("eve") == LIFE_S
     await other.fill(stored("eve", 10))
     assert other.life_s("eve") == pytest.approx(LIFE_S / 2, rel=0.02)
-    level, at = (await connection.client.get("heimdall:publisher:eve")).split(b":")
-    await connection.client.set("heimdall:publisher:eve", b"%s:%f" % (level, float(at) - LIFE_S / 2))
+    level, at = (await admin.get("heimdall:publisher:eve")).split(b":")
+    await admin.set("heimdall:publisher:eve", b"%s:%f" % (level, float(at) - LIFE_S / 2))
     await other.fill(stored("eve", 0))
     await other.fill(stored("eve", 1))
     assert other.life_s("eve") == pytest.approx(LIFE_S, rel=0.02)
 
 
-async def test_without_a_limit_nothing_is_counted(shares, connection):
+async def test_without_a_limit_nothing_is_counted(shares, connection, admin):
     """Where Redis has no `maxmemory` nobody is held back, and nothing is asked of it."""
     connection.max_memory = 0
     await shares.fill(stored("eve", 10_000))
     assert shares.life_s("eve") == LIFE_S
     assert shares.admits("eve", 10_000_000)
-    assert await connection.client.keys("heimdall:publisher:*") == []
+    assert await admin.keys("heimdall:publisher:*") == []
 
 
-async def test_a_redis_that_refuses_to_count_costs_nothing_but_the_count(shares, connection):
+async def test_a_redis_that_refuses_to_count_costs_nothing_but_the_count(shares, connection, admin):
     """A login without the key's right, or a key that is something else, holds nobody up."""
-    await connection.client.lpush("heimdall:publisher:eve", b"x")
+    await admin.lpush("heimdall:publisher:eve", b"x")
     await shares.fill(stored("eve", 1000))
     assert shares.life_s("eve") == LIFE_S
     assert connection.up
 
 
-async def test_a_clock_that_was_ahead_stops_no_leak(shares, connection):
+async def test_a_clock_that_was_ahead_stops_no_leak(shares, connection, admin):
     """A worker that was a day ahead left a time at which nothing would have leaked until tomorrow."""
-    await connection.client.set("heimdall:publisher:eve", f"1400000:{time.time() + 86_400}")
+    await admin.set("heimdall:publisher:eve", f"1400000:{time.time() + 86_400}")
     await shares.fill(stored("eve", 1))
-    _, at = (await connection.client.get("heimdall:publisher:eve")).split(b":")
+    _, at = (await admin.get("heimdall:publisher:eve")).split(b":")
     assert float(at) == pytest.approx(time.time(), abs=60)

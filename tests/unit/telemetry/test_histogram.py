@@ -4,7 +4,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from prometheus_client import CollectorRegistry, generate_latest
 
-from worker.telemetry.histogram import Histogram
+from worker.telemetry.metrics import Histogram
 
 BOUNDS = (0.5, 1.0, 2.0)
 

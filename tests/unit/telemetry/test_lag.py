@@ -3,7 +3,7 @@ import time
 
 from prometheus_client import CollectorRegistry, Histogram
 
-from worker.telemetry.lag import LoopBeat
+from worker.operate.health import LoopBeat
 
 
 async def test_a_blocked_loop_is_seen():

@@ -6,12 +6,10 @@ from dataclasses import dataclass
 from typing import Any, TypeVar
 
 from heimdall.amqp.channel import check_url, user_of
-from worker.commands.dead.amqp10_fallback import open_aside
-from worker.commands.dead.letter import Letter
+from worker.commands.dead.amqp10_fallback import open_amqp10_letters
+from worker.commands.dead.letter import Letter, Selection
 from worker.commands.dead.queue import MAX_LETTERS, DeadLetters, Undeliverable, open_dead_letters
-from worker.commands.dead.replay import Replayed, ReplayOptions, ReplayResult, open_replay
-from worker.commands.dead.selection import Selection
-from worker.commands.dead.stored import StoredOutcomes
+from worker.commands.dead.replay import Replayed, ReplayOptions, ReplayResult, StoredOutcomes, open_replay
 
 ResultT = TypeVar("ResultT")
 
@@ -122,11 +120,11 @@ def all_gone(done: Sequence[Replayed]) -> bool:
 
 
 async def _with_letters(url: str, work: Callable[[DeadLetters], Awaitable[ResultT]]) -> ResultT:
-    """Run `work` on the dead letters. If the broker fails to deliver one, hold such letters aside and run it again."""
+    """Run `work` on the dead letters. If the broker fails to deliver one, hold such letters by AMQP 1.0 and retry."""
     try:
         async with open_dead_letters(url) as dead:
             return await work(dead)
     except Undeliverable:
         pass
-    async with open_aside(url, MAX_LETTERS) as aside, open_dead_letters(url, aside) as dead:
+    async with open_amqp10_letters(url, MAX_LETTERS) as amqp10, open_dead_letters(url, amqp10) as dead:
         return await work(dead)

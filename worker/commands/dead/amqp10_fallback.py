@@ -22,7 +22,7 @@ ROUND: Final = 32
 """Up to this number, letters returned by one command keep their order; see `worker.commands.dead.queue`."""
 
 
-class Aside:
+class Amqp10Letters:
     """Dead letters held by an AMQP 1.0 link."""
 
     def __init__(self, receiver: Amqp10Receiver) -> None:
@@ -74,7 +74,7 @@ class Aside:
 
 
 @asynccontextmanager
-async def open_aside(url: str, limit: int) -> AsyncIterator[Aside]:
+async def open_amqp10_letters(url: str, limit: int) -> AsyncIterator[Amqp10Letters]:
     """Hold the letters that AMQP 0-9-1 cannot represent until the block ends.
 
     Raises:
@@ -82,9 +82,9 @@ async def open_aside(url: str, limit: int) -> AsyncIterator[Aside]:
     """
     try:
         async with open_receiver(check_url(url), DEAD) as receiver:
-            aside = Aside(receiver)
-            await aside.collect(limit)
-            yield aside
+            amqp10 = Amqp10Letters(receiver)
+            await amqp10.collect(limit)
+            yield amqp10
     except BrokerUnreachable:  # From the block. It is an OSError too, but already says what is wrong.
         raise
     except (Amqp10Error, OSError, EOFError, TimeoutError) as error:

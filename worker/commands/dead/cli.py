@@ -20,7 +20,6 @@ from worker.commands.dead import actions, view
 from worker.commands.dead import explain as dead_explain
 from worker.commands.dead import options as o
 from worker.commands.dead.letter import Letter, decompressed
-from worker.commands.dead.question import confirmed
 from worker.errors import Unavailable
 from worker.rollout.registry.client import Registry
 
@@ -118,7 +117,7 @@ def drop(  # noqa: PLR0913 - a command's options
     async def agree(found: actions.Matches) -> bool:
         if not json:
             view.show_list(found.letters, matched=found.matched, in_queue=found.in_queue, console=stdout())
-        return yes or await confirmed(f"Permanently delete {len(found.letters)} dead letters?", err=json)
+        return yes or await o.confirmed(f"Permanently delete {len(found.letters)} dead letters?", err=json)
 
     dropped = _run(actions.drop(url, selected, limit, agree))
     if json:

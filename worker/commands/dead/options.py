@@ -1,5 +1,8 @@
-"""Options shared by the commands of `heimdall dead`."""
+"""What the commands of `heimdall dead` ask of the user: options, and the confirmation."""
 
+import asyncio
+import select
+import sys
 from collections.abc import Sequence
 from typing import Annotated, Final
 
@@ -14,13 +17,13 @@ from worker.commands.ctl.options import (
     TrackingUri,
     check_version,
 )
-from worker.commands.dead.letter import CODES
-from worker.commands.dead.selection import Selection, since
+from worker.commands.dead.letter import CODES, Selection, since
 
 DEFAULT_REDIS_URL: Final = "redis://127.0.0.1:6379/0"
 DEFAULT_LIMIT: Final = 10_000
 
 _WHICH = "Which letters"
+_LOOK_AGAIN_S: Final = 0.05
 
 
 def _known(codes: list[str] | None) -> list[str] | None:
@@ -87,3 +90,30 @@ def deliberate(selected: Selection, *, everything: bool) -> Selection:
 
 
 __all__ = ["DEFAULT_NAME", "DEFAULT_TRACKING_URI", "DEFAULT_URL", "AsJson", "Name", "TrackingUri", "Url"]
+
+
+async def confirmed(question: str, *, err: bool) -> bool:
+    """Ask whether to do something. Only `y` and `yes` mean that; no input means no.
+
+    A thread that reads standard input cannot be cancelled, and Python waits for it at exit. So the input is only read
+    once there is some: until then, heartbeats continue and Ctrl-C works.
+
+    Args:
+        question: to ask.
+        err: ask on standard error.
+    """
+    typer.echo(f"{question} [y/N]: ", nl=False, err=err)
+    while not _has_input():  # noqa: ASYNC110 - not every file can be awaited
+        await asyncio.sleep(_LOOK_AGAIN_S)
+    answer = sys.stdin.readline() if sys.stdin else ""
+    if not answer.endswith("\n"):
+        typer.echo(err=err)
+    return answer.strip().lower() in {"y", "yes"}
+
+
+def _has_input() -> bool:
+    """Whether standard input has a line, or has ended."""
+    try:
+        return bool(select.select([sys.stdin], [], [], 0)[0])
+    except (OSError, TypeError, ValueError):  # It is closed, or not a file.
+        return True

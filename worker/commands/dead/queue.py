@@ -24,7 +24,7 @@ from heimdall.amqp.connect import broker_errors
 from heimdall.amqp.control import connect
 from heimdall.errors import BrokerUnreachable
 from worker.amqp.topology import DEAD
-from worker.commands.dead.amqp10_fallback import ROUND, Aside
+from worker.commands.dead.amqp10_fallback import ROUND, Amqp10Letters
 from worker.commands.dead.letter import Letter, read_letter
 
 MAX_LETTERS: Final = ROUND * 2000
@@ -106,19 +106,19 @@ class _Round:
 class DeadLetters:
     """A reader of the dead-letter queue. Created by `open_dead_letters`."""
 
-    def __init__(self, connection: AbstractConnection, ready: int, aside: Aside | None) -> None:
+    def __init__(self, connection: AbstractConnection, ready: int, amqp10: Amqp10Letters | None) -> None:
         self.connection = connection
         self.ready = ready
         """Number of letters at the start, without those held by other readers."""
         self.fetched = 0
-        self._aside = aside
-        self._rounds: list[_Round | Aside] = [aside] if aside else []
+        self._amqp10 = amqp10
+        self._rounds: list[_Round | Amqp10Letters] = [amqp10] if amqp10 else []
         self._lost = self._failed = False
         self._acknowledged = 0
         connection.close_callbacks.add(self._on_closed)
 
     async def read(self) -> AsyncIterator[Held]:
-        """Yield all letters, first those held aside, then oldest first. They stay held until acknowledged or returned.
+        """Yield all letters, first those held by AMQP 1.0, then oldest first. They are held until settled or returned.
 
         Do not stop early and then read again: letters returned from a partial reading go to the end of the queue.
 
@@ -126,7 +126,7 @@ class DeadLetters:
             Undeliverable: the broker cannot deliver a letter. All unacknowledged letters are back in the queue.
             BrokerUnreachable: the connection was lost. All unacknowledged letters are back in the queue.
         """
-        for letter, body, tag in self._aside.letters() if self._aside else ():
+        for letter, body, tag in self._amqp10.letters() if self._amqp10 else ():
             self.fetched += 1
             yield Held(letter, body, DeliveryKey(0, tag))
         while self.fetched < min(self.ready, MAX_LETTERS):
@@ -179,12 +179,12 @@ class DeadLetters:
 
 
 @asynccontextmanager
-async def open_dead_letters(url: str, aside: Aside | None = None) -> AsyncIterator[DeadLetters]:
+async def open_dead_letters(url: str, amqp10: Amqp10Letters | None = None) -> AsyncIterator[DeadLetters]:
     """Open the dead-letter queue of a broker's virtual host.
 
     Args:
         url: of the broker.
-        aside: letters of the same queue that are already held, to be handled with the others.
+        amqp10: letters of the same queue that are already held, to be handled with the others.
 
     Raises:
         CaptureError: the URL is not valid.
@@ -192,13 +192,13 @@ async def open_dead_letters(url: str, aside: Aside | None = None) -> AsyncIterat
     """
     connection = await connect(url)
     async with connection:
-        held, seen = (len(aside.held), aside.seen) if aside else (0, 0)
+        held, seen = (len(amqp10.held), amqp10.seen) if amqp10 else (0, 0)
         with broker_errors(f"{DEAD} cannot be read"):
             try:
                 ready = held + await _count(connection, seen - held)
             except ChannelClosed as error:
                 raise BrokerUnreachable(f"{DEAD} cannot be read: {error}; was a worker ever started there?") from error
-        letters = DeadLetters(connection, ready, aside)
+        letters = DeadLetters(connection, ready, amqp10)
         try:
             yield letters
         finally:

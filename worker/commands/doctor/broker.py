@@ -1,6 +1,6 @@
-"""Check RabbitMQ: connection, release, exchanges, queues, and the permissions that a worker needs."""
+"""Check RabbitMQ: connection, release, exchanges, queues, permissions, and other workers of the same name."""
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
 from typing import Any, Final
 
@@ -12,13 +12,13 @@ from aiormq.exceptions import (
     ChannelPreconditionFailed,
 )
 
+from heimdall.amqp.control import ROLL_CALL_S, open_fleet
 from heimdall.doctor.finding import Finding, Findings, Part
-from heimdall.errors import reason_of
+from heimdall.errors import BrokerUnreachable, CaptureError, reason_of
 from worker.amqp.connect import LOST, STEP_TIMEOUT_S, connect, unavailable
-from worker.amqp.permissions import Route, prove_may_consume, prove_may_publish
 from worker.amqp.stream import StreamConnection
-from worker.amqp.topology import Step, Topology
-from worker.commands.doctor.releases import older
+from worker.amqp.topology import Route, Topology, TopologyStep, prove_may_consume, prove_may_publish
+from worker.commands.doctor.host import older
 from worker.config import Settings
 from worker.factory import topology_of
 from worker.operate.control import bind_control_queue
@@ -38,6 +38,8 @@ _CURES: Final[tuple[tuple[type[AMQPError], str], ...]] = (
     (ChannelPreconditionFailed, _OTHERWISE),
     (ChannelLockedResource, "another connection uses it exclusively: close that connection"),
 )
+NAME: Final = Part("name")
+_SAME_NAME: Final = "another worker of this name"
 
 
 async def examine_broker(settings: Settings) -> Findings:
@@ -56,13 +58,13 @@ async def examine_broker(settings: Settings) -> Findings:
         return
     try:
         yield _release(connection, settings)
-        async for finding in _rights(connection, topology_of(settings), settings.instance):
+        async for finding in _permissions(connection, topology_of(settings), settings.instance):
             yield finding
     finally:
         await connection.close()
 
 
-async def _rights(connection: StreamConnection, topology: Topology, instance: str) -> Findings:
+async def _permissions(connection: StreamConnection, topology: Topology, instance: str) -> Findings:
     for step in topology.steps():
         act = partial(_on_own_channel, connection, step)
         yield await _tried(step.what, act, declares=topology.declare, may_differ=step.may_differ)
@@ -70,11 +72,11 @@ async def _rights(connection: StreamConnection, topology: Topology, instance: st
         yield await _tried(f"publish to {_named(route)}", partial(prove_may_publish, connection, route, STEP_TIMEOUT_S))
     consume = partial(prove_may_consume, connection, topology.queue, STEP_TIMEOUT_S)
     yield await _tried(f"consume {topology.queue}", consume)
-    listen = Step("hear commands", partial(bind_control_queue, instance=instance))
+    listen = TopologyStep("hear commands", partial(bind_control_queue, instance=instance))
     yield await _tried(listen.what, partial(_on_own_channel, connection, listen))
 
 
-async def _on_own_channel(connection: StreamConnection, step: Step) -> None:
+async def _on_own_channel(connection: StreamConnection, step: TopologyStep) -> None:
     """Run a step on its own channel, because a refusal closes it."""
     async with connection.channel(publisher_confirms=False) as channel:
         await step.act(channel)
@@ -125,3 +127,41 @@ def _connection_remedy(message: str) -> str:
     if "NOT_ALLOWED" in message:
         return "correct the virtual host (the path) in HEIMDALL_AMQP_URL, or create it and give the login access"
     return "correct host and port in HEIMDALL_AMQP_URL; a TLS port needs amqps://"
+
+
+async def examine_name(settings: Settings, operator_url: str | None, *, named: bool) -> Findings:
+    """Ping this worker's name to see whether another worker replies.
+
+    Args:
+        settings: of the worker.
+        operator_url: of the broker, with a login that may command workers; None = the worker's login.
+        named: whether the name was set; otherwise it is generated from host name and process id.
+
+    Yields:
+        The finding.
+    """
+    if not named:
+        yield NAME.well(_SAME_NAME, f"each process has its own ({settings.instance})")
+        return
+    url = operator_url or settings.amqp_url.get_secret_value()
+    try:
+        async with open_fleet(url) as fleet:
+            question = await fleet.ask("ping", f"worker.{settings.instance}")
+            if question is not None:
+                await question.until(lambda _: False, 2 * ROLL_CALL_S)
+    except (BrokerUnreachable, CaptureError) as error:
+        cure = "give --operator-url, with a login that may command workers"
+        yield NAME.note(_SAME_NAME, f"{settings.instance}: not checked ({error})", cure)
+        return
+    yield _judged(settings.instance, {} if question is None else question.counts)
+
+
+def _judged(instance: str, counts: Mapping[str, int]) -> Finding:
+    answers = counts.get(instance, 0)
+    if answers > 1:
+        cure = "give each worker its own HEIMDALL_INSTANCE, or unset it"
+        return NAME.wrong(_SAME_NAME, f"{answers} workers answer to {instance}", cure)
+    if answers == 1:
+        cure = "nothing, if it is this worker; otherwise, give each worker its own HEIMDALL_INSTANCE"
+        return NAME.note(_SAME_NAME, f"a worker {instance} is running", cure)
+    return NAME.well(_SAME_NAME, f"no worker answers to {instance}")

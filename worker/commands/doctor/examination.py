@@ -10,10 +10,8 @@ from pydantic import ValidationError
 
 from heimdall.doctor.finding import Findings
 from heimdall.errors import CaptureError
-from worker.commands.doctor.broker import examine_broker
-from worker.commands.doctor.claims import examine_claims
-from worker.commands.doctor.host import examine_host
-from worker.commands.doctor.instance_name import examine_name
+from worker.commands.doctor.broker import examine_broker, examine_name
+from worker.commands.doctor.host import examine_claims, examine_host
 from worker.commands.doctor.models import examine_models
 from worker.commands.doctor.store import examine_store
 from worker.config import ENV_PREFIX, Settings, refusals

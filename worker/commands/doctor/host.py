@@ -1,30 +1,36 @@
-"""Check this machine: releases, limits, memory, folders, port, trace collector, misspelt settings."""
+"""Check this machine: releases, limits, memory, folders, port, trace collector, claim sources, misspelt settings."""
 
 import asyncio
 import importlib.metadata
 import os
 import platform
+import re
 import resource
 import shutil
 import tempfile
 from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import Final
+from uuid import uuid4
 
 import aiohttp
 import onnxruntime as ort
 
 from heimdall.doctor.finding import Finding, Findings, Part
 from heimdall.errors import reason_of
+from heimdall.job_errors import ClaimMissing, JobError
 from worker.config import Settings, unknown_variables
+from worker.jobs.claim_stores import USER, ClaimStores
 from worker.memory import BASE_BYTES, memory_limit
 from worker.processes.count import wanted_processes
 from worker.telemetry.tracing import ENDPOINTS
 
 HOST: Final = Part("machine")
 _DESCRIPTORS: Final = 1024
-_ROOM_BYTES: Final = 1024 * 1024 * 1024
+_FREE_BYTES: Final = 1024 * 1024 * 1024
 _ANSWER_S: Final = 5.0
+CLAIMS: Final = Part("claims")
+_NOBODY: Final = "heimdall-doctor"
 
 
 async def examine_host(settings: Settings, environment: Mapping[str, str]) -> Findings:
@@ -49,6 +55,12 @@ async def examine_host(settings: Settings, environment: Mapping[str, str]) -> Fi
     yield await _port(settings)
     async for finding in _traces(environment):
         yield finding
+
+
+def older(version: str, minimum: str) -> bool:
+    """Whether a server's release, such as `3.10.8`, is older than another."""
+    found, wanted = ([int(number) for number in re.findall(r"\d+", text)[:3]] for text in (version, minimum))
+    return found < wanted
 
 
 def _releases() -> str:
@@ -100,7 +112,7 @@ def _folders(settings: Settings) -> Iterator[Finding]:
         except OSError as error:
             yield HOST.wrong(what, f"{folder}: {error.strerror}", cure)
             continue
-        if free < _ROOM_BYTES:
+        if free < _FREE_BYTES:
             yield HOST.note(what, f"{folder}: {free} bytes are free", f"{cure}: it keeps complete model versions")
         else:
             yield HOST.well(what, f"{folder}: {free} bytes are free")
@@ -153,3 +165,30 @@ async def _traces(environment: Mapping[str, str]) -> Findings:
         yield HOST.wrong("traces", found, f"{' or '.join(ENDPOINTS)} must be the URL of a collector, or unset")
         return
     yield HOST.well("traces", f"the collector answers ({status})")
+
+
+async def examine_claims(settings: Settings) -> Findings:
+    """Check each of HEIMDALL_CLAIM_SOURCES.
+
+    Yields:
+        The result for each.
+    """
+    stores = ClaimStores.of(settings.claim_sources)
+    for prefix in stores.prefixes:
+        yield await asyncio.to_thread(_claim_source, stores, prefix)
+
+
+def _claim_source(stores: ClaimStores, prefix: str) -> Finding:
+    url = f"{prefix.replace(USER, _NOBODY)}heimdall-doctor-{uuid4().hex}"
+    try:
+        with stores.check(url, _NOBODY).opened(url):
+            return CLAIMS.well(prefix)
+    except ClaimMissing as error:
+        folder = prefix.partition(USER)[0].removeprefix("file://")
+        if prefix.startswith("file://") and not os.access(folder, os.R_OK | os.X_OK):
+            return CLAIMS.wrong(prefix, "not a readable folder", "create it, and give the worker's user read access")
+        return CLAIMS.well(prefix, f"it answers: {error}")
+    except JobError as error:
+        return CLAIMS.wrong(
+            prefix, str(error), "the worker needs the store's address, and credentials with read access"
+        )

@@ -1,15 +1,16 @@
 """Check Redis: connection, release, the worker's calls, eviction policy and clock."""
 
 import time
-from typing import Any, Final
+from typing import Final
 
-from redis.exceptions import NoPermissionError, RedisError
+from redis.exceptions import RedisError
 
 from heimdall.doctor.finding import Finding, Findings, Part
-from worker.commands.doctor.releases import older
+from worker.commands.doctor.host import older
 from worker.config import Settings
 from worker.factory import build_store
-from worker.store.connection import FAILURES, StoreConnection
+from worker.store.client import FAILURES
+from worker.store.connection import StoreConnection
 from worker.store.outcomes import OutcomeStore
 from worker.telemetry.metrics import Metrics
 
@@ -31,14 +32,14 @@ async def examine_store(settings: Settings) -> Findings:
     OutcomeStore(store, settings.result_ttl_s)  # Registers the calls that the connection must test.
     try:
         try:
-            await store.client.ping()
+            await store.commands.execute("PING")
         except FAILURES as error:
             yield _refused("connection", store.explain(error), "HEIMDALL_REDIS_URL must be that of Redis")
             yield STORE.skipped("the worker's commands", "no connection")
             return
         yield await _calls(store)
         yield await _eviction(store)
-        async for finding in _check_info(await _info(store)):
+        async for finding in _check_info(await store.info("server") | await store.info("memory")):
             yield finding
     finally:
         await store.close()
@@ -68,19 +69,12 @@ async def _eviction(store: StoreConnection) -> Finding:
     return STORE.well(what, "keys are not evicted")
 
 
-async def _info(store: StoreConnection) -> dict[str, Any] | None:
-    try:
-        return dict(await store.client.info("server")) | dict(await store.client.info("memory"))
-    except NoPermissionError:
-        return None
-
-
-async def _check_info(info: dict[str, Any] | None) -> Findings:
+async def _check_info(info: dict[str, str]) -> Findings:
     """Check Redis's release, memory and clock."""
-    if info is None:
+    if not info:
         yield STORE.note("release", "the login may not read it", "grant it +info, as deploy/redis/users.acl does")
         return
-    yield _release(str(info.get("redis_version", "0")))
+    yield _release(info.get("redis_version", "0"))
     yield _memory(int(info.get("used_memory", 0)), int(info.get("maxmemory", 0)))
     if "server_time_usec" in info:
         yield _clock(int(info["server_time_usec"]) / _US_PER_S - time.time())

@@ -57,7 +57,7 @@ def read_metrics(text: str, at: float) -> Reading:
 
 
 @dataclass(frozen=True, slots=True)
-class Figures:
+class WorkerRates:
     """Figures of a worker between two readings.
 
     Attributes:
@@ -77,12 +77,12 @@ class Figures:
     in_flight: int
 
 
-def figures(before: Reading, after: Reading) -> Figures:
+def figures(before: Reading, after: Reading) -> WorkerRates:
     """Compute the figures between two readings. After a restart, counters start from zero."""
     seconds = max(after.at - before.at, 1e-9)
     quantile = histogram_quantile(P95, _grown(before, after, "heimdall_job_seconds"))
     names = after.labels("heimdall_worker_info")
-    return Figures(
+    return WorkerRates(
         name=names[0].get("worker") if len(names) == 1 else None,  # Several processes show their sums.
         consuming=after.total("heimdall_consuming") > 0,
         serving={found["alias"].lower(): found["version"] for found in after.labels("heimdall_model_info")},

@@ -21,7 +21,7 @@ from heimdall.errors import reason_of
 from heimdall.wire.control import CommandReply
 from worker.amqp.topology import DEAD, UNROUTED
 from worker.commands.ctl.status import SHARED_NAME, difference, parts_of
-from worker.commands.top.figures import Figures, Reading, figures, read_metrics
+from worker.commands.top.figures import Reading, WorkerRates, figures, read_metrics
 
 _TIMEOUT_S: Final = 5.0
 
@@ -60,7 +60,7 @@ class WorkerFigures:
     name: str
     state: str
     serving: dict[str, str]
-    measured: Figures | None = None
+    measured: WorkerRates | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -195,13 +195,13 @@ class Sources:
         problems += [f"{name}: {found}" for name, reply in sorted(answers.items()) if (found := difference(reply))]
         return answers
 
-    async def _measure(self, http: aiohttp.ClientSession, problems: list[str]) -> dict[str, Figures]:
+    async def _measure(self, http: aiohttp.ClientSession, problems: list[str]) -> dict[str, WorkerRates]:
         found = await asyncio.gather(*(self._measure_one(http, url) for url in self._worker_urls))
         names = [without_password(URL(url)) for url in self._worker_urls]
         problems += [f"{name}: {result}" for name, result in zip(names, found, strict=True) if isinstance(result, str)]
-        return {name: result for name, result in zip(names, found, strict=True) if isinstance(result, Figures)}
+        return {name: result for name, result in zip(names, found, strict=True) if isinstance(result, WorkerRates)}
 
-    async def _measure_one(self, http: aiohttp.ClientSession, url: str) -> Figures | str:
+    async def _measure_one(self, http: aiohttp.ClientSession, url: str) -> WorkerRates | str:
         try:
             async with http.get(f"{url.rstrip('/')}/metrics") as answer:
                 answer.raise_for_status()
@@ -214,7 +214,7 @@ class Sources:
         return figures(before, reading)
 
 
-def _joined(answered: dict[str, CommandReply], measured: dict[str, Figures]) -> list[WorkerFigures]:
+def _joined(answered: dict[str, CommandReply], measured: dict[str, WorkerRates]) -> list[WorkerFigures]:
     """Merge replies and measurements into one row per worker."""
     by_name = {found.name: found for found in measured.values() if found.name is not None}
     rows = [

@@ -12,7 +12,7 @@ from heimdall.errors import BrokerUnreachable
 from worker.commands.dead.amqp10.connection import Received
 from worker.commands.dead.amqp10.message import read_message
 from worker.commands.dead.amqp10.values import Described, Foreign, Reader, Symbol, Ulong, encode
-from worker.commands.dead.amqp10_fallback import Aside, open_aside, ranges
+from worker.commands.dead.amqp10_fallback import Amqp10Letters, open_amqp10_letters, ranges
 from worker.commands.dead.letter import UNREADABLE
 
 # As RabbitMQ 4.3.6 delivered it: a job that expired in the queue d-job, with a uuid as property p and 1 as q.
@@ -61,7 +61,7 @@ FOREIGN = b"\x00\x53\x74\xc1\x15\x02\xa1\x01p\x98" + bytes(16)
 )
 def test_a_body_that_the_broker_did_not_check(body: bytes, readable: bool) -> None:  # noqa: FBT001 - a parameter
     """It hides no other letter, and can be dropped."""
-    aside = Aside(cast("Any", None))
+    aside = Amqp10Letters(cast("Any", None))
     assert aside._keep(Received(7, FOREIGN + body))
     ((letter, _, tag),) = aside.letters()
     assert tag == 7
@@ -130,5 +130,5 @@ async def test_an_error_in_the_block_keeps_its_message(monkeypatch: pytest.Monke
 
     monkeypatch.setattr("worker.commands.dead.amqp10_fallback.open_receiver", opened)
     with pytest.raises(BrokerUnreachable, match=r"^the job is refused$"):
-        async with open_aside("amqp://broker/", 1):
+        async with open_amqp10_letters("amqp://broker/", 1):
             raise BrokerUnreachable("the job is refused")

@@ -17,10 +17,8 @@ from typer.testing import CliRunner
 from heimdall.commands.common.exits import ExitCode
 from heimdall.jobs.digests import input_digest
 from worker.commands.dead.cli import app
-from worker.commands.dead.letter import CODES, is_job_id, read_letter
-from worker.commands.dead.replay import ReplayOptions
-from worker.commands.dead.selection import Selection, since
-from worker.commands.dead.stored import StoredState, judge
+from worker.commands.dead.letter import CODES, Selection, is_job_id, read_letter, since
+from worker.commands.dead.replay import ReplayOptions, StoredState, judge
 from worker.commands.dead.view import show_letter, show_list
 
 NS = 1_000_000_000

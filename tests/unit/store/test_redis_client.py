@@ -3,23 +3,13 @@ import asyncio
 import pytest
 from redis.exceptions import ResponseError
 
-from worker.store.client import connect
-from worker.store.commands import Commands
-from worker.store.connection import FAILURES
+from worker.store.client import FAILURES, connect
 
 
 @pytest.fixture
-async def client(redis_url):
+async def commands(redis_url):
     """A client of the test's own database."""
-    made = connect(redis_url, 2.0)
-    yield made
-    await made.aclose()
-
-
-@pytest.fixture
-async def commands(client):
-    """Commands to the same database."""
-    made = Commands(client)
+    made = connect(redis_url, 30.0)
     await made.execute("CLIENT", "SETNAME", "heimdall-test-commands")
     yield made
     await made.close()
@@ -37,7 +27,7 @@ async def test_answers_come_as_redis_gave_them(commands):
     assert await commands.execute("MGET", "n", "absent") == [b"6", None]
 
 
-async def test_one_connection_serves_what_comes_one_after_another(client, commands):
+async def test_one_connection_serves_what_comes_one_after_another(admin, commands):
     """A connection is opened once, and as many as commands are under way at once."""
     own = await commands.execute("CLIENT", "ID")
     for _ in range(3):
@@ -46,13 +36,13 @@ async def test_one_connection_serves_what_comes_one_after_another(client, comman
     assert len(set(together)) == 3
     assert await commands.execute("CLIENT", "ID") in together
     await commands.close()
-    assert await named(client) == []
+    assert await named(admin) == []
 
 
-async def test_a_connection_that_redis_closed_is_opened_again(client, commands):
+async def test_a_connection_that_redis_closed_is_opened_again(admin, commands):
     """An idle connection may be closed by the server's own timeout: the next command does not fail of it."""
-    (closed,) = await named(client)
-    await client.client_kill_filter(_id=str(closed))
+    (closed,) = await named(admin)
+    await admin.client_kill_filter(_id=str(closed))
     await asyncio.sleep(0.1)  # The event loop hears of it.
     assert await commands.execute("CLIENT", "ID") != closed
 
@@ -88,10 +78,9 @@ async def test_a_refusal_in_a_pipeline_leaves_no_reply_behind(commands):
     assert await commands.execute("GET", "after") == b"1"
 
 
-async def test_a_reply_that_comes_too_late_is_read_by_nobody(client):
+async def test_a_reply_that_comes_too_late_is_read_by_nobody(redis_url):
     """The time limit is that of the client's socket, and the error states it."""
-    client.connection_pool.connection_kwargs["socket_timeout"] = 0.5
-    commands = Commands(client)
+    commands = connect(redis_url, 0.5)
     with pytest.raises(FAILURES, match=r"no answer within 0\.5 s"):
         await commands.pipeline([("BLPOP", "absent", 0), ("ECHO", "stale")])
     assert await commands.execute("ECHO", "mine") == b"mine"
@@ -111,10 +100,20 @@ async def test_a_command_starts_no_task(commands):
 
 async def test_nobody_listens():
     """A Redis that is not there is a failure like any other, each time anew."""
-    client = connect("redis://127.0.0.1:1/0", 0.5)
-    commands = Commands(client)
+    commands = connect("redis://127.0.0.1:1/0", 0.5)
     for _ in range(2):
         with pytest.raises(FAILURES):
             await commands.execute("PING")
     await commands.close()
-    await client.aclose()
+
+
+async def test_a_redis_that_requires_a_password(start_redis):
+    """The login comes before any other command; without one, the error says that it is needed."""
+    url = start_redis().url
+    await (without := connect(url, 30.0)).execute("CONFIG", "SET", "requirepass", "secret")
+    await without.close()
+    client = connect(url.replace("redis://", "redis://:secret@"), 30.0)
+    assert await client.execute("PING") == b"PONG"
+    with pytest.raises(FAILURES, match="Authentication required"):
+        await without.execute("PING")
+    await client.close()

@@ -1,9 +1,9 @@
-"""Run work in a child process, because a model may crash, hang, or exhaust the memory of the process that runs it.
+"""Run work in a child process, so that a crash, a hang or exhausted memory does not affect the caller.
 
-The child is a fresh interpreter with low priority, one thread, and limits on memory and CPU time, so that other work on
-the machine does not count against the model. It dies with its parent. It reads its order from standard input, and
-writes each result as a line of JSON as soon as it is known, so that results before a crash are not lost. The last line
-marks the end of the work. Without it, the child died, whatever its exit code.
+Models and MLflow's client run this way. The child is a fresh interpreter with low priority and one thread, and dies
+with its parent. It imports one module, and passes each order from standard input to that module's function
+`work(order, tell)`. Results go back as lines of JSON as soon as they are known, so that a crash loses none. A last line
+marks the end of the order. Without it, the child died, whatever its exit code.
 
 macOS and Windows run only the commands, not the worker. There a child may outlive its parent, and Windows limits
 neither memory nor CPU time.
@@ -21,36 +21,39 @@ import tempfile
 import threading
 import time
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import closing, contextmanager, suppress
 from dataclasses import asdict, dataclass
+from functools import partial
+from importlib import import_module
 from subprocess import PIPE
-from typing import IO, Any, Final
+from typing import Any, Final
 
 from worker.errors import Unavailable
 
 Line = dict[str, Any]
-_END: Final = "ended"
-"""Key of the last line. Its value is the error that ended the work, or null."""
-_MEBIBYTE: Final = 1 << 20
-_START_S: Final = 300.0
+Tell = Callable[[Line], None]
+
+START_S: Final = 300.0
 """Time for a child to import its modules: usually seconds, but minutes at low priority if all cores are busy."""
+_END: Final = "ended"
+"""Key of an order's last line. Its value is the error that ended the work, or null."""
+_MEBIBYTE: Final = 1 << 20
 _SHARE: Final = 0.1
 """Part of a core that its low priority leaves a child beside a process of normal priority."""
 _FROM_OUTSIDE: Final = frozenset({"SIGTERM", "SIGINT", "SIGHUP"})
-"""Signals that a service manager or terminal sends to a whole process group. A model never causes them."""
+"""Signals that a service manager or terminal sends to a whole process group. The work never causes them."""
 _MAX_TEXT: Final = 600
 _NICENESS: Final = 10
-"""At 19, a child starved for over a minute while other work used all cores."""
+"""At 19, a child starves for over a minute while other work uses all cores."""
 _PR_SET_PDEATHSIG: Final = 1
-_running: "set[subprocess.Popen[bytes]]" = set()
 
 
 @dataclass(frozen=True, slots=True)
 class ChildLimits:
-    """Limits of a child.
+    """Limits for running a model. Other work on the machine does not count against them.
 
     Attributes:
-        cpu_s: limit of CPU time after the start, seconds (RLIMIT_CPU).
+        cpu_s: limit of CPU time after the imports, seconds (RLIMIT_CPU).
         data_bytes: memory limit (RLIMIT_DATA).
     """
 
@@ -59,145 +62,172 @@ class ChildLimits:
 
     @property
     def wall_s(self) -> float:
-        """Time limit after the start, seconds. Ends a child that waits for ever, which uses no CPU time."""
+        """Time limit after the imports, seconds. Ends a child that waits for ever, which uses no CPU time."""
         return self.cpu_s / _SHARE
 
 
 @dataclass(frozen=True, slots=True)
 class Ended:
-    """Result of a child.
+    """Result of an order.
 
     Attributes:
-        lines: the lines it wrote, in order.
+        lines: those that the work sent, in order.
         death: why it failed, such as "crashes the process that runs it (SIGSEGV)"; None if it succeeded.
+        timed_out: whether it was killed for taking too long.
     """
 
     lines: list[Line]
-    death: str | None
+    death: str | None = None
+    timed_out: bool = False
 
 
-def run_child(module: str, order: Line, limits: ChildLimits, on_line: Callable[[Line], None] = lambda _: None) -> Ended:
-    """Run a module as a child, and wait for its end. Blocking: call it in a thread.
+class Child:
+    """A child process that carries out orders, one at a time. Only `kill` may be called from other threads.
 
     Args:
-        module: module that passes its work to `carry_out`.
-        order: input of the work; must be JSON serialisable.
-        limits: limits of the child.
-        on_line: called with each line as it arrives.
+        module: has the function `work(order, tell)`.
 
     Raises:
-        Unavailable: the child was ended by `end_all` or a signal, or did not start in time.
+        OSError: no process can be started.
     """
-    document = {"order": order, "limits": asdict(limits), "parent": os.getpid()}
-    environment = os.environ | {"OMP_NUM_THREADS": "1", "OPENBLAS_NUM_THREADS": "1"}
-    lines: list[Line] = []
-    last = None
-    with (
-        tempfile.TemporaryFile() as errors,
-        subprocess.Popen(  # noqa: S603 - this project's interpreter and module
-            [sys.executable, "-P", "-m", module], stdin=PIPE, stdout=PIPE, stderr=errors, env=environment
-        ) as child,
-    ):
-        assert child.stdout is not None
-        hold_back(child.pid)
+
+    def __init__(self, module: str) -> None:
+        self._errors = tempfile.TemporaryFile()  # noqa: SIM115 - lives as long as the process
+        self._ready = self._killed = False
+        try:
+            self._process = subprocess.Popen(  # noqa: S603 - this project's interpreter and module
+                # -P: a user's own worker.py in the working directory must not be imported.
+                [sys.executable, "-P", "-m", __name__, module, str(os.getpid())],
+                stdin=PIPE,
+                stdout=PIPE,
+                stderr=self._errors,
+                env=os.environ | {"OMP_NUM_THREADS": "1", "OPENBLAS_NUM_THREADS": "1"},
+            )
+        except OSError:
+            self._errors.close()
+            raise
+
+    @property
+    def alive(self) -> bool:
+        """Whether it can take another order."""
+        return self._process.poll() is None
+
+    def lower_priority(self) -> None:
+        """Let it give way to the processes that serve jobs."""
+        if sys.platform != "win32":
+            with suppress(OSError):  # It has ended already, or the container forbids it.
+                os.setpriority(os.PRIO_PROCESS, self._process.pid, max(_NICENESS, os.nice(0)))
+
+    def run(
+        self, order: Line, timeout_s: float, limits: ChildLimits | None = None, on_line: Tell = lambda _: None
+    ) -> Ended:
+        """Send an order, and wait for its end. Blocking.
+
+        Args:
+            order: input of the work; must be JSON serialisable.
+            timeout_s: the child is killed after this time; its imports do not count.
+            limits: of CPU time and memory. They cannot be lifted, so the child exits after this order.
+            on_line: called with each line as it arrives.
+
+        Raises:
+            Unavailable: the child was ended by `kill` or a signal, or did not start in time.
+        """
+        self._send({"order": order, "limits": limits and asdict(limits)})
+        assert self._process.stdout is not None
+        lines: list[Line] = []
+        last = None
+        with self._deadline(timeout_s) as late:
+            for line in filter(None, map(_parse, self._process.stdout)):
+                if _END in line:
+                    last = line
+                    break
+                lines.append(line)
+                on_line(line)
+            if last is None or limits is not None:
+                self._process.wait()
+        if late.is_set():
+            self._process.wait()
+            return Ended(lines, f"does not end within {timeout_s:g} s", timed_out=True)
+        return Ended(lines, self._death(last, limits))
+
+    def kill(self) -> None:
+        """End the process. A waiting `run` raises `Unavailable`."""
+        self._killed = True
+        self._process.kill()
+
+    def close(self) -> None:
+        """End the process, and free its pipes."""
+        self.kill()
+        with self._errors, suppress(BrokenPipeError), self._process:  # Closing sends what it has not read.
+            pass
+
+    def _send(self, document: Line) -> None:
+        """Write an order, and wait until the child has imported its modules."""
+        assert self._process.stdin is not None
+        assert self._process.stdout is not None
+        with self._deadline(START_S) as late:
+            with suppress(BrokenPipeError):  # It died before reading; its exit code says why.
+                self._process.stdin.write(json.dumps(document, default=str).encode() + b"\n")
+                self._process.stdin.flush()
+            if not self._ready:
+                self._process.stdout.readline()
+                self._ready = True
+        if late.is_set():
+            raise Unavailable(f"a child process did not start within {START_S:g} s: is the CPU overloaded?")
+
+    @contextmanager
+    def _deadline(self, limit_s: float) -> Iterator[threading.Event]:
+        """Kill the process if the block takes longer than the limit. The event is set if it was killed."""
+        late = threading.Event()
+
+        def kill() -> None:
+            late.set()
+            self._process.kill()
+
+        timer = threading.Timer(limit_s, kill)
+        timer.daemon = True
+        timer.start()
+        try:
+            yield late
+        finally:
+            timer.cancel()
+
+    def _death(self, last: Line | None, limits: ChildLimits | None) -> str | None:
+        code = self._process.returncode or 0
+        killed_by = signal.Signals(-code).name if code < 0 else None
+        if self._killed or killed_by in _FROM_OUTSIDE:
+            raise Unavailable("a child process was killed from outside")
+        if killed_by == "SIGXCPU" and limits is not None:
+            return f"does not end within {limits.cpu_s:g} s of CPU time"
+        if killed_by:
+            return f"crashes the process that runs it ({killed_by})"
+        if code:
+            self._errors.seek(0)
+            words = " ".join(self._errors.read().decode(errors="replace").split())[-_MAX_TEXT:]
+            return f"ends its process with code {code}: {words}"
+        return "ends its process without a verdict" if last is None else last[_END]
+
+
+start: Callable[[str], Child] = Child
+"""Starts every child. Tests replace it, to do the work in their own process."""
+_running: set[Child] = set()
+
+
+def run_child(module: str, order: Line, limits: ChildLimits, on_line: Tell = lambda _: None) -> Ended:
+    """Run a model in a child of its own; see `Child`. Blocking: call it in a thread."""
+    with closing(start(module)) as child:
+        child.lower_priority()  # From the start, because its imports take longer than most of its work.
         _running.add(child)
         try:
-            _begin(child, document)
-            with killed_after(child, limits.wall_s) as late:
-                for line in filter(None, map(_read, child.stdout)):
-                    if _END in line:
-                        last = line
-                    else:
-                        lines.append(line)
-                        on_line(line)
-                child.wait()
-            killed_by = _signal(child.returncode)
-            if child not in _running or killed_by in _FROM_OUTSIDE:
-                raise Unavailable("the process that tried the model was killed from outside")
+            return child.run(order, limits.wall_s, limits, on_line)
         finally:
-            child.kill()
             _running.discard(child)
-        if late.is_set():
-            return Ended(lines, f"does not end within {limits.wall_s:g} s")
-        if killed_by == "SIGXCPU":
-            return Ended(lines, f"does not end within {limits.cpu_s:g} s of CPU time")
-        return Ended(lines, _death(child.returncode, errors, last))
-
-
-def _begin(child: "subprocess.Popen[bytes]", document: Line) -> None:
-    """Send a child its order, and wait until it has imported its modules."""
-    assert child.stdin is not None
-    assert child.stdout is not None
-    with killed_after(child, _START_S) as late:
-        with suppress(BrokenPipeError):  # It died before reading; its exit code says why.
-            child.stdin.write(json.dumps(document, default=str).encode())
-            child.stdin.close()
-        child.stdout.readline()
-    if late.is_set():
-        raise Unavailable(f"the process that tries the model did not start within {_START_S:g} s")
 
 
 def end_all() -> None:
-    """Kill all children. Callers of `run_child` get `Unavailable`."""
+    """Kill the children of `run_child`, whose callers get `Unavailable`."""
     for child in list(_running):
-        _running.discard(child)  # Tells `run_child` that the model is not at fault.
         child.kill()
-
-
-@contextmanager
-def killed_after(child: "subprocess.Popen[bytes]", limit_s: float) -> Iterator[threading.Event]:
-    """Kill a child if the block takes longer than the limit. The event is set if it was killed."""
-    late = threading.Event()
-
-    def kill() -> None:
-        late.set()
-        child.kill()
-
-    timer = threading.Timer(limit_s, kill)
-    timer.daemon = True
-    timer.start()
-    try:
-        yield late
-    finally:
-        timer.cancel()
-
-
-def carry_out(work: Callable[[Line, Callable[[Line], None]], None]) -> None:
-    """Called in the child: read the order, apply the limits, and do the work.
-
-    Args:
-        work: receives the order, and a function that sends a line to the parent.
-    """
-    gc.freeze()  # Otherwise the exit, which the parent waits for, would traverse all imported objects.
-    answers = os.fdopen(os.dup(1), "w")
-    os.dup2(2, 1)  # Native libraries may print to standard output.
-    document = json.load(sys.stdin)
-    limits = ChildLimits(**document["limits"])
-    _confine(limits.cpu_s, limits.data_bytes)
-    die_with(document["parent"])
-
-    def tell(line: Line) -> None:
-        print(json.dumps(line), file=answers, flush=True)
-
-    tell({})  # Tells the parent to start the time limit.
-    try:
-        work(document["order"], tell)
-    except MemoryError as error:
-        allowed = f"needs more than {limits.data_bytes / _MEBIBYTE:g} MiB of memory"
-        tell({_END: f"{allowed}: {error}" if str(error) else allowed})
-    else:
-        tell({_END: None})
-
-
-def _confine(cpu_s: float, data_bytes: int) -> None:
-    """Called in the child: limit its memory, and the CPU time that it uses from now on."""
-    if sys.platform != "win32":
-        import resource  # noqa: PLC0415 - missing on Windows
-
-        limit_s = math.ceil(time.process_time() + cpu_s)  # The imports have used some.
-        resource.setrlimit(resource.RLIMIT_CPU, (limit_s, limit_s + 1))  # Equal limits: SIGKILL would hide the reason.
-        resource.setrlimit(resource.RLIMIT_DATA, (data_bytes, data_bytes))
-        resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
 
 
 def die_with(parent: int) -> None:
@@ -208,14 +238,7 @@ def die_with(parent: int) -> None:
             sys.exit(1)
 
 
-def hold_back(pid: int) -> None:
-    """Lower the priority of a child from the start, because its imports take longer than most of its work."""
-    if sys.platform != "win32":
-        with suppress(OSError):  # It has ended already, or the container forbids it.
-            os.setpriority(os.PRIO_PROCESS, pid, max(_NICENESS, os.nice(0)))
-
-
-def _read(line: bytes) -> Line | None:
+def _parse(line: bytes) -> Line | None:
     """Parse a line. Returns None if it is invalid, such as a truncated last line."""
     try:
         document = json.loads(line)
@@ -224,16 +247,44 @@ def _read(line: bytes) -> Line | None:
     return document if isinstance(document, dict) else None
 
 
-def _signal(returncode: int) -> str | None:
-    """Name of the signal that ended a process; None if it exited by itself."""
-    return signal.Signals(-returncode).name if returncode < 0 else None
+def _serve(module: str, parent: int) -> None:
+    """Called in the child: import the module, then carry out orders."""
+    die_with(parent)
+    answers = os.fdopen(os.dup(1), "w")
+    os.dup2(2, 1)  # Native libraries may print to standard output.
+    gc.set_threshold(50_000)  # Imports create hundreds of thousands of objects, and free none.
+    work = import_module(module).work
+    gc.freeze()  # Otherwise the exit, which the parent waits for, would traverse them all.
+
+    def tell(line: Line) -> None:
+        print(json.dumps(line), file=answers, flush=True)
+
+    tell({})  # Tells the parent to start the time limit.
+    for document in map(json.loads, sys.stdin):
+        do = partial(work, document["order"], tell)
+        if document["limits"] is not None:
+            tell({_END: _work_within(ChildLimits(**document["limits"]), do)})
+            return
+        do()
+        tell({_END: None})
 
 
-def _death(returncode: int, errors: IO[bytes], last: Line | None) -> str | None:
-    if killed_by := _signal(returncode):
-        return f"crashes the process that runs it ({killed_by})"
-    if returncode:
-        errors.seek(0)
-        words = " ".join(errors.read().decode(errors="replace").split())[-_MAX_TEXT:]
-        return f"ends its process with code {returncode}: {words}"
-    return "ends its process without a verdict" if last is None else last[_END]
+def _work_within(limits: ChildLimits, work: Callable[[], None]) -> str | None:
+    """Called in the child: limit memory, and the CPU time from now on. Returns the error if memory runs out."""
+    if sys.platform != "win32":
+        import resource  # noqa: PLC0415 - missing on Windows
+
+        limit_s = math.ceil(time.process_time() + limits.cpu_s)  # The imports have used some.
+        resource.setrlimit(resource.RLIMIT_CPU, (limit_s, limit_s + 1))  # Equal limits: SIGKILL would hide the reason.
+        resource.setrlimit(resource.RLIMIT_DATA, (limits.data_bytes, limits.data_bytes))
+        resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
+    try:
+        work()
+    except MemoryError as error:
+        allowed = f"needs more than {limits.data_bytes / _MEBIBYTE:g} MiB of memory"
+        return f"{allowed}: {error}" if str(error) else allowed
+    return None
+
+
+if __name__ == "__main__":
+    _serve(sys.argv[1], int(sys.argv[2]))

@@ -19,6 +19,7 @@ from typer.testing import CliRunner
 
 from heimdall.cli import app
 from heimdall.model.contract.document import METADATA_KEY, ModelContract
+from tests.support.children import children_in_process  # noqa: F401
 from tests.support.graphs import Shape, contract, write
 from tests.unit.commands.models import proven
 from worker.rollout.files import file_digest

@@ -1,6 +1,5 @@
 """Prove a model version in a child process first, where a crash or a hang does no harm."""
 
-from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import asdict
 from pathlib import Path
@@ -10,7 +9,7 @@ import onnxruntime as ort
 
 from heimdall.errors import ModelRejected
 from heimdall.model.session import SessionOptions
-from worker.child import Line, carry_out, run_child
+from worker.child import Line, Tell, run_child
 from worker.errors import Unavailable
 from worker.rollout.loading import FEATURES_VERSION, LoadOptions, load_version
 from worker.rollout.plan import VersionRecord
@@ -74,7 +73,7 @@ def _conditions(options: LoadOptions) -> str:
     return repr((ort.__version__, FEATURES_VERSION, flags, options))
 
 
-def _prove(order: Line, tell: Callable[[Line], None]) -> None:
+def work(order: Line, tell: Tell) -> None:
     """Run in the child process: send the reason if the version is refused, or cannot be read."""
     session = SessionOptions(tuple(order["providers"]), fallback=order["fallback"])
     options = LoadOptions(order["max_batch_size"], order["require_golden"], session)
@@ -84,7 +83,3 @@ def _prove(order: Line, tell: Callable[[Line], None]) -> None:
         tell({"rejected": error.reason})
     except OSError as error:
         tell({"unavailable": str(error)})
-
-
-if __name__ == "__main__":
-    carry_out(_prove)

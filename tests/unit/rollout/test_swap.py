@@ -10,6 +10,7 @@ from structlog.testing import capture_logs
 
 from heimdall.errors import ModelRejected
 from tests.support.graphs import contract, record, write
+from tests.support.waiting import until
 from worker import child
 from worker.errors import Unavailable
 from worker.rollout import swap, version_source
@@ -318,8 +319,7 @@ async def test_a_worker_that_stops_condemns_no_canary(tmp_path, monkeypatch):
 
     world.load = load
     reload = asyncio.create_task(world.swapper.sync())
-    while not child._running:
-        await asyncio.sleep(0.01)
+    await until(lambda: child._running)
     world.swapper.close()
     with pytest.raises(Unavailable):
         await reload
@@ -530,9 +530,9 @@ async def test_the_first_version_is_tried_until_one_is_valid(monkeypatch):
     world = World()
     world.registry.away = Unavailable("away")
     starting = asyncio.create_task(world.swapper.first())
-    await _until(lambda: world.count("failed") >= 1)
+    await until(lambda: world.count("failed") >= 1)
     world.registry.away = None  # It answers, and names nothing.
-    await _until(lambda: world.count("failed") >= 2)
+    await until(lambda: world.count("failed") >= 2)
     assert not starting.done()
     world.registry.point(production=V1)
     await asyncio.wait_for(starting, 10)
@@ -588,7 +588,7 @@ async def test_a_refusal_is_no_reason_to_serve_what_served_last(monkeypatch):
     world = World()
     world.library.known = Rollout(V1)
     starting = asyncio.create_task(world.swapper.first())
-    await _until(lambda: world.count("failed") >= 2)
+    await until(lambda: world.count("failed") >= 2)
     starting.cancel()
     assert world.serving is None
 
@@ -598,17 +598,11 @@ async def test_a_poll_survives_what_fails():
     world = World(production=V1)
     world.registry.away = Unavailable("away")
     polling = asyncio.create_task(world.swapper.poll(0.01))
-    await _until(lambda: world.count("failed") >= 2)
+    await until(lambda: world.count("failed") >= 2)
     world.registry.away = None
-    await _until(lambda: world.serving is not None)
+    await until(lambda: world.serving is not None)
     polling.cancel()
     assert world.serving == ("1", None, None)
-
-
-async def _until(condition):
-    async with asyncio.timeout(60):
-        while not condition():
-            await asyncio.sleep(0.005)
 
 
 async def test_a_start_that_cannot_keep_what_serves_serves_it_all_the_same(monkeypatch):
@@ -753,7 +747,7 @@ async def test_a_version_that_fails_during_a_change_does_not_return_with_it(part
     world.load = load
     served = []
     changing = asyncio.create_task(world.swapper.sync())
-    await _until(loading.is_set)
+    await until(loading.is_set)
     at_fault = getattr(world.models.current, part)
     failing = asyncio.create_task(world.swapper.fail(at_fault, "5 of 5"))
     await asyncio.sleep(0.01)

@@ -23,7 +23,7 @@ from heimdall.model.outputs import Estimate
 from heimdall.model.seating import Item
 from heimdall.wire.job import JOB_ID, JSON_CONTENT_TYPE, JobHeaders
 from heimdall.wire.validation import explain
-from worker.child import Line, carry_out
+from worker.child import Line, Tell
 from worker.jobs.encoding import decode_body, encoding_of
 from worker.jobs.media_type import TYPES, media_type
 from worker.rollout.loading import LoadOptions, load_version
@@ -50,7 +50,7 @@ class Rerun:
     """
 
     order: Line
-    tell: Callable[[Line], None]
+    tell: Tell
     sample: int | None = None
     body: bytes = field(init=False)
 
@@ -182,11 +182,7 @@ def _since(started: float) -> float:
     return round(1000 * (time.perf_counter() - started), 3)
 
 
-def _rerun(order: Line, tell: Callable[[Line], None]) -> None:
+def work(order: Line, tell: Tell) -> None:
     """Run in the child process."""
     with suppress(Failed):
         Rerun(order, tell).run()
-
-
-if __name__ == "__main__":
-    carry_out(_rerun)

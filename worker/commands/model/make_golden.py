@@ -1,7 +1,7 @@
 """`heimdall model golden`: make golden vectors from recordings and the outputs of the training code."""
 
 import base64
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final
@@ -16,7 +16,7 @@ from heimdall.jobs.recording import Recording
 from heimdall.model.contract.document import Golden, ModelContract
 from heimdall.model.model import Model
 from heimdall.model.session import OnnxSession, SessionOptions
-from worker.child import ChildLimits, Line, carry_out, run_child
+from worker.child import ChildLimits, Line, Tell, run_child
 from worker.commands.model.check.candidate import NoSuchModel
 from worker.commands.model.check.golden import in_tolerances
 from worker.commands.model.inputs import Document, contract_document, read_recording, recording_files, validated
@@ -169,7 +169,7 @@ def _brief(values: list[Any]) -> str:
     return f"[{numbers}{', …' if len(flat) > _SHOWN else ''}]"
 
 
-def _make(order: Line, tell: Callable[[Line], None]) -> None:
+def work(order: Line, tell: Tell) -> None:
     """Run in the child process: send a line per vector."""
     contract = ModelContract.model_validate(order["contract"])
     try:
@@ -187,7 +187,3 @@ def _make(order: Line, tell: Callable[[Line], None]) -> None:
             tell({"refused": str(error), "vector": index})
             return
         tell({"outputs": {name: values.tolist() for name, values in outputs.items()}})
-
-
-if __name__ == "__main__":
-    carry_out(_make)

@@ -6,34 +6,27 @@ affects the worker, which kills the child if it does not respond in time. The wo
 itself, and neither starts nor keeps a child while there are none.
 """
 
-import json
-import os
 import shutil
-import subprocess
-import sys
 import tempfile
 import threading
 import time
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from dataclasses import asdict
+from functools import lru_cache
 from pathlib import Path
-from subprocess import PIPE
-from typing import IO, Any, Final
+from typing import Any, Final
 
 from heimdall.errors import ModelRejected
-from worker.child import hold_back, killed_after
+from worker import child
 from worker.errors import Unavailable
 from worker.rollout.plan import RegistryView, VersionRecord
+from worker.rollout.registry.client import Registry
 from worker.rollout.registry.fingerprint import registry_stamp
 from worker.rollout.registry.last_view import LastView, parse_view
 
-_CHILD: Final = "worker.rollout.registry.child"
-_MAX_TEXT: Final = 300
-REST_S: Final = 10.0
+IDLE_S: Final = 10.0
 """Idle time after which the child is killed, seconds. The steps of a promotion follow each other more quickly."""
-_START_S: Final = 300.0
-"""Until the child has imported MLflow: seconds, but minutes for a niced process where others take all cores."""
 
 
 class RegistryProcess:
@@ -56,8 +49,8 @@ class RegistryProcess:
         self._look_s = look_s
         self._download_s = download_s
         self._one_at_a_time = threading.Lock()
-        self._child: subprocess.Popen[bytes] | None = None
-        self._words: IO[bytes] | None = None
+        self._child: child.Child | None = None
+        self._first_child = True
         self._closed = False
         self._requested_at = 0.0
         self._last = LastView(kept)
@@ -71,7 +64,7 @@ class RegistryProcess:
         # Taken before the view, so that a change in between is seen next time.
         stamp = registry_stamp(self._settings["tracking_uri"], self._settings["name"])
         if (unchanged := self._last.at(stamp)) is not None:
-            self._rest()
+            self._end_idle_child()
             return unchanged
         view = parse_view(self._ask("view", self._look_s))
         self._last.keep(stamp, view)
@@ -114,15 +107,13 @@ class RegistryProcess:
     def close(self) -> None:
         """Kill the child for good. A waiting call and all later ones raise `Unavailable`."""
         self._closed = True
-        if (child := self._child) is not None:  # `_rest` may remove it at the same time.
-            child.kill()
+        if (running := self._child) is not None:  # Another thread may remove it at the same time.
+            running.kill()
 
-    def _rest(self) -> None:
-        """Kill a child that has been idle for `REST_S`."""
+    def _end_idle_child(self) -> None:
         with self._one_at_a_time:
-            if self._child is not None and time.monotonic() - self._requested_at > REST_S:
-                self._child.kill()
-                _reap(self._child)
+            if self._child is not None and time.monotonic() - self._requested_at > IDLE_S:
+                self._child.close()
                 self._child = None
 
     def _ask(self, call: str, limit_s: float, **arguments: Any) -> Any:
@@ -130,7 +121,7 @@ class RegistryProcess:
             if self._closed:
                 raise Unavailable("the worker is stopping: the registry is no longer queried")
             try:
-                answer = self._converse({"call": call, "arguments": arguments}, limit_s)
+                answer = self._call(self._started(), call, limit_s, arguments)
             except OSError as error:  # Such as too many open files.
                 raise Unavailable(f"the process that queries the registry cannot be started: {error}") from error
             self._requested_at = time.monotonic()
@@ -140,56 +131,52 @@ class RegistryProcess:
             raise Unavailable(answer["unavailable"])
         return answer["answer"]
 
-    def _converse(self, question: dict[str, Any], limit_s: float) -> dict[str, Any]:
-        child = self._started()
-        assert child.stdin is not None
-        with suppress(BrokenPipeError):
-            child.stdin.write(json.dumps(question).encode() + b"\n")
-            child.stdin.flush()
-        answer: dict[str, Any] = json.loads(self._line(child, limit_s, "the registry did not answer"))
-        return answer
+    def _call(self, running: child.Child, call: str, limit_s: float, arguments: child.Line) -> child.Line:
+        ended = running.run(self._settings | {"call": call, "arguments": arguments}, limit_s)
+        if ended.timed_out:
+            raise Unavailable(f"the registry did not answer within {limit_s:g} s")
+        if ended.death is not None:
+            raise Unavailable(f"the process that queries the registry ended: MLflow's client {ended.death}")
+        return ended.lines[0]
 
-    def _line(self, child: "subprocess.Popen[bytes]", limit_s: float, too_late: str) -> bytes:
-        assert child.stdout is not None
-        with killed_after(child, limit_s) as late:
-            line = child.stdout.readline()
-        if line.endswith(b"\n"):
-            return line
-        _reap(child)
-        if late.is_set():
-            raise Unavailable(f"{too_late} within {limit_s:g} s")
-        raise Unavailable(f"the process that queries the registry ended: {self._last_words()}")
-
-    def _started(self) -> "subprocess.Popen[bytes]":
-        if self._child is not None and self._child.poll() is None:
-            return self._child
-        replaced = self._words is not None
+    def _started(self) -> child.Child:
         if self._child is not None:
-            _reap(self._child)
-        self._words = tempfile.TemporaryFile()  # noqa: SIM115 - lives as long as the child
-        self._child = subprocess.Popen(  # noqa: S603 - our own interpreter and module
-            [sys.executable, "-P", "-m", _CHILD], stdin=PIPE, stdout=PIPE, stderr=self._words
-        )
+            if self._child.alive:
+                return self._child
+            self._child.close()
+        self._child = running = child.start(__name__)
         if self._closed:  # `close` may have come before there was a child to kill.
-            self._child.kill()
-        if replaced:  # Nothing serves yet that the first could hold up.
-            hold_back(self._child.pid)
-        assert self._child.stdin is not None
-        with suppress(BrokenPipeError):
-            self._child.stdin.write(json.dumps(self._settings | {"parent": os.getpid()}).encode() + b"\n")
-            self._child.stdin.flush()
-        self._line(self._child, _START_S, "the process that queries the registry did not start: is the CPU overloaded?")
-        hold_back(self._child.pid)
-        return self._child
-
-    def _last_words(self) -> str:
-        if self._words is None:
-            return ""
-        self._words.seek(0)
-        return " ".join(self._words.read().decode(errors="replace").split())[-_MAX_TEXT:]
+            running.kill()
+        if not self._first_child:  # The first delays no job, and the worker's start waits for it.
+            running.lower_priority()
+        self._first_child = False
+        self._call(running, "prepare", child.START_S, {})  # Importing MLflow does not count as the registry's time.
+        running.lower_priority()
+        return running
 
 
-def _reap(child: "subprocess.Popen[bytes]") -> None:
-    """Close the pipes of a child that has ended, and collect its exit code."""
-    with suppress(BrokenPipeError):  # Closing sends what it has not read.
-        child.__exit__(None, None, None)
+_registry = lru_cache(maxsize=1)(Registry)
+
+
+def work(order: child.Line, tell: child.Tell) -> None:
+    """Run in the child process: call the registry, and send one line with its answer or error."""
+    registry, arguments = _registry(order["tracking_uri"], order["name"]), order["arguments"]
+    answer = None
+    try:
+        match order["call"]:
+            case "prepare":
+                registry.prepare()
+            case "view":
+                answer = asdict(registry.view())
+            case "find":
+                answer = asdict(registry.find(**arguments))
+            case "fetch":
+                registry.fetch(VersionRecord(**arguments["record"]), Path(arguments["directory"]))
+            case "mark_failed":
+                registry.mark_failed(**arguments)
+    except ModelRejected as error:
+        tell({"rejected": error.reason})
+    except Unavailable as error:
+        tell({"unavailable": str(error)})
+    else:
+        tell({"answer": answer})

@@ -20,7 +20,7 @@ from heimdall.model.contract.inputs import LogMelInput
 from heimdall.model.graph import differences, names
 from heimdall.model.model import Model
 from heimdall.model.session import OnnxSession, SessionOptions
-from worker.child import Line, carry_out
+from worker.child import Line, Tell
 from worker.commands.model.check.answers import check_answers
 from worker.commands.model.check.batches import Batch, batch_of, run_batch
 from worker.commands.model.check.candidate import Candidate
@@ -203,7 +203,7 @@ def _as_a_worker(candidate: Candidate, contract: bytes, max_batch: int, report: 
             report.ok("worker", f"a worker accepts it, with batches of up to {max_batch}")
 
 
-def _examine(order: Line, tell: Callable[[Line], None]) -> None:
+def work(order: Line, tell: Tell) -> None:
     """Run in the child process: send a line per started check and per finding."""
     version = VersionRecord(**order["version"]) if order["version"] else None
     contract = Path(order["contract"]) if order["contract"] else None
@@ -215,7 +215,3 @@ def _examine(order: Line, tell: Callable[[Line], None]) -> None:
         lambda check: tell({"begins": check, "facts": report.facts}),
     )
     tell({"facts": report.facts})
-
-
-if __name__ == "__main__":
-    carry_out(_examine)

@@ -1,0 +1,56 @@
+"""Do the work of child processes in the test's own process, which saves seconds of imports for each.
+
+Importing the fixture applies it to all tests of a module:
+
+    from tests.support.children import children_in_process  # noqa: F401
+
+A test that needs a crash, a hang or a limit calls `use_real_children(monkeypatch)`.
+"""
+
+import json
+from importlib import import_module
+
+import pytest
+
+from worker import child
+
+
+class InProcess:
+    """Stands in for `worker.child.Child`. Orders and lines pass through JSON, as they do through the pipes."""
+
+    def __init__(self, module):
+        self._work = import_module(module).work
+        self.alive = True
+
+    def run(self, order, timeout_s, limits=None, on_line=lambda _: None):
+        """Do the work, without any limit."""
+        lines = []
+
+        def tell(line):
+            lines.append(json.loads(json.dumps(line)))
+            on_line(lines[-1])
+
+        self._work(json.loads(json.dumps(order, default=str)), tell)
+        return child.Ended(lines)
+
+    def lower_priority(self):
+        """Leave the priority of the tests alone."""
+
+    def kill(self):
+        """Take no more orders."""
+        self.alive = False
+
+    close = kill
+
+
+@pytest.fixture(scope="module", autouse=True)
+def children_in_process():
+    """Start no child process for proofs, checks, reruns and the registry."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(child, "start", InProcess)
+        yield
+
+
+def use_real_children(monkeypatch):
+    """Start real child processes in this test."""
+    monkeypatch.setattr(child, "start", child.Child)

@@ -1,0 +1,127 @@
+"""Real child processes, one for each way to fail. Their work imports nothing, so that they start quickly."""
+
+import os
+import signal
+import subprocess
+import sys
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
+from pathlib import Path
+
+import psutil
+import pytest
+
+from tests.support.waiting import PATIENCE_S, wait_until
+from worker import child
+from worker.child import Child, ChildLimits, end_all, run_child
+from worker.errors import Unavailable
+
+MIB = 1024 * 1024
+LIMITS = ChildLimits(cpu_s=60.0, data_bytes=512 * MIB)
+WORK = "import os, resource, signal, sys, time\ndef work(order, tell):\n    exec(order['code'])\n"
+WAITS = "tell({'pid': os.getpid()}); signal.pause()"
+
+
+@pytest.fixture(autouse=True)
+def modules(tmp_path, monkeypatch):
+    """A folder that children import from, with the module `obedient`, which executes its order."""
+    (tmp_path / "obedient.py").write_text(WORK)
+    monkeypatch.setenv("PYTHONPATH", str(tmp_path))
+    return tmp_path
+
+
+def run(code, limits=LIMITS, on_line=lambda _: None):
+    """Execute code in a child."""
+    return run_child("obedient", {"code": code}, limits, on_line)
+
+
+def test_lines_arrive_whatever_else_is_printed():
+    """Native libraries write to standard output."""
+    seen = []
+    ended = run("os.write(1, b'native: '); tell({'n': 1}); print('more'); tell({'n': 2})", on_line=seen.append)
+    assert (ended.lines, seen, ended.death) == ([{"n": 1}, {"n": 2}], ended.lines, None)
+
+
+@pytest.mark.parametrize(
+    ("code", "death"),
+    [
+        ("os.kill(os.getpid(), signal.SIGSEGV)", "crashes the process that runs it (SIGSEGV)"),
+        ("import atexit; atexit.register(os.abort)", "crashes the process that runs it (SIGABRT)"),
+        ("sys.exit('bad luck')", "ends its process with code 1: bad luck"),
+        ("os._exit(0)", "ends its process without a verdict"),
+        (f"bytearray({1024 * MIB})", "needs more than 512 MiB of memory"),
+    ],
+)
+def test_a_death_is_named_and_loses_no_line(code, death):
+    """Also one after the work, and one with exit code 0."""
+    ended = run(f"tell({{'n': 1}}); {code}")
+    assert (ended.lines, ended.death) == ([{"n": 1}], death)
+
+
+@pytest.mark.parametrize(
+    ("code", "share", "death"), [("while True: pass", 1e-4, "within 0.1 s of CPU time"), (WAITS, 0.5, "within 0.2 s")]
+)
+def test_work_that_takes_too_long_is_ended(monkeypatch, code, share, death):
+    """Whether it computes or waits for ever."""
+    monkeypatch.setattr(child, "_SHARE", share)
+    before = psutil.Process().children()
+    assert run(code, ChildLimits(0.1, LIMITS.data_bytes)).death == f"does not end {death}"
+    assert set(psutil.Process().children()) <= set(before)
+
+
+def test_the_time_limit_begins_after_the_imports(modules, monkeypatch):
+    """Other work on the machine may delay them. A child that never starts is no fault of its work."""
+    (modules / "stuck.py").write_text("import signal\nsignal.pause()\n")
+    monkeypatch.setattr(child, "START_S", 0.2)
+    with closing(Child("stuck")) as stuck, pytest.raises(Unavailable, match=r"did not start within 0\.2 s"):
+        stuck.run({}, timeout_s=0.001)
+
+
+@pytest.mark.parametrize("end", [lambda _: end_all(), lambda line: os.kill(line["pid"], signal.SIGTERM)])
+def test_an_end_from_outside_is_no_fault_of_the_work(end):
+    """The worker stops, or a signal goes to the whole process group."""
+    with pytest.raises(Unavailable, match="killed from outside"):
+        run(WAITS, on_line=end)
+
+
+def test_the_child_gives_way():
+    """It has low priority, one thread and no core files."""
+    found = "[os.nice(0), resource.getrlimit(resource.RLIMIT_CORE), os.environ['OMP_NUM_THREADS']]"
+    assert run(f"tell({{'found': {found}}})").lines == [{"found": [max(10, os.nice(0)), [0, 0], "1"]}]
+
+
+def test_one_child_takes_many_orders():
+    """Until it is killed, also from another thread."""
+    with closing(Child("obedient")) as one, ThreadPoolExecutor(1) as thread:
+        first, second = (one.run({"code": "tell({'pid': os.getpid()})"}, PATIENCE_S) for _ in range(2))
+        assert (first, one.alive) == (second, True)
+        with pytest.raises(Unavailable):
+            one.run({"code": WAITS}, PATIENCE_S, on_line=lambda _: thread.submit(one.kill))
+        assert not one.alive
+
+
+def test_files_of_the_user_are_not_imported(tmp_path_factory, monkeypatch):
+    """Many projects have modules of these names."""
+    monkeypatch.chdir(tmp_path_factory.mktemp("project"))
+    for name in ("worker", "client", "schemas", "json"):
+        Path(f"{name}.py").write_text("raise SystemExit('the file of the user')")
+    assert run("pass").death is None
+
+
+def test_the_child_dies_with_its_parent():
+    """No process is left if the worker is killed."""
+    program = (
+        "from worker.child import Child\n"
+        f"Child('obedient').run({{'code': {WAITS!r}}}, 600, on_line=lambda line: print(line['pid'], flush=True))\n"
+    )
+    with subprocess.Popen([sys.executable, "-c", program], stdout=subprocess.PIPE) as parent:
+        orphan = psutil.Process(int(parent.stdout.readline()))
+        parent.kill()
+
+    def gone():
+        try:
+            return orphan.status() == psutil.STATUS_ZOMBIE
+        except psutil.NoSuchProcess:
+            return True
+
+    wait_until(gone)

@@ -1,45 +1,163 @@
 """The columns of receiver features that hold times of arrival. Pure."""
 
+import math
 from collections.abc import Sequence
+from dataclasses import dataclass
+from functools import lru_cache
 from typing import Final
 
 import numpy as np
 from numpy.typing import NDArray
 
 from heimdall.dsp.arrival.estimate import arrivals
+from heimdall.dsp.arrival.spec import ArrivalSpec
 from heimdall.model.contract.timing import Timing
 from heimdall.wire.geo import Receiver
+from heimdall.wire.result import Signal
+from heimdall.wire.transmitter import Transmitter
 
 _NS: Final = 1e9
+_LIGHT_M_S: Final = 299_792_458.0
+_EARTH_RADIUS_M: Final = 6_400_000.0
+"""The greatest radius of curvature, so that no distance is underestimated."""
+_CLOCK_SIGMAS: Final = 4.0
+_ECHO_S: Final = 30e-6
+"""Allowance for a receiver that hears only a reflection, and for the receivers' heights."""
+_SKY_WAVE_BELOW_HZ: Final = 30e6
+_SKY_WAVE_S: Final = 2e-3
+"""Allowance for one receiver that hears the ground wave while another hears a reflection 300 km up."""
+_OSCILLATOR_ERROR: Final = 1e-6
+_MAX_OSCILLATOR_ERROR_HZ: Final = 250.0
 
 Columns = dict[str, NDArray[np.float64]]
+
+
+@dataclass(frozen=True, slots=True)
+class TimingJob:
+    """Recordings of one transmission, and what is known about them.
+
+    Attributes:
+        samples: complex64 (R, N), with equal time stamps of the first samples.
+        receivers: one for each row.
+    """
+
+    samples: NDArray[np.complex64]
+    sample_rate_hz: float
+    receivers: Sequence[Receiver]
+    center_frequency_hz: float | None = None
+    transmitter: Transmitter | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class ArrivalMeasurement:
+    """What was measured in a job.
+
+    Attributes:
+        columns: all that need `timing`, each float64 (R,).
+        signal: the band and the time span that were used.
+        second_transmitter: whether the receivers seem to hear more than one transmitter there.
+        echo_ns: typical error of an arrival due to echoes; `arrival_sigma_ns` includes it. 0 = none seen.
+    """
+
+    columns: Columns
+    signal: Signal
+    second_transmitter: bool = False
+    echo_ns: float = 0.0
+
+
+def measure_arrivals(jobs: Sequence[TimingJob], timing: Timing) -> list[ArrivalMeasurement]:
+    """Measure the times of arrival in each job. No job's result depends on the others."""
+    return [_measure(job, timing) for job in jobs]
 
 
 def arrival_columns(
     samples: NDArray[np.complex64], sample_rate_hz: float, receivers: Sequence[Receiver], timing: Timing
 ) -> Columns:
-    """Compute all columns that need `timing`, each float64 (R,).
+    """The columns of a single job that states nothing but its receivers."""
+    return measure_arrivals([TimingJob(samples, sample_rate_hz, receivers)], timing)[0].columns
 
-    Args:
-        samples: complex64 (R, N), with equal time stamps of the first samples.
-        sample_rate_hz: of the samples.
-        receivers: of the rows, with what is known of their clocks.
-        timing: the contract's.
-    """
-    error_s = np.array([receiver.time_error_ns or 0.0 for receiver in receivers]) / _NS
-    found = arrivals(samples, sample_rate_hz, timing.spec, error_s)
-    return {
+
+def required_samples(
+    timing: Timing,
+    sample_rate_hz: float,
+    receivers: Sequence[Receiver],
+    center_frequency_hz: float | None = None,
+    transmitter: Transmitter | None = None,
+) -> int:
+    """Minimum number of samples per receiver, so that enough is left after aligning the recordings."""
+    minimum = timing.min_samples(sample_rate_hz)
+    errors_s = _time_errors_s(receivers)
+    spread_s = max(errors_s, default=0.0) - min(errors_s, default=0.0)
+    if not timing.searches:
+        return minimum + (math.ceil(spread_s * sample_rate_hz) if spread_s > timing.spec.max_lag_s else 0)
+    max_lag_s = _max_lag_s(timing, receivers, center_frequency_hz, transmitter)
+    return minimum + math.ceil((spread_s + max_lag_s) * sample_rate_hz)
+
+
+def clock_sigma_ns(receiver: Receiver, timing: Timing) -> float:
+    """Standard deviation of a receiver's clock: its own statement, or else the contract's."""
+    stated = timing.time_sigma_ns if receiver.time_sigma_ns is None else receiver.time_sigma_ns
+    assert stated is not None, "admission refuses a receiver that must state it and does not"
+    return stated
+
+
+def _measure(job: TimingJob, timing: Timing) -> ArrivalMeasurement:
+    rate = job.sample_rate_hz
+    if timing.searches:
+        lag_s = _max_lag_s(timing, job.receivers, job.center_frequency_hz, job.transmitter)
+        spec = ArrivalSpec(bands=((-rate / 2, -10.0), (10.0, rate / 2)), max_lag_s=lag_s)
+    else:
+        spec = timing.spec
+    found = arrivals(job.samples, rate, spec, np.array(_time_errors_s(job.receivers)))
+    columns = {
         "arrival_ns": found.lag_s * _NS,
         "arrival_sigma_ns": found.sigma_s * _NS,
         "arrival_tilt_ns": found.tilt_s * _NS,
         "arrival_coherence": found.coherence,
         "arrival_offset_hz": found.offset_hz,
         "arrival_heard": found.heard,
-        "time_sigma_ns": np.array([_clock_sigma_ns(receiver, timing) for receiver in receivers]),
+        "time_sigma_ns": np.array([clock_sigma_ns(receiver, timing) for receiver in job.receivers]),
     }
+    band, source = (spec.bands[0][0], spec.bands[-1][1]), "found" if timing.searches else "contract"
+    return ArrivalMeasurement(
+        columns, Signal(band_hz=band, start_s=0, duration_s=job.samples.shape[-1] / rate, source=source)
+    )
 
 
-def _clock_sigma_ns(receiver: Receiver, timing: Timing) -> float:
-    stated = timing.time_sigma_ns if receiver.time_sigma_ns is None else receiver.time_sigma_ns
-    assert stated is not None, "admission refuses a receiver that must state it and does not"
-    return stated
+def _time_errors_s(receivers: Sequence[Receiver]) -> list[float]:
+    return [(receiver.time_error_ns or 0.0) / _NS for receiver in receivers]
+
+
+def _max_lag_s(
+    timing: Timing, receivers: Sequence[Receiver], center_frequency_hz: float | None, transmitter: Transmitter | None
+) -> float:
+    """Greatest difference of two arrivals, once the stated clock errors are taken out."""
+    if timing.max_lag_s != "auto":
+        return timing.max_lag_s
+    propagation = transmitter.propagation if transmitter else None
+    may_reflect = propagation is None and (not center_frequency_hz or center_frequency_hz < _SKY_WAVE_BELOW_HZ)
+    clocks_ns = sorted(receiver.time_sigma_ns or timing.time_sigma_ns or 0.0 for receiver in receivers)[-2:]
+    crossing_s = _crossing_s(receivers)
+    sky_s = min(_SKY_WAVE_S, crossing_s) if may_reflect or propagation == "sky" else 0.0
+    return crossing_s + _CLOCK_SIGMAS * math.hypot(*clocks_ns) / _NS + _ECHO_S + sky_s
+
+
+def _max_offset_hz(timing: Timing, center_frequency_hz: float | None) -> float:
+    """Greatest difference of two receivers' frequencies."""
+    if timing.max_offset_hz != "auto":
+        return timing.max_offset_hz
+    return 2 * min(_OSCILLATOR_ERROR * abs(center_frequency_hz or math.inf), _MAX_OSCILLATOR_ERROR_HZ)
+
+
+def _crossing_s(receivers: Sequence[Receiver]) -> float:
+    """Time that a signal takes between the two receivers that are farthest apart."""
+    places = tuple((receiver.geolocation.latitude, receiver.geolocation.longitude) for receiver in receivers)
+    return _longest_baseline_m(places) / _LIGHT_M_S if places else 0.0
+
+
+@lru_cache(maxsize=256)
+def _longest_baseline_m(places: tuple[tuple[float, float], ...]) -> float:
+    latitude, longitude = np.radians(places).T
+    points = np.stack([np.cos(latitude) * np.cos(longitude), np.cos(latitude) * np.sin(longitude), np.sin(latitude)])
+    chord = np.linalg.norm(points[:, :, None] - points[:, None, :], axis=0).max()
+    return 2 * _EARTH_RADIUS_M * math.asin(min(float(chord) / 2, 1.0))

@@ -1,5 +1,6 @@
 """Settings for measuring times of arrival, as given in a model's contract."""
 
+from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Final, Literal
 
@@ -52,9 +53,8 @@ class ArrivalSpec:
 
     def refuse_rate(self, sample_rate_hz: float) -> str | None:
         """Why recordings with this sample rate cannot be measured, or None if they can."""
-        for low, high in self.bands:
-            if low < -sample_rate_hz / 2 or high > sample_rate_hz / 2:
-                return f"the band [{low:g}, {high:g}] Hz lies beyond ±{sample_rate_hz / 2:g} Hz, half the sample rate"
+        if refused := refuse_bands(self.bands, sample_rate_hz):
+            return refused
         if self.max_offset_hz > 0:
             segment = segment_length(sample_rate_hz, self.max_offset_hz)
             minimum = max(MIN_SEGMENT, int(2 * self.max_lag_s * sample_rate_hz))
@@ -65,6 +65,14 @@ class ArrivalSpec:
                     f"{_CYCLES * sample_rate_hz / minimum:.4g}"
                 )
         return None
+
+
+def refuse_bands(bands: Sequence[Band], sample_rate_hz: float) -> str | None:
+    """Why a recording with this sample rate does not hold the bands, or None if it does."""
+    for low, high in bands:
+        if low < -sample_rate_hz / 2 or high > sample_rate_hz / 2:
+            return f"the band [{low:g}, {high:g}] Hz lies beyond ±{sample_rate_hz / 2:g} Hz, half the sample rate"
+    return None
 
 
 def segment_length(sample_rate_hz: float, max_offset_hz: float) -> int:

@@ -1,26 +1,36 @@
 """The contract's `timing`: how times of arrival are measured."""
 
 from itertools import pairwise
-from typing import Self
+from math import ceil
+from typing import Annotated, Final, Literal, Self
 
 from pydantic import Field, model_validator
 
-from heimdall.dsp.arrival.spec import ArrivalSpec, ArrivalWindow, Weighting
+from heimdall.dsp.arrival.spec import ArrivalSpec, ArrivalWindow, Band, Weighting, refuse_bands
 from heimdall.model.contract.inputs import Document, Number
+
+_Auto = Literal["auto"]
+_MIN_SEARCHED_SAMPLES: Final = 128
 
 
 class Timing(Document):
     """How the receivers' relative times of arrival are measured."""
 
-    bands: list[tuple[Number, Number]] = Field(
-        min_length=1, max_length=64, description="[low, high], hertz from the centre, ascending; the rest is cut out."
+    bands: Annotated[list[tuple[Number, Number]], Field(min_length=1, max_length=64)] | _Auto = Field(
+        description="[low, high], hertz from the centre, ascending; the rest is cut out. "
+        "auto = the band and the time span that the receivers have in common."
     )
-    max_lag_s: float = Field(gt=0, le=1, description="Largest difference of arrival to search for, seconds.")
-    max_offset_hz: float = Field(
-        0.0, ge=0, allow_inf_nan=False, description="Largest frequency difference to search for; 0 = none."
+    max_lag_s: Annotated[float, Field(gt=0, le=1)] | _Auto = Field(
+        description="Largest difference of arrival to search for, seconds. auto = from the receivers' distances "
+        "and clocks."
     )
-    window: ArrivalWindow = "hann"
-    weighting: Weighting = "none"
+    max_offset_hz: Annotated[float, Field(ge=0, allow_inf_nan=False)] | _Auto = Field(
+        0.0,
+        description="Largest frequency difference to search for; 0 = none. auto = each receiver may be off by 1 ppm "
+        "of the centre frequency, at most 250 Hz.",
+    )
+    window: ArrivalWindow = Field("hann", description="Applies if nothing is auto.")
+    weighting: Weighting = Field("none", description="Applies if nothing is auto.")
     false_alarm: float = Field(1e-4, gt=0, lt=1, description="Probability that noise counts as heard, per receiver.")
     time_sigma_ns: float | None = Field(
         None, ge=0, allow_inf_nan=False, description="For receivers that state none; null = every one must."
@@ -28,14 +38,42 @@ class Timing(Document):
 
     @model_validator(mode="after")
     def _bands_ascend(self) -> Self:
+        if self.bands == "auto":
+            return self
         edges = [edge for band in self.bands for edge in band]
         if any(low >= high for low, high in pairwise(edges)):
             raise ValueError(f"bands {[list(band) for band in self.bands]} must ascend and not touch")
         return self
 
     @property
+    def searches(self) -> bool:
+        """Whether anything is `auto`, and so depends on the job."""
+        return "auto" in (self.bands, self.max_lag_s, self.max_offset_hz)
+
+    def refuse_rate(self, sample_rate_hz: float) -> str | None:
+        """Why recordings with this sample rate cannot be measured, or None if they can."""
+        if not self.searches:
+            return self.spec.refuse_rate(sample_rate_hz)
+        return None if self.bands == "auto" else refuse_bands(self.bands, sample_rate_hz)
+
+    def refuse_band(self, band_hz: Band, sample_rate_hz: float) -> str | None:
+        """Why the band that a job states cannot be measured, or None. It may reach beyond the recorded band."""
+        outside = band_hz[0] >= sample_rate_hz / 2 or band_hz[1] <= -sample_rate_hz / 2
+        return refuse_bands([band_hz], sample_rate_hz) if outside else None
+
+    def min_samples(self, sample_rate_hz: float) -> int:
+        """Minimum number of samples per receiver, whatever the receivers."""
+        return _MIN_SEARCHED_SAMPLES if self.searches else ceil(self.spec.required_s * sample_rate_hz)
+
+    @property
     def spec(self) -> ArrivalSpec:
-        """The parameters of the signal processing."""
+        """The parameters of the signal processing.
+
+        Raises:
+            ValueError: some are `auto`.
+        """
+        if self.bands == "auto" or self.max_lag_s == "auto" or self.max_offset_hz == "auto":
+            raise ValueError("timing has parameters that are auto: they depend on the job")
         return ArrivalSpec(
             bands=tuple(self.bands),
             max_lag_s=self.max_lag_s,

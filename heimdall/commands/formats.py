@@ -5,7 +5,7 @@ import typer
 from heimdall.commands.common.exits import command_app
 from heimdall.commands.common.messages import stdout
 from heimdall.commands.common.tables import print_table
-from heimdall.files.formats import FORMATS
+from heimdall.files.sources import FORMATS
 
 app = command_app()
 COLUMNS = ("FORMAT", "FILES", "SAYS ITSELF", "NEEDS")

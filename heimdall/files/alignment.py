@@ -11,8 +11,7 @@ from numpy.typing import NDArray
 
 from heimdall.capture import Capture
 from heimdall.errors import CaptureError
-from heimdall.files.instants import write_instant
-from heimdall.files.reading import Loaded, ReadOptions
+from heimdall.files.reading import Loaded, ReadOptions, write_instant
 from heimdall.files.recording import StoredRecording
 from heimdall.files.windows import Stretch
 from heimdall.wire.geo import Receiver

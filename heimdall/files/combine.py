@@ -6,8 +6,7 @@ from pathlib import Path
 
 from heimdall.errors import CaptureError
 from heimdall.files.alignment import Aligned, shared_spans
-from heimdall.files.instants import MILLISECOND_NS
-from heimdall.files.reading import ReadOptions
+from heimdall.files.reading import MILLISECOND_NS, ReadOptions
 from heimdall.files.recording import StoredRecording
 from heimdall.files.sources import Source, open_sources
 from heimdall.wire.geo import Receiver

@@ -9,13 +9,12 @@ from typing import Final
 
 from heimdall.errors import CaptureError
 from heimdall.files.documents import read_as
-from heimdall.files.formats import is_known
 from heimdall.files.readers.hints import PORTAPACK_SUFFIXES
 from heimdall.files.sidecars import sibling
 from heimdall.files.sigmf.collection import stream_path
-from heimdall.files.sigmf.metadata import CollectionOnDisk, MetadataOnDisk
+from heimdall.files.sigmf.metadata import COLLECTION_SUFFIX, DATA_SUFFIX, META_SUFFIX, CollectionOnDisk, MetadataOnDisk
 from heimdall.files.sigmf.recording import dataset_path
-from heimdall.files.sigmf.suffixes import COLLECTION_SUFFIX, DATA_SUFFIX, META_SUFFIX
+from heimdall.files.sources import is_known
 
 _NOT_IN_NAMES: Final = re.compile(r"[^A-Za-z0-9._-]+")
 _LONGEST_NAME: Final = 60

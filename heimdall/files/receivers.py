@@ -22,8 +22,7 @@ from pydantic import ValidationError
 
 from heimdall.capture import receiver
 from heimdall.errors import CaptureError
-from heimdall.files.documents import decode_text, parse_json, read_bytes
-from heimdall.files.places import read_place
+from heimdall.files.documents import decode_text, parse_json, read_bytes, read_place
 from heimdall.wire.geo import Receiver
 from heimdall.wire.text import printable
 from heimdall.wire.validation import explain

@@ -11,8 +11,7 @@ from pydantic import JsonValue
 
 from heimdall.capture import Capture, scaled, with_time_sigma
 from heimdall.dsp.resampling import MARGIN, resample
-from heimdall.files.instants import write_instant
-from heimdall.files.reading import Loaded, ReadOptions, Window
+from heimdall.files.reading import Loaded, ReadOptions, Window, write_instant
 from heimdall.files.samples import Samples
 from heimdall.files.windows import Stretch
 from heimdall.iq import sample_bytes

@@ -1,18 +1,102 @@
-"""Open recordings to publish. They are opened once, then read in stretches at any rate."""
+"""The supported formats, and opening a file of any of them. A source is opened once, then read in stretches."""
 
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
 from pathlib import Path
+from typing import Final
 
 from heimdall.errors import CaptureError
 from heimdall.files.alignment import Aligned
-from heimdall.files.formats import opener
-from heimdall.files.readers.raw_iq import STDIN
+from heimdall.files.readers.arrays import open_hdf5, open_mat, open_npy, open_npz
+from heimdall.files.readers.hints import PORTAPACK_SUFFIXES, hints_in_name
+from heimdall.files.readers.magic import WAVE, head
+from heimdall.files.readers.raw_iq import BY_SUFFIX, STDIN, open_raw
+from heimdall.files.readers.sdriq import open_sdriq
+from heimdall.files.readers.wav import open_wav
 from heimdall.files.reading import ReadOptions
 from heimdall.files.recording import StoredRecording
 from heimdall.files.sidecars import is_file, missing
+from heimdall.files.sigmf.archive import open_archive
+from heimdall.files.sigmf.collection import open_collection
+from heimdall.files.sigmf.metadata import ARCHIVE_SUFFIX, COLLECTION_SUFFIX, DATA_SUFFIX, META_SUFFIX
+from heimdall.files.sigmf.recording import open_sigmf
 from heimdall.files.windows import Stretch
 
+Opener = Callable[[Path, ReadOptions], Sequence[StoredRecording | Aligned]]
 Source = StoredRecording | Aligned
 """A recording with one or more receivers."""
+
+
+def _open_raw(path: Path, options: ReadOptions) -> list[StoredRecording]:
+    return [open_raw(path, options)]
+
+
+@dataclass(frozen=True, slots=True)
+class Format:
+    """A file format.
+
+    Attributes:
+        name: for display.
+        files: typical file names, for display.
+        suffixes: identify the format in a folder; empty if another entry has the same suffixes.
+        metadata: the metadata that the file contains; the user gives the rest as options.
+        open: opens a file.
+        extra: the package extra that it needs, or None.
+    """
+
+    name: str
+    files: str
+    suffixes: frozenset[str]
+    metadata: str
+    open: Opener
+    extra: str | None = None
+
+
+_PLAIN: Final = frozenset(BY_SUFFIX) - PORTAPACK_SUFFIXES
+_NOTHING: Final[frozenset[str]] = frozenset()
+
+FORMATS: Final = (
+    Format("SigMF recording", ".sigmf-meta .sigmf-data", frozenset({META_SUFFIX}), "all", open_sigmf),
+    Format("SigMF collection", COLLECTION_SUFFIX, frozenset({COLLECTION_SUFFIX}), "all", open_collection),
+    Format("SigMF archive", ARCHIVE_SUFFIX, frozenset({ARCHIVE_SUFFIX}), "all", open_archive),
+    Format(
+        "WAV, RF64, BW64 of SDR#, HDSDR, SDRuno, SDR++",
+        ".wav .rf64 .bw64",
+        frozenset({".wav", ".rf64", ".bw64"}),
+        "type, rate; frequency, time (auxi or name)",
+        open_wav,
+    ),
+    Format("KiwiSDR", "…Z_FREQ[_NAME]_iq.wav", _NOTHING, "type, rate, frequency, time to the nanosecond", open_wav),
+    Format("SDRangel", ".sdriq", frozenset({".sdriq"}), "type, rate, frequency, time", open_sdriq),
+    Format("gqrx", "gqrx_DATE_TIME_FREQ_RATE_fc.raw", _NOTHING, "type, rate, frequency, time", _open_raw),
+    Format("rtl_433", "g001_433.92M_250k.cu8", _NOTHING, "type, rate, frequency", _open_raw),
+    Format("PortaPack", ".C16 .C8 with .TXT", PORTAPACK_SUFFIXES, "type, rate, frequency", _open_raw),
+    Format("raw IQ", " ".join(sorted(_PLAIN)), _PLAIN, "type (suffix)", _open_raw),
+    Format("numpy array", ".npy", frozenset({".npy"}), "type", open_npy),
+    Format("numpy archive", ".npz", frozenset({".npz"}), "type; rate, frequency where named", open_npz),
+    Format("MATLAB", ".mat", frozenset({".mat"}), "type; rate, frequency where named", open_mat),
+    Format("MATLAB 7.3", ".mat", _NOTHING, "type; rate, frequency where named", open_mat, "hdf5"),
+    Format("HDF5", ".h5 .hdf5", frozenset({".h5", ".hdf5"}), "type; rate, frequency where named", open_hdf5, "hdf5"),
+)
+_OPENERS: Final[dict[str, Opener]] = {
+    DATA_SUFFIX: open_sigmf,
+    **{suffix: one.open for one in FORMATS for suffix in one.suffixes},
+}
+
+
+def is_known(path: Path) -> bool:
+    """Whether a file's name is that of a recording."""
+    return path.suffix.lower() in _OPENERS.keys() - {DATA_SUFFIX} or hints_in_name(path.name).datatype is not None
+
+
+def opener(path: Path) -> Opener:
+    """The function that opens a file. WAV files are recognised by their first bytes, whatever their suffix.
+
+    Raises:
+        CaptureError: the file is unreadable.
+    """
+    found = _OPENERS.get(path.suffix.lower(), _open_raw)
+    return open_wav if found is _open_raw and head(path).startswith(WAVE) else found
 
 
 def open_sources(path: Path, options: ReadOptions) -> list[Source]:

@@ -14,7 +14,7 @@ from typing import Final
 from heimdall.errors import CaptureError
 from heimdall.files.folders import FolderListing, files_in, identity
 from heimdall.files.reading import ReadOptions
-from heimdall.files.sigmf.suffixes import COLLECTION_SUFFIX
+from heimdall.files.sigmf.metadata import COLLECTION_SUFFIX
 from heimdall.files.sources import Source, check, open_sources
 
 logger = logging.getLogger(__name__)

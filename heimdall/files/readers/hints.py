@@ -6,8 +6,7 @@ from pathlib import Path
 from typing import Final
 
 from heimdall.errors import CaptureError
-from heimdall.files.instants import read_instant
-from heimdall.files.reading import ReadOptions
+from heimdall.files.reading import ReadOptions, read_instant
 from heimdall.files.sidecars import is_file, sibling
 
 _UNIT: Final = {"": 1.0, "k": 1e3, "K": 1e3, "M": 1e6, "G": 1e9}

@@ -18,10 +18,9 @@ from pathlib import Path
 from typing import Final
 
 from heimdall.errors import CaptureError
-from heimdall.files.instants import MILLISECOND_NS
 from heimdall.files.readers.hints import Hints
 from heimdall.files.readers.integers import raised, unused_bits
-from heimdall.files.reading import ReadOptions, check_header
+from heimdall.files.reading import MILLISECOND_NS, ReadOptions, check_header
 from heimdall.files.recording import StoredRecording
 from heimdall.files.samples import Interleaved, whole_file
 from heimdall.wire.time import NANOSECONDS

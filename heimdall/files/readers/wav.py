@@ -19,12 +19,11 @@ from typing import Final
 import numpy as np
 
 from heimdall.errors import CaptureError
-from heimdall.files.instants import MILLISECOND_NS
 from heimdall.files.readers import kiwi
 from heimdall.files.readers.hints import Hints, hints_of
 from heimdall.files.readers.integers import raised, unused_bits
 from heimdall.files.readers.riff import Chunk, byte_order, chunks
-from heimdall.files.reading import ReadOptions, check_header
+from heimdall.files.reading import MILLISECOND_NS, ReadOptions, check_header
 from heimdall.files.recording import StoredRecording, with_notes
 from heimdall.files.samples import FileBytes, Interleaved, whole_file
 

@@ -10,9 +10,8 @@ from heimdall.files.documents import parse_as
 from heimdall.files.reading import ReadOptions
 from heimdall.files.recording import StoredRecording, with_notes
 from heimdall.files.samples import FileBytes
-from heimdall.files.sigmf.metadata import MetadataOnDisk
+from heimdall.files.sigmf.metadata import COLLECTION_SUFFIX, DATA_SUFFIX, META_SUFFIX, MetadataOnDisk
 from heimdall.files.sigmf.recording import SigmfPair, captures_of
-from heimdall.files.sigmf.suffixes import COLLECTION_SUFFIX, DATA_SUFFIX, META_SUFFIX
 from heimdall.wire.text import printable
 
 _MAX_META_BYTES = 64 * 1024 * 1024

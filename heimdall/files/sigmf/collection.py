@@ -18,10 +18,8 @@ from heimdall.files.reading import ReadOptions
 from heimdall.files.recording import StoredRecording
 from heimdall.files.samples import whole_file
 from heimdall.files.sidecars import below
-from heimdall.files.sigmf.hashes import check_hash
-from heimdall.files.sigmf.metadata import CollectionOnDisk, Stream
-from heimdall.files.sigmf.recording import open_sigmf, receiver_id
-from heimdall.files.sigmf.suffixes import META_SUFFIX
+from heimdall.files.sigmf.metadata import META_SUFFIX, CollectionOnDisk, Stream
+from heimdall.files.sigmf.recording import check_hash, open_sigmf, receiver_id
 from heimdall.wire.geo import Receiver
 
 

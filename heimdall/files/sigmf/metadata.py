@@ -11,6 +11,10 @@ from pydantic import BaseModel, BeforeValidator, ConfigDict, Field, JsonValue
 from heimdall.wire.geo import Receiver
 from heimdall.wire.sigmf import SampleRange
 
+META_SUFFIX: Final = ".sigmf-meta"
+DATA_SUFFIX: Final = ".sigmf-data"
+COLLECTION_SUFFIX: Final = ".sigmf-collection"
+ARCHIVE_SUFFIX: Final = ".sigmf"
 Rate = Annotated[float, Field(ge=1e-3, le=1e12, allow_inf_nan=False)]
 _LARGEST_FILE: Final = 2**62
 Count = Annotated[int, Field(ge=0, le=_LARGEST_FILE)]

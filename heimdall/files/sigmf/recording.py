@@ -5,32 +5,33 @@ its samples from `core:offset`, and hold several captures. A job contains the sa
 file lists samples to locate (`heimdall:samples`): these count from the start of the recording, across its captures.
 """
 
+import hashlib
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
+from functools import lru_cache
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 from pydantic import JsonValue
 
 from heimdall.errors import CaptureError
-from heimdall.files.documents import read_as
-from heimdall.files.instants import read_instant
-from heimdall.files.places import read_place
+from heimdall.files.documents import read_as, read_place
 from heimdall.files.readers.integers import raised, unused_bits
 from heimdall.files.readers.magic import WAVE, starts_with
-from heimdall.files.reading import ReadOptions, file_or_option, given_datatype
+from heimdall.files.reading import ReadOptions, file_or_option, given_datatype, read_instant
 from heimdall.files.recording import StoredRecording, with_notes
 from heimdall.files.samples import FileBytes, Interleaved, whole_file
 from heimdall.files.sidecars import below, is_file, missing, sibling
-from heimdall.files.sigmf.hashes import check_hash
-from heimdall.files.sigmf.metadata import CaptureOnDisk, GlobalOnDisk, MetadataOnDisk
-from heimdall.files.sigmf.suffixes import DATA_SUFFIX, META_SUFFIX
+from heimdall.files.sigmf.metadata import DATA_SUFFIX, META_SUFFIX, CaptureOnDisk, GlobalOnDisk, MetadataOnDisk
 from heimdall.iq import normal_datatype
 from heimdall.wire.geo import Receiver
 from heimdall.wire.text import printable
 from heimdall.wire.time import NANOSECONDS
 
 _LONGEST_ID: Final = 64
+ALWAYS_VERIFIED_BYTES: Final = 64 * 1024 * 1024
+"""Files up to this size are always checked, because that takes a fraction of a second; larger ones with `--verify`."""
+_CHUNK: Final = 1024 * 1024
 
 
 @dataclass(frozen=True, slots=True)
@@ -214,3 +215,38 @@ def _receivers(found: SigmfPair, capture: CaptureOnDisk, where: str) -> tuple[tu
 def receiver_id(name: str) -> str:
     """Derive a receiver id from a file name."""
     return printable(name)[:_LONGEST_ID] or "receiver"
+
+
+def check_hash(data: FileBytes, expected: Any, where: str, *, verify: bool) -> str | None:
+    """Compare data with its hash.
+
+    Args:
+        data: everything that the hash covers.
+        expected: the hash in the metadata; None if there is none.
+        where: file and field, for messages.
+        verify: check data of any size, and raise an error if the hash differs.
+
+    Returns:
+        A message for the user; None if the hash matches.
+
+    Raises:
+        CaptureError: the hash differs and `verify` is set.
+    """
+    if expected is None:
+        return f"{where} is missing: nothing to verify" if verify else None
+    if not verify and data.size > ALWAYS_VERIFIED_BYTES:
+        return f"{where}: not checked ({data.size / 2**20:.0f} MiB): --verify checks it"
+    if isinstance(expected, str) and _sha512(data, data.changed_ns()) == expected.strip().lower():
+        return None
+    wrong = f"{where}: {data.path} does not match it: the file was changed or damaged"
+    if verify:
+        raise CaptureError(wrong)
+    return wrong
+
+
+@lru_cache(maxsize=4096)  # Watched folders are checked twice a second.
+def _sha512(data: FileBytes, changed_ns: int) -> str:  # noqa: ARG001 - part of the key
+    digest = hashlib.sha512()
+    for first in range(0, data.size, _CHUNK):
+        digest.update(data.read(first, min(_CHUNK, data.size - first)))
+    return digest.hexdigest()

@@ -1,8 +1,5 @@
 """File name suffixes of SigMF."""
 
-from typing import Final
+from heimdall.files.sigmf.metadata import COLLECTION_SUFFIX, DATA_SUFFIX, META_SUFFIX
 
-META_SUFFIX: Final = ".sigmf-meta"
-DATA_SUFFIX: Final = ".sigmf-data"
-COLLECTION_SUFFIX: Final = ".sigmf-collection"
-ARCHIVE_SUFFIX: Final = ".sigmf"
+__all__ = ["COLLECTION_SUFFIX", "DATA_SUFFIX", "META_SUFFIX"]

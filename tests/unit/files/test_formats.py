@@ -16,11 +16,11 @@ from typer.testing import CliRunner
 from heimdall import CaptureError, ReadOptions, Window, load, receiver
 from heimdall.cli import app
 from heimdall.files.folders import files_in
-from heimdall.files.formats import FORMATS
-from heimdall.files.readers import isolated_reader
+from heimdall.files.readers import arrays
 from heimdall.files.readers.hints import hints_in_name
 from heimdall.files.readers.raw_iq import BY_SUFFIX
 from heimdall.files.readers.wav import open_wav
+from heimdall.files.sources import FORMATS
 
 RATE, LENGTH, TONE_HZ, FREQUENCY = 48_000.0, 4096, 9000.0, 145_500_000.0
 SAMPLES = (0.5 * np.exp(2j * np.pi * TONE_HZ / RATE * np.arange(LENGTH))).astype(np.complex64)
@@ -486,7 +486,7 @@ def test_what_crashes_its_reader_crashes_nobody_else(name: str) -> None:
 
 def test_hdf5_without_its_library(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The message says what to install."""
-    monkeypatch.setattr(isolated_reader, "find_spec", lambda _: None)
+    monkeypatch.setattr(arrays, "find_spec", lambda _: None)
     with pytest.raises(CaptureError, match=r"iq\.h5: HDF5 needs h5py: pip install 'heimdall-worker\[hdf5\]'"):
         load(written(tmp_path / "iq.h5", b"\x89HDF\r\n\x1a\n"))
 

@@ -1,19 +1,27 @@
-"""What the HTTP servers of the map and the gateway share. Needs uvicorn, which the extras of both contain."""
+"""What the HTTP servers of the map and the gateway share. Needs uvicorn and Starlette, which both extras contain."""
 
 import asyncio
+import re
 import signal
 import socket
 import sys
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from typing import Final
+from typing import Final, Literal
 
 import uvicorn
+from starlette.datastructures import Headers
+from starlette.types import ASGIApp, Receive, Scope, Send
+from starlette.websockets import WebSocketClose
 
-from heimdall.errors import CaptureError
+from heimdall.errors import PortUnavailable
 
 BACKLOG: Final = 4096
 """Connections that wait to be accepted. uvicorn sets its own limit again when it starts."""
+_HOST: Final = re.compile(r"(?:\[([0-9a-f:.]+)\]|([a-z0-9._-]+))(?::\d{1,5})?")
+_POLICY_VIOLATION: Final = 1008
+
+Refused = Literal["host", "origin"]
 
 
 class HttpServer(uvicorn.Server):
@@ -25,6 +33,45 @@ class HttpServer(uvicorn.Server):
         yield
 
 
+class Guard:
+    """ASGI middleware against other web sites, which can make a browser send requests to a server on this machine.
+
+    A site can read the responses if its own name resolves to this machine (DNS rebinding), so the host name must be a
+    known one. It can send forms and open WebSockets in any case, so the origin must be the server's own, or allowed.
+
+    Args:
+        app: the protected application.
+        knows_host: gets the requested host name in lower case, without port and brackets; empty if there is none.
+        allows_origin: gets the headers of a request whose `Origin` is another than the requested host.
+        refusal: makes the response to a refused request.
+    """
+
+    def __init__(
+        self,
+        app: ASGIApp,
+        knows_host: Callable[[str], bool],
+        allows_origin: Callable[[Headers], bool],
+        refusal: Callable[[Refused], ASGIApp],
+    ) -> None:
+        self._app, self._knows_host, self._allows_origin, self._refusal = app, knows_host, allows_origin, refusal
+
+    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+        """Handle a request or a WebSocket."""
+        app = self._app
+        if scope["type"] != "lifespan" and (refused := self._check(Headers(scope=scope))):
+            app = WebSocketClose(_POLICY_VIOLATION) if scope["type"] == "websocket" else self._refusal(refused)
+        await app(scope, receive, send)
+
+    def _check(self, headers: Headers) -> Refused | None:
+        host, origin = headers.get("host", "").lower(), headers.get("origin")
+        parsed = _HOST.fullmatch(host)
+        if not self._knows_host(parsed[1] or parsed[2] if parsed else host):
+            return "host"
+        if origin is None or origin.lower().partition("://")[2] == host or self._allows_origin(headers):
+            return None
+        return "origin"
+
+
 @contextmanager
 def listening(host: str, port: int) -> Iterator[socket.socket]:
     """Listen before the server starts, so that its port is known.
@@ -34,14 +81,14 @@ def listening(host: str, port: int) -> Iterator[socket.socket]:
         port: port to listen on; 0 = any free port.
 
     Raises:
-        CaptureError: the address is not available.
+        PortUnavailable: the address is not available.
     """
     try:
         family, _, _, _, address = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)[0]
         listener = socket.create_server(address[:2], family=family, backlog=BACKLOG)
     except (OSError, UnicodeError) as error:
         reason = getattr(error, "strerror", None) or error
-        raise CaptureError(f"--host {host} --port {port}: {reason}; --port 0 takes a free one") from None
+        raise PortUnavailable(f"--host {host} --port {port}: {reason}; --port 0 takes a free one") from None
     with listener:
         yield listener
 

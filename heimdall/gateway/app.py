@@ -13,13 +13,11 @@ from starlette.middleware.cors import CORSMiddleware
 from starlette.types import ASGIApp
 
 from heimdall.gateway import openapi
-from heimdall.gateway.metrics import CONTENT_TYPE
-from heimdall.gateway.middleware import Watch
-from heimdall.gateway.reference import reference
-from heimdall.gateway.refusals import add_handlers
+from heimdall.gateway.metrics import CONTENT_TYPE, CountResponses
+from heimdall.gateway.problems import GatewayProblem, add_handlers
 from heimdall.gateway.service import Gateway
-from heimdall.gateway.shortcut import Shortcut
 from heimdall.gateway.tokens import Role
+from heimdall.http_server import Guard
 from heimdall.wire.job import JSON_CONTENT_TYPE, SessionId
 
 _EVENT_STREAM: Final = "text/event-stream"
@@ -28,6 +26,12 @@ _UNBUFFERED: Final = {"Cache-Control": "no-store", "X-Accel-Buffering": "no"}
 _JOB: Final = (400, 401, 403, 409, 413, 415, 422, 429, 500, 502, 503, 504)
 _EITHER: Final = {"anyOf": [openapi.ref("LocalizationResult"), openapi.ref("BatchResult")]}
 _PAGE: Final = (401, 403, 503)
+_LOOPBACK: Final = ("localhost", "127.0.0.1", "::1", "")
+"""Only browsers are a danger, and they always send a host name."""
+_REFUSALS: Final = {
+    "host": "without tokens, the gateway must be addressed by a name of this machine, such as localhost",
+    "origin": "pages of this origin are not allowed: add it with --cors-origin",
+}
 
 Handler = Callable[[Request], Coroutine[Any, Any, Response]]
 JobId = Annotated[str, Path(pattern=openapi.ID_PATTERN, description="Id of the job.")]
@@ -43,10 +47,7 @@ Session = Annotated[SessionId | None, Query(description="Only events of this ses
 
 
 def make_app(gateway: Gateway) -> ASGIApp:
-    """Build the gateway's application; the gateway runs during its lifespan.
-
-    The middlewares wrap FastAPI instead of being added to it, so that jobs pass only these.
-    """
+    """Build the gateway's application; the gateway runs during its lifespan."""
 
     @asynccontextmanager
     async def lifespan(_: FastAPI) -> AsyncIterator[None]:
@@ -63,12 +64,13 @@ def make_app(gateway: Gateway) -> ASGIApp:
         redoc_url=None,
         redirect_slashes=False,  # It would redirect to an address that clients of a proxy cannot reach.
     )
-    served: ASGIApp = Shortcut(app, _add_jobs(app, gateway))
+    _add_jobs(app, gateway)
     _add_outcomes(app, gateway)
     _add_model(app, gateway)
     _add_operation(app, gateway)
     add_handlers(app)
     _add_description(app, secured=options.tokens is not None)
+    served: ASGIApp = app  # Wrapped, because FastAPI would answer unexpected errors outside of its middlewares.
     if options.origins:
         shared = CORSMiddleware(
             served,
@@ -79,7 +81,14 @@ def make_app(gateway: Gateway) -> ASGIApp:
         )
         shared.allow_private_network = True  # Not an argument, which Starlette before 0.51 does not know.
         served = shared
-    return Watch(served, gateway.metrics, options.origins, loopback_only=options.tokens is None)
+    guarded = Guard(
+        served,
+        lambda host: options.tokens is not None or host in _LOOPBACK,
+        # A proxy may change the host; the browser then still knows that the page is the gateway's own.
+        lambda headers: headers["origin"] in options.origins or headers.get("sec-fetch-site") == "same-origin",
+        lambda refused: GatewayProblem("forbidden", _REFUSALS[refused]).response(),
+    )
+    return CountResponses(guarded, gateway.metrics)
 
 
 def _add_description(app: FastAPI, *, secured: bool) -> None:
@@ -96,7 +105,7 @@ def _add_description(app: FastAPI, *, secured: bool) -> None:
 
     @app.get("/docs", response_class=HTMLResponse, include_in_schema=False)
     async def docs() -> str:
-        return reference(app.openapi())
+        return openapi.reference_page(app.openapi())
 
     app.openapi = described  # type: ignore[method-assign]  # FastAPI's documented way to extend the schema.
 
@@ -117,9 +126,7 @@ def _for(gateway: Gateway, role: Role) -> APIRouter:
     return APIRouter(route_class=Guarded)
 
 
-def _add_jobs(app: FastAPI, gateway: Gateway) -> dict[str, APIRoute]:
-    """Add the routes for jobs. Returns them by path."""
-
+def _add_jobs(app: FastAPI, gateway: Gateway) -> None:
     @app.post(
         "/api/v1/inference/predict",
         response_class=Response,
@@ -139,8 +146,6 @@ def _add_jobs(app: FastAPI, gateway: Gateway) -> dict[str, APIRoute]:
     async def predict_batch(request: Request) -> Response:
         """Locate 1 to 100 samples in one job."""
         return await gateway.predict(request, batch=True)
-
-    return {route.path: route for route in app.routes if isinstance(route, APIRoute)}  # The others are added later.
 
 
 def _add_outcomes(app: FastAPI, gateway: Gateway) -> None:

@@ -11,7 +11,7 @@ import socket
 import sys
 from typing import Any, Final
 
-from httptools import HttpRequestParser
+from httptools import HttpParserError, HttpParserUpgrade, HttpRequestParser
 from uvicorn.protocols.http.httptools_impl import HttpToolsProtocol
 
 from heimdall.gateway.metrics import GatewayMetrics
@@ -19,7 +19,7 @@ from heimdall.gateway.options import GatewayLimits
 
 _SECURE_S: Final = 1.0
 """A connection cannot be replaced for this long; an honest client has sent its request by then."""
-_LOOK_EVERY_S: Final = 0.1
+_EVICT_EVERY_S: Final = 0.1
 
 
 class Connections:
@@ -35,8 +35,8 @@ class Connections:
         self._metrics = metrics
         self._served: set[_Connection] = set()
         self._queued: dict[_Connection, None] = {}
-        self._unused: tuple[dict[_Connection, float], dict[_Connection, float]] = ({}, {})
-        self._looking: asyncio.TimerHandle | None = None
+        self._idle: tuple[dict[_Connection, float], dict[_Connection, float]] = ({}, {})
+        self._eviction: asyncio.TimerHandle | None = None
 
     def protocol(self) -> type[HttpToolsProtocol]:
         """The protocol class for uvicorn, which creates an instance per connection."""
@@ -47,54 +47,54 @@ class Connections:
         """Number of open connections."""
         return len(self._served) + len(self._queued)
 
-    def came(self, connection: "_Connection") -> None:
+    def opened(self, connection: "_Connection") -> None:
         """Serve or queue a new connection; abort it if the queue is full."""
         if len(self._queued) >= self.limits.connections:
             connection.cut("full")
             return
         self._queued[connection] = None
-        self._give_places()
+        self._serve_queued()
         if connection in self._queued:
             connection.transport.pause_reading()
 
-    def uses(self, connection: "_Connection") -> None:
+    def mark_busy(self, connection: "_Connection") -> None:
         """Note that a connection has sent a complete request."""
-        for unused in self._unused:
-            unused.pop(connection, None)
+        for idle in self._idle:
+            idle.pop(connection, None)
 
-    def waits(self, connection: "_Connection", *, between: bool) -> None:
+    def mark_idle(self, connection: "_Connection", *, between: bool) -> None:
         """Note that a connection is idle: waiting for a request's data, or between two requests."""
-        self.uses(connection)
+        self.mark_busy(connection)
         if connection in self._served:
-            self._unused[between][connection] = connection.loop.time()
+            self._idle[between][connection] = connection.loop.time()
 
-    def left(self, connection: "_Connection") -> None:
+    def closed(self, connection: "_Connection") -> None:
         """Remove a connection that is closed or about to close."""
-        self.uses(connection)
+        self.mark_busy(connection)
         self._queued.pop(connection, None)
         self._served.discard(connection)
-        self._give_places()
+        self._serve_queued()
 
-    def note_cut(self, why: str) -> None:
+    def count_cut(self, why: str) -> None:
         """Count an aborted connection."""
         self._metrics.cut.labels(why).inc()
 
-    def _give_places(self) -> None:
+    def _serve_queued(self) -> None:
         while self._queued and len(self._served) < self.limits.connections:
             first = next(iter(self._queued))
             del self._queued[first]
             self._served.add(first)
             first.begin()
-        if self._queued and self._looking is None:
-            self._looking = next(iter(self._queued)).loop.call_later(_LOOK_EVERY_S, self._look)
+        if self._queued and self._eviction is None:
+            self._eviction = next(iter(self._queued)).loop.call_later(_EVICT_EVERY_S, self._evict_idle)
 
-    def _look(self) -> None:
-        self._looking = None
+    def _evict_idle(self) -> None:
+        self._eviction = None
         secure_since = asyncio.get_running_loop().time() - _SECURE_S
-        old = [c for unused in self._unused for c, since in unused.items() if since < secure_since]
+        old = [c for idle in self._idle for c, since in idle.items() if since < secure_since]
         for connection in old[: len(self._queued)]:
             connection.cut("room")
-        self._give_places()
+        self._serve_queued()
 
 
 class _Connection(HttpToolsProtocol):
@@ -108,11 +108,11 @@ class _Connection(HttpToolsProtocol):
         self._stalled: asyncio.TimerHandle | None = None
         super().connection_made(transport)
         _give_up_on_silence(transport, self.all.limits.stall_s)
-        self.all.came(self)
+        self.all.opened(self)
 
     def connection_lost(self, exc: Exception | None) -> None:
         self._stop_clock()
-        self.all.left(self)
+        self.all.closed(self)
         self.resume_writing()
         super().connection_lost(exc)
 
@@ -122,28 +122,29 @@ class _Connection(HttpToolsProtocol):
         self._await_request()
 
     def data_received(self, data: bytes) -> None:
-        self._unread = data
-        while self._unread and not self.transport.is_closing():
-            self._data, self._unread = self._unread, b""
-            self._head += len(self._data)
-            super().data_received(self._data)
+        super().data_received(b"")  # Stops uvicorn's keep-alive timer. Parsing is done here, to see upgrades.
+        while data and not self.transport.is_closing():
+            self._head += len(data)
+            data = self._parse(data)
             if self._head > self.all.limits.head_bytes:
                 self.cut("head")
 
-    def _should_upgrade(self) -> bool:
-        """Send upgrades, such as Java's to HTTP/2, to `handle_websocket_upgrade`; `CONNECT` fails as an invalid URL."""
-        return self.parser.get_method() != b"CONNECT"
+    def _parse(self, data: bytes) -> bytes:
+        """Feed the parser; returns what has to be parsed again.
 
-    def handle_websocket_upgrade(self) -> None:
-        """Have the request parsed again without its `Upgrade` header, which a server may ignore (RFC 9110, 7.8).
-
-        Otherwise httptools would treat the request's body as data of the other protocol.
+        A server may ignore `Upgrade` (RFC 9110, 7.8), which Java sends for HTTP/2. httptools would take the body of
+        such a request for data of the other protocol, so the request is parsed again without that header.
         """
-        stopped: Any = sys.exception()
-        head = [b"%s %s HTTP/%s" % (self.parser.get_method(), self.url, self.parser.get_http_version().encode())]
-        head += [b"%s: %s" % field for field in self.headers if field[0] != b"upgrade"]
-        self.parser = HttpRequestParser(self)
-        self._unread = b"\r\n".join([*head, b"", b""]) + self._data[stopped.args[0] :]
+        try:
+            self.parser.feed_data(data)
+        except HttpParserError:
+            self.send_400_response("Invalid HTTP request received.")
+        except HttpParserUpgrade as upgrade:
+            head = [b"%s %s HTTP/%s" % (self.parser.get_method(), self.url, self.parser.get_http_version().encode())]
+            head += [b"%s: %s" % field for field in self.headers if field[0] != b"upgrade"]
+            self.parser = HttpRequestParser(self)
+            return b"\r\n".join([*head, b"", b""]) + data[upgrade.args[0] :]
+        return b""
 
     def on_message_begin(self) -> None:
         super().on_message_begin()
@@ -151,24 +152,29 @@ class _Connection(HttpToolsProtocol):
 
     def on_headers_complete(self) -> None:
         self._head = 0
-        super().on_headers_complete()
+        if self.parser.get_method() == b"CONNECT":  # An upgrade without the header; it would be parsed again for ever.
+            raise HttpParserError("the gateway is no proxy")
+        if not self.parser.should_upgrade():
+            super().on_headers_complete()
 
     def on_body(self, body: bytes) -> None:
         super().on_body(body)
         self._head = 0  # `Bodies` limits the body itself, but not the headers that may follow it.
 
     def on_message_complete(self) -> None:
+        if self.parser.should_upgrade():
+            return
         super().on_message_complete()
         self._head = 0
         self._stop_clock()
-        self.all.uses(self)
+        self.all.mark_busy(self)
         if self.cycle is not None and self.cycle.response_complete:  # Answered before its body arrived.
             self.on_response_complete()
 
     def on_response_complete(self) -> None:
         super().on_response_complete()
         if not self.pipeline and self._deadline is None:
-            self.all.waits(self, between=True)
+            self.all.mark_idle(self, between=True)
 
     def pause_writing(self) -> None:
         super().pause_writing()
@@ -182,15 +188,15 @@ class _Connection(HttpToolsProtocol):
     def cut(self, why: str) -> None:
         """Abort the connection."""
         self._stop_clock()
-        self.all.left(self)
+        self.all.closed(self)
         if not self.transport.is_closing():
-            self.all.note_cut(why)
+            self.all.count_cut(why)
             self.transport.abort()
 
     def _await_request(self) -> None:
         self._stop_clock()
         self._deadline = self.loop.call_later(self.all.limits.receive_s, self.cut, "slow")
-        self.all.waits(self, between=False)
+        self.all.mark_idle(self, between=False)
 
     def _stop_clock(self) -> None:
         if self._deadline is not None:

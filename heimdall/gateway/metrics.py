@@ -1,8 +1,12 @@
 """The gateway's metrics. Label values come from fixed sets."""
 
+import time
 from typing import Final
 
 from prometheus_client import CONTENT_TYPE_LATEST, CollectorRegistry, Counter, Gauge, Histogram, generate_latest
+from starlette.types import ASGIApp, Message, Receive, Scope, Send
+
+from heimdall.gateway.problems import CLIENT_CLOSED
 
 CONTENT_TYPE: Final = CONTENT_TYPE_LATEST
 _SECONDS: Final = (0.005, 0.01, 0.02, 0.05, 0.1, 0.2, 0.5, 1.0, 2.0, 5.0, 30.0)
@@ -36,3 +40,37 @@ class GatewayMetrics:
 
     def _gauge(self, name: str, text: str) -> Gauge:
         return Gauge(f"heimdall_gateway_{name}", text, registry=self._registry)
+
+
+class CountResponses:
+    """ASGI middleware that counts and times responses. It also answers HEAD, as GET without the body."""
+
+    def __init__(self, app: ASGIApp, metrics: GatewayMetrics) -> None:
+        self._app, self._metrics = app, metrics
+
+    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+        """Handle a request."""
+        if scope["type"] != "http":
+            await self._app(scope, receive, send)
+            return
+        started, status = time.perf_counter(), CLIENT_CLOSED
+        head_only = scope["method"] == "HEAD"
+        if head_only:
+            scope = {**scope, "method": "GET"}
+
+        async def noted(message: Message) -> None:
+            nonlocal status
+            if message["type"] == "http.response.start":
+                status = message["status"]
+                await send(message)
+                if head_only:  # End the response here, because an event stream would never end.
+                    await send({"type": "http.response.body"})
+            elif not head_only:
+                await send(message)
+
+        try:
+            await self._app(scope, receive, noted)
+        finally:
+            route = getattr(scope.get("route"), "path", "none")
+            self._metrics.requests.labels(route, str(status)).inc()
+            self._metrics.seconds.labels(route).observe(time.perf_counter() - started)

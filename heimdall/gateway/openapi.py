@@ -1,5 +1,6 @@
-"""OpenAPI descriptions of the request bodies and responses that FastAPI cannot derive."""
+"""The API reference: the parts of the OpenAPI document that FastAPI cannot derive, and its readable form at `/docs`."""
 
+from html import escape
 from typing import Any, Final
 
 from fastapi import FastAPI
@@ -84,6 +85,18 @@ _TEXTS: Final = {
     503: "A part of the system does not respond",
     504: "No reply in time",
 }
+_PAGE: Final = """<!doctype html>
+<html lang="en"><meta charset="utf-8"><title>{title}</title>
+<style>
+body {{ font: 1rem/1.5 system-ui, sans-serif; max-width: 60rem; margin: 2rem auto; padding: 0 1rem }}
+h2 {{ font-family: ui-monospace, monospace; font-size: 1rem; margin: 2rem 0 0.5rem }}
+td {{ padding-right: 1.5rem; vertical-align: top }} pre {{ background: #f4f6f8; padding: 0.5rem; overflow: auto }}
+</style>
+<h1>{title} {version}</h1>
+<p>For programs: <a href="openapi.json">openapi.json</a>.</p>
+{operations}
+</html>
+"""
 
 
 def ref(name: str) -> dict[str, Any]:
@@ -180,3 +193,31 @@ def _schemas() -> dict[str, Any]:
     fields = single["properties"] | {"continue_on_error": {"type": "boolean"}}
     batch = schemas["JsonJob"] | {"properties": fields, "allOf": [_only("iq_samples", "iq_data")]}
     return schemas | {"JsonJob": single, "JsonBatch": batch, "Problem": either, "Health": _HEALTH}
+
+
+def reference_page(document: dict[str, Any]) -> str:
+    """Render the OpenAPI document as a page that needs nothing from other servers."""
+    operations = "".join(
+        _operation(method, path, operation)
+        for path, methods in document["paths"].items()
+        for method, operation in methods.items()
+    )
+    info = document["info"]
+    return _PAGE.format(title=escape(info["title"]), version=escape(info["version"]), operations=operations)
+
+
+def _operation(method: str, path: str, operation: dict[str, Any]) -> str:
+    rows = [(p["name"], p["in"], p.get("description", "")) for p in operation.get("parameters", ())]
+    rows += [("body", kind, _kind(one)) for kind, one in operation.get("requestBody", {}).get("content", {}).items()]
+    rows += [(status, " ".join(r.get("content", ())), r["description"]) for status, r in operation["responses"].items()]
+    token = "<p>Requires a token if the gateway was started with tokens.</p>" if "security" in operation else ""
+    head = f"<h2>{method.upper()} {escape(path)}</h2><p>{escape(operation.get('description', ''))}</p>{token}"
+    return head + "<table>" + "".join(map(_row, rows)) + "</table>"
+
+
+def _row(cells: tuple[str, ...]) -> str:
+    return "<tr>" + "".join(f"<td>{escape(cell)}</td>" for cell in cells) + "</tr>"
+
+
+def _kind(content: dict[str, Any]) -> str:
+    return str(content["schema"].get("$ref", "parts")).rpartition("/")[2]

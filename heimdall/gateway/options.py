@@ -17,7 +17,7 @@ class GatewayLimits:
     Attributes:
         body_bytes: maximum size of a request body.
         held_bytes: maximum total size of the bodies in memory; one token may use half of it.
-        under_way: requests of one token that may be pending at a time.
+        in_flight: requests of one token that may be pending at a time.
         connections: connections served at a time; as many again may wait.
         streams: event streams open at a time; one token may use half of them.
         head_bytes: maximum size of a request head.
@@ -28,7 +28,7 @@ class GatewayLimits:
 
     body_bytes: int = MAX_BODY_BYTES
     held_bytes: int = 256 * _MIB
-    under_way: int = 2000
+    in_flight: int = 2000
     connections: int = 4000
     streams: int = 500
     head_bytes: int = 32 * 1024

@@ -4,7 +4,10 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 import orjson
-from fastapi import Response
+from fastapi import FastAPI, Request, Response
+from fastapi.exceptions import RequestValidationError
+from starlette.exceptions import HTTPException
+from starlette.requests import ClientDisconnect
 
 from heimdall.amqp.channel import MessageTooLarge
 from heimdall.errors import BrokerUnreachable, CaptureError, HeimdallError, LocalizationTimeout, PublishRefused
@@ -63,6 +66,8 @@ TABLE: Final[dict[str, Row]] = {
 """Gateway errors by code."""
 RETRY_AFTER_S: Final = 1
 _BEARER: Final = {"WWW-Authenticate": "Bearer"}
+CLIENT_CLOSED: Final = 499
+"""The status in the metrics if the client disconnected before it got a response."""
 
 
 class GatewayProblem(Exception):
@@ -147,3 +152,31 @@ def outcome_response(body: bytes, content_type: str | None, code: str | None) ->
     status = STATUS[ErrorCode(code)] if known else 500
     retry = {"Retry-After": str(RETRY_AFTER_S)} if status == STATUS[ErrorCode.CLAIM_UNAVAILABLE] else None
     return Response(body, status, retry, PROBLEM_CONTENT_TYPE)
+
+
+def add_handlers(app: FastAPI) -> None:
+    """Answer every exception with a problem document."""
+
+    async def handle(request: Request, error: Exception) -> Response:
+        if isinstance(error, ClientDisconnect):
+            return Response(status_code=CLIENT_CLOSED)
+        return _problem_of(request, error).response()
+
+    # After the handler of `Exception`, Starlette raises it again, so that the server logs it.
+    for kind in (GatewayProblem, RequestValidationError, HTTPException, ClientDisconnect, Exception):
+        app.add_exception_handler(kind, handle)
+
+
+def _problem_of(request: Request, error: Exception) -> GatewayProblem:
+    if isinstance(error, GatewayProblem):
+        return error
+    if isinstance(error, RequestValidationError):
+        first = error.errors()[0]
+        where = "/".join(str(part) for part in first["loc"])
+        return GatewayProblem("malformed_request", f"{where}: {first['msg'].removeprefix('Value error, ')}")
+    if not isinstance(error, HTTPException):
+        return GatewayProblem("internal", "see the gateway's log")
+    if error.status_code == TABLE["method_not_allowed"].status:
+        allow = (error.headers or {}).get("Allow")
+        return GatewayProblem("method_not_allowed", f"{request.method} is not supported here", allow=allow)
+    return GatewayProblem("not_found", f"no such path: {request.url.path[:100]}; see /docs")

@@ -32,7 +32,8 @@ async def serve(options: GatewayOptions, host: str, port: int, on_ready: Callabl
         on_ready: called with the URL when the gateway is listening.
 
     Raises:
-        CaptureError: the address is not available, or would give others access without tokens.
+        PortUnavailable: the address is not available.
+        CaptureError: the address would give others access without tokens.
     """
     gateway = Gateway(options)
     with listening(host, port) as listener:

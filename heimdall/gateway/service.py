@@ -4,7 +4,7 @@ import asyncio
 from collections import Counter
 from collections.abc import AsyncIterator, Coroutine, Iterator
 from contextlib import asynccontextmanager, contextmanager
-from typing import Any, TypeVar
+from typing import Any, Final, TypeVar
 
 import orjson
 from fastapi import Request, Response
@@ -12,11 +12,12 @@ from pydantic import ValidationError
 from starlette.requests import ClientDisconnect
 
 from heimdall.amqp.job_message import JobMessage
+from heimdall.amqp.reconnecting import Connection
 from heimdall.amqp.replies import RawReply
+from heimdall.amqp.rpc import RpcClient
 from heimdall.errors import HeimdallError
 from heimdall.gateway.bodies import Bodies
 from heimdall.gateway.events import EventHub
-from heimdall.gateway.logins import Logins
 from heimdall.gateway.metrics import GatewayMetrics
 from heimdall.gateway.options import GatewayOptions
 from heimdall.gateway.problems import GatewayProblem, of_client, outcome_response
@@ -29,6 +30,7 @@ from heimdall.wire.job import JSON_CONTENT_TYPE, PROBLEM_CONTENT_TYPE
 from heimdall.wire.validation import explain
 
 Value = TypeVar("Value")
+_CONNECT_S: Final = 3.0
 
 
 class Gateway:
@@ -45,24 +47,26 @@ class Gateway:
         self.pages = WorkerPages(options.worker_url)
         self._everybody = everybody(options.url)
         self._bodies = Bodies(options.limits)
-        self._logins = Logins()
+        self._rpc = RpcClient()
+        self._connections: dict[str, Connection] = {}  # By URL: one for each login in use.
         self._outcomes = Outcomes(options.redis_url)
-        self._under_way: Counter[str] = Counter()
+        self._in_flight: Counter[str] = Counter()
         self.metrics.held.set_function(lambda: self._bodies.held)
         self.metrics.streams.set_function(lambda: self.hub.listening)
-        self.metrics.in_flight.set_function(self._under_way.total)
+        self.metrics.in_flight.set_function(self._in_flight.total)
 
     @asynccontextmanager
     async def running(self) -> AsyncIterator[None]:
         """Receive events while the block runs, then close all connections."""
-        hearing = asyncio.create_task(self.hub.run())
+        receiving = asyncio.create_task(self.hub.run())
         async with self._outcomes:
             try:
                 yield
             finally:
-                hearing.cancel()
-                await asyncio.gather(hearing, return_exceptions=True)
-                await self._logins.close()
+                receiving.cancel()
+                await asyncio.gather(receiving, return_exceptions=True)
+                for connection in self._connections.values():
+                    await connection.close()
                 await self.pages.close()
 
     def caller(self, request: Request, role: Role) -> Caller:
@@ -90,7 +94,7 @@ class Gateway:
             ClientDisconnect: the client disconnected while waiting.
         """
         caller, query = self.caller(request, Role.SUBMIT), JobQuery.of(request.scope["query_string"])
-        with self._place(caller), self._bodies.reading(request, caller.name) as body:
+        with self._admitted(caller), self._bodies.reading(request, caller.name) as body:
             try:
                 job = await read_job(request, body, query, caller, batch=batch)
             except HeimdallError as error:
@@ -142,7 +146,7 @@ class Gateway:
             GatewayProblem: the request is not valid, or a worker did not reload.
             ClientDisconnect: the client disconnected.
         """
-        with self._place(caller), self._bodies.reading(request, caller.name) as body:
+        with self._admitted(caller), self._bodies.reading(request, caller.name) as body:
             try:
                 order = ReloadOrder.model_validate_json(await body.read() or b"{}")
             except ValidationError as error:
@@ -150,22 +154,26 @@ class Gateway:
             return await unless_gone(request, reload(caller, order))
 
     async def _ask(self, caller: Caller, job: JobMessage, timeout: float) -> RawReply:
+        """Publish a job with its caller's login, and return the worker's reply."""
         try:
-            return await self._logins.ask(caller, job, timeout)
+            if caller.url not in self._connections:
+                self._connections[caller.url] = Connection(caller.url, _CONNECT_S, self._rpc.on_reply)
+            await self._connections[caller.url].open()
+            return await self._rpc.ask(self._connections[caller.url], job, timeout=timeout)
         except HeimdallError as error:
             raise of_client(error, job.job_id) from None
 
     @contextmanager
-    def _place(self, caller: Caller) -> Iterator[None]:
-        if self._under_way[caller.name] >= self.options.limits.under_way:
+    def _admitted(self, caller: Caller) -> Iterator[None]:
+        if self._in_flight[caller.name] >= self.options.limits.in_flight:
             raise GatewayProblem(
-                "too_many_requests", f"{self._under_way[caller.name]} requests are in progress: wait for their replies"
+                "too_many_requests", f"{self._in_flight[caller.name]} requests are in progress: wait for their replies"
             )
-        self._under_way[caller.name] += 1
+        self._in_flight[caller.name] += 1
         try:
             yield
         finally:
-            self._under_way[caller.name] -= 1
+            self._in_flight[caller.name] -= 1
 
 
 def _answer(reply: RawReply) -> Response:

@@ -10,14 +10,12 @@ from fastapi import Request
 
 from heimdall.amqp.job_message import JobMessage, confidence_header, make_job, make_raw_job
 from heimdall.gateway.bodies import Body
-from heimdall.gateway.forms import Form, read_form
 from heimdall.gateway.problems import GatewayProblem
 from heimdall.gateway.query import JobQuery
 from heimdall.gateway.tokens import Caller
-from heimdall.gateway.uploads import read_files
+from heimdall.gateway.uploads import MULTIPART, Form, read_files, read_form
 from heimdall.wire.job import JSON_CONTENT_TYPE, MAX_JSON_BODY_BYTES, MAX_SIGMF_HEADER_BYTES, SIGMF_CONTENT_TYPE
 
-MULTIPART: Final = "multipart/form-data"
 _READING: Final = ThreadPoolExecutor(2, "files")
 """Reads uploaded files, two at a time: each may take 400 MiB of memory, if it is compressed."""
 

@@ -1,11 +1,15 @@
-"""Uploaded files of one recording, read as `heimdall locate` reads them."""
+"""Uploads: the parts of a form, and the files of one recording, which are read as `heimdall locate` reads them."""
 
 import re
 import tempfile
-from collections.abc import Sequence
-from dataclasses import replace
+from collections import defaultdict
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Final
+
+from python_multipart.exceptions import FormParserError
+from python_multipart.multipart import Field, File, FormParser, parse_options_header
 
 from heimdall.capture import Capture
 from heimdall.errors import CaptureError
@@ -13,10 +17,12 @@ from heimdall.files.combine import is_one_scene
 from heimdall.files.load import load, load_together
 from heimdall.files.reading import Loaded, ReadOptions
 from heimdall.files.sigmf.suffixes import COLLECTION_SUFFIX, DATA_SUFFIX, META_SUFFIX
-from heimdall.gateway.forms import Form, Part
 from heimdall.gateway.problems import GatewayProblem
 from heimdall.gateway.query import JobQuery
 
+MULTIPART: Final = "multipart/form-data"
+_PARTS: Final = 130
+"""Enough for a collection with the maximum number of receivers: two files for each, and the collection's own."""
 _LONGEST_NAME: Final = 200
 """Bytes; file systems accept 255."""
 _RECEIVERS: Final = ".receivers"
@@ -29,6 +35,54 @@ _PARAMETERS: Final = {
     "duration": "duration_s",
 }
 """Option of `heimdall locate` → query parameter, where the names differ."""
+
+
+@dataclass(frozen=True, slots=True)
+class Part:
+    """The content of a part, and its file name or None."""
+
+    content: bytes
+    filename: str | None
+
+
+Form = Mapping[str, Sequence[Part]]
+"""Parts by name."""
+
+
+def read_form(content_type: str, body: bytes) -> Form:
+    """Parse a complete body. Starlette's forms would decode a part without a file name as text, and so damage samples.
+
+    Raises:
+        GatewayProblem: it is not a valid form, or has too many parts.
+    """
+    form: dict[str, list[Part]] = defaultdict(list)
+    ended: list[bool] = []
+
+    def add(part: Field | File) -> None:
+        if sum(map(len, form.values())) == _PARTS:
+            raise _invalid_form(f"it has more than {_PARTS} parts")
+        if isinstance(part, File):
+            part.file_object.seek(0)
+            read = Part(part.file_object.read(), (part.file_name or b"").decode(errors="replace"))
+        else:
+            read = Part(part.value or b"", None)
+        form[(part.field_name or b"").decode(errors="replace")].append(read)
+
+    boundary = parse_options_header(content_type)[1].get(b"boundary")
+    if not boundary:
+        raise _invalid_form("its Content-Type has no boundary; let the HTTP library set that header")
+    in_memory = {"MAX_MEMORY_FILE_SIZE": len(body)}
+    try:
+        FormParser(MULTIPART, add, add, lambda: ended.append(True), boundary, config=in_memory).write(body)
+    except FormParserError as error:
+        raise _invalid_form(str(error)) from None
+    if not ended:
+        raise _invalid_form("it does not end with its boundary")
+    return form
+
+
+def _invalid_form(reason: str) -> GatewayProblem:
+    return GatewayProblem("malformed_request", f"the body is not valid {MULTIPART}: {reason[:200]}")
 
 
 def read_files(form: Form, query: JobQuery) -> Capture:

@@ -3,17 +3,20 @@
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from functools import partial
+from ipaddress import ip_address
 from typing import Final
+from urllib.parse import urlsplit
 
 import uvicorn
 from fastapi import FastAPI
 from nicegui import ui
+from starlette.responses import PlainTextResponse
+from starlette.types import ASGIApp
 
 from heimdall.amqp.channel import check_url
 from heimdall.amqp.connect import as_it_is, connect, disconnect
-from heimdall.http_server import HttpServer, listening, on_end, url_of
+from heimdall.http_server import Guard, HttpServer, listening, on_end, url_of
 from heimdall.map.feeds import Heard, hearing
-from heimdall.map.guard import Guard
 from heimdall.map.page import Tiles, serve_page
 from heimdall.options import DEFAULT_TIMEOUT_S
 
@@ -23,6 +26,15 @@ _HISTORY: Final = 50
 
 _RECONNECT_S: Final = 60.0
 """How long a page may be disconnected, such as on a sleeping phone, before it is reloaded and loses its state."""
+_HEADERS: Final = [
+    ("x-content-type-options", "nosniff"),
+    ("x-frame-options", "DENY"),
+    ("referrer-policy", "no-referrer"),
+]
+_REFUSALS: Final = {
+    "host": "this host name is not allowed: open the map by its address, or add the name with --allow-host",
+    "origin": "requests from other pages are not allowed",
+}
 
 
 @dataclass(frozen=True, slots=True)
@@ -50,7 +62,8 @@ async def serve(heard: Heard, listen: Listen, tiles: Tiles, on_ready: Callable[[
         on_ready: called with the page's URL when it can be opened.
 
     Raises:
-        CaptureError: the address is not available, or the broker's URL is not valid.
+        PortUnavailable: the address is not available.
+        CaptureError: the broker's URL is not valid.
         BrokerUnreachable: the broker is unreachable at startup, or refuses the login.
     """
     with listening(listen.host, listen.port) as listener:
@@ -64,13 +77,32 @@ async def serve(heard: Heard, listen: Listen, tiles: Tiles, on_ready: Callable[[
             message_history_length=_HISTORY,
             reconnect_timeout=_RECONNECT_S,
         )
-        guarded = Guard(web, listen.host, listen.names)
-        config = uvicorn.Config(guarded, log_level="warning", timeout_graceful_shutdown=_CLOSE_S)
+        config = uvicorn.Config(
+            guarded(web, listen), headers=_HEADERS, log_level="warning", timeout_graceful_shutdown=_CLOSE_S
+        )
         server = HttpServer(config)
         on_end(partial(setattr, server, "should_exit", True))
         on_ready(url_of(listener))
         async with hearing(heard):
             await server.serve(sockets=[listener])
+
+
+def guarded(app: ASGIApp, listen: Listen) -> ASGIApp:
+    """Accept only `localhost`, IP addresses and the given names, because the page has no login."""
+    return Guard(
+        app,
+        lambda host: host in ("localhost", listen.host.lower(), *listen.names) or _is_address(host),
+        lambda headers: urlsplit(headers["origin"]).hostname in listen.names,  # Behind a proxy that changes the host.
+        lambda refused: PlainTextResponse(_REFUSALS[refused], 403),
+    )
+
+
+def _is_address(name: str) -> bool:
+    try:
+        ip_address(name)
+    except ValueError:
+        return False
+    return True
 
 
 async def _check_broker(url: str) -> None:

@@ -1,6 +1,6 @@
 import pytest
 
-from heimdall.errors import CaptureError
+from heimdall.errors import PortUnavailable
 from heimdall.http_server import listening, url_of
 
 
@@ -12,5 +12,11 @@ def test_any_free_port_is_in_the_url() -> None:
 
 def test_a_host_that_is_no_name() -> None:
     """Python raises a UnicodeError for it instead of an error of the network."""
-    with pytest.raises(CaptureError, match=r"--host a\.\.b --port 0: "), listening("a..b", 0):
+    with pytest.raises(PortUnavailable, match=r"--host a\.\.b --port 0: "), listening("a..b", 0):
         pass
+
+
+def test_a_busy_port() -> None:
+    """The message names the port and the way out."""
+    with listening("127.0.0.1", 0) as first, pytest.raises(PortUnavailable, match="--port 0 takes a free one"):
+        listening(*first.getsockname()).__enter__()

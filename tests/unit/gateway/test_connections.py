@@ -78,3 +78,10 @@ async def test_a_body_after_its_answer_does_not_keep_the_place() -> None:
             await other_reader.readuntil(b"\r\n\r\nok")
         writer.close()
         other.close()
+
+
+async def test_connect_is_refused() -> None:
+    """The parser takes it for an upgrade, with or without the header."""
+    async with connected() as (reader, writer):
+        writer.write(b"CONNECT / HTTP/1.1\r\nHost: a\r\n\r\n")
+        assert (await reader.read()).startswith(b"HTTP/1.1 400")

@@ -1,9 +1,9 @@
-"""Forms cut at their boundaries."""
+"""Forms, as clients write them."""
 
 import pytest
 
-from heimdall.gateway.forms import Part, read_form
 from heimdall.gateway.problems import GatewayProblem
+from heimdall.gateway.uploads import Part, read_form
 
 TYPE = "multipart/form-data; boundary=xyz"
 
@@ -45,12 +45,12 @@ def test_a_boundary_may_be_written_in_several_ways(boundary: str) -> None:
     [
         ("multipart/form-data", body(named("a")), "no boundary"),
         (TYPE, b"", "does not end"),
-        (TYPE, b"{}", "does not end"),
+        (TYPE, b"{}", "not valid multipart"),
         (TYPE, body(named("a"), end=b""), "does not end"),
         (TYPE, body(named("a"))[:-5], "does not end"),
-        (TYPE, body(b"name=a"), "no name"),
-        (TYPE, body(b"Content-Disposition: form-data\r\n\r\nx"), "no name"),
-        (TYPE, body(named("a", more="; a=b" * 2_000)), "at most 8192 bytes"),
+        (TYPE, body(b"name=a"), "not valid multipart"),
+        (TYPE, body(b"Content-Disposition: form-data\r\n\r\nx"), "name not found"),
+        (TYPE, body(named("a", more="; a=b" * 2_000)), "header size"),
         (TYPE, body(*[named("a")] * 131), "more than 130"),
         (TYPE, body(*[named("a")] * 100_000), "more than 130"),
     ],

@@ -16,10 +16,12 @@ from heimdall.gateway.service import Gateway
 from heimdall.gateway.workers import WorkerPages
 
 
-def served(*origins: str) -> httpx.AsyncClient:
+def served(*origins: str, **transport: Any) -> httpx.AsyncClient:
     """A client of a gateway without a broker."""
     options = GatewayOptions("amqp://localhost:1/", "redis://localhost:1/", origins=origins)
-    return httpx.AsyncClient(transport=httpx.ASGITransport(make_app(Gateway(options))), base_url="http://localhost")
+    return httpx.AsyncClient(
+        transport=httpx.ASGITransport(make_app(Gateway(options)), **transport), base_url="http://localhost"
+    )
 
 
 @pytest.fixture
@@ -91,3 +93,14 @@ async def test_a_timeout_without_a_message_is_named(monkeypatch: pytest.MonkeyPa
     monkeypatch.setattr(httpx.AsyncClient, "get", AsyncMock(side_effect=httpx.ReadTimeout("")))
     with pytest.raises(GatewayProblem, match="no worker answers: ReadTimeout"):
         await WorkerPages("http://localhost:1/").get("/model/info")
+
+
+async def test_an_unexpected_error_is_answered_and_passed_on(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The client gets a problem document, and the server the exception for its log."""
+    monkeypatch.setattr(Gateway, "predict", AsyncMock(side_effect=ZeroDivisionError))
+    async with served(raise_app_exceptions=False) as http:
+        answer = await http.post("/api/v1/inference/predict", json={})
+    assert (answer.status_code, answer.json()["code"]) == (500, "internal")
+    async with served() as http:
+        with pytest.raises(ZeroDivisionError):
+            await http.post("/api/v1/inference/predict", json={})

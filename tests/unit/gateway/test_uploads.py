@@ -6,10 +6,9 @@ import numpy as np
 import pytest
 
 from heimdall.errors import CaptureError
-from heimdall.gateway.forms import Part
 from heimdall.gateway.problems import GatewayProblem
 from heimdall.gateway.query import JobQuery
-from heimdall.gateway.uploads import read_files
+from heimdall.gateway.uploads import Part, read_files
 
 QUERY = JobQuery.of(b"sample_rate=1M")
 

@@ -4,7 +4,7 @@ from typing import Any
 
 import pytest
 
-from heimdall.map.guard import Guard
+from heimdall.map.server import Listen, guarded
 
 
 async def status_of(kind: str, *headers: tuple[str, str], host: str = "127.0.0.1", names: tuple[str, ...] = ()) -> Any:
@@ -21,7 +21,7 @@ async def status_of(kind: str, *headers: tuple[str, str], host: str = "127.0.0.1
         sent.append(message)
 
     raw = [(name.lower().encode(), value.encode()) for name, value in headers]
-    await Guard(app, host, names)({"type": kind, "headers": raw}, None, send)
+    await guarded(app, Listen(host, 0, names))({"type": kind, "headers": raw}, None, send)
     return sent[0].get("status", sent[0]["type"])
 
 

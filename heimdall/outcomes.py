@@ -10,7 +10,7 @@ from pydantic import ValidationError
 
 from heimdall.amqp.connect import without_password
 from heimdall.amqp.job_message import check_job_id
-from heimdall.errors import BadReply, CaptureError, HeimdallError, reason_of
+from heimdall.errors import BadReply, CaptureError, HeimdallError, InvalidUrl, reason_of
 from heimdall.wire.problems import Problem
 from heimdall.wire.result import RESULT_KEY_PREFIX, BatchResult, LocalizationResult
 from heimdall.wire.urls import parse_redis_url, parse_url
@@ -127,12 +127,12 @@ def open_redis(url: str) -> "Redis":
         from redis.asyncio import Redis  # noqa: PLC0415 - an extra
     except ImportError:
         raise CaptureError(
-            "looking up outcomes needs the package redis: pip install 'heimdall-worker[redis]'"
+            "looking up outcomes needs the package redis: in the project's folder, pip install '.[redis]'"
         ) from None
     try:
         parse_redis_url(url)
     except ValueError as error:
-        raise CaptureError(f"the URL of Redis {error}") from None
+        raise InvalidUrl(f"the URL of Redis {error}") from None
     try:
         redis: Redis = Redis.from_url(url, socket_timeout=_TIMEOUT_S, socket_connect_timeout=_TIMEOUT_S)
         # Checks the URL's parameters without connecting. The library's method is untyped.

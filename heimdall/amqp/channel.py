@@ -19,7 +19,7 @@ from yarl import URL
 from heimdall.amqp.connect import connect, disconnect, was_cancelled, why_lost
 from heimdall.amqp.job_message import REPLY_TO, JobMessage
 from heimdall.amqp.replies import RawReply
-from heimdall.errors import CaptureError, PublishRefused
+from heimdall.errors import InvalidUrl, PublishRefused
 from heimdall.wire.job import EXCHANGE, ROUTING_KEY
 from heimdall.wire.urls import parse_url
 
@@ -40,14 +40,14 @@ def check_url(url: str) -> URL:
     """Parse a broker's URL.
 
     Raises:
-        CaptureError: no AMQP URL; the message omits it, because it may contain a password.
+        InvalidUrl: no AMQP URL; the message omits it, because it may contain a password.
     """
     try:
         parsed = parse_url(url)
     except ValueError as error:
-        raise CaptureError(f"the broker's URL {error}") from None
+        raise InvalidUrl(f"the broker's URL {error}") from None
     if parsed.scheme not in ("amqp", "amqps") or not parsed.host:
-        raise CaptureError("the broker's URL must be amqp://user:password@host:port/vhost, or amqps://")
+        raise InvalidUrl("the broker's URL must be amqp://user:password@host:port/vhost, or amqps://")
     return parsed
 
 

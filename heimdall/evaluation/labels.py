@@ -18,8 +18,7 @@ from heimdall.errors import CaptureError
 from heimdall.files.documents import read_as
 from heimdall.files.reading import ReadOptions, Window
 from heimdall.files.sigmf.collection import stream_path
-from heimdall.files.sigmf.metadata import CollectionOnDisk, MetadataOnDisk
-from heimdall.files.sigmf.suffixes import COLLECTION_SUFFIX, META_SUFFIX
+from heimdall.files.sigmf.metadata import COLLECTION_SUFFIX, META_SUFFIX, CollectionOnDisk, MetadataOnDisk
 from heimdall.wire.geo import Point
 from heimdall.wire.sigmf import SampleRange
 from heimdall.wire.text import printable

@@ -9,9 +9,6 @@ from pathlib import Path
 
 import pytest
 
-import client
-import heimdall
-
 ROOT = Path(__file__).resolve().parents[3]
 SCRIPT = """\
 from heimdall import Capture, HeimdallClient, LocalizationResult, load
@@ -40,13 +37,7 @@ def installed(tmp_path_factory):
     return site
 
 
-def test_the_face_is_the_clients():
-    """`heimdall` exports exactly the public names of the client."""
-    assert {name: getattr(heimdall, name) for name in heimdall.__all__} == {
-        name: getattr(client, name) for name in client.__all__
-    }
-
-
+@pytest.mark.slow
 def test_a_users_script_is_typed(installed, tmp_path):
     """In strict mode, mypy finds the types in the wheel."""
     (tmp_path / "script.py").write_text(SCRIPT)
@@ -76,6 +67,7 @@ def test_a_users_script_is_typed(installed, tmp_path):
     assert "arg-type" in mypy("wrong.py").stdout
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("package", ["heimdall", "client", "schemas", "worker"])
 def test_packages_say_that_they_are_typed(installed, package):
     """Each package has the marker file of PEP 561."""

@@ -1,0 +1,114 @@
+"""A session with every command that prints JSON, against a real worker: its exit codes, keys and the worker's pages.
+
+It uses only what all releases have, so that it can record a release as well as check this one.
+"""
+
+import json
+import socket
+import subprocess
+import sys
+import urllib.request
+from collections.abc import Iterator
+from importlib.metadata import entry_points
+from pathlib import Path
+from urllib.parse import urlsplit
+
+from typer.testing import CliRunner
+
+MODEL = "examples/models/torino.onnx"
+SCENE = "examples/scene.sigmf-meta"
+REPORT = Path(__file__).parent / "released/eab9504/report.json"
+PAGES = ("/health/live", "/health/ready", "/health/startup", "/model/info", "/model/performance", "/model/versions")
+BEFORE_THE_WORKER = {
+    "model check": f"model check {MODEL} --json",
+    "model check, no model": f"model check {SCENE} --json",
+    "model register": f"model register {MODEL} --alias production --no-check",
+    "model register, second": f"model register {MODEL} --no-check",
+    "evaluate": f"evaluate {REPORT} --json",
+    "evaluate, gate": f"evaluate {REPORT} --json --fail-if n>0",
+    "evaluate, no report": f"evaluate {SCENE}",
+    "locate, no file": "locate missing.sigmf-meta",
+    "locate, no broker": f"locate {SCENE} --timeout 0.2 --amqp-url {{nowhere}}",
+    "publish, no file": "publish missing.sigmf-meta",
+    "follow, bad option": "follow --json --cot",
+    "result, unknown": "result unknown",
+}
+WITH_THE_WORKER = {
+    "locate": f"locate {SCENE} --json --job-id whole --timeout 120",
+    "locate, refused": f"locate {SCENE} --json --job-id short --samples 16 --timeout 120",
+    "locate, refused again": f"locate {SCENE} --job-id shorter --samples 8 --timeout 120",
+    "result": "result whole --json",
+    "result, error": "result short --json",
+    "publish": f"publish {SCENE} --json --ask 120",
+    "top": "top --once --json --interval 0.2 --worker {worker}",
+    "doctor": "doctor --json --only redis",
+    "doctor, client": "doctor --json --client --timeout 120",
+    "dead list": "dead list --json",
+    "dead show": "dead show short --json",
+    "dead show, unknown": "dead show unknown --json",
+    "dead explain": "dead explain short --json",
+    "dead drop": "dead drop shorter --yes --json",
+    "dead replay": "dead replay short --json",
+    "ctl ping": "ctl ping --json",
+    "ctl info": "ctl info --json",
+    "ctl reload": "ctl reload --json",
+    "ctl canary": "ctl canary 2 --weight 10 --json",
+    "ctl shadow": "ctl shadow --off --json",
+    "ctl promote": "ctl promote 2 --json",
+    "ctl promote, unknown": "ctl promote 99 --json",
+    "ctl rollback": "ctl rollback --json",
+    "ctl pause": "ctl pause --json",
+    "ctl resume": "ctl resume --json",
+    "ctl drain": "ctl drain --json",
+}
+
+
+def keys(value, path="") -> Iterator[str]:
+    """The path of every key in a JSON value."""
+    if isinstance(value, dict):
+        for key, member in value.items():
+            yield f"{path}/{key}"
+            yield from keys(member, f"{path}/{key}")
+    elif isinstance(value, list):
+        for item in value:
+            yield from keys(item, f"{path}[]")
+
+
+def facts(env, service) -> set[str]:
+    """Run the session in the project's root. `service` is the class that runs the worker as a process."""
+    env = env | {"HEIMDALL_INSTANCE": "one", "HEIMDALL_CONTROL_USERS": urlsplit(env["HEIMDALL_AMQP_URL"]).username}
+    with socket.socket() as closed:
+        closed.bind(("127.0.0.1", 0))
+        found = _run(BEFORE_THE_WORKER, env, nowhere=f"amqp://127.0.0.1:{closed.getsockname()[1]}/")
+    with service([sys.executable, "-m", "worker"], env) as worker:
+        found |= _follow(env)
+        for page in PAGES:
+            with urllib.request.urlopen(worker.http_url + page, timeout=60) as response:
+                found |= {f"GET {page}: key {key}" for key in keys(json.load(response))}
+        return found | _run(WITH_THE_WORKER, env, worker=worker.http_url)
+
+
+def _run(lines, env, **places) -> set[str]:
+    app = entry_points(group="console_scripts")["heimdall"].load()
+    found = set()
+    for name, line in lines.items():
+        ran = CliRunner().invoke(app, line.format(**places).split(), env=env, catch_exceptions=False)
+        found |= _facts(name, ran.exit_code, ran.stdout if "--json" in line else "")
+    return found
+
+
+def _follow(env) -> set[str]:
+    command = [sys.executable, "-m", "client.cli", "follow", "--json", "--count", "1", "--timeout", "120"]
+    with subprocess.Popen([*command, "--amqp-url", env["HEIMDALL_AMQP_URL"]], stdout=subprocess.PIPE) as follower:
+        while follower.poll() is None:  # Until it has subscribed.
+            _run({"": f"locate {SCENE}"}, env)
+            try:
+                follower.wait(1)
+            except subprocess.TimeoutExpired:
+                continue
+        return _facts("follow", follower.returncode, follower.stdout.read().decode())
+
+
+def _facts(name, exit_code, output) -> set[str]:
+    printed = {f"{name}: key {key}" for line in output.splitlines() for key in keys(json.loads(line))}
+    return {f"{name}: exit code {exit_code}", *printed}

@@ -1,0 +1,124 @@
+"""A program that was written against a release keeps working: nothing that it offered is removed or changed."""
+
+import re
+import subprocess
+import sys
+from importlib import import_module
+from pathlib import Path
+from typing import get_args
+
+import pytest
+
+import heimdall
+from heimdall.wire.problems import ErrorCode
+from heimdall.wire.result import Flag
+from tests.promises import session, surface
+from worker.stack import ServiceProcess
+
+RELEASED = Path(__file__).parent / "released"
+MAY_GO = re.compile(r" required$|^schema \S*(flags\[\]|code) value |^schema .* limit pattern |^route worker ")
+"""What may be dropped, because that only accepts more; and the worker's routes, which the session calls."""
+LIMIT = re.compile(r"(.* limit (\w+)) (-?[\d.e+]+)$")
+LOWER = {"minimum", "exclusiveMinimum", "minLength", "minItems", "ge", "gt"}
+
+
+def released(name, part=""):
+    """The lines of all releases in a file of this name."""
+    lines = {line for file in RELEASED.glob(f"*/{name}") for line in file.read_text("utf-8").splitlines()}
+    return {line for line in lines if line.startswith(part)}
+
+
+def broken(old, new):
+    """What is gone, newly required of an old caller, or limited more tightly."""
+    gone = {line for line in old - new if not MAY_GO.search(line) and not LIMIT.match(line)}
+    owners = {re.split(r"\(| --| argument ", line)[0] for line in old if line.startswith(("python ", "cli "))}
+    required = {line for line in new - old if line.endswith(" required")}
+    demanded = {line for line in required if re.split(r"\(| --| argument ", line)[0] in owners}
+    limits = {match[1]: float(match[3]) for line in old if (match := LIMIT.match(line))}
+    tighter = {
+        match[0]
+        for line in new - old
+        if (match := LIMIT.match(line)) and match[1] in limits
+        if (float(match[3]) > limits[match[1]]) == (match[2] in LOWER)
+    }
+    return gone | demanded | tighter
+
+
+@pytest.mark.parametrize("part", surface.PARTS)
+def test_the_released_surface_is_whole(part):
+    """Python names, commands, settings, routes, metrics, errors, log events, schemas, extras and make targets."""
+    old = released("surface.txt", f"{part} ")
+    assert old
+    assert sorted(broken(old, surface.lines(part))) == []
+
+
+def test_a_removed_name_is_noticed(monkeypatch):
+    """Proves that the comparison sees the code."""
+    monkeypatch.delattr(heimdall.HeimdallClient, "locate_many")
+    assert "python heimdall.HeimdallClient.locate_many" in broken(
+        released("surface.txt", "python "), surface.lines("python")
+    )
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "breaks"),
+    [
+        ({"python f", "python f(a=)"}, {"python f", "python f(a=)", "python f(b=)", "python g(c) required"}, False),
+        ({"python f", "python f(a) default 1"}, {"python f", "python f(a) default 2"}, True),
+        ({"python f"}, {"python f", "python f(b) required"}, True),
+        ({"cli run", "cli run --a required"}, {"cli run"}, False),
+        ({"cli run"}, {"cli run", "cli run --a required"}, True),
+        ({"setting A limit le 5"}, {"setting A limit le 6"}, False),
+        ({"setting A limit le 5"}, {"setting A limit le 4"}, True),
+        ({"setting A limit ge 5"}, {"setting A limit ge 6"}, True),
+    ],
+)
+def test_additions_break_nothing_and_changes_do(old, new, breaks):
+    """The rules of the comparison."""
+    assert bool(broken(old, new)) == breaks
+
+
+def test_workers_send_only_flags_and_codes_that_released_clients_know():
+    """Those clients refuse a whole reply for one that they do not know."""
+    lines = released("surface.txt")
+    flags = {line.split("'")[1] for line in lines if line.startswith("schema result:/flags[] value ")}
+    assert set(get_args(Flag)) == flags
+    assert {f"error worker {code}" for code in ErrorCode} == released("surface.txt", "error worker ")
+
+
+@pytest.mark.parametrize(
+    ("old", "new"),
+    [
+        ("client:Capture", "heimdall:Capture"),
+        ("client.errors:CaptureError", "heimdall:CaptureError"),
+        ("client.evaluation.report:read_report", "heimdall.evaluation.report:read_report"),
+        ("client.evaluation.asking:ask_all", "heimdall.evaluation.locate:ask_all"),
+        ("schemas.result:LocalizationResult", "heimdall:LocalizationResult"),
+        ("worker.rollout.registry:Registry", "worker.rollout.registry.client:Registry"),
+    ],
+)
+def test_released_module_names_give_the_same_objects(old, new):
+    """So that `isinstance` and `except` work across old and new imports."""
+    first, second = (getattr(import_module(name.split(":")[0]), name.split(":")[1]) for name in (old, new))
+    assert first is second
+
+
+def test_the_library_imports_beside_a_users_modules(tmp_path):
+    """Most web projects have a `schemas.py`."""
+    for name in ("client", "schemas", "worker"):
+        (tmp_path / f"{name}.py").write_text("raise RuntimeError('the user\\'s own module')")
+    subprocess.run([sys.executable, "-c", "from heimdall import *"], cwd=tmp_path, check=True)
+
+
+@pytest.mark.slow
+def test_exit_codes_and_keys_of_json_are_as_released(amqp_url, redis_url, tmp_path, monkeypatch):
+    """Of every command with `--json`, and of the worker's pages."""
+    monkeypatch.chdir(surface.ROOT)
+    env = {
+        "HEIMDALL_AMQP_URL": amqp_url,
+        "HEIMDALL_REDIS_URL": redis_url,
+        "HEIMDALL_MLFLOW_TRACKING_URI": f"sqlite:///{tmp_path}/mlflow.db",
+        "HEIMDALL_REGISTRY_TIMEOUT_S": "120",
+        "HEIMDALL_RELOAD_JITTER_S": "0",
+    }
+    assert sorted(released("session.txt") - session.facts(env, ServiceProcess)) == []

@@ -21,6 +21,8 @@ Members = dict[str, Any]
 
 STEPS: Final = ("queue", "decode", "features", "inference", "geometry")
 """The steps that a result times."""
+STALE_AFTER_S: Final = 10.0
+"""Default age of a capture above which its fix is flagged `stale`."""
 _TIMINGS: Final = (*STEPS, "total")
 _NS_PER_MS: Final = 1_000_000
 _WHOLE_RINGS: Final = 200
@@ -83,6 +85,15 @@ def encode_result(members: Members, step_s: Sequence[float], total_s: float) -> 
     members["inference_time_ms"] = timings["inference"]
     members["timings_ms"] = timings
     return orjson.dumps(members, option=orjson.OPT_SERIALIZE_NUMPY)
+
+
+def problem_members(error: JobError, job: JobSpec, samples: Sequence[LocatedSample | JobError] = ()) -> Members:
+    """The problem of a job that failed as a whole. In a batch job it names the sample that has the error."""
+    problem = error.problem(job.job_id)
+    problem |= {"session_id": job.session_id, "publisher": job.publisher, "input_digest": job.input_digest}
+    if job.recording.batch and error in samples:
+        problem["sample"] = samples.index(error)
+    return problem
 
 
 def ellipse_members(ellipse: ErrorEllipse) -> Members:

@@ -1,0 +1,102 @@
+"""Load an ONNX file with its contract, and check that it reproduces the contract's golden vectors."""
+
+import hashlib
+from pathlib import Path
+from typing import Final
+
+import numpy as np
+import orjson
+from numpy.typing import NDArray
+from pydantic import ValidationError
+
+from heimdall.errors import ModelRejected
+from heimdall.job_errors import JobError
+from heimdall.model.contract.document import METADATA_KEY, Golden, ModelContract, parse_contract
+from heimdall.model.features import Tensors
+from heimdall.model.model import Model
+from heimdall.model.session import OnnxSession, SessionOptions
+from heimdall.wire.validation import explain
+
+MODEL_NAME: Final = "model.onnx"
+CONTRACT_NAME: Final = "contract.json"
+_MAX_REPORTED: Final = 3
+
+
+def file_digest(path: Path) -> str:
+    """Return a file's digest, `sha256:…`.
+
+    Raises:
+        OSError: it cannot be read.
+    """
+    with path.open("rb") as file:
+        return "sha256:" + hashlib.file_digest(file, "sha256").hexdigest()
+
+
+def load_model(path: Path, options: SessionOptions) -> tuple[Model, bytes]:
+    """Load a graph, and check it against its contract. Returns the model with the contract's bytes.
+
+    Raises:
+        ModelRejected: the message says what is wrong.
+        OSError: the contract's file cannot be read.
+    """
+    session = OnnxSession(path, options)
+    contract, text = read_contract(path, session)
+    session.check(contract)
+    return Model.of(contract, session), text
+
+
+def read_contract(path: Path, session: OnnxSession) -> tuple[ModelContract, bytes]:
+    """Read the contract of a model file. Returns it with its bytes.
+
+    `contract.json` beside `model.onnx` replaces the contract inside. Beside a file of another name it may belong to
+    another model, and is read only if there is none inside.
+
+    Raises:
+        ModelRejected: there is no contract, or it is not valid.
+    """
+    text, sidecar = session.metadata.get(METADATA_KEY, "").encode(), path.with_name(CONTRACT_NAME)
+    if sidecar.exists() and (path.name == MODEL_NAME or not text):
+        text = sidecar.read_bytes()
+    if not text:
+        raise ModelRejected(f"no contract: neither {CONTRACT_NAME} beside the model nor {METADATA_KEY} in its metadata")
+    try:
+        return ModelContract.model_validate(parse_contract(text)), text
+    except orjson.JSONDecodeError as error:
+        raise ModelRejected(f"the contract is not valid JSON: {error}") from error
+    except ValidationError as error:
+        raise ModelRejected(f"the contract is not valid: {explain(error, _MAX_REPORTED)}") from error
+
+
+def check_golden(model: Model) -> list[Tensors]:
+    """Compare the graph's outputs with those of each golden vector. Returns the graph's inputs for each.
+
+    Raises:
+        ModelRejected: a vector cannot be run, or gives other outputs.
+    """
+    return [_reproduce(model, golden, f"golden[{index}]") for index, golden in enumerate(model.contract.golden)]
+
+
+def _reproduce(model: Model, golden: Golden, where: str) -> Tensors:
+    try:
+        outputs, feed, _ = model.reproduce(golden)
+    except (JobError, RuntimeError, ValueError, TypeError, KeyError) as error:
+        raise ModelRejected(f"{where} cannot be run: {error}") from error
+    for name, expected in golden.expected.items():
+        _compare(f"{where}, output {name}", outputs[name], expected, golden)
+    return feed
+
+
+def _compare(where: str, got: NDArray[np.generic], expected: list[float], golden: Golden) -> None:
+    try:
+        wanted = np.asarray(expected, dtype=np.float64)
+    except (ValueError, TypeError) as error:
+        raise ModelRejected(f"{where}: the expected output is not a rectangular array of numbers") from error
+    values = np.asarray(got, dtype=np.float64)
+    if got.shape != wanted.shape:
+        raise ModelRejected(f"{where}: the shape is {list(got.shape)}, expected {list(wanted.shape)}")
+    if not np.allclose(values, wanted, rtol=golden.rtol, atol=golden.atol):
+        worst = int(np.argmax(np.nan_to_num(np.abs(values - wanted), nan=np.inf)))
+        raise ModelRejected(
+            f"{where}: {values.flat[worst]:.6g} where {wanted.flat[worst]:.6g} is expected "
+            f"(rtol {golden.rtol:g}, atol {golden.atol:g})"
+        )

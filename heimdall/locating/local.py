@@ -1,0 +1,129 @@
+"""Locate in this process: no broker, no worker, no limit on the size of a recording."""
+
+import logging
+import os
+import uuid
+from collections.abc import Callable
+from functools import lru_cache
+from importlib.util import find_spec
+from pathlib import Path
+from typing import Final, Unpack, cast
+
+from pydantic import ValidationError
+
+from heimdall.amqp.replies import JobResult, model_rate
+from heimdall.capture import Capture
+from heimdall.errors import CaptureError, LocalizationError
+from heimdall.options import JobOptions, check_options
+from heimdall.solver import BUILTIN
+from heimdall.wire.job import JOB_ID, Arrivals, JobHeaders
+from heimdall.wire.result import BatchResult, LocalizationResult
+from heimdall.wire.validation import explain
+
+logger = logging.getLogger(__name__)
+
+ModelPath = str | os.PathLike[str]
+_EXTRA: Final = ("onnxruntime", "pyproj", "shapely", "blake3")
+
+
+class Locator:
+    """Locates jobs with one model, which is loaded and checked once. Synchronous and thread-safe.
+
+    Args:
+        model: an ONNX file with its contract inside, or in `contract.json` beside it; default: the built-in model.
+
+    Raises:
+        ModelRejected: the file cannot be loaded, has no valid contract, or does not reproduce its golden vectors.
+        CaptureError: the extra `local` is not installed.
+
+    Example:
+        >>> locator = Locator()
+        >>> results = [locator.request(capture) for capture in captures]  # doctest: +SKIP
+    """
+
+    def __init__(self, model: ModelPath | None = None) -> None:
+        if missing := [name for name in _EXTRA if find_spec(name) is None]:
+            raise CaptureError(
+                f"locating in this process needs {', '.join(missing)}: "
+                'in Heimdall\'s folder, run pip install ".[local]"'
+            )
+        from heimdall.locating.sequential import FileModel  # noqa: PLC0415 - this module imports without the extra
+
+        self._model = FileModel(BUILTIN if model is None else Path(model))
+
+    def request(
+        self,
+        job: Capture | Arrivals,
+        *,
+        progress: Callable[[float], None] | None = None,
+        **options: Unpack[JobOptions],
+    ) -> JobResult:
+        """Locate a capture or times of arrival. A capture with `windows` gives a `BatchResult`.
+
+        Args:
+            job: what to locate.
+            progress: called with the fraction of the work that is done, from 0 to 1.
+            **options: see `JobOptions`. Those about timeouts and the cache have no effect here.
+
+        Raises:
+            CaptureError: the job or an option is not valid.
+            LocalizationError: the job cannot be located; the error says why.
+        """
+        check_options(options, JobOptions.__annotations__)
+        if not isinstance(job, Capture | Arrivals):
+            raise TypeError(f"the job must be a Capture or Arrivals, not {type(job).__name__}")
+        job_id, headers = _job_id(options.get("job_id")), _headers(options)
+        try:
+            body = self._model.answer(job, job_id, headers, progress)
+        except LocalizationError as error:
+            rate = model_rate(error.problem) if options.get("resample") else None
+            if rate is None or not isinstance(job, Capture):
+                raise
+            logger.info("the model takes %.12g S/s, not %.12g: resampled", rate, job.sample_rate)
+            body = self._model.answer(job.resampled(rate), job_id, headers, progress)
+        return (BatchResult if _is_batch(job) else LocalizationResult).model_validate_json(body)
+
+
+def locate(
+    capture: Capture | Arrivals,
+    model: ModelPath | None = None,
+    *,
+    progress: Callable[[float], None] | None = None,
+    **options: Unpack[JobOptions],
+) -> LocalizationResult:
+    """Locate the transmitter in a capture, or from times of arrival, in this process.
+
+    The result is the one that a worker gives with the same model. See `Locator` for arguments and errors; use one to
+    locate many captures with a model file, which this function loads at every call.
+
+    Example:
+        >>> locate(capture, confidence=0.95).position  # doctest: +SKIP
+    """
+    if _is_batch(capture):
+        raise CaptureError("the capture names several samples to locate: use Locator.request")
+    locator = _builtin() if model is None else Locator(model)
+    return cast(LocalizationResult, locator.request(capture, progress=progress, **options))
+
+
+@lru_cache(maxsize=1)
+def _builtin() -> Locator:
+    return Locator()
+
+
+def _is_batch(job: Capture | Arrivals) -> bool:
+    return isinstance(job, Capture) and bool(job.windows)
+
+
+def _job_id(given: str | None) -> str:
+    if given is not None and JOB_ID.fullmatch(given) is None:
+        raise CaptureError(f"job id {given!r}: it must be 1-128 of A-Z a-z 0-9 . _ -")
+    return given or uuid.uuid4().hex
+
+
+def _headers(options: JobOptions) -> JobHeaders:
+    given = {name: options.get(name) for name in ("session_id", "confidence", "continue_on_error")}
+    given["answer"] = "compact" if options.get("compact") else None
+    try:
+        return JobHeaders.model_validate({name: value for name, value in given.items() if value is not None})
+    except ValidationError as error:
+        raise CaptureError(explain(error)) from None

@@ -29,8 +29,8 @@ from heimdall.amqp.control import open_fleet
 from heimdall.geo.wgs84 import wgs84_to_enu
 from heimdall.simulation.network import NETWORKS
 from heimdall.simulation.scenes import fresh_scenes
+from worker.commands.ctl.execution import promote
 from worker.commands.ctl.order import Order
-from worker.commands.ctl.promoting import promote
 from worker.commands.ctl.registry_changes import Rollouts
 from worker.commands.ctl.status import OrderStatus
 from worker.commands.ctl.swap_figures import SwapFigures, p99_ratio

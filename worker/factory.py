@@ -77,8 +77,8 @@ def build_swapper(
         on_registry: called after each look at the registry with who paused the fleet, or None.
     """
     registry = build_registry(settings, keep_view=True)
-    library = ModelCache(registry, settings.state_dir, settings.model_name)
-    source = VersionSource(registry, library, partial(load_proven, options=load_options(settings)))
+    cache = ModelCache(registry, settings.state_dir, settings.model_name)
+    source = VersionSource(registry, cache, partial(load_proven, options=load_options(settings)))
     return Swapper(source, models, metrics, on_registry)
 
 

@@ -1,8 +1,9 @@
-"""The findings of `heimdall doctor`."""
+"""The findings of `heimdall doctor` and `heimdall model check`."""
 
 from collections.abc import AsyncIterator
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from enum import StrEnum
+from typing import Any
 
 
 class State(StrEnum):
@@ -26,6 +27,7 @@ class Finding:
         state: the result.
         found: details in a sentence, without secrets.
         cure: what to do about it; empty if nothing.
+        figures: its numbers, for programs.
     """
 
     part: str
@@ -33,6 +35,7 @@ class Finding:
     state: State
     found: str = ""
     cure: str = ""
+    figures: dict[str, Any] = field(default_factory=dict)
 
 
 Findings = AsyncIterator[Finding]

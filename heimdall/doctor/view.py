@@ -32,7 +32,8 @@ def summary(findings: Sequence[Finding]) -> str:
 
 def document(findings: Sequence[Finding]) -> dict[str, Any]:
     """The JSON document of `--json`."""
-    return {"well": not any(is_wrong(finding) for finding in findings), "findings": [asdict(one) for one in findings]}
+    listed = [{key: value for key, value in asdict(one).items() if key != "figures"} for one in findings]
+    return {"well": not any(is_wrong(finding) for finding in findings), "findings": listed}
 
 
 def is_wrong(finding: Finding) -> bool:

@@ -126,11 +126,6 @@ class _Disk:
     def remember(self, rollout: Rollout[VersionRecord]) -> None:
         self.known = rollout
 
-    def confirm(self, *, stands: bool) -> None: ...
-
-    def just_confirmed(self, _: float) -> None:
-        return None
-
     def last_known(self) -> Rollout[VersionRecord]:
         if self.known is None:
             raise Unavailable("none is kept")

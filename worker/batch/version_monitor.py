@@ -7,7 +7,7 @@ from heimdall.errors import HeimdallError
 from worker.batch.job import Job
 from worker.batch.shadow import Shadow
 from worker.rollout.plan import Rollout
-from worker.rollout.verdict import CanaryTrial, ProductionWatch
+from worker.rollout.verdict import CanaryWatch, ProductionWatch
 from worker.rollout.versions import ModelVersion
 from worker.telemetry.metrics import Metrics
 
@@ -33,7 +33,7 @@ class VersionMonitor:
         self._fail = fail
         self._shadow = shadow
         self._metrics = metrics
-        self._trials: dict[ModelVersion, CanaryTrial] = {}
+        self._trials: dict[ModelVersion, CanaryWatch] = {}
         self._watches: dict[ModelVersion, ProductionWatch] = {}
         self._failing: dict[ModelVersion, asyncio.Task[None]] = {}
 
@@ -61,7 +61,7 @@ class VersionMonitor:
     def judge_canary(self, version: ModelVersion, samples: int, rescued: int) -> None:
         """Record how many samples the canary computed, and how many of its failures production then located."""
         self._metrics.failures.labels(version.label).inc(rescued)
-        reason = self._trials.setdefault(version, CanaryTrial()).observe(samples, rescued)
+        reason = self._trials.setdefault(version, CanaryWatch()).observe(samples, rescued)
         if reason is not None:
             self._begin_to_fail(version, reason)
 

@@ -1,7 +1,6 @@
-"""Files of a model version: names, digests, and how to write beside them."""
+"""Files of a model version: their names and digests, and atomic writing."""
 
 import hashlib
-import os
 import tempfile
 from pathlib import Path
 from typing import Final
@@ -20,13 +19,8 @@ def file_digest(path: Path) -> str:
         return "sha256:" + hashlib.file_digest(file, "sha256").hexdigest()
 
 
-def write_atomically(path: Path, content: bytes, times: tuple[float, float] | None = None) -> None:
+def write_atomically(path: Path, content: bytes) -> None:
     """Write a file that others see complete or not at all.
-
-    Args:
-        path: of the file, in an existing directory.
-        content: of the file.
-        times: of access and modification, Unix time; None = now.
 
     Raises:
         OSError: the disk does not accept it.
@@ -35,7 +29,6 @@ def write_atomically(path: Path, content: bytes, times: tuple[float, float] | No
         draft = Path(file.name)
     try:
         draft.write_bytes(content)
-        os.utime(draft, times)
         draft.replace(path)
     except OSError:
         draft.unlink(missing_ok=True)

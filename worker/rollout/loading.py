@@ -10,20 +10,13 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
-import numpy as np
-import orjson
-from numpy.typing import NDArray
-from pydantic import ValidationError
-
 from heimdall.errors import ModelRejected
-from heimdall.job_errors import JobError
-from heimdall.model.contract.document import METADATA_KEY, Golden, ModelContract, parse_contract
+from heimdall.locating.loading import check_golden, load_model
 from heimdall.model.features import Tensors
 from heimdall.model.model import Model
-from heimdall.model.session import OnnxSession, SessionOptions
-from heimdall.wire.validation import explain
+from heimdall.model.session import SessionOptions
 from worker.child import ChildLimits
-from worker.rollout.files import CONTRACT_NAME, MODEL_NAME, file_digest
+from worker.rollout.files import MODEL_NAME, file_digest
 from worker.rollout.mixing import check_independence
 from worker.rollout.plan import VersionRecord
 from worker.rollout.versions import ModelVersion
@@ -33,7 +26,6 @@ _TIMING_S: Final = 0.1
 """No further run is timed after this, so that slow models load as fast as they can."""
 FEATURES_VERSION: Final = b"2"
 """Increase it when features change for the same contract and input, to invalidate the cache."""
-_MAX_REPORTED: Final = 3
 _ONE_THREAD: Final = SessionOptions()
 _LIMITS: Final = ChildLimits(cpu_s=120.0, data_bytes=4 * 1024**3)
 
@@ -76,13 +68,11 @@ def load_version(directory: Path, record: VersionRecord, options: LoadOptions) -
         )
     if digest != record.digest:
         raise ModelRejected(f"the digest of {MODEL_NAME} is {digest}, the registry says {record.digest}")
-    session = OnnxSession(path, options.session)
-    contract, contract_bytes = read_contract(directory, session)
-    session.check(contract)
-    model = Model.of(contract, session)
+    model, contract_bytes = load_model(path, options.session)
+    contract = model.contract
     if options.require_golden and not contract.golden:
         raise ModelRejected("the contract contains no golden vectors: nothing shows that the model computes correctly")
-    feeds = [_prove(model, golden, f"golden[{index}]") for index, golden in enumerate(contract.golden)]
+    feeds = check_golden(model)
     max_batch_size = contract.limited(options.max_batch_size)
     warm_up(model, max_batch_size)
     check_independence(model, feeds, max_batch_size)
@@ -93,24 +83,6 @@ def load_version(directory: Path, record: VersionRecord, options: LoadOptions) -
         cache_scope=hashlib.sha256(b"\0".join((FEATURES_VERSION, digest.encode(), contract_bytes))).digest(),
         loaded_ns=time.time_ns(),
     )
-
-
-def read_contract(directory: Path, session: OnnxSession) -> tuple[ModelContract, bytes]:
-    """Read the contract beside the model or, if there is none, inside it. Returns it with its bytes.
-
-    Raises:
-        ModelRejected: there is no contract, or it is not valid.
-    """
-    beside = directory / CONTRACT_NAME
-    text = beside.read_bytes() if beside.exists() else session.metadata.get(METADATA_KEY, "").encode()
-    if not text:
-        raise ModelRejected(f"no contract: neither {CONTRACT_NAME} beside the model nor {METADATA_KEY} in its metadata")
-    try:
-        return ModelContract.model_validate(parse_contract(text)), text
-    except orjson.JSONDecodeError as error:
-        raise ModelRejected(f"the contract is not valid JSON: {error}") from error
-    except ValidationError as error:
-        raise ModelRejected(f"the contract is not valid: {explain(error, _MAX_REPORTED)}") from error
 
 
 def batch_buckets(max_batch_size: int) -> list[int]:
@@ -143,30 +115,3 @@ def _fastest_run_s(model: Model, tensors: Tensors) -> float:
         model.run(tensors)
         durations.append(time.perf_counter() - started)
     return min(durations)
-
-
-def _prove(model: Model, golden: Golden, where: str) -> Tensors:
-    """Compare the graph's outputs with those of a golden vector. Returns the graph's inputs."""
-    try:
-        outputs, feed, _ = model.reproduce(golden)
-    except (JobError, RuntimeError, ValueError, TypeError, KeyError) as error:
-        raise ModelRejected(f"{where} cannot be run: {error}") from error
-    for name, expected in golden.expected.items():
-        _compare(f"{where}, output {name}", outputs[name], expected, golden)
-    return feed
-
-
-def _compare(where: str, got: NDArray[np.generic], expected: list[float], golden: Golden) -> None:
-    try:
-        wanted = np.asarray(expected, dtype=np.float64)
-    except (ValueError, TypeError) as error:
-        raise ModelRejected(f"{where}: the expected output is not a rectangular array of numbers") from error
-    values = np.asarray(got, dtype=np.float64)
-    if got.shape != wanted.shape:
-        raise ModelRejected(f"{where}: the shape is {list(got.shape)}, expected {list(wanted.shape)}")
-    if not np.allclose(values, wanted, rtol=golden.rtol, atol=golden.atol):
-        worst = int(np.argmax(np.nan_to_num(np.abs(values - wanted), nan=np.inf)))
-        raise ModelRejected(
-            f"{where}: {values.flat[worst]:.6g} where {wanted.flat[worst]:.6g} is expected "
-            f"(rtol {golden.rtol:g}, atol {golden.atol:g})"
-        )

@@ -1,17 +1,16 @@
 """Keep model files and the last roll-out on disk, so that a worker can start while the registry is down.
 
 {directory}/{model name}/rollout.json
-{directory}/{model name}/registry.json, see `worker.rollout.registry.last_view`
+{directory}/{model name}/registry.json, see `worker.rollout.registry.fingerprint`
 {directory}/{model name}/sha256-…/model.onnx, contract.json, contract.sha256
 """
 
 import hashlib
-import os
 import shutil
 import tempfile
 import time
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from dataclasses import asdict
 from pathlib import Path
 from typing import Final
@@ -33,8 +32,6 @@ _CONTRACT_DIGEST: Final = "contract.sha256"
 _SHOWN: Final = 300
 _PRIVATE: Final = 0o700
 _KEPT_S: Final = 86_400.0
-_NEVER: Final = (0.0, 0.0)
-"""Access and modification time. That of `rollout.json` records when the registry last confirmed its content."""
 
 
 def kept_view(directory: Path | None, name: str) -> Path | None:
@@ -80,7 +77,7 @@ class ModelCache:
                 self._keep(directory, kept)
 
     def remember(self, rollout: Rollout[VersionRecord]) -> None:
-        """Note what serves, not yet confirmed, and forget the files of what does not.
+        """Record the roll-out that serves, and delete the files of other versions after a day.
 
         Raises:
             OSError: the disk takes no files.
@@ -88,27 +85,12 @@ class ModelCache:
         if self._home is None:
             return
         self._home.mkdir(_PRIVATE, parents=True, exist_ok=True)
-        write_atomically(self._home / _ROLLOUT, orjson.dumps(asdict(rollout)), _NEVER)
+        write_atomically(self._home / _ROLLOUT, orjson.dumps(asdict(rollout)))
         used = {self._place(record) for record in rollout.versions}
         for directory in self._home.iterdir():
             # Another worker that shares this disk may be about to load a new version.
             if directory.is_dir() and directory not in used and _age_s(directory) > _KEPT_S:
                 shutil.rmtree(directory, ignore_errors=True)
-
-    def confirm(self, *, stands: bool) -> None:
-        """Record that the registry has just confirmed the remembered roll-out, or that it is in doubt."""
-        if self._home is not None:
-            with suppress(OSError):  # Then the next start asks the registry first.
-                os.utime(self._home / _ROLLOUT, None if stands else _NEVER)
-
-    def just_confirmed(self, max_age_s: float) -> Rollout[VersionRecord] | None:
-        """The roll-out that served last if the registry confirmed it within `max_age_s` seconds, else None."""
-        if self._home is None or abs(_age_s(self._home / _ROLLOUT)) > max_age_s:
-            return None
-        try:
-            return self.last_known()
-        except Unavailable:
-            return None
 
     def last_known(self) -> Rollout[VersionRecord]:
         """The roll-out that served last. The digests of its files are checked when they are loaded.

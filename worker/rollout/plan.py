@@ -34,7 +34,7 @@ class Rollout(Generic[Version]):
 
     Attributes:
         primary: the production version.
-        canary: the version under trial, or None.
+        canary: the version that answers a share of the sessions, or None.
         canary_weight: share of sessions for the canary, percent.
         shadow: a version that runs for comparison and never answers, or None.
     """

@@ -5,8 +5,7 @@ If a change fails, the previous versions keep serving.
 
 import asyncio
 import random
-from collections.abc import Callable
-from contextlib import suppress
+from collections.abc import Callable, Mapping
 from dataclasses import replace
 from typing import Final, NoReturn
 
@@ -15,18 +14,163 @@ from tenacity import AsyncRetrying, retry_if_result, wait_random_exponential
 
 from heimdall.errors import HeimdallError, ModelRejected
 from worker.errors import Unavailable
-from worker.rollout.failures import Failures
-from worker.rollout.installer import Failed, Installer
-from worker.rollout.plan import PRODUCTION, Rollout, describe, plan_rollout, planned_parts, version_before
+from worker.rollout.plan import (
+    FAILED_TAG,
+    PRODUCTION,
+    RegistryView,
+    Rollout,
+    VersionRecord,
+    describe,
+    plan_rollout,
+    planned_parts,
+    version_before,
+)
+from worker.rollout.registry.process import RegistryProcess
 from worker.rollout.version_source import VersionSource
 from worker.rollout.versions import Models, ModelVersion
 from worker.telemetry.metrics import Metrics
 
 log = structlog.get_logger(__name__)
 
+Refused = list[tuple[VersionRecord, HeimdallError]]
+"""Versions that cannot serve, with the reason."""
+
 MAX_BACKOFF_S: Final = 30.0
 _SPREAD: Final = (0.5, 1.5)
 """Random factor on the polling interval, so that workers do not all poll at once."""
+
+
+class FailedVersions:
+    """Failed versions that are not marked in the registry yet, with the reason.
+
+    Args:
+        registry: takes the marks.
+    """
+
+    def __init__(self, registry: RegistryProcess) -> None:
+        self._registry = registry
+        self._unmarked: dict[str, str] = {}
+
+    def note(self, reasons: Mapping[str, str]) -> None:
+        """Add failed versions, to be marked."""
+        self._unmarked |= reasons
+
+    def reason(self, version: str) -> str | None:
+        """Why a version failed; None if it did not, or if the registry says so, too."""
+        return self._unmarked.get(version)
+
+    async def mark(self) -> None:
+        """Mark the versions in the registry; those it does not accept are retried at the next call."""
+        for version, reason in list(self._unmarked.items()):
+            try:
+                await asyncio.to_thread(self._registry.mark_failed, version, reason)
+            except ModelRejected as error:  # Deleted there, so nothing can serve it any more.
+                log.info("model.failed_version_gone", version=version, reason=error.reason)
+            except HeimdallError as error:
+                log.warning("model.rollback_incomplete", version=version, error=str(error))
+                continue
+            self._unmarked.pop(version, None)
+
+    def marked(self, view: RegistryView) -> RegistryView:
+        """The registry's view, with the marks that are missing there."""
+        records = {
+            version: replace(record, tags=record.tags | {FAILED_TAG: self._unmarked[version]})
+            if version in self._unmarked
+            else record
+            for version, record in view.records.items()
+        }
+        return replace(view, records=records)
+
+
+class Installer:
+    """Changes the versions that serve. One call at a time.
+
+    Args:
+        source: of versions.
+        models: holds the versions that serve.
+        failures: versions that must not return.
+    """
+
+    def __init__(self, source: VersionSource, models: Models, failures: FailedVersions) -> None:
+        self._source = source
+        self._models = models
+        self._failures = failures
+        self._remembered: Rollout[VersionRecord] | None = None
+        self.at_fault = False
+        """Whether production has failed, and no other roll-out was installed since. The next may be equal to it."""
+
+    async def install(self, plan: Rollout[VersionRecord]) -> Refused:
+        """Load new versions, and let them serve.
+
+        Returns:
+            The canary and shadow that cannot serve, with the reason.
+
+        Raises:
+            ModelRejected, Unavailable: production cannot be loaded; see `VersionSource.version`.
+            OSError: the disk does not accept the record. The versions serve.
+        """
+        failed: Refused = []
+        primary = await self._source.version(plan.primary, self._models.current)
+        optional = [await self._optional(plan.canary, failed), await self._optional(plan.shadow, failed)]
+        # Loading takes up to minutes. A version that failed meanwhile would return with a plan made before.
+        if (reason := self._failures.reason(primary.label)) is not None:
+            raise ModelRejected(f"version {primary.label} of production failed during the change: {reason}")
+        if self.at_fault:  # If the same version gets another chance, its old failures no longer count.
+            primary = replace(primary)
+        canary, shadow = (one if one and self._failures.reason(one.label) is None else None for one in optional)
+        rollout = Rollout(primary, canary, plan.canary_weight if canary else 0.0, shadow)
+        served = Rollout(
+            plan.primary, plan.canary if canary else None, rollout.canary_weight, plan.shadow if shadow else None
+        )
+        if self.at_fault or self._models.current != rollout:
+            self.at_fault = False
+            self._models.replace(rollout)
+            log.info("model.serving", rollout=describe(served), digest=primary.digest)
+        await self._remember(served)
+        return failed
+
+    async def install_last_known(self, *, otherwise: VersionRecord | None = None) -> None:
+        """At start, install what served last, or else one other version, because those of the registry cannot serve."""
+        for plan in (await self._last_known(), Rollout(otherwise) if otherwise else None):
+            if plan is None:
+                continue
+            try:
+                failed = await self.install(plan)
+            except (HeimdallError, OSError) as error:
+                log.warning("model.no_last_known", version=plan.primary.version, error=str(error))
+            else:
+                refused = {record.version: str(error) for record, error in failed}
+                log.warning("model.serving_last_known", version=plan.primary.version, refused=refused)
+            if self._models.current is not None:  # Even if it could not be kept for the next start.
+                return
+
+    def drop(self, version: ModelVersion) -> None:
+        """Stop serving a failed canary or shadow. Failed production stays until the next roll-out is installed."""
+        self._models.drop(version)
+        current = self._models.current
+        self.at_fault = self.at_fault or (current is not None and current.primary is version)
+
+    async def _optional(self, record: VersionRecord | None, failed: Refused) -> ModelVersion | None:
+        """Load a canary or shadow; a failure does not affect production."""
+        try:
+            return None if record is None else await self._source.version(record, self._models.current)
+        except HeimdallError as error:
+            assert record is not None
+            failed.append((record, error))
+            return None
+
+    async def _remember(self, served: Rollout[VersionRecord]) -> None:
+        """Keep a record of what serves, also if it is older: the disk may have been full, or a canary has failed."""
+        if self._remembered != served:
+            await asyncio.to_thread(self._source.cache.remember, served)
+            self._remembered = served
+
+    async def _last_known(self) -> Rollout[VersionRecord] | None:
+        try:
+            return await asyncio.to_thread(self._source.cache.last_known)
+        except Unavailable as error:
+            log.warning("model.no_last_known", error=str(error))
+            return None
 
 
 class Swapper:
@@ -48,7 +192,7 @@ class Swapper:
     ) -> None:
         self._source = source
         self._models = models
-        self._failures = Failures(source.registry)
+        self._failures = FailedVersions(source.registry)
         self._installer = Installer(source, models, self._failures)
         self._metrics = metrics
         self._on_changed = on_changed
@@ -71,19 +215,8 @@ class Swapper:
         """Cancel waiting registry calls and proofs."""
         self._source.close()
 
-    async def first(self, interval: float = 0.0) -> None:
-        """Load the first versions, retrying until one serves. Uses the last known roll-out if the registry is down.
-
-        If the registry confirmed the kept roll-out recently, it serves at once, and the registry is read afterwards.
-
-        Args:
-            interval: polling interval, seconds.
-        """
-        kept = await asyncio.to_thread(self._source.library.just_confirmed, _SPREAD[1] * interval)
-        if kept is not None:
-            async with self._one_at_a_time:
-                with suppress(HeimdallError, OSError):  # The registry is read next in any case.
-                    await self._installer.install(kept)
+    async def first(self) -> None:
+        """Load the first versions, retrying until one serves. Uses the last known roll-out if the registry is down."""
         wait = wait_random_exponential(multiplier=1.0, max=MAX_BACKOFF_S)
         await AsyncRetrying(wait=wait, retry=retry_if_result(lambda serves: not serves))(self._try_first)
 
@@ -91,7 +224,7 @@ class Swapper:
         try:
             await self.sync()
         except Unavailable:
-            if self._models.current is None:  # Otherwise it serves, and could only not be kept.
+            if self._models.current is None:  # Otherwise it is loaded; only writing the state file failed.
                 async with self._one_at_a_time:
                     await self._stay_paused()
                     await self._installer.install_last_known()
@@ -174,7 +307,6 @@ class Swapper:
         log.error("model.failed", name=version.record.name, version=version.label, reason=reason)
         self._metrics.rollbacks.labels(version.record.alias).inc()
         self._failures.note({version.record.version: reason})
-        await asyncio.to_thread(self._source.library.confirm, stands=False)
         try:
             await self.sync()
         except HeimdallError as error:
@@ -199,16 +331,15 @@ class Swapper:
             if before is None:  # Running workers keep their version; a starting one must not be an outage.
                 await self._installer.install_last_known(otherwise=version_before(view))
             raise
-        await asyncio.to_thread(self._source.library.confirm, stands=view.paused is None)
         if failed:
-            await self._tell(failed)
+            await self._raise_refused(failed)
         if self._models.current is before:
             return f"version {plan.primary.version} is already serving"
         self._metrics.swaps.labels("succeeded").inc()
         self._metrics.up_reloads.inc()
         return describe(plan)
 
-    async def _tell(self, failed: Failed) -> NoReturn:
+    async def _raise_refused(self, failed: Refused) -> NoReturn:
         """Mark a refused canary or shadow, and raise its error. Production serves."""
         refused = {record.version: str(error) for record, error in failed if isinstance(error, ModelRejected)}
         self._failures.note(refused)

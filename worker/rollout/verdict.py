@@ -4,8 +4,8 @@ from collections import deque
 from dataclasses import dataclass, field
 from typing import Final
 
-TRIAL_WINDOW: Final = 100
-TRIAL_FAILURES: Final = 5
+CANARY_WINDOW: Final = 100
+CANARY_FAILURES: Final = 5
 """A canary is rolled back if this many of its last 100 items failed, while production could locate them."""
 
 MOSTLY: Final = 0.5
@@ -15,10 +15,10 @@ FAULTY_ITEMS: Final = 8
 
 
 @dataclass(slots=True)
-class CanaryTrial:
+class CanaryWatch:
     """The last items of a canary. Only items that production could locate count as failures, not bad inputs."""
 
-    _items: deque[bool] = field(default_factory=lambda: deque(maxlen=TRIAL_WINDOW))
+    _items: deque[bool] = field(default_factory=lambda: deque(maxlen=CANARY_WINDOW))
 
     def observe(self, items: int, failed: int) -> str | None:
         """Record the items of a batch.
@@ -29,7 +29,7 @@ class CanaryTrial:
         # Failures last, so that they stay in the window if the batch is larger.
         self._items.extend([False] * (items - failed) + [True] * failed)
         count = sum(self._items)
-        if count < TRIAL_FAILURES:
+        if count < CANARY_FAILURES:
             return None
         return f"{count} of its last {len(self._items)} items failed where production did not"
 

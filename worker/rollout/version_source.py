@@ -28,15 +28,15 @@ class VersionSource:
 
     Args:
         registry: names the versions and their roles.
-        library: provides their files.
+        cache: provides their files.
         load: proves and loads a version from its directory; runs in a thread.
     """
 
     def __init__(
-        self, registry: RegistryProcess, library: ModelCache, load: Callable[[Path, VersionRecord], ModelVersion]
+        self, registry: RegistryProcess, cache: ModelCache, load: Callable[[Path, VersionRecord], ModelVersion]
     ) -> None:
         self.registry = registry
-        self.library = library
+        self.cache = cache
         self._load = load
         self._refused: dict[tuple[str, str | None], str] = {}  # Version → reason; retried only on command.
         self._prepared: ModelVersion | None = None
@@ -101,7 +101,7 @@ class VersionSource:
         return replace(same[0], record=record) if same else None
 
     def _fetch_and_load(self, record: VersionRecord) -> ModelVersion:
-        with self.library.files(record) as directory:
+        with self.cache.files(record) as directory:
             if self._closed:
                 raise Unavailable("the worker is stopping: no more versions are loaded")
             try:

@@ -7,6 +7,7 @@ from random import Random
 from typing import Any, Final, cast
 
 from heimdall.errors import ModelRejected
+from heimdall.locating.loading import read_contract
 from heimdall.model.admission import Admission
 from heimdall.model.contract.document import METADATA_KEY, ModelContract
 from heimdall.model.contract.inputs import LogMelInput
@@ -16,9 +17,8 @@ from heimdall.model.session import OnnxSession
 from tests.fuzz.documents import recording_contract, slots_contract
 from tests.fuzz.mutations import valid_or_spoiled
 from tests.fuzz.target import REFUSED, TAKEN, Target
-from worker.rollout.loading import read_contract
 
-_NOWHERE: Final = Path("/nonexistent")
+_NOWHERE: Final = Path("/nonexistent/model.onnx")
 _MAX_FILTERS: Final = 300_000
 """Larger filterbanks are only built in the child process that proves a version under limits on time and memory."""
 

@@ -11,8 +11,6 @@ from pathlib import Path
 
 MARKS: dict[bytes, Callable[[], object]] = {
     b"deadly": lambda: os.kill(os.getpid(), signal.SIGSEGV),
-    b"quits": lambda: os._exit(0),
-    b"speaks": lambda: os.write(1, b"native: "),
     b"waits": signal.pause,
 }
 

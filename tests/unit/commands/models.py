@@ -8,11 +8,12 @@ import numpy as np
 import onnx
 from onnx import helper
 
+from heimdall.doctor.finding import Finding, State
 from tests.support.deadly_graphs import add_constants, before_column
 from tests.support.graphs import LINEAR, Shape, contract, iq_golden, tensor_golden, write
-from worker.commands.model.check.candidate import Candidate
 from worker.commands.model.check.examine import examine
-from worker.commands.model.check.findings import Finding, Report, Status
+from worker.commands.model.check.report import STATUS, Report
+from worker.commands.model.inputs import Candidate
 from worker.rollout.plan import VersionRecord
 
 ABSOLUTE = {"rtol": 0.0, "atol": 1e-4}
@@ -64,19 +65,19 @@ def changed(directory: Path, shape: Shape = LINEAR, document: Any = None, change
 
 def failures(report: Report) -> list[tuple[str, str]]:
     """List (check, finding) of every failed check."""
-    return [(finding.check, finding.found) for finding in report.findings if finding.status is Status.FAIL]
+    return [(finding.what, finding.found) for finding in report.findings if finding.state is State.WRONG]
 
 
 def only(report: Report, check: str) -> Finding:
     """Return the only finding of a check."""
-    found = [finding for finding in report.findings if finding.check == check]
+    found = [finding for finding in report.findings if finding.what == check]
     assert len(found) == 1, found
     return found[0]
 
 
 def statuses(report: Report) -> dict[str, str]:
     """Map each check to the status of its last finding."""
-    return {finding.check: str(finding.status) for finding in report.findings}
+    return {finding.what: STATUS[finding.state] for finding in report.findings}
 
 
 def against_the_batch(model: onnx.ModelProto) -> None:

@@ -10,7 +10,7 @@ from aiohttp import web
 from aiohttp.test_utils import TestServer
 
 from worker.rollout.registry import fingerprint
-from worker.rollout.registry.fingerprint import registry_stamp
+from worker.rollout.registry.fingerprint import registry_fingerprint
 
 PATIENCE_S = 60.0
 
@@ -41,26 +41,26 @@ async def server():
         yield it
 
 
-async def read_stamp(server):
-    """The stamp of its model."""
+async def read_fingerprint(server):
+    """The fingerprint of its model."""
     return await fingerprint._of_server(str(server.http.make_url("/mlflow")), "m")
 
 
-async def test_a_server_that_says_the_same_has_the_same_stamp(server):
+async def test_a_server_that_says_the_same_has_the_same_fingerprint(server):
     """And another one after any change of aliases, tags or versions."""
-    before = await read_stamp(server)
+    before = await read_fingerprint(server)
     assert before is not None
-    assert await read_stamp(server) == before
+    assert await read_fingerprint(server) == before
     server.model["registered_model"]["tags"] = [{"key": "heimdall.paused", "value": "me"}]
-    paused = await read_stamp(server)
+    paused = await read_fingerprint(server)
     server.versions["model_versions"][0]["tags"] = [{"key": "heimdall.canary_weight", "value": "5"}]
-    assert len({before, paused, await read_stamp(server)}) == 3
+    assert len({before, paused, await read_fingerprint(server)}) == 3
 
 
 async def test_a_server_that_does_not_say_all_has_none(server):
     """More versions than fit one answer, a refusal, silence: MLflow's client must be asked."""
     server.versions["next_page_token"] = "more"
-    assert await read_stamp(server) is None
+    assert await read_fingerprint(server) is None
     assert await fingerprint._of_server(str(server.http.make_url("/elsewhere")), "m") is None
     address = str(server.http.make_url("/mlflow"))
     await server.http.close()
@@ -81,14 +81,14 @@ async def test_the_login_is_that_of_the_client(server, monkeypatch, login, heade
         monkeypatch.delenv(f"MLFLOW_TRACKING_{name}", raising=False)
     for name, value in login.items():
         monkeypatch.setenv(f"MLFLOW_TRACKING_{name}", value)
-    await read_stamp(server)
+    await read_fingerprint(server)
     assert [seen.get("Authorization") for seen in server.seen] == [header, header]
 
 
 async def test_the_workspace_is_that_of_the_client(server, monkeypatch):
     """The default workspace may have a model of the same name, which would hide all changes of the one that serves."""
     monkeypatch.setenv("MLFLOW_WORKSPACE", "radio")
-    await read_stamp(server)
+    await read_fingerprint(server)
     assert [seen.get("X-MLFLOW-WORKSPACE") for seen in server.seen] == ["radio", "radio"]
 
 
@@ -102,8 +102,8 @@ def test_a_name_that_nobody_resolves(monkeypatch):
         raise socket.gaierror("Temporary failure in name resolution")
 
     monkeypatch.setattr(socket, "getaddrinfo", getaddrinfo)
-    monkeypatch.setattr(fingerprint, "STAMP_S", 0.1)
-    assert registry_stamp("http://mlflow:5000", "m") is None
+    monkeypatch.setattr(fingerprint, "FINGERPRINT_S", 0.1)
+    assert registry_fingerprint("http://mlflow:5000", "m") is None
     (resolver,) = resolvers
     assert resolver.is_alive()
     assert resolver.daemon
@@ -112,19 +112,19 @@ def test_a_name_that_nobody_resolves(monkeypatch):
 
 
 @pytest.mark.parametrize("mode", ["DELETE", "WAL"])
-def test_a_file_has_another_stamp_after_each_transaction(tmp_path, mode):
+def test_a_file_has_another_fingerprint_after_each_transaction(tmp_path, mode):
     """However quickly one follows the other, and whichever journal is kept."""
     uri = f"sqlite:///{tmp_path}/mlflow.db"
     with closing(sqlite3.connect(tmp_path / "mlflow.db")) as database:
         database.execute(f"PRAGMA journal_mode={mode}")
         database.execute("CREATE TABLE tags (value)")
         database.commit()
-        found = [registry_stamp(uri, "m")]
+        found = [registry_fingerprint(uri, "m")]
         for number in range(20):
             database.execute("INSERT INTO tags VALUES (?)", (number,))
             database.commit()
-            found.append(registry_stamp(uri, "m"))
-            assert registry_stamp(uri, "m") == found[-1]
+            found.append(registry_fingerprint(uri, "m"))
+            assert registry_fingerprint(uri, "m") == found[-1]
     assert None not in found
     assert len(set(found)) == len(found)
 
@@ -146,12 +146,12 @@ def test_a_log_that_is_overwritten_at_the_same_time(tmp_path):
             database.commit()
             for journal in (file, file.with_name("mlflow.db-wal")):
                 os.utime(journal, (0, 0))
-            found.append(registry_stamp(f"sqlite:///{link}", "m"))
-            assert registry_stamp(f"sqlite:///{file}", "m") == found[-1]
+            found.append(registry_fingerprint(f"sqlite:///{link}", "m"))
+            assert registry_fingerprint(f"sqlite:///{file}", "m") == found[-1]
     assert len(set(found)) == len(found)
 
 
 @pytest.mark.parametrize("uri", ["postgresql://db/mlflow", "databricks", "http://127.0.0.1:9", "sqlite:///nowhere.db"])
 def test_other_registries_have_none(uri):
     """Those are asked by MLflow's client each time."""
-    assert registry_stamp(uri, "m") is None
+    assert registry_fingerprint(uri, "m") is None

@@ -3,7 +3,7 @@ import json
 import pytest
 
 from worker.rollout.plan import RegistryView, VersionRecord
-from worker.rollout.registry.last_view import LastView
+from worker.rollout.registry.fingerprint import LastView
 
 RECORD = VersionRecord("m", "1", "production", "sha256:0", "file:///m/1", None, 5, {"a": "b"}, {"error_m": 7.5})
 VIEW = RegistryView({"production": "1"}, {"1": RECORD}, "me")
@@ -17,7 +17,7 @@ def file(tmp_path):
 
 
 def test_another_process_knows_it_too(file):
-    """As long as the stamp is the same, also after another view was kept."""
+    """As long as the fingerprint is the same, also after another view was kept."""
     seen = LastView(file)
     assert seen.at("one") == VIEW
     LastView(file).keep("two", RegistryView({}, {}))
@@ -26,8 +26,8 @@ def test_another_process_knows_it_too(file):
     assert seen.at(None) is None
 
 
-def test_the_latest_is_known_whatever_its_stamp(file, tmp_path):
-    """While the registry is away, there is no stamp to compare."""
+def test_the_latest_is_known_whatever_its_fingerprint(file, tmp_path):
+    """While the registry is away, there is no fingerprint to compare."""
     assert LastView(file).latest() == VIEW
     assert LastView(tmp_path / "none.json").latest() is None
 

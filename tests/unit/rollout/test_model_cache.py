@@ -1,6 +1,5 @@
 import os
 import shutil
-import time
 from contextlib import contextmanager
 from dataclasses import replace
 from pathlib import Path
@@ -53,19 +52,19 @@ def home(tmp_path):
 
 
 @pytest.fixture
-def library(registry, home):
-    """Create a library for one test."""
+def cache(registry, home):
+    """Create a cache for one test."""
     return ModelCache(registry, home, "heimdall")
 
 
-def use(library, record):
+def use(cache, record):
     """Use the files of a version, and return their names."""
-    with library.files(record) as directory:
+    with cache.files(record) as directory:
         return sorted(path.name for path in directory.iterdir())
 
 
 def kept(home):
-    """List the files of a library."""
+    """List the files of a cache."""
     return sorted(path.name for path in (home / "heimdall").iterdir())
 
 
@@ -74,149 +73,131 @@ def load(directory, record):
     return load_version(directory, record, LoadOptions(1, require_golden=False))
 
 
-def test_a_second_use_downloads_nothing(library, registry):
+def test_a_second_use_downloads_nothing(cache, registry):
     """This works even while the registry is down."""
-    assert use(library, registry.record) == ["contract.json", "model.onnx"]
+    assert use(cache, registry.record) == ["contract.json", "model.onnx"]
     registry.away = True
-    assert use(library, registry.record) == ["contract.json", "contract.sha256", "model.onnx"]
+    assert use(cache, registry.record) == ["contract.json", "contract.sha256", "model.onnx"]
     assert registry.downloads == 1
 
 
-def test_what_was_refused_is_not_kept(library, registry, home):
+def test_what_was_refused_is_not_kept(cache, registry, home):
     """The files of a rejected version are downloaded again."""
 
     def refuse():
-        with library.files(registry.record):
+        with cache.files(registry.record):
             raise ModelRejected("golden")
 
     with pytest.raises(ModelRejected):
         refuse()
-    use(library, registry.record)
+    use(cache, registry.record)
     assert registry.downloads == 2
 
 
 @pytest.mark.parametrize("without", ["directory", "digest"])
 def test_nothing_is_kept_without_a_place_or_a_digest(registry, home, without):
     """Without a digest, the files could not be verified later."""
-    library = ModelCache(registry, None if without == "directory" else home, "heimdall")
+    cache = ModelCache(registry, None if without == "directory" else home, "heimdall")
     record = replace(registry.record, digest=None) if without == "digest" else registry.record
-    use(library, record)
-    use(library, record)
+    use(cache, record)
+    use(cache, record)
     assert registry.downloads == 2
     assert not home.exists()
 
 
-def test_versions_with_one_digest_keep_their_own_contracts(library, registry):
+def test_versions_with_one_digest_keep_their_own_contracts(cache, registry):
     """The digest does not cover a separate contract file."""
-    use(library, registry.record)
-    use(library, replace(registry.record, version="8"))
+    use(cache, registry.record)
+    use(cache, replace(registry.record, version="8"))
     assert registry.downloads == 2
 
 
-def test_what_served_last_is_remembered(library, registry, home):
+def test_what_served_last_is_remembered(cache, registry, home):
     """All parts are restored, also in another process; only the owner can read the file."""
     canary = replace(registry.record, version="8", alias="canary", tags={"heimdall.canary_weight": "5"})
     rollout = Rollout(registry.record, canary, 5.0, None)
-    library.remember(rollout)
+    cache.remember(rollout)
     assert ModelCache(registry, home, "heimdall").last_known() == rollout
     assert (home / "heimdall").stat().st_mode & 0o777 == 0o700
     assert (home / "heimdall" / "rollout.json").stat().st_mode & 0o077 == 0
-    library.remember(Rollout(canary))
-    assert library.last_known() == Rollout(canary)
+    cache.remember(Rollout(canary))
+    assert cache.last_known() == Rollout(canary)
 
 
 @pytest.mark.parametrize("text", [b"", b"{", b"null", b"[]", b"{}", b'{"primary": 1, "canary": null}', b"\xff"])
-def test_a_damaged_memory_is_no_memory(library, registry, home, text):
+def test_a_damaged_memory_is_no_memory(cache, registry, home, text):
     """Truncated files and those of another release are ignored."""
-    library.remember(Rollout(registry.record))
+    cache.remember(Rollout(registry.record))
     (home / "heimdall" / "rollout.json").write_bytes(text)
     with pytest.raises(Unavailable, match="no last-known roll-out"):
-        library.last_known()
+        cache.last_known()
 
 
-def test_a_memory_of_another_release_is_none(library, registry, home):
+def test_a_memory_of_another_release_is_none(cache, registry, home):
     """Fields may be unknown or missing."""
-    library.remember(Rollout(registry.record))
+    cache.remember(Rollout(registry.record))
     file = home / "heimdall" / "rollout.json"
     file.write_bytes(file.read_bytes().replace(b'"run_id"', b'"job_id"'))
     with pytest.raises(Unavailable):
-        library.last_known()
+        cache.last_known()
 
 
-def test_nothing_is_known_at_first(library, registry):
+def test_nothing_is_known_at_first(cache, registry):
     """Without a folder, the error names the setting."""
     with pytest.raises(Unavailable, match="no last-known roll-out"):
-        library.last_known()
+        cache.last_known()
     nowhere = ModelCache(registry, None, "heimdall")
     nowhere.remember(Rollout(registry.record))
     with pytest.raises(Unavailable, match="HEIMDALL_STATE_DIR is not set"):
         nowhere.last_known()
 
 
-def test_what_the_registry_named_just_now_is_known_as_such(library, registry, home):
-    """Other processes see it, too, by the time of the file; not after a change, a doubt, or too long a time."""
-    assert library.just_confirmed(1e9) is None
-    library.confirm(stands=True)
-    library.remember(Rollout(registry.record))
-    assert library.just_confirmed(100.0) is None
-    library.confirm(stands=True)
-    assert ModelCache(registry, home, "heimdall").just_confirmed(100.0) == Rollout(registry.record)
-    assert library.just_confirmed(0.0) is None
-    long_ago = time.time() - 101.0
-    os.utime(home / "heimdall" / "rollout.json", (long_ago, long_ago))
-    assert library.just_confirmed(100.0) is None
-    library.confirm(stands=True)
-    library.confirm(stands=False)
-    assert library.just_confirmed(100.0) is None
-    ModelCache(registry, None, "heimdall").confirm(stands=True)
-
-
-def test_files_of_what_serves_no_longer_go(library, registry, home):
+def test_files_of_what_serves_no_longer_go(cache, registry, home):
     """Only the files of served versions stay on disk."""
     old, new = registry.record, replace(registry.record, version="8")
-    use(library, old)
-    use(library, new)
-    library.remember(Rollout(old, new, 5.0))
+    use(cache, old)
+    use(cache, new)
+    cache.remember(Rollout(old, new, 5.0))
     assert len(kept(home)) == 3
-    library.remember(Rollout(new))
+    cache.remember(Rollout(new))
     assert len(kept(home)) == 3, "another worker on this disk may still load what is new"
     for folder in home.rglob("sha256-*"):
         os.utime(folder, (0, 0))
-    library.remember(Rollout(new))
+    cache.remember(Rollout(new))
     assert len(kept(home)) == 2
     registry.away = True
-    assert use(library, new)
+    assert use(cache, new)
     with pytest.raises(Unavailable):
-        use(library, old)
+        use(cache, old)
 
 
-def test_two_workers_share_a_disk(library, registry, home):
+def test_two_workers_share_a_disk(cache, registry, home):
     """The second worker that keeps the same files adds nothing, and leaves no temporary files."""
     other = ModelCache(registry, home, "heimdall")
-    with library.files(registry.record), other.files(registry.record):
+    with cache.files(registry.record), other.files(registry.record):
         pass
     assert registry.downloads == 2
     assert len(kept(home)) == 1
-    assert use(library, registry.record) == ["contract.json", "contract.sha256", "model.onnx"]
+    assert use(cache, registry.record) == ["contract.json", "contract.sha256", "model.onnx"]
 
 
 def test_a_disk_that_takes_no_files_says_so(registry, tmp_path):
     """The error is an OSError with the path; a version that cannot be kept is still used."""
     (tmp_path / "file").write_text("not a folder")
-    library = ModelCache(registry, tmp_path / "file", "heimdall")
+    cache = ModelCache(registry, tmp_path / "file", "heimdall")
     with capture_logs() as logs:
-        assert use(library, registry.record) == ["contract.json", "model.onnx"]
+        assert use(cache, registry.record) == ["contract.json", "model.onnx"]
     [line] = logs
     assert line["event"] == "model.not_kept"
     assert "file/heimdall" in line["error"]
     with pytest.raises(OSError, match="file/heimdall"):
-        library.remember(Rollout(registry.record))
+        cache.remember(Rollout(registry.record))
 
 
 @pytest.mark.parametrize("error", [PermissionError(13, "Permission denied"), OSError(116, "Stale file handle")])
-def test_a_disk_that_cannot_be_read_ends_no_start(registry, home, library, monkeypatch, error):
+def test_a_disk_that_cannot_be_read_ends_no_start(registry, home, cache, monkeypatch, error):
     """As if nothing had been kept there, the registry is asked, and its version is used."""
-    use(library, registry.record)
+    use(cache, registry.record)
     stat = Path.stat
 
     def fail(self, **options):
@@ -226,12 +207,11 @@ def test_a_disk_that_cannot_be_read_ends_no_start(registry, home, library, monke
 
     monkeypatch.setattr(Path, "stat", fail)
     monkeypatch.setattr(Path, "is_dir", fail)  # Since Python 3.14, it does not use `stat`.
-    assert library.just_confirmed(100.0) is None
-    assert use(library, registry.record) == ["contract.json", "model.onnx"]
+    assert use(cache, registry.record) == ["contract.json", "model.onnx"]
     assert registry.downloads == 2
 
 
-def test_a_disk_that_is_full_in_the_middle_keeps_no_half(registry, home, library, monkeypatch):
+def test_a_disk_that_is_full_in_the_middle_keeps_no_half(registry, home, cache, monkeypatch):
     """The partial copy is removed, and never used as a version."""
     copytree = shutil.copytree
 
@@ -242,23 +222,23 @@ def test_a_disk_that_is_full_in_the_middle_keeps_no_half(registry, home, library
         raise OSError(28, "No space left on device")
 
     monkeypatch.setattr("worker.rollout.model_cache.shutil.copytree", full)
-    assert use(library, registry.record) == ["contract.json", "model.onnx"]
+    assert use(cache, registry.record) == ["contract.json", "model.onnx"]
     assert list((home / "heimdall").iterdir()) == []
 
 
-def test_kept_files_load(library, registry):
+def test_kept_files_load(cache, registry):
     """A worker can start from them without a registry."""
-    use(library, registry.record)
+    use(cache, registry.record)
     registry.away = True
-    with library.files(registry.record) as directory:
+    with cache.files(registry.record) as directory:
         assert load(directory, registry.record).digest == registry.record.digest
 
 
 @pytest.mark.parametrize("name", ["model.onnx", "contract.json"])
 @pytest.mark.parametrize("damage", ["changed", "emptied", "gone"])
-def test_damaged_files_never_serve(library, registry, home, name, damage):
+def test_damaged_files_never_serve(cache, registry, home, name, damage):
     """The digests detect a flipped bit."""
-    use(library, registry.record)
+    use(cache, registry.record)
     (file,) = (home / "heimdall").glob(f"*/{name}")
     if damage == "gone":
         file.unlink()
@@ -266,7 +246,7 @@ def test_damaged_files_never_serve(library, registry, home, name, damage):
         file.write_bytes(file.read_bytes()[:-1] + b"?" if damage == "changed" else b"")
 
     def start():
-        with library.files(registry.record) as directory:
+        with cache.files(registry.record) as directory:
             load(directory, registry.record)
 
     registry.away = True
@@ -279,18 +259,18 @@ def test_damaged_files_never_serve(library, registry, home, name, damage):
     start()
 
 
-def test_files_that_an_earlier_release_kept_serve(library, registry, home):
+def test_files_that_an_earlier_release_kept_serve(cache, registry, home):
     """It kept no digest of the contract."""
-    use(library, registry.record)
+    use(cache, registry.record)
     (digest,) = (home / "heimdall").glob("*/contract.sha256")
     digest.unlink()
     registry.away = True
-    assert use(library, registry.record) == ["contract.json", "model.onnx"]
+    assert use(cache, registry.record) == ["contract.json", "model.onnx"]
 
 
-def test_a_folder_that_another_worker_takes_away_disturbs_nobody(library, registry, home, monkeypatch):
+def test_a_folder_that_another_worker_takes_away_disturbs_nobody(cache, registry, home, monkeypatch):
     """A folder may disappear between listing and reading."""
-    use(library, registry.record)
+    use(cache, registry.record)
     stat = Path.stat
 
     def gone(self, **options):
@@ -302,5 +282,5 @@ def test_a_folder_that_another_worker_takes_away_disturbs_nobody(library, regist
 
     monkeypatch.setattr(Path, "is_dir", lambda _: True)
     monkeypatch.setattr(Path, "stat", gone)
-    library.remember(Rollout(replace(registry.record, version="8")))
+    cache.remember(Rollout(replace(registry.record, version="8")))
     assert kept(home) == ["rollout.json"]

@@ -79,12 +79,11 @@ class Registry:
 
 
 @dataclass
-class Library:
-    """A fake library with empty files, which remembers the last roll-out."""
+class Cache:
+    """A fake cache with empty files, which remembers the last roll-out."""
 
     fetched: list = field(default_factory=list)
     known: Rollout | None = None
-    confirmed: bool = False
     error: Exception | None = None
     refused: dict = field(default_factory=dict)
 
@@ -101,14 +100,6 @@ class Library:
         if self.error is not None:
             raise self.error
         self.known = rollout
-
-    def confirm(self, *, stands):
-        """Record whether the registry has confirmed it."""
-        self.confirmed = stands
-
-    def just_confirmed(self, max_age_s):
-        """Return the saved roll-out if it was confirmed."""
-        return self.known if self.confirmed and max_age_s else None
 
     def last_known(self):
         """Return the saved roll-out."""
@@ -141,13 +132,13 @@ class World:
     def __init__(self, **aliases):
         self.registry = Registry()
         self.registry.point(**aliases)
-        self.library = Library()
+        self.cache = Cache()
         self.refused = {}
         self.retired = []
         self.reported = []
         self.models = Models(self.retired.append)
         self.metrics = Metrics()
-        source = VersionSource(self.registry, self.library, lambda *wanted: self.load(*wanted))  # noqa: PLW0108 - tests replace it
+        source = VersionSource(self.registry, self.cache, lambda *wanted: self.load(*wanted))  # noqa: PLW0108 - tests replace it
         self.swapper = Swapper(source, self.models, self.metrics, self.reported.append)
 
     def load(self, directory, wanted):
@@ -192,17 +183,17 @@ async def test_every_part_serves_and_is_remembered():
     world = World(production=V1, canary=CANARY, shadow=SHADOW)
     assert await world.swapper.sync() == "production 1, canary 2 at 10 %, shadow 3"
     assert world.serving == ("1", "2", "3")
-    assert world.library.known == Rollout(V1, CANARY, 10.0, SHADOW)
+    assert world.cache.known == Rollout(V1, CANARY, 10.0, SHADOW)
 
 
 async def test_an_unchanged_rollout_stays_the_same_object():
     """Nothing is fetched, replaced or counted, so the state of the versions is kept."""
     world = World(production=V1, canary=CANARY, shadow=CANARY)
     await world.swapper.sync()
-    before, fetched = world.models.current, list(world.library.fetched)
+    before, fetched = world.models.current, list(world.cache.fetched)
     assert await world.swapper.sync() == "version 1 is already serving"
     assert world.models.current is before
-    assert world.library.fetched == fetched
+    assert world.cache.fetched == fetched
     assert world.count("succeeded") == 1
 
 
@@ -215,7 +206,7 @@ async def test_another_tag_is_no_change():
     assert await world.swapper.sync() == "version 1 is already serving"
     assert world.models.current is before
     assert world.count("succeeded") == 1
-    assert world.library.known.primary.tags == {SERVED_TAG: "3"}
+    assert world.cache.known.primary.tags == {SERVED_TAG: "3"}
 
 
 async def test_another_digest_is_another_version():
@@ -224,7 +215,7 @@ async def test_another_digest_is_another_version():
     await world.swapper.sync()
     world.registry.records["1"] = replace(V1, digest="sha256:9")
     await world.swapper.sync()
-    assert world.library.fetched == ["1", "1"]
+    assert world.cache.fetched == ["1", "1"]
 
 
 @pytest.mark.parametrize("stale", [False, True])
@@ -238,7 +229,7 @@ async def test_a_proven_version_is_not_loaded_again(monkeypatch, stale):
     await world.swapper.sync(again=False)
     world.registry.point(production=V2)
     await world.swapper.sync("2")
-    assert world.library.fetched == (["1", "2", "2"] if stale else ["1", "2"])
+    assert world.cache.fetched == (["1", "2", "2"] if stale else ["1", "2"])
 
 
 async def test_a_promoted_canary_is_not_loaded_again():
@@ -248,7 +239,7 @@ async def test_a_promoted_canary_is_not_loaded_again():
     world.registry.aliases = {"production": "2"}
     world.registry.records["2"] = replace(CANARY, alias="production")
     assert await world.swapper.sync("2") == "production 2"
-    assert world.library.fetched == ["1", "2"]
+    assert world.cache.fetched == ["1", "2"]
     assert world.models.current.primary.record.alias == "production"
 
 
@@ -259,7 +250,7 @@ async def test_another_weight_loads_nothing():
     world.registry.tag("2", WEIGHT_TAG, "50")
     assert "canary 2 at 50 %" in await world.swapper.sync()
     assert world.models.current.canary_weight == 50.0
-    assert world.library.fetched == ["1", "2"]
+    assert world.cache.fetched == ["1", "2"]
 
 
 async def test_an_expectation_that_fails_changes_nothing():
@@ -298,9 +289,9 @@ async def test_a_refused_trial_is_marked_and_production_serves(part, serving):
         await world.swapper.sync()
     assert world.serving == serving
     assert world.registry.marks == [(bad, "golden[0] is off")]
-    assert len(world.library.known.versions) == 2
+    assert len(world.cache.known.versions) == 2
     await world.swapper.sync()
-    assert world.library.fetched.count(bad) == 1, "marked as failed, it is not tried again"
+    assert world.cache.fetched.count(bad) == 1, "marked as failed, it is not tried again"
 
 
 async def test_a_worker_that_stops_condemns_no_canary(tmp_path, monkeypatch):
@@ -341,7 +332,7 @@ async def test_production_serves_also_when_no_mark_can_be_made():
     """With a read-only registry, the rejected canary stays out, and is not loaded at each poll."""
     world = await with_an_unmarked_canary()
     assert await world.swapper.sync() == "version 1 is already serving"
-    assert world.library.fetched.count("2") == 1
+    assert world.cache.fetched.count("2") == 1
     world.registry.takes_marks = True
     await world.swapper.sync()
     assert world.registry.marks == [("2", "NaN")]
@@ -371,26 +362,24 @@ async def test_a_bug_in_loading_is_a_rejected_version():
 async def test_a_disk_that_keeps_nothing_is_reported():
     """The versions serve, and the operator is told that they could not be saved."""
     world = World(production=V1)
-    world.library.error = OSError("read-only")
+    world.cache.error = OSError("read-only")
     with pytest.raises(Unavailable, match="cannot be stored: read-only"):
         await world.swapper.sync()
     assert world.serving == ("1", None, None)
 
 
 async def test_what_a_full_disk_did_not_take_is_kept_later():
-    """The registry does not confirm the roll-out before, or a restart would serve the old one."""
+    """Otherwise a start without the registry would serve the old roll-out."""
     world = World(production=V1)
     await world.swapper.sync()
-    world.library.error = OSError("full")
+    world.cache.error = OSError("full")
     world.registry.point(production=V2)
-    world.library.confirmed = False
     for _ in range(2):
         with pytest.raises(Unavailable, match="cannot be stored: full"):
             await world.swapper.sync(again=False)
-        assert not world.library.confirmed
-    world.library.error = None
+    world.cache.error = None
     await world.swapper.sync(again=False)
-    assert (world.library.known, world.library.confirmed) == (Rollout(V2), True)
+    assert world.cache.known == Rollout(V2)
 
 
 async def test_a_failed_canary_is_no_part_of_what_is_kept():
@@ -398,7 +387,7 @@ async def test_a_failed_canary_is_no_part_of_what_is_kept():
     world = World(production=V1, canary=CANARY)
     await world.swapper.sync()
     await world.swapper.fail(world.models.current.canary, "5 of 5")
-    assert (world.library.known, world.library.confirmed) == (Rollout(V1), True)
+    assert world.cache.known == Rollout(V1)
 
 
 @pytest.mark.parametrize("broken", [False, True])
@@ -436,7 +425,7 @@ async def test_one_swap_at_a_time():
     world.load = load
     answers = await asyncio.gather(world.swapper.sync(), world.swapper.sync())
     assert peak == 1
-    assert world.library.fetched == ["1"]
+    assert world.cache.fetched == ["1"]
     assert answers[1] == "version 1 is already serving"
 
 
@@ -463,7 +452,7 @@ async def test_a_failed_canary_goes_also_while_the_registry_is_away():
     await world.swapper.sync()
     assert world.serving == ("1", None, None)
     assert world.registry.marks == [("2", "5 of 5")]
-    assert world.library.fetched == ["1", "2"]
+    assert world.cache.fetched == ["1", "2"]
 
 
 async def test_failed_production_gives_way_to_the_version_before():
@@ -507,7 +496,7 @@ async def test_failed_production_gets_another_chance():
     await world.swapper.sync()
     assert world.models.current.primary.record == V1
     assert world.retired == [failed]
-    assert world.library.fetched == ["1"]
+    assert world.cache.fetched == ["1"]
 
 
 async def test_failed_production_is_marked_when_the_registry_is_back():
@@ -543,7 +532,7 @@ async def test_what_served_last_serves_while_the_registry_is_down():
     """Only at start; a canary with damaged files is left out, but not marked in the registry."""
     world = World()
     world.registry.away = Unavailable("away")
-    world.library.known = Rollout(V1, CANARY, 10.0, SHADOW)
+    world.cache.known = Rollout(V1, CANARY, 10.0, SHADOW)
     world.refused["2"] = ModelRejected("the digest differs")
     await world.swapper.first()
     assert world.serving == ("1", None, "3")
@@ -560,7 +549,7 @@ async def test_a_start_without_the_registry_pauses_where_the_fleet_did(paused):
     world = World()
     world.registry.away = Unavailable("away")
     world.registry.last = RegistryView({"production": "1"}, {"1": V1}, paused)
-    world.library.known = Rollout(V1)
+    world.cache.known = Rollout(V1)
     world.models._on_replaced = lambda: world.reported.append("serves")
     await world.swapper.first()
     assert world.reported == [paused, "serves"]
@@ -574,7 +563,7 @@ async def test_a_registry_that_never_answered_names_nothing_else():
     """Its outage has an alert of its own; that of a worker that does not follow it would mislead."""
     world = World()
     world.registry.away = Unavailable("away")
-    world.library.known = Rollout(V1)
+    world.cache.known = Rollout(V1)
     await world.swapper.first()
     with pytest.raises(Unavailable):
         await world.swapper.sync(again=False)
@@ -586,7 +575,7 @@ async def test_a_refusal_is_no_reason_to_serve_what_served_last(monkeypatch):
     """If the registry is reachable, it decides; operators may want that nothing serves."""
     monkeypatch.setattr(swap, "MAX_BACKOFF_S", 0.001)
     world = World()
-    world.library.known = Rollout(V1)
+    world.cache.known = Rollout(V1)
     starting = asyncio.create_task(world.swapper.first())
     await until(lambda: world.count("failed") >= 2)
     starting.cancel()
@@ -609,8 +598,8 @@ async def test_a_start_that_cannot_keep_what_serves_serves_it_all_the_same(monke
     """If the disk is full, the versions of the registry serve, not the saved ones."""
     monkeypatch.setattr(swap, "MAX_BACKOFF_S", 0.001)
     world = World(production=V2)
-    world.library.known = Rollout(V1)
-    world.library.error = OSError("no space left")
+    world.cache.known = Rollout(V1)
+    world.cache.error = OSError("no space left")
     await asyncio.wait_for(world.swapper.first(), 5)
     assert world.serving == ("2", None, None)
 
@@ -634,7 +623,7 @@ async def test_a_trial_whose_files_cannot_be_had_leaves_production_alone(part, s
 async def test_a_passing_fault_of_the_machine_condemns_no_version(step):
     """Nothing is marked, production serves without a canary that cannot be loaded, and polls try both again."""
     world = World(production=V1, canary=CANARY)
-    faults = world.refused if step == "loading" else world.library.refused
+    faults = world.refused if step == "loading" else world.cache.refused
     for version, serving in (("1", None), ("2", ("1", None, None))):
         faults[version] = OSError(24, "Too many open files")
         with pytest.raises(Unavailable, match="Too many open files"):
@@ -667,7 +656,7 @@ async def test_a_start_serves_what_served_where_production_cannot_be_loaded(know
     world = World(production=BAD)
     world.registry.records["2"] = V2
     world.refused["3"] = ModelRejected("external data")
-    world.library.known = known
+    world.cache.known = known
     await asyncio.wait_for(world.swapper.first(), 5)
     assert world.serving == (serving, None, None)
     with pytest.raises(ModelRejected, match="external data"):
@@ -684,50 +673,9 @@ async def test_a_worker_that_serves_does_not_go_back_where_a_new_production_cann
     await world.swapper.sync()
     world.registry.point(production=BAD)
     world.refused["3"] = ModelRejected("external data")
-    world.library.known = Rollout(V1)
+    world.cache.known = Rollout(V1)
     with pytest.raises(ModelRejected, match="external data"):
         await world.swapper.sync()
-    assert world.serving == ("2", None, None)
-
-
-async def test_what_the_registry_named_just_now_serves_before_it_is_asked():
-    """The start does not wait for the registry, which is asked right afterwards."""
-    world = World(production=V2)
-    world.library.known, world.library.confirmed = Rollout(V1), True
-    served = []
-    world.models._on_replaced = lambda: served.append((world.serving, list(world.reported)))
-    await world.swapper.first(30.0)
-    assert served == [(("1", None, None), []), (("2", None, None), [None])]
-    assert world.library.confirmed
-
-
-@pytest.mark.parametrize("doubt", ["old", "paused", "failed"])
-async def test_a_start_asks_first_where_a_running_worker_would_know_better(doubt):
-    """Old, paused and failed versions do not serve before the registry replies."""
-    world = World(production=V1)
-    world.registry.paused = "alice" if doubt == "paused" else None
-    await world.swapper.sync()
-    if doubt == "failed":
-        world.registry.away = Unavailable("away")
-        await world.swapper.fail(world.models.current.primary, "5 of 5")
-        world.registry.away = None
-    assert world.library.confirmed == (doubt == "old")
-    again = World(production=V2)
-    again.library = world.library
-    source = VersionSource(again.registry, again.library, again.load)
-    again.swapper = Swapper(source, again.models, again.metrics, again.reported.append)
-    served = []
-    again.models._on_replaced = lambda: served.append(again.serving)
-    await again.swapper.first(0.0 if doubt == "old" else 30.0)
-    assert served == [("2", None, None)]
-
-
-async def test_a_kept_rollout_that_cannot_serve_is_no_obstacle():
-    """The registry is asked as if nothing had been saved."""
-    world = World(production=V2)
-    world.library.known, world.library.confirmed = Rollout(V1), True
-    world.refused["1"] = ModelRejected("the digest differs")
-    await asyncio.wait_for(world.swapper.first(30.0), 5)
     assert world.serving == ("2", None, None)
 
 

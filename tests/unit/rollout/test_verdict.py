@@ -2,11 +2,11 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from worker.rollout.verdict import (
+    CANARY_FAILURES,
+    CANARY_WINDOW,
     FAULTY_BATCHES,
     FAULTY_ITEMS,
-    TRIAL_FAILURES,
-    TRIAL_WINDOW,
-    CanaryTrial,
+    CanaryWatch,
     ProductionWatch,
 )
 
@@ -16,38 +16,38 @@ SIZES = st.lists(st.integers(0, 300), max_size=60)
 @given(SIZES)
 def test_a_canary_without_failures_never_fails(sizes):
     """The number of items and their batches do not matter."""
-    trial = CanaryTrial()
+    trial = CanaryWatch()
     assert all(trial.observe(size, 0) is None for size in sizes)
 
 
-@given(st.lists(st.integers(1, 40), min_size=TRIAL_FAILURES, max_size=20), st.lists(st.integers(1, 300), max_size=20))
+@given(st.lists(st.integers(1, 40), min_size=CANARY_FAILURES, max_size=20), st.lists(st.integers(1, 300), max_size=20))
 def test_a_canary_that_always_fails_is_found_at_once(sizes, good):
     """It has failed at its fifth failed item, whatever it located before."""
-    trial = CanaryTrial()
+    trial = CanaryWatch()
     for size in good:
         trial.observe(size, 0)
     failed = 0
     for size in sizes:
         reason = trial.observe(size, size)
         failed += size
-        assert (reason is not None) == (failed >= TRIAL_FAILURES)
+        assert (reason is not None) == (failed >= CANARY_FAILURES)
 
 
-@given(st.integers(TRIAL_FAILURES, 1000), st.integers(0, 1000))
+@given(st.integers(CANARY_FAILURES, 1000), st.integers(0, 1000))
 def test_failures_of_one_large_batch_are_seen(failed, good):
     """A batch may be larger than the window."""
-    assert CanaryTrial().observe(failed + good, failed) is not None
+    assert CanaryWatch().observe(failed + good, failed) is not None
 
 
 def test_old_failures_are_forgotten():
     """Four failures, a full window without any, and four again are tolerated; a fifth within the window is not."""
-    trial = CanaryTrial()
-    few = TRIAL_FAILURES - 1
+    trial = CanaryWatch()
+    few = CANARY_FAILURES - 1
     assert trial.observe(few, few) is None
-    assert trial.observe(TRIAL_WINDOW, 0) is None
+    assert trial.observe(CANARY_WINDOW, 0) is None
     assert trial.observe(few, few) is None
-    assert trial.observe(TRIAL_WINDOW - few - 1, 0) is None
-    assert trial.observe(1, 1) == f"{TRIAL_FAILURES} of its last {TRIAL_WINDOW} items failed where production did not"
+    assert trial.observe(CANARY_WINDOW - few - 1, 0) is None
+    assert trial.observe(1, 1) == f"{CANARY_FAILURES} of its last {CANARY_WINDOW} items failed where production did not"
 
 
 def test_production_is_at_fault_after_bad_batches_in_a_row():

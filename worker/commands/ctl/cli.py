@@ -19,13 +19,12 @@ from heimdall.commands.common.messages import silence_amqp, stdout
 from heimdall.commands.common.option_groups import grouped
 from heimdall.errors import BrokerUnreachable, CaptureError, ModelRejected
 from worker.commands.ctl import options as o
-from worker.commands.ctl.live_report import follow_events
+from worker.commands.ctl.execution import Watch, carry_out
+from worker.commands.ctl.execution import promote as carry_out_promotion
 from worker.commands.ctl.order import Order
-from worker.commands.ctl.orders import Watch, carry_out
-from worker.commands.ctl.promoting import promote as carry_out_promotion
 from worker.commands.ctl.registry_changes import Rollouts
 from worker.commands.ctl.status import OrderStatus, parts_of
-from worker.commands.ctl.swap_figures import SwapFigures
+from worker.commands.ctl.swap_figures import SwapFigures, follow_events
 from worker.commands.ctl.view import live, show
 from worker.errors import Unavailable
 from worker.rollout.plan import CANARY, SHADOW
@@ -72,7 +71,7 @@ def canary(
     fleet: o.FleetOptions,
     registry: o.RegistryOptions,
 ) -> None:
-    """Try a version on a share of the sessions, or end the trial."""
+    """Try a version on a share of the sessions, or stop it."""
     rollouts = _rollouts(registry)
     if _one_of(version, off=off) is None:
         order = Order("canary --off", "reload", registry.name, change=lambda: rollouts.end(CANARY))

@@ -57,7 +57,7 @@ Weight = Annotated[
     float | None,
     typer.Option("--weight", metavar="PERCENT", help="Share of the sessions, above 0 and at most 100."),
 ]
-Off = Annotated[bool, typer.Option("--off", help="End the trial.")]
+Off = Annotated[bool, typer.Option("--off", help="Stop it.")]
 Report = Annotated[
     bool, typer.Option("--report", help="Follow heimdall.events and print how jobs fared during the promotion.")
 ]

@@ -7,8 +7,7 @@ from typing import Any, Final
 
 from heimdall.amqp.control import Replies, is_duplicate
 from heimdall.wire.control import CommandReply
-from worker.commands.ctl.change import Change
-from worker.commands.ctl.order import Order
+from worker.commands.ctl.order import Change, Order
 
 SHARED_NAME: Final = "another worker has the same name: give each its own HEIMDALL_INSTANCE"
 

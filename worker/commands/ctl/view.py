@@ -10,7 +10,7 @@ from rich.text import Text
 
 from heimdall.commands.common.messages import stderr
 from heimdall.commands.common.tables import print_whole
-from worker.commands.ctl.orders import Watch
+from worker.commands.ctl.execution import Watch
 from worker.commands.ctl.status import OrderStatus, listed, parts_of
 
 

@@ -18,9 +18,9 @@ from heimdall.commands.common.option_groups import grouped
 from heimdall.errors import HeimdallError
 from worker.commands.ctl.options import DEFAULT_NAME, DEFAULT_TRACKING_URI, Name, TrackingUri
 from worker.commands.model import options as o
-from worker.commands.model.check.candidate import NoSuchModel
 from worker.commands.model.check.command import check_model
-from worker.commands.model.init.command import draft_contract, show_questions
+from worker.commands.model.init.draft import draft_contract, show_questions
+from worker.commands.model.inputs import NoSuchModel
 from worker.commands.model.register import Registration, register_model
 
 if find_spec("onnxruntime") is None:  # Only the child process imports it, to run the model.

@@ -14,8 +14,14 @@ from heimdall.model.contract.document import ModelContract
 from heimdall.model.features import FeaturePlan
 from heimdall.model.measures import Floats, fit
 from heimdall.model.seating import ItemGroup
-from worker.commands.model.check.candidate import NoSuchModel
-from worker.commands.model.inputs import Document, contract_document, read_recording, recording_files, validated
+from worker.commands.model.inputs import (
+    Document,
+    NoSuchModel,
+    contract_document,
+    read_recording,
+    recording_files,
+    validated,
+)
 
 ENOUGH: Final = 2000
 """Held-out jobs needed; with fewer, a limit for one false alarm in a hundred depends on a handful of jobs."""

@@ -17,9 +17,15 @@ from heimdall.model.contract.document import Golden, ModelContract
 from heimdall.model.model import Model
 from heimdall.model.session import OnnxSession, SessionOptions
 from worker.child import ChildLimits, Line, Tell, run_child
-from worker.commands.model.check.candidate import NoSuchModel
 from worker.commands.model.check.golden import in_tolerances
-from worker.commands.model.inputs import Document, contract_document, read_recording, recording_files, validated
+from worker.commands.model.inputs import (
+    Document,
+    NoSuchModel,
+    contract_document,
+    read_recording,
+    recording_files,
+    validated,
+)
 from worker.commands.model.onnx_file import CURE, external_data, read_onnx
 
 _OF_A_FILE: Final = ("core:sha512", "core:dataset", "core:collection", "heimdall:samples")

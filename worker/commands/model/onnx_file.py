@@ -13,10 +13,8 @@ from google.protobuf.message import DecodeError, Message
 from numpy import dtype
 
 from heimdall.model.graph import Size, Tensor
-from worker.commands.model.structure import without_weights
 
 _DEFAULT_DOMAINS: Final = ("", "ai.onnx")
-_LARGE_BYTES: Final = 16 << 20
 
 
 @dataclass(frozen=True, slots=True)
@@ -45,7 +43,8 @@ def read_onnx(path: Path) -> OnnxFile:
         OSError: it cannot be read.
     """
     try:
-        model = _load(path)
+        # Without a format, the name decides: `.json` and `.textproto` would be read as text.
+        model = onnx.load(str(path), format="protobuf", load_external_data=False)
     except (DecodeError, UnicodeDecodeError) as error:
         raise ValueError(str(error)) from None
     if not model.ir_version or not model.graph.output:
@@ -61,17 +60,6 @@ def read_onnx(path: Path) -> OnnxFile:
         metadata={entry.key: entry.value for entry in model.metadata_props},
         external=[_place(tensor) for tensor in _tensors(model) if _is_external(tensor)],
     )
-
-
-def _load(path: Path) -> onnx.ModelProto:
-    """Read the model; skip the bytes of the weights if it is large."""
-    if path.stat().st_size > _LARGE_BYTES:
-        try:
-            return onnx.load_model_from_string(without_weights(path))
-        except (ValueError, DecodeError):
-            pass  # The normal reader explains what is wrong.
-    # Otherwise the name decides: the package reads `.json` and `.textproto` as text.
-    return onnx.load(str(path), format="protobuf", load_external_data=False)
 
 
 CURE: Final = (

@@ -10,7 +10,7 @@ import orjson
 import typer
 
 from worker.child import ChildLimits
-from worker.commands.model.check.candidate import NoSuchModel
+from worker.commands.model.inputs import NoSuchModel
 
 _MEBIBYTE: Final = 1024 * 1024
 

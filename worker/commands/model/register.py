@@ -1,18 +1,21 @@
 """`heimdall model register`: check a model, and add it to the registry."""
 
-from contextlib import ExitStack
+import tempfile
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, replace
 from pathlib import Path
 
+import onnx
+from google.protobuf.message import DecodeError, EncodeError
 from rich.console import Console
 
 from heimdall.errors import ModelRejected
 from worker.child import ChildLimits
 from worker.commands.ctl.options import DEFAULT_NAME
-from worker.commands.model.check.candidate import Candidate, candidate
 from worker.commands.model.check.command import examine_in_child
-from worker.commands.model.check.rendering import show
-from worker.commands.model.embed import embedded
+from worker.commands.model.check.report import show
+from worker.commands.model.inputs import Candidate, NoSuchModel, candidate
 from worker.rollout.files import file_digest
 from worker.rollout.plan import PRODUCTION
 from worker.rollout.registry.client import Registry
@@ -53,7 +56,7 @@ def register_model(wanted: Registration, console: Console) -> bool:
     with ExitStack() as stack:
         found = stack.enter_context(candidate(wanted.model, wanted.contract, wanted.tracking_uri, weights=wanted.embed))
         if wanted.embed:
-            found = replace(found, model=stack.enter_context(embedded(found.model)))
+            found = replace(found, model=stack.enter_context(_embedded(found.model)))
         return _register(found, wanted, console)
 
 
@@ -112,3 +115,22 @@ def _next(wanted: Registration, version: str) -> str:
         "shadow": "it runs beside production, for comparison only",
     }[wanted.alias]
     return f"The alias {wanted.alias} points to it: {role}. Workers load it on `heimdall ctl reload`."
+
+
+@contextmanager
+def _embedded(model: Path) -> Iterator[Path]:
+    """Provide a temporary copy of a model as a single file of the same name.
+
+    Raises:
+        NoSuchModel: the file is not a model, a file of weights is missing, or the result exceeds 2 GiB.
+    """
+    with tempfile.TemporaryDirectory(prefix="heimdall-embed-") as directory:
+        whole = Path(directory) / model.name
+        try:
+            loaded = onnx.load(str(model), format="protobuf")
+            onnx.save_model(loaded, str(whole), format="protobuf", save_as_external_data=False)
+        except (DecodeError, UnicodeDecodeError) as error:
+            raise NoSuchModel(f"{model}: not an ONNX model: {error}") from error
+        except (OSError, ValueError, EncodeError, onnx.checker.ValidationError) as error:
+            raise NoSuchModel(f"{model}: its weights cannot be embedded: {error}") from error
+        yield whole

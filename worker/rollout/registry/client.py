@@ -9,10 +9,13 @@ import shutil
 import tempfile
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
+from dataclasses import asdict
+from functools import lru_cache
 from pathlib import Path
 from typing import Any, Final, TypeVar
 
 from heimdall.errors import HeimdallError, ModelRejected
+from worker.child import Line, Tell
 from worker.errors import Unavailable
 from worker.rollout.files import CONTRACT_NAME, MODEL_NAME, file_digest
 from worker.rollout.plan import (
@@ -280,3 +283,30 @@ class Registry:
             with suppress(Exception):
                 self._client().set_terminated(run_id, "FAILED")
             raise
+
+
+_registry = lru_cache(maxsize=1)(Registry)
+
+
+def work(order: Line, tell: Tell) -> None:
+    """Run in the child of `RegistryProcess`: call the registry, and send one line with its answer or error."""
+    registry, arguments = _registry(order["tracking_uri"], order["name"]), order["arguments"]
+    answer = None
+    try:
+        match order["call"]:
+            case "prepare":
+                registry.prepare()
+            case "view":
+                answer = asdict(registry.view())
+            case "find":
+                answer = asdict(registry.find(**arguments))
+            case "fetch":
+                registry.fetch(VersionRecord(**arguments["record"]), Path(arguments["directory"]))
+            case "mark_failed":
+                registry.mark_failed(**arguments)
+    except ModelRejected as error:
+        tell({"rejected": error.reason})
+    except Unavailable as error:
+        tell({"unavailable": str(error)})
+    else:
+        tell({"answer": answer})

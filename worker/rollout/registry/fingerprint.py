@@ -1,7 +1,8 @@
 """Detect changes of the registry without MLflow's client, so that its memory is only needed when there are some.
 
-A stamp is a hash of two responses of the MLflow server's REST API, or of what SQLite changes in a file with each
+A fingerprint is a hash of two responses of the MLflow server's REST API, or of what SQLite changes in a file with each
 transaction. Other databases and other ways to log in have none: MLflow's client then reads the registry every time.
+The last view is kept with its fingerprint, also on disk, so that a worker's start needs no client either.
 """
 
 import asyncio
@@ -11,6 +12,8 @@ import socket
 from base64 import b64encode
 from collections.abc import Mapping
 from concurrent.futures import Future
+from contextlib import suppress
+from dataclasses import asdict
 from pathlib import Path
 from threading import Thread
 from typing import Any, Final
@@ -18,7 +21,10 @@ from typing import Any, Final
 import aiohttp
 import orjson
 
-STAMP_S: Final = 2.0
+from worker.rollout.files import write_atomically
+from worker.rollout.plan import RegistryView, VersionRecord
+
+FINGERPRINT_S: Final = 2.0
 """Time limit for both requests together."""
 _SQLITE: Final = "sqlite:///"
 _HEADER: Final = 100
@@ -26,8 +32,8 @@ _HEADER: Final = 100
 _MAX_VERSIONS: Final = 1000
 
 
-def registry_stamp(tracking_uri: str, name: str) -> str | None:
-    """A value that changes with the aliases, tags and versions of a registered model. Blocks for up to `STAMP_S`.
+def registry_fingerprint(tracking_uri: str, name: str) -> str | None:
+    """A value that changes with the aliases, tags and versions of a registered model. Blocking.
 
     Args:
         tracking_uri: of the registry.
@@ -47,8 +53,8 @@ def registry_stamp(tracking_uri: str, name: str) -> str | None:
 class _Loop(asyncio.SelectorEventLoop):
     """An event loop that resolves names in daemon threads.
 
-    If DNS does not answer, this can take a minute. Neither `STAMP_S` nor an exit of the worker may wait for it, as both
-    would for a thread of the usual executor.
+    If DNS does not answer, this can take a minute. Neither the time limit nor an exit of the worker may wait for it, as
+    both would for a thread of the usual executor.
     """
 
     async def getaddrinfo(self, *address: Any, **options: Any) -> Any:
@@ -91,7 +97,7 @@ async def _of_server(address: str, name: str) -> str | None:
     found = hashlib.sha256()
     try:
         async with (
-            asyncio.timeout(STAMP_S),
+            asyncio.timeout(FINGERPRINT_S),
             aiohttp.ClientSession(headers=_headers(os.environ), trust_env=True) as http,
         ):
             for path, query in queries:
@@ -115,3 +121,57 @@ def _headers(environment: Mapping[str, str]) -> dict[str, str]:
     elif token:
         headers["Authorization"] = f"Bearer {token}"
     return headers
+
+
+class LastView:
+    """The last view of a registry, from this process or another one that uses the same file.
+
+    Args:
+        file: to keep it in; None = keep it in memory only.
+    """
+
+    def __init__(self, file: Path | None) -> None:
+        self._file = file
+        self._fingerprint: str | None = None
+        self._view: RegistryView | None = None
+
+    def at(self, fingerprint: str | None) -> RegistryView | None:
+        """Return the view that was read at this fingerprint of the registry; None if it is not known."""
+        if fingerprint is None:
+            return None
+        if fingerprint != self._fingerprint:
+            self._read()
+        return self._view if fingerprint == self._fingerprint else None
+
+    def latest(self) -> RegistryView | None:
+        """Return the last view, however old; None if there is none."""
+        if self._view is None:
+            self._read()
+        return self._view
+
+    def keep(self, fingerprint: str | None, view: RegistryView) -> None:
+        """Replace the view. If the disk does not accept it, it is kept in memory."""
+        self._fingerprint, self._view = fingerprint, view
+        if self._file is not None and fingerprint is not None:
+            with suppress(OSError):
+                self._file.parent.mkdir(0o700, parents=True, exist_ok=True)
+                write_atomically(self._file, orjson.dumps({"stamp": fingerprint, "view": asdict(view)}))
+
+    def _read(self) -> None:
+        if self._file is None:
+            return
+        with suppress(OSError, ValueError, TypeError, LookupError):  # None yet, or damaged.
+            document = orjson.loads(self._file.read_bytes())
+            view = parse_view(document["view"])
+            if asdict(view) == document["view"]:  # Another release may not have read all fields.
+                self._fingerprint, self._view = document["stamp"], view
+
+
+def parse_view(document: Mapping[str, Any]) -> RegistryView:
+    """Read a view that was written with `dataclasses.asdict`.
+
+    Raises:
+        TypeError, LookupError: it is none.
+    """
+    records = {version: VersionRecord(**record) for version, record in document["records"].items()}
+    return RegistryView(document["aliases"], records, document["paused"])

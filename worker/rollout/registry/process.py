@@ -13,7 +13,6 @@ import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import asdict
-from functools import lru_cache
 from pathlib import Path
 from typing import Any, Final
 
@@ -22,8 +21,7 @@ from worker import child
 from worker.errors import Unavailable
 from worker.rollout.plan import RegistryView, VersionRecord
 from worker.rollout.registry.client import Registry
-from worker.rollout.registry.fingerprint import registry_stamp
-from worker.rollout.registry.last_view import LastView, parse_view
+from worker.rollout.registry.fingerprint import LastView, parse_view, registry_fingerprint
 
 IDLE_S: Final = 10.0
 """Idle time after which the child is killed, seconds. The steps of a promotion follow each other more quickly."""
@@ -62,12 +60,12 @@ class RegistryProcess:
             ModelRejected, Unavailable: as there, or there was no response in time.
         """
         # Taken before the view, so that a change in between is seen next time.
-        stamp = registry_stamp(self._settings["tracking_uri"], self._settings["name"])
-        if (unchanged := self._last.at(stamp)) is not None:
+        fingerprint = registry_fingerprint(self._settings["tracking_uri"], self._settings["name"])
+        if (unchanged := self._last.at(fingerprint)) is not None:
             self._end_idle_child()
             return unchanged
         view = parse_view(self._ask("view", self._look_s))
-        self._last.keep(stamp, view)
+        self._last.keep(fingerprint, view)
         return view
 
     def last_view(self) -> RegistryView | None:
@@ -144,7 +142,7 @@ class RegistryProcess:
             if self._child.alive:
                 return self._child
             self._child.close()
-        self._child = running = child.start(__name__)
+        self._child = running = child.start(Registry.__module__)
         if self._closed:  # `close` may have come before there was a child to kill.
             running.kill()
         if not self._first_child:  # The first delays no job, and the worker's start waits for it.
@@ -153,30 +151,3 @@ class RegistryProcess:
         self._call(running, "prepare", child.START_S, {})  # Importing MLflow does not count as the registry's time.
         running.lower_priority()
         return running
-
-
-_registry = lru_cache(maxsize=1)(Registry)
-
-
-def work(order: child.Line, tell: child.Tell) -> None:
-    """Run in the child process: call the registry, and send one line with its answer or error."""
-    registry, arguments = _registry(order["tracking_uri"], order["name"]), order["arguments"]
-    answer = None
-    try:
-        match order["call"]:
-            case "prepare":
-                registry.prepare()
-            case "view":
-                answer = asdict(registry.view())
-            case "find":
-                answer = asdict(registry.find(**arguments))
-            case "fetch":
-                registry.fetch(VersionRecord(**arguments["record"]), Path(arguments["directory"]))
-            case "mark_failed":
-                registry.mark_failed(**arguments)
-    except ModelRejected as error:
-        tell({"rejected": error.reason})
-    except Unavailable as error:
-        tell({"unavailable": str(error)})
-    else:
-        tell({"answer": answer})

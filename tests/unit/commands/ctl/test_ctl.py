@@ -13,13 +13,11 @@ from heimdall.errors import ModelRejected
 from heimdall.wire.control import CommandReply, ServedVersion
 from tests.support.models import write_model
 from worker.commands.ctl import cli as ctl
-from worker.commands.ctl.change import Change, Choice
 from worker.commands.ctl.cli import ExitCode, app, exit_code
-from worker.commands.ctl.live_report import LiveReport, read_event
-from worker.commands.ctl.order import Order
+from worker.commands.ctl.order import Change, Choice, Order
 from worker.commands.ctl.registry_changes import Rollouts
 from worker.commands.ctl.status import OrderStatus
-from worker.commands.ctl.swap_figures import SwapFigures, p99_ratio
+from worker.commands.ctl.swap_figures import LiveReport, SwapFigures, p99_ratio, read_event
 from worker.rollout.plan import FAILED_TAG, PREVIOUS_TAG, SERVED_TAG, WEIGHT_TAG
 
 CLOSED = "amqp://guest:guest@127.0.0.1:9/"
@@ -330,7 +328,7 @@ def test_the_line_of_figures() -> None:
 
 async def test_live_figures(monkeypatch: pytest.MonkeyPatch) -> None:
     """Events before the promotion are the baseline for those after it; samples of batch jobs have no latency."""
-    monkeypatch.setattr("worker.commands.ctl.live_report.AFTERMATH_S", 0.0)
+    monkeypatch.setattr("worker.commands.ctl.swap_figures.AFTERMATH_S", 0.0)
     message = {"data": {"model_version": "1", "model": {"version": "1"}, "timings_ms": {"total": 4.0}}}
     good = read_event("localization.complete", json.dumps(message).encode())
     message["data"]["model"] = {"version": "2"}

@@ -11,9 +11,8 @@ import structlog
 from heimdall.errors import HeimdallError, ModelRejected
 from tests.support.rollouts import NAME, Killed, Site
 from worker.commands.ctl.cli import exit_code
+from worker.commands.ctl.execution import carry_out, promote
 from worker.commands.ctl.order import Order
-from worker.commands.ctl.orders import carry_out
-from worker.commands.ctl.promoting import promote
 from worker.commands.ctl.status import OrderStatus
 from worker.errors import Unavailable
 from worker.rollout.plan import FAILED_TAG, PREVIOUS_TAG, PRODUCTION

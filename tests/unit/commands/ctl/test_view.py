@@ -6,8 +6,7 @@ import pytest
 from rich.console import Console
 
 from heimdall.wire.control import CommandReply, ServedVersion
-from worker.commands.ctl.change import Change
-from worker.commands.ctl.order import Order
+from worker.commands.ctl.order import Change, Order
 from worker.commands.ctl.status import OrderStatus
 from worker.commands.ctl.view import live, show
 

@@ -2,6 +2,7 @@
 
 import pytest
 
+from heimdall.doctor.finding import State
 from tests.support.graphs import Shape, contract, iq_golden, tensor_golden
 from tests.unit.commands.models import (
     ABSOLUTE,
@@ -13,7 +14,6 @@ from tests.unit.commands.models import (
     report_on,
     statuses,
 )
-from worker.commands.model.check.findings import Status
 
 
 def test_golden_vectors_are_requested(tmp_path):
@@ -54,15 +54,15 @@ def test_the_margin_of_a_golden_vector_is_reported(tmp_path):
     vector = tensor_golden() | ABSOLUTE
     vector["expected"]["position"][0][0] += 5e-5
     finding = report_on(tmp_path, document=contract(golden=[vector])).findings[5]
-    assert finding.check == "golden"
-    assert finding.status is Status.OK
+    assert finding.what == "golden"
+    assert finding.state is State.WELL
     assert finding.figures["deviation_of_tolerance"]["position"] == pytest.approx(0.5, abs=0.05)
 
 
 def test_a_tolerance_of_kilometres_is_a_warning(tmp_path):
     """A relative tolerance on absolute degrees is too large to prove anything."""
     report = report_on(tmp_path, document=contract(golden=[tensor_golden()]))
-    warned = [f.found for f in report.findings if f.status is Status.WARN]
+    warned = [f.found for f in report.findings if f.state is State.NOTE]
     assert report.passed
     assert any("golden[0] tolerates 5" in found and "km" in found for found in warned), warned
     assert any("no vector has a recording" in found for found in warned), warned
@@ -71,9 +71,9 @@ def test_a_tolerance_of_kilometres_is_a_warning(tmp_path):
 def test_a_model_that_answers_nan_fails(tmp_path):
     """The message names each recording and the output with NaN."""
     report = report_on(tmp_path, Shape(position=(float("nan"), 7.6)), contract())
-    finding = next(f for f in report.findings if f.check == "answers")
+    finding = next(f for f in report.findings if f.what == "answers")
     assert "the model's position is not finite" in finding.found
-    assert "not finite: position" in finding.remedy
+    assert "not finite: position" in finding.cure
     assert len(finding.figures["items"]) == 32
     assert {statuses(report)[name] for name in ("position", "uncertainty", "batch")} == {"skip"}
 
@@ -109,17 +109,17 @@ def test_a_confidence_beyond_one_fails(tmp_path):
 def test_a_model_that_fails_on_loud_signals_fails(tmp_path):
     """Only the failing recordings are named."""
     shape = Shape(fails_above=-10.0)
-    finding = next(f for f in report_on(tmp_path, shape).findings if f.check == "answers")
-    assert finding.status is Status.FAIL
-    assert "these also fail alone: loud noise" in finding.remedy
+    finding = next(f for f in report_on(tmp_path, shape).findings if f.what == "answers")
+    assert finding.state is State.WRONG
+    assert "these also fail alone: loud noise" in finding.cure
 
 
 def test_a_model_for_a_few_items_fails(tmp_path):
     """The message says that each item works alone."""
     report = report_on(tmp_path, Shape(fails_from_batch=8), max_batch=32)
-    finding = next(f for f in report.findings if f.check == "answers")
-    assert finding.status is Status.FAIL
-    assert "each item runs alone" in finding.remedy
+    finding = next(f for f in report.findings if f.what == "answers")
+    assert finding.state is State.WRONG
+    assert "each item runs alone" in finding.cure
 
 
 def test_a_model_whose_largest_batch_fails_fails(tmp_path):
@@ -138,7 +138,7 @@ def test_a_model_that_mixes_its_items_fails(tmp_path):
     assert name == "batch"
     assert "positions differ by at most" in output
     assert only(report, "batch").figures["shift_m"] > 100
-    assert "eval mode" in only(report, "batch").remedy
+    assert "eval mode" in only(report, "batch").cure
 
 
 def test_jobs_that_a_contract_itself_refuses_fail(tmp_path):
@@ -155,16 +155,16 @@ def test_positions_outside_the_area_are_a_warning(tmp_path):
     """Such positions may be right, so the model may serve."""
     report = report_on(tmp_path, document=proven(area=[8.0, 45.5, 9.0, 46.0]))
     assert report.passed
-    assert only(report, "position").status is Status.WARN
+    assert only(report, "position").state is State.NOTE
     assert "44." in only(report, "position").found
-    golden = [f.found for f in report.findings if f.check == "golden" and f.status is Status.WARN]
+    golden = [f.found for f in report.findings if f.what == "golden" and f.state is State.NOTE]
     assert len(golden) == 1
     assert "golden[0] is located at 44." in golden[0]
 
 
 def test_a_contract_without_area_is_a_warning(tmp_path):
     """Without an area, positions cannot be checked."""
-    assert only(report_on(tmp_path, document=proven(area=None)), "position").status is Status.WARN
+    assert only(report_on(tmp_path, document=proven(area=None)), "position").state is State.NOTE
 
 
 @pytest.mark.parametrize("sigma", [1e-7, 50.0])
@@ -172,5 +172,5 @@ def test_an_uncertainty_in_the_wrong_unit_is_a_warning(tmp_path, sigma):
     """A sigma of a centimetre or of half the Earth is not in degrees."""
     report = report_on(tmp_path, Shape(uncertainty=(sigma, sigma)))
     finding = only(report, "uncertainty")
-    assert finding.status is Status.WARN
+    assert finding.state is State.NOTE
     assert "is the unit right?" in finding.found

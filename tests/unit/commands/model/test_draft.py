@@ -10,15 +10,15 @@ from hypothesis import strategies as st
 from onnx import TensorProto, helper
 from pydantic import ValidationError
 
+from heimdall.doctor.finding import State
 from heimdall.model.contract.document import ModelContract
 from heimdall.model.graph import Tensor
 from tests.support.families import SET_FAMILIES, family
 from tests.support.upstream import UPSTREAM
 from tests.unit.commands.models import examined
-from worker.commands.model.check.candidate import Candidate
-from worker.commands.model.check.findings import Status
 from worker.commands.model.init.draft import draft
 from worker.commands.model.init.known_values import is_draft
+from worker.commands.model.inputs import Candidate
 from worker.commands.model.onnx_file import OnnxFile, read_onnx
 
 EXAMPLES = Path(__file__).parents[4] / "examples"
@@ -56,9 +56,9 @@ def test_an_upstream_model_needs_its_questions_answered_and_nothing_else(tmp_pat
     del found.document["card"]
     (tmp_path / "contract.json").write_text(json.dumps(found.document))
     report = examined(Candidate(name, tmp_path / "model.onnx", tmp_path / "contract.json"), 4)
-    assert [f for f in report.findings if f.status is Status.FAIL] == []
+    assert [f for f in report.findings if f.state is State.WRONG] == []
     # Where nobody has a signal, these stand-ins have no answer, and no job is better off with one.
-    warned = [f.found for f in report.findings if f.check == "answers" and f.status is Status.WARN]
+    warned = [f.found for f in report.findings if f.what == "answers" and f.state is State.NOTE]
     assert len(warned) == (name != "localization_net")
     assert all("no receiver has a signal there" in found for found in warned)
 
@@ -119,7 +119,7 @@ def test_one_question_is_asked_once(tmp_path):
     found = drafted(tmp_path, family("heimdall_net").graph)
     (tmp_path / "contract.json").write_text(json.dumps(found.document))
     report = examined(Candidate("heimdall_net", tmp_path / "model.onnx", tmp_path / "contract.json"), 2)
-    requested = [f.remedy for f in report.findings if f.check == "contract" and f.status is Status.FAIL]
+    requested = [f.cure for f in report.findings if f.what == "contract" and f.state is State.WRONG]
     assert len(set(requested)) == len(requested) == len(found.missing)
     columns = next(f for f in report.findings if f.figures.get("place") == "inputs/features/columns")
     assert columns.found == "inputs/features/columns (6 places) is not filled in"
@@ -162,11 +162,11 @@ def test_every_null_that_stops_a_draft_is_requested(tmp_path, name):
     found = drafted(tmp_path, family(name).graph)
     (tmp_path / "contract.json").write_text(json.dumps(found.document))
     report = examined(Candidate(name, tmp_path / "model.onnx", tmp_path / "contract.json"), 2)
-    open_ = [f for f in report.findings if f.check == "contract" and f.status is Status.FAIL]
+    open_ = [f for f in report.findings if f.what == "contract" and f.state is State.WRONG]
     assert all("is not filled in" in f.found for f in open_), open_
     places = {f.figures["place"] for f in open_}
     assert places == set(found.missing)
-    assert all(f.remedy in found.missing.values() for f in open_)
+    assert all(f.cure in found.missing.values() for f in open_)
     assert bool(places) == bool(found.missing)
 
 

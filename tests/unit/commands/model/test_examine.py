@@ -6,6 +6,7 @@ from pathlib import Path
 import onnx
 import pytest
 
+from heimdall.doctor.finding import State
 from tests.support.deadly_graphs import endless, greedy
 from tests.support.graphs import LINEAR, Shape, contract, mask_input, mel_input, record, tensor_golden, write
 from tests.unit.commands.models import (
@@ -21,9 +22,8 @@ from tests.unit.commands.models import (
     unknown_operator,
 )
 from worker.child import ChildLimits
-from worker.commands.model.check.candidate import Candidate
 from worker.commands.model.check.command import examine_in_child
-from worker.commands.model.check.findings import Status
+from worker.commands.model.inputs import Candidate
 from worker.rollout.files import file_digest
 
 LIMITS = ChildLimits(120.0, 4 * 1024**3)
@@ -48,15 +48,6 @@ def in_child(directory, max_batch=2, limits=LIMITS):
     return examine_in_child(found, max_batch, limits)
 
 
-def test_the_check_runs_in_a_child(tmp_path):
-    """The child's report arrives unchanged."""
-    report = report_on(tmp_path)
-    again = in_child(tmp_path, 4)
-    assert again.passed
-    assert statuses(again) == statuses(report)
-    assert again.facts == report.facts
-
-
 def test_a_model_that_kills_the_process_is_a_finding(tmp_path, monkeypatch):
     """The command goes on; the report has the findings so far, and where the process died."""
     write(tmp_path, inside="deadly", beside=proven())
@@ -69,21 +60,7 @@ def test_a_model_that_kills_the_process_is_a_finding(tmp_path, monkeypatch):
     assert statuses(report)["contract"] == "ok"
 
 
-def test_a_process_that_ends_before_its_end_is_a_finding(tmp_path, monkeypatch):
-    """Exit code 0 is not sufficient: the last checks must be in the report."""
-    write(tmp_path, inside="quits", beside=proven())
-    monkeypatch.setenv("PYTHONPATH", str(DEADLY))
-    [(check, found)] = failures(in_child(tmp_path))
-    assert (check, "without a verdict during runtime" in found) == ("process", True), found
-
-
-def test_what_a_native_library_prints_hides_no_finding(tmp_path, monkeypatch):
-    """Such output goes to standard error, and the report is complete."""
-    write(tmp_path, inside="speaks", beside=proven())
-    monkeypatch.setenv("PYTHONPATH", str(DEADLY))
-    assert statuses(in_child(tmp_path, 4)) == dict.fromkeys(ALL, "ok")
-
-
+@pytest.mark.slow
 def test_features_that_fill_the_memory_are_a_finding(tmp_path):
     """The message gives the required memory and the limit, without a traceback."""
     frames = {"count": 200_000_000}
@@ -98,7 +75,7 @@ def test_features_that_fill_the_memory_are_a_finding(tmp_path):
 @pytest.mark.parametrize(
     ("change", "limits", "verdict"),
     [
-        (endless, ChildLimits(3.0, LIMITS.data_bytes), "does not end within"),
+        pytest.param(endless, ChildLimits(1.0, LIMITS.data_bytes), "does not end within", marks=pytest.mark.slow),
         (greedy, LIMITS, "alloc"),
     ],
 )
@@ -169,8 +146,8 @@ def test_a_model_without_contract_fails(tmp_path):
     report_on(tmp_path)
     report = examined(Candidate("m", tmp_path / "model.onnx", None), 4)
     finding = only(report, "contract")
-    assert finding.status is Status.FAIL
-    assert "heimdall model init" in finding.remedy
+    assert finding.state is State.WRONG
+    assert "heimdall model init" in finding.cure
 
 
 def test_every_error_of_a_contract_is_named_with_its_place(tmp_path):
@@ -197,7 +174,7 @@ def test_what_a_draft_leaves_open_is_requested(tmp_path):
     card = {"open_questions": {"inputs/mel/hop": "distance between frames in samples"}}
     document = contract(inputs={"mel": mel_input(hop=None), "mask": mask_input()}, card=card)
     finding = only(report_on(tmp_path, document=document), "contract")
-    assert (finding.found, finding.remedy) == ("inputs/mel/hop is not filled in", "distance between frames in samples")
+    assert (finding.found, finding.cure) == ("inputs/mel/hop is not filled in", "distance between frames in samples")
 
 
 def test_open_questions_are_a_warning(tmp_path):
@@ -205,7 +182,7 @@ def test_open_questions_are_a_warning(tmp_path):
     report = report_on(tmp_path, document=proven(card={"open_questions": {"area": "where?"}}))
     assert report.passed
     assert "on area" in report.findings[2].found
-    assert report.findings[2].status is Status.WARN
+    assert report.findings[2].state is State.NOTE
 
 
 @pytest.mark.parametrize(

@@ -1,5 +1,6 @@
 """Our reading of ONNX files agrees with the onnx package, and invalid files are refused."""
 
+from contextlib import suppress
 from pathlib import Path
 
 import numpy as np
@@ -11,7 +12,6 @@ from onnx import TensorProto, helper, numpy_helper
 
 from tests.support.families import FAMILIES, family
 from worker.commands.model.onnx_file import read_onnx
-from worker.commands.model.structure import without_weights
 
 DEMO = Path(__file__).parents[4] / "examples/models/torino.onnx"
 
@@ -115,46 +115,12 @@ def test_external_data_in_a_function_is_found(tmp_path):
     assert file.opset is None
 
 
-@pytest.mark.parametrize("name", FAMILIES)
-def test_a_large_file_is_read_without_its_weights(tmp_path, name, monkeypatch):
-    """Everything else is the same, including references to other files."""
-    model = onnx.ModelProto()
-    model.CopyFrom(family(name).graph)
-    model.graph.initializer.append(external("far"))
-    (tmp_path / "m.onnx").write_bytes(model.SerializeToString())
-    usual = read_onnx(tmp_path / "m.onnx")
-    weights = sum(len(weight.raw_data) for weight in model.graph.initializer)
-    thin = without_weights(tmp_path / "m.onnx")
-    saved = (tmp_path / "m.onnx").stat().st_size - len(thin)
-    assert weights <= saved <= weights + 16 * len(model.graph.initializer) + 8
-    monkeypatch.setattr("worker.commands.model.onnx_file._LARGE_BYTES", 0)
-    monkeypatch.setattr(onnx, "load", None)
-    assert read_onnx(tmp_path / "m.onnx") == usual
-
-
-@given(st.binary(max_size=64))
-def test_no_bytes_are_thinned_but_with_an_answer(text):
-    """Invalid encodings raise a documented error."""
-    path = Path("/dev/shm") / "heimdall-thinned.onnx"
-    path.write_bytes(b"\n" + text)
-    try:
-        without_weights(path)
-    except ValueError:
-        pass
-    finally:
-        path.unlink()
-
-
 @given(st.integers(0, 20_000), st.integers(0, 255))
-def test_a_damaged_model_is_read_or_refused(place, byte):
+def test_a_damaged_model_is_read_or_refused(tmp_path_factory, place, byte):
     """One byte is changed anywhere in the structure."""
     whole = bytearray(family("slot_net").graph.SerializeToString())
     whole[place % len(whole)] = byte
-    path = Path("/dev/shm") / "heimdall-damaged.onnx"
+    path = tmp_path_factory.getbasetemp() / "damaged.onnx"
     path.write_bytes(whole)
-    try:
-        read_onnx(path)
-    except ValueError:
-        pass
-    finally:
-        path.unlink()
+    with suppress(ValueError):
+        assert read_onnx(path).outputs

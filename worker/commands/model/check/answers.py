@@ -11,9 +11,8 @@ from heimdall.geo.ellipse import principal_axes
 from heimdall.geo.wgs84 import distance_m
 from heimdall.model.model import Model
 from heimdall.model.outputs import NOT_FINITE, Estimate, Estimates
-from worker.commands.model.check.batches import Batch, batch_of, metres, run_batch
-from worker.commands.model.check.findings import Report
-from worker.commands.model.check.trials import KINDS, trials
+from worker.commands.model.check.report import Report
+from worker.commands.model.check.synthetic import KINDS, Batch, batch_of, metres, run_batch, synthetic_recordings
 
 ANSWERS: Final = "answers"
 BATCH: Final = "batch"
@@ -32,7 +31,7 @@ _WIDEST_M: Final = 500_000.0
 
 def check_answers(model: Model, max_batch: int, report: Report) -> None:
     """Run silence, noise and tones with the fewest to the most receivers; each must give a fix."""
-    batch, refused = batch_of(model, trials(model.contract, _RECORDINGS))
+    batch, refused = batch_of(model, synthetic_recordings(model.contract, _RECORDINGS))
     for label, error in refused[:_SHOWN]:
         report.fail(
             ANSWERS,

@@ -8,10 +8,10 @@ from typing import Any
 import orjson
 
 from heimdall.commands.common.messages import stderr, stdout
+from heimdall.doctor.finding import Finding, State
 from worker.child import ChildLimits, run_child
-from worker.commands.model.check.candidate import Candidate, candidate
-from worker.commands.model.check.findings import Finding, Report, Status
-from worker.commands.model.check.rendering import show
+from worker.commands.model.check.report import Report, show
+from worker.commands.model.inputs import Candidate, candidate
 
 
 def check_model(  # noqa: PLR0913 - a command's options
@@ -46,7 +46,7 @@ def examine_in_child(found: Candidate, max_batch: int, limits: ChildLimits) -> R
             nonlocal begun
             report.facts = line.get("facts", report.facts)
             if "finding" in line:
-                report.add(Finding(**line["finding"] | {"status": Status(line["finding"]["status"])}))
+                report.add(Finding(**line["finding"] | {"state": State(line["finding"]["state"])}))
             if "begins" in line:
                 begun = line["begins"]
                 status.update(begun)

@@ -8,7 +8,7 @@ import orjson
 from pydantic import ValidationError
 
 from heimdall.model.contract.document import METADATA_KEY, ModelContract, parse_contract
-from worker.commands.model.check.findings import Report
+from worker.commands.model.check.report import Report
 
 CHECK: Final = "contract"
 OPEN_QUESTIONS: Final = "open_questions"

@@ -12,6 +12,7 @@ from typing import Final
 import numpy as np
 from shapely.errors import ShapelyError
 
+from heimdall.doctor.finding import State
 from heimdall.dsp.spectrogram.log_mel import LogMel
 from heimdall.errors import ModelRejected
 from heimdall.model.admission import Admission
@@ -22,12 +23,11 @@ from heimdall.model.model import Model
 from heimdall.model.session import OnnxSession, SessionOptions
 from worker.child import Line, Tell
 from worker.commands.model.check.answers import check_answers
-from worker.commands.model.check.batches import Batch, batch_of, run_batch
-from worker.commands.model.check.candidate import Candidate
 from worker.commands.model.check.document import read_document
-from worker.commands.model.check.findings import Report, Status
 from worker.commands.model.check.golden import check_golden
-from worker.commands.model.check.trials import trials
+from worker.commands.model.check.report import Report
+from worker.commands.model.check.synthetic import Batch, batch_of, run_batch, synthetic_recordings
+from worker.commands.model.inputs import Candidate
 from worker.commands.model.onnx_file import CURE, OnnxFile, external_data, read_onnx
 from worker.rollout.files import CONTRACT_NAME, MODEL_NAME, file_digest
 from worker.rollout.loading import LoadOptions, batch_buckets, load_version
@@ -64,14 +64,14 @@ def examine(candidate: Candidate, max_batch: int, report: Report, begin: Callabl
         check_answers(model, read[0].limited(max_batch), report)
         begin("worker")
         _as_a_worker(candidate, read[1], max_batch, report)
-    mentioned = {finding.check for finding in report.findings}
+    mentioned = {finding.what for finding in report.findings}
     for check in _CHECKS:
         if check not in mentioned:
             report.skip(check, "not run: it depends on a failed check")
 
 
 def _failed(report: Report, check: str) -> bool:
-    return any(finding.check == check and finding.status is Status.FAIL for finding in report.findings)
+    return any(finding.what == check and finding.state is State.WRONG for finding in report.findings)
 
 
 def _check_file(candidate: Candidate, report: Report) -> OnnxFile | None:
@@ -149,7 +149,7 @@ def _check_features(contract: ModelContract, report: Report) -> bool:
 
 def _time(model: Model, max_batch: int, report: Report, begin: Callable[[str], None]) -> None:
     """Measure the features, and a run of every batch size that a worker warms up."""
-    made = trials(model.contract, max_batch)
+    made = synthetic_recordings(model.contract, max_batch)
     started = time.perf_counter()
     batch, _ = batch_of(model, made)
     features_ms = (time.perf_counter() - started) * 1e3 / len(made)

@@ -9,8 +9,8 @@ from heimdall.geo.wgs84 import metres_per_degree
 from heimdall.job_errors import JobError
 from heimdall.model.contract.document import Golden
 from heimdall.model.model import Model
-from worker.commands.model.check.batches import Batch, metres, run_batch
-from worker.commands.model.check.findings import Report
+from worker.commands.model.check.report import Report
+from worker.commands.model.check.synthetic import Batch, metres, run_batch
 
 CHECK: Final = "golden"
 _LOOSE_M: Final = 1000.0

@@ -1,5 +1,6 @@
-"""Synthetic recordings to test a model: silence, noise and tones, with its fewest to its most receivers."""
+"""Synthetic recordings (silence, noise, tones; fewest to most receivers), run in batches as a worker would."""
 
+from collections.abc import Sequence
 from dataclasses import dataclass
 from itertools import cycle
 from typing import Final
@@ -8,10 +9,14 @@ import numpy as np
 from numpy.typing import NDArray
 from shapely.geometry import box, shape
 
+from heimdall.job_errors import JobError
 from heimdall.jobs.recording import Recording
 from heimdall.model.contract.document import ModelContract, Origin
 from heimdall.model.contract.inputs import LogMelInput, ReceiverIdsInput
 from heimdall.model.contract.receivers import slot_receivers
+from heimdall.model.features import Tensors
+from heimdall.model.model import Model, Outputs
+from heimdall.model.outputs import Estimates
 from heimdall.wire.geo import Point, Receiver
 
 KINDS: Final = ("silence", "noise", "tone", "loud noise")
@@ -28,14 +33,14 @@ _CLOCKS_NS: Final = (0.0, 1e6)
 
 
 @dataclass(frozen=True, slots=True)
-class TrialRecording:
+class SyntheticRecording:
     """A synthetic recording and its name in the report."""
 
     label: str
     recording: Recording
 
 
-def trials(contract: ModelContract, count: int) -> list[TrialRecording]:
+def synthetic_recordings(contract: ModelContract, count: int) -> list[SyntheticRecording]:
     """Generate recordings of equal length, the same ones on every call.
 
     The first cover every kind with the fewest and the most receivers; the others vary both.
@@ -48,10 +53,12 @@ def trials(contract: ModelContract, count: int) -> list[TrialRecording]:
     others = cycle(kinds[1:])
     while len(planned) < count:
         planned.append((next(others), int(rng.integers(fewest, len(network) + 1))))
-    return [_trial(contract, kind, _some(network, number, rng), rng) for kind, number in planned[:count]]
+    return [_recording(contract, kind, _some(network, number, rng), rng) for kind, number in planned[:count]]
 
 
-def _trial(contract: ModelContract, kind: str, receivers: list[Receiver], rng: np.random.Generator) -> TrialRecording:
+def _recording(
+    contract: ModelContract, kind: str, receivers: list[Receiver], rng: np.random.Generator
+) -> SyntheticRecording:
     rate, n_channels = _rate(contract), len(receivers)
     n_samples = contract.samples_at(rate)
     samples = _samples(kind, n_channels, n_samples, rng)
@@ -66,7 +73,7 @@ def _trial(contract: ModelContract, kind: str, receivers: list[Receiver], rng: n
         capture_time=None,
         receivers=tuple(receivers if contract.timing is None else _with_clocks(receivers, rng)),
     )
-    return TrialRecording(f"{kind}, {n_channels} receiver{'s' if n_channels > 1 else ''}", recording)
+    return SyntheticRecording(f"{kind}, {n_channels} receiver{'s' if n_channels > 1 else ''}", recording)
 
 
 def _with_clocks(receivers: list[Receiver], rng: np.random.Generator) -> list[Receiver]:
@@ -138,3 +145,74 @@ def _middle(contract: ModelContract) -> tuple[float, float, float]:
 def _rate(contract: ModelContract) -> float:
     nominal = (bound.sample_rate for bound in contract.inputs.values() if isinstance(bound, LogMelInput))
     return contract.sample_rate or next(nominal, _RATE_HZ)
+
+
+@dataclass(frozen=True, slots=True)
+class Batch:
+    """Items that run together.
+
+    Attributes:
+        labels: names of the items in the report.
+        tensors: in canonical axis order.
+        origins: origin of relative positions, per item.
+        unheard: labels of the items in which no receiver has a signal, if the contract defines this.
+    """
+
+    labels: tuple[str, ...]
+    tensors: Tensors
+    origins: tuple[tuple[float, float] | None, ...]
+    unheard: frozenset[str] = frozenset()
+
+    def part(self, rows: Sequence[int]) -> "Batch":
+        """A batch of some of the items."""
+        tensors = {name: tensor[list(rows)] for name, tensor in self.tensors.items()}
+        labels, origins = tuple(self.labels[row] for row in rows), tuple(self.origins[row] for row in rows)
+        return Batch(labels, tensors, origins, self.unheard)
+
+    def __len__(self) -> int:
+        return len(self.labels)
+
+
+def batch_of(model: Model, recordings: Sequence[SyntheticRecording]) -> tuple[Batch, list[tuple[str, JobError]]]:
+    """Compute the features of recordings of equal length. Returns them, and those that a worker would refuse."""
+    items, refused = [], []
+    for made in recordings:
+        try:
+            model.admission.check(made.recording)
+            items.append((made.label, model.seat(made.recording)))
+        except JobError as error:
+            refused.append((made.label, error))
+    longest = max((item.capture.samples.shape[1] for _, item in items), default=model.contract.required_samples)
+    tensors = model.plan.allocate(len(items), longest)
+    computed = []
+    for row, (label, item) in enumerate(items):
+        try:
+            model.plan.fill(tensors, row, item)
+            computed.append(row)
+        except JobError as error:
+            refused.append((label, error))
+    labels, origins = tuple(label for label, _ in items), tuple(item.seats.origin for _, item in items)
+    unheard = frozenset(label for label, item in items if not item.seats.hearing)
+    return Batch(labels, tensors, origins, unheard).part(computed), refused
+
+
+def run_batch(model: Model, batch: Batch, limit: int | None = None) -> tuple[Outputs, Estimates]:
+    """Run a batch, in runs of up to `limit` items, and read its outputs.
+
+    Raises:
+        RuntimeError: the graph failed.
+        ValueError: the outputs cannot be read as positions.
+    """
+    size = limit or len(batch)
+    rows = range(len(batch))
+    runs = [model.run(batch.part(rows[start : start + size]).tensors) for start in range(0, len(batch), size)]
+    outputs = {name: np.concatenate([run[name] for run in runs]) for name in runs[0]}
+    return outputs, model.read(outputs, batch.origins)
+
+
+def metres(value: float) -> str:
+    """Format a length: `12 km`, `340 m`, `0.2 mm`."""
+    for unit, size in (("km", 1e3), ("m", 1.0), ("cm", 1e-2)):
+        if abs(value) >= size:
+            return f"{value / size:.3g} {unit}"
+    return f"{value / 1e-3:.2g} mm"

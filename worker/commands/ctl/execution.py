@@ -1,19 +1,115 @@
-"""Put another version into production: workers prove it, the registry names it, and reverts if a worker refuses it."""
+"""Carry out an operator's order: ping the workers, change the registry, broadcast the command, collect replies.
+
+In a promotion, the workers first prove the version, and the change is undone if one of them does not serve it.
+"""
 
 import asyncio
 from collections import Counter
+from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import partial
 
-from heimdall.amqp.control import Fleet, Replies
+from heimdall.amqp.control import Fleet, Replies, all_of
 from heimdall.errors import BrokerUnreachable, HeimdallError, reason_of
-from worker.commands.ctl.change import Choice, Promotion
-from worker.commands.ctl.order import Order
-from worker.commands.ctl.orders import Watch, ask_willing, call_roll, change_registry, tell
+from worker.commands.ctl.order import Change, Choice, Order, Promotion
 from worker.commands.ctl.status import OrderStatus, parts_of
 from worker.errors import Unavailable
 from worker.rollout.plan import PRODUCTION
+from worker.tasks import shield
+
+Watch = Callable[[OrderStatus], None]
+
+
+async def carry_out(fleet: Fleet, order: Order, timeout: float, watch: Watch = lambda _: None) -> OrderStatus:
+    """Carry out an order that has no promotion, and wait until the workers agree.
+
+    Args:
+        fleet: the workers.
+        order: to carry out.
+        timeout: for replies, seconds.
+        watch: called with the status after every change.
+
+    Raises:
+        ModelRejected: the registry refuses the change; no command was sent.
+        Unavailable: the registry does not answer; no command was sent.
+        BrokerUnreachable: the connection was lost.
+    """
+    status = await ping_workers(fleet, order, watch)
+    if status.refused:
+        return status
+    if order.change is not None:
+        await change_registry(status, order.change, watch)
+    await broadcast(fleet, status, timeout, watch)
+    return status
+
+
+async def ping_workers(fleet: Fleet, order: Order, watch: Watch) -> OrderStatus:
+    """Ping the workers to learn which are running and accept commands from this user."""
+    answered = await fleet.roll_call(order.key)
+    called = _of_model(answered, order.model)
+    others = {served.name for name in answered.keys() - called.keys() for served in answered[name].serving}
+    status = OrderStatus(order, called, frozenset(others))
+    watch(status)
+    return status
+
+
+async def change_registry(status: OrderStatus, change: Callable[[], Change], watch: Watch) -> None:
+    """Change the registry, to the end even if the order is interrupted, and note the change in the status."""
+
+    def make() -> None:
+        status.change = change()
+
+    making = asyncio.ensure_future(asyncio.to_thread(make))
+    try:
+        await shield(making)
+    finally:  # A thread cannot be cancelled.
+        await asyncio.wait({making})
+    watch(status)
+
+
+async def broadcast(fleet: Fleet, status: OrderStatus, timeout: float, watch: Watch) -> None:
+    """Broadcast the order's command, and collect the replies of the willing workers."""
+
+    def take(replies: Replies) -> None:
+        status.replies = replies
+        watch(status)
+
+    status.command_id = await ask_willing(fleet, status, status.order.command, take, timeout, **_fields(status))
+
+
+async def ask_willing(
+    fleet: Fleet, status: OrderStatus, command: str, take: Callable[[Replies], None], timeout: float, **fields: str
+) -> str | None:
+    """Send a command and wait until every willing worker has replied. Returns its id; None if it was not sent."""
+    if not status.willing:
+        return None
+    sent = await fleet.ask(command, status.order.key, **fields)
+    if sent is None:
+        return None
+
+    def relevant(replies: Replies) -> Replies:
+        same_model = _of_model(replies, status.order.model)
+        return {name: reply for name, reply in same_model.items() if name not in status.unwilling}
+
+    all_willing = all_of(status.willing)
+    take(relevant(await sent.until(all_willing, timeout, lambda replies: take(relevant(replies)))))
+    return sent.command_id
+
+
+def _fields(status: OrderStatus) -> dict[str, str]:
+    """The fields of a `reload`: the production version to expect."""
+    parts = status.change.parts if status.change else {}
+    return {"expect": parts[PRODUCTION]} if status.order.command == "reload" and PRODUCTION in parts else {}
+
+
+def _of_model(replies: Replies, model: str) -> Replies:
+    """Replies of workers that serve this registered model, or nothing yet."""
+    return {
+        instance: reply
+        for instance, reply in replies.items()
+        if not reply.serving or any(served.name == model for served in reply.serving)
+    }
 
 
 async def promote(fleet: Fleet, order: Order, timeout: float, watch: Watch = lambda _: None) -> OrderStatus:
@@ -31,7 +127,7 @@ async def promote(fleet: Fleet, order: Order, timeout: float, watch: Watch = lam
         BrokerUnreachable: the connection was lost.
     """
     assert order.promotion is not None
-    status = await call_roll(fleet, order, watch)
+    status = await ping_workers(fleet, order, watch)
     if status.refused:
         return status
     before = _serving(status.called)
@@ -82,7 +178,7 @@ class _Steps:
     async def _commit(self) -> None:
         try:
             await change_registry(self.status, partial(self.promotion.commit, self.choice, self.before), self.watch)
-            await tell(self.fleet, self.status, self.timeout, self.watch)
+            await broadcast(self.fleet, self.status, self.timeout, self.watch)
         except BaseException as error:
             # On Ctrl-C too: otherwise production would name a version that no worker may have been told of.
             await asyncio.to_thread(self._undo, reason_of(error))

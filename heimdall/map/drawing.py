@@ -6,8 +6,8 @@ from typing import Any
 import orjson
 
 from heimdall.output.cot import DEFAULT_STALE_S, cot_event
-from heimdall.output.event_data import Located, fix_id
-from heimdall.output.terminal import CHECKED, format_decimal, format_length, warnings
+from heimdall.output.event_data import Located, fix_id, fix_rows
+from heimdall.output.terminal import is_doubtful, warnings
 from heimdall.wire.events import SampleResult
 from heimdall.wire.text import printable
 from heimdall.wire.time import NANOSECONDS, parse_datetime_ns
@@ -45,7 +45,7 @@ def drawn_fix(fix: Located) -> Drawn:
         "time_s": parse_datetime_ns(when) / NANOSECONDS,
         "captured": fix.capture_time,
         "age_ms": fix.age_ms,
-        "doubtful": bool(CHECKED & set(fix.flags)),
+        "doubtful": is_doubtful(fix),
         "rings": _rings(fix.geojson),
         "rows": [(label, printable(text)) for label, text in _rows(fix)],
     }
@@ -79,21 +79,5 @@ def _rings(geojson: dict[str, Any]) -> list[dict[str, Any]]:
 
 def _rows(fix: Located) -> list[tuple[str, str]]:
     """The popup's rows, except capture time and age, which the page keeps up to date."""
-    model = fix.model
-    rows = [("Position", format_decimal(fix.position))]
-    for ellipse in sorted(fix.ellipses, key=lambda ellipse: -ellipse.confidence):
-        axes = f"{format_length(ellipse.semi_major_m)} x {format_length(ellipse.semi_minor_m)}"
-        rows.append(
-            (f"{ellipse.confidence * 100:g} % ellipse", f"semi-axes {axes}, azimuth {ellipse.azimuth_deg:.0f}°")
-        )
-    rows.append(("Model", f"{model.name} version {model.version} ({model.alias})"))
-    if fix.center_frequency_hz is not None:
-        rows.append(("Frequency", f"{fix.center_frequency_hz / 1e6:.6f} MHz"))
-    rows.append((f"{len(fix.receivers_used)} receivers", ", ".join(receiver.id for receiver in fix.receivers_used)))
-    if fix.receivers_ignored:
-        rows.append(("Ignored", ", ".join(f"{one.id} ({one.reason})" for one in fix.receivers_ignored)))
-    minded = warnings(fix)
-    if minded:
-        rows.append(("Warnings", "; ".join(minded)))
-    rows.append(("Job", fix_id(fix)))
-    return rows
+    rows = [*fix_rows(fix, fix), ("Warnings", "; ".join(warnings(fix))), ("Job", fix_id(fix))]
+    return [(label, text) for label, text in rows if text]

@@ -6,9 +6,8 @@ from heimdall.map.entries import Failure
 from heimdall.map.feeds import Heard
 from heimdall.map.state import LiveState
 from heimdall.map.workers import ASK_EVERY_S, Workers
-from heimdall.output.event_data import problem_id
+from heimdall.output.event_data import problem_id, problem_lines
 from heimdall.output.terminal import format_age
-from heimdall.wire.problems import Problem
 from heimdall.wire.text import printable
 
 _SHOWN: Final = 50
@@ -97,20 +96,12 @@ def error_rows(state: LiveState, now_s: float) -> list[Row]:
     return [_error_row(failure, now_s) for failure in list(reversed(state.failures.values()))[:_SHOWN]]
 
 
-def problem_lines(problem: Problem) -> list[str]:
-    """A problem in full, and its remedy."""
-    lines = [f"{problem_id(problem)}: {problem.title} ({problem.code})", problem.detail]
-    particulars = [error for error in problem.errors or () if error.detail != problem.detail]
-    lines += [f"{error.pointer}: {error.detail}" if error.pointer else error.detail for error in particulars]
-    return [*lines, f"What to do: {problem.remedy}"]
-
-
 def _error_row(failure: Failure, now_s: float) -> Row:
     problem = failure.problem
     return {
         "id": failure.number,
         "job": problem_id(problem),
-        "error": f"{problem.code}: {problem.detail}",
+        "error": f"{problem.reason or problem.code}: {problem.detail}",
         "lines": problem_lines(problem),
         "last": _ago(now_s - failure.seen_s),
     }

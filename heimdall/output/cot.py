@@ -7,7 +7,7 @@
 | `how` | `m-f`: made by machine, fused from several sensors |
 | `time`, `start` | time of the fix; time of the capture |
 | `point` | the position; `ce` = 1 sigma of a circle with the same mean variance, metres; unknown height |
-| `detail/shape/ellipse` | the largest requested ellipse: semi-axes in metres, degrees clockwise from north |
+| `detail/shape/ellipse` | the largest ellipse: whole axes (not semi-axes) in metres, degrees clockwise from north |
 """
 
 import math
@@ -15,6 +15,7 @@ from typing import Final
 from xml.etree import ElementTree as ET
 
 from heimdall.output.event_data import Located, fix_id, largest_ellipse
+from heimdall.output.terminal import format_age, format_decimal
 from heimdall.wire.text import printable
 from heimdall.wire.time import NANOSECONDS, format_datetime_ns, parse_datetime_ns
 
@@ -62,13 +63,24 @@ def _detail(event: ET.Element, fix: Located) -> None:
     ET.SubElement(
         shape,
         "ellipse",
-        major=f"{largest.semi_major_m:.1f}",
-        minor=f"{largest.semi_minor_m:.1f}",
+        major=f"{2 * largest.semi_major_m:.1f}",
+        minor=f"{2 * largest.semi_minor_m:.1f}",
         angle=f"{largest.azimuth_deg:.1f}",
     )
     remarks = ET.SubElement(detail, "remarks")
-    flags = "".join(f"; {warning}" for warning in [*fix.flags, *(fix.quality.notes if fix.quality else ())])
+    flags = "".join(f"; {remark}" for remark in _remarks(fix))
     remarks.text = printable(f"job {fix_id(fix)}; ellipse {largest.confidence:.0%}; model {fix.model_version}{flags}")
+
+
+def _remarks(fix: Located) -> list[str]:
+    """The flags by name, then their explanations."""
+    remarks = [flag for flag in fix.flags if flag != "stale"]
+    remarks += [*(fix.quality.notes if fix.quality else ()), *(warning.detail for warning in fix.warnings)]
+    if fix.second_position:
+        remarks.append(f"also fits {format_decimal(fix.second_position.position)}")
+    if "stale" in fix.flags and fix.age_ms is not None:
+        remarks.append(f"captured {format_age(fix.age_ms)} before it was located")
+    return list(dict.fromkeys(remarks))
 
 
 def _circular_sigma_m(fix: Located) -> float:

@@ -6,7 +6,7 @@ import orjson
 from rich.cells import cell_len
 
 from heimdall.output.event_data import Located, fix_id, largest_ellipse, problem_id
-from heimdall.output.terminal import format_age, format_length, warnings
+from heimdall.output.terminal import format_age, format_cause, format_ellipse, warnings
 from heimdall.wire.events import CompleteEvent, FailedEvent
 from heimdall.wire.text import printable
 
@@ -46,16 +46,14 @@ def fix_row(fix: Located, width: int | None) -> str:
         fix: to show.
         width: of the terminal; a wider row is split into two lines. None = no limit.
     """
-    largest = largest_ellipse(fix)
-    axes = f"{format_length(largest.semi_major_m)} x {format_length(largest.semi_minor_m)}"
-    minded = warnings(fix)
-    flags = f"({'; '.join(minded)})" if minded else ""
+    warned = warnings(fix)
+    flags = printable(f"({'; '.join(warned)})") if warned else ""
     cells = [
         (fix.capture_time or "-")[:_DATE_TIME],
         fix.session_id or "-",
         f"{fix.position.latitude:.6f}",
         f"{fix.position.longitude:.6f}",
-        f"{largest.confidence * 100:g}% {axes} @{largest.azimuth_deg:.0f}°",
+        format_ellipse(largest_ellipse(fix)),
         "-" if fix.age_ms is None else format_age(fix.age_ms),
         fix.model_version,
         fix_id(fix),
@@ -66,7 +64,7 @@ def fix_row(fix: Located, width: int | None) -> str:
 def failure_row(event: FailedEvent) -> str:
     """Format a failure as a row."""
     problem = event.data
-    return printable(f"{problem_id(problem)}: {problem.title} ({problem.code}): {problem.detail}")
+    return printable(f"{problem_id(problem)}: {problem.title} ({format_cause(problem)}): {problem.detail}")
 
 
 def geojson_seq(event: CompleteEvent) -> bytes:

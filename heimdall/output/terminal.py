@@ -9,6 +9,7 @@ from rich.text import Text
 
 from heimdall.amqp.replies import JobResult
 from heimdall.errors import HeimdallError, LocalizationError
+from heimdall.geo.ellipse import ErrorEllipse
 from heimdall.wire.problems import Problem, ProblemError
 from heimdall.wire.result import (
     BatchResult,
@@ -16,9 +17,10 @@ from heimdall.wire.result import (
     Ellipse,
     Fix,
     Flag,
-    IgnoredReceiver,
+    JobFields,
     LocalizationResult,
     Quality,
+    SignalPath,
     Timings,
 )
 from heimdall.wire.text import printable
@@ -27,13 +29,14 @@ FLAGS: Final[dict[str, str]] = {
     "few_receivers": "few receivers took part",
     "outside_area": "outside the model's area",
     "clipped": "over 1 % of the samples at full scale: reduce the gain",
-    "stale": "the capture was old when it was located",
     "inconsistent": "the receivers disagree",
     "poor_geometry": "poor geometry of the receivers",
     "unfamiliar": "unlike the training data",
 }
 CHECKED: Final[frozenset[Flag]] = frozenset({"inconsistent", "poor_geometry", "unfamiliar"})
 """Flags whose reasons are in `quality.notes`."""
+_BAND_SOURCES: Final = {"found": "found in the recording", "stated": "as stated", "contract": "as the model states"}
+_PROPAGATIONS: Final = {"ground": "ground wave", "sky": "sky wave", "line_of_sight": "line of sight"}
 _KILOMETRE_M: Final = 1000.0
 _MS_PER_S: Final = 1000.0
 _DIGEST_SHOWN: Final = 19  # "blake3:" and twelve digits
@@ -72,10 +75,60 @@ def format_dms(position: Coordinates) -> str:
 
 
 def warnings(fix: Fix) -> list[str]:
-    """Explain a fix's flags with their figures, and what could not be checked."""
+    """Explain a fix's flags and warnings, and what could not be checked. An unknown flag is shown by its name.
+
+    `stale` is left out: it says that the capture is old, which is shown as its age, and nothing about the position.
+    """
     notes = fix.quality.notes if fix.quality else []
-    plain = [FLAGS.get(flag, flag) for flag in fix.flags if flag not in CHECKED or not notes]
+    plain = [FLAGS.get(flag, flag) for flag in fix.flags if flag != "stale" and (flag not in CHECKED or not notes)]
     return list(dict.fromkeys([*plain, *notes, *(warning.detail for warning in fix.warnings)]))
+
+
+def is_doubtful(fix: Fix) -> bool:
+    """Whether a check doubts the position."""
+    return not CHECKED.isdisjoint(fix.flags)
+
+
+def details(fix: Fix) -> list[tuple[str, str]]:
+    """Labels and texts for what a fix says beyond its position, ellipses and warnings."""
+    rows = []
+    if second := fix.second_position:
+        largest = max(second.ellipses, key=lambda ellipse: ellipse.confidence)
+        rows.append(("also fits", f"{format_decimal(second.position)}, {format_ellipse(largest)}"))
+    if signal := fix.signal:
+        low, high = signal.band_hz
+        source = _BAND_SOURCES.get(signal.source, signal.source)
+        rows.append(("band", f"{low:+,.0f} to {high:+,.0f} Hz from the centre, {source}"))
+        rows.append(("span", f"{signal.duration_s:.4g} s from {signal.start_s:.4g} s"))
+    if fix.path:
+        rows.append(("path", _path(fix.path)))
+    if fix.quality:
+        rows.append(("quality", _quality(fix.quality)))
+    if fix.confidence is not None:
+        rows.append(("confidence", f"{fix.confidence:.0%}"))
+    if fix.receivers_used:
+        rows.append(("receivers", ", ".join(receiver.id for receiver in fix.receivers_used)))
+    if fix.receivers_ignored:
+        rows.append(("ignored", ", ".join(f"{one.id} ({one.reason})" for one in fix.receivers_ignored)))
+    return rows
+
+
+def format_ellipse(ellipse: Ellipse | ErrorEllipse) -> str:
+    """Confidence, semi-axes and azimuth."""
+    axes = f"{format_length(ellipse.semi_major_m)} x {format_length(ellipse.semi_minor_m)}"
+    return f"{ellipse.confidence * 100:g}% {axes} @{ellipse.azimuth_deg:.0f}°"
+
+
+def format_capture(job: JobFields) -> str | None:
+    """The time of a job's capture with its age; None if it has none."""
+    if job.capture_time is None or job.age_ms is None:
+        return job.capture_time
+    return f"{job.capture_time}, {format_age(job.age_ms)} before it was located"
+
+
+def format_cause(problem: Problem) -> str:
+    """A problem's code, and its reason if it has one."""
+    return f"{problem.code}, {problem.reason}" if problem.reason else problem.code
 
 
 def format_decimal(position: Coordinates) -> str:
@@ -119,25 +172,26 @@ def _sample(name: str, sample: Fix | Problem) -> RenderableType:
 
 
 def _fix_lines(name: str, fix: Fix) -> list[RenderableType]:
-    lines: list[RenderableType] = [
+    return [
         Text.assemble(
             (name, "bold"), "  ", (format_decimal(fix.position), "bold green"), "  ", format_dms(fix.position)
         ),
         _ellipse_table(fix.ellipses),
         *(Text(f"  ! {printable(warning)}", style="yellow") for warning in warnings(fix)),
+        *(_line(label, value) for label, value in details(fix)),
     ]
-    if fix.quality is not None:
-        lines.append(_quality_line(fix.quality))
-    if fix.confidence is not None:
-        lines.append(_line("confidence", f"{fix.confidence:.0%} by the model"))
-    if fix.receivers_used:
-        lines.append(_line("receivers", ", ".join(receiver.id for receiver in fix.receivers_used)))
-    if fix.receivers_ignored:
-        lines.append(_line("ignored", ", ".join(map(_ignored, fix.receivers_ignored))))
-    return lines
 
 
-def _quality_line(quality: Quality) -> Text:
+def _path(path: SignalPath) -> str:
+    words = _PROPAGATIONS.get(path.propagation, path.propagation)
+    if path.height_m is None:
+        return words
+    sigma = "" if path.height_sigma_m is None else f" ± {format_length(path.height_sigma_m)}"
+    what = "reflected" if path.propagation == "sky" else "transmitter"
+    return f"{words}, {what} at a height of {format_length(path.height_m)}{sigma}"
+
+
+def _quality(quality: Quality) -> str:
     figures = {
         "dilution": quality.dop,
         "gap": quality.gap_deg,
@@ -147,7 +201,7 @@ def _quality_line(quality: Quality) -> Text:
     parts = [
         f"{name} {value:.3g}{'°' if name == 'gap' else ''}" for name, value in figures.items() if value is not None
     ]
-    return _line("quality", ", ".join([*parts, f"{quality.receivers_heard} receivers hear it"]))
+    return ", ".join([*parts, f"{quality.receivers_heard} receivers hear it"])
 
 
 def _ellipse_table(ellipses: Sequence[Ellipse]) -> Table:
@@ -168,9 +222,8 @@ def _ellipse_table(ellipses: Sequence[Ellipse]) -> Table:
 def _job_lines(answer: JobResult) -> list[RenderableType]:
     model = answer.model
     lines = [_line("model", f"{model.name} version {model.version} ({model.alias}, {model.digest[:_DIGEST_SHOWN]})")]
-    if answer.capture_time is not None:
-        age = "" if answer.age_ms is None else f", {format_age(answer.age_ms)} before it was located"
-        lines.append(_line("captured", f"{answer.capture_time}{age}"))
+    if captured := format_capture(answer):
+        lines.append(_line("captured", captured))
     if answer.session_id is not None:
         lines.append(_line("session", answer.session_id))
     lines.append(_line("job", answer.job_id))
@@ -186,7 +239,7 @@ def _stages(timings: Timings) -> str:
 
 def _problem_lines(head: str, problem: Problem) -> list[RenderableType]:
     lines: list[RenderableType] = [
-        Text.assemble((f"{head}{printable(problem.title)}", "bold red"), f" ({printable(problem.code)})"),
+        Text.assemble((f"{head}{printable(problem.title)}", "bold red"), f" ({printable(format_cause(problem))})"),
         Text(f"  {printable(problem.detail)}"),
     ]
     lines += [
@@ -206,7 +259,3 @@ def _particular(error: ProblemError, detail: str) -> str:
 
 def _line(label: str, value: str) -> Text:
     return Text.assemble((f"  {label:<11}", "dim"), printable(value))
-
-
-def _ignored(receiver: IgnoredReceiver) -> str:
-    return f"{receiver.id} ({receiver.reason})"

@@ -22,7 +22,7 @@ from worker.commands.ctl.status import OrderStatus
 from worker.commands.ctl.view import show
 from worker.commands.dead.letter import read_letter
 from worker.commands.dead.view import show_letter, show_list
-from worker.commands.top.figures import Figures
+from worker.commands.top.figures import WorkerRates
 from worker.commands.top.sources import QueueFigures, View, WorkerFigures
 from worker.commands.top.view import render
 
@@ -89,7 +89,7 @@ def _ctl(console: Console) -> None:
 
 
 def _top(console: Console) -> None:
-    measured = Figures(WORKER, True, {"production": "7"}, 1234.5, 0.0, 17.25, 12)
+    measured = WorkerRates(WORKER, True, {"production": "7"}, 1234.5, 0.0, 17.25, 12)
     view = View(
         queues=[
             QueueFigures("heimdall.inference", 1200, 2, True, 64, 1240.2, 1234.5),

@@ -37,10 +37,10 @@ def test_the_error_circle_is_one_sigma() -> None:
 
 
 def test_the_largest_ellipse_is_drawn() -> None:
-    """It has semi-axes in metres and an azimuth from north, whatever the order of the confidences."""
+    """It has whole axes in metres, which ATAK halves, and an azimuth from north, in any order of the ellipses."""
     ellipse = event(ellipses=[SMALL, FIX["ellipse"], SMALL]).find("detail/shape/ellipse")
     assert ellipse is not None
-    assert dict(ellipse.attrib) == {"major": "2410.0", "minor": "850.0", "angle": "31.0"}
+    assert dict(ellipse.attrib) == {"major": "4820.0", "minor": "1700.0", "angle": "31.0"}
 
 
 def test_a_source_moves_and_a_lone_job_stays() -> None:

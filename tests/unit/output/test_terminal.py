@@ -1,12 +1,16 @@
 """Results as text for people."""
 
 import io
+import re
+from functools import partial
 
 import pytest
 from rich.console import Console
 
 from heimdall.commands.common.messages import stdout
 from heimdall.errors import LocalizationError
+from heimdall.output.cot import cot_event
+from heimdall.output.streams import failure_row, fix_row
 from heimdall.output.terminal import (
     describe_error,
     describe_result,
@@ -16,8 +20,10 @@ from heimdall.output.terminal import (
     format_length,
     merged_geojson,
 )
-from heimdall.wire.problems import ErrorCode, ProblemError
+from heimdall.wire.events import FailedEvent
+from heimdall.wire.problems import ErrorCode, Problem, ProblemError
 from heimdall.wire.result import Coordinates
+from tests.support.answers import EUROPE, second_position, timed
 from tests.unit.client.fakes import batch_result, problem, result
 
 
@@ -97,5 +103,44 @@ def test_full_answer_of_a_batch() -> None:
     console.print(describe_result("bare", result("k", session_id=None, capture_time=None, confidence=0.8, flags=[])))
     shown = console.file.getvalue()
     assert "iq[1]: The IQ contains NaN" in shown
-    assert "80% by the model" in shown
+    assert "confidence 80%\n" in shown
     assert shown.count("captured") == 1
+
+
+def printed(renderable) -> str:
+    """The text on a wide terminal."""
+    console = Console(file=io.StringIO(), width=200)
+    console.print(renderable)
+    return console.file.getvalue()
+
+
+def test_signal_path_and_second_position() -> None:
+    """What was assumed is shown beside what was found."""
+    answer = timed(EUROPE, propagation="sky", height_m=260e3, second_position=second_position(49.0, -5.0))
+    shown = printed(describe_result("a", answer))
+    assert "band       -1,500 to +2,500 Hz from the centre, found in the recording" in shown
+    assert "span       20 s from 0.5 s" in shown
+    assert "path       sky wave, reflected at a height of 260.00 km ± 26.00 km" in shown
+    assert "also fits  49.000000° N 5.000000° W, 95% 2.41 km x 850 m @31°" in shown
+
+
+@pytest.mark.parametrize(
+    "show",
+    [lambda fix: printed(describe_result("a", fix)), lambda fix: fix_row(fix, None), partial(cot_event, stale_s=1)],
+)
+def test_what_a_later_worker_says_is_shown(show) -> None:
+    """An unknown flag by its name, a warning in words and harmless; `stale` is the capture's age, not a doubt."""
+    warning = {"code": "later", "detail": "in words \x1b[2J"}
+    shown = show(result("j", flags=["novel", "stale"], warnings=[warning], age_ms=6e5))
+    assert "novel" in shown
+    assert "in words \\u001b[2J" in shown
+    assert "10.0 min" in shown
+    assert not re.search(r"stale(?!=)|was old", shown)
+
+
+def test_the_reason_of_an_unknown_code_is_shown() -> None:
+    """In the terminal and in the rows of `follow`."""
+    later = Problem.model_validate(problem("j", ErrorCode.INTERNAL).model_dump() | {"code": "novel", "reason": "exact"})
+    assert "(novel, exact)" in printed(describe_error("a", LocalizationError(later)))
+    event = FailedEvent(event="localization.failed", timestamp="2026-01-01T00:00:00Z", data=later)
+    assert "(novel, exact)" in failure_row(event)

@@ -1,0 +1,139 @@
+"""The page that `--map` writes. tests/acceptance/test_static_map.py opens it in a browser."""
+
+import re
+import subprocess
+import sys
+from html.parser import HTMLParser
+from pathlib import Path
+
+import numpy as np
+import pytest
+
+from heimdall.output.static_map import write_map
+from heimdall.wire.problems import ErrorCode
+from tests.support.answers import EUROPE, FIJI, MARKUP, second_position, timed
+from tests.unit.client.fakes import batch_result, problem, result
+
+
+class Page(HTMLParser):
+    """The elements and the text of a written page."""
+
+    def __init__(self, folder: Path, *answers, **options) -> None:
+        super().__init__()
+        self.elements, self.text = [], ""
+        write_map(folder / "map.html", answers, **options)
+        self.feed((folder / "map.html").read_text("utf-8"))
+
+    def handle_starttag(self, tag, attrs) -> None:
+        """Keep an element."""
+        self.elements.append({"tag": tag, **dict(attrs)})
+
+    def handle_data(self, data) -> None:
+        """Keep text."""
+        self.text += data + "|"
+
+    def of(self, kind: str) -> list[dict[str, str]]:
+        """The elements of a CSS class."""
+        return [element for element in self.elements if element.get("class") == kind]
+
+    def points(self, kind: str, attribute: str = "transform") -> list[np.ndarray]:
+        """For each element of a class, its pairs of numbers as complex numbers."""
+        return [np.array(re.findall(r"-?[\d.]+", one[attribute]), float).view(complex) for one in self.of(kind)]
+
+    def metres_per_pixel(self) -> float:
+        """By the scale bar of the last map."""
+        length, unit = re.findall(r"\|(\d+) (k?m)\|", self.text)[-1]
+        return (
+            int(length) * (1000 if unit == "km" else 1) / float(re.search(r"h([\d.]+)", self.of("scale")[-1]["d"])[1])
+        )
+
+
+def distance(point: complex, hyperbola: np.ndarray) -> float:
+    """Pixels from a point to a curve of segments, each a start and a step."""
+    return float(np.abs(hyperbola[::2] + np.linspace(0, 1, 200)[:, None] * hyperbola[1::2] - point).min())
+
+
+@pytest.mark.parametrize("network", [EUROPE, FIJI])
+@pytest.mark.parametrize(("propagation", "height_m"), [("ground", None), ("line_of_sight", 1e4), ("sky", 2.6e5)])
+def test_hyperbolas_meet_where_the_delays_fit(tmp_path: Path, network, propagation, height_m) -> None:
+    """Delays that were made for the truth meet there, although the fix is elsewhere; also across the antimeridian."""
+    truth = network[0]
+    answer = timed(network, fix=(truth[0] + 0.1, truth[1] - 0.1), propagation=propagation, height_m=height_m)
+    page = Page(tmp_path, ("a", answer), truths=[truth])
+    curves, crosses = page.points("hyperbola", "d"), page.points("truth")
+    assert len(curves) == 6
+    assert max(distance(crosses[index // 3][0], curve) for index, curve in enumerate(curves)) < 2
+    assert max(distance(page.points("fix")[1][0], curve) for curve in curves[3:]) > 50
+    assert len(page.of("receiver")) == 3
+    assert np.ptp([at[0].real for at in page.points("receiver")]) > 100
+
+
+def test_the_close_up_shows_a_small_ellipse_at_its_size_and_azimuth(tmp_path: Path) -> None:
+    """In the network it is less than a pixel."""
+    page = Page(tmp_path, ("a", timed(EUROPE)))
+    far, near = page.points("ellipse", "d")
+    assert np.ptp(far.real) < 1
+    from_centre = near - page.points("fix")[1][0]
+    assert np.abs(from_centre).max() * page.metres_per_pixel() == pytest.approx(40, rel=0.01)
+    assert np.abs(from_centre).min() * page.metres_per_pixel() == pytest.approx(15, rel=0.01)
+    assert np.angle(from_centre[0] * 1j, deg=True) == pytest.approx(31, abs=0.2)
+    assert "|Frankfurt am Main|" in page.text or "|Köln|" in page.text
+
+
+def test_receivers_warnings_and_the_second_position(tmp_path: Path) -> None:
+    """An unknown flag is shown by its name, and `stale` only as the capture's age."""
+    warning = {"code": "later", "detail": "two places fit"}
+    answer = timed(EUROPE, flags=["stale", "novel"], warnings=[warning], second_position=second_position(49.0, 5.0))
+    deaf = answer.arrivals[0].model_copy(update={"id": "deaf", "heard": False, "coherence": None, "delay_ns": None})
+    page = Page(tmp_path, ("a", answer.model_copy(update={"arrivals": [*answer.arrivals, deaf]})))
+    assert "|novel|two places fit|" in page.text
+    assert "stale" not in page.text
+    assert "877 ms before it was located" in page.text
+    assert f"|rx0|yes|0.90|{answer.arrivals[0].delay_ns:+,.0f}|+0.25|+0.0|" in page.text
+    assert "|deaf|no|\u2013|\u2013|" in page.text
+    assert (len(page.of("fix second")), len(page.of("receiver deaf")), len(page.of("hyperbola"))) == (1, 1, 6)
+
+
+def test_several_answers_and_errors(tmp_path: Path) -> None:
+    """Each sample has a section, to which its fix on the common map leads."""
+    silent = problem("j", ErrorCode.RECEIVER_MISMATCH).model_copy(update={"reason": "no_common_signal"})
+    page = Page(tmp_path, ("a", result("a")), ("b", batch_result("b", 3)), ("c", silent))
+    assert "3 of 5 located" in page.text
+    assert "b[2]|No position: The IQ contains NaN" in page.text
+    assert "no_common_signal" in page.text
+    assert silent.remedy in page.text
+    assert [one["href"] for one in page.elements if one["tag"] == "a"] == [f"#answer-{n}" for n in range(3)]
+    assert [one["id"] for one in page.elements if "id" in one] == [f"answer-{n}" for n in range(5)]
+    assert "No position" in Page(tmp_path, ("c", silent)).text
+    assert "0 of 0 located" in Page(tmp_path).text
+
+
+@pytest.mark.parametrize("latitude", [90.0, -89.999, 0.0])
+@pytest.mark.parametrize("axis_m", [0.0, 3e7])
+def test_extreme_fixes_are_drawn(tmp_path: Path, latitude: float, axis_m: float) -> None:
+    """At the poles, without receivers, and with ellipses of no size or larger than the Earth."""
+    ellipse = {"semi_major_m": axis_m, "semi_minor_m": axis_m, "azimuth_deg": 0, "confidence": 0.95, "area_m2": 0}
+    answer = result("a", position={"latitude": latitude, "longitude": 180.0}, ellipses=[ellipse], receivers_used=[])
+    page = Page(tmp_path, ("a", answer))
+    assert len(page.of("fix")) == 2
+    assert not any(re.search("nan|inf", one.get("d", "")) for one in page.elements)
+
+
+def test_users_text_stays_text(tmp_path: Path) -> None:
+    """In names, ids, warnings and errors; a file name may even be no UTF-8."""
+    answer = timed(EUROPE, ids=MARKUP, session_id=MARKUP, flags=[MARKUP], warnings=[{"code": "x", "detail": MARKUP}])
+    failed = problem(MARKUP, ErrorCode.INTERNAL).model_copy(
+        update={"title": MARKUP, "detail": MARKUP, "reason": MARKUP}
+    )
+    for answers in ([(MARKUP, answer)], [(MARKUP, answer), ("Gr\udcfcn", failed)]):
+        page = Page(tmp_path, *answers)
+        assert MARKUP in page.text
+        assert not [one for one in page.elements if one["tag"] == "img" or "onerror" in one]
+
+
+@pytest.mark.slow
+def test_no_extra_is_needed() -> None:
+    """A laptop with the plain installation draws the answers of a queue."""
+    extras = "{'nicegui', 'pyproj', 'shapely', 'onnxruntime', 'antimeridian'}"
+    check = f"import sys, heimdall.output.static_map; assert not {extras} & set(sys.modules)"
+    subprocess.run([sys.executable, "-c", check], check=True)

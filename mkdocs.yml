@@ -86,4 +86,4 @@ nav:
       - Reliability: docs/reliability.md
       - Security: docs/security.md
       - Benchmarks: docs/benchmarks.md
-      - Decisions: docs/adr/README.md
+      - Design: docs/design.md

@@ -13,7 +13,6 @@ from pathlib import Path
 from typing import Final
 
 from docs.asyncapi import asyncapi_file
-from docs.decisions import decisions_file
 from docs.json_schemas import schema_files
 from docs.tables import page_files
 
@@ -23,7 +22,7 @@ _SHOWN_LINES: Final = 20
 
 def generated_files() -> Iterator[tuple[str, str]]:
     """Path, from the project's root, and text of each generated file."""
-    yield from chain(schema_files(), [asyncapi_file(), decisions_file()], page_files())
+    yield from chain(schema_files(), [asyncapi_file()], page_files())
 
 
 def write(root: Path = ROOT) -> None:

@@ -54,7 +54,7 @@ def main() -> int:
 
 
 def _pages() -> Iterator[Path]:
-    for pattern in ("*.md", "docs/*.md", "docs/adr/*.md", "examples/*.md", "examples/models/*.md", "schemas/*.md"):
+    for pattern in ("*.md", "docs/*.md", "examples/*.md", "examples/models/*.md", "schemas/*.md"):
         yield from sorted(ROOT.glob(pattern))
 
 

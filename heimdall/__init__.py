@@ -1,17 +1,16 @@
-"""Locate radio transmitters: the public API of Heimdall's library.
+"""Locate radio transmitters, in this process or through a queue of workers.
 
-from heimdall import Capture, HeimdallClient, receiver
+from heimdall import Capture, HeimdallClient, locate, receiver
 
+capture = Capture(
+    samples=iq,  # (receivers, N) complex
+    sample_rate=50e3,
+    center_frequency=145.5e6,
+    receivers=[receiver("Torino", latitude=45.044, longitude=7.672, time_sigma_ns=100), ...],
+)
+result = locate(capture)  # here, with the extra `local`
 async with HeimdallClient("amqp://user:password@localhost/") as client:
-    result = await client.locate(
-        Capture(
-            samples=iq,  # (receivers, N) complex
-            sample_rate=50e3,
-            center_frequency=145.5e6,
-            receivers=[receiver("Torino", latitude=45.044, longitude=7.672), ...],
-        ),
-        timeout=10,
-    )
+    result = await client.locate(capture, timeout=10)  # by a worker
 print(result.position, result.ellipse)
 """
 
@@ -39,6 +38,7 @@ if TYPE_CHECKING:
     from heimdall.files.load import load
     from heimdall.files.reading import Loaded, ReadOptions, Window
     from heimdall.files.windows import cut
+    from heimdall.locating.local import Locator, locate
     from heimdall.options import JobOptions, PublishOptions
     from heimdall.tracking.track import Track, TrackPoint
     from heimdall.wire.geo import Point, Receiver
@@ -66,6 +66,7 @@ __all__ = [
     "LocalizationError",
     "LocalizationResult",
     "LocalizationTimeout",
+    "Locator",
     "ModelRejected",
     "Point",
     "PortUnavailable",
@@ -82,6 +83,7 @@ __all__ = [
     "cut",
     "follow",
     "load",
+    "locate",
     "receiver",
 ]
 
@@ -110,6 +112,7 @@ _MODULES: Final = {
     "files.load": ("load",),
     "files.reading": ("Loaded", "ReadOptions", "Window"),
     "files.windows": ("cut",),
+    "locating.local": ("Locator", "locate"),
     "options": ("JobOptions", "PublishOptions"),
     "tracking.track": ("Track", "TrackPoint"),
     "wire.geo": ("Point", "Receiver"),

@@ -26,6 +26,7 @@ from heimdall.options import (
     check_options,
     places,
 )
+from heimdall.wire.job import Arrivals
 from heimdall.wire.problems import ErrorCode
 from heimdall.wire.result import BatchResult, LocalizationResult
 
@@ -65,8 +66,8 @@ class HeimdallClient:
     ) -> None:
         await self._connection.close()
 
-    async def locate(self, capture: Capture, **options: Unpack[JobOptions]) -> LocalizationResult:
-        """Locate the transmitter in a capture.
+    async def locate(self, capture: Capture | Arrivals, **options: Unpack[JobOptions]) -> LocalizationResult:
+        """Locate the transmitter in a capture, or from its times of arrival.
 
         Args:
             capture: to locate.
@@ -80,7 +81,7 @@ class HeimdallClient:
             BrokerUnreachable: the connection was lost and not restored.
             BadReply: the reply is not valid.
         """
-        if capture.windows:
+        if _is_batch(capture):
             raise CaptureError("the capture names several samples to locate: use locate_batch")
         answer = await self.request(capture, **options)
         assert isinstance(answer, LocalizationResult)
@@ -99,7 +100,7 @@ class HeimdallClient:
         return answer
 
     async def locate_many(
-        self, captures: Iterable[Capture], *, concurrency: int = 32, **options: Unpack[JobOptions]
+        self, captures: Iterable[Capture | Arrivals], *, concurrency: int = 32, **options: Unpack[JobOptions]
     ) -> list[LocalizationResult | HeimdallError]:
         """Locate many captures concurrently, each as a job.
 
@@ -113,7 +114,7 @@ class HeimdallClient:
         """
         free, tasks = places(concurrency), []
 
-        async def one(capture: Capture) -> LocalizationResult | HeimdallError:
+        async def one(capture: Capture | Arrivals) -> LocalizationResult | HeimdallError:
             try:
                 return await self.locate(capture, **options)
             except HeimdallError as error:
@@ -130,7 +131,7 @@ class HeimdallClient:
             for task in tasks:  # Only if there was an error, some have not ended.
                 task.cancel()
 
-    async def request(self, capture: Capture, **options: Unpack[JobOptions]) -> JobResult:
+    async def request(self, capture: Capture | Arrivals, **options: Unpack[JobOptions]) -> JobResult:
         """Locate a capture, as a single or batch job. Raises the same errors as `locate`."""
         check_options(options, JobOptions.__annotations__)
         timeout = options.get("timeout", DEFAULT_TIMEOUT_S)
@@ -139,7 +140,7 @@ class HeimdallClient:
             return await self._ask(capture, timeout, options)
         except LocalizationError as error:
             rate = _wanted_rate(error, resample=options.get("resample", False))
-            if rate is None:
+            if rate is None or isinstance(capture, Arrivals):
                 raise
             # The old id keeps its stored error, so the resampled capture needs a new one.
             again: JobOptions = {**options, "job_id": resampled_id(error.problem.job_id)}
@@ -163,7 +164,9 @@ class HeimdallClient:
         """
         return await self._asker.ask(self._connection, job, timeout=timeout, attempt_timeout=attempt_timeout)
 
-    async def publish(self, capture: Capture, *, job_id: str | None = None, **options: Unpack[PublishOptions]) -> str:
+    async def publish(
+        self, capture: Capture | Arrivals, *, job_id: str | None = None, **options: Unpack[PublishOptions]
+    ) -> str:
         """Publish a capture, and return once the broker has it. Its outcome will be stored and published as an event.
 
         Waits up to `patience_s` for a full queue or a lost connection.
@@ -188,7 +191,7 @@ class HeimdallClient:
 
     async def publish_many(
         self,
-        captures: Iterable[Capture] | AsyncIterable[Capture],
+        captures: Iterable[Capture | Arrivals] | AsyncIterable[Capture | Arrivals],
         *,
         outstanding: int = DEFAULT_OUTSTANDING,
         confirmed: Callable[[str], None] | None = None,
@@ -230,7 +233,7 @@ class HeimdallClient:
         """Create a sender that uses this client's connection."""
         return Sender(self._connection, outstanding=outstanding, patience_s=patience_s)
 
-    async def _ask(self, capture: Capture, timeout: float, options: JobOptions) -> JobResult:
+    async def _ask(self, capture: Capture | Arrivals, timeout: float, options: JobOptions) -> JobResult:
         expires = options.get("expire", True) and math.isfinite(timeout)
         job = make_job(
             capture,
@@ -244,9 +247,9 @@ class HeimdallClient:
             compact=options.get("compact", False),
         )
         reply = await self.ask(job, timeout=timeout, attempt_timeout=options.get("attempt_timeout"))
-        return read_reply(job.job_id, reply.content_type, reply.body, batch=bool(capture.windows))
+        return read_reply(job.job_id, reply.content_type, reply.body, batch=_is_batch(capture))
 
-    async def prepared(self, capture: Capture, job_id: str | None, options: PublishOptions) -> JobMessage:
+    async def prepared(self, capture: Capture | Arrivals, job_id: str | None, options: PublishOptions) -> JobMessage:
         """Make a job without a reply address. Stores the body first if it is too large for a message."""
         check_options(options, PublishOptions.__annotations__)
         store = options.get("store")
@@ -263,18 +266,24 @@ class HeimdallClient:
             reply_to=None,
             max_body_bytes=MAX_BODY_BYTES if store is None else sys.maxsize,
         )
-        if store is None or len(job.body) <= store.above_bytes:
+        if store is None or isinstance(capture, Arrivals) or len(job.body) <= store.above_bytes:
             return job
         return with_claim(job, await store.deposit(job.body))
 
 
-async def _each(captures: Iterable[Capture] | AsyncIterable[Capture]) -> AsyncIterable[Capture]:
+async def _each(
+    captures: Iterable[Capture | Arrivals] | AsyncIterable[Capture | Arrivals],
+) -> AsyncIterable[Capture | Arrivals]:
     if isinstance(captures, AsyncIterable):
         async for capture in captures:
             yield capture
         return
     for capture in captures:
         yield capture
+
+
+def _is_batch(capture: Capture | Arrivals) -> bool:
+    return isinstance(capture, Capture) and bool(capture.windows)
 
 
 def _wanted_rate(error: LocalizationError, *, resample: bool) -> float | None:

@@ -14,7 +14,15 @@ from pydantic import ValidationError
 from heimdall.capture import Capture
 from heimdall.errors import CaptureError
 from heimdall.wire.claim import Claim
-from heimdall.wire.job import JOB_ID, MAX_CONFIDENCE, MAX_SIGMF_HEADER_BYTES, SIGMF_CONTENT_TYPE, JobHeaders
+from heimdall.wire.job import (
+    JOB_ID,
+    JSON_CONTENT_TYPE,
+    MAX_CONFIDENCE,
+    MAX_SIGMF_HEADER_BYTES,
+    SIGMF_CONTENT_TYPE,
+    Arrivals,
+    JobHeaders,
+)
 from heimdall.wire.validation import explain
 
 REPLY_TO: Final = "amq.rabbitmq.reply-to"
@@ -79,7 +87,7 @@ def check_job_id(job_id: str) -> str:
 
 
 def make_job(  # noqa: PLR0913 - the options of a job
-    capture: Capture,
+    capture: Capture | Arrivals,
     *,
     user_id: str | None,
     job_id: str | None = None,
@@ -92,7 +100,7 @@ def make_job(  # noqa: PLR0913 - the options of a job
     reply_to: str | None = REPLY_TO,
     max_body_bytes: int = MAX_BODY_BYTES,
 ) -> JobMessage:
-    """Make a job from a capture.
+    """Make a job from a capture, or from times of arrival.
 
     Args:
         capture: to locate.
@@ -110,9 +118,13 @@ def make_job(  # noqa: PLR0913 - the options of a job
     Raises:
         CaptureError: an argument is not valid, or the body is too large.
     """
+    if isinstance(capture, Arrivals):
+        body, content_type, sigmf = capture.model_dump_json(exclude_none=True).encode(), JSON_CONTENT_TYPE, None
+    else:
+        body, content_type, sigmf = _body(capture, max_body_bytes), SIGMF_CONTENT_TYPE, _metadata(capture)
     return make_raw_job(
-        _body(capture, max_body_bytes),
-        SIGMF_CONTENT_TYPE,
+        body,
+        content_type,
         user_id=user_id,
         job_id=job_id,
         reply_to=reply_to,
@@ -122,7 +134,7 @@ def make_job(  # noqa: PLR0913 - the options of a job
         cache_enabled=None if cache_enabled else False,
         continue_on_error=None if continue_on_error else False,
         answer="compact" if compact else None,
-        sigmf=_metadata(capture),
+        sigmf=sigmf,
     )
 
 

@@ -66,9 +66,13 @@ class ClaimStore:
 def _s3_client() -> Any:
     try:
         import boto3  # type: ignore[import-untyped]  # noqa: PLC0415 - an extra
+        from botocore.config import Config  # type: ignore[import-untyped]  # noqa: PLC0415 - an extra
     except ImportError:
-        raise CaptureError("s3:// needs boto3: pip install 'heimdall-worker[s3]'") from None
-    return boto3.client("s3")
+        raise CaptureError('s3:// needs boto3: in Heimdall\'s folder, run pip install ".[s3]"') from None
+    # Some stores refuse the checksums that boto3 sends by default; the claim has its own.
+    checksums = ("request_checksum_calculation", "response_checksum_validation")
+    config = Config(**{name: os.environ.get(f"AWS_{name.upper()}", "when_required") for name in checksums})
+    return boto3.client("s3", config=config)
 
 
 def _put_object(s3: Any, url: str, body: bytes) -> None:

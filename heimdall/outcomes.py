@@ -127,7 +127,7 @@ def open_redis(url: str) -> "Redis":
         from redis.asyncio import Redis  # noqa: PLC0415 - an extra
     except ImportError:
         raise CaptureError(
-            "looking up outcomes needs the package redis: in the project's folder, pip install '.[redis]'"
+            'looking up outcomes needs the package redis: in Heimdall\'s folder, run pip install ".[redis]"'
         ) from None
     try:
         parse_redis_url(url)

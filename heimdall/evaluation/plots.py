@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from matplotlib.axes import Axes
     from matplotlib.figure import Figure
 
-EXTRA: Final = "heimdall-worker[plots]"
+EXTRA: Final = ".[plots]"
 _HELD, _MISSED, _TRUTH, _FIX = "#2a7f62", "#c1442d", "#222222", "#3a6ea5"
 _PIT_BINS: Final = 20
 _RING: Final = np.linspace(0.0, 2.0 * np.pi, 73)

@@ -14,7 +14,7 @@ from heimdall.errors import CaptureError
 from heimdall.iq import decode, encode, sample_bytes
 from heimdall.wire.geo import Point, Receiver
 from heimdall.wire.sigmf import EXTENSION_NAME, EXTENSION_VERSION, SampleRange, SigmfMetadata
-from heimdall.wire.time import parse_datetime_ns
+from heimdall.wire.time import format_datetime_ns, parse_datetime_ns
 from heimdall.wire.transmitter import Transmitter
 from heimdall.wire.validation import explain
 
@@ -227,7 +227,9 @@ def _capture(capture: Capture) -> dict[str, Any]:
     if capture.center_frequency is not None:
         fields["core:frequency"] = capture.center_frequency
     if capture.capture_time is not None:
-        fields["core:datetime"] = capture.capture_time
+        time = capture.capture_time
+        in_utc = time.endswith("Z") and "T" in time  # The only form that SigMF allows.
+        fields["core:datetime"] = time if in_utc else format_datetime_ns(parse_datetime_ns(time))
     return fields
 
 

@@ -27,6 +27,8 @@ _COMPONENTS: Final = frozenset(
     f"{domain}{number}" for domain in "cr" for number in ("f64", "f32", "i32", "i16", "i8", "u32", "u16", "u8")
 )
 _CI16_FULL_SCALE: Final = 32768
+_CHUNK: Final = 16_384
+"""Samples converted at once, so that the intermediate arrays stay small."""
 SENDABLE: Final = ("cf32_le", "ci16_le")
 """Datatypes that `encode` writes: exact, or half the size."""
 
@@ -95,14 +97,17 @@ def decode(body: bytes, datatype: str, channels: int) -> NDArray[np.complex64]:
         kind = Datatype.parse(datatype)
     except DatatypeError as error:
         raise CaptureError(str(error)) from None
-    components = _scale(np.frombuffer(body, kind.numpy_name), kind)
-    interleaved = np.ascontiguousarray(components).view(np.complex64).reshape(-1, channels)
-    return np.ascontiguousarray(interleaved.T)
+    frames = np.frombuffer(body, kind.numpy_name).reshape(-1, 2 * channels)
+    samples = np.empty((channels, len(frames)), np.complex64)
+    for at in range(0, len(frames), _CHUNK):
+        samples[:, at : at + _CHUNK] = _scale(frames[at : at + _CHUNK], kind).view(np.complex64).T
+    return samples
 
 
 def _scale(components: NDArray[np.generic], kind: Datatype) -> NDArray[np.float32]:
     if kind.kind == "f":
-        return components.astype(np.float32)
+        with np.errstate(over="ignore", invalid="ignore"):  # What is not finite is reported later.
+            return components.astype(np.float32)
     full_scale = float(2 ** (8 * kind.component_bytes - 1))
     if kind.kind == "i":
         return (components.astype(np.float64) / full_scale).astype(np.float32)

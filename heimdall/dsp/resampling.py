@@ -6,9 +6,11 @@ a sample, which at 12 kS/s is 12 km of path.
 """
 
 from fractions import Fraction
+from functools import cache, lru_cache
 from typing import Final
 
 import numpy as np
+from numpy.lib.stride_tricks import sliding_window_view
 from numpy.typing import NDArray
 
 from heimdall.errors import CaptureError
@@ -18,7 +20,8 @@ MARGIN: Final = 24
 _KAISER_BETA: Final = 8.6  # About 90 dB, under the noise of 14 bits.
 _TAPS_PER_PHASE: Final = 32
 _MAX_FACTOR: Final = 1000
-_CHUNK: Final = 4096
+_CHUNK: Final = 2048
+_DEGREE: Final = 8  # Of the polynomials that give the interpolation's weights, to single precision.
 _WHOLE: Final = 1e-6  # Samples; this close to the grid, interpolation changes nothing in single precision.
 
 
@@ -68,13 +71,19 @@ def _by_ratio(samples: NDArray[np.complex64], ratio: Fraction) -> NDArray[np.com
     if ratio == 1:
         return samples
     # Takes a second to import, so do it only when resampling.
-    from scipy.signal import firwin, resample_poly  # noqa: PLC0415
+    from scipy.signal import resample_poly  # noqa: PLC0415
 
     up, down = ratio.numerator, ratio.denominator
-    widest = max(up, down)
-    taps = firwin(2 * (_TAPS_PER_PHASE // 2) * widest + 1, 1 / widest, window=("kaiser", _KAISER_BETA))
-    resampled: NDArray[np.complex64] = resample_poly(samples, up, down, axis=1, window=taps.astype(np.float32))
+    resampled: NDArray[np.complex64] = resample_poly(samples, up, down, axis=1, window=_low_pass(max(up, down)))
     return resampled.astype(np.complex64, copy=False)
+
+
+@lru_cache(maxsize=8)
+def _low_pass(factor: int) -> NDArray[np.float32]:
+    from scipy.signal import firwin  # noqa: PLC0415 - see `_by_ratio`
+
+    taps: NDArray[np.float64] = firwin(_TAPS_PER_PHASE * factor + 1, 1 / factor, window=("kaiser", _KAISER_BETA))
+    return taps.astype(np.float32)
 
 
 def _at(samples: NDArray[np.complex64], positions: NDArray[np.float64]) -> NDArray[np.complex64]:
@@ -82,20 +91,25 @@ def _at(samples: NDArray[np.complex64], positions: NDArray[np.float64]) -> NDArr
     inside = whole[0] >= 0 and whole[-1] < samples.shape[1]
     if inside and np.abs(positions - whole).max() < _WHOLE:
         return np.ascontiguousarray(samples[:, whole.astype(np.int64)])
-    padded = np.pad(samples, ((0, 0), (MARGIN, MARGIN)))
-    chunks = [_interpolate(padded, positions[at : at + _CHUNK]) for at in range(0, len(positions), _CHUNK)]
-    return np.concatenate(chunks, axis=1)
-
-
-def _interpolate(padded: NDArray[np.complex64], positions: NDArray[np.float64]) -> NDArray[np.complex64]:
-    """Windowed-sinc interpolation; `padded` has MARGIN samples before position 0 and after the last."""
-    from scipy.special import i0  # noqa: PLC0415 - see `_by_ratio`
-
     below = np.floor(positions)
-    offsets = np.arange(1 - MARGIN, MARGIN + 1)
-    distance = offsets - (positions - below)[:, np.newaxis]
-    window = i0(_KAISER_BETA * np.sqrt(np.clip(1 - (distance / MARGIN) ** 2, 0, None))) / i0(_KAISER_BETA)
-    weights = (np.sinc(distance) * window).astype(np.float32)
-    index = np.clip(below.astype(np.int64)[:, np.newaxis] + offsets + MARGIN, 0, padded.shape[1] - 1)
-    interpolated: NDArray[np.complex64] = np.einsum("rmk,mk->rm", padded[:, index], weights)
+    before, after = MARGIN + max(0, -int(below[0])), MARGIN + max(0, int(below[-1]) + 1 - samples.shape[1])
+    planes = np.pad(np.stack([samples.real, samples.imag]), ((0, 0), (0, 0), (before, after)))
+    neighbours = sliding_window_view(planes, 2 * MARGIN, axis=2)
+    first = below.astype(np.int64) + before + 1 - MARGIN
+    fractions = (2 * (positions - below) - 1).astype(np.float32)
+    interpolated = np.empty((len(samples), len(positions)), np.complex64)
+    for at in range(0, len(positions), _CHUNK):
+        part = slice(at, at + _CHUNK)
+        weights = np.polynomial.polynomial.polyvander(fractions[part], _DEGREE) @ _weight_polynomials()
+        values = np.einsum("prmk,mk->prm", neighbours[:, :, first[part]], weights)
+        interpolated.real[:, part], interpolated.imag[:, part] = values
     return interpolated
+
+
+@cache
+def _weight_polynomials() -> NDArray[np.float32]:
+    """The windowed sinc as one polynomial per neighbour, in the position between two samples (-1 to 1)."""
+    nodes = np.polynomial.chebyshev.chebpts1(4 * _DEGREE)
+    distance = np.arange(1 - MARGIN, MARGIN + 1) - (nodes[:, np.newaxis] + 1) / 2
+    window = np.i0(_KAISER_BETA * np.sqrt(1 - (distance / MARGIN) ** 2)) / np.i0(_KAISER_BETA)
+    return np.polynomial.polynomial.polyfit(nodes, np.sinc(distance) * window, _DEGREE).astype(np.float32)

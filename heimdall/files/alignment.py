@@ -1,8 +1,8 @@
 """Align recordings of free-running receivers to one start time and one sample rate."""
 
 import math
-from collections.abc import Sequence
-from dataclasses import dataclass
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Final
 
@@ -11,12 +11,21 @@ from numpy.typing import NDArray
 
 from heimdall.capture import Capture
 from heimdall.errors import CaptureError
-from heimdall.files.reading import Loaded, ReadOptions, write_instant
+from heimdall.files.reading import MILLISECOND_NS, Loaded, ReadOptions, retuned, write_instant
 from heimdall.files.recording import StoredRecording
 from heimdall.files.windows import Stretch
 from heimdall.wire.geo import Receiver
+from heimdall.wire.result import IgnoredReceiver
 from heimdall.wire.time import NANOSECONDS
+from heimdall.wire.transmitter import Transmitter
 
+ENOUGH_RECEIVERS: Final = 3
+"""For a position from times of arrival."""
+_NARROWEST: Final = 0.01
+"""Share of the lowest sample rate that receivers with different centre frequencies must have in common."""
+_LARGE_ERROR_NS: Final = 100 * MILLISECOND_NS
+"""A stated clock error from this size on changes which samples the receivers share."""
+_LISTED: Final = 12
 _CF32_BYTES: Final = 8
 
 
@@ -35,6 +44,10 @@ class Span:
     streams: tuple[StoredRecording, ...]
 
 
+Stream = Sequence[StoredRecording]
+"""The captures of one receiver: each has one channel, and names the receiver."""
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Aligned:
     """One stream per receiver over a shared time span. Reading aligns and resamples the streams.
@@ -43,10 +56,13 @@ class Aligned:
         name: for display and session ids; includes the span's number if there are several.
         title: the file name, for messages.
         files: all files that it is read from.
-        streams: R recordings, each with one channel and a start time.
+        streams: R recordings, each with one channel, its receiver and a start time.
         start_ns: Unix nanoseconds.
         end_ns: Unix nanoseconds, exclusive.
-        receivers: one per stream.
+        sample_rate: hertz; the width of the band that all streams recorded, so that none is upsampled.
+        center_frequency: hertz; the middle of that band, or None if unknown.
+        transmitter: what the files or the user state about it.
+        ignored: receivers that were left out.
         index: of the span.
         notes: messages for the user about how it was read.
     """
@@ -57,33 +73,42 @@ class Aligned:
     streams: tuple[StoredRecording, ...]
     start_ns: int
     end_ns: int
-    receivers: tuple[Receiver, ...]
+    sample_rate: float
+    center_frequency: float | None
+    transmitter: Transmitter | None = None
+    ignored: tuple[IgnoredReceiver, ...] = ()
     index: int = 0
     notes: tuple[str, ...] = ()
 
     @property
-    def sample_rate(self) -> float:
-        """The lowest sample rate among the streams, hertz, so that no stream is upsampled."""
-        return min(stream.sample_rate for stream in self.streams)
+    def receivers(self) -> tuple[Receiver, ...]:
+        """One per stream, with the uncertainty of its clock."""
+        return tuple(_with_sigma(stream.receivers[0], stream) for stream in self.streams)
+
+    @property
+    def channels(self) -> int:
+        """R, number of streams."""
+        return len(self.streams)
 
     @property
     def duration_s(self) -> float:
         """Length in seconds."""
         return (self.end_ns - self.start_ns) / NANOSECONDS
 
-    def read(self, stretch: Stretch, rate: float | None) -> Capture:
+    def read(self, stretch: Stretch, rate: float | None, shift_hz: float = 0.0) -> Capture:
         """Read the same stretch of every stream.
 
         Args:
             stretch: within the span.
-            rate: hertz; None = the lowest rate among the streams.
+            rate: hertz; None = `sample_rate`.
+            shift_hz: raises the centre frequency.
 
         Raises:
             CaptureError: a file is unreadable or real-valued, or the rate is out of range.
         """
         rate = rate or self.sample_rate
         duration_s = stretch.duration_s or self.duration_s - stretch.start_ns / NANOSECONDS
-        return self._capture(self.start_ns + stretch.start_ns, rate, max(1, round(duration_s * rate)))
+        return self._capture(self.start_ns + stretch.start_ns, rate, max(1, round(duration_s * rate)), shift_hz)
 
     def load(self, options: ReadOptions) -> Loaded:
         """Read `options.window`, resampled to `options.resample`.
@@ -92,99 +117,205 @@ class Aligned:
             CaptureError: the window is outside the span; also whatever `read` raises.
         """
         rate = options.resample or self.sample_rate
-        # Times are whole nanoseconds; without the extra one, rounding could lose the last sample.
-        length = (self.end_ns - self.start_ns + 1) * rate / NANOSECONDS
-        first, count, note = options.window.select(int(length), rate, _CF32_BYTES * len(self.streams), self.title)
-        capture = self._capture(self.start_ns + round(first * NANOSECONDS / rate), rate, count)
-        brought = f"{self.title}: {len(self.streams)} streams share {length / rate:.3f} s; brought to {rate:.6f} S/s"
-        return Loaded(self.title, capture, (brought, *self.notes, *filter(None, [note])))
+        first, count, note = options.window.select(self.length_at(rate), rate, _CF32_BYTES * self.channels, self.title)
+        capture = self._capture(self.start_ns + round(first * NANOSECONDS / rate), rate, count, 0.0)
+        return Loaded(self.title, capture, (*self.notes_at(rate), *filter(None, [note])), self.ignored)
 
-    def _capture(self, start_ns: int, rate: float, count: int) -> Capture:
-        stated = [_with_sigma(one, stream) for one, stream in zip(self.receivers, self.streams, strict=True)]
-        samples, receivers = read_streams(self.streams, stated, start_ns, rate, count)
+    def length_at(self, rate: float) -> int:
+        """Samples per channel at a sample rate."""
+        # Times are whole nanoseconds; without the extra one, rounding could lose the last sample.
+        return int((self.end_ns - self.start_ns + 1) * rate / NANOSECONDS)
+
+    def notes_at(self, rate: float) -> tuple[str, ...]:
+        """Messages for the user about reading at a sample rate."""
+        shared = f"{self.title}: {self.channels} streams share {self.duration_s:.3f} s; brought to {rate:.6f} S/s"
+        return (shared, *self.notes)
+
+    def _capture(self, start_ns: int, rate: float, count: int, shift_hz: float) -> Capture:
+        centre_hz = None if self.center_frequency is None else self.center_frequency + shift_hz
+        samples = np.empty((self.channels, count), np.complex64)
+        late_ns = _read_streams(self.streams, samples, start_ns, rate, centre_hz)
         return Capture(
             samples=samples,
             sample_rate=rate,
-            center_frequency=self.streams[0].center_frequency,
-            receivers=receivers,
+            center_frequency=centre_hz,
+            receivers=tuple(map(_late_by, self.receivers, late_ns)),
             capture_time=write_instant(start_ns, self.title),
+            transmitter=retuned(self.transmitter, shift_hz),
         )
 
 
-def shared_spans(path: Path, streams: Sequence[Sequence[StoredRecording]]) -> tuple[list[Span], list[str]]:
-    """Find the spans in which all streams record at the same frequency.
+def align(
+    name: str, title: str, files: tuple[Path, ...], streams: Sequence[Stream], notes: Sequence[str]
+) -> list[Aligned]:
+    """Find the spans in which all streams record a common band.
+
+    A receiver without a time, or that shares no span with the others, is left out if enough others remain.
 
     Args:
-        path: the file that lists the streams, for messages.
-        streams: the captures of each stream, in order of time.
-
-    Returns:
-        At least one span, and notes about skipped spans and about captures without a time.
+        name: of the scene, for display and session ids.
+        title: of the scene, for messages.
+        files: all files that it is read from.
+        streams: one per receiver.
+        notes: about the files; the first span carries them.
 
     Raises:
-        CaptureError: a stream has no time, or the streams never overlap at the same frequency.
+        CaptureError: too few streams have a time, or they never overlap in time and frequency.
     """
-    timed = [[one for one in captures if one.start_ns is not None] for captures in streams]
-    for captures, known in zip(streams, timed, strict=True):
-        if not known:
+    timed, ignored = _with_a_clock(streams)
+    untimed = [one for stream in timed for one in stream if one.start_ns is None]
+    notes = [*notes, *(f"{one.title}: capture {one.index} has no core:datetime: ignored" for one in untimed)]
+    usable = [[_corrected(one) for one in stream if one.start_ns is not None] for stream in timed]
+    overlaps = _overlaps(usable)
+    if not any(_common_band(span.streams) for span in overlaps):
+        usable, apart = _largest_group(title, usable, overlaps)
+        ignored, overlaps = [*ignored, *apart], _overlaps(usable)
+    spans = [(span, band) for span in overlaps if (band := _common_band(span.streams))]
+    notes += [f"{title}: {one.id} is left out: {one.reason}" for one in ignored]
+    notes += _frequency_notes(title, overlaps)
+    return [
+        Aligned(
+            name=f"{name}.{index}" if len(spans) > 1 else name,
+            title=title,
+            files=files,
+            streams=span.streams,
+            start_ns=span.start_ns,
+            end_ns=span.end_ns,
+            sample_rate=width_hz,
+            center_frequency=centre_hz,
+            transmitter=_stated_transmitter(span.streams, centre_hz),
+            ignored=tuple(ignored),
+            index=index,
+            notes=tuple(notes if index == 0 else ()),
+        )
+        for index, (span, (centre_hz, width_hz)) in enumerate(spans)
+    ]
+
+
+def overlap(one: StoredRecording, other: StoredRecording) -> bool:
+    """Whether two recordings are known to share more than a sample's time."""
+    if one.start_ns is None or other.start_ns is None:
+        return False
+    return min(_end_ns(one), _end_ns(other)) - max(one.start_ns, other.start_ns) > NANOSECONDS / one.sample_rate
+
+
+def _with_a_clock(streams: Sequence[Stream]) -> tuple[list[Stream], list[IgnoredReceiver]]:
+    """Separate the streams that can be aligned from the others."""
+    # If no receiver has GNSS time, the user relies on other clocks: on levels, or on a reference transmitter.
+    some_exact = any(one.time_sigma_ns is not None for stream in streams for one in stream)
+    faults = [_clock_fault(stream, some_exact=some_exact) for stream in streams]
+    faulty = [(stream[0], fault) for stream, fault in zip(streams, faults, strict=True) if fault]
+    if faulty and len(streams) - len(faulty) < ENOUGH_RECEIVERS:
+        raise CaptureError(f"{faulty[0][0].title}: {faulty[0][1]}; without it the streams cannot be aligned")
+    kept: list[Stream] = [
+        [one for one in stream if one.clock_fault is None] or stream
+        for stream, fault in zip(streams, faults, strict=True)
+        if not fault
+    ]
+    return kept, [IgnoredReceiver(id=first.receivers[0].id, reason=fault) for first, fault in faulty]
+
+
+def _clock_fault(stream: Stream, *, some_exact: bool) -> str | None:
+    if all(one.start_ns is None for one in stream):
+        is_sigmf = stream[0].files[0].suffix.lower().startswith(".sigmf")
+        return stream[0].clock_fault or (
+            "core:datetime is missing" if is_sigmf else "its start time is unknown (--time)"
+        )
+    calibrated = stream[0].receivers[0].time_error_ns
+    return stream[0].clock_fault if some_exact and not calibrated and all(one.clock_fault for one in stream) else None
+
+
+def _corrected(recording: StoredRecording) -> StoredRecording:
+    """Move the whole milliseconds of a large stated clock error into the start time."""
+    (receiver,) = recording.receivers
+    error_ns = receiver.time_error_ns or 0.0
+    if abs(error_ns) < _LARGE_ERROR_NS:
+        return recording
+    whole_ns = round(error_ns / MILLISECOND_NS) * MILLISECOND_NS
+    rest = receiver.model_copy(update={"time_error_ns": error_ns - whole_ns})
+    return replace(recording, start_ns=_start_ns(recording) - whole_ns, receivers=(rest,))
+
+
+def _common_band(streams: Sequence[StoredRecording]) -> tuple[float | None, float] | None:
+    """Centre and width of the band that all streams recorded, hertz; None if there is none."""
+    lowest_rate = min(one.sample_rate for one in streams)
+    if len({one.center_frequency for one in streams}) == 1:
+        return streams[0].center_frequency, lowest_rate
+    tuned = [(one.center_frequency, one.sample_rate / 2) for one in streams if one.center_frequency is not None]
+    low, high = max(centre - half for centre, half in tuned), min(centre + half for centre, half in tuned)
+    if len(tuned) < len(streams) or high - low < _NARROWEST * lowest_rate:
+        return None
+    return (low + high) / 2, high - low
+
+
+def _largest_group(
+    title: str, streams: Sequence[Stream], overlaps: Sequence[Span]
+) -> tuple[list[list[StoredRecording]], list[IgnoredReceiver]]:
+    """The most streams that share a time and a band, where not all do; and the receivers of the others."""
+    best: dict[int, StoredRecording] = {}
+    for anchor in (one for stream in streams for one in stream):
+        group: dict[int, StoredRecording] = {}
+        for index, stream in enumerate(streams):
+            for one in stream:
+                running = _start_ns(one) <= _start_ns(anchor) and overlap(one, anchor)
+                if running and _common_band([anchor, one, *group.values()]):
+                    group[index] = one
+        best = max(best, group, key=len)
+    kept = [list(streams[index]) for index in best]
+    if len(best) < ENOUGH_RECEIVERS or not any(_common_band(span.streams) for span in _overlaps(kept)):
+        if overlaps:
             raise CaptureError(
-                f"{captures[0].title}: core:datetime is missing; without it the streams cannot be aligned"
+                f"{title}: the streams have different core:frequency, and share no band: {_frequencies(overlaps[0])}"
             )
-    untimed = [one for captures in streams for one in captures if one.start_ns is None]
-    notes = [f"{one.title}: capture {one.index} has no core:datetime: ignored" for one in untimed]
-    overlaps = _overlaps(timed)
-    if not overlaps:
-        raise CaptureError(f"{path}: the streams do not overlap in time: {_all_spans(timed)}")
-    retuned = [span for span in overlaps if len({one.center_frequency for one in span.streams}) > 1]
-    kept = [span for span in overlaps if span not in retuned]
-    if not kept:
-        raise CaptureError(f"{path}: the streams have different core:frequency: {_frequencies(retuned[0])}")
-    shown = [f"{path}: {_written(one)}: different core:frequency, ignored: {_frequencies(one)}" for one in retuned]
-    return kept, [*notes, *shown]
+        raise CaptureError(f"{title}: the streams do not overlap in time: {_all_spans(streams)}")
+    others = [stream for index, stream in enumerate(streams) if index not in best]
+    return kept, [IgnoredReceiver(id=one[0].receivers[0].id, reason=_apart(one, [*best.values()])) for one in others]
 
 
-def read_streams(
-    streams: Sequence[StoredRecording], receivers: Sequence[Receiver], start_ns: int, rate: float, count: int
-) -> tuple[NDArray[np.complex64], tuple[Receiver, ...]]:
-    """Read all streams from one instant, resampling those with another rate.
+def _apart(stream: Stream, group: Sequence[StoredRecording]) -> str:
+    if any(all(overlap(one, other) for other in group) for one in stream):
+        return f"it is tuned to {stream[0].center_frequency} Hz, and shares no band with the others"
+    return f"it shares no time with the others: it begins at {write_instant(_start_ns(stream[0]), stream[0].title)}"
 
-    Args:
-        streams: R, each with one channel and a start time.
-        receivers: one per stream.
-        start_ns: Unix nanoseconds of the first sample.
-        rate: hertz.
-        count: samples per stream.
+
+def _frequency_notes(title: str, overlaps: Sequence[Span]) -> Iterator[str]:
+    differing = [span for span in overlaps if len({one.center_frequency for one in span.streams}) > 1]
+    for span in differing[:_LISTED]:
+        band = _common_band(span.streams)
+        what = "ignored" if band is None else f"shifted to {band[0]:.12g} Hz"
+        when = write_instant(span.start_ns, title)
+        yield f"{title}: from {when} on: different core:frequency, {what}: {_frequencies(span)}"
+
+
+def _stated_transmitter(streams: Sequence[StoredRecording], centre_hz: float | None) -> Transmitter | None:
+    """What the streams state; a band covers all that they name."""
+    shifted = (retuned(one.transmitter, (centre_hz or 0.0) - (one.center_frequency or 0.0)) for one in streams)
+    stated = [one for one in shifted if one is not None]
+    bands = [one.band_hz for one in stated if one.band_hz is not None]
+    if not bands:
+        return stated[0] if stated else None
+    return stated[0].model_copy(update={"band_hz": (min(low for low, _ in bands), max(high for _, high in bands))})
+
+
+def _read_streams(
+    streams: Sequence[StoredRecording], out: NDArray[np.complex64], start_ns: int, rate: float, centre_hz: float | None
+) -> list[float]:
+    """Fill (R, count) from one instant. If all streams have this rate, they are cut at whole samples.
 
     Returns:
-        (R, count) complex64, and the receivers. If a stream was cut at a whole sample, the receiver's `time_error_ns`
-        includes the time from that sample to `start_ns`.
-
-    Raises:
-        CaptureError: a file is unreadable or real-valued.
+        For each stream, the nanoseconds from its first sample to `start_ns`.
     """
-    if any(stream.sample_rate != rate or stream.length < count for stream in streams):
-        return np.stack([_read_aligned(stream, start_ns, rate, count) for stream in streams]), tuple(receivers)
-    cuts = [_whole_sample(stream, start_ns, count) for stream in streams]
-    samples = [stream.samples.decoded(first, count)[0] for stream, (first, _) in zip(streams, cuts, strict=True)]
-    cut = zip(receivers, cuts, strict=True)
-    return np.stack(samples), tuple(_late_by(receiver, left_ns) for receiver, (_, left_ns) in cut)
-
-
-def _read_aligned(stream: StoredRecording, start_ns: int, rate: float, count: int) -> NDArray[np.complex64]:
-    """Read (count,) samples from an instant that may lie between two samples."""
-    assert stream.start_ns is not None
-    first = (start_ns - stream.start_ns) * stream.sample_rate / NANOSECONDS
-    aligned: NDArray[np.complex64] = stream.read_at(first, rate, count)[0]
-    return aligned
-
-
-def _whole_sample(stream: StoredRecording, start_ns: int, count: int) -> tuple[int, float]:
-    """The sample nearest to an instant, and the nanoseconds from that sample to the instant."""
-    assert stream.start_ns is not None
-    since_ns = start_ns - stream.start_ns
-    nearest = round(since_ns * stream.sample_rate / NANOSECONDS)
-    first = max(0, min(nearest, stream.length - count))
-    return first, since_ns - first * NANOSECONDS / stream.sample_rate
+    count = out.shape[1]
+    whole = all(stream.sample_rate == rate and stream.length >= count for stream in streams)
+    late_ns = []
+    for index, stream in enumerate(streams):
+        since_ns = start_ns - _start_ns(stream)
+        first = since_ns * stream.sample_rate / NANOSECONDS
+        if whole:
+            first = max(0, min(round(first), stream.length - count))
+        late_ns.append(since_ns - first * NANOSECONDS / rate if whole else 0.0)
+        stream.read_into(out[index : index + 1], first, rate, (centre_hz or 0.0) - (stream.center_frequency or 0.0))
+    return late_ns
 
 
 def _with_sigma(receiver: Receiver, stream: StoredRecording) -> Receiver:
@@ -227,13 +358,9 @@ def _all_spans(streams: Sequence[Sequence[StoredRecording]]) -> str:
     return "; ".join(
         f"{one.name} {write_instant(_start_ns(one), one.title)} to {write_instant(_end_ns(one), one.title)}"
         for captures in streams
-        for one in captures
+        for one in captures[:_LISTED]
     )
 
 
 def _frequencies(span: Span) -> str:
     return ", ".join(f"{one.title} {one.center_frequency}" for one in span.streams)
-
-
-def _written(span: Span) -> str:
-    return f"from {write_instant(span.start_ns, '')} on"

@@ -1,98 +1,189 @@
-"""Combine single-channel files, such as those of several KiwiSDRs, into one scene."""
+"""Decide which files form one scene, such as those of several KiwiSDRs, and combine them."""
 
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
+from itertools import pairwise
 from pathlib import Path
 
 from heimdall.errors import CaptureError
-from heimdall.files.alignment import Aligned, shared_spans
-from heimdall.files.reading import MILLISECOND_NS, ReadOptions
-from heimdall.files.recording import StoredRecording
-from heimdall.files.sources import Source, open_sources
+from heimdall.files.alignment import ENOUGH_RECEIVERS, Aligned, align, overlap
+from heimdall.files.readers.kiwi import UnknownWeek
+from heimdall.files.reading import MILLISECOND_NS, ReadOptions, write_instant
+from heimdall.files.receivers import named_in, names_of
+from heimdall.files.recording import StoredRecording, joined
+from heimdall.files.sources import Source, open_sources, with_options
 from heimdall.wire.geo import Receiver
+
+_Captures = list[StoredRecording]
+"""The captures of one file or of one receiver, each with one channel."""
+
+
+def open_scenes(paths: Sequence[Path], options: ReadOptions) -> list[Source]:
+    """Open files as one scene if they form one, otherwise each for itself.
+
+    Raises:
+        CaptureError: a file is not valid, or the files of a scene do not fit together.
+    """
+    return [*(open_as_scene(paths, options) or (source for path in paths for source in open_sources(path, options)))]
+
+
+def open_as_scene(paths: Sequence[Path], options: ReadOptions) -> list[Aligned]:
+    """Open each time span that the files of a scene share; empty if they form no scene.
+
+    They form one if each has one channel and lists no samples to locate, and either `options` has several receivers,
+    or the files state at least three positions and overlap in time.
+
+    Raises:
+        CaptureError: a file is not valid, or the files of a scene do not fit together.
+    """
+    files = _single_channels(paths, options) if paths[1:] and len(options.receivers) != 1 else []
+    if not files[1:]:
+        return []
+    if options.receivers:
+        return _together(files, options) if _is_one_per_receiver(files, options) else []
+    if not all(one.receivers for captures in files for one in captures):
+        return []
+    receivers = _own_receivers(files)
+    if len({one.geolocation for one in receivers}) < ENOUGH_RECEIVERS:
+        return []
+    try:
+        return _aligned(files, receivers, options, "")
+    except CaptureError:
+        simultaneous = (sum(overlap(one[0], other[0]) for other in files) for one in files)
+        if max(simultaneous) >= ENOUGH_RECEIVERS:
+            raise
+        return []  # Such as the recordings of one receiver that moves.
 
 
 def is_one_scene(paths: Sequence[Path], options: ReadOptions) -> bool:
-    """Whether several files form one scene: each has one channel and lists no samples, and there are enough receivers.
-
-    Raises:
-        CaptureError: a file cannot be opened.
-    """
-    if len(paths) < 2 or len(paths) > len(options.receivers):  # noqa: PLR2004 - several
-        return False
-    if not _are_single(paths, replace(options, receivers=())):
-        return False
-    # Raw IQ has one channel per receiver, unless the names or the number of files say that it has one per file.
-    named = any(_named_in(path.name.lower(), options.receivers) for path in paths)
-    return named or len(paths) == len(options.receivers) or _are_single(paths, options)
+    """Whether `open_as_scene` combines the files; raises what it raises."""
+    return bool(open_as_scene(paths, options))
 
 
 def open_together(paths: Sequence[Path], options: ReadOptions) -> list[Aligned]:
-    """Open single-channel files as one scene, with one entry for each time span that all share.
+    """Like `open_as_scene`, but raises CaptureError if the files form no scene."""
+    if spans := open_as_scene(paths, options):
+        return spans
+    raise CaptureError(f"{', '.join(path.name for path in paths)}: not one file of one channel for each receiver")
 
-    Args:
-        paths: the files.
-        options: with one receiver per file. Receivers are matched by their id in the file name, otherwise by order.
 
-    Raises:
-        CaptureError: a file is not valid, the files do not overlap in time, or the receivers cannot be matched.
-    """
-    opened = [_captures(path, replace(options, receivers=())) for path in paths]
-    names = [captures[0].title for captures in opened]
-    receivers = _in_order(names, options.receivers)
-    title = f"{names[0]} and {len(names) - 1} more"
-    spans, left_out = shared_spans(Path(title), opened)
-    notes = [*_coarse_starts(opened), *(note for captures in opened for note in captures[0].notes)]
-    named = ", ".join(f"{name} is {one.id}" for name, one in zip(names, receivers, strict=True))
-    stem = paths[0].stem
-    return [
-        Aligned(
-            name=f"{stem}.{index}" if len(spans) > 1 else stem,
-            title=title,
-            files=tuple(file for captures in opened for file in captures[0].files),
-            streams=span.streams,
-            start_ns=span.start_ns,
-            end_ns=span.end_ns,
-            receivers=receivers,
-            index=index,
-            notes=tuple([f"{named}; each file is read as one channel", *notes, *left_out] if index == 0 else ()),
+def _single_channels(paths: Sequence[Path], options: ReadOptions) -> list[_Captures]:
+    """Open each recording once, as one channel; empty if one has more, or lists samples to locate."""
+    alone = replace(options, receivers=(), capture=None, transmitter=None, band_hz=None)
+    opened: dict[Path, _Captures] = {}
+    undated: dict[Path, UnknownWeek] = {}
+    for path in paths:
+        try:
+            sources = open_sources(path, alone)
+        except UnknownWeek as error:
+            undated[path] = error
+            continue
+        opened[path] = [one for one in sources if isinstance(one, StoredRecording)]
+        if len(opened[path]) < len(sources) or any(one.channels > 1 or one.windows for one in opened[path]):
+            return []
+    dated = [captures[0] for captures in opened.values() if captures[0].start_ns is not None]
+    for path, refusal in undated.items():
+        if not dated:
+            raise refusal
+        about = replace(alone, capture_time=write_instant(dated[0].start_ns or 0, dated[0].title))
+        opened[path] = [one for one in open_sources(path, about) if isinstance(one, StoredRecording)]
+    # A shell's * names both files of a SigMF recording.
+    return list({opened[path][0].files: opened[path] for path in paths}.values())
+
+
+def _is_one_per_receiver(files: Sequence[_Captures], options: ReadOptions) -> bool:
+    """Raw IQ has one channel per receiver, unless the names or the number of files say that it has one per file."""
+    named = named_in(_stems(files), options.receivers)
+    surplus = len(files) - len(options.receivers)
+    several_each = all(named) and len({one.id for one in named if one}) > 1
+    if surplus == 0 or several_each or (surplus < 0 and any(named)):
+        return True
+    return open_sources(files[0][0].files[0], replace(options, transmitter=None, band_hz=None))[0].channels == 1
+
+
+def _stems(files: Sequence[_Captures]) -> list[str]:
+    return [captures[0].files[0].stem for captures in files]
+
+
+def _together(files: Sequence[_Captures], options: ReadOptions) -> list[Aligned]:
+    """Match files and the user's receivers by name, or else by order."""
+    named = named_in(_stems(files), options.receivers)
+    matched = [one for one in named if one is not None]
+    if len(matched) == len(files) and len({one.id for one in matched}) > 1:
+        return _aligned(files, matched, options, "")
+    if not matched and len(files) == len(options.receivers):
+        return _aligned(files, options.receivers, options, "no file is named after a receiver, so the order decides: ")
+    unnamed = [captures[0].title for captures, one in zip(files, named, strict=True) if one is None]
+    names = ", ".join(" or ".join(names_of(one)) for one in options.receivers)
+    raise CaptureError(
+        f"{', '.join(unnamed or [captures[0].title for captures in files])}: {len(files)} files, "
+        f"{len(options.receivers)} receivers: each file's name must contain the id of one receiver ({names}), "
+        "or none of them, with one receiver per file"
+    )
+
+
+def _own_receivers(files: Sequence[_Captures]) -> list[Receiver]:
+    """The receiver that each file states. Files from one position at different times have the same."""
+    receivers: list[Receiver] = []
+    for captures in files:
+        own = captures[0].receivers[0]
+        earlier = list(zip(receivers, files, strict=False))
+        busy = {one.id for one, others in earlier if any(overlap(captures[0], other) for other in others)}
+        same = [one for one in receivers if one.geolocation == own.geolocation and one.id not in busy]
+        if not same and any(one.id == own.id for one in receivers):  # Equal names in different folders.
+            own = own.model_copy(update={"id": f"{own.id[:56]}-{len(receivers) + 1}"})
+        receivers.append(own.model_copy(update={"id": same[0].id}) if same else own)
+    return receivers
+
+
+def _aligned(
+    files: Sequence[_Captures], receivers: Sequence[Receiver], options: ReadOptions, why: str
+) -> list[Aligned]:
+    firsts = [captures[0] for captures in files]
+    frequencies = {one.center_frequency for captures in files for one in captures} - {None}
+    common_hz = frequencies.pop() if len(frequencies) == 1 else None
+    streams: dict[str, _Captures] = {}
+    for captures, receiver in zip(files, receivers, strict=True):
+        streams.setdefault(receiver.id, []).extend(
+            replace(one, receivers=(receiver,), center_frequency=common_hz or one.center_frequency) for one in captures
         )
-        for index, span in enumerate(spans)
+    pairs = [
+        f"{first.title} is {one.id}" for first, one in zip(firsts, receivers, strict=True) if first.title != one.id
     ]
+    notes = [
+        *([f"{why}{', '.join(pairs)}; each file is read as one channel"] if pairs else []),
+        *_doubts(firsts, common_hz),
+        *(note for captures in files for one in captures for note in one.notes),
+    ]
+    title = f"{firsts[0].title} and {len(files) - 1} more"
+    paths = tuple(file for first in firsts for file in first.files)
+    spans = align(_stems(files)[0], title, paths, [_timeline(one) for one in streams.values()], notes)
+    return [with_options(span, options) for span in spans]
 
 
-def _are_single(paths: Sequence[Path], options: ReadOptions) -> bool:
-    sources: Iterator[Source] = (one for path in paths for one in open_sources(path, options))
-    return all(isinstance(one, StoredRecording) and one.channels == 1 and not one.windows for one in sources)
+def _timeline(captures: _Captures) -> _Captures:
+    """One receiver's captures in order of time, joined where its files continue each other."""
+    timed = joined([one for one in captures if one.start_ns is not None])
+    for one, later in pairwise(timed):
+        if one.files != later.files and one.clock_fault is later.clock_fault is None and overlap(one, later):
+            raise CaptureError(
+                f"{one.title} and {later.title} are both named after {one.receivers[0].id}, but overlap in time"
+            )
+    return [*timed, *(one for one in captures if one.start_ns is None)]
 
 
-def _captures(path: Path, options: ReadOptions) -> list[StoredRecording]:
-    return [one for one in open_sources(path, options) if isinstance(one, StoredRecording)]
-
-
-def _coarse_starts(opened: Sequence[Sequence[StoredRecording]]) -> list[str]:
-    """A note about start times such as those from file names; only receivers started by GPS begin exactly then."""
-    coarse = [captures[0].title for captures in opened if (captures[0].start_ns or 0) % MILLISECOND_NS == 0]
-    what = "the start time is a whole millisecond; to locate by time of arrival, it must be right to the microsecond"
-    return [f"{', '.join(coarse)}: {what}"] if coarse else []
-
-
-def _in_order(names: Sequence[str], receivers: Sequence[Receiver]) -> tuple[Receiver, ...]:
-    """The receiver of each file, in the order of the files."""
-    named = [_named_in(name.lower(), receivers) for name in names]
-    if all(len(found) == 1 for found in named):
-        chosen = tuple(found[0] for found in named)
-        if len({one.id for one in chosen}) == len(names):
-            return chosen
-    if any(named) or len(names) != len(receivers):
-        ids = ", ".join(one.id for one in receivers)
-        what = f"{len(names)} files, {len(receivers)} receivers: each file's name must contain the id of one receiver"
-        raise CaptureError(f"{', '.join(names)}: {what} ({ids}), or none of them, with one receiver per file")
-    return tuple(receivers)
-
-
-def _named_in(name: str, receivers: Sequence[Receiver]) -> list[Receiver]:
-    """The receivers whose ids a file name contains, except those whose id is only a part of another: R1 in R10."""
-    ids = {one.id.lower() for one in receivers if one.id.lower() in name}
-    whole = {one for one in ids if not any(one in other for other in ids - {one})}
-    return [one for one in receivers if one.id.lower() in whole]
+def _doubts(firsts: Sequence[StoredRecording], common_hz: float | None) -> Iterator[str]:
+    """Notes about what had to be assumed."""
+    # Such times come from file names; only receivers started by GPS begin exactly then.
+    coarse = [
+        one.title
+        for one in firsts
+        if one.start_ns is not None and one.start_ns % MILLISECOND_NS == 0 and one.time_sigma_ns is None
+    ]
+    if coarse:
+        what = (
+            "the start time is a whole millisecond; to locate by time of arrival, it must be right to the microsecond"
+        )
+        yield f"{', '.join(coarse)}: {what}"
+    if common_hz is not None and (untuned := [one.title for one in firsts if one.center_frequency is None]):
+        yield f"{', '.join(untuned)}: no centre frequency is stated; taking that of the others, {common_hz:.12g} Hz"

@@ -1,18 +1,31 @@
-"""Read a file of any supported format."""
+"""Read files of any supported format as captures to locate."""
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from pathlib import Path
+from typing import Final
 
+from heimdall.capture import with_time_sigma
 from heimdall.errors import CaptureError
-from heimdall.files.combine import open_together
+from heimdall.files.alignment import Aligned
+from heimdall.files.combine import open_as_scene, open_together
+from heimdall.files.fitting import fit, read_best
 from heimdall.files.readers.raw_iq import STDIN, open_stdin
 from heimdall.files.reading import Loaded, ReadOptions
-from heimdall.files.sources import Source, open_sources
+from heimdall.files.samples import implausible
+from heimdall.files.sources import Source, open_sources, with_options
+from heimdall.wire.time import NANOSECONDS
+
+__all__ = ["JOB_BYTES", "fit", "load", "load_scenes", "load_together"]
+
+JOB_BYTES: Final = 4 * 1024 * 1024
+"""The largest body that a worker accepts by default."""
+_PAUSE_NS: Final = 60 * NANOSECONDS
+"""Files that follow others after a longer pause are a scene of their own."""
 
 
 def load(file: str | Path, options: ReadOptions | None = None) -> Loaded:
-    """Read IQ from a file.
+    """Read IQ from a file: `options.window`, or else as much as a worker accepts by default.
 
     Args:
         file: in any format that `heimdall formats` lists, or `-` for raw IQ from standard input.
@@ -22,26 +35,93 @@ def load(file: str | Path, options: ReadOptions | None = None) -> Loaded:
         CaptureError: the file cannot be read as IQ; the message says what would be right.
     """
     options = options or ReadOptions()
-    if str(file) == STDIN:
-        return _chosen([open_stdin(options)], options)
-    return _chosen(open_sources(Path(file), options), options)
+    return _load(_open(file, options), options, JOB_BYTES if options.window.is_open else None)
 
 
 def load_together(files: Sequence[Path], options: ReadOptions) -> Loaded:
-    """Read several single-channel files as one scene; raises what `open_together` raises."""
-    return _chosen(open_together(files, options), options)
+    """Like `load`, for several single-channel files that form one scene."""
+    return _load(open_together(files, options), options, JOB_BYTES if options.window.is_open else None)
 
 
-def _chosen(sources: Sequence[Source], options: ReadOptions) -> Loaded:
-    numbers = [one.index for one in sources]
-    chosen = numbers[0] if options.capture is None else options.capture
-    if chosen not in numbers:
-        raise CaptureError(f"{sources[0].title}: --capture {chosen}: it has captures {numbers[0]} to {numbers[-1]}")
-    loaded = sources[numbers.index(chosen)].load(options)
-    if len(sources) == 1:
-        return loaded
-    note = (
-        f"{sources[0].title}: capture {chosen} of {numbers[0]} to {numbers[-1]} (retuned or interrupted); "
-        "choose with --capture"
-    )
-    return replace(loaded, notes=(note, *loaded.notes))
+def load_scenes(
+    files: Sequence[str | Path], options: ReadOptions, limit_bytes: int | None = JOB_BYTES
+) -> Iterator[Loaded]:
+    """Read files as one capture per scene: the files of several receivers together, any other file for itself.
+
+    Args:
+        files: as for `load`.
+        options: what the files themselves do not say.
+        limit_bytes: maximum size of a capture's body; None = read the whole recording. A window whose length the user
+            gives is never shortened.
+
+    Raises:
+        CaptureError: a file cannot be read as IQ, or the files of a scene do not fit together.
+    """
+    spans = [] if STDIN in map(str, files) else open_as_scene([Path(file) for file in files], options)
+    if spans:
+        for session in _sessions(spans) if options.capture is None else [spans]:
+            yield _load(session, options, limit_bytes)
+        return
+    for file in files:
+        loaded = _load(sources := _open(file, options), options, limit_bytes)
+        if options.receivers[1:] and not isinstance(sources[0], Aligned):
+            ids = ", ".join(one.id for one in options.receivers)
+            note = f"{loaded.name}: the order decides which channel is which receiver: {ids}"
+            loaded = replace(loaded, notes=(*loaded.notes, note))
+        yield loaded
+
+
+def _open(file: str | Path, options: ReadOptions) -> list[Source]:
+    return [with_options(open_stdin(options), options)] if str(file) == STDIN else open_sources(Path(file), options)
+
+
+def _sessions(spans: Sequence[Aligned]) -> list[list[Aligned]]:
+    sessions = [[spans[0]]]
+    for span in spans[1:]:
+        last = sessions[-1][-1]
+        same_files = any(one.files == other.files for one, other in zip(span.streams, last.streams, strict=True))
+        if same_files or span.start_ns - last.end_ns < _PAUSE_NS:
+            sessions[-1].append(span)
+        else:
+            sessions.append([replace(span, title=f"{span.streams[0].title} and {span.channels - 1} more")])
+    return sessions
+
+
+def _load(sources: Sequence[Source], options: ReadOptions, limit_bytes: int | None) -> Loaded:
+    source = _chosen(sources, options)
+    if options.window.is_open and (isinstance(source, Aligned) or not source.windows):
+        loaded = read_best(source, options, limit_bytes)
+    else:
+        loaded = source.load(options)
+        if limit_bytes is not None:
+            compact = fit(with_time_sigma(loaded.capture, options.time_sigma_ns), limit_bytes)
+            loaded = replace(loaded, capture=compact) if compact.length == loaded.capture.length else loaded
+    capture = with_time_sigma(loaded.capture, options.time_sigma_ns)
+    notes = [*loaded.notes]
+    if len(sources) > 1:
+        others_s = sum(one.duration_s for one in sources) - source.duration_s
+        choice = (
+            f"{source.title}: capture {source.index} of {sources[0].index} to {sources[-1].index} (retuned or "
+            f"interrupted) has {source.duration_s:.3g} s; {others_s:.3g} s are left out; choose with --capture"
+        )
+        notes = [choice, *sources[0].notes, *notes]
+    if not any(": samples are " in note for note in notes):
+        notes += filter(None, [implausible(capture.samples, capture.datatype, source.title)])
+    return replace(loaded, capture=capture, notes=tuple(dict.fromkeys(notes)))
+
+
+def _chosen(sources: Sequence[Source], options: ReadOptions) -> Source:
+    """The capture that the user chose, the first if it holds their window, or else the longest like the first."""
+    first, window = sources[0], options.window
+    if options.capture is not None:
+        for source in sources:
+            if source.index == options.capture:
+                return source
+        raise CaptureError(
+            f"{first.title}: --capture {options.capture}: it has captures {first.index} to {sources[-1].index}"
+        )
+    end_s = window.start_s + (window.duration_s or ((window.samples or 1) - 0.5) / first.sample_rate)
+    if (window.start_s or not window.is_open) and end_s <= first.duration_s + 0.5 / first.sample_rate:
+        return first
+    alike = [one for one in sources if (one.title, one.center_frequency) == (first.title, first.center_frequency)]
+    return max(alike, key=lambda one: one.duration_s)

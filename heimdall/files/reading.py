@@ -9,10 +9,12 @@ from heimdall.capture import Capture
 from heimdall.errors import CaptureError
 from heimdall.iq import normal_datatype
 from heimdall.wire.geo import Receiver
+from heimdall.wire.result import IgnoredReceiver
 from heimdall.wire.time import NANOSECONDS, format_datetime_ns, parse_datetime_ns
+from heimdall.wire.transmitter import Transmitter
 
 DEFAULT_BODY_BYTES: Final = 1024 * 1024
-"""Default size of a job: 18,000 samples of seven receivers as cf32."""
+"""Size of a window that `at_most` bounds: 18,000 samples of seven receivers as cf32."""
 _WRITTEN: Final = re.compile(
     r"(?P<date>\d{4}-\d{2}-\d{2})[Tt ]+(?P<minute>\d{2}:\d{2}):(?P<second>\d{2})(?:[.,](?P<fraction>\d{1,18}))?"
     r" *(?P<zone>[Zz]|UTC|[+-]\d{2}(?::?\d{2})?)?",
@@ -28,15 +30,20 @@ class Window:
 
     Attributes:
         start_s: seconds from the start of the recording.
-        duration_s: seconds; None = as much as fits `DEFAULT_BODY_BYTES`.
+        duration_s: seconds; None = as much as fits a job.
         samples: samples per channel, instead of `duration_s`.
-        at_most: samples per channel that the default size must not exceed; None = up to the end of the recording.
+        at_most: upper limit of samples per channel; the window then also ends at `DEFAULT_BODY_BYTES`.
     """
 
     start_s: float = 0.0
     duration_s: float | None = None
     samples: int | None = None
     at_most: int | None = None
+
+    @property
+    def is_open(self) -> bool:
+        """Whether the window's length is left to the reader."""
+        return self.duration_s is None and self.samples is None and self.at_most is None
 
     def select(self, length: int, rate: float, frame_bytes: int, name: str) -> tuple[int, int, str | None]:
         """Choose the samples to read.
@@ -102,11 +109,14 @@ class ReadOptions:
         receivers: one per channel.
         channels: number of channels; default: one per receiver, or one.
         bits: bits that integer samples use, such as 12 in `ci16_le`; they are scaled to full scale. Default: all.
-        capture: which capture of a recording with several; default: the first that holds samples.
+        capture: which capture of a recording with several; default: the longest at the first one's frequency.
         resample: target sample rate, hertz.
         unpacked_bytes: maximum size of arrays in compressed files, which have to be read into memory.
         verify: check hashes of data of any size, and raise an error if one differs.
         window: the part to read.
+        transmitter: what is known of it; replaces what the file states.
+        band_hz: the signal's edges as radio frequencies; as offsets from the centre if they were not recorded.
+        time_sigma_ns: standard deviation of the clocks of receivers that state none.
     """
 
     sample_rate: float | None = None
@@ -121,15 +131,19 @@ class ReadOptions:
     unpacked_bytes: int = 4 * 1024**3
     verify: bool = False
     window: Window = Window()
+    transmitter: Transmitter | None = None
+    band_hz: tuple[float, float] | None = None
+    time_sigma_ns: float | None = None
 
 
 @dataclass(frozen=True, slots=True)
 class Loaded:
-    """A capture read from a file, and notes for the user about how it was read."""
+    """A capture read from files, notes for the user about how it was read, and the receivers that were left out."""
 
     name: str
     capture: Capture
     notes: tuple[str, ...] = ()
+    ignored: tuple[IgnoredReceiver, ...] = ()
 
 
 Value = TypeVar("Value", str, int, float)
@@ -163,6 +177,26 @@ def check_header(title: str, datatype: str, rate: float, channels: int, options:
     file_or_option(title, "its header's datatype", datatype, "--datatype", given_datatype(options))
     file_or_option(title, "its header's sample rate", rate, "--rate", options.sample_rate)
     file_or_option(title, "its header's number of IQ channels", channels, "--channels", options.channels)
+
+
+def band_offsets(edges_hz: tuple[float, float], centre_hz: float | None, rate: float) -> tuple[float, float] | None:
+    """The recorded part of a band, in hertz from the centre; None if none of it was recorded.
+
+    The edges are radio frequencies, or else offsets from the centre.
+    """
+    for origin_hz in (centre_hz or 0.0, 0.0):
+        low, high = max(edges_hz[0] - origin_hz, -rate / 2), min(edges_hz[1] - origin_hz, rate / 2)
+        if low < high and (edges_hz[0] >= 0 or not origin_hz):
+            return low, high
+    return None
+
+
+def retuned(transmitter: Transmitter | None, shift_hz: float) -> Transmitter | None:
+    """The transmitter as seen from a centre frequency that is higher by `shift_hz`."""
+    if transmitter is None or transmitter.band_hz is None:
+        return transmitter
+    low, high = transmitter.band_hz
+    return transmitter.model_copy(update={"band_hz": (low - shift_hz, high - shift_hz)})
 
 
 def _shown(value: str | float) -> str:

@@ -4,6 +4,7 @@ import math
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from pathlib import Path
+from typing import Final
 
 import numpy as np
 from numpy.typing import NDArray
@@ -11,13 +12,22 @@ from pydantic import JsonValue
 
 from heimdall.capture import Capture, scaled, with_time_sigma
 from heimdall.dsp.resampling import MARGIN, resample
-from heimdall.files.reading import Loaded, ReadOptions, Window, write_instant
-from heimdall.files.samples import Samples
+from heimdall.files.reading import Loaded, ReadOptions, Window, retuned, write_instant
+from heimdall.files.samples import JoinedSamples, Samples
 from heimdall.files.windows import Stretch
 from heimdall.iq import sample_bytes
 from heimdall.wire.geo import Receiver
+from heimdall.wire.result import IgnoredReceiver
 from heimdall.wire.sigmf import SampleRange
 from heimdall.wire.time import NANOSECONDS
+from heimdall.wire.transmitter import Transmitter
+
+_PART: Final = 1 << 18
+"""Samples converted at once, so that the memory needed is little more than the result's."""
+_SAME_INSTANT_NS: Final = 1000.0
+"""Many recorders write times in microseconds."""
+_SAME_RATE: Final = 1e-5
+"""Relative difference between two measurements of one crystal's rate."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -33,7 +43,10 @@ class StoredRecording:
         center_frequency: hertz; None if unknown.
         start_ns: Unix time of the first sample, nanoseconds; None if unknown.
         time_sigma_ns: standard deviation of the receiver's clock, nanoseconds; None if unknown.
+        clock_fault: why the receiver's time cannot be trusted; None if nothing says so.
         receivers: one per channel, or empty.
+        transmitter: what the file or the user states about it.
+        ignored: always empty; only a scene of several files leaves receivers out.
         windows: sample ranges to locate, as the recording's metadata name them.
         description: other fields of the SigMF global object.
         index: of the capture within the file.
@@ -48,7 +61,10 @@ class StoredRecording:
     center_frequency: float | None = None
     start_ns: int | None = None
     time_sigma_ns: float | None = None
+    clock_fault: str | None = None
     receivers: tuple[Receiver, ...] = ()
+    transmitter: Transmitter | None = None
+    ignored: tuple[IgnoredReceiver, ...] = ()
     windows: Sequence[SampleRange] = ()
     description: Mapping[str, JsonValue] = field(default_factory=dict)
     index: int = 0
@@ -69,45 +85,60 @@ class StoredRecording:
         """Length in seconds."""
         return self.length / self.sample_rate
 
-    def read(self, stretch: Stretch, rate: float | None) -> Capture:
+    def read(self, stretch: Stretch, rate: float | None, shift_hz: float = 0.0) -> Capture:
         """Read a stretch. Without resampling, the samples are exactly those in the file.
 
         Args:
             stretch: within the recording.
             rate: hertz; None = the recording's rate.
+            shift_hz: raises the centre frequency.
 
         Raises:
             CaptureError: the file is unreadable or real-valued, or the rate is out of range.
         """
         first = stretch.start_ns * self.sample_rate / NANOSECONDS
         windows = self._windows(rate or self.sample_rate) if stretch.duration_s is None else ()
-        if rate is None or rate == self.sample_rate:
+        rate = rate or self.sample_rate
+        if rate == self.sample_rate and not shift_hz:
             begin, count = _whole(first, stretch, self.sample_rate, self.length)
             return self._capture(self.samples.read(begin, count), self.sample_rate, begin, windows)
         duration_s = stretch.duration_s or (self.length - first) / self.sample_rate
-        samples = self.read_at(first, rate, max(1, round(duration_s * rate)))
-        return self._capture(samples, rate, first, windows)
+        samples = np.empty((self.channels, max(1, round(duration_s * rate))), np.complex64)
+        self.read_into(samples, first, rate, shift_hz)
+        return replace(
+            self._capture(samples, rate, first, windows),
+            center_frequency=None if self.center_frequency is None else self.center_frequency + shift_hz,
+            transmitter=retuned(self.transmitter, shift_hz),
+        )
 
-    def read_at(self, first: float, rate: float, count: int) -> NDArray[np.complex64]:
-        """Read at another rate, from any fractional sample position.
+    def read_into(self, out: NDArray[np.complex64], first: float, rate: float, shift_hz: float = 0.0) -> None:
+        """Fill an array at any rate and centre frequency, from any fractional sample position.
 
         Args:
+            out: (R, count).
             first: position of the first output sample, in samples of the recording.
             rate: hertz.
-            count: number of output samples.
-
-        Returns:
-            (R, count) complex64.
+            shift_hz: raises the centre frequency.
 
         Raises:
             CaptureError: the file is unreadable or real-valued, or the rate is out of range.
         """
+        step = self.sample_rate / rate
         # Include the neighbours that the filter needs, so that only the recording's own ends have edge effects.
-        margin = 2 * MARGIN * math.ceil(max(1.0, self.sample_rate / rate)) + 1
-        begin = max(0, math.floor(first) - margin)
-        end = min(self.length, math.ceil(first + count * self.sample_rate / rate) + margin)
-        samples = self.samples.decoded(begin, end - begin)
-        return resample(samples, self.sample_rate, rate, first=first - begin, count=count)
+        margin = 2 * MARGIN * math.ceil(max(1.0, step)) + 1
+        size = max(1, int(_PART / self.channels / max(1.0, step)), 16 * MARGIN)
+        for done in range(0, out.shape[1], size):
+            part, at = out[:, done : done + size], first + done * step
+            if step == 1 and not shift_hz and at == int(at) and 0 <= at <= self.length - part.shape[1]:
+                part[:] = self.samples.decoded(int(at), part.shape[1])
+                continue
+            begin = min(max(0, math.floor(at) - margin), self.length - 1)
+            end = min(self.length, math.ceil(at + part.shape[1] * step) + margin)
+            samples = self.samples.decoded(begin, end - begin)
+            with np.errstate(over="ignore", invalid="ignore"):  # What is not finite is reported later.
+                if shift_hz:
+                    samples *= _oscillator(-shift_hz / self.sample_rate, begin, end)
+                part[:] = resample(samples, self.sample_rate, rate, first=at - begin, count=part.shape[1])
 
     def load(self, options: ReadOptions) -> Loaded:
         """Read `options.window`, resampled to `options.resample`.
@@ -118,12 +149,20 @@ class StoredRecording:
         first, count, note = self._select(options.window)
         whole = count == self.length
         capture = self._capture(self.samples.read(first, count), self.sample_rate, first, self.windows if whole else ())
-        notes = [*self.notes, *filter(None, [note])]
-        rate = options.resample
-        if rate is not None and rate != self.sample_rate:
-            notes.append(f"{self.title}: resampled from {self.sample_rate:.12g} to {rate:.12g} S/s")
+        rate = options.resample or self.sample_rate
+        if rate != self.sample_rate:
             capture = capture.resampled(rate)
-        return Loaded(self.title, capture, tuple(notes))
+        return Loaded(self.title, capture, (*self.notes_at(rate), *filter(None, [note])))
+
+    def length_at(self, rate: float) -> int:
+        """Samples per channel at a sample rate."""
+        return self.length if rate == self.sample_rate else int((self.length - 1) * rate / self.sample_rate) + 1
+
+    def notes_at(self, rate: float) -> tuple[str, ...]:
+        """Messages for the user about reading at a sample rate."""
+        if rate == self.sample_rate:
+            return self.notes
+        return (*self.notes, f"{self.title}: resampled from {self.sample_rate:.12g} to {rate:.12g} S/s")
 
     def _select(self, window: Window) -> tuple[int, int, str | None]:
         # A recording whose metadata name sample ranges is sent whole, as a batch job.
@@ -146,6 +185,7 @@ class StoredRecording:
             capture_time=self._time_at(first),
             windows=windows,
             description=self.description,
+            transmitter=self.transmitter,
         )
         return with_time_sigma(capture, self.time_sigma_ns)
 
@@ -167,6 +207,67 @@ def with_notes(recordings: Sequence[StoredRecording], notes: Iterable[str]) -> l
     """Add notes about a file to the first of its recordings, so that they are shown once."""
     first, *others = recordings
     return [replace(first, notes=(*first.notes, *notes)), *others]
+
+
+def is_same_instant(difference_ns: float, rate: float) -> bool:
+    """Whether two stated times differ by no more than their rounding."""
+    return abs(difference_ns) < min(_SAME_INSTANT_NS, NANOSECONDS / rate / 2)
+
+
+def joined(recordings: Sequence[StoredRecording]) -> list[StoredRecording]:
+    """Sort one receiver's recordings, which all have a start time, and join those that continue each other."""
+    runs: list[list[StoredRecording]] = []
+    for one in sorted(recordings, key=lambda one: one.start_ns or 0):
+        if runs and _continues(runs[-1][-1], one):
+            runs[-1].append(one)
+        else:
+            runs.append([one])
+    return [_as_one(run) if run[1:] else run[0] for run in runs]
+
+
+def _continues(one: StoredRecording, later: StoredRecording) -> bool:
+    if one.files == later.files or (one.center_frequency, one.receivers) != (later.center_frequency, later.receivers):
+        return False
+    gap_ns = (later.start_ns or 0) - (one.start_ns or 0) - one.duration_s * NANOSECONDS
+    if one.time_sigma_ns is None or later.time_sigma_ns is None:
+        return one.sample_rate == later.sample_rate and is_same_instant(gap_ns, one.sample_rate)
+    # Rates and times are measured, and a gap would be whole samples.
+    same_rate = math.isclose(one.sample_rate, later.sample_rate, rel_tol=_SAME_RATE)
+    return same_rate and abs(gap_ns) < NANOSECONDS / one.sample_rate / 4
+
+
+def _as_one(run: Sequence[StoredRecording]) -> StoredRecording:
+    first = run[0]
+    whole = replace(
+        first,
+        samples=JoinedSamples(tuple(one.samples for one in run)),
+        files=tuple(file for one in run for file in one.files),
+    )
+    if first.time_sigma_ns is None or first.start_ns is None:
+        return whole
+    # Each part has its own measured start and rate: fit one line to the times of their quarters.
+    lengths, shares = np.array([one.length for one in run]), np.array([[0.25], [0.75]])
+    positions = (np.cumsum(lengths) - lengths + shares * lengths).ravel()
+    starts_ns = np.array([(one.start_ns or 0) - first.start_ns for one in run])
+    times_ns = (starts_ns + shares * [one.duration_s * NANOSECONDS for one in run]).ravel()
+    slope, offset = np.polyfit(positions, times_ns, 1, w=np.sqrt(np.tile(lengths, 2)))
+    scatter_ns = float(np.std(times_ns - offset - slope * positions))
+    return replace(
+        whole,
+        start_ns=first.start_ns + round(float(offset)),
+        sample_rate=NANOSECONDS / float(slope),
+        time_sigma_ns=math.hypot(max(one.time_sigma_ns or 0.0 for one in run), scatter_ns),
+    )
+
+
+def _oscillator(cycles_per_sample: float, begin: int, end: int) -> NDArray[np.complex64]:
+    """A complex tone whose phase is zero at sample 0, as the product of two short ones."""
+    width = math.isqrt(end - begin) + 1
+    coarse, fine = (
+        np.exp(2j * np.pi * (cycles_per_sample * at % 1)).astype(np.complex64)
+        for at in (np.arange(begin, end, width), np.arange(width))
+    )
+    return np.outer(coarse, fine).ravel()[: end - begin]
 
 
 def _whole(first: float, stretch: Stretch, rate: float, length: int) -> tuple[int, int]:

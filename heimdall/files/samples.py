@@ -1,7 +1,11 @@
 """Access to a recording's samples without reading the whole file."""
 
-from collections.abc import Iterator
+import io
+from bisect import bisect_right
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
+from functools import cached_property
+from itertools import accumulate
 from pathlib import Path
 from typing import Any, Final
 
@@ -10,12 +14,17 @@ from numpy.typing import NDArray
 
 from heimdall.errors import CaptureError
 from heimdall.iq import decode, sample_bytes
+from heimdall.wire.sigmf import Datatype
 
 _PACKED_BYTES: Final = 3
 """Size of a 24-bit component. SigMF has no datatype for it."""
+_READ_BYTES: Final = 1 << 22
+_LOUD: Final = 10.0
+"""20 dB above full scale."""
+_NO_CONVERTER: Final = 2.0**32
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True)
 class FileBytes:
     """Parts of a file, read as if they were contiguous.
 
@@ -30,7 +39,11 @@ class FileBytes:
     @property
     def size(self) -> int:
         """Bytes in all parts."""
-        return sum(length for _, length in self.extents)
+        return self._starts[-1]
+
+    @cached_property
+    def _starts(self) -> list[int]:
+        return list(accumulate((length for _, length in self.extents), initial=0))
 
     def changed_ns(self) -> int:
         """When the file was last changed, Unix nanoseconds.
@@ -53,26 +66,32 @@ class FileBytes:
         Raises:
             CaptureError: the file is unreadable, or has become shorter.
         """
+        body = io.BytesIO()  # Unlike a join, it does not hold the bytes twice.
         try:
             with self.path.open("rb") as file:
-                pieces = []
                 for at, length in self._within(first, count):
                     file.seek(at)
-                    pieces.append(file.read(length))
+                    for done in range(0, length, _READ_BYTES):
+                        body.write(file.read(min(_READ_BYTES, length - done)))
         except OSError as error:
             raise CaptureError(f"{self.path}: {error.strerror}") from None
-        body = b"".join(pieces)
-        if len(body) != count:
-            raise CaptureError(f"{self.path}: ends early, after {len(body)} of {count} bytes")
-        return body
+        if body.tell() != count:
+            raise CaptureError(f"{self.path}: ends early, after {body.tell()} of {count} bytes")
+        return body.getvalue()
 
     def _within(self, first: int, count: int) -> Iterator[tuple[int, int]]:
-        end, before = first + count, 0
-        for at, length in self.extents:
-            start, stop = max(first, before), min(end, before + length)
-            if start < stop:
-                yield at + start - before, stop - start
-            before += length
+        for index, offset, length in _pieces(self._starts, first, count):
+            yield self.extents[index][0] + offset, length
+
+
+def _pieces(starts: Sequence[int], first: int, count: int) -> Iterator[tuple[int, int, int]]:
+    """Divide a range among parts that begin at `starts`: each part's index, the offset in it, and the length."""
+    for index in range(max(0, bisect_right(starts, first) - 1), len(starts) - 1):
+        if starts[index] >= first + count:
+            return
+        start, stop = max(first, starts[index]), min(first + count, starts[index + 1])
+        if start < stop:
+            yield index, start - starts[index], stop - start
 
 
 @dataclass(frozen=True, slots=True)
@@ -180,8 +199,63 @@ class ArraySamples:
         return self.read(first, count)
 
 
-Samples = Interleaved | ArraySamples
+@dataclass(frozen=True, eq=False)
+class JoinedSamples:
+    """The samples of files that continue each other."""
+
+    parts: tuple["Samples", ...]
+    datatype: str = "cf32_le"
+
+    @cached_property
+    def _starts(self) -> list[int]:
+        return list(accumulate((part.length for part in self.parts), initial=0))
+
+    @property
+    def length(self) -> int:
+        """N, samples per channel."""
+        return self._starts[-1]
+
+    @property
+    def channels(self) -> int:
+        """R, number of channels."""
+        return self.parts[0].channels
+
+    def read(self, first: int, count: int) -> NDArray[np.complex64]:
+        """Read samples as an array (R, count)."""
+        pieces = _pieces(self._starts, first, count)
+        return np.concatenate([self.parts[index].decoded(at, length) for index, at, length in pieces], axis=1)
+
+    def decoded(self, first: int, count: int) -> NDArray[np.complex64]:
+        """The same as `read`."""
+        return self.read(first, count)
+
+
+Samples = Interleaved | ArraySamples | JoinedSamples
 """Samples that are read on demand, as they are published: interleaved bytes, or an array of shape (R, N)."""
+
+
+def implausible(samples: NDArray[np.complex64] | bytes, datatype: str, title: str) -> str | None:
+    """A message if floating-point samples are not finite or far above full scale, with the likely cause."""
+    if not isinstance(samples, bytes):
+        values = samples.view(np.float32) if samples.flags.c_contiguous else np.abs(samples)
+    elif datatype.startswith("cf"):
+        values = np.frombuffer(samples, Datatype.parse(datatype).numpy_name)
+    else:
+        return None
+    with np.errstate(invalid="ignore"):
+        peak = max(float(values.max()), -float(values.min()))
+    if peak <= _LOUD:
+        return None
+    if peak <= _NO_CONVERTER:
+        return (
+            f"{title}: samples are far above full scale (1.0): probably a converter's counts stored as floating point; "
+            "times of arrival are right, but levels are not"
+        )
+    what = "absurdly large" if np.isfinite(peak) else "not finite (NaN or infinity)"
+    return (
+        f"{title}: samples are {what}: probably integers, another byte order or a header read as floating point "
+        "(see --datatype), or a gap that the recorder filled with NaN"
+    )
 
 
 def _unpacked(body: bytes) -> bytes:

@@ -1,9 +1,9 @@
 """The supported formats, and opening a file of any of them. A source is opened once, then read in stretches."""
 
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import Final
+from typing import Final, TypeVar
 
 from heimdall.errors import CaptureError
 from heimdall.files.alignment import Aligned
@@ -13,18 +13,22 @@ from heimdall.files.readers.magic import WAVE, head
 from heimdall.files.readers.raw_iq import BY_SUFFIX, STDIN, open_raw
 from heimdall.files.readers.sdriq import open_sdriq
 from heimdall.files.readers.wav import open_wav
-from heimdall.files.reading import ReadOptions
+from heimdall.files.reading import ReadOptions, band_offsets
 from heimdall.files.recording import StoredRecording
+from heimdall.files.samples import implausible
 from heimdall.files.sidecars import is_file, missing
 from heimdall.files.sigmf.archive import open_archive
 from heimdall.files.sigmf.collection import open_collection
 from heimdall.files.sigmf.metadata import ARCHIVE_SUFFIX, COLLECTION_SUFFIX, DATA_SUFFIX, META_SUFFIX
 from heimdall.files.sigmf.recording import open_sigmf
 from heimdall.files.windows import Stretch
+from heimdall.wire.transmitter import Transmitter
 
 Opener = Callable[[Path, ReadOptions], Sequence[StoredRecording | Aligned]]
 Source = StoredRecording | Aligned
 """A recording with one or more receivers."""
+AnySource = TypeVar("AnySource", bound=Source)
+_LOOKED_AT: Final = 4096
 
 
 def _open_raw(path: Path, options: ReadOptions) -> list[StoredRecording]:
@@ -109,7 +113,40 @@ def open_sources(path: Path, options: ReadOptions) -> list[Source]:
         raise CaptureError("standard input has no end to wait for: write it to a file, or use heimdall locate -")
     if not is_file(path):
         raise CaptureError(f"{path}: {missing(path)}")
-    return list(opener(path)(path, options))
+    return [with_options(_with_level_note(one), options) for one in opener(path)(path, options)]
+
+
+def with_options(source: AnySource, options: ReadOptions) -> AnySource:
+    """Apply what the user states about the transmitter.
+
+    Raises:
+        CaptureError: the band was not recorded.
+    """
+    given = {} if options.transmitter is None else options.transmitter.model_dump(exclude_none=True)
+    if (edges_hz := options.band_hz or given.get("band_hz")) is not None:
+        centre_hz, half_hz = source.center_frequency, source.sample_rate / 2
+        given["band_hz"] = band_offsets(edges_hz, centre_hz if options.band_hz else None, source.sample_rate)
+        if given["band_hz"] is None:
+            around = "an unknown frequency (give --freq)" if centre_hz is None else f"{centre_hz:.12g} Hz"
+            raise CaptureError(
+                f"{source.title}: --band {edges_hz[0]:.12g} to {edges_hz[1]:.12g} Hz was not recorded: it holds "
+                f"±{half_hz:.6g} Hz around {around}"
+            )
+    if not given:
+        return source
+    own = {} if source.transmitter is None else source.transmitter.model_dump()
+    if given.keys() & {"propagation", "height_m"}:  # These belong together.
+        own = {"band_hz": own.get("band_hz")}
+    return replace(source, transmitter=Transmitter.model_validate(own | given))
+
+
+def _with_level_note(source: Source) -> Source:
+    """Look at the first samples; `load` looks at all that it reads."""
+    if not isinstance(source, StoredRecording) or not source.samples.datatype.startswith("cf"):
+        return source
+    first = source.samples.read(0, min(_LOOKED_AT, source.length))
+    note = implausible(first, source.samples.datatype, source.title)
+    return source if note is None else replace(source, notes=(*source.notes, note))
 
 
 def check(source: Source) -> None:

@@ -1,15 +1,24 @@
 """Options that describe recordings, for the commands that read files."""
 
+import re
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Annotated
+from typing import Annotated, Final
 
 import typer
+from pydantic import ValidationError
 
+from heimdall.errors import CaptureError
 from heimdall.files.reading import ReadOptions
 from heimdall.quantities import given_receivers, parse_duration_ns, parse_quantity, parse_rate
+from heimdall.wire.transmitter import Transmitter
+from heimdall.wire.validation import explain
 
 _PANEL = "Raw IQ and .npy: what the file does not state"
+_TRANSMITTER: Final = "What is known of the transmitter"
+_BAND: Final = re.compile(r"(.+?)\s*(?::|\.\.|,|(?<=[\dkKMGz])-)\s*(.+)")
+_LENGTH: Final = re.compile(r"([+-]?(?:\d+\.?\d*|\.\d+))\s*(m|km|ft)?", re.ASCII)
+_METRES: Final = {None: 1.0, "m": 1.0, "km": 1000.0, "ft": 0.3048}
 
 
 @dataclass(frozen=True, slots=True)
@@ -75,6 +84,39 @@ class FileOptions:
             rich_help_panel=_PANEL,
         ),
     ] = None
+    band: Annotated[
+        str | None,
+        typer.Option(
+            "--band",
+            metavar="LOW:HIGH",
+            help="Edges of the signal: 145.506M:145.519M, or from the centre: -5k:+5k; default: found.",
+            rich_help_panel=_TRANSMITTER,
+        ),
+    ] = None
+    propagation: Annotated[
+        str | None,
+        typer.Option(
+            "--propagation",
+            metavar="PATH",
+            help="ground, sky or line_of_sight; default: by frequency and distance.",
+            rich_help_panel=_TRANSMITTER,
+        ),
+    ] = None
+    height: Annotated[
+        str | None,
+        typer.Option(
+            "--height", metavar="LENGTH", help="Height above the ellipsoid: 10km, 300m.", rich_help_panel=_TRANSMITTER
+        ),
+    ] = None
+    height_sigma: Annotated[
+        str | None,
+        typer.Option(
+            "--height-sigma",
+            metavar="LENGTH",
+            help="Standard deviation of the height: 3km.",
+            rich_help_panel=_TRANSMITTER,
+        ),
+    ] = None
 
     def reading(self) -> ReadOptions:
         """Parse the options for reading files.
@@ -82,6 +124,8 @@ class FileOptions:
         Raises:
             CaptureError: a value is not valid.
         """
+        if self.height_sigma is not None and self.height is None:
+            raise CaptureError("--height-sigma needs --height, such as --height 10km")
         return ReadOptions(
             sample_rate=None if self.rate is None else parse_rate(self.rate, "--rate"),
             center_frequency=None if self.freq is None else parse_quantity(self.freq, "--freq"),
@@ -91,7 +135,44 @@ class FileOptions:
             channels=self.channels,
             bits=self.bits,
             verify=self.verify,
+            transmitter=self.transmitter(),
+            band_hz=None if self._band_is_relative() else self._band_hz(),
+            time_sigma_ns=self.time_sigma_ns(),
         )
+
+    def transmitter(self) -> Transmitter | None:
+        """Parse what is known of the transmitter. A band of radio frequencies needs the recording: see `reading`.
+
+        Raises:
+            CaptureError: a value is not valid, or they contradict each other.
+        """
+        stated = {
+            "band_hz": self._band_hz() if self._band_is_relative() else None,
+            "propagation": self.propagation and self.propagation.lower().replace("-", "_"),
+            "height_m": _metres(self.height, "--height"),
+            "height_sigma_m": None if self.height is None else self.height_sigma_m(),
+        }
+        try:
+            return Transmitter.model_validate(stated) if any(one is not None for one in stated.values()) else None
+        except ValidationError as error:
+            text = explain(error).replace("height_sigma_m", "--height-sigma").replace("height_m", "--height")
+            raise CaptureError(re.sub(r"^propagation", "--propagation", text)) from None
+
+    def height_sigma_m(self) -> float | None:
+        """Parse `--height-sigma` alone, for heights that a table states."""
+        return _metres(self.height_sigma, "--height-sigma")
+
+    def _band_is_relative(self) -> bool:
+        return self.band is not None and self.band.lstrip().startswith(("+", "-"))
+
+    def _band_hz(self) -> tuple[float, float] | None:
+        if self.band is None:
+            return None
+        if match := _BAND.fullmatch(self.band.strip()):
+            low, high = parse_quantity(match[1], "--band"), parse_quantity(match[2], "--band")
+            if low < high:
+                return low, high
+        raise CaptureError(f"--band {self.band}: it must be LOW:HIGH, such as 145.506M:145.519M or -5k:+5k")
 
     def time_sigma_ns(self) -> float | None:
         """Parse the uncertainty of the receivers' clocks.
@@ -100,3 +181,12 @@ class FileOptions:
             CaptureError: it is not valid.
         """
         return None if self.time_sigma is None else parse_duration_ns(self.time_sigma, "--time-sigma")
+
+
+def _metres(text: str | None, option: str) -> float | None:
+    if text is None:
+        return None
+    match = _LENGTH.fullmatch(text.strip())
+    if match is None:
+        raise CaptureError(f"{option}: {text!r} is not a length such as 300m, 10km or 35000ft")
+    return float(match[1]) * _METRES[match[2]]

@@ -2,10 +2,10 @@
 
 | bytes of the chunk `kiwi` | 0: seconds since the last fix | 1: - | 2-5: seconds of the GPS week | 6-9: nanoseconds |
 
-The week comes from the file name; GPS time minus the leap seconds is UTC. A straight line fitted to the timestamps
-gives the true sample rate and the start time to the nanosecond; the residuals and the age of the fixes give the clock's
-uncertainty. The first timestamps may be stale, left over from an earlier block. Blocks whose timestamps are not
-consecutive are left out.
+The week comes from the file name or the user; GPS time minus the leap seconds is UTC. A straight line fitted to the
+timestamps gives the true sample rate and the start time to the nanosecond; the residuals and the age of the fixes give
+the clock's uncertainty. The first timestamps may be stale, left over from an earlier block. Blocks whose timestamps are
+not consecutive are left out.
 
 Without a fix the server continues its timestamps, from its start or from the last fix on. Source: `last_gps_solution`
 in https://github.com/jks-prv/KiwiSDR/blob/master/rx/rx_sound.cpp
@@ -22,6 +22,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from heimdall.errors import CaptureError
+from heimdall.files.readers.hints import hints_in_name
 from heimdall.files.readers.riff import Chunk
 from heimdall.files.reading import ReadOptions
 from heimdall.files.recording import StoredRecording, with_notes
@@ -43,11 +44,16 @@ more accurate than this."""
 _FEWEST_BLOCKS: Final = 2
 _NO_FIX_S: Final = 252
 """Ages are counted up to here, by old servers up to 254. 255 = there was no fix since the server started."""
+NO_FIX: Final = "the receiver had no GNSS fix, so its time is unknown"
 _FIX_SIGMA_NS: Final = 60.0
 """Standard deviation of one fix, measured with three receivers. Timestamps between two fixes are extrapolated, so those
 of a short recording lie on a line, however wrong the fix was."""
 _DRIFT_NS_PER_S: Final = 10.0
 """Error of the extrapolation, measured with the same receivers."""
+
+
+class UnknownWeek(CaptureError):
+    """A file has times of the GPS week, but nothing tells the week."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -117,19 +123,19 @@ def recordings(
     """Make a recording of each run of consecutive blocks.
 
     Raises:
-        CaptureError: no blocks are consecutive, the week is unknown, or `options` also give a time.
+        CaptureError: both the name and `options` give a time.
+        UnknownWeek: neither does.
     """
-    if options.capture_time is not None:
-        raise CaptureError(f"{template.title}: it has GNSS time stamps: omit --time {options.capture_time}")
-    if blocks.about_ns is None:
-        raise CaptureError(
-            f"{template.title}: its GNSS time stamps count from the start of a week, which its name does not give: "
-            "name it as KiwiSDR does, such as 20200813T065220Z_77500_NAME_iq.wav"
-        )
     runs = _runs(blocks.stamps, template.sample_rate)
     if not runs:
-        raise CaptureError(
-            f"{template.title}: it has no two consecutive GNSS time stamps: the receiver had no GNSS fix"
+        note = f"{template.title}: it has no two consecutive GNSS time stamps: {NO_FIX}"
+        return with_notes([replace(template, clock_fault=NO_FIX)], [*notes, note])
+    if options.capture_time is not None and hints_in_name(template.title).start_ns is not None:
+        raise CaptureError(f"{template.title}: it has GNSS time stamps: omit --time {options.capture_time}")
+    if blocks.about_ns is None:
+        raise UnknownWeek(
+            f"{template.title}: its GNSS time stamps count from the start of a week, which its name does not give: "
+            "give --time to within three days, such as --time 2020-08-13T12:00:00Z"
         )
     made = [_recording(template, blocks, run, blocks.about_ns) for run in runs]
     left = len(blocks.stamps) - sum(last - first for first, last in runs)

@@ -6,7 +6,7 @@
 | `data` | all; KiwiSDR writes many   | the samples                                                       |
 | `auxi` | SDR#, HDSDR, SDRuno        | start time (UTC, milliseconds) and centre frequency (32 bits)     |
 |        | SDRangel                   | the same in local time                                            |
-| `kiwi` | KiwiSDR                    | GNSS time of the next `data` chunk; see `heimdall.files.readers.kiwi`       |
+| `kiwi` | KiwiSDR                    | GNSS time of the next `data` chunk; see `kiwi`                    |
 """
 
 import struct
@@ -87,7 +87,8 @@ def open_wav(path: Path, options: ReadOptions) -> list[StoredRecording]:
     stamps, without_fix = kiwi.stamps(whole, found, samples.frame_bytes, path.name)
     notes += without_fix
     if not stamps:
-        return with_notes([template], notes)
+        fault = kiwi.NO_FIX if any(one.name == b"kiwi" for one in found) else None
+        return with_notes([replace(template, clock_fault=fault)], notes)
     return kiwi.recordings(template, kiwi.Blocks(full, stamps, template.start_ns), options, notes)
 
 

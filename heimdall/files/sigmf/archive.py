@@ -28,7 +28,7 @@ def open_archive(path: Path, options: ReadOptions) -> list[StoredRecording]:
     found = [_found(path, name, members) for name in members if name.suffix.lower() == META_SUFFIX]
     if not found:
         raise CaptureError(f"{path}: a SigMF archive without a recording")
-    recordings = [recording for one in found for recording in captures_of(one, options)]
+    recordings = [recording for one in found for recording in captures_of(one, replace(options, capture=None))]
     numbered = [replace(one, index=index) for index, one in enumerate(recordings)]
     collections = [str(name) for name in members if name.suffix.lower() == COLLECTION_SUFFIX]
     note = f"{path.name}: {', '.join(map(printable, collections))}: ignored; unpack the archive to align its streams"

@@ -12,9 +12,10 @@ from dataclasses import replace
 from pathlib import Path
 
 from heimdall.errors import CaptureError
-from heimdall.files.alignment import Aligned, shared_spans
+from heimdall.files.alignment import Aligned, align
 from heimdall.files.documents import read_as
 from heimdall.files.reading import ReadOptions
+from heimdall.files.receivers import named_in
 from heimdall.files.recording import StoredRecording
 from heimdall.files.samples import whole_file
 from heimdall.files.sidecars import below
@@ -30,25 +31,20 @@ def open_collection(path: Path, options: ReadOptions) -> list[Aligned]:
         CaptureError: a file is missing or not valid, or the streams do not match.
     """
     named = read_as(CollectionOnDisk, path).collection.streams
-    streams = [_open_stream(path, one, replace(options, receivers=(), channels=None)) for one in named]
+    streams = [_open_stream(path, one, replace(options, receivers=(), channels=None, capture=None)) for one in named]
     notes = [note for captures, checked in streams for note in (*captures[0].notes, *checked)]
     metas = tuple(stream_path(path, one) for one in named)
     files = (path, *metas, *(captures[0].files[-1] for captures, _ in streams))
-    spans, left_out = shared_spans(path, [captures for captures, _ in streams])
-    return [
-        Aligned(
-            name=f"{path.stem}.{index}" if len(spans) > 1 else path.stem,
-            title=path.stem,
-            files=files,
-            streams=span.streams,
-            start_ns=span.start_ns,
-            end_ns=span.end_ns,
-            receivers=options.receivers or stream_receivers(span.streams),
-            index=index,
-            notes=tuple([*notes, *left_out] if index == 0 else ()),
-        )
-        for index, span in enumerate(spans)
+    opened = [captures for captures, _ in streams]
+    if not options.receivers:
+        placed = [_with_own_receiver(captures) for captures in opened]
+        return align(path.stem, path.stem, files, placed, notes)
+    receivers, note = _given_receivers(path, [captures[0].title for captures in opened], options.receivers)
+    placed = [
+        [replace(one, receivers=(receiver,)) for one in captures]
+        for captures, receiver in zip(opened, receivers, strict=True)
     ]
+    return align(path.stem, path.stem, files, placed, [*notes, note])
 
 
 def stream_path(collection: Path, stream: Stream) -> Path:
@@ -60,16 +56,26 @@ def stream_path(collection: Path, stream: Stream) -> Path:
     return below(collection, stream.name + META_SUFFIX, f"{collection}: core:streams")
 
 
-def stream_receivers(streams: Sequence[StoredRecording]) -> tuple[Receiver, ...]:
-    """The receiver of each stream, named after the stream.
+def _with_own_receiver(captures: Sequence[StoredRecording]) -> list[StoredRecording]:
+    """Name a stream's receiver after the stream."""
+    first = captures[0]
+    if not first.receivers:
+        raise CaptureError(f"{first.title}: core:geolocation is missing: give every receiver's position with --rx")
+    name = {"id": receiver_id(first.title)}
+    return [
+        replace(one, receivers=((one.receivers or first.receivers)[0].model_copy(update=name),)) for one in captures
+    ]
 
-    Raises:
-        CaptureError: a stream has no position.
-    """
-    for stream in streams:
-        if not stream.receivers:
-            raise CaptureError(f"{stream.title}: core:geolocation is missing: give every receiver's position with --rx")
-    return tuple(stream.receivers[0].model_copy(update={"id": receiver_id(stream.title)}) for stream in streams)
+
+def _given_receivers(path: Path, names: Sequence[str], given: Sequence[Receiver]) -> tuple[Sequence[Receiver], str]:
+    """The receiver of each stream, by name or else by order, and a note that says which."""
+    named = [one for one in named_in(names, given) if one is not None]
+    by_name = len({one.id for one in named}) == len(names)
+    if not by_name and len(given) != len(names):
+        raise CaptureError(f"{path}: {len(given)} receivers for {len(names)} channels: give one per channel")
+    receivers = named if by_name else given
+    pairs = ", ".join(f"{name} is {one.id}" for name, one in zip(names, receivers, strict=True))
+    return receivers, f"{path.name}: {'' if by_name else 'the names do not match, so the order decides: '}{pairs}"
 
 
 def _open_stream(path: Path, stream: Stream, options: ReadOptions) -> tuple[list[StoredRecording], list[str]]:

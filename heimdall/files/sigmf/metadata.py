@@ -4,12 +4,14 @@ Source: the SigMF specification 1.2, "Global Object", "Captures Array" and "SigM
 SigMF 0.0.x and 1.0, where extensions are an object and streams are pairs.
 """
 
+import math
 from typing import Annotated, Any, Final
 
 from pydantic import BaseModel, BeforeValidator, ConfigDict, Field, JsonValue
 
 from heimdall.wire.geo import Receiver
 from heimdall.wire.sigmf import SampleRange
+from heimdall.wire.transmitter import Transmitter
 
 META_SUFFIX: Final = ".sigmf-meta"
 DATA_SUFFIX: Final = ".sigmf-data"
@@ -65,6 +67,7 @@ class GlobalOnDisk(_OnDisk):
     extensions: Annotated[list[JsonValue] | None, BeforeValidator(_extensions)] = Field(None, alias="core:extensions")
     receivers: list[Receiver] | None = Field(None, alias="heimdall:receivers")
     samples: list[SampleRange] | None = Field(None, alias="heimdall:samples")
+    transmitter: Transmitter | None = Field(None, alias="heimdall:transmitter")
     # These describe the file, not the signal. They are declared so that `model_extra` does not contain them.
     sha512: JsonValue = Field(None, alias="core:sha512")
     collection: JsonValue = Field(None, alias="core:collection")
@@ -82,6 +85,7 @@ class CaptureOnDisk(_OnDisk):
     sample_start: Count = Field(0, alias="core:sample_start")
     header_bytes: Count = Field(0, alias="core:header_bytes")
     frequency: float | None = Field(None, alias="core:frequency", allow_inf_nan=False)
+    global_index: Count | None = Field(None, alias="core:global_index")
     datetime: str | None = Field(None, alias="core:datetime")
     geolocation: JsonValue = Field(None, alias="core:geolocation")
 
@@ -91,6 +95,20 @@ class MetadataOnDisk(_OnDisk):
 
     global_: GlobalOnDisk = Field(alias="global")
     captures: Annotated[list[CaptureOnDisk], BeforeValidator(_none_is_empty)] = Field(default_factory=list)
+
+    def bands_hz(self) -> list[tuple[float, float, float, float]]:
+        """First sample, end, lower and upper edge of each annotation that has edges; others are skipped."""
+        annotations = (self.model_extra or {}).get("annotations")
+        bands = []
+        for one in annotations if isinstance(annotations, list) else ():
+            fields = one if isinstance(one, dict) else {}
+            start, count = fields.get("core:sample_start", 0), fields.get("core:sample_count") or math.inf
+            low, high = fields.get("core:freq_lower_edge"), fields.get("core:freq_upper_edge")
+            numbers = [float(number) for number in (start, count, low, high) if isinstance(number, int | float)]
+            match numbers:
+                case [start, count, low, high] if low < high:
+                    bands.append((start, start + count, low, high))
+        return bands
 
 
 class Stream(_OnDisk):

@@ -1,8 +1,9 @@
 """Read SigMF recordings from disk.
 
 A file may contain bytes that are not samples (`core:header_bytes`, `core:trailing_bytes`), name another dataset, number
-its samples from `core:offset`, and hold several captures. A job contains the samples of one capture only, unless the
-file lists samples to locate (`heimdall:samples`): these count from the start of the recording, across its captures.
+its samples from `core:offset`, and hold several captures. Captures that state no change and no gap are one. A job
+contains the samples of one capture only, unless the file lists samples to locate (`heimdall:samples`): these count from
+the start of the recording, across its captures.
 """
 
 import hashlib
@@ -18,8 +19,8 @@ from heimdall.errors import CaptureError
 from heimdall.files.documents import read_as, read_place
 from heimdall.files.readers.integers import raised, unused_bits
 from heimdall.files.readers.magic import WAVE, starts_with
-from heimdall.files.reading import ReadOptions, file_or_option, given_datatype, read_instant
-from heimdall.files.recording import StoredRecording, with_notes
+from heimdall.files.reading import ReadOptions, band_offsets, file_or_option, given_datatype, read_instant
+from heimdall.files.recording import StoredRecording, is_same_instant, with_notes
 from heimdall.files.samples import FileBytes, Interleaved, whole_file
 from heimdall.files.sidecars import below, is_file, missing, sibling
 from heimdall.files.sigmf.metadata import DATA_SUFFIX, META_SUFFIX, CaptureOnDisk, GlobalOnDisk, MetadataOnDisk
@@ -27,8 +28,10 @@ from heimdall.iq import normal_datatype
 from heimdall.wire.geo import Receiver
 from heimdall.wire.text import printable
 from heimdall.wire.time import NANOSECONDS
+from heimdall.wire.transmitter import Transmitter
 
 _LONGEST_ID: Final = 64
+_SDRANGEL_BITS: Final = 24
 ALWAYS_VERIFIED_BYTES: Final = 64 * 1024 * 1024
 """Files up to this size are always checked, because that takes a fraction of a second; larger ones with `--verify`."""
 _CHUNK: Final = 1024 * 1024
@@ -107,8 +110,10 @@ def captures_of(found: SigmfPair, options: ReadOptions, *, separate: bool = Fals
     if not parts:
         raise CaptureError("; ".join([f"{where}: no capture contains samples", *notes]))
     checked = check_hash(found.data, info.sha512, f"{where}: core:sha512", verify=options.verify)
-    several = len(found.document.captures) > 1
-    recordings = [_capture(found, options, rate, several=several, part=part) for part in parts]
+    runs = _runs(_timed(parts, options, rate, where), rate, options.capture)
+    stored = max(1, len(found.document.captures))
+    bands = found.document.bands_hz()
+    recordings = [_with_band(_capture(found, options, rate, run, stored), bands, run) for run in runs]
     return with_notes(recordings, [*notes, *filter(None, [assumed, checked, unused_bits(whole, found.name, options)])])
 
 
@@ -141,7 +146,8 @@ class _Part:
     capture: CaptureOnDisk
     samples: Interleaved
     after: int
-    """Samples since the start of the first capture."""
+    """Samples since the start of the first capture, including those that were lost."""
+    start_ns: int | None = None
 
 
 def _extents(found: SigmfPair, whole: Interleaved) -> tuple[list[_Part], list[str]]:
@@ -152,12 +158,14 @@ def _extents(found: SigmfPair, whole: Interleaved) -> tuple[list[_Part], list[st
     total = max(0, usable) // frame
     starts = [one.sample_start - info.offset for one in captures]
     ends = [min(total, end) for end in [*starts[1:], total]]
-    parts, notes, headers = [], [], 0
+    parts, notes, headers, lost = [], [], 0, 0
+    origin = _index_lead(captures[0]) or 0
     for index, (capture, start, end) in enumerate(zip(captures, starts, ends, strict=True)):
         headers += capture.header_bytes
+        lost = lost if (lead := _index_lead(capture)) is None else lead - origin
         if 0 <= start < end:
             data = found.data.part(headers + start * frame, (end - start) * frame)
-            parts.append(_Part(index, capture, replace(whole, data=data), start - starts[0]))
+            parts.append(_Part(index, capture, replace(whole, data=data), start - starts[0] + lost))
         else:
             notes.append(
                 f"{found.where}: capture {index} contains no samples: it begins at {start}, the next at {end}, and the "
@@ -168,23 +176,104 @@ def _extents(found: SigmfPair, whole: Interleaved) -> tuple[list[_Part], list[st
     return parts, notes
 
 
-def _capture(found: SigmfPair, options: ReadOptions, rate: float, *, several: bool, part: _Part) -> StoredRecording:
+def _index_lead(capture: CaptureOnDisk) -> int | None:
+    """By how many samples the receiver's count is ahead of the file's; None if it is not stated."""
+    return None if capture.global_index is None else capture.global_index - capture.sample_start
+
+
+def _timed(parts: Sequence[_Part], options: ReadOptions, rate: float, where: str) -> list[_Part]:
+    """Give each capture its time, and the frequency and position of the one before if it states none."""
+    timed: list[_Part] = []
+    dated: _Part | None = None
+    for part in parts:
+        capture = part.capture
+        start_ns = _start_ns(f"{where}: captures/{part.index}", capture, options, part.after / rate)
+        if timed:
+            before = timed[-1].capture
+            kept = {
+                name: getattr(before, name) for name in ("frequency", "geolocation") if getattr(capture, name) is None
+            }
+            capture = capture.model_copy(update=kept)
+            if capture.frequency != before.frequency and capture.global_index is None:
+                dated = None  # Retuning takes an unknown time.
+        if start_ns is not None:
+            dated = replace(part, start_ns=start_ns)
+        elif dated is not None and dated.start_ns is not None:
+            start_ns = dated.start_ns + round((part.after - dated.after) * NANOSECONDS / rate)
+        timed.append(replace(part, capture=capture, start_ns=start_ns))
+    return timed
+
+
+def _runs(parts: Sequence[_Part], rate: float, chosen: int | None) -> list[list[_Part]]:
+    """Group the captures that continue each other. One that the user chose by its number begins a group."""
+    runs: list[list[_Part]] = []
+    for part in parts:
+        if runs and part.index != chosen and _continues(runs[-1][0], runs[-1][-1], part, rate):
+            runs[-1].append(part)
+        else:
+            runs.append([part])
+    return runs
+
+
+def _continues(first: _Part, last: _Part, part: _Part, rate: float) -> bool:
+    one, other = first.capture, part.capture
+    if (one.frequency, one.geolocation) != (other.frequency, other.geolocation):
+        return False
+    if any((one.model_extra or {}).get(name) != value for name, value in (other.model_extra or {}).items()):
+        return False
+    if part.after != last.after + last.samples.length:
+        return False
+    if first.start_ns is None or part.start_ns is None:
+        return first.start_ns is part.start_ns
+    return is_same_instant(part.start_ns - first.start_ns - (part.after - first.after) * NANOSECONDS / rate, rate)
+
+
+def _capture(found: SigmfPair, options: ReadOptions, rate: float, run: Sequence[_Part], stored: int) -> StoredRecording:
+    part = run[0]
     info, capture, where = found.document.global_, part.capture, f"{found.where}: captures/{part.index}"
     receivers, notes = _receivers(found, capture, where)
+    extents = [extent for one in run if isinstance(one.samples.data, FileBytes) for extent in one.samples.data.extents]
+    samples = replace(part.samples, data=FileBytes(found.data.path, tuple(extents)))
+    numbers = f"{part.index}-{run[-1].index}" if run[1:] else str(part.index)
     return StoredRecording(
-        name=f"{found.name}.{part.index}" if several else found.name,
+        name=found.name if len(run) == stored else f"{found.name}.{numbers}",
         title=found.name,
         files=found.files,
-        samples=raised(part.samples, options, found.where),
+        samples=raised(samples, _with_stated_bits(options, info, samples.datatype), found.where),
         sample_rate=rate,
         center_frequency=file_or_option(where, "core:frequency", capture.frequency, "--freq", options.center_frequency),
-        start_ns=_start_ns(where, capture, options, part.after / rate),
+        start_ns=part.start_ns,
         receivers=options.receivers or receivers,
-        windows=(info.samples or ()) if not several else (),
+        transmitter=info.transmitter,
+        windows=(info.samples or ()) if len(run) == stored else (),
         description=info.description,
         index=part.index,
         notes=tuple(notes),
     )
+
+
+def _with_stated_bits(options: ReadOptions, info: GlobalOnDisk, datatype: str) -> ReadOptions:
+    """SDRangel stores its 24 bits in the lower part of `ci32`."""
+    stated = info.description.get("sdrangel:rx_bits")
+    if options.bits is None and datatype.startswith("ci32") and stated == _SDRANGEL_BITS:
+        return replace(options, bits=_SDRANGEL_BITS)
+    return options
+
+
+def _with_band(
+    recording: StoredRecording, bands: Sequence[tuple[float, float, float, float]], run: Sequence[_Part]
+) -> StoredRecording:
+    """Take the signal's band from the capture's annotations, if they all mark one signal."""
+    first, stated = run[0].capture.sample_start, recording.transmitter or Transmitter()
+    edges = {(low, high) for start, end, low, high in bands if start < first + recording.length and first < end}
+    marked = [band for one in edges if (band := band_offsets(one, recording.center_frequency, recording.sample_rate))]
+    if not marked or stated.band_hz is not None:
+        return recording
+    lows, highs = zip(*marked, strict=True)
+    if max(lows) >= min(highs):
+        note = f"{recording.title}: its annotations mark several bands; choose one with --band"
+        return replace(recording, notes=(*recording.notes, note))
+    return replace(recording, transmitter=stated.model_copy(update={"band_hz": (min(lows), max(highs))}))
 
 
 def _start_ns(where: str, capture: CaptureOnDisk, options: ReadOptions, after_s: float) -> int | None:

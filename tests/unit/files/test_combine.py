@@ -69,11 +69,11 @@ def test_no_sample_is_lost_to_whole_nanoseconds(tmp_path: Path) -> None:
 
 
 def test_what_is_no_scene(files: list[Path], tmp_path: Path) -> None:
-    """One file, too few receivers, or files of several channels are a job each, as they always were."""
+    """One file, one receiver, or files of several channels are a job each."""
     np.save(tmp_path / "pair.npy", np.ones((2, 8), np.complex64))
     pairs = [tmp_path / "pair.npy"] * 2
     assert not is_one_scene(files[:1], ReadOptions(receivers=STATIONS))
-    assert not is_one_scene(files, ReadOptions(receivers=STATIONS[:2]))
+    assert not is_one_scene(files, ReadOptions(receivers=STATIONS[:1]))
     assert not is_one_scene(pairs, ReadOptions(receivers=STATIONS[:2], sample_rate=1e3))
 
 
@@ -94,7 +94,7 @@ def raw(folder: Path, *names: str) -> list[Path]:
 
 def test_raw_files_of_all_receivers_are_no_scene(tmp_path: Path) -> None:
     """With fewer files than receivers, each has a channel per receiver, unless it is named after one."""
-    options = ReadOptions(receivers=STATIONS, sample_rate=48e3)
+    options = ReadOptions(receivers=STATIONS, sample_rate=48e3, capture_time="2025-06-01T12:00:00Z")
     assert not is_one_scene(raw(tmp_path, "1", "2"), options)
     assert is_one_scene(raw(tmp_path, "A1", "B2"), options)
 

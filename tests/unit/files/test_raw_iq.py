@@ -11,7 +11,7 @@ import numpy as np
 import pytest
 
 from heimdall import CaptureError, ReadOptions, Window, load, receiver
-from heimdall.files.reading import DEFAULT_BODY_BYTES
+from heimdall.files.load import JOB_BYTES
 
 RATE = ReadOptions(sample_rate=1e6)
 
@@ -60,12 +60,12 @@ def test_last_incomplete_sample_is_left_out(tmp_path: Path) -> None:
 
 def test_long_recordings_are_cut_and_that_is_reported(tmp_path: Path) -> None:
     """Without a word about length, a job takes what fits, and says how to take more."""
-    (tmp_path / "iq.cu8").write_bytes(b"\x80" * (DEFAULT_BODY_BYTES + 2))
+    (tmp_path / "iq.cu8").write_bytes(b"\x80" * (JOB_BYTES + 2))
     loaded = load(tmp_path / "iq.cu8", RATE)
-    assert len(loaded.capture.body()) == DEFAULT_BODY_BYTES
-    assert "choose with --start, --duration or --samples" in loaded.notes[1]
-    whole = load(tmp_path / "iq.cu8", ReadOptions(sample_rate=1e6, window=Window(samples=DEFAULT_BODY_BYTES // 2 + 1)))
-    assert len(whole.capture.body()) == DEFAULT_BODY_BYTES + 2
+    assert len(loaded.capture.body()) == JOB_BYTES
+    assert "choose with --start, --duration or --samples" in loaded.notes[-1]
+    whole = load(tmp_path / "iq.cu8", ReadOptions(sample_rate=1e6, window=Window(samples=JOB_BYTES // 2 + 1)))
+    assert len(whole.capture.body()) == JOB_BYTES + 2
 
 
 def test_window_and_time(tmp_path: Path) -> None:
@@ -147,7 +147,7 @@ def test_messages_say_what_would_be_right(tmp_path: Path, name: str, options: Re
         ("ism-433/ask.complex", "cf32_le", 13_710),
         ("ism-433/fsk.complex", "cf32_le", 67_912),
         ("ism-433/esaver.complex16s", "ci8", 299_046),
-        ("sigmf-logo-real/sigmf_logo.sigmf-meta", "ri16_le", 262_144),
+        ("sigmf-logo-real/sigmf_logo.sigmf-meta", "ri16_le", 288_000),
     ],
 )
 def test_real_recordings(recordings: Path, name: str, datatype: str, samples: int) -> None:

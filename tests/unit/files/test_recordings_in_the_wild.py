@@ -105,14 +105,14 @@ def test_places_with_more_than_a_position(tmp_path: Path, members: dict[str, Any
 
 @pytest.mark.parametrize(
     ("starts", "lengths"),
-    [((0, LENGTH), [LENGTH]), ((0, 0), [LENGTH]), ((0, 99 * LENGTH), [LENGTH]), ((7, 9), [2, 4087])],
+    [((0, LENGTH), [LENGTH]), ((0, 0), [LENGTH]), ((0, 99 * LENGTH), [LENGTH]), ((7, 9), [4089])],
 )
 def test_captures_that_hold_nothing(tmp_path: Path, starts: tuple[int, ...], lengths: list[int]) -> None:
     """The existing samples are used, and an empty capture is reported."""
     meta = write(tmp_path, captures=[{"core:sample_start": one} for one in starts])
     sources = open_sources(meta, ReadOptions())
     assert [round(one.duration_s * RATE) for one in sources] == lengths
-    assert any("contains no samples" in note for note in sources[0].notes) == (len(lengths) < len(starts))
+    assert any("contains no samples" in note for note in sources[0].notes) == (starts != (7, 9))
 
 
 def test_a_tail_that_is_no_sample_is_noted(tmp_path: Path) -> None:
@@ -178,7 +178,7 @@ def test_hashes_are_checked(tmp_path: Path) -> None:
 def streams(tmp_path: Path) -> Path:
     """Write recordings of two receivers, the second with a gap."""
     write(tmp_path, "a", core__geolocation=PLACE)
-    halves = [OK, {"core:sample_start": LENGTH // 2, "core:datetime": "2024-01-01T00:00:00.042666666Z"}]
+    halves = [OK, {"core:sample_start": LENGTH // 2, "core:datetime": "2024-01-01T00:00:00.04275Z"}]
     write(tmp_path, "c", core__geolocation=PLACE, captures=halves)
     return tmp_path
 
@@ -189,8 +189,8 @@ def test_every_capture_of_every_stream_is_published(streams: Path) -> None:
     assert [one.name for one in sources] == ["all.0", "all.1"]
     assert sum(Windows(0.01).count(one.duration_s) for one in sources) == 8
     second = sources[1].read(next(iter(Windows(0.01).stretches(0.04))), None)
-    assert second.capture_time == "2024-01-01T00:00:00.042666666Z"
-    assert np.abs(second.array() - SAMPLES[LENGTH // 2 :][:480]).max() < 1e-3
+    assert second.capture_time == "2024-01-01T00:00:00.042750000Z"
+    assert np.array_equal(second.array(), [SAMPLES[LENGTH // 2 + late :][:480] for late in (4, 0)])
 
 
 def test_streams_keep_their_gaps_whatever_they_list(streams: Path) -> None:
@@ -205,7 +205,7 @@ def test_streams_keep_their_gaps_whatever_they_list(streams: Path) -> None:
 def test_spans_that_are_left_out_are_named(streams: Path) -> None:
     """These are spans where only one receiver retuned, and captures without a time."""
     halves = [OK, {"core:sample_start": 2048, "core:datetime": "2024-01-01T00:00:00.0427Z", "core:frequency": 1e6}]
-    write(streams, "c", core__geolocation=PLACE, captures=[*halves, {"core:sample_start": 4000}])
+    write(streams, "c", core__geolocation=PLACE, captures=[*halves, {"core:sample_start": 4000, "core:frequency": 2e6}])
     (source,) = open_sources(collection(streams, ["a", "c"]), ReadOptions())
     assert any("different core:frequency, ignored: a None, c 1000000.0" in note for note in source.notes)
     assert any("c: capture 2 has no core:datetime: ignored" in note for note in source.notes)

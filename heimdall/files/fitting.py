@@ -1,0 +1,287 @@
+"""Choose what to read of a recording, so that a job of limited size gives the best fix.
+
+A recording that fits is sent as it is. A longer one is sent with 16-bit samples, then reduced to the signal's band, and
+only then cut to the part in which the signal is strongest.
+
+The client does not know the model, and one that locates by level or spectrogram would be misled by another level or
+band. So these are changed only in jobs that are evidently meant for times of arrival: at least three receivers, each
+with a stated clock uncertainty. A band that the user states is used in any case.
+"""
+
+import math
+from collections.abc import Sequence
+from dataclasses import dataclass, replace
+from functools import cached_property
+from typing import Final
+
+import numpy as np
+from numpy.lib.stride_tricks import sliding_window_view
+from numpy.typing import NDArray
+
+from heimdall.capture import Capture, with_time_sigma
+from heimdall.files.alignment import ENOUGH_RECEIVERS, Aligned
+from heimdall.files.reading import Loaded, ReadOptions, Window
+from heimdall.files.sources import Source
+from heimdall.files.windows import Stretch
+from heimdall.iq import sample_bytes
+from heimdall.wire.geo import Receiver
+from heimdall.wire.time import NANOSECONDS
+
+_CI16_BYTES: Final = 4
+_CF32_BYTES: Final = 8
+_LARGEST: Final = 32767 / 32768
+_WEAKEST_RMS: Final = 16 / 32768
+"""At this level, rounding to 16 bits adds noise 32 dB below the recording's power."""
+_CLIPPED_SHARE: Final = 1e-3
+"""Interpolation lifts a few samples of a loud recording above full scale."""
+_NEARLY_ALL: Final = 0.9
+"""If this share of a recording fits, its rest is dropped without a search."""
+_MAX_DECIMATION: Final = 500
+_OFFSET_HZ: Final = 250.0
+"""Room for a receiver's frequency error on either side of the band."""
+_STATED_MARGIN: Final = 1.25
+_FOUND_MARGIN: Final = 2.0
+_SLOWEST_FOUND_HZ: Final = 48_000.0
+"""A band that was found is kept at least this wide: weak sidebands carry much of the timing."""
+_PROBES: Final = 256
+_BINS: Final = 4096
+_TONE_BINS: Final = 7
+"""A running median of this width removes tones, such as spurs and the peak at the centre."""
+_EVIDENT: Final = 10.0
+"""Power above the noise floor from which a signal is evident."""
+_OCCUPIED: Final = 2.0
+"""Power above the noise floor from which a frequency or a time holds a signal."""
+
+
+@dataclass(frozen=True, slots=True)
+class _Survey:
+    """Short spectra of a recording at regular intervals.
+
+    Attributes:
+        times_s: (P,) from the recording's start.
+        frequencies_hz: (F,) from the centre.
+        power: (P, R, F) relative to each receiver's noise floor.
+    """
+
+    times_s: NDArray[np.float64]
+    frequencies_hz: NDArray[np.float64]
+    power: NDArray[np.float32]
+
+    def band_hz(self) -> tuple[float, float] | None:
+        """The band that holds every signal that several receivers hear; None if none is evident."""
+        spectra = self.power.mean(axis=0)
+        padded = np.pad(spectra, ((0, 0), (_TONE_BINS // 2,) * 2), mode="edge")
+        common = _second_largest(np.median(sliding_window_view(padded, _TONE_BINS, axis=1), axis=2), axis=0)
+        if not common.max() >= _EVIDENT:
+            return None
+        occupied = self.frequencies_hz[common >= _OCCUPIED]
+        return float(occupied[0]), float(occupied[-1])
+
+    def best_start_s(self, duration_s: float, band_hz: tuple[float, float] | None) -> float | None:
+        """The start of the strongest part; None if it is not clearly stronger than the first."""
+        low, high = band_hz or (-math.inf, math.inf)
+        inside = (self.frequencies_hz >= low) & (self.frequencies_hz <= high)
+        if not inside.any():
+            return None
+        strength = _second_largest(self.power[:, :, inside].mean(axis=2), axis=1)
+        count = max(1, int(np.count_nonzero(self.times_s - self.times_s[0] < duration_s)))
+        sums = sliding_window_view(strength, count).sum(axis=1)
+        best = int(np.argmax(sums))
+        if not sums[best] - sums[0] > max((_OCCUPIED - 1) * np.median(strength), sums[0] / 10):
+            return None
+        part = slice(best, best + count)
+        excess = np.maximum(strength[part] - strength.min(), 0)
+        return float(np.average(self.times_s[part], weights=excess)) - duration_s / 2
+
+
+def read_best(source: Source, options: ReadOptions, limit_bytes: int | None) -> Loaded:
+    """Read from `options.window.start_s` to the end, or what gives the best fix within a size.
+
+    Args:
+        source: the recording.
+        options: with a window that has no length.
+        limit_bytes: maximum size of the body; None = `options.unpacked_bytes`, with the samples unchanged.
+
+    Raises:
+        CaptureError: the start is outside the recording, or a file is unreadable.
+    """
+    rate = options.resample or source.sample_rate
+    length = source.length_at(rate)
+    first, _, _ = Window(options.window.start_s, samples=1).select(length, rate, 1, source.title)
+    start_s, left = first / rate, length - first
+    stored = None if isinstance(source, Aligned) or rate != source.sample_rate else source.samples.datatype
+    size = _CF32_BYTES if stored is None else sample_bytes(stored)
+    fitting = max(1, (limit_bytes or options.unpacked_bytes) // (size * source.channels))
+    changes: list[str] = []
+    if left <= fitting or limit_bytes is None or (stored or "c").startswith("r"):
+        capture = _read(source, start_s, rate, min(left, fitting))
+    else:
+        capture, changes = _Reduction(source, options, start_s, left / rate, limit_bytes).read(size)
+    if capture.length < math.floor(left * (capture.sample_rate / rate) + 1e-6):
+        changes.append(
+            f"locating {capture.duration_s:.3g} of {left / rate:.3g} s; choose with --start, --duration or --samples"
+        )
+    limit = f"{source.title}: to fit {(limit_bytes or options.unpacked_bytes) / 2**20:.4g} MiB: "
+    notes = (*source.notes_at(rate), *([limit + "; ".join(changes)] if changes else []))
+    return Loaded(source.title, capture, notes, source.ignored)
+
+
+def fit(capture: Capture, limit_bytes: int) -> Capture:
+    """Reduce a capture to a size: to 16-bit samples if they lose nothing, then to its beginning.
+
+    A batch job is never cut, and may therefore remain too large.
+    """
+    size = sample_bytes(capture.datatype)
+    if capture.length * size * capture.num_channels <= limit_bytes:
+        return capture
+    if size > _CI16_BYTES and capture.datatype.startswith("c"):
+        compact = _as_16_bits(_beginning(capture, limit_bytes // _CI16_BYTES))
+        if compact is not None:
+            return compact[0]
+    return _beginning(capture, limit_bytes // size)
+
+
+@dataclass(frozen=True)
+class _Reduction:
+    """A part of a recording that is too large for a job."""
+
+    source: Source
+    options: ReadOptions
+    start_s: float
+    duration_s: float
+    limit_bytes: int
+
+    def read(self, stored_bytes: int) -> tuple[Capture, list[str]]:
+        """Read the best of it, and say what was changed. Unchanged, a sample has `stored_bytes`."""
+        capture, changes = self._best(min(stored_bytes, _CI16_BYTES), _CI16_BYTES)
+        if sample_bytes(capture.datatype) <= _CI16_BYTES:
+            return capture, changes
+        if compact := _as_16_bits(capture):
+            return compact[0], [compact[1], *changes]
+        capture, changes = self._best(_CF32_BYTES, _CF32_BYTES)
+        return replace(capture, samples=capture.array(), datatype="cf32_le", channels=None), changes
+
+    def _best(self, plain_bytes: int, filtered_bytes: int) -> tuple[Capture, list[str]]:
+        """Choose band and time, given the size of a sample without and with filtering."""
+        rate, shift_hz, start_s, changes = self.options.resample or self.source.sample_rate, 0.0, self.start_s, []
+        count, filtered = (
+            max(1, self.limit_bytes // (one * self.source.channels)) for one in (plain_bytes, filtered_bytes)
+        )
+        if count / rate < _NEARLY_ALL * self.duration_s:
+            if self._may_filter and self._band_hz is not None:
+                narrow = _narrowed(self.source, self._band_hz, filtered / self.duration_s)
+                if filtered / narrow[0] > count / rate:
+                    (rate, shift_hz), count = narrow, filtered
+                    changes.append(f"only the band {shift_hz - rate / 2:+.0f} to {shift_hz + rate / 2:+.0f} Hz")
+            spare_s = self.duration_s - count / rate
+            movable = self._survey if spare_s > 0 and not start_s else None
+            if movable and (best_s := movable.best_start_s(count / rate, self._band_hz)):
+                start_s = min(max(0.0, best_s), spare_s)
+                changes.append(f"from {start_s:.3f} s on, where the signal is strongest")
+        count = max(1, min(count, math.floor(self.duration_s * rate + 1e-6)))
+        return with_time_sigma(_read(self.source, start_s, rate, count, shift_hz), self.options.time_sigma_ns), changes
+
+    @property
+    def _may_filter(self) -> bool:
+        options = self.options
+        by_user = options.band_hz or (options.transmitter and options.transmitter.band_hz)
+        return options.resample is None and (bool(by_user) or _is_timed(self.source.receivers, options.time_sigma_ns))
+
+    @cached_property
+    def _band_hz(self) -> tuple[float, float] | None:
+        return _stated_band(self.source) or (self._survey.band_hz() if self._survey else None)
+
+    @cached_property
+    def _survey(self) -> _Survey | None:
+        return _survey(self.source, self.start_s, self.duration_s)
+
+
+def _read(source: Source, start_s: float, rate: float, count: int, shift_hz: float = 0.0) -> Capture:
+    return source.read(Stretch(0, round(start_s * NANOSECONDS), count / rate), rate, shift_hz)
+
+
+def _is_timed(receivers: Sequence[Receiver], default_sigma_ns: float | None = None) -> bool:
+    stated = default_sigma_ns is not None or all(one.time_sigma_ns is not None for one in receivers)
+    return stated and len(receivers) >= ENOUGH_RECEIVERS
+
+
+def _stated_band(source: Source) -> tuple[float, float] | None:
+    return None if source.transmitter is None else source.transmitter.band_hz
+
+
+def _narrowed(source: Source, band_hz: tuple[float, float], wanted: float) -> tuple[float, float]:
+    """The rate nearest to `wanted` that holds the band, and the shift of the centre."""
+    low, high = band_hz
+    if source.center_frequency is None:  # Nothing could record the shift.
+        low, high = -max(-low, high), max(-low, high)
+    width = high - low + 2 * _OFFSET_HZ
+    slowest = _STATED_MARGIN * width if _stated_band(source) else max(_FOUND_MARGIN * width, _SLOWEST_FOUND_HZ)
+    factor = min(math.ceil(source.sample_rate / wanted), int(source.sample_rate / slowest), _MAX_DECIMATION)
+    rate = source.sample_rate / max(1, factor)
+    farthest = (source.sample_rate - rate) / 2
+    return rate, float(min(max(round((low + high) / 2), -farthest), farthest))
+
+
+def _survey(source: Source, start_s: float, duration_s: float) -> _Survey | None:
+    """Look at a part of a recording; None if it is too short or not finite."""
+    rate = source.sample_rate
+    probes = min(int(duration_s * rate) // _BINS, _PROBES)
+    if probes < _TONE_BINS:
+        return None
+    starts_s = start_s + np.linspace(0, duration_s - _BINS / rate, probes)
+    taper = np.hanning(_BINS).astype(np.float32)
+    power = np.empty((probes, source.channels, _BINS), np.float32)
+    with np.errstate(all="ignore"):
+        for spectra, at_s in zip(power, starts_s, strict=True):
+            spectra[:] = np.abs(np.fft.fftshift(np.fft.fft(_read(source, at_s, rate, _BINS).array() * taper), 1)) ** 2
+        floor = np.median(power.mean(axis=0), axis=1)
+        power /= np.where(floor > 0, floor, 1)[:, np.newaxis]
+    frequencies_hz = (np.arange(_BINS, dtype=np.float64) - _BINS // 2) * rate / _BINS
+    return _Survey(starts_s + _BINS / rate / 2, frequencies_hz, power) if np.isfinite(power).all() else None
+
+
+def _second_largest(values: NDArray[np.float32], axis: int) -> NDArray[np.float32]:
+    """Along the receivers' axis, so that interference at one receiver does not count."""
+    return np.asarray(np.sort(values, axis=axis).take(-min(2, values.shape[axis]), axis=axis))
+
+
+def _beginning(capture: Capture, samples: int) -> Capture:
+    """At most so many samples, of all channels together."""
+    count = max(1, samples // capture.num_channels)
+    if capture.windows or count >= capture.length:
+        return capture
+    if isinstance(capture.samples, bytes):
+        return replace(
+            capture, samples=capture.samples[: count * capture.num_channels * sample_bytes(capture.datatype)]
+        )
+    return replace(capture, samples=capture.samples[..., :count])
+
+
+def _as_16_bits(capture: Capture) -> tuple[Capture, str] | None:
+    """The capture with 16-bit samples, and words for that; None if they would lose something."""
+    values = np.ascontiguousarray(capture.array()).view(np.float32)
+    peaks = np.abs(values).max(axis=1)
+    if not np.isfinite(peaks).all():
+        return None
+    # The median, so that a strong burst does not hide a weak rest.
+    levels = np.median(np.hypot(values[:, 0::32], values[:, 1::32]), axis=1)
+    fits = ((levels >= _WEAKEST_RMS) | (peaks == 0)) & ((np.abs(values) > 1).mean(axis=1) <= _CLIPPED_SHARE)
+    fits &= peaks <= math.sqrt(2)
+    if not fits.all():  # Weak samples that had 16 bits or fewer lose nothing.
+        fits |= (peaks <= 1) & (np.rint(values * 32768) == values * 32768).all(axis=1)
+    receivers, words = capture.receivers, "16-bit samples"
+    if not fits.all():
+        if not _is_timed(receivers):
+            return None
+        gains = np.where(fits, 1.0, _LARGEST / np.where(fits, 1.0, peaks.astype(np.float64)))
+        values = (values * gains[:, np.newaxis]).astype(np.float32)
+        receivers = tuple(map(_amplified, receivers, gains))
+        words = "16-bit samples, scaled to their range"
+    samples = np.clip(values, -1.0, _LARGEST).astype(np.float32, copy=False).view(np.complex64)
+    return replace(capture, samples=samples, datatype="ci16_le", channels=None, receivers=receivers), words
+
+
+def _amplified(receiver: Receiver, gain: float) -> Receiver:
+    if receiver.full_scale_dbm is None:
+        return receiver
+    return receiver.model_copy(update={"full_scale_dbm": receiver.full_scale_dbm - 20 * math.log10(gain)})

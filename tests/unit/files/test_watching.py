@@ -10,9 +10,9 @@ from pathlib import Path
 import pytest
 
 from heimdall import ReadOptions
-from heimdall.files import watching
-from heimdall.files.watching import watch
-from tests.unit.client.fakes import eventually
+from heimdall.files import folders
+from heimdall.files.folders import watch
+from tests.support.waiting import until
 
 SETTLED_S = 2.0
 
@@ -44,12 +44,12 @@ class Watched:
 
     async def _looked(self) -> None:
         enough = self.looks + 10  # Of a few files each; one look may have begun before.
-        await eventually(lambda: self.looks >= enough)
+        await until(lambda: self.looks >= enough)
 
     async def collect(self) -> None:
         """Watch without end."""
         options = ReadOptions(sample_rate=1e3)
-        async with aclosing(watch([self.folder], options, settled_s=SETTLED_S, poll_s=0.005)) as sources:
+        async with aclosing(watch([self.folder], options, settled_s=SETTLED_S, poll_s=0.001)) as sources:
             async for source in sources:
                 self.found.append(source.name)
 
@@ -58,7 +58,7 @@ class Watched:
 async def watched(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Watched]:
     """An empty watched folder."""
     it = Watched(tmp_path)
-    monkeypatch.setattr(watching, "time", it)
+    monkeypatch.setattr(folders, "time", it)
     collecting = asyncio.create_task(it.collect())
     yield it
     collecting.cancel()
@@ -97,8 +97,8 @@ async def test_a_broken_collection_is_left_out_in_the_end(watched: Watched, capl
     watched.write("all.sigmf-collection", b"half a fi")
     watched.write("iq.sigmf-data", bytes(10))
     watched.write("iq.sigmf-meta", json.dumps({"global": info, "captures": [], "annotations": []}).encode())
-    assert await watched.after(0.9 * watching._PATIENCE_S) == []
-    assert await watched.after(0.1 * watching._PATIENCE_S) == []
+    assert await watched.after(0.9 * folders._PATIENCE_S) == []
+    assert await watched.after(0.1 * folders._PATIENCE_S) == []
     assert "skipped" in caplog.text
     assert "all.sigmf-collection" in caplog.text
     assert await watched.after(SETTLED_S) == ["iq"]

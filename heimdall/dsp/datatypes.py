@@ -28,6 +28,9 @@ _WORD: Final[dict[int, np.dtype[Any]]] = {
     8: np.dtype(np.uint64),
     16: np.dtype(np.complex128),
 }
+_PART_SAMPLES: Final = 1 << 20
+"""Samples of all channels that are converted at once, which bounds the temporary arrays."""
+_CF32: Final = Datatype.parse("cf32_le")
 
 
 def decode(
@@ -55,14 +58,36 @@ def decode(
     """
     if channels < 1:
         raise ValueError(f"channels must be 1 or more, not {channels}")
-    components = _to_float32(_deinterleave(body, datatype, channels).view(datatype.numpy_name), datatype)
-    iq: npt.NDArray[np.complex64] = components.view(np.complex64)
-    clipped = 0.0
-    if not _below_full_scale(components, datatype):
-        _require_finite(iq)
-        clipped = full_scale_fraction(iq, datatype)
+    words = _words(body, datatype, channels)
+    step = max(1, _PART_SAMPLES // channels)
+    if len(words) <= step:
+        iq = _to_complex(words, datatype)
+    else:
+        iq = np.empty((channels, len(words)), np.complex64)
+        for start in range(0, len(words), step):
+            iq[:, start : start + step] = _to_complex(words[start : start + step], datatype)
+    clipped = _check(iq, datatype)
     if full_scales_dbm:
+        components = iq.view(np.float32)
         components *= _gains(full_scales_dbm)
+    return iq, clipped
+
+
+def checked(
+    iq: npt.NDArray[np.complex64], full_scales_dbm: tuple[float, ...] = ()
+) -> tuple[npt.NDArray[np.complex64], float]:
+    """What `decode` returns, for samples that are complex64 (channels, samples) already.
+
+    The array is never written to. It is copied only to scale it, or if its last axis is not contiguous.
+
+    Raises:
+        NonFiniteIq: a component is NaN or infinite.
+    """
+    if iq.strides[-1] != iq.itemsize:
+        iq = np.ascontiguousarray(iq)
+    clipped = _check(iq, _CF32)
+    if full_scales_dbm:
+        iq = (iq.view(np.float32) * _gains(full_scales_dbm)).view(np.complex64)
     return iq, clipped
 
 
@@ -85,6 +110,17 @@ def full_scale_fraction(iq: npt.NDArray[np.complex64], datatype: Datatype) -> fl
     return float(np.mean(at_limit[..., 0::2] | at_limit[..., 1::2]))
 
 
+def _check(iq: npt.NDArray[np.complex64], datatype: Datatype) -> float:
+    """Refuse samples that are not finite, and return the `full_scale_fraction`."""
+    step, clipped = max(1, _PART_SAMPLES // max(len(iq), 1)), 0
+    for start in range(0, iq.shape[1], step):
+        part = iq[:, start : start + step]
+        if not _below_full_scale(part.view(np.float32), datatype):
+            _require_finite(part, start)
+            clipped += round(full_scale_fraction(part, datatype) * part.size)
+    return clipped / max(iq.size, 1)
+
+
 @lru_cache(maxsize=256)
 def _gains(full_scales_dbm: tuple[float, ...]) -> npt.NDArray[np.float32]:
     """Factor of each channel, (channels, 1)."""
@@ -101,8 +137,8 @@ def _below_full_scale(components: npt.NDArray[np.float32], datatype: Datatype) -
     )
 
 
-def _deinterleave(body: bytes | memoryview, datatype: Datatype, channels: int) -> npt.NDArray[np.generic]:
-    """De-interleave into a new C-contiguous array (channels, samples) with one word per complex sample."""
+def _words(body: bytes | memoryview, datatype: Datatype, channels: int) -> npt.NDArray[np.generic]:
+    """View a dataset as (samples, channels), with one word per complex sample."""
     octets = memoryview(body).nbytes
     sample_bytes = datatype.sample_bytes * channels
     if octets % sample_bytes:
@@ -110,8 +146,12 @@ def _deinterleave(body: bytes | memoryview, datatype: Datatype, channels: int) -
             f"the dataset has {octets} bytes; {channels} channel(s) of {datatype.name} need a multiple of "
             f"{sample_bytes} ({octets % sample_bytes} left over)"
         )
-    words = np.frombuffer(body, _WORD[datatype.sample_bytes]).reshape(-1, channels)
-    return words.T.copy()
+    return np.frombuffer(body, _WORD[datatype.sample_bytes]).reshape(-1, channels)
+
+
+def _to_complex(words: npt.NDArray[np.generic], datatype: Datatype) -> npt.NDArray[np.complex64]:
+    """De-interleave and scale words (samples, channels) into a new array (channels, samples)."""
+    return _to_float32(words.T.copy().view(datatype.numpy_name), datatype).view(np.complex64)
 
 
 def _to_float32(components: npt.NDArray[np.generic], datatype: Datatype) -> npt.NDArray[np.float32]:
@@ -136,14 +176,15 @@ def _to_float32(components: npt.NDArray[np.generic], datatype: Datatype) -> npt.
         return components.astype(np.float32)
 
 
-def _require_finite(iq: npt.NDArray[np.complex64]) -> None:
-    """Raise NonFiniteIq with the first invalid sample of the first invalid channel."""
+def _require_finite(iq: npt.NDArray[np.complex64], start: int) -> None:
+    """Raise NonFiniteIq with the first invalid sample of the first invalid channel, of a part from `start` on."""
     finite = np.isfinite(iq.view(np.float32))
     if not finite.all():
         channel, component = np.unravel_index(int(np.argmin(finite)), finite.shape)
         sample = int(component) // 2
         raise NonFiniteIq(
-            f"channel {channel}, sample {sample} is {iq[channel, sample]!s}; every I and Q must be a finite float32"
+            f"channel {channel}, sample {start + sample} is {iq[channel, sample]!s}; "
+            "every I and Q must be a finite float32"
         )
 
 

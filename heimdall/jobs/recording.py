@@ -7,7 +7,7 @@ import orjson
 from numpy.typing import NDArray
 from pydantic import TypeAdapter
 
-from heimdall.dsp.datatypes import decode
+from heimdall.dsp.datatypes import checked, decode
 from heimdall.wire.geo import Receiver
 from heimdall.wire.sigmf import Datatype
 
@@ -79,15 +79,15 @@ def decode_capture(recording: Recording, index: int, level: Level = "dbfs") -> I
     Raises:
         MalformedIq, NonFiniteIq: see `heimdall.dsp.datatypes.decode`.
     """
-    datatype = recording.datatype or _JSON_DATATYPE
+    calibrated = recording.receivers if level == "dbm" else ()  # Admission has checked that all state a full scale.
+    full_scales_dbm = tuple([r.full_scale_dbm for r in calibrated if r.full_scale_dbm is not None])
     if isinstance(recording.body, bytes):
+        datatype = recording.datatype or _JSON_DATATYPE
         start, count = recording.ranges[index]
         frame = datatype.sample_bytes * recording.channels
         body = memoryview(recording.body)[start * frame : (start + count) * frame]
+        samples, at_full_scale = decode(body, datatype, recording.channels, full_scales_dbm)
     else:
-        body = memoryview(recording.body[index].T.tobytes())
-    calibrated = recording.receivers if level == "dbm" else ()  # Admission has checked that all state a full scale.
-    full_scales_dbm = tuple([r.full_scale_dbm for r in calibrated if r.full_scale_dbm is not None])
-    samples, at_full_scale = decode(body, datatype, recording.channels, full_scales_dbm)
+        samples, at_full_scale = checked(recording.body[index], full_scales_dbm)
     clipped = at_full_scale > CLIPPED_FRACTION
     return IqCapture(samples, recording.sample_rate, recording.center_frequency_hz, recording.receivers, clipped, level)

@@ -3,7 +3,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from heimdall.dsp.datatypes import decode, full_scale_fraction
+from heimdall.dsp import datatypes
+from heimdall.dsp.datatypes import checked, decode, full_scale_fraction
 from heimdall.job_errors import MalformedIq, NonFiniteIq
 from heimdall.wire.sigmf import Datatype
 
@@ -169,3 +170,25 @@ def test_a_signalling_nan_is_refused_without_a_warning():
     """Converting one to double precision for the message would put a warning into the log for each such job."""
     with pytest.raises(NonFiniteIq, match=r"sample 0 is \(nan\+0j\)"):
         decode(bytes.fromhex("0100807f00000000"), Datatype.parse("cf32_le"), 1)
+
+
+def test_a_long_body_is_decoded_in_parts_to_the_same_samples(monkeypatch):
+    codes = np.random.default_rng(0).integers(-128, 128, 3 * 2 * 101, dtype=np.int8).tobytes()
+    whole, clipped = decode(codes, Datatype.parse("ci8"), 3)
+    monkeypatch.setattr(datatypes, "_PART_SAMPLES", 30)
+    in_parts, clipped_in_parts = decode(codes, Datatype.parse("ci8"), 3)
+    np.testing.assert_array_equal(in_parts, whole)
+    assert clipped_in_parts == clipped > 0
+
+
+def test_checking_an_array_neither_copies_nor_changes_it(monkeypatch):
+    monkeypatch.setattr(datatypes, "_PART_SAMPLES", 8)
+    iq = np.full((2, 10), 0.5 + 0j, np.complex64)
+    iq[1, 9] = 1
+    same, clipped = checked(iq)
+    assert same is iq
+    assert clipped == 0.05
+    assert checked(iq, (20.0, 0.0))[0][0, 0] == 10 * iq[0, 0] == 5
+    iq[1, 7] = np.nan
+    with pytest.raises(NonFiniteIq, match="channel 1, sample 7 "):
+        checked(iq)

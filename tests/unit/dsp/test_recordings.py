@@ -1,5 +1,3 @@
-from pathlib import Path
-
 import numpy as np
 import pytest
 
@@ -8,8 +6,8 @@ from heimdall.dsp.receiver_features import receiver_features
 from heimdall.dsp.spectrogram.log_mel import LogMel
 from heimdall.dsp.spectrogram.log_mel_spec import LogMelSpec
 from heimdall.wire.sigmf import Datatype
+from tests.support.real_data import real_data
 
-RECORDINGS = Path(__file__).parents[4] / "shared" / "iq"
 CASES = {
     "ism-433/ask.complex": "cf32_le",
     "ism-433/fsk.complex": "cf32_le",
@@ -21,9 +19,7 @@ CASES = {
 
 def samples_of(name: str) -> tuple[np.ndarray, Datatype]:
     """Read a real recording, or skip the test and name the path."""
-    path = RECORDINGS / name
-    if not path.exists():
-        pytest.skip(f"real recording absent: {path}")
+    path = real_data(f"iq/{name}")
     datatype = Datatype.parse(CASES[name])
     return decode(path.read_bytes(), datatype, 1)[0], datatype
 
@@ -32,7 +28,7 @@ def samples_of(name: str) -> tuple[np.ndarray, Datatype]:
 def test_real_recordings_give_finite_features(name):
     """Off-air signals of every common datatype are within full scale, and all their features are finite."""
     iq, datatype = samples_of(name)
-    path = RECORDINGS / name
+    path = real_data(f"iq/{name}")
     assert iq.shape == (1, path.stat().st_size // datatype.sample_bytes)
     assert 0 < np.abs(iq.view(np.float32)).max() <= 1.5
     assert 0 <= full_scale_fraction(iq, datatype) < 0.2

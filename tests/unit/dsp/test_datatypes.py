@@ -173,6 +173,7 @@ def test_a_signalling_nan_is_refused_without_a_warning():
 
 
 def test_a_long_body_is_decoded_in_parts_to_the_same_samples(monkeypatch):
+    """Samples and clipping do not depend on where the parts end."""
     codes = np.random.default_rng(0).integers(-128, 128, 3 * 2 * 101, dtype=np.int8).tobytes()
     whole, clipped = decode(codes, Datatype.parse("ci8"), 3)
     monkeypatch.setattr(datatypes, "_PART_SAMPLES", 30)
@@ -182,6 +183,7 @@ def test_a_long_body_is_decoded_in_parts_to_the_same_samples(monkeypatch):
 
 
 def test_checking_an_array_neither_copies_nor_changes_it(monkeypatch):
+    """A caller's array may be hundreds of megabytes, and stays theirs."""
     monkeypatch.setattr(datatypes, "_PART_SAMPLES", 8)
     iq = np.full((2, 10), 0.5 + 0j, np.complex64)
     iq[1, 9] = 1

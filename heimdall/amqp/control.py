@@ -1,6 +1,7 @@
 """Send commands to all workers or one of them through the control exchange, and collect their replies."""
 
 import asyncio
+import json
 from collections.abc import AsyncIterator, Callable, Collection
 from contextlib import asynccontextmanager
 from typing import Final
@@ -139,12 +140,24 @@ class Fleet:
 
     async def _on_reply(self, message: AbstractIncomingMessage) -> None:
         sent = self._pending.get(message.correlation_id or "")
-        if sent is None:
-            return
-        try:
-            sent.add(CommandReply.model_validate_json(message.body))
-        except ValidationError:
-            return  # From an unknown release; the worker counts as missing.
+        if sent is not None and (reply := _read_reply(message.body)) is not None:
+            sent.add(reply)
+
+
+def _read_reply(body: bytes) -> CommandReply | None:
+    """Read a reply of any release, without the fields that this one cannot read. None if it names no worker."""
+    try:
+        return CommandReply.model_validate_json(body)
+    except ValidationError as error:
+        unreadable = {str(one["loc"][0]) if one["loc"] else "instance" for one in error.errors()}
+    if "instance" in unreadable:
+        return None
+    fields = {key: value for key, value in json.loads(body).items() if key not in unreadable}
+    if essential := sorted(unreadable & {"ok", "serving"}):
+        detail = f"its reply is of another release ({', '.join(essential)} cannot be read): upgrade this program"
+        fields |= {"ok": False, "detail": detail}
+    unknown = {"command_id": None, "command": None, "detail": "", "state": "unknown", "serving": []}
+    return CommandReply.model_validate(unknown | fields)
 
 
 @asynccontextmanager

@@ -8,6 +8,7 @@ from typing import Any, Final
 from heimdall.amqp.control import Replies, is_duplicate
 from heimdall.wire.control import CommandReply
 from worker.commands.ctl.order import Change, Order
+from worker.rollout.plan import CANARY, PRODUCTION, SHADOW
 
 SHARED_NAME: Final = "another worker has the same name: give each its own HEIMDALL_INSTANCE"
 
@@ -148,7 +149,7 @@ def _complaint(command: str, reply: CommandReply, parts: Mapping[str, str] | Non
         return reply.detail
     if command == "info" and (found := difference(reply)):
         return found
-    if parts is not None and parts_of(reply) != parts:
+    if parts is not None and _known(parts_of(reply)) != _known(parts):
         return f"serves {listed(parts_of(reply))}, not {listed(parts)}"
     paused = "paused" in reply.state
     if command == "pause" and not paused:
@@ -156,6 +157,11 @@ def _complaint(command: str, reply: CommandReply, parts: Mapping[str, str] | Non
     if command == "resume" and paused:
         return f"still takes none: {reply.state}"
     return None
+
+
+def _known(parts: Mapping[str, str]) -> dict[str, str]:
+    """Without the roles of newer releases."""
+    return {part: version for part, version in parts.items() if part in {PRODUCTION, CANARY, SHADOW}}
 
 
 def listed(parts: Mapping[str, str]) -> str:

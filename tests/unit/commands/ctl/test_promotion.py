@@ -9,7 +9,7 @@ import pytest
 import structlog
 
 from heimdall.errors import HeimdallError, ModelRejected
-from tests.support.rollouts import NAME, Killed, Site
+from tests.support.rollouts import NAME, Killed, Site, Worker
 from worker.commands.ctl.cli import exit_code
 from worker.commands.ctl.execution import carry_out, promote
 from worker.commands.ctl.order import Order
@@ -312,3 +312,11 @@ async def test_whatever_happens_a_worker_that_starts_has_a_model(sequences):
             changed, failed, killed_half_way = changed + (now != before), failed + (not ok), killed_half_way + killed
     tried = min(changed, failed, killed_half_way, in_the_middle)
     assert tried > sequences / 5, "the sequences try what they should"
+
+
+async def test_a_role_of_a_newer_release_is_no_disagreement(monkeypatch):
+    """This release cannot know what the registry names for it."""
+    site = await a_site()
+    serving = Worker.serving.fget
+    monkeypatch.setattr(Worker, "serving", property(lambda worker: serving(worker) | {"mirror": "9"}))
+    assert (await promoted(site, site.register(bad=False))).agreed

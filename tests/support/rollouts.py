@@ -9,6 +9,7 @@ from typing import Any
 
 from mlflow.exceptions import MlflowException
 from mlflow.protos.databricks_pb2 import RESOURCE_DOES_NOT_EXIST
+from mlflow.store.entities import PagedList
 
 from heimdall.amqp.control import Replies
 from heimdall.errors import HeimdallError, ModelRejected
@@ -49,7 +50,7 @@ class MlflowInMemory:
 
     def search_model_versions(self, _: str) -> list[Any]:
         """Return all versions."""
-        return [self._version(version) for version in self.tags]
+        return PagedList([self._version(version) for version in self.tags], None)
 
     def get_model_version(self, _: str, version: str) -> Any:
         """Return a version, or raise MLflow's error."""

@@ -157,12 +157,10 @@ def test_a_url_that_the_redis_client_cannot_use(url, message):
         "sqlite:////a folder/mlflow.db",
         "sqlite:///mlflow.db",
         "file:///mlruns",
-        "databricks",
-        "databricks://profile",
     ],
 )
 def test_registries_that_mlflow_knows(uri):
-    """Servers, databases, folders and Databricks."""
+    """Servers, databases and folders."""
     assert Settings(mlflow_tracking_uri=uri).mlflow_tracking_uri.get_secret_value() == uri
 
 
@@ -176,7 +174,8 @@ def test_registries_that_mlflow_knows(uri):
         ("mlflow", "must be http://HOST"),
         ("http://", "must be http://HOST"),
         ("sqlite://", "sqlite:///FILE"),
-        ("databricks-uc", "databricks://PROFILE"),
+        ("databricks://profile", "has no aliases"),
+        ("databricks-uc", "Unity Catalog"),
         (f"http://u:{SECRET}/rest@mlflow", "is not a valid URL"),
         (f"postgresql+nosuch://u:{SECRET}@h/db", "is not a database URL"),
     ],

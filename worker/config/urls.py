@@ -12,7 +12,7 @@ from worker.tls import check_url
 # URIs that MLflow's client accepts for both tracking and registry. It also accepts bare paths, and so would take a host
 # without `http://` for a folder.
 _REGISTRY_URI: Final = re.compile(
-    r"https?://[^/].*|databricks(://.+)?|file:/.+|sqlite(\+\w+)?:///.+|(postgresql|mysql|mssql)(\+\w+)?://.+"
+    r"https?://[^/].*|file:/.+|sqlite(\+\w+)?:///.+|(postgresql|mysql|mssql)(\+\w+)?://.+"
 )
 
 
@@ -37,14 +37,19 @@ def check_redis_url(url: str) -> None:
 
 def check_registry_uri(uri: str) -> None:
     """Refuse a URI that MLflow would not take for both tracking and registry."""
+    if uri.startswith("databricks"):
+        raise ValueError(
+            "cannot be Databricks: its workspace registry has no aliases, and Unity Catalog takes no plain ONNX file. "
+            "Download the model, and register it in an MLflow server or in sqlite:///FILE"
+        )
     if not _REGISTRY_URI.fullmatch(uri):
         raise ValueError(
-            "must be http://HOST or https://HOST; or sqlite:///FILE, postgresql://…, mysql://…, mssql://…, "
-            "file:///FOLDER, databricks or databricks://PROFILE"
+            "must be http://HOST or https://HOST; or sqlite:///FILE, postgresql://…, mysql://…, mssql://… "
+            "or file:///FOLDER"
         )
     if uri.startswith("http"):
         parse_url(uri)
-    elif not uri.startswith(("databricks", "file:")):
+    elif not uri.startswith("file:"):
         _check_database(uri)
 
 

@@ -1,7 +1,7 @@
 """Check that a model computes each item of a batch independently of the others.
 
-A graph exported for a fixed batch of one, or in training mode, runs on larger batches without an error, but mixes the
-jobs in its answers. Running golden vectors one by one does not show this.
+A graph exported for a fixed batch of one, in training mode, or with dynamic quantisation runs on larger batches without
+an error, but mixes the jobs in its answers. Running golden vectors one by one does not show this.
 """
 
 from collections.abc import Iterable, Iterator
@@ -94,7 +94,8 @@ def _compare(model: Model, alone: Outputs, among: Outputs, size: int) -> None:
             raise ModelRejected(
                 f"the model mixes the items of a batch: output {name!r} of a golden vector's item is "
                 f"{expected.ravel()[:3].tolist()} alone and {got.ravel()[:3].tolist()} in a batch of {size}; export it "
-                "in eval mode with a dynamic batch axis, and without a reshape to a fixed batch"
+                "in eval mode with a dynamic batch axis, without a reshape to a fixed batch, and with static instead "
+                "of dynamic quantisation; or write max_batch: 1 into its contract"
             )
 
 

@@ -26,6 +26,8 @@ from worker.rollout.registry.process import RegistryProcess
 log = structlog.get_logger(__name__)
 
 _ROLLOUT: Final = "rollout.json"
+_FORMAT_VERSION: Final = 1
+"""Of `rollout.json`; one without the member `format_version` has version 1."""
 _VIEW: Final = "registry.json"
 _CONTRACT_DIGEST: Final = "contract.sha256"
 """The registry has only the digest of the model."""
@@ -85,7 +87,7 @@ class ModelCache:
         if self._home is None:
             return
         self._home.mkdir(_PRIVATE, parents=True, exist_ok=True)
-        write_atomically(self._home / _ROLLOUT, orjson.dumps(asdict(rollout)))
+        write_atomically(self._home / _ROLLOUT, orjson.dumps(asdict(rollout) | {"format_version": _FORMAT_VERSION}))
         used = {self._place(record) for record in rollout.versions}
         for directory in self._home.iterdir():
             # Another worker that shares this disk may be about to load a new version.
@@ -101,12 +103,17 @@ class ModelCache:
         if self._home is None:
             raise Unavailable("no last-known roll-out is kept: HEIMDALL_STATE_DIR is not set")
         try:
-            document = orjson.loads((self._home / _ROLLOUT).read_bytes())
+            document = dict(orjson.loads((self._home / _ROLLOUT).read_bytes()))
+            if (version := document.get("format_version", 1)) > _FORMAT_VERSION:
+                raise Unavailable(
+                    f"no last-known roll-out: {self._home / _ROLLOUT} has format version {version}, from a later "
+                    f"release; this one reads up to {_FORMAT_VERSION}, and needs the registry to start"
+                )
             canary, shadow = (
                 VersionRecord(**part) if part else None for part in (document["canary"], document["shadow"])
             )
             return Rollout(VersionRecord(**document["primary"]), canary, float(document["canary_weight"]), shadow)
-        except (OSError, ValueError, TypeError, LookupError) as error:  # Damaged, or written by another release.
+        except (OSError, ValueError, TypeError, LookupError) as error:
             raise Unavailable(f"no last-known roll-out: {type(error).__name__}: {error}") from error
 
     def _place(self, record: VersionRecord) -> Path | None:

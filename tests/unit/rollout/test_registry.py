@@ -1,11 +1,13 @@
 import math
-import os
 import resource
+import shutil
 import socket
-import subprocess
-import sys
+import threading
 import warnings
+from contextlib import contextmanager
 from dataclasses import replace
+from functools import partial
+from http.server import BaseHTTPRequestHandler, HTTPServer
 from pathlib import Path
 from uuid import uuid4
 
@@ -22,9 +24,9 @@ from worker.rollout.registry.client import Registry
 
 
 @pytest.fixture(scope="module")
-def registry_home(tmp_path_factory):
-    """Create a folder with an sqlite registry, once, as creating its tables takes seconds."""
-    return tmp_path_factory.mktemp("registry")
+def registry_home(registry_file, tmp_path_factory):
+    """A folder with a copy of an sqlite registry, as creating its tables takes seconds."""
+    return Path(shutil.copy(registry_file, tmp_path_factory.mktemp("registry"))).parent
 
 
 @pytest.fixture
@@ -257,18 +259,8 @@ def test_a_server_that_is_away_is_unavailable_soon():
     with socket.socket() as unused:
         unused.bind(("127.0.0.1", 0))
         port = unused.getsockname()[1]
-    # In a process of its own, because MLflow reads its limits when it is imported.
-    program = (
-        "from worker.rollout.registry.client import Registry\n"
-        "from worker.errors import Unavailable\n"
-        f"try: Registry('http://127.0.0.1:{port}', 'm').view()\n"
-        "except Unavailable as error: print('unavailable:', error)\n"
-    )
-    env = {name: value for name, value in os.environ.items() if not name.startswith("MLFLOW_")}
-    answer = subprocess.run(
-        [sys.executable, "-c", program], env=env, capture_output=True, text=True, timeout=60, check=True
-    )
-    assert answer.stdout.startswith("unavailable: the registry does not answer")
+    with pytest.raises(Unavailable, match=r"^the registry does not answer"):
+        Registry(f"http://127.0.0.1:{port}", "m").view()
 
 
 def test_a_database_that_cannot_be_read_is_unavailable(tmp_path):
@@ -367,3 +359,93 @@ def test_the_fleets_pause_is_a_tag(registry, model):
     assert registry.view().paused == "alice: storm"
     registry._client().delete_registered_model_tag(registry._name, "heimdall.paused")
     assert registry.view().paused is None
+
+
+def serve_from(registry, source):
+    """Make a version with this source, and return its entry."""
+    return registry.find(version=str(registry._client().create_model_version(registry._name, source).version))
+
+
+@pytest.mark.parametrize("kind", ["run", "file of a run", "logged model", "logged model of a run", "version"])
+def test_sources_that_mlflow_resolves(registry, model, tmp_path, monkeypatch, kind):
+    """As `mlflow.register_model` writes them. MLflow itself would look for them in a new `mlflow.db` here."""
+    registry.register(model)
+    client, first = registry._client(), production(registry)
+    client.log_artifact(first.run_id, str(model), "model")
+    experiment = client.get_run(first.run_id).info.experiment_id
+    logged = client.create_logged_model(experiment, "net", source_run_id=first.run_id)
+    client.log_model_artifact(logged.model_id, str(model))
+    source = {
+        "run": f"runs:/{first.run_id}/model",
+        "file of a run": f"runs:/{first.run_id}/model/model.onnx",
+        "logged model": f"models:/{logged.model_id}",
+        "logged model of a run": f"runs:/{first.run_id}/net",
+        "version": f"models:/{registry._name}/1",
+    }[kind]
+    (tmp_path / "here").mkdir()
+    monkeypatch.chdir(tmp_path / "here")
+    with registry.download(replace(first, source=source)) as directory:
+        assert file_digest(directory / "model.onnx") == first.digest
+    assert not list(Path().iterdir())
+
+
+@contextmanager
+def web_server():
+    """A server that has nothing. Yields its host and port, and the paths that it is asked for."""
+    asked = []
+
+    class Handler(BaseHTTPRequestHandler):
+        def do_GET(self):
+            asked.append(self.path)
+            self.send_error(404)
+
+        do_PUT = do_GET  # noqa: N815
+
+    with HTTPServer(("127.0.0.1", 0), Handler) as server:
+        threading.Thread(target=server.serve_forever, args=(0.01,), daemon=True).start()
+        yield f"127.0.0.1:{server.server_port}", asked
+        server.shutdown()
+
+
+def test_another_server_gets_no_token(registry, model, monkeypatch):
+    """MLflow sends the registry's token to whatever host a source `mlflow-artifacts://` names."""
+    monkeypatch.setenv("MLFLOW_TRACKING_TOKEN", "secret")
+    registry.register(model)
+    with web_server() as (ours, _), web_server() as (other, asked):
+        record = replace(production(registry), source=f"mlflow-artifacts://{other}/1/model")
+        with pytest.raises(ModelRejected) as refused, Registry(f"http://{ours}", "m").download(record):
+            pass
+    assert (asked, "only the registry itself" in refused.value.reason) == ([], True)
+
+
+def test_a_run_on_another_server_is_neither_written_nor_read(registry, model):
+    """The place of a run's files is that of its experiment, which anyone who may write to the registry can create."""
+    with web_server() as (other, asked):
+        experiment = registry._client().create_experiment(registry._name, artifact_location=f"http://{other}/files")
+        with pytest.raises(ModelRejected, match="only the registry itself"):
+            registry.register(model)
+        record = serve_from(registry, f"runs:/{registry._client().create_run(experiment).info.run_id}/model")
+        with pytest.raises(ModelRejected, match="only the registry itself"), registry.download(record):
+            pass
+    assert asked == []
+
+
+def test_every_page_of_versions_is_read(registry, model, monkeypatch):
+    """A server returns only so many at once."""
+    for _ in range(3):
+        registry.register(model, alias=None)
+    move_to_stage(registry, "3", "Production")
+    search = partial(registry._client().search_model_versions, max_results=1, order_by=["version_number ASC"])
+    monkeypatch.setattr(registry._client(), "search_model_versions", search)
+    assert production(registry).version == "3"
+
+
+def test_a_registry_in_a_folder(model, tmp_path):
+    """Only a registration creates it."""
+    registry = Registry((tmp_path / "mlruns").as_uri(), "m")
+    with pytest.raises(Unavailable, match="there is no registry"):
+        registry.view()
+    assert not (tmp_path / "mlruns").exists()
+    registry.register(model)
+    with registry.download(production(registry)) as directory:
+        assert file_digest(directory / "model.onnx") == file_digest(model)

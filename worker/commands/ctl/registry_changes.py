@@ -239,9 +239,6 @@ class Rollouts(UndoableRegistry):
             # Not recorded for `undo`: that a version served stays true.
             self._client().set_model_version_tag(self._name, version, SERVED_TAG, str(last + 1))
 
-    def _versions(self) -> list[Any]:
-        return list(self._client().search_model_versions(f"name = '{self._name}'"))
-
     def _canary(self, version: str, weight: float) -> list[str]:
         self._refuse_production(CANARY, version)
         # Weight first: an alias without it, or with that of an earlier canary, would mean another share.

@@ -79,6 +79,8 @@ async def _loaded(directory: Path, record: VersionRecord, what: str, settings: S
 
 
 def _registry_remedy(error: HeimdallError, name: str) -> str:
+    if isinstance(error, Unavailable) and (cure := str(error).partition(" - ")[2]):
+        return cure
     if isinstance(error, ModelRejected):
         return f"HEIMDALL_MODEL_NAME must be a registered model; {name!r} is not: `heimdall model register` creates it"
     return "HEIMDALL_MLFLOW_TRACKING_URI must be MLflow's, and respond within HEIMDALL_REGISTRY_TIMEOUT_S"

@@ -1,7 +1,8 @@
 """The MLflow registry: roles of versions, and their files. Blocking: run it in a thread.
 
-Without an alias `production`, the newest version in the stage `Production` is used. MLflow creates an SQLite file that
-does not exist, with its folders, even to read it; here only `register` does, so that a mistyped path is noticed.
+Without an alias `production`, the newest version in the stage `Production` is used. MLflow creates or migrates a
+database even to read it. Here only `register` creates one, so that a mistyped path is noticed, and only `migrate`
+migrates.
 """
 
 import math
@@ -13,6 +14,8 @@ from dataclasses import asdict
 from functools import lru_cache
 from pathlib import Path
 from typing import Any, Final, TypeVar
+from urllib.parse import urlsplit
+from urllib.request import url2pathname
 
 from heimdall.errors import HeimdallError, ModelRejected
 from worker.child import Line, Tell
@@ -28,11 +31,18 @@ from worker.rollout.plan import (
     RegistryView,
     VersionRecord,
 )
-from worker.rollout.registry.mlflow_library import NOT_THERE, file_transfer, load_mlflow, sqlite_file, translated
-from worker.rollout.registry.sources import check_source
+from worker.rollout.registry import database
+from worker.rollout.registry.mlflow_library import (
+    NOT_THERE,
+    all_pages,
+    file_transfer,
+    load_mlflow,
+    sqlite_file,
+    translated,
+)
+from worker.rollout.registry.sources import check_server, source_files
 
 DIGEST_TAG: Final = "heimdall.digest"
-_SQLITE: Final = "sqlite:///"
 PARTS: Final = (PRODUCTION, CANARY, SHADOW)
 _STAGE: Final = "Production"
 _MAX_TEXT: Final = 300
@@ -61,8 +71,8 @@ class Registry:
             self._ask(self._client)
 
     def absent_file(self) -> Path | None:
-        """The registry's SQLite file if it does not exist yet. None if it does, and for any other registry."""
-        file = sqlite_file(self._uri)
+        """The registry's SQLite file or folder if it does not exist yet. None if it does, and for any other."""
+        file = Path(url2pathname(urlsplit(self._uri).path)) if self._uri.startswith("file:") else sqlite_file(self._uri)
         return None if file is None or file.exists() else file
 
     def view(self) -> RegistryView:
@@ -138,6 +148,17 @@ class Registry:
         """
         return self._ask(lambda: self._register(model, contract, alias, metrics or {}), creates=True)
 
+    def migrate(self) -> tuple[bool, Path | None]:
+        """Migrate the registry's database to the installed MLflow; see `database.migrate`.
+
+        Raises:
+            ModelRejected: the registry is not opened as a database.
+            Unavailable: it cannot be migrated.
+        """
+        if not database.is_database(self._uri):
+            raise ModelRejected("the tracking URI is not a database: for a server, run `mlflow db upgrade` there")
+        return self._ask(lambda: database.migrate(self._uri), "the migration failed")
+
     def _ask(
         self, question: Callable[[], ResultT], failing: str = "the registry does not answer", *, creates: bool = False
     ) -> ResultT:
@@ -152,11 +173,13 @@ class Registry:
 
     def _refuse_absent(self) -> None:
         if (file := self.absent_file()) is not None:
-            raise Unavailable(f"there is no registry: the file {file} does not exist")
+            raise database.NoRegistry(f"there is no registry: the file {file} does not exist")
 
-    def _client(self) -> Any:
+    def _client(self, *, creates: bool = False) -> Any:
         """MLflow's client, created on first use."""
         if self._made is None:
+            if database.is_database(self._uri) and self.absent_file() is None:
+                database.check_schema(self._uri, may_be_empty=creates)
             self._made = load_mlflow().tracking.MlflowClient(self._uri, registry_uri=self._uri)
         return self._made
 
@@ -176,9 +199,11 @@ class Registry:
 
     def _staged(self) -> str | None:
         """The newest version in the stage Production, for registries that use stages."""
-        found = self._client().search_model_versions(f"name = '{self._name}'")
-        staged = [int(version.version) for version in found if version.current_stage == _STAGE]
+        staged = [int(version.version) for version in self._versions() if version.current_stage == _STAGE]
         return str(max(staged)) if staged else None
+
+    def _versions(self) -> list[Any]:
+        return list(all_pages(self._client().search_model_versions, f"name = '{self._name}'"))
 
     def _of_alias(self, alias: str) -> str:
         return str(self._client().get_model_version_by_alias(self._name, alias).version)
@@ -220,8 +245,7 @@ class Registry:
         return {key: value for key, value in run.data.metrics.items() if math.isfinite(value)}
 
     def _fetch(self, record: VersionRecord, directory: Path, *, weights: bool) -> None:
-        check_source(record.source, self._uri)
-        files = self._files(record.source.rstrip("/"))
+        files = source_files(self._client(), record.source, self._uri)
         graphs = [address for address, name in files.items() if name.endswith(".onnx")]
         if len(graphs) != 1:
             raise ModelRejected(f"version {record.version} holds {len(graphs)} .onnx files; it must be one")
@@ -238,29 +262,21 @@ class Registry:
         )
         return Path(got)
 
-    def _files(self, source: str) -> dict[str, str]:
-        """Address → name of each file of a version, whose source is their folder, or the model's file itself."""
-        listed = load_mlflow().artifacts.list_artifacts(artifact_uri=source, tracking_uri=self._uri)
-        names = [str(file.path).rsplit("/", 1)[-1] for file in listed if not file.is_dir]
-        if not listed and source.endswith(".onnx"):
-            return {source: source.rsplit("/", 1)[-1]}
-        return {f"{source}/{name}": name for name in names}
-
     def _create_experiment(self) -> str:
-        # Beside a registry in a file, not in the current directory.
-        file = self._uri.removeprefix(_SQLITE)
-        beside = (Path(file).absolute().parent / "artifacts").as_uri() if file != self._uri else None
-        return str(self._client().create_experiment(self._name, artifact_location=beside))
+        file = sqlite_file(self._uri)  # The files go beside it, not into the current directory.
+        location = None if file is None else (file.parent / "artifacts").as_uri()
+        return str(self._client().create_experiment(self._name, artifact_location=location))
 
     def _register(self, model: Path, contract: Path | None, alias: str | None, metrics: dict[str, float]) -> str:
         try:
-            self._client().create_registered_model(self._name)
+            self._client(creates=True).create_registered_model(self._name)
         except load_mlflow().exceptions.MlflowException as error:
             if error.error_code != "RESOURCE_ALREADY_EXISTS":
                 raise
         experiment = self._client().get_experiment_by_name(self._name)
         experiment_id = experiment.experiment_id if experiment else self._create_experiment()
         run = self._client().create_run(experiment_id)
+        check_server(run.info.artifact_uri, self._uri)
         with tempfile.TemporaryDirectory() as staging:
             shutil.copy(model, Path(staging, MODEL_NAME))
             if contract is not None:

@@ -3,7 +3,7 @@
 import gc
 import logging
 import os
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from functools import cache
 from pathlib import Path
@@ -20,6 +20,9 @@ _FILE_TIMEOUT_S: Final = 600
 _ENVIRONMENT: Final = {
     "MLFLOW_HTTP_REQUEST_MAX_RETRIES": "1",
     _TIMEOUT: "5",
+    "AWS_REQUEST_CHECKSUM_CALCULATION": "when_required",  # Some S3 stores refuse boto3's default checksums.
+    "AWS_RESPONSE_CHECKSUM_VALIDATION": "when_required",
+    "MLFLOW_ALLOW_FILE_STORE": "true",
     "MLFLOW_DISABLE_TELEMETRY": "true",
     "MLFLOW_ENABLE_ARTIFACTS_PROGRESS_BAR": "false",
     "MLFLOW_ENABLE_PROXY_MULTIPART_DOWNLOAD": "false",
@@ -67,6 +70,15 @@ def file_transfer() -> Iterator[None]:
         yield
     finally:
         os.environ[_TIMEOUT] = before
+
+
+def all_pages(search: Callable[..., Any], *arguments: Any) -> Iterator[Any]:
+    """Everything that a search of MLflow's client finds."""
+    page = search(*arguments)
+    yield from page
+    while page.token:
+        page = search(*arguments, page_token=page.token)
+        yield from page
 
 
 def sqlite_file(uri: str) -> Path | None:

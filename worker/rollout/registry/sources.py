@@ -1,18 +1,77 @@
-"""Check the addresses that model files are downloaded from. Pure.
+"""Find the files of a version from its source, and check their address.
 
-The registry stores a source for each version, and anyone who may write to it could set any address. The worker only
-downloads from the registry's own server and from object stores, never from another web server.
+The registry stores a source for each version, and anyone who may write to it could set any address. Files are only
+exchanged with the registry's own server and with object stores: MLflow would send its login to any other web server.
 """
 
-from typing import Final
-from urllib.parse import unquote, urlsplit
+from collections.abc import Iterator
+from typing import Any, Final
+from urllib.parse import SplitResult, unquote, urlsplit
 
 from heimdall.errors import ModelRejected
+from worker.rollout.registry.mlflow_library import all_pages, load_mlflow
 
 _STORES: Final = frozenset({"abfs", "abfss", "b2", "dbfs", "gs", "hdfs", "r2", "s3", "viewfs", "wasb", "wasbs"})
-_BY_REGISTRY: Final = frozenset({"mlflow-artifacts", "models", "runs"})
 _LOCAL: Final = frozenset({"", "file"})
-_WEB: Final = frozenset({"http", "https"})
+_PORTS: Final = {"http": 80, "https": 443}
+_PROXY: Final = "mlflow-artifacts"
+"""Files that an MLflow server passes on: the registry's, unless the address has a host."""
+_MAX_REFERENCES: Final = 4
+
+
+def source_files(client: Any, source: str, tracking_uri: str) -> dict[str, str]:
+    """Address → name of each file of a version, whose source is their folder, or the model's file itself.
+
+    Args:
+        client: MLflow's, for the registry.
+        source: of the version.
+        tracking_uri: of the registry.
+
+    Raises:
+        ModelRejected: see `check_source`.
+    """
+    for address in _addresses(client, source.rstrip("/"), _MAX_REFERENCES):
+        check_source(address, tracking_uri)
+        listed = load_mlflow().artifacts.list_artifacts(artifact_uri=address, tracking_uri=tracking_uri)
+        if listed:
+            names = [str(file.path).rsplit("/", 1)[-1] for file in listed if not file.is_dir]
+            return {f"{address}/{name}": name for name in names}
+        if address.endswith(".onnx"):
+            return {address: address.rsplit("/", 1)[-1]}
+    return {}
+
+
+def _addresses(client: Any, source: str, references: int) -> Iterator[str]:
+    """Where the files may be, the likeliest first.
+
+    MLflow would follow `runs:/` and `models:/` itself, but in the registry of its global settings, and to any host.
+    """
+    scheme, _, path = source.partition(":/")
+    if scheme not in {"runs", "models"} or not references:
+        yield source
+        return
+    for target in (_of_run if scheme == "runs" else _of_model)(client, path.lstrip("/")):
+        yield from _addresses(client, target.rstrip("/"), references - 1)
+
+
+def _of_run(client: Any, path: str) -> Iterator[str]:
+    run_id, _, name = path.partition("/")
+    run = client.get_run(run_id).info
+    yield f"{run.artifact_uri.rstrip('/')}/{name}"
+    # MLflow 3 keeps a logged model apart from its run. Servers of MLflow 2 lack this search.
+    logged = all_pages(client.search_logged_models, [run.experiment_id])
+    yield from (model.artifact_location for model in logged if (model.source_run_id, model.name) == (run_id, name))
+
+
+def _of_model(client: Any, path: str) -> Iterator[str]:
+    name, _, version = path.partition("/")
+    if "@" in name:
+        name, _, alias = name.partition("@")
+        version = client.get_model_version_by_alias(name, alias).version
+    if version:
+        yield client.get_model_version_download_uri(name, version)
+    else:
+        yield client.get_logged_model(name).artifact_location
 
 
 def check_source(source: str, tracking_uri: str) -> None:
@@ -21,21 +80,32 @@ def check_source(source: str, tracking_uri: str) -> None:
     Raises:
         ModelRejected: names the scheme or host, but not the whole address, which may contain a password.
     """
-    try:
-        address, registry = urlsplit(source), urlsplit(tracking_uri)
-        same_server = (address.scheme, address.hostname, address.port) == (
-            registry.scheme,
-            registry.hostname,
-            registry.port,
-        )
-    except ValueError as error:
-        raise ModelRejected("the registry names a source that is not a valid URL") from error
+    check_server(source, tracking_uri)
+    address = urlsplit(source)
     if ".." in unquote(address.path).replace("\\", "/").split("/"):
         raise ModelRejected("the registry names a source whose path contains `..`")
-    if address.scheme in _WEB and not same_server:
+    if address.scheme not in {*_STORES, *_LOCAL, *_PORTS, _PROXY}:
+        raise ModelRejected(f"the registry names a source of scheme {address.scheme!r:.40}: it is not supported")
+
+
+def check_server(source: str, tracking_uri: str) -> None:
+    """Refuse an address on another web server than the registry; see `check_source`."""
+    try:
+        address, registry = urlsplit(source), urlsplit(tracking_uri)
+        on_web = address.scheme in _PORTS or (address.scheme == _PROXY and address.netloc)
+        if address.scheme == _PROXY:
+            address = address._replace(scheme=registry.scheme)
+        foreign = on_web and (registry.scheme not in _PORTS or _server(address) != _server(registry))
+    except ValueError as error:
+        raise ModelRejected("the registry names a source that is not a valid URL") from error
+    if foreign:
         raise ModelRejected(
             f"the registry names a source on {address.hostname!r:.100}: only the registry itself and object stores "
             "are allowed"
         )
-    if address.scheme not in _STORES | _BY_REGISTRY | _LOCAL | _WEB:
-        raise ModelRejected(f"the registry names a source of scheme {address.scheme!r:.40}: it is not supported")
+
+
+def _server(address: SplitResult) -> tuple[str, str | None, int]:
+    if "\\" in address.netloc:
+        raise ValueError("HTTP clients take a backslash for the end of the host")
+    return address.scheme, address.hostname, address.port or _PORTS[address.scheme]

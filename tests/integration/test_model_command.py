@@ -5,9 +5,11 @@ import json
 import os
 import re
 import shutil
+import socket
 import subprocess
 import sys
-from collections.abc import Callable
+import tomllib
+from collections.abc import Callable, Iterator
 from pathlib import Path
 from uuid import uuid4
 
@@ -15,13 +17,16 @@ import onnx
 import pytest
 from click.testing import Result
 from onnx import helper
+from packaging.requirements import Requirement
 from typer.testing import CliRunner
 
 from heimdall.cli import app
 from heimdall.model.contract.document import METADATA_KEY, ModelContract
+from heimdall.solver import BUILTIN
 from tests.support.children import children_in_process  # noqa: F401
 from tests.support.graphs import Shape, contract, write
 from tests.unit.commands.models import proven
+from worker.commands.model.onnx_file import read_onnx
 from worker.rollout.files import file_digest
 from worker.rollout.loading import LoadOptions, load_version
 from worker.rollout.registry.client import Registry
@@ -37,6 +42,14 @@ def tracking_uri(registry_file: Path, tmp_path_factory: pytest.TempPathFactory) 
     return f"sqlite:///{shutil.copy(registry_file, tmp_path_factory.mktemp('registry'))}"
 
 
+@pytest.fixture(scope="module")
+def nobody() -> Iterator[str]:
+    """Host and port that refuse connections."""
+    with socket.socket() as unused:
+        unused.bind(("127.0.0.1", 0))
+        yield f"127.0.0.1:{unused.getsockname()[1]}"
+
+
 @pytest.fixture
 def name() -> str:
     """Name of a registered model for one test."""
@@ -44,9 +57,10 @@ def name() -> str:
 
 
 @pytest.fixture
-def run(tracking_uri: str, name: str) -> Run:
-    """Run `heimdall model …` with the registry."""
+def run(tracking_uri: str, name: str, nobody: str) -> Run:
+    """Run `heimdall model …` with the registry, and without a broker."""
     environment = {"HEIMDALL_MLFLOW_TRACKING_URI": tracking_uri, "HEIMDALL_MODEL_NAME": name, "COLUMNS": "200"}
+    environment["HEIMDALL_AMQP_URL"] = f"amqp://{nobody}/"
 
     def heimdall(*arguments: object) -> Result:
         return CliRunner().invoke(app, ["model", *map(str, arguments)], env=environment)
@@ -178,6 +192,8 @@ def test_the_next_command_names_the_model(run: Run, model: Path, name: str) -> N
         ("--name", "a b", "letters, digits and _ . -"),
         ("--tracking-uri", "127.0.0.1:5000", "it must be http://HOST"),
         ("--tracking-uri", "ftp://there", "it must be http://HOST"),
+        ("--tracking-uri", "databricks", "has no aliases"),
+        ("--tracking-uri", "databricks-uc", "Unity Catalog"),
     ],
 )
 def test_what_workers_refuse_is_refused(run: Run, model: Path, option: str, value: str, message: str) -> None:
@@ -240,14 +256,14 @@ def test_a_check_leaves_no_directory(run: Run, model: Path, name: str, tmp_path:
         ("check models:/../etc@production", "must be models:/NAME@ALIAS"),
         ("check models:/nobody@production", "the registry refuses"),
         ("check models:/nobody/7", "the registry refuses"),
-        ("check models:/x/1 --tracking-uri http://127.0.0.1:9", "the registry does not answer"),
+        ("check models:/x/1 --tracking-uri http://NOBODY", "the registry does not answer"),
         ("register none.onnx", "none.onnx: no such file"),
         ("register models:/x/1", "models:/x/1: the registry refuses: Model Version (name=x, version=1) not found"),
         ("register MODEL --metric accuracy", "--metric 'accuracy': it must be KEY=NUMBER"),
         ("register MODEL --metric accuracy=good", "it must be KEY=NUMBER"),
         ("register MODEL --metric accuracy=nan", "it must be KEY=NUMBER"),
-        ("register MODEL --no-check --tracking-uri http://127.0.0.1:9", "the registry does not answer"),
-        ("register MODEL --embed --no-check --tracking-uri http://127.0.0.1:9", "the registry does not answer"),
+        ("register MODEL --no-check --tracking-uri http://NOBODY", "the registry does not answer"),
+        ("register MODEL --embed --no-check --tracking-uri http://NOBODY", "the registry does not answer"),
         ("init none.onnx", "none.onnx: no such file"),
         ("init MODEL --like none.json", "none.json: no such file"),
         ("init MODEL --like MODEL", "not valid JSON"),
@@ -260,14 +276,19 @@ def test_a_check_leaves_no_directory(run: Run, model: Path, name: str, tmp_path:
         ("golden DEMO SCENE --samples 10", "the model needs at least"),
         ("golden DEMO SCENE -o MODEL", "exists; --force replaces it"),
         ("init MODEL -o MODEL", "exists; --force replaces it"),
+        ("solver MODEL", "exists; --force replaces it"),
+        ("solver MODEL --force --bands 5", "it must be LOW,HIGH"),
+        ("solver MODEL --force --bands 400,5", "bands"),
+        ("solver MODEL --force --height-sigma-m 5", "height_sigma_m needs height_m"),
+        ("migrate --tracking-uri http://NOBODY", "mlflow db upgrade"),
     ],
 )
-def test_wrong_input_is_one_line_and_exit_code_two(run: Run, model: Path, line: str, message: str) -> None:
+def test_wrong_input_is_one_line_and_exit_code_two(run: Run, model: Path, nobody: str, line: str, message: str) -> None:
     """The message names the fault, and nothing was done."""
     files = {"LIST": model.with_name("list.json"), "WORDS": model.with_name("words.json")}
     files["LIST"].write_text("[]")
     files["WORDS"].write_text('[{"position": "north"}]')
-    for word, path in (files | {"MODEL": model, "DEMO": DEMO, "SCENE": SCENE}).items():
+    for word, path in (files | {"MODEL": model, "DEMO": DEMO, "SCENE": SCENE, "NOBODY": nobody}).items():
         line = line.replace(word, str(path))
     ran = run(*line.split())
     assert (ran.exit_code, ran.stdout) == (2, ""), ran.output
@@ -439,3 +460,55 @@ def test_a_golden_vector_is_as_long_as_is_wanted(run: Run, model: Path, tmp_path
         vector = json.loads(ran.stdout)["golden"][0]
         assert base64.b64decode(vector["body"]) == data[100 * frame : (100 + count) * frame]
         assert not {"heimdall:samples", "core:sha512"} & set(vector["sigmf"]["global"])
+
+
+def test_production_is_replaced_with_a_way_back(run: Run, model: Path, tracking_uri: str, name: str) -> None:
+    """Without workers, the proof on this machine decides."""
+    for _ in range(2):
+        ran = run("register", model, "--alias", "production", "--max-batch", 2)
+        assert ran.exit_code == 0, ran.output
+    record = Registry(tracking_uri, name).find(alias="production")
+    assert (record.version, record.tags["heimdall.previous"]) == ("2", "1")
+    assert "production is version 2, was 1" in ran.stdout
+
+
+def test_production_is_not_replaced_without_a_proof(run: Run, model: Path, tracking_uri: str, name: str) -> None:
+    """Not even with `--no-check`."""
+    run("register", model, "--alias", "production", "--no-check")
+    write(model.parent, Shape(position=(45.1, 7.6)), inside=proven())
+    ran = run("register", model, "--alias", "production", "--no-check")
+    assert (ran.exit_code, "golden[0]" in ran.stdout) == (1, True), ran.output
+    assert Registry(tracking_uri, name).view().aliases == {"production": "1"}
+
+
+def test_the_builtin_model_is_checked_and_registered(run: Run, tracking_uri: str, name: str) -> None:
+    """No check warns."""
+    ran = run("register", "builtin", "--alias", "production", "--max-batch", 2)
+    assert re.search(r"can serve: \d+ ok\n", ran.stdout), ran.output
+    assert Registry(tracking_uri, name).find(alias="production").digest == file_digest(BUILTIN)
+
+
+def test_a_variant_of_the_solver(run: Run, tmp_path: Path) -> None:
+    """It has the options in its contract, and can serve."""
+    file = tmp_path / "new" / "dcf77.onnx"
+    options = "--bands=5,400 --bands=-400,-5 --max-lag-ms 3 --max-offset-hz 2 --weighting phat --receivers 5"
+    ran = run("solver", file, *options.split())
+    assert ran.exit_code == 0, ran.output
+    written = json.loads(read_onnx(file).metadata[METADATA_KEY])
+    timing = {"bands": [[-400, -5], [5, 400]], "max_lag_s": 0.003, "max_offset_hz": 2, "weighting": "phat"}
+    assert (written["timing"] | timing, written["receivers"]["set"]["max"]) == (written["timing"], 5)
+    ran = run("check", file, "--max-batch", 2)
+    assert ran.exit_code == 0, ran.output
+
+
+def test_the_extra_worker_is_enough() -> None:
+    """`init` and `check` import onnx."""
+    extras = tomllib.loads((DEMO.parents[2] / "pyproject.toml").read_text())["project"]["optional-dependencies"]
+
+    def packages(extra: str) -> set[str]:
+        needed = [Requirement(line) for line in extras[extra]]
+        return {one.name for one in needed}.union(
+            *(packages(e) for one in needed for e in one.extras & set(extras) if one.name == "heimdall-worker")
+        )
+
+    assert packages("worker") >= {"onnx", "onnxruntime", "shapely"}

@@ -21,6 +21,10 @@ from worker.tasks import shield
 Watch = Callable[[OrderStatus], None]
 
 
+class NoWorkers(Unavailable):
+    """No worker is there to prove a version; nothing was changed."""
+
+
 async def carry_out(fleet: Fleet, order: Order, timeout: float, watch: Watch = lambda _: None) -> OrderStatus:
     """Carry out an order that has no promotion, and wait until the workers agree.
 
@@ -123,7 +127,8 @@ async def promote(fleet: Fleet, order: Order, timeout: float, watch: Watch = lam
 
     Raises:
         ModelRejected: the registry refuses the change.
-        Unavailable: the registry does not answer; or no worker does, and the version has never served.
+        Unavailable: the registry does not answer.
+        NoWorkers: no worker answers, and the version has never served.
         BrokerUnreachable: the connection was lost.
     """
     assert order.promotion is not None
@@ -138,7 +143,7 @@ async def promote(fleet: Fleet, order: Order, timeout: float, watch: Watch = lam
     elif choice.served:
         await change_registry(status, partial(order.promotion.commit, choice, before), watch)
     else:
-        raise Unavailable(
+        raise NoWorkers(
             f"{status.silence}, and version {choice.version} has never served, so nothing shows that it can. "
             "Nothing was changed; start a worker first"
         )

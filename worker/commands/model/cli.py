@@ -1,4 +1,4 @@
-"""`heimdall model check | register | init | golden | familiar`: turn an ONNX file into a version that workers serve.
+"""`heimdall model`: turn an ONNX file into a version that workers serve.
 
 Exit codes: 0 nothing failed; 1 a check failed; 2 wrong input, or the registry does not answer.
 """
@@ -15,13 +15,15 @@ import typer
 from heimdall.commands.common.exits import ExitCode
 from heimdall.commands.common.messages import stderr, stdout
 from heimdall.commands.common.option_groups import grouped
+from heimdall.commands.common.parameters import DEFAULT_URL, Url
 from heimdall.errors import HeimdallError
 from worker.commands.ctl.options import DEFAULT_NAME, DEFAULT_TRACKING_URI, Name, TrackingUri
 from worker.commands.model import options as o
 from worker.commands.model.check.command import check_model
 from worker.commands.model.init.draft import draft_contract, show_questions
 from worker.commands.model.inputs import NoSuchModel
-from worker.commands.model.register import Registration, register_model
+from worker.commands.model.solver import SolverOptions
+from worker.rollout.registry import Registry
 
 if find_spec("onnxruntime") is None:  # Only the child process imports it, to run the model.
     raise ModuleNotFoundError("No module named 'onnxruntime'", name="onnxruntime")
@@ -51,22 +53,29 @@ def check(  # noqa: PLR0913 - a command's options
         raise typer.Exit(ExitCode.FAILED)
 
 
-@app.command(epilog="Exit codes: 0 registered; 1 a check failed; 2 wrong input, or no answer from the registry.")
+@app.command(
+    epilog="Exit codes: 0 registered; 1 a check or the promotion failed; 2 wrong input, or no answer from the registry."
+)
 @grouped
 def register(  # noqa: PLR0913 - a command's options
     model: o.ModelArgument,
     *,
     contract: o.Contract = None,
     name: Name = DEFAULT_NAME,
-    alias: Annotated[o.Alias, typer.Option("--alias", help="Role of the new version.")] = o.Alias.NONE,
+    alias: Annotated[
+        o.Alias, typer.Option("--alias", help="Role of the new version; to replace production, workers prove it first.")
+    ] = o.Alias.NONE,
     metric: o.Metrics = None,
     tracking_uri: TrackingUri = DEFAULT_TRACKING_URI,
     max_batch: o.MaxBatch = 32,
     run: o.RunOptions,
     no_check: Annotated[bool, typer.Option("--no-check", help="Register without the checks.")] = False,
     embed: Annotated[bool, typer.Option("--embed", help="Put weights from other files into the model.")] = False,
+    url: Url = DEFAULT_URL,
 ) -> None:
     """Check a model, then register it as a new version with its digest, contract and metrics."""
+    from worker.commands.model.register import Registration, register_model  # noqa: PLC0415 - imports AMQP
+
     metrics = dict(_metric(text) for text in metric or [])
     with _errors():
         wanted = Registration(
@@ -79,6 +88,7 @@ def register(  # noqa: PLR0913 - a command's options
             limits=run.limits,
             metrics=metrics,
             embed=embed,
+            amqp_url=url,
         )
         registered = register_model(wanted, stdout(soft_wrap=True))
     if not registered:
@@ -160,6 +170,33 @@ def golden(  # noqa: PLR0913 - a command's options
         target.write(document)
     if not met:
         raise typer.Exit(ExitCode.FAILED)
+
+
+@app.command(epilog="Example: heimdall model solver fm.onnx --bands=-6000,6000 --max-lag-ms 0.5 --max-offset-hz 100")
+@grouped
+def solver(
+    file: Annotated[Path, typer.Argument(metavar="FILE", help="The .onnx file to write.")],
+    *,
+    variant: SolverOptions,
+    force: Annotated[bool, typer.Option("--force", help="Replace the file if it exists.")] = False,
+) -> None:
+    """Write a variant of the built-in model. What no option sets stays as in that model."""
+    with _errors():
+        if file.exists() and not force:
+            raise NoSuchModel(f"{file}: exists; --force replaces it")
+        variant.write(file)
+    stdout(soft_wrap=True).print(f"written: {file}")
+
+
+@app.command(epilog="Exit codes: 0 it is up to date; 2 it cannot be migrated.")
+def migrate(tracking_uri: TrackingUri = DEFAULT_TRACKING_URI) -> None:
+    """Migrate a registry's database to the installed MLflow. Workers with an older one cannot read it afterwards."""
+    with _errors():
+        migrated, copy = Registry(tracking_uri, DEFAULT_NAME).migrate()
+    console = stdout(soft_wrap=True)
+    console.print("The registry is migrated." if migrated else "The registry needs no migration.")
+    if copy is not None:
+        console.print(f"Its earlier state is in {copy}")
 
 
 def _metric(text: str) -> tuple[str, float]:

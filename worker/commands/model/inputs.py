@@ -17,6 +17,7 @@ from heimdall.job_errors import JobError
 from heimdall.jobs.reading import read_sigmf
 from heimdall.jobs.recording import Recording
 from heimdall.model.contract.document import METADATA_KEY, ModelContract, parse_contract
+from heimdall.solver import BUILTIN
 from heimdall.wire.validation import explain
 from worker.commands.model.onnx_file import read_onnx
 from worker.rollout.files import CONTRACT_NAME, MODEL_NAME
@@ -53,7 +54,7 @@ def candidate(source: str, contract: Path | None, tracking_uri: str, *, weights:
     """Provide the files of a model; a registered version is downloaded to a temporary directory.
 
     Args:
-        source: a path, `models:/NAME@ALIAS` or `models:/NAME/VERSION`.
+        source: a path, `builtin`, `models:/NAME@ALIAS` or `models:/NAME/VERSION`.
         contract: to use instead of the model's own.
         tracking_uri: of the registry.
         weights: also download the files beside a registered model, which may contain its weights.
@@ -66,8 +67,9 @@ def candidate(source: str, contract: Path | None, tracking_uri: str, *, weights:
     if contract is not None:
         check_readable(contract)
     if not source.startswith(SCHEME):
-        check_readable(Path(source))
-        yield Candidate(source, Path(source), contract)
+        path = BUILTIN if source == "builtin" and not Path(source).is_file() else Path(source)
+        check_readable(path)
+        yield Candidate(source, path, contract)
         return
     with _downloaded(source, contract, tracking_uri, weights=weights) as found:
         yield found

@@ -24,6 +24,8 @@ class OnnxFile:
     Attributes:
         opset: of the standard operators; None if not given.
         external: names of tensors in other files, each with its file.
+        operators: the kinds of its nodes.
+        has_float16: whether it has weights or casts of that type.
     """
 
     inputs: list[Tensor]
@@ -33,6 +35,8 @@ class OnnxFile:
     opset: int | None = None
     metadata: dict[str, str] = field(default_factory=dict)
     external: list[tuple[str, str]] = field(default_factory=list)
+    operators: frozenset[str] = frozenset()
+    has_float16: bool = False
 
 
 def read_onnx(path: Path) -> OnnxFile:
@@ -51,6 +55,10 @@ def read_onnx(path: Path) -> OnnxFile:
         raise ValueError("it has no ir_version, or no graph with outputs")
     # Up to IR version 3, weights are also listed as inputs.
     weights = {weight.name for weight in model.graph.initializer}
+    tensors = [part for part in _parts(model) if isinstance(part, onnx.TensorProto)]
+    nodes = [part for part in _parts(model) if isinstance(part, onnx.NodeProto)]
+    types = {tensor.data_type for tensor in tensors}
+    types |= {attribute.i for node in nodes if node.op_type == "Cast" for attribute in node.attribute}
     return OnnxFile(
         ir_version=model.ir_version,
         producer=model.producer_name,
@@ -58,7 +66,9 @@ def read_onnx(path: Path) -> OnnxFile:
         inputs=[_tensor(value) for value in model.graph.input if value.name not in weights],
         outputs=[_tensor(value) for value in model.graph.output],
         metadata={entry.key: entry.value for entry in model.metadata_props},
-        external=[_place(tensor) for tensor in _tensors(model) if _is_external(tensor)],
+        external=[_place(tensor) for tensor in tensors if _is_external(tensor)],
+        operators=frozenset(node.op_type for node in nodes),
+        has_float16=onnx.TensorProto.FLOAT16 in types,
     )
 
 
@@ -95,15 +105,15 @@ def _dtype(elem_type: int) -> str:
         return f"type {elem_type}"
 
 
-def _tensors(message: Message) -> Iterator[onnx.TensorProto]:
-    """Every tensor of a model, also in nested graphs, functions and sparse tensors."""
+def _parts(message: Message) -> Iterator[Message]:
+    """Every message of a model, also in nested graphs, functions and sparse tensors."""
+    yield message
     if isinstance(message, onnx.TensorProto):
-        yield message
         return
     for description, value in message.ListFields():
         if description.message_type is not None:
             for inner in [value] if isinstance(value, Message) else value:
-                yield from _tensors(inner)
+                yield from _parts(inner)
 
 
 def _is_external(tensor: onnx.TensorProto) -> bool:

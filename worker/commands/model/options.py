@@ -25,7 +25,7 @@ class Alias(StrEnum):
 
 
 ModelArgument = Annotated[
-    str, typer.Argument(metavar="MODEL", help="An .onnx file, models:/NAME@ALIAS or models:/NAME/VERSION.")
+    str, typer.Argument(metavar="MODEL", help="An .onnx file, builtin, models:/NAME@ALIAS or models:/NAME/VERSION.")
 ]
 File = Annotated[Path, typer.Argument(metavar="FILE", help="The .onnx file.")]
 Contract = Annotated[

@@ -1,8 +1,9 @@
 """`heimdall model register`: check a model, and add it to the registry."""
 
+import asyncio
 import tempfile
 from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import AsyncExitStack, ExitStack, contextmanager
 from dataclasses import dataclass, replace
 from pathlib import Path
 
@@ -10,15 +11,23 @@ import onnx
 from google.protobuf.message import DecodeError, EncodeError
 from rich.console import Console
 
-from heimdall.errors import ModelRejected
+from heimdall.amqp.control import open_fleet
+from heimdall.commands.common.messages import silence_amqp
+from heimdall.errors import BrokerUnreachable, ModelRejected
 from worker.child import ChildLimits
-from worker.commands.ctl.options import DEFAULT_NAME
+from worker.commands.ctl.execution import NoWorkers, promote
+from worker.commands.ctl.options import DEFAULT_NAME, DEFAULT_TIMEOUT_S
+from worker.commands.ctl.order import Order
+from worker.commands.ctl.registry_changes import Rollouts
+from worker.commands.ctl.status import OrderStatus
+from worker.commands.ctl.view import show as show_status
 from worker.commands.model.check.command import examine_in_child
 from worker.commands.model.check.report import show
 from worker.commands.model.inputs import Candidate, NoSuchModel, candidate
 from worker.rollout.files import file_digest
 from worker.rollout.plan import PRODUCTION
 from worker.rollout.registry.client import Registry
+from worker.rollout.registry.database import NoRegistry
 
 
 @dataclass(frozen=True, slots=True)
@@ -31,6 +40,7 @@ class Registration:
         embed: whether to put tensors from other files into the model.
         max_batch: largest batch of the checks; None = no checks.
         limits: of the child process that runs the model.
+        amqp_url: of the workers that prove the version, if it replaces production.
     """
 
     model: str
@@ -42,13 +52,14 @@ class Registration:
     limits: ChildLimits
     metrics: dict[str, float]
     embed: bool
+    amqp_url: str
 
 
 def register_model(wanted: Registration, console: Console) -> bool:
     """Register a model unless a check fails, and print the next step.
 
     Returns:
-        Whether it was registered.
+        Whether it was registered, and has its alias.
 
     Raises:
         NoSuchModel, ModelRejected, Unavailable: it cannot be registered.
@@ -62,33 +73,72 @@ def register_model(wanted: Registration, console: Console) -> bool:
 
 def _register(found: Candidate, wanted: Registration, console: Console) -> bool:
     registry = Registry(wanted.tracking_uri, wanted.name)
-    if wanted.alias == PRODUCTION:
-        _refuse_second(registry)
     if not _passes(found, wanted, console):
         return False
     created = registry.absent_file()
     metrics = (found.version.metrics if found.version else {}) | wanted.metrics
-    version = registry.register(found.model, contract=found.contract, alias=wanted.alias, metrics=metrics)
+    promotes = wanted.alias == PRODUCTION and _has_production(registry)
+    alias = None if promotes else wanted.alias
+    version = registry.register(found.model, contract=found.contract, alias=alias, metrics=metrics)
     if created is not None:
         console.print(f"There was no registry {created}: it was created.")
     console.print(f"{wanted.name} version {version} is registered, {file_digest(found.model)}")
+    if promotes:
+        return _promote(version, wanted, console)
     console.print(_next(wanted, version))
     return True
 
 
-def _refuse_second(registry: Registry) -> None:
-    """Refuse to replace a production version: only workers can prove that the new one serves."""
-    if registry.absent_file() is not None:
-        return
+def _has_production(registry: Registry) -> bool:
     try:
-        named = registry.view().aliases.get(PRODUCTION)
-    except ModelRejected:  # The registered model does not exist yet.
-        return
-    if named is not None:
-        raise ModelRejected(
-            f"{PRODUCTION} is already version {named}: register without --alias, then `heimdall ctl promote VERSION`, "
-            "which has the workers prove it first"
-        )
+        return PRODUCTION in registry.view().aliases
+    except (ModelRejected, NoRegistry):  # The registered model does not exist yet.
+        return False
+
+
+def _promote(version: str, wanted: Registration, console: Console) -> bool:
+    """Replace production like `heimdall ctl promote`. If no worker can be asked, a proof on this machine counts."""
+    rollouts = Rollouts(wanted.tracking_uri, wanted.name)
+    order = Order(f"promote {version}", "reload", wanted.name, promotion=rollouts.promotion(version))
+    try:
+        status = asyncio.run(_promote_with_workers(wanted.amqp_url, order))
+    except NoWorkers:
+        pass
+    else:
+        show_status(status, console)
+        return status.agreed
+    if wanted.max_batch is None and (reason := _refusal(rollouts, version, wanted.limits)):
+        console.print(f"It cannot serve, so {PRODUCTION} stays as it is: {reason}")
+        return False
+    choice = rollouts.chosen(version)
+    for message in rollouts.promote(choice, choice.left).messages:
+        console.print(f"registry: {message}")
+    console.print(f"No worker answers, so it was proven on this machine only. {_next(wanted, version)}")
+    return True
+
+
+async def _promote_with_workers(url: str, order: Order) -> OrderStatus:
+    silence_amqp()
+    async with AsyncExitStack() as stack:
+        try:
+            fleet = await stack.enter_async_context(open_fleet(url))
+        except BrokerUnreachable as error:
+            raise NoWorkers(str(error)) from error
+        return await promote(fleet, order, DEFAULT_TIMEOUT_S)
+
+
+def _refusal(registry: Registry, version: str, limits: ChildLimits) -> str | None:
+    """Why a worker with the most lenient settings would refuse a version; None if it would not."""
+    from worker.rollout.loading import LoadOptions  # noqa: PLC0415 - imports ONNX Runtime
+    from worker.rollout.proof import prove_in_child  # noqa: PLC0415
+
+    record = registry.find(version=version)
+    try:
+        with registry.download(record) as directory:
+            prove_in_child(directory, record, LoadOptions(1, require_golden=False, proof=limits))
+    except ModelRejected as error:
+        return error.reason
+    return None
 
 
 def _passes(found: Candidate, wanted: Registration, console: Console) -> bool:

@@ -1,8 +1,10 @@
 """Golden vectors, synthetic recordings and batches of `heimdall model check`, with models that fail them."""
 
 import pytest
+from onnx import TensorProto, helper
 
 from heimdall.doctor.finding import State
+from tests.support.deadly_graphs import before_column
 from tests.support.graphs import Shape, contract, iq_golden, tensor_golden
 from tests.unit.commands.models import (
     ABSOLUTE,
@@ -174,3 +176,48 @@ def test_an_uncertainty_in_the_wrong_unit_is_a_warning(tmp_path, sigma):
     finding = only(report, "uncertainty")
     assert finding.state is State.NOTE
     assert "is the unit right?" in finding.found
+
+
+def in_half_precision(output_type):
+    """Round positions to float16, and give them as this type; converters leave the outputs float32 by default."""
+
+    def change(model):
+        next(node for node in model.graph.node if node.output[0] == "position").output[0] = "exact"
+        model.graph.node.append(helper.make_node("Cast", ["exact"], ["half"], to=TensorProto.FLOAT16))
+        model.graph.node.append(helper.make_node("Cast", ["half"], ["position"], to=output_type))
+        model.graph.output[0].type.tensor_type.elem_type = output_type
+
+    return change
+
+
+@pytest.mark.parametrize("output_type", [TensorProto.FLOAT16, TensorProto.FLOAT])
+@pytest.mark.parametrize(("sigma_deg", "status"), [(0.0027, "fail"), (0.03, "warn"), (0.3, "ok")])
+def test_steps_of_the_position_are_compared_with_sigma(tmp_path, output_type, sigma_deg, status):
+    """In float16, latitudes near 45° are 3.5 km apart: no ellipse of 300 m holds that."""
+    shape = Shape(uncertainty=(sigma_deg, sigma_deg))
+    document = proven(shape)
+    document["golden"] = [vector | {"atol": 0.05} for vector in document["golden"]]
+    report = report_on(tmp_path, shape, document, change=in_half_precision(output_type))
+    assert report.passed is (status != "fail")
+    assert statuses(report)["resolution"] == status
+    assert only(report, "resolution").figures["step_m"] == pytest.approx(3473, rel=0.01)
+
+
+def quantised_dynamically(model):
+    """Quantise with a scale that is computed from the whole batch."""
+    before_column(
+        model,
+        helper.make_node("DynamicQuantizeLinear", ["safe"], ["bytes", "scale", "zero_point"]),
+        helper.make_node("DequantizeLinear", ["bytes", "scale", "zero_point"], ["about"]),
+        answer="about",
+    )
+
+
+def test_dynamic_quantisation_has_a_cure_that_works(tmp_path):
+    """Exporting in eval mode would not help."""
+    report = report_on(tmp_path, change=quantised_dynamically)
+    assert [name for name, _ in failures(report)] == ["batch", "worker"]
+    for text in (only(report, "batch").cure, only(report, "worker").found):
+        assert ("static" in text, "max_batch" in text) == (True, True), text
+    assert "eval mode" not in only(report, "batch").cure
+    assert report_on(tmp_path, document=proven(max_batch=1), change=quantised_dynamically).passed

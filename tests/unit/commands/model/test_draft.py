@@ -1,7 +1,9 @@
 """`heimdall model init` drafts what the graph shows, and asks for the rest."""
 
 import json
+import re
 from pathlib import Path
+from typing import get_args
 
 import onnx
 import pytest
@@ -12,6 +14,7 @@ from pydantic import ValidationError
 
 from heimdall.doctor.finding import State
 from heimdall.model.contract.document import ModelContract
+from heimdall.model.contract.inputs import ColumnName
 from heimdall.model.graph import Tensor
 from tests.support.families import SET_FAMILIES, family
 from tests.support.upstream import UPSTREAM
@@ -300,3 +303,10 @@ def test_inputs_as_other_exporters_write_them(tensor):
     drafted = draft(OnnxFile([tensor], [Tensor("position", "float32", ("batch", 2))]))
     assert tensor.name in drafted.document["inputs"]
     assert drafted.missing
+
+
+def test_the_question_on_columns_names_them_all():
+    """Also those of times of arrival."""
+    file = OnnxFile([Tensor("features", "float32", ("batch", 8, 3))], [Tensor("position", "float32", ("batch", 2))])
+    asked = set(re.findall(r"\w+", draft(file).missing["inputs/features/columns"]))
+    assert asked >= set(get_args(ColumnName))

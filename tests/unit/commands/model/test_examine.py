@@ -29,7 +29,7 @@ from worker.rollout.files import file_digest
 LIMITS = ChildLimits(120.0, 4 * 1024**3)
 DEADLY = Path(__file__).resolve().parents[3] / "support" / "deadly"
 ALL = {"file", "contract", "graph", "runtime", "features", "golden", "answers"}
-ALL |= {"position", "uncertainty", "batch", "timing", "worker"}
+ALL |= {"position", "uncertainty", "resolution", "batch", "timing", "worker"}
 
 
 def test_a_good_model_passes_every_check(tmp_path):

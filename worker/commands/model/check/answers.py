@@ -8,15 +8,18 @@ import numpy as np
 from numpy.typing import NDArray
 
 from heimdall.geo.ellipse import principal_axes
-from heimdall.geo.wgs84 import distance_m
-from heimdall.model.model import Model
+from heimdall.geo.wgs84 import distance_m, metres_per_degree
+from heimdall.model.model import Model, Outputs
 from heimdall.model.outputs import NOT_FINITE, Estimate, Estimates
+from worker.commands.model.check.golden import golden_answers
 from worker.commands.model.check.report import Report
 from worker.commands.model.check.synthetic import KINDS, Batch, batch_of, metres, run_batch, synthetic_recordings
+from worker.commands.model.onnx_file import OnnxFile
 
 ANSWERS: Final = "answers"
 BATCH: Final = "batch"
 PLAUSIBLE: Final = "position"
+RESOLUTION: Final = "resolution"
 UNCERTAINTY: Final = "uncertainty"
 
 _RECORDINGS: Final = 32
@@ -27,9 +30,14 @@ _SHIFT_OF_SIGMA: Final = 0.01
 _WIDENING: Final = 0.01
 _NARROWEST_M: Final = 1.0
 _WIDEST_M: Final = 500_000.0
+_FINE_M: Final = 2.0
+"""Steps of single precision in absolute degrees stay below this."""
+# Rounding to steps adds an error of step/√12: at these steps, in sigmas, the true sigma is 1 % and 15 % larger.
+_NOTICEABLE_STEP: Final = 0.5
+_HARMFUL_STEP: Final = 2.0
 
 
-def check_answers(model: Model, max_batch: int, report: Report) -> None:
+def check_answers(model: Model, file: OnnxFile, max_batch: int, report: Report) -> None:
     """Run silence, noise and tones with the fewest to the most receivers; each must give a fix."""
     batch, refused = batch_of(model, synthetic_recordings(model.contract, _RECORDINGS))
     for label, error in refused[:_SHOWN]:
@@ -55,13 +63,15 @@ def check_answers(model: Model, max_batch: int, report: Report) -> None:
     finite = {name: bool(np.isfinite(np.asarray(values, np.float64)).all()) for name, values in outputs.items()}
     _check_faults(batch, fixes, [name for name, all_finite in finite.items() if not all_finite], report)
     if not _valid(fixes).any():
-        for check in (PLAUSIBLE, UNCERTAINTY, BATCH):
+        for check in (PLAUSIBLE, UNCERTAINTY, RESOLUTION, BATCH):
             report.skip(check, "not run: there are no fixes")
         return
     _check_plausible(model, batch, fixes, report)
     _check_uncertainty(fixes, report)
+    _check_resolution(model, file, [(outputs, fixes), *golden_answers(model)], report)
     if max_batch > 1:
-        _check_batch(model, batch, fixes, report)
+        dynamic = any(operator.startswith("DynamicQuantize") for operator in file.operators)
+        _check_batch(model, batch, fixes, _QUANTISATION_REMEDY if dynamic else _BATCH_REMEDY, report)
     else:
         report.skip(BATCH, "not run: the largest batch is 1")
 
@@ -116,6 +126,9 @@ _REMEDIES: Final = {
 
 def _check_plausible(model: Model, batch: Batch, fixes: Estimates, report: Report) -> None:
     valid = _valid(fixes)
+    if model.contract.area is None and model.contract.timing is not None:
+        report.ok(PLAUSIBLE, "it locates by times of arrival, wherever the receivers are")
+        return
     if model.contract.area is None:
         report.warn(PLAUSIBLE, "the contract has no area, so fixes cannot be checked against it", "add an area")
         return
@@ -151,25 +164,59 @@ def _check_uncertainty(fixes: Estimates, report: Report) -> None:
     )
 
 
-def _check_batch(model: Model, batch: Batch, together: Estimates, report: Report) -> None:
+def _check_resolution(model: Model, file: OnnxFile, runs: list[tuple[Outputs, Estimates]], report: Report) -> None:
+    """Compare the distance between the positions that the output can hold with the sigma along the same axis."""
+    position = model.contract.position
+    raw = np.concatenate([outputs[position.output].reshape(-1, 2)[_valid(fixes)] for outputs, fixes in runs])
+    located = [fix for _, fixes in runs for fix in compress(fixes.items, _valid(fixes))]
+    with np.errstate(over="ignore"):  # Converters cast the outputs back to float32, which hides their steps.
+        if file.has_float16 and np.array_equal(raw, raw.astype(np.float16)):
+            raw = raw.astype(np.float16)
+    steps = np.spacing(np.abs(raw)).astype(np.float64) if raw.dtype.kind == "f" else np.ones(raw.shape)
+    steps = steps * np.abs(position.scale)
+    if position.axes[0] in {"latitude", "north"}:
+        steps = steps[:, ::-1]  # East first, as in the covariance.
+    if position.frame != "enu_m":
+        steps = steps * [metres_per_degree(fix.latitude_deg)[::-1] for fix in located]
+    sigmas = np.sqrt([np.diagonal(fix.covariance_m2) for fix in located])
+    worst = np.argmax(steps / sigmas)
+    step_m, sigma_m = float(steps.flat[worst]), float(sigmas.flat[worst])
+    found = f"positions are {raw.dtype}, in steps of {metres(step_m)} where 1 sigma is {metres(sigma_m)}"
+    if step_m <= max(_FINE_M, _NOTICEABLE_STEP * sigma_m):
+        report.ok(RESOLUTION, found, step_m=step_m, sigma_m=sigma_m)
+        return
+    (report.fail if step_m > _HARMFUL_STEP * sigma_m else report.warn)(
+        RESOLUTION,
+        f"{found}: the ellipses omit this rounding",
+        "keep the last layers and the output in float32, or give positions relative to an origin (delta_deg, enu_m)",
+        step_m=step_m,
+        sigma_m=sigma_m,
+    )
+
+
+def _check_batch(model: Model, batch: Batch, together: Estimates, remedy: str, report: Report) -> None:
     """Check that an item gets the same answer alone and in a batch."""
     found = _Differences(np.zeros(len(batch)), np.zeros(len(batch)), [])
     for row, label in enumerate(batch.labels):
         try:
             _, alone = run_batch(model, batch.part([row]))
         except (RuntimeError, ValueError) as error:
-            report.fail(BATCH, f"{label} runs in a batch of {len(batch)}, but not alone: {error}", _BATCH_REMEDY)
+            report.fail(BATCH, f"{label} runs in a batch of {len(batch)}, but not alone: {error}", remedy)
             return
         if (alone.faults[0] is None) != (together.faults[row] is None):
             found.fix_or_none.append(label)
         elif alone.faults[0] is None:
             found.shift_m[row], found.widening[row] = _difference(together.items[row], alone.items[0])
-    _judge_batch(batch, together, found, report)
+    _judge_batch(batch, together, found, remedy, report)
 
 
 _BATCH_REMEDY: Final = (
     "something in the graph depends on the other items: batch statistics (export in eval mode), a reduction or softmax "
     "over axis 0, a reshape with a fixed size"
+)
+_QUANTISATION_REMEDY: Final = (
+    "dynamic quantisation takes its scale from the whole batch: quantise statically (quantize_static of ONNX Runtime), "
+    "or write max_batch: 1 into the contract"
 )
 
 
@@ -188,7 +235,7 @@ class _Differences:
     fix_or_none: list[str]
 
 
-def _judge_batch(batch: Batch, fixes: Estimates, differences: _Differences, report: Report) -> None:
+def _judge_batch(batch: Batch, fixes: Estimates, differences: _Differences, remedy: str, report: Report) -> None:
     shift, widening = differences.shift_m, differences.widening
     judged = zip(fixes.items, fixes.faults, strict=True)
     narrowest = np.array([0.0 if fault else principal_axes(fix.covariance_m2).sigma_minor_m for fix, fault in judged])
@@ -203,12 +250,12 @@ def _judge_batch(batch: Batch, fixes: Estimates, differences: _Differences, repo
         report.fail(
             BATCH,
             f"a fix only alone, or only in a batch: {_list(differences.fix_or_none)}",
-            _BATCH_REMEDY,
+            remedy,
             **figures,
         )
     elif excess[worst] > 1.0:
         report.fail(
-            BATCH, f"{found}; allowed are 1 m or 1 % of sigma (worst: {batch.labels[worst]})", _BATCH_REMEDY, **figures
+            BATCH, f"{found}; allowed are 1 m or 1 % of sigma (worst: {batch.labels[worst]})", remedy, **figures
         )
     else:
         report.ok(BATCH, found, **figures)

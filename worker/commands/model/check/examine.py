@@ -55,13 +55,13 @@ def examine(candidate: Candidate, max_batch: int, report: Report, begin: Callabl
     begin("runtime")
     session = _load(candidate, file, report)
     computable = read is not None and _check_features(read[0], report)
-    if session and read and computable and not _failed(report, "graph"):
+    if file and session and read and computable and not _failed(report, "graph"):
         model = Model.of(read[0], session)
         begin("golden")
         check_golden(model, report)
         _time(model, read[0].limited(max_batch), report, begin)
         begin("answers")
-        check_answers(model, read[0].limited(max_batch), report)
+        check_answers(model, file, read[0].limited(max_batch), report)
         begin("worker")
         _as_a_worker(candidate, read[1], max_batch, report)
     mentioned = {finding.what for finding in report.findings}

@@ -1,5 +1,7 @@
 """Checks of golden vectors: the deviation of the model's outputs, and whether the tolerance is meaningful."""
 
+from collections.abc import Iterator
+from contextlib import suppress
 from typing import Final
 
 import numpy as np
@@ -8,7 +10,9 @@ from numpy.typing import NDArray
 from heimdall.geo.wgs84 import metres_per_degree
 from heimdall.job_errors import JobError
 from heimdall.model.contract.document import Golden
-from heimdall.model.model import Model
+from heimdall.model.model import Model, Outputs
+from heimdall.model.outputs import Estimates
+from heimdall.model.seating import Item
 from worker.commands.model.check.report import Report
 from worker.commands.model.check.synthetic import Batch, metres, run_batch
 
@@ -33,6 +37,18 @@ def check_golden(model: Model, report: Report) -> None:
         report.warn(CHECK, "no vector has a recording, so preprocessing is not tested", "add one with sigmf and body")
 
 
+def golden_answers(model: Model) -> Iterator[tuple[Outputs, Estimates]]:
+    """The model's answer to each golden recording that can be run; `check_golden` reports the others."""
+    for golden in model.contract.golden:
+        with suppress(JobError, RuntimeError, ValueError, TypeError, KeyError):
+            if (item := model.reproduce(golden)[2]) is not None:
+                yield run_batch(model, _alone(model, item))
+
+
+def _alone(model: Model, item: Item) -> Batch:
+    return Batch(("golden",), model.features(item), (item.seats.origin,))
+
+
 def _check(model: Model, golden: Golden, where: str, report: Report) -> None:
     try:
         outputs, _, item = model.reproduce(golden)
@@ -48,7 +64,7 @@ def _check(model: Model, golden: Golden, where: str, report: Report) -> None:
     _judge(deviations, golden, where, report)
     _check_tolerance(model, golden, where, report)
     if item is not None:
-        _check_place(model, Batch(("golden",), model.features(item), (item.seats.origin,)), where, report)
+        _check_place(model, _alone(model, item), where, report)
 
 
 def _judge(deviations: dict[str, float], golden: Golden, where: str, report: Report) -> None:

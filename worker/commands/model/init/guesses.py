@@ -5,8 +5,9 @@ question whether it is right.
 """
 
 from dataclasses import dataclass
-from typing import Any, Final
+from typing import Any, Final, get_args
 
+from heimdall.model.contract.inputs import ColumnName
 from heimdall.model.graph import Size, Tensor
 
 Document = dict[str, Any]
@@ -192,9 +193,8 @@ def _columns(tensor: Tensor, common: Document) -> Guess:
         "the columns in order: lat, lon, alt (degrees, metres), or delta_lat, delta_lon or north_m, east_m (from "
         "the origin)"
         if common["feature"] == "receiver_positions"
-        else "the columns in order: snr_db, psd_dbm_hz, freq_offset_hz, rssi_dbm, signal_present, lat, lon, alt, "
-        "north_m, east_m, delta_lat, delta_lon, center_frequency; offset and scale as in training, (value - "
-        "offset)/scale"
+        else f"the columns in order: {', '.join(get_args(ColumnName))} (arrival_* and time_sigma_ns need `timing`); "
+        "offset and scale as in training, (value - offset)/scale"
     )
     return Guess(common | {"axes": axes, "columns": [{"name": None}] * (count or 1)}, {"columns": question})
 

@@ -1,0 +1,95 @@
+"""A registry in a database is migrated by `heimdall model migrate`, and by nothing else."""
+
+import shutil
+import sqlite3
+from contextlib import closing
+from pathlib import Path
+
+import pytest
+from alembic import command
+from alembic.config import Config
+from mlflow.store import db_migrations
+from typer.testing import CliRunner
+
+from heimdall.cli import app
+from tests.support.children import children_in_process  # noqa: F401
+from tests.support.models import write_model
+from worker.errors import Unavailable
+from worker.rollout.registry import Registry
+from worker.rollout.registry.process import RegistryProcess
+
+
+def sql(file, statement):
+    """Execute a statement, and return its rows."""
+    with closing(sqlite3.connect(file)) as database, database:
+        return database.execute(statement).fetchall()
+
+
+def heimdall(file, *arguments):
+    """Run `heimdall model …` with this registry."""
+    return CliRunner().invoke(app, ["model", *arguments, "--tracking-uri", f"sqlite:///{file}"])
+
+
+@pytest.fixture(scope="module")
+def older_file(registry_file, tmp_path_factory):
+    """A registry from before MLflow's latest table. MLflow's client migrates such a one when it opens it."""
+    file = Path(shutil.copy(registry_file, tmp_path_factory.mktemp("older")))
+    config = Config(Path(db_migrations.__file__).with_name("alembic.ini"))
+    config.set_main_option("script_location", db_migrations.__path__[0])
+    config.set_main_option("sqlalchemy.url", f"sqlite:///{file}")
+    tables = "select name from sqlite_master where type = 'table'"
+    current = set(sql(file, tables))
+    while set(sql(file, tables)) >= current:
+        command.downgrade(config, "-1")
+    return file
+
+
+@pytest.fixture
+def older(older_file, tmp_path):
+    """A copy for one test."""
+    return Path(shutil.copy(older_file, tmp_path))
+
+
+def test_nothing_else_migrates(older, tmp_path):
+    """Commands and workers name the one that does, and leave every byte as it is."""
+    before = older.read_bytes()
+    for arguments in (
+        ("check", "models:/heimdall@production"),
+        ("register", str(write_model(tmp_path / "m.onnx")), "--no-check"),
+    ):
+        ran = heimdall(older, *arguments)
+        assert (ran.exit_code, "heimdall model migrate" in ran.stderr) == (2, True), ran.output
+    with pytest.raises(Unavailable, match="heimdall model migrate"):
+        RegistryProcess(f"sqlite:///{older}", "heimdall", look_s=60, download_s=60).view()
+    assert older.read_bytes() == before
+
+
+def test_the_command_migrates_and_keeps_a_copy(older, registry_file):
+    """Afterwards the registry has the same content, and a second call changes nothing."""
+    revision = sql(older, "select * from alembic_version")
+    ran = heimdall(older, "migrate")
+    assert ran.exit_code == 0, ran.output
+    (copy,) = older.parent.glob("mlflow.db.before-*")
+    assert (sql(copy, "select * from alembic_version"), str(copy) in ran.stdout) == (revision, True)
+    assert (
+        Registry(f"sqlite:///{older}", "heimdall").view() == Registry(f"sqlite:///{registry_file}", "heimdall").view()
+    )
+    assert "needs no migration" in heimdall(older, "migrate").stdout
+
+
+def test_a_newer_database_needs_a_newer_mlflow(older):
+    """No migration leads back."""
+    sql(older, "update alembic_version set version_num = 'future'")
+    before = older.read_bytes()
+    for arguments in (("check", "models:/heimdall/1"), ("migrate",)):
+        ran = heimdall(older, *arguments)
+        assert (ran.exit_code, "a newer MLflow" in ran.stderr) == (2, True), ran.output
+    assert older.read_bytes() == before
+
+
+def test_reading_creates_no_tables(tmp_path):
+    """The database may be that of another program."""
+    sql(tmp_path / "other.db", "create table customers (name)")
+    with pytest.raises(Unavailable, match="has no tables of MLflow"):
+        Registry(f"sqlite:///{tmp_path}/other.db", "heimdall").view()
+    assert sql(tmp_path / "other.db", "select name from sqlite_master") == [("customers",)]

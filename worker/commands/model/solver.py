@@ -1,0 +1,98 @@
+"""`heimdall model solver`: write a variant of the built-in model."""
+
+from dataclasses import dataclass
+from enum import StrEnum
+from pathlib import Path
+from typing import Annotated, Any, Final
+
+import typer
+from pydantic import ValidationError
+
+from heimdall.wire.transmitter import Transmitter
+from heimdall.wire.validation import explain
+from worker.commands.model.inputs import NoSuchModel
+
+_SIGNAL: Final = "Signal"
+_TRANSMITTER: Final = "Transmitter, for jobs that do not describe it"
+
+
+class WeightingChoice(StrEnum):
+    """Values of `--weighting`."""
+
+    NONE = "none"
+    PHAT = "phat"
+
+
+class PropagationChoice(StrEnum):
+    """Values of `--propagation`."""
+
+    GROUND = "ground"
+    SKY = "sky"
+    LINE_OF_SIGHT = "line_of_sight"
+
+
+def _option(name: str, text: str, panel: str | None = _SIGNAL, **more: Any) -> Any:
+    return typer.Option(name, help=text, rich_help_panel=panel, **more)
+
+
+@dataclass(frozen=True, slots=True)
+class SolverOptions:
+    """How the variant differs from the built-in model; None = it does not."""
+
+    bands: Annotated[
+        list[str] | None,
+        _option("--bands", "Hertz from the centre frequency, without carriers; repeatable.", metavar="LOW,HIGH"),
+    ] = None
+    max_lag_ms: Annotated[
+        float | None, _option("--max-lag-ms", "Largest delay between receivers: 1 ms per 300 km, plus clock errors.")
+    ] = None
+    max_offset_hz: Annotated[
+        float | None, _option("--max-offset-hz", "Largest frequency difference between receivers; 0 with GPS.")
+    ] = None
+    weighting: Annotated[
+        WeightingChoice | None, _option("--weighting", "phat: all frequencies count equally, however strong.")
+    ] = None
+    receivers: Annotated[int, _option("--receivers", "Largest number of receivers.", None, min=3, max=64)] = 16
+    time_sigma_ns: Annotated[
+        float | None, _option("--time-sigma-ns", "Clock error (1 sigma) of receivers that state none.", None)
+    ] = None
+    propagation: Annotated[
+        PropagationChoice | None, _option("--propagation", "How the signal travels.", _TRANSMITTER)
+    ] = None
+    height_m: Annotated[float | None, _option("--height-m", "Height above the ellipsoid.", _TRANSMITTER)] = None
+    height_sigma_m: Annotated[float | None, _option("--height-sigma-m", "Its 1 sigma.", _TRANSMITTER)] = None
+
+    def write(self, file: Path) -> None:
+        """Write the model with its contract and golden vectors.
+
+        Raises:
+            NoSuchModel: the options are not valid; nothing is written.
+        """
+        from heimdall.solver.export import write_solver  # noqa: PLC0415 - its imports take a second
+
+        if self.max_lag_ms is not None and not self.max_lag_ms > 0:
+            raise NoSuchModel("--max-lag-ms must be above 0")
+        stated = {"propagation": self.propagation, "height_m": self.height_m, "height_sigma_m": self.height_sigma_m}
+        try:
+            write_solver(
+                file,
+                bands=sorted(map(_band, self.bands)) if self.bands else None,
+                max_lag_s=None if self.max_lag_ms is None else self.max_lag_ms / 1e3,
+                max_offset_hz=self.max_offset_hz,
+                weighting=None if self.weighting is None else self.weighting.value,
+                time_sigma_ns=self.time_sigma_ns,
+                receivers=self.receivers,
+                transmitter=Transmitter.model_validate(stated) if set(stated.values()) != {None} else None,
+            )
+        except ValidationError as error:
+            raise NoSuchModel(explain(error)) from None
+        except ValueError as error:
+            raise NoSuchModel(str(error)) from None
+
+
+def _band(text: str) -> tuple[float, float]:
+    try:
+        low, high = map(float, text.split(","))
+    except ValueError:
+        raise NoSuchModel(f"--bands {text!r:.80}: it must be LOW,HIGH in hertz, such as --bands=-400,-5") from None
+    return low, high

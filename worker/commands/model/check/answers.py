@@ -9,11 +9,12 @@ from numpy.typing import NDArray
 
 from heimdall.geo.ellipse import principal_axes
 from heimdall.geo.wgs84 import distance_m, metres_per_degree
+from heimdall.job_errors import NoCommonSignal
 from heimdall.model.model import Model, Outputs
 from heimdall.model.outputs import NOT_FINITE, Estimate, Estimates
 from worker.commands.model.check.golden import golden_answers
 from worker.commands.model.check.report import Report
-from worker.commands.model.check.synthetic import KINDS, Batch, batch_of, metres, run_batch, synthetic_recordings
+from worker.commands.model.check.synthetic import Batch, batch_of, metres, run_batch, synthetic_recordings
 from worker.commands.model.onnx_file import OnnxFile
 
 ANSWERS: Final = "answers"
@@ -38,8 +39,13 @@ _HARMFUL_STEP: Final = 2.0
 
 
 def check_answers(model: Model, file: OnnxFile, max_batch: int, report: Report) -> None:
-    """Run silence, noise and tones with the fewest to the most receivers; each must give a fix."""
+    """Run silence, noise and tones with the fewest to the most receivers; each must give a fix.
+
+    A model that needs a common signal may refuse those that have none.
+    """
     batch, refused = batch_of(model, synthetic_recordings(model.contract, _RECORDINGS))
+    if len(batch):
+        refused = [(label, error) for label, error in refused if not isinstance(error, NoCommonSignal)]
     for label, error in refused[:_SHOWN]:
         report.fail(
             ANSWERS,
@@ -111,7 +117,7 @@ def _check_faults(batch: Batch, fixes: Estimates, infinite: list[str], report: R
             items=labels,
         )
     if not faults:
-        kinds = ", ".join(KINDS)
+        kinds = ", ".join(dict.fromkeys(label.partition(",")[0] for label in batch.labels))
         report.ok(ANSWERS, f"{len(batch)} recordings ({kinds}; fewest to most receivers) each end in a fix")
 
 

@@ -45,12 +45,12 @@ def synthetic_recordings(contract: ModelContract, count: int) -> list[SyntheticR
 
     The first cover every kind with the fewest and the most receivers; the others vary both.
     """
-    kinds = KINDS if contract.timing is None else (*KINDS, TRANSMISSION)
+    kinds = KINDS if contract.timing is None else (TRANSMISSION, *KINDS)
     network = _network(contract)
     fewest = min(contract.receivers.min_present, len(network))
     rng = np.random.default_rng(_SEED)
     planned = [(kind, number) for number in sorted({fewest, len(network)}) for kind in kinds]
-    others = cycle(kinds[1:])
+    others = cycle(KINDS[1:] if contract.timing is None else (TRANSMISSION,))
     while len(planned) < count:
         planned.append((next(others), int(rng.integers(fewest, len(network) + 1))))
     return [_recording(contract, kind, _some(network, number, rng), rng) for kind, number in planned[:count]]
@@ -96,7 +96,7 @@ def _samples(kind: str, n_channels: int, n_samples: int, rng: np.random.Generato
         samples += 10 ** rng.uniform(-2.5, -0.3, (n_channels, 1)) * carrier
     if kind == TRANSMISSION:
         sent = rng.normal(0, 1, (2, n_samples))
-        samples += 10 ** rng.uniform(-2.5, -0.3, (n_channels, 1)) * (sent[0] + 1j * sent[1])
+        samples += 10 ** rng.uniform(-1.8, -0.6, (n_channels, 1)) * (sent[0] + 1j * sent[1])
     return np.asarray(samples, dtype=np.complex64)
 
 

@@ -16,7 +16,7 @@ jobs:
   # Everything in .ci/run: both tiers of tests on their own servers, and coverage.
   whole:
     runs-on: ubuntu-24.04
-    timeout-minutes: 90
+    timeout-minutes: 45
     steps:
       - uses: actions/checkout@v4
       - uses: actions/setup-python@v5
@@ -25,6 +25,21 @@ jobs:
       # The tests would use containers otherwise, which cannot take the configuration that many of them need.
       - run: sudo apt-get update && sudo apt-get install --yes --no-install-recommends rabbitmq-server redis-server
       - run: sudo env "PATH=$PATH" bash .ci/run
+
+  # RabbitMQ and Redis from testcontainers. Tests that need a configuration of their own are skipped.
+  containers:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 30
+    env:
+      HEIMDALL_TEST_SERVERS: containers
+    steps:
+      - uses: actions/checkout@v4
+      - uses: actions/setup-python@v5
+        with:
+          python-version: "3.11"
+      - run: make demo
+      - run: make test
+      - run: .venv/bin/pytest -q tests/acceptance/test_up.py
 
   # Supported versions in combination: see docs/compatibility.md.
   versions:
@@ -54,7 +69,6 @@ jobs:
       - uses: actions/setup-python@v5
         with:
           python-version: ${{ matrix.python }}
-      - run: sudo apt-get update && sudo apt-get install --yes --no-install-recommends prometheus # For promtool.
       # One process, because it shares one Redis with sixteen databases. Tests that need their own servers are skipped.
       - run: make unit integration WORKERS=1 PYTHON=python PYTEST_ARGS='-m "not slow"'
 

@@ -1,4 +1,7 @@
-"""Install Debian packages as root, without starting their services."""
+"""Install Debian packages as root, without starting their services.
+
+python -m deploy.local.apt rabbitmq-server redis-server
+"""
 
 import fcntl
 import os
@@ -12,6 +15,7 @@ from contextlib import contextmanager, suppress
 from functools import cache
 from pathlib import Path
 
+from deploy.local.command import run_command
 from worker.stack.errors import MissingProgram
 
 LOCK = Path("/run/heimdall-local-apt.lock")
@@ -113,3 +117,13 @@ def end_strays(mark: str) -> None:
         with suppress(OSError):
             if needle in entry.read_bytes().split(b"\0"):
                 os.kill(int(entry.parent.name), signal.SIGKILL)
+
+
+def _install_programs(names: list[str]) -> int:
+    for name in names:
+        program(name, package=name)
+    return 0
+
+
+if __name__ == "__main__":
+    sys.exit(run_command(lambda: _install_programs(sys.argv[1:])))

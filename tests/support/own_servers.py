@@ -6,7 +6,8 @@ from typing import Final
 
 import pytest
 
-from worker.stack import broker, containers, rabbit_node, store
+from worker.stack import broker, rabbit_node, store
+from worker.stack.source import Source, choose
 
 OWN_SERVERS: Final = "needs servers with a configuration of its own: neither given by URL nor run as containers"
 
@@ -19,7 +20,7 @@ def given_by_url() -> bool:
 def may_configure() -> bool:
     """Whether the servers started by a test use the test's configuration."""
     installed = rabbit_node.scripts() is not None and shutil.which(store.program()) is not None
-    return not given_by_url() and (installed or not containers.engine_answers())
+    return not given_by_url() and choose("a server", installed=installed) is not Source.CONTAINERS
 
 
 needs_own_servers = pytest.mark.skipif(not may_configure(), reason=OWN_SERVERS)

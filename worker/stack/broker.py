@@ -10,8 +10,8 @@ from urllib.parse import urlsplit
 from worker.stack import containers, rabbit_node
 from worker.stack.errors import LocalStackError, NotControllable
 from worker.stack.ports import PortLease
-from worker.stack.server import Controls, NoControls, Server
-from worker.stack.source import ServerSource
+from worker.stack.server import Controls, Home, NoControls, Server
+from worker.stack.source import Source, choose
 
 URL_VARIABLE = "HEIMDALL_TEST_AMQP_URL"
 MANAGEMENT_VARIABLE = "HEIMDALL_TEST_MANAGEMENT_URL"
@@ -53,30 +53,33 @@ class BrokerServer(Server):
 
 
 def rabbitmq(
-    *, management: bool = False, config: Mapping[str, str] | None = None
+    *,
+    management: bool = False,
+    config: Mapping[str, str] | None = None,
+    home: Home | None = None,
+    source: Source | None = None,
 ) -> AbstractContextManager[BrokerServer]:
-    """Provide a running broker. If it was started here, it is stopped at the end of the block, and its data is deleted.
+    """Provide a running broker. If it was started here, it is stopped at the end of the block.
 
     Args:
         management: enable the HTTP API, which takes about one more second to start.
         config: additional lines of rabbitmq.conf for a private node, e.g. `{"vm_memory_high_watermark.absolute":
             "80MB"}`.
+        home: keeps the queues for the next run; without it, they are deleted.
+        source: of the programs; by default the first that is available.
 
     Raises:
         NotControllable: there is a `config`, but the broker is given by URL or runs in a container.
         MissingProgram: no source of a broker is available here.
         StartFailed: the broker was started, but does not respond.
     """
-    source = ServerSource(
-        name="RabbitMQ",
-        variable=URL_VARIABLE,
-        package="rabbitmq-server",
-        installed=lambda: rabbit_node.scripts() is not None,
-        external=partial(_external, config or {}),
-        private=partial(_private, management=management, config=config or {}),
-        container=partial(_container, config or {}),
-    )
-    return source.open()
+    config = config or {}
+    if url := os.environ.get(URL_VARIABLE):
+        return _external(config, url)
+    source = choose(rabbit_node.PACKAGE, installed=rabbit_node.scripts() is not None, forced=source)
+    if source is Source.CONTAINERS:
+        return _container(config, home)
+    return _private(config, home, management=management, download=source is Source.CONDA_FORGE)
 
 
 @contextmanager
@@ -93,8 +96,12 @@ def _external(config: Mapping[str, str], url: str) -> Iterator[BrokerServer]:
 
 
 @contextmanager
-def _private(*, management: bool, config: Mapping[str, str]) -> Iterator[BrokerServer]:
-    node = rabbit_node.RabbitNode(management=management, config={**ALONE, **config}, answers=answers)
+def _private(
+    config: Mapping[str, str], home: Home | None, *, management: bool, download: bool
+) -> Iterator[BrokerServer]:
+    node = rabbit_node.RabbitNode(
+        management=management, config={**ALONE, **config}, answers=answers, home=home, download=download
+    )
     try:
         node.start()
         yield BrokerServer(f"amqp://guest:guest@127.0.0.1:{node.port}/", node, node.management_url)
@@ -103,18 +110,15 @@ def _private(*, management: bool, config: Mapping[str, str]) -> Iterator[BrokerS
 
 
 @contextmanager
-def _container(config: Mapping[str, str]) -> Iterator[BrokerServer]:
+def _container(config: Mapping[str, str], home: Home | None) -> Iterator[BrokerServer]:
     if config:
         raise NotControllable("RabbitMQ in a container keeps its own configuration; install rabbitmq-server instead")
-    amqp, http = PortLease.take(), PortLease.take()
-    ready = partial(answers, "127.0.0.1", amqp.port)
-    try:
-        with containers.running(IMAGE, {5672: amqp.port, 15672: http.port}, ready) as controls:
+    kept = (home.directory, "/var/lib/rabbitmq") if home else None
+    with PortLease.take(home.port if home else None) as amqp, PortLease.take() as http:
+        ready = partial(answers, "127.0.0.1", amqp.port)
+        with containers.running(IMAGE, {5672: amqp.port, 15672: http.port}, ready, kept=kept) as controls:
             management_url = f"http://guest:guest@127.0.0.1:{http.port}"
             yield BrokerServer(f"amqp://guest:guest@127.0.0.1:{amqp.port}/", controls, management_url)
-    finally:
-        amqp.release()
-        http.release()
 
 
 def answers(host: str, port: int) -> bool:

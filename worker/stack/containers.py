@@ -1,18 +1,20 @@
 """RabbitMQ and Redis as containers, for machines with a Docker engine but without these servers."""
 
+import hashlib
+import sys
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from functools import cache
-from typing import Any, cast
-
-from docker import from_env  # type: ignore[import-untyped]
-from docker.errors import DockerException  # type: ignore[import-untyped]
-from testcontainers.core.container import DockerContainer
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, cast
 
 from worker.stack.errors import LocalStackError, StartFailed
 from worker.stack.process import POLL_S
 from worker.stack.server import Controls
+
+if TYPE_CHECKING:
+    from testcontainers.core.container import DockerContainer
 
 ENGINE_TIMEOUT_S = 5
 START_TIMEOUT_S = 120.0
@@ -23,19 +25,23 @@ STOP_TIMEOUT_S = 30
 def engine_answers() -> bool:
     """Whether a Docker engine answers a ping. Checked once per process."""
     try:
-        client = from_env(timeout=ENGINE_TIMEOUT_S)
+        import docker  # type: ignore[import-untyped]  # noqa: PLC0415 - slow, and of the extra `up`
+    except ImportError:
+        return False
+    try:
+        client = docker.from_env(timeout=ENGINE_TIMEOUT_S)
         try:
             return bool(client.ping())
         finally:
             client.close()
-    except (DockerException, OSError):
+    except (docker.errors.DockerException, OSError):
         return False
 
 
 class ContainerControls:
     """Controls a container. Its ports are fixed, so its URL stays the same after a restart."""
 
-    def __init__(self, container: DockerContainer, answers: Callable[[], bool]) -> None:
+    def __init__(self, container: "DockerContainer", answers: Callable[[], bool]) -> None:
         self._container = container
         self._answers = answers
 
@@ -102,13 +108,40 @@ class ContainerControls:
 
 @contextmanager
 def running(
-    image: str, ports: Mapping[int, int], answers: Callable[[], bool], command: Sequence[str] = ()
+    image: str,
+    ports: Mapping[int, int],
+    answers: Callable[[], bool],
+    command: Sequence[str] = (),
+    *,
+    kept: tuple[Path, str] | None = None,
 ) -> Iterator[Controls]:
-    """Run an image until the end of the block. `ports` maps ports of the container to ports on 127.0.0.1."""
-    container = DockerContainer(image).with_command(list(command))
+    """Run an image until the end of the block. If this process is killed, testcontainers' reaper removes it.
+
+    Args:
+        image: name and tag.
+        ports: from ports of the container to ports on 127.0.0.1.
+        answers: whether the server is ready.
+        command: replaces the image's own.
+        kept: a folder that gives a volume its name, and the volume's place in the container. In the folder itself,
+            the files would belong to another user.
+    """
+    from testcontainers.core.container import DockerContainer  # noqa: PLC0415 - slow, and of the extra `up`
+
+    print(f"starting {image} with Docker, which downloads the image if it is missing", file=sys.stderr, flush=True)
+    # RabbitMQ finds its data by the host's name.
+    container = DockerContainer(image).with_command(list(command)).with_kwargs(hostname="heimdall")
     published = cast("dict[str, Any]", container.ports)
     published.update({f"{inside}/tcp": ("127.0.0.1", outside) for inside, outside in ports.items()})
-    with container:
+    if kept is not None:
+        volume = f"heimdall-{kept[0].name}-{hashlib.sha256(bytes(kept[0])).hexdigest()[:12]}"
+        container.with_volume_mapping(volume, kept[1], "rw")
+    with ExitStack() as exits:
+        try:
+            exits.enter_context(container)
+        except Exception as error:  # Of Docker's client, of its HTTP library or of testcontainers.
+            raise StartFailed(f"Docker did not start {image}: {error}") from error
         controls = ContainerControls(container, answers)
+        if kept is not None:
+            exits.callback(controls.stop)
         controls.wait_ready()
         yield controls

@@ -6,7 +6,7 @@ class LocalStackError(Exception):
 
 
 class MissingProgram(LocalStackError):
-    """A program is missing, and cannot be installed here."""
+    """A program is missing, and cannot be had here."""
 
 
 class StartFailed(LocalStackError):
@@ -15,3 +15,7 @@ class StartFailed(LocalStackError):
 
 class NotControllable(LocalStackError):
     """The server was given by URL, or runs in a container: it cannot be stopped, paused or configured as requested."""
+
+
+class AlreadyRunning(LocalStackError):
+    """Another `heimdall up` uses the same folder."""

@@ -2,11 +2,12 @@
 
 The ports lie below the kernel's ephemeral range, so no outgoing connection can take one. Each is reserved by an
 abstract Unix socket with the port number in its name, which is visible to all users in this network namespace, and
-disappears with its process.
+disappears with its process. Only Linux has such sockets; elsewhere a port is only checked to be free.
 """
 
 import random
 import socket
+import sys
 from dataclasses import dataclass
 from typing import Self
 
@@ -26,14 +27,14 @@ class PortLease:
     _claim: socket.socket
 
     @classmethod
-    def take(cls) -> Self:
-        """Reserve a free port. Never blocks.
+    def take(cls, preferred: int | None = None) -> Self:
+        """Reserve the preferred port if it is free, otherwise another. Never blocks.
 
         Raises:
             LocalStackError: no free port was found.
         """
-        for _ in range(ATTEMPTS):
-            port = random.randint(FIRST, LAST)  # noqa: S311 - spreads parallel runs, no secret
+        others = [random.randint(FIRST, LAST) for _ in range(ATTEMPTS)]  # noqa: S311 - spreads parallel runs
+        for port in [preferred, *others] if preferred else others:
             claim = _claim(port)
             if claim is not None:
                 return cls(port, claim)
@@ -55,7 +56,8 @@ class PortLease:
 def _claim(port: int) -> socket.socket | None:
     claim = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
     try:
-        claim.bind(f"\0heimdall-port-{port}")
+        if sys.platform == "linux":
+            claim.bind(f"\0heimdall-port-{port}")
         _check_free(port)
     except OSError:
         claim.close()

@@ -1,12 +1,9 @@
-"""Child processes that end with their parent: the kernel kills them if the parent dies without stopping them."""
+"""Child processes that end with their parent: a guard kills them if the parent dies without stopping them."""
 
-import os
-import shutil
 import signal
 import subprocess
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
@@ -16,8 +13,8 @@ TAIL_LINES = 60
 """RabbitMQ reports why it cannot boot about fifty lines before the end of its log."""
 POLL_S = 0.05
 
-_launcher = ThreadPoolExecutor(max_workers=1, thread_name_prefix="deploy.local.launcher")
-"""Forks all processes. PR_SET_PDEATHSIG fires when the forking *thread* ends (prctl(2)), so this one must persist."""
+_GUARD = 'read -r _; kill -s KILL -- "-$1"'
+"""A shell script that waits for the end of its input, a pipe from this process, and then kills a process group."""
 
 
 class OwnedProcess:
@@ -30,25 +27,41 @@ class OwnedProcess:
     def __init__(self, name: str, argv: Sequence[str], env: Mapping[str, str], log: Path) -> None:
         self.name = name
         self.log = log
-        self._argv = [*_tied_to_parent(), *argv]
+        self._argv = list(argv)
         self._env = dict(env)
         self._popen: subprocess.Popen[bytes] | None = None
+        self._guard: subprocess.Popen[bytes] | None = None
 
     def start(self) -> None:
         """Start the process, and return immediately; see `wait_ready`.
 
         Raises:
             LocalStackError: it is already running.
+            StartFailed: its program cannot be run.
         """
         if self.running:
             raise LocalStackError(f"{self.name} is already running (pid {self.pid}); stop it first")
-        self._popen = _launcher.submit(self._fork).result()
+        self._end_group()
+        try:
+            with self.log.open("ab") as log:
+                self._popen = subprocess.Popen(
+                    self._argv, env=self._env, stdin=subprocess.DEVNULL, stdout=log, stderr=log, start_new_session=True
+                )
+        except OSError as error:
+            raise StartFailed(f"{self.name} cannot be started: {error}") from error
+        self._guard = subprocess.Popen(
+            ["/bin/sh", "-c", _GUARD, "heimdall-guard", str(self._popen.pid)],
+            stdin=subprocess.PIPE,
+            stdout=subprocess.DEVNULL,
+            stderr=subprocess.DEVNULL,
+            start_new_session=True,
+        )
 
-    def _fork(self) -> subprocess.Popen[bytes]:
-        with self.log.open("ab") as log:
-            return subprocess.Popen(
-                self._argv, env=self._env, stdin=subprocess.DEVNULL, stdout=log, stderr=log, start_new_session=True
-            )
+    def _end_group(self) -> None:
+        """Have the guard kill what is left of the process and its children."""
+        guard, self._guard = self._guard, None
+        if guard is not None:
+            guard.communicate(b"\n")
 
     @property
     def running(self) -> bool:
@@ -95,8 +108,8 @@ class OwnedProcess:
         self.signal(signal.SIGTERM)
         with suppress(subprocess.TimeoutExpired):
             self._popen.wait(timeout)
-        with suppress(ProcessLookupError):
-            os.killpg(self._popen.pid, signal.SIGKILL)
+        self._end_group()
+        self._popen.kill()
         self._popen.wait()
 
     def pause(self) -> None:
@@ -167,9 +180,3 @@ class SignalledProcess:
     def resume(self) -> None:
         """Send SIGCONT."""
         self._process.resume()
-
-
-def _tied_to_parent() -> list[str]:
-    """Command prefix that makes the kernel kill the child when its parent dies; empty without util-linux."""
-    setpriv = shutil.which("setpriv")
-    return [setpriv, "--pdeathsig", "KILL", "--"] if setpriv else []

@@ -1,5 +1,6 @@
 """A private RabbitMQ node with its own ports, data, cookie and epmd."""
 
+import hashlib
 import os
 import secrets
 import shutil
@@ -10,9 +11,11 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 
-from worker.stack.errors import LocalStackError, MissingProgram
+from worker.stack import conda
+from worker.stack.errors import LocalStackError
 from worker.stack.ports import PortLease
 from worker.stack.process import OwnedProcess, SignalledProcess
+from worker.stack.server import Home
 
 START_TIMEOUT_S = 300.0
 STOP_TIMEOUT_S = 20.0
@@ -22,11 +25,14 @@ LOOPBACK = "127.0.0.1"
 SCRIPTS = Path("/usr/lib/rabbitmq/bin")
 """The packages' commands in /usr/sbin switch to the user rabbitmq. Those in this directory run as the current user."""
 
+PACKAGE = "rabbitmq-server"
 PLUGINS = "rabbitmq_management"
 
 
 def scripts() -> Path | None:
-    """Directory of RabbitMQ's own scripts, or None if it is not installed."""
+    """Directory of RabbitMQ's own scripts, or None if it or Erlang is not installed."""
+    if shutil.which("epmd") is None:
+        return None
     if (SCRIPTS / "rabbitmq-server").exists():
         return SCRIPTS
     found = shutil.which("rabbitmq-server")
@@ -37,18 +43,46 @@ class RabbitNode(SignalledProcess):
     """A private node and the epmd where it registers. Implements `Controls` for a broker.
 
     `stop`, `kill` and `start` act on the node; epmd runs from the first `start` to `close`.
+
+    Args:
+        management: enable the HTTP API.
+        config: further lines of rabbitmq.conf.
+        answers: whether a broker is ready at a host and port.
+        home: keeps the queues for the next node; without it, `close` deletes them.
+        download: use conda-forge's RabbitMQ even if one is installed.
     """
 
-    def __init__(self, *, management: bool, config: Mapping[str, str], answers: Callable[[str, int], bool]) -> None:
+    def __init__(
+        self,
+        *,
+        management: bool,
+        config: Mapping[str, str],
+        answers: Callable[[str, int], bool],
+        home: Home | None = None,
+        download: bool = False,
+    ) -> None:
         self._answers = answers
-        self._home = Path(tempfile.mkdtemp(prefix="heimdall-rabbitmq-"))
-        self._leases = {role: PortLease.take() for role in ("amqp", "dist", "epmd", "http")}
+        self._path = os.environ.get("PATH", os.defpath)
+        installed = None if download else scripts()
+        self._scripts = installed or conda.programs(PACKAGE)
+        if installed is None:
+            self._path = f"{self._scripts}{os.pathsep}{self._path}"
+        self._kept = home is not None
+        if home is None:
+            self._home = Path(tempfile.mkdtemp(prefix="heimdall-rabbitmq-"))
+        else:  # One folder per installation, because RabbitMQ cannot read the data of most other versions.
+            self._home = home.directory / hashlib.sha256(bytes(self._scripts)).hexdigest()[:12]
+            self._home.mkdir(parents=True, exist_ok=True)
+            (self._home / "rabbitmq.log").unlink(missing_ok=True)
+        self._leases = {"amqp": PortLease.take(home.port if home else None)}
+        self._leases |= {role: PortLease.take() for role in ("dist", "epmd", "http")}
         self._management = management
         self._write_files(config)
         self._env = self._environment()
-        self._epmd = OwnedProcess("epmd", self._epmd_command(), self._env, self._home / "epmd.log")
+        epmd = ["epmd", "-address", LOOPBACK, "-port", str(self._leases["epmd"].port)]
+        self._epmd = OwnedProcess("epmd", epmd, self._env, self._home / "epmd.log")
         self._process = OwnedProcess(
-            "RabbitMQ", [self._script("rabbitmq-server")], self._env, self._home / "rabbitmq.log"
+            "RabbitMQ", [str(self._scripts / "rabbitmq-server")], self._env, self._home / "rabbitmq.log"
         )
 
     @property
@@ -79,7 +113,7 @@ class RabbitNode(SignalledProcess):
         Raises:
             LocalStackError: it failed or did not respond; the message contains its output.
         """
-        command = [self._script(argv[0]), *argv[1:]]
+        command = [str(self._scripts / argv[0]), *argv[1:]]
         try:
             done = subprocess.run(
                 command, env=self._env, check=False, capture_output=True, text=True, timeout=TOOL_TIMEOUT_S
@@ -95,28 +129,16 @@ class RabbitNode(SignalledProcess):
         return done.stdout
 
     def close(self) -> None:
-        """Stop the node and epmd, release the ports, and delete the data. May be called before `start`.
+        """Stop the node and epmd, and release the ports. May be called before `start`.
 
-        The node is killed, because its data is no longer needed, and a graceful shutdown with management takes up to
-        six seconds.
+        A node whose data is deleted is killed, because a graceful shutdown takes up to six seconds.
         """
-        self._process.stop(0)
+        self._process.stop(STOP_TIMEOUT_S if self._kept else 0)
         self._epmd.stop()
         for lease in self._leases.values():
             lease.release()
-        shutil.rmtree(self._home, ignore_errors=True)
-
-    def _script(self, name: str) -> str:
-        directory = scripts()
-        if directory is None:
-            raise MissingProgram(f"{name} not found; install the package rabbitmq-server")
-        return str(directory / name)
-
-    def _epmd_command(self) -> list[str]:
-        found = shutil.which("epmd")
-        if found is None:
-            raise MissingProgram("epmd, Erlang's port mapper, was not found on PATH; install the package erlang-base")
-        return [found, "-address", LOOPBACK, "-port", str(self._leases["epmd"].port)]
+        if not self._kept:
+            shutil.rmtree(self._home, ignore_errors=True)
 
     def _epmd_listens(self) -> bool:
         with suppress(OSError), socket.create_connection((LOOPBACK, self._leases["epmd"].port), 1.0):
@@ -132,6 +154,7 @@ class RabbitNode(SignalledProcess):
         (self._home / "rabbitmq.conf").write_text(text)
         (self._home / "enabled_plugins").write_text(f"[{PLUGINS if self._management else ''}].\n")
         cookie = self._home / ".erlang.cookie"
+        cookie.unlink(missing_ok=True)
         cookie.write_text(secrets.token_hex(16))
         cookie.chmod(0o400)
 
@@ -139,13 +162,13 @@ class RabbitNode(SignalledProcess):
         """The complete environment, so that the configuration of an installed RabbitMQ has no effect."""
         home, port = self._home, {role: str(lease.port) for role, lease in self._leases.items()}
         return {
-            "PATH": os.environ.get("PATH", os.defpath),
+            "PATH": self._path,
             "LANG": "C.UTF-8",
             "HOME": str(home),
             "ERL_EPMD_ADDRESS": LOOPBACK,
             "ERL_EPMD_PORT": port["epmd"],
             "ERL_CRASH_DUMP": os.devnull,
-            "RABBITMQ_NODENAME": f"heimdall-{port['amqp']}@localhost",
+            "RABBITMQ_NODENAME": "heimdall@localhost" if self._kept else f"heimdall-{port['amqp']}@localhost",
             "RABBITMQ_NODE_PORT": port["amqp"],
             "RABBITMQ_DIST_PORT": port["dist"],
             "RABBITMQ_CONF_ENV_FILE": os.devnull,

@@ -1,9 +1,24 @@
 """Operations common to all servers of the stack, whatever their source."""
 
 from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from pathlib import Path
 from typing import NoReturn, Protocol, Self
 
 from worker.stack.errors import NotControllable
+
+
+@dataclass(frozen=True)
+class Home:
+    """What a server keeps from one run to the next.
+
+    Attributes:
+        directory: for its data; a container has a volume that is named after it.
+        port: where it listens, if that is free.
+    """
+
+    directory: Path
+    port: int | None = None
 
 
 class Controls(Protocol):

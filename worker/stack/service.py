@@ -3,6 +3,7 @@
 import http.client
 import os
 import signal
+import sys
 import tempfile
 from collections.abc import Mapping, Sequence
 from pathlib import Path
@@ -15,6 +16,8 @@ from worker.stack.process import OwnedProcess, SignalledProcess
 READY_TIMEOUT_S = 300.0
 """Enough for a slow or busy computer. A process that ended is noticed immediately."""
 PAGE_TIMEOUT_S = 3.0
+WORKER = (sys.executable, "-P", "-m", "worker")
+"""The worker's command. With -P, a file worker.py in the current folder does not take its place."""
 
 
 class ServiceProcess(SignalledProcess):
@@ -23,14 +26,17 @@ class ServiceProcess(SignalledProcess):
     The port stays the same after a restart, so that a killed worker can be restarted as the same instance.
 
     Args:
-        argv: the command.
+        argv: the command; the port takes the place of an argument `PORT`.
         env: variables in addition to the current environment.
         port_variable: name of the variable that passes the HTTP port to the program.
         log: file for stdout and stderr; by default a temporary one, deleted by `close`.
         name: name of the process in messages.
+        port: to use if it is free.
     """
 
-    def __init__(
+    PORT = "{port}"
+
+    def __init__(  # noqa: PLR0913 - all but two are optional
         self,
         argv: Sequence[str],
         env: Mapping[str, str],
@@ -38,8 +44,10 @@ class ServiceProcess(SignalledProcess):
         port_variable: str = "HEIMDALL_HTTP_PORT",
         log: Path | None = None,
         name: str = "worker",
+        port: int | None = None,
     ) -> None:
-        self._lease = PortLease.take()
+        self._lease = PortLease.take(port)
+        argv = [str(self._lease.port) if argument == self.PORT else argument for argument in argv]
         self._own_log = log is None
         self.log = log or _temporary_log(name)
         self.http_url = f"http://127.0.0.1:{self._lease.port}"

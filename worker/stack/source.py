@@ -1,57 +1,44 @@
-"""Choose the source of a server: a URL, an installed binary, a container, or a package, in this order."""
+"""Choose where a server comes from: installed programs, a container, or conda-forge, in this order."""
 
 import os
-from collections.abc import Callable
-from contextlib import AbstractContextManager
-from dataclasses import dataclass
-from typing import Generic, TypeVar
+from enum import StrEnum
+from typing import Final
 
-from deploy.local import apt
 from worker.stack import containers
-from worker.stack.errors import MissingProgram
-from worker.stack.server import Server
+from worker.stack.errors import LocalStackError, MissingProgram
 
-ServerT = TypeVar("ServerT", bound=Server)
+SOURCE_VARIABLE: Final = "HEIMDALL_TEST_SERVERS"
 
 
-@dataclass(frozen=True)
-class ServerSource(Generic[ServerT]):
-    """The possible sources of one kind of server. Each is a context manager that provides a ready server."""
+class Source(StrEnum):
+    """Where the programs of a server come from."""
 
-    name: str
-    variable: str
-    package: str
-    installed: Callable[[], bool]
-    external: Callable[[str], AbstractContextManager[ServerT]]
-    private: Callable[[], AbstractContextManager[ServerT]]
-    container: Callable[[], AbstractContextManager[ServerT]]
+    INSTALLED = "installed"
+    CONTAINERS = "containers"
+    CONDA_FORGE = "conda-forge"
 
-    def open(self) -> AbstractContextManager[ServerT]:
-        """Use the first source that is available.
 
-        Raises:
-            MissingProgram: none is available; the message lists possible remedies.
-        """
-        url = os.environ.get(self.variable, "")
-        if url:
-            return self.external(url)
-        if self.installed():
-            return self.private()
-        if containers.engine_answers():
-            return self.container()
-        self._install()
-        return self.private()
+def choose(package: str, *, installed: bool, forced: Source | None = None) -> Source:
+    """The first source that is available, unless the caller or `HEIMDALL_TEST_SERVERS` forces one.
 
-    def _install(self) -> None:
-        if not apt.possible():
-            raise MissingProgram(self._advice())
-        apt.install(self.package, self.installed)
+    Raises:
+        MissingProgram: the forced source is not available.
+    """
+    forced = forced or _of_environment()
+    if forced is None:
+        if installed:
+            return Source.INSTALLED
+        return Source.CONTAINERS if containers.engine_answers() else Source.CONDA_FORGE
+    if forced is Source.INSTALLED and not installed:
+        raise MissingProgram(f"installed servers were asked for, but {package} is not installed")
+    if forced is Source.CONTAINERS and not containers.engine_answers():
+        raise MissingProgram("containers were asked for, but no Docker engine answers this user")
+    return forced
 
-    def _advice(self) -> str:
-        return (
-            f"{self.name} is missing: {self.variable} is not set, no installed {self.package} was found, no Docker"
-            " engine answers, and packages can only be installed as root where there is apt-get. One of these helps:\n"
-            f"  - sudo apt-get install {self.package}\n"
-            "  - start a Docker engine that this user may talk to\n"
-            f"  - set {self.variable} to a server that may be used for tests"
-        )
+
+def _of_environment() -> Source | None:
+    named = os.environ.get(SOURCE_VARIABLE, "")
+    try:
+        return Source(named) if named else None
+    except ValueError:
+        raise LocalStackError(f"{SOURCE_VARIABLE}={named}: it must be one of {', '.join(Source)}") from None

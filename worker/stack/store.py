@@ -12,17 +12,18 @@ from urllib.parse import urlsplit
 
 import redis as redis_client
 
-from worker.stack import containers
-from worker.stack.errors import LocalStackError, MissingProgram, NotControllable
+from worker.stack import conda, containers
+from worker.stack.errors import LocalStackError, NotControllable
 from worker.stack.ports import PortLease
 from worker.stack.process import OwnedProcess, SignalledProcess
-from worker.stack.server import NoControls, Server
-from worker.stack.source import ServerSource
+from worker.stack.server import Home, NoControls, Server
+from worker.stack.source import Source, choose
 
 URL_VARIABLE = "HEIMDALL_TEST_REDIS_URL"
 PROGRAM_VARIABLE = "HEIMDALL_TEST_REDIS_PROGRAM"
 """Variable that names the server program and its Debian package: `redis-server` by default, or `valkey-server`."""
 
+PACKAGE = "redis-server"
 IMAGE = "redis:8.0-alpine"
 START_TIMEOUT_S = 300.0
 STOP_TIMEOUT_S = 10.0
@@ -32,6 +33,8 @@ DATABASES = 512
 """Enough for each test to have its own database. Empty databases need almost no memory."""
 
 SETTINGS = {"save": "", "appendonly": "no", "maxmemory-policy": "noeviction", "databases": str(DATABASES)}
+KEEPING = {"appendonly": "yes", "aof-use-rdb-preamble": "no"}
+"""Settings of a server with a home. Plain commands in the file can also be read by older versions."""
 
 
 class RedisServer(Server):
@@ -44,29 +47,31 @@ class RedisServer(Server):
             return int(client.config_get("databases")["databases"])
 
 
-def redis(config: Mapping[str, str] | None = None) -> AbstractContextManager[RedisServer]:
-    """Provide a running Redis. If it was started here, it is stopped at the end of the block, and its data is deleted.
+def redis(
+    config: Mapping[str, str] | None = None, *, home: Home | None = None, source: Source | None = None
+) -> AbstractContextManager[RedisServer]:
+    """Provide a running Redis. If it was started here, it is stopped at the end of the block.
 
     Args:
         config: directives in addition to `SETTINGS` (no persistence, no eviction), e.g. `{"appendonly": "yes"}` to keep
             data after a restart, or `{"maxmemory": "64mb"}`.
+        home: keeps the data for the next run; without it, it is deleted.
+        source: of the program; by default the first that is available.
 
     Raises:
         NotControllable: there is a `config`, but the server is given by URL.
         MissingProgram: no source of a server is available here.
         StartFailed: the server was started, but does not respond.
     """
-    settings = {**SETTINGS, **(config or {})}
-    source = ServerSource(
-        name="Redis",
-        variable=URL_VARIABLE,
-        package=program(),
-        installed=lambda: shutil.which(program()) is not None,
-        external=partial(_external, config or {}),
-        private=partial(_private, settings),
-        container=partial(_container, settings),
-    )
-    return source.open()
+    if url := os.environ.get(URL_VARIABLE):
+        return _external(config or {}, url)
+    settings = {**SETTINGS, **(KEEPING if home else {}), **(config or {})}
+    installed = shutil.which(program())
+    source = choose(program(), installed=installed is not None, forced=source)
+    if source is Source.CONTAINERS:
+        return _container(settings, home)
+    path = installed if installed and source is Source.INSTALLED else str(conda.programs(PACKAGE) / PACKAGE)
+    return _private(path, settings, home)
 
 
 @contextmanager
@@ -82,34 +87,35 @@ def _external(config: Mapping[str, str], url: str) -> Iterator[RedisServer]:
 
 
 @contextmanager
-def _private(settings: Mapping[str, str]) -> Iterator[RedisServer]:
-    with RedisProcess(settings) as process:
+def _private(path: str, settings: Mapping[str, str], home: Home | None) -> Iterator[RedisServer]:
+    with RedisProcess(path, settings, home) as process:
         process.start()
         yield RedisServer(process.url, process)
 
 
 @contextmanager
-def _container(settings: Mapping[str, str]) -> Iterator[RedisServer]:
-    lease = PortLease.take()
-    url = f"redis://127.0.0.1:{lease.port}/0"
-    command = ["redis-server", *arguments(settings)]
-    try:
-        with containers.running(IMAGE, {6379: lease.port}, partial(answers, url), command) as controls:
+def _container(settings: Mapping[str, str], home: Home | None) -> Iterator[RedisServer]:
+    command = [PACKAGE, *arguments(settings)]
+    kept = (home.directory, "/data") if home else None
+    with PortLease.take(home.port if home else None) as lease:
+        url = f"redis://127.0.0.1:{lease.port}/0"
+        with containers.running(IMAGE, {6379: lease.port}, partial(answers, url), command, kept=kept) as controls:
             yield RedisServer(url, controls)
-    finally:
-        lease.release()
 
 
 class RedisProcess(SignalledProcess):
     """A private redis-server. Implements `Controls` for a `RedisServer`."""
 
-    def __init__(self, settings: Mapping[str, str]) -> None:
-        self._home = Path(tempfile.mkdtemp(prefix="heimdall-redis-"))
-        self._lease = PortLease.take()
+    def __init__(self, path: str, settings: Mapping[str, str], home: Home | None) -> None:
+        self._kept = home is not None
+        self._home = home.directory if home else Path(tempfile.mkdtemp(prefix="heimdall-redis-"))
+        self._home.mkdir(parents=True, exist_ok=True)
+        (self._home / "redis.log").unlink(missing_ok=True)
+        self._lease = PortLease.take(home.port if home else None)
         self.url = f"redis://127.0.0.1:{self._lease.port}/0"
         own = {"bind": "127.0.0.1", "port": str(self._lease.port), "dir": str(self._home)}
-        command = [program(), *arguments({**settings, **own})]
-        self._process = OwnedProcess("Redis", command, {"PATH": _search_path()}, self._home / "redis.log")
+        command = [path, *arguments({**settings, **own})]
+        self._process = OwnedProcess("Redis", command, {"PATH": os.defpath}, self._home / "redis.log")
 
     def __enter__(self) -> Self:
         return self
@@ -117,7 +123,8 @@ class RedisProcess(SignalledProcess):
     def __exit__(self, *_: object) -> None:
         self._process.stop(STOP_TIMEOUT_S)
         self._lease.release()
-        shutil.rmtree(self._home, ignore_errors=True)
+        if not self._kept:
+            shutil.rmtree(self._home, ignore_errors=True)
 
     def start(self) -> None:
         """Start the server. Returns when it answers PING, which is after loading its append-only file, if any."""
@@ -135,7 +142,7 @@ class RedisProcess(SignalledProcess):
 
 def program() -> str:
     """Name of the server program."""
-    return os.environ.get(PROGRAM_VARIABLE) or "redis-server"
+    return os.environ.get(PROGRAM_VARIABLE) or PACKAGE
 
 
 def arguments(settings: Mapping[str, str]) -> list[str]:
@@ -152,10 +159,3 @@ def answers(url: str) -> bool:
             return bool(client.ping())
     except (redis_client.RedisError, OSError):
         return False
-
-
-def _search_path() -> str:
-    found = shutil.which(program())
-    if found is None:
-        raise MissingProgram(f"{program()} was not found on PATH; install the package {program()}")
-    return f"{Path(found).parent}:/usr/bin:/bin"

@@ -13,7 +13,7 @@ FOLDER_VARIABLE: Final = "HEIMDALL_ROOTS"
 """Folder of the root file systems; default: `heimdall/roots` in the user's cache."""
 
 PACKAGES: Final = ("ca-certificates", "git", "make", "procps", "python3", "python3-venv", "util-linux")
-"""The packages that README.md requires. The servers are installed by `make`."""
+"""The packages that README.md requires. A row's first step installs Debian's servers."""
 
 TREE: Final = "srv/heimdall"
 """Path of the project's copy in a root."""

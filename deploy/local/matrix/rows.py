@@ -68,8 +68,9 @@ def steps(row: Row, pytest_args: str) -> tuple[Step, ...]:
         row: the row.
         pytest_args: pytest arguments that select tests, quoted for the shell; empty = all tests of `make test`.
     """
+    servers = f".venv/bin/python -m deploy.local.apt rabbitmq-server {row.store_program}"
     return (
-        Step("demo", "make demo", 1200),
+        Step("demo", f"make venv && {servers} && make demo", 1200),
         Step("test", _tests(pytest_args), 3600),
         *([_AMQP10] if row.amqp10 else []),
         Step("cluster", f".venv/bin/python -m tests.chaos --scenarios 18 --out {OUT}/cluster", 1200),

@@ -25,3 +25,11 @@ def test_a_port_somebody_listens_on_is_not_leased(monkeypatch: pytest.MonkeyPatc
         monkeypatch.setattr(ports, "LAST", port)
         with pytest.raises(LocalStackError, match=str(port)):
             PortLease.take()
+
+
+def test_a_preferred_port_is_taken_only_if_it_is_free() -> None:
+    """`heimdall up` keeps its addresses where it can."""
+    with PortLease.take() as first, PortLease.take(first.port) as second:
+        assert second.port != first.port
+    with PortLease.take(first.port) as again:
+        assert again.port == first.port

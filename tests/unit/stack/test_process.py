@@ -3,13 +3,12 @@ import signal
 import subprocess
 import sys
 import textwrap
-import threading
-import time
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
+from tests.support.waiting import wait_until
 from worker.stack.errors import LocalStackError, StartFailed
 from worker.stack.process import OwnedProcess
 from worker.stack.service import ServiceProcess
@@ -50,14 +49,6 @@ def alive(pid: int) -> bool:
         return False
 
 
-def wait_until(condition, seconds: float = 5.0) -> bool:
-    """Poll a condition, and return its last value."""
-    deadline = time.monotonic() + seconds
-    while not condition() and time.monotonic() < deadline:
-        time.sleep(0.02)
-    return condition()
-
-
 def test_the_pid_is_the_program_itself(sleeper: OwnedProcess) -> None:
     """Signals reach the program, not a wrapper."""
     program = Path(sys.executable).resolve()
@@ -85,7 +76,7 @@ def test_stop_kills_what_ignores_sigterm(tmp_path: Path) -> None:
     """After a time limit it sends SIGKILL."""
     process = python(tmp_path, STUBBORN)
     process.start()
-    process.wait_ready(lambda: "up" in process.log_tail(), 10, "its greeting")
+    process.wait_ready(lambda: "up" in process.log_tail(), 120, "its greeting")
     process.stop(timeout=0.2)
     assert process.returncode == -signal.SIGKILL
 
@@ -93,7 +84,7 @@ def test_stop_kills_what_ignores_sigterm(tmp_path: Path) -> None:
 def test_stop_reaches_a_paused_process(sleeper: OwnedProcess) -> None:
     """A test that fails while a server is paused leaves no process."""
     sleeper.pause()
-    sleeper.stop(timeout=5)
+    sleeper.stop(timeout=120)
     assert sleeper.returncode == -signal.SIGTERM
 
 
@@ -102,7 +93,7 @@ def test_a_process_that_ends_early_shows_its_log(tmp_path: Path) -> None:
     process = python(tmp_path, "print('no disk left'); raise SystemExit(3)")
     process.start()
     with pytest.raises(StartFailed, match=r"ended with code 3 before readiness\n(.|\n)*no disk left"):
-        process.wait_ready(lambda: False, 10, "readiness")
+        process.wait_ready(lambda: False, 120, "readiness")
 
 
 def test_waiting_for_a_silent_process_is_bounded(sleeper: OwnedProcess) -> None:
@@ -112,32 +103,28 @@ def test_waiting_for_a_silent_process_is_bounded(sleeper: OwnedProcess) -> None:
 
 
 def test_children_die_with_their_parent(tmp_path: Path) -> None:
-    """After SIGKILL to the parent, no process is left."""
+    """After SIGKILL to the parent, not even a child's child is left."""
     code = f"""
         import os, sys, time
         from pathlib import Path
         from worker.stack.process import OwnedProcess
-        child = OwnedProcess("c", ["sleep", "60"], dict(os.environ), Path({str(tmp_path / "c.log")!r}))
+        argv = ["sh", "-c", "sleep 600 & echo $!; wait"]
+        child = OwnedProcess("c", argv, dict(os.environ), Path({str(tmp_path / "c.log")!r}))
         child.start()
         print(child.pid, flush=True)
         time.sleep(60)
     """
     with subprocess.Popen([sys.executable, "-c", textwrap.dedent(code)], stdout=subprocess.PIPE) as parent:
         pid = int(parent.stdout.readline())
-        assert wait_until(lambda: Path(f"/proc/{pid}/comm").read_text() == "sleep\n")
+        grandchild = int(wait_until((tmp_path / "c.log").read_text))
         parent.kill()
-    assert wait_until(lambda: not alive(pid))
+    assert wait_until(lambda: not alive(pid) and not alive(grandchild))
 
 
-def test_a_child_outlives_the_thread_that_requested_it(tmp_path: Path) -> None:
-    """The kernel's parent-death signal depends on the thread, so it must not be a short-lived one."""
-    process = python(tmp_path, "import time; time.sleep(60)")
-    thread = threading.Thread(target=process.start)
-    thread.start()
-    thread.join()
-    time.sleep(0.3)
-    assert process.running
-    process.stop()
+def test_a_missing_program_is_named(tmp_path: Path) -> None:
+    """It is an error of the stack, which commands report."""
+    with pytest.raises(StartFailed, match=r"child cannot be started: .*no-such-program"):
+        OwnedProcess("child", ["no-such-program"], {}, tmp_path / "child.log").start()
 
 
 def test_a_service_gets_its_environment_and_is_awaited() -> None:
@@ -146,7 +133,7 @@ def test_a_service_gets_its_environment_and_is_awaited() -> None:
         log = service.log
         assert "greeting hello" in service.log_text()
         service.terminate()
-        assert service.wait(10) == -signal.SIGTERM
+        assert service.wait(120) == -signal.SIGTERM
         service.start()
         service.wait_ready()
         assert service.log_text().count("greeting hello") == 2

@@ -1,59 +1,74 @@
 import shutil
-import stat
-import subprocess
-import sys
-from contextlib import nullcontext
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
+import rattler
 
-from deploy.local import apt
 from tests.support.stack import skipped_without_control
-from worker.stack import containers, rabbit_node
+from worker.stack import conda, containers, rabbit_node
 from worker.stack.broker import rabbitmq
 from worker.stack.errors import LocalStackError, MissingProgram, NotControllable
 from worker.stack.server import NoControls, Server
-from worker.stack.source import ServerSource
+from worker.stack.source import SOURCE_VARIABLE, choose
 from worker.stack.store import redis
 
 
+@pytest.fixture(autouse=True)
+def unforced(monkeypatch: pytest.MonkeyPatch) -> None:
+    """These tests describe their machines themselves."""
+    monkeypatch.delenv(SOURCE_VARIABLE, raising=False)
+
+
 @pytest.fixture
-def way(monkeypatch: pytest.MonkeyPatch):
-    """Open a source on a machine described by keywords, and return the method it chose."""
+def source(monkeypatch: pytest.MonkeyPatch):
+    """The source that is chosen on a machine described by keywords."""
 
-    def take(*, url: str = "", installed: bool = False, docker: bool = False, root: bool = False) -> str:
-        state = {"installed": installed}
-        monkeypatch.setenv("SOME_URL", url)
+    def chosen(*, installed: bool = False, docker: bool = False, forced: str = "") -> str:
+        monkeypatch.setenv(SOURCE_VARIABLE, forced)
         monkeypatch.setattr(containers, "engine_answers", lambda: docker)
-        monkeypatch.setattr(apt, "possible", lambda: root)
-        monkeypatch.setattr(apt, "install", lambda *_: state.update(installed="by apt"))
-        source = ServerSource(
-            name="Some",
-            variable="SOME_URL",
-            package="some-server",
-            installed=lambda: bool(state["installed"]),
-            external=lambda url: nullcontext(f"external {url}"),
-            private=lambda: nullcontext(f"private, installed {state['installed']}"),
-            container=lambda: nullcontext("container"),
-        )
-        with source.open() as taken:
-            return taken
+        return choose("some-server", installed=installed)
 
-    return take
+    return chosen
 
 
-def test_the_order_of_the_ways(way) -> None:
-    """The order is URL, binary, container, installing packages."""
-    assert way(url="amqp://x", installed=True, docker=True, root=True) == "external amqp://x"
-    assert way(installed=True, docker=True, root=True) == "private, installed True"
-    assert way(docker=True, root=True) == "container"
-    assert way(root=True) == "private, installed by apt"
+def test_the_order_of_the_sources(source) -> None:
+    """Installed programs, containers, conda-forge, unless one is forced."""
+    assert source(installed=True, docker=True) == "installed"
+    assert source(docker=True) == "containers"
+    assert source() == "conda-forge"
+    assert source(installed=True, docker=True, forced="containers") == "containers"
+    assert source(installed=True, docker=True, forced="conda-forge") == "conda-forge"
 
 
-def test_with_no_way_the_message_lists_what_helps(way) -> None:
-    """Without root, Docker and packages, the message lists all three remedies."""
-    with pytest.raises(MissingProgram, match=r"(?s)apt-get install some-server.*Docker engine.*set SOME_URL"):
-        way()
+@pytest.mark.parametrize(("forced", "message"), [("containers", "no Docker engine"), ("docker", "one of installed, ")])
+def test_a_forced_source_is_never_replaced(source, forced: str, message: str) -> None:
+    """A job that is to test containers must not pass without them."""
+    with pytest.raises(LocalStackError, match=message):
+        source(installed=True, forced=forced)
+
+
+def test_a_download_is_announced_and_counts_only_when_complete(tmp_path: Path, monkeypatch, capsys) -> None:
+    """The first attempt breaks off, the second begins anew, and the third call downloads nothing."""
+    attempts = []
+
+    async def solve(channels, specs, **_):
+        attempts.append((channels, specs))
+        return [SimpleNamespace(size=7_000_000)] * 2
+
+    async def install(_records, prefix, **_):
+        (prefix / "bin").mkdir(parents=True)
+        if len(attempts) == 1:
+            raise RuntimeError("connection reset")
+
+    monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path))
+    monkeypatch.setattr(rattler, "solve", solve)
+    monkeypatch.setattr(rattler, "install", install)
+    with pytest.raises(MissingProgram, match=r"redis-server could not be downloaded .*: connection reset"):
+        conda.programs("redis-server")
+    assert conda.programs("redis-server") == conda.programs("redis-server")
+    assert attempts == [(["conda-forge"], [f"redis-server =={conda.VERSIONS['redis-server']}"])] * 2
+    assert "2 packages, 14 MB" in capsys.readouterr().err
 
 
 def test_a_server_by_url_refuses_control() -> None:
@@ -113,37 +128,3 @@ def test_a_container_that_would_ignore_its_configuration_is_refused(monkeypatch)
     monkeypatch.setattr(containers, "engine_answers", lambda: True)
     with pytest.raises(NotControllable, match="container"), rabbitmq(config={"key": "value"}):
         pass
-
-
-def test_services_are_denied_only_while_installing(tmp_path: Path) -> None:
-    """policy-rc.d returns 101 inside the block, and is removed afterwards."""
-    policy = tmp_path / "policy-rc.d"
-    with apt.services_denied(policy):
-        assert policy.stat().st_mode & stat.S_IXUSR
-        assert subprocess.run([policy], check=False).returncode == 101
-    assert not policy.exists()
-
-
-def test_a_policy_of_the_machine_is_left_alone(tmp_path: Path) -> None:
-    """An existing policy-rc.d is not changed."""
-    policy = tmp_path / "policy-rc.d"
-    policy.write_text("#!/bin/sh\nexit 101\n")
-    with apt.services_denied(policy):
-        pass
-    assert policy.read_text() == "#!/bin/sh\nexit 101\n"
-
-
-def test_strays_of_an_installation_are_ended_by_their_mark() -> None:
-    """Only processes that inherited the installation's mark are killed."""
-    code = "import time; print('up', flush=True); time.sleep(60)"
-    command, pipe = [sys.executable, "-c", code], subprocess.PIPE
-    with (
-        subprocess.Popen(command, env={apt.MARK: "a-mark"}, stdout=pipe) as stray,
-        subprocess.Popen(command, env={apt.MARK: "another"}, stdout=pipe) as innocent,
-    ):
-        stray.stdout.readline()
-        innocent.stdout.readline()
-        apt.end_strays("a-mark")
-        assert stray.wait(5) == -9
-        assert innocent.poll() is None
-        innocent.kill()

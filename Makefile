@@ -8,6 +8,8 @@ VENV := .venv
 BIN := $(VENV)/bin
 PYTHON_IN_VENV := $(BIN)/python
 READY := $(VENV)/.project
+# Enough to run the product, without the development tools.
+RUNNABLE := $(VENV)/.runnable
 NETWORK ?=
 MODEL ?= timing
 SWAPS ?= 50
@@ -35,13 +37,20 @@ help: ## List the targets
 
 # --- Run ---------------------------------------------------------------------------------------------------------------
 
+# The package has the model of the default network; the others are examples.
+NETWORK_NAME = $(or $(NETWORK),torino)
+DEMO_timing = $(if $(filter torino,$(NETWORK_NAME)),,--model examples/models/$(NETWORK_NAME)-timing.onnx)
+DEMO_power = --model examples/models/$(NETWORK_NAME).onnx --no-echoes
+
 .PHONY: demo
-demo: $(READY) ## Locate 60 transmitters through a real broker and worker; map in out/demo (NETWORK=northwest, MODEL=power)
-	@$(PYTHON_IN_VENV) -m examples.demo $(NETWORK) --model $(MODEL)
+demo: ## Locate 60 transmitters through a real broker and worker; map in out/demo (NETWORK=northwest, MODEL=power)
+	@$(if $(filter timing power,$(MODEL)),,$(error MODEL=$(MODEL): it must be timing or power))
+	@option=$$(sh deploy/local/servers.sh $(VENV)) && $(MAKE) -s $(RUNNABLE) && \
+		exec $(BIN)/heimdall demo $(NETWORK_NAME) $(DEMO_$(MODEL)) $$option
 
 .PHONY: run
-run: $(READY) ## Run RabbitMQ, Redis, the demo model and one worker until Ctrl-C (MODEL=anywhere: receivers of your own)
-	@$(PYTHON_IN_VENV) -m deploy.local.run $(if $(filter anywhere,$(MODEL)),--model anywhere)
+run: $(RUNNABLE) ## Run `heimdall up` with the demo model until Ctrl-C, and keep nothing (MODEL=anywhere: the built-in one)
+	@$(BIN)/heimdall up --temporary --model $(if $(filter anywhere,$(MODEL)),builtin,examples/models/torino.onnx)
 
 .PHONY: map
 map: $(READY) ## Watch simulated moving transmitters on `heimdall map` until Ctrl-C (NETWORK=northwest, MODEL=power)
@@ -188,6 +197,12 @@ $(VENV)/.dependencies: requirements/dev.lock
 
 $(READY): $(VENV)/.dependencies pyproject.toml
 	@sh deploy/local/venv.sh $(VENV) --no-deps --no-build-isolation -e .
+	@touch $@ $(RUNNABLE)
+
+# Its lock is a part of the other, with the same versions, so both fill one environment.
+$(RUNNABLE): requirements/demo.lock pyproject.toml
+	@sh deploy/local/venv.sh $(VENV) --no-deps --require-hashes -r requirements/demo.lock
+	@sh deploy/local/venv.sh $(VENV) --no-deps --no-build-isolation -e .
 	@touch $@
 
 .venv-train/.ready: requirements/train.txt
@@ -198,6 +213,7 @@ $(READY): $(VENV)/.dependencies pyproject.toml
 lock: $(READY) ## Update every lock file
 	@$(UV_COMPILE) --upgrade pyproject.toml --all-extras --group dev -o requirements/dev.lock
 	@$(UV_COMPILE) --upgrade pyproject.toml --extra worker --extra gateway --extra hdf5 --extra model --extra s3 --extra tracing -c requirements/dev.lock -o requirements/worker.lock
+	@$(UV_COMPILE) --upgrade pyproject.toml --extra up --group build -c requirements/dev.lock -o requirements/demo.lock
 	@$(UV_COMPILE) --upgrade deploy/requirements/mlflow.in -o deploy/requirements/mlflow.lock
 	@$(UV_COMPILE) --upgrade deploy/requirements/build.in -c requirements/dev.lock -o deploy/requirements/build.lock
 	@$(UV_COMPILE) --upgrade deploy/requirements/gpu.in -c requirements/worker.lock -o deploy/requirements/gpu.lock

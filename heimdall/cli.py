@@ -6,7 +6,8 @@ from typing import Annotated
 
 import typer
 
-from heimdall.commands.common.loading import LazyCommands
+from heimdall.commands.common import up_state
+from heimdall.commands.common.loading import ARGUMENTS, LazyCommands
 
 app = typer.Typer(
     name="heimdall",
@@ -33,6 +34,7 @@ def _version() -> str:
 
 @app.callback()
 def main(
+    context: typer.Context,
     *,
     show_version: Annotated[  # noqa: ARG001 - its callback reads it
         bool, typer.Option("--version", callback=_print_version, is_eager=True, help="Print the version and exit.")
@@ -41,6 +43,7 @@ def main(
     """Locate radio transmitters from IQ recordings."""
     # Files with variables and secrets often end in a space or a line break. The commands read theirs after this.
     os.environ.update({name: value.strip() for name, value in os.environ.items() if name.startswith("HEIMDALL_")})
+    os.environ.update(up_state.defaults(context.meta.get(ARGUMENTS, []), os.environ))
 
 
 if __name__ == "__main__":

@@ -15,6 +15,8 @@ from tests.support.real_data import real_data
 
 # Idle threads of OpenBLAS spin, which takes the cores from tests in other processes.
 os.environ.setdefault("OPENBLAS_NUM_THREADS", "1")
+# Commands would otherwise find a `heimdall up` that the user is running. Nothing can be created below a device.
+os.environ["HEIMDALL_UP_DIR"] = str(Path(os.devnull, "heimdall-up"))
 # With every library and thousands of tests in one process, garbage collection is a large part of the work.
 gc.set_threshold(20_000)
 
@@ -39,7 +41,15 @@ pytest_plugins = _SERVERS if sys.platform == "linux" else []
 collect_ignore = [] if sys.platform == "linux" else ["unit/client/test_outcomes.py"]
 
 
-SLOW = ("unit/bench/*", "unit/chaos/*", "unit/deploy/*", "unit/examples/*", "*/test_deploy*", "*/test_bench.py")
+SLOW = (
+    "unit/bench/*",
+    "unit/chaos/*",
+    "unit/deploy/*",
+    "unit/examples/*",
+    "*/test_deploy*",
+    "*/test_alerts.py",
+    "*/test_bench.py",
+)
 """Tests of the project's tools and deployment files, not of the installed package: all are in the slow tier."""
 
 

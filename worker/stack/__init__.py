@@ -1,22 +1,19 @@
-"""Private RabbitMQ and Redis servers for the demo, the tests and the benchmarks.
+"""Private RabbitMQ and Redis servers on loopback, for `heimdall up`, the demo, the tests and the benchmarks.
 
 | module | contents |
 |---|---|
-| `source` | choice of a server's source: environment, installed binary, container, package |
-| `broker`, `store` | `rabbitmq()` and `redis()`, the two context managers |
+| `broker`, `rabbit_node`, `store` | `rabbitmq()` and `redis()`, the two context managers |
+| `source`, `containers`, `conda` | where a server comes from: installed programs, Docker or conda-forge |
 | `server` | operations of both servers: start, stop, kill, pause, resume |
 | `process`, `ports` | child processes that end with their parent; reserved ports |
-| `apt`, `containers` | the two ways to get a server that is not installed |
 | `service` | a program of this project, such as the worker, as a child process |
-| `stack`, `run` | everything together; `make run` |
-| `prometheus` | a private Prometheus, for tests of alerts and dashboards |
-| `audit`, `locks`, `unsafe_code` | `make audit`: dependencies and code |
-| `image` | `make image`: builds deploy/Dockerfile without a container engine |
-| `debian`, `matrix` | file systems of Debian releases; `make matrix` runs everything in them |
+| `stack` | both servers with a registry |
+| `installation` | all that `heimdall up` runs, with data that is kept |
 
 `HEIMDALL_TEST_AMQP_URL` and `HEIMDALL_TEST_REDIS_URL` select servers that are already running. They are deliberately
 not the worker's own settings, so that tests never reach a production broker whose address happens to be set in the
-shell. `HEIMDALL_TEST_REDIS_PROGRAM` selects another server program than `redis-server`, such as `valkey-server`.
+shell. `HEIMDALL_TEST_SERVERS` forces a source: `installed`, `containers` or `conda-forge`.
+`HEIMDALL_TEST_REDIS_PROGRAM` selects another installed program than `redis-server`, such as `valkey-server`.
 """
 
 from worker.stack.broker import BrokerServer, rabbitmq

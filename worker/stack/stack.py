@@ -1,4 +1,4 @@
-"""`Stack`: a broker, a Redis and an empty model registry."""
+"""`Stack`: a broker, a Redis and a model registry. `serving`: the same with a model and a worker."""
 
 import shutil
 import tempfile
@@ -7,8 +7,17 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
+from heimdall.demo import NoServers
+from heimdall.errors import HeimdallError
+from heimdall.locating.loading import CONTRACT_NAME, read_contract
+from heimdall.model.session import OnnxSession, SessionOptions
+from worker.rollout.registry.client import Registry
 from worker.stack.broker import BrokerServer, rabbitmq
+from worker.stack.errors import LocalStackError, MissingProgram
+from worker.stack.service import WORKER, ServiceProcess
 from worker.stack.store import RedisServer, redis
+
+MODEL_NAME = "heimdall"
 
 
 @dataclass(frozen=True)
@@ -18,7 +27,7 @@ class Stack:
     Attributes:
         broker: RabbitMQ.
         store: Redis.
-        directory: private directory (0700), deleted with the stack.
+        directory: private directory (0700) with the registry.
     """
 
     broker: BrokerServer
@@ -28,7 +37,7 @@ class Stack:
     @classmethod
     @contextmanager
     def running(cls) -> "Iterator[Stack]":
-        """Run all services until the end of the block."""
+        """Run all services until the end of the block, and delete their data then."""
         directory = Path(tempfile.mkdtemp(prefix="heimdall-stack-"))
         try:
             with redis() as store, rabbitmq() as broker:
@@ -47,7 +56,35 @@ class Stack:
             "HEIMDALL_AMQP_URL": self.broker.url,
             "HEIMDALL_REDIS_URL": self.store.url,
             "HEIMDALL_MLFLOW_TRACKING_URI": self.tracking_uri,
+            "HEIMDALL_MODEL_NAME": MODEL_NAME,
+            "HEIMDALL_HTTP_HOST": "127.0.0.1",
             "HEIMDALL_REGISTRY_TIMEOUT_S": "120",  # The registry is a file, but importing MLflow may take this long.
             "HEIMDALL_RELOAD_JITTER_S": "0",  # There are only one or two workers.
             "MLFLOW_DISABLE_TELEMETRY": "true",
         }
+
+
+def contract_file(model: Path) -> Path | None:
+    """The file beside a model from which its contract is read, if there is one."""
+    file = model.with_name(CONTRACT_NAME)
+    used = file.exists() and read_contract(model, OnnxSession(model, SessionOptions()))[1] == file.read_bytes()
+    return file if used else None
+
+
+@contextmanager
+def serving(model: Path) -> Iterator[str]:
+    """Serve a model on a stack of its own, and provide the broker's URL. `heimdall demo` finds this by entry point.
+
+    Raises:
+        NoServers: RabbitMQ or Redis cannot be had on this machine.
+        HeimdallError: something did not start.
+    """
+    try:
+        with Stack.running() as stack:
+            Registry(stack.tracking_uri, MODEL_NAME).register(model, contract=contract_file(model))
+            with ServiceProcess(WORKER, stack.worker_env() | {"HEIMDALL_STATE_DIR": str(stack.directory / "state")}):
+                yield stack.broker.url
+    except MissingProgram as error:
+        raise NoServers(str(error)) from error
+    except LocalStackError as error:
+        raise HeimdallError(str(error)) from error

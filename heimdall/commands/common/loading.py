@@ -17,7 +17,9 @@ from heimdall.commands.common.messages import write_utf8
 from heimdall.commands.common.spellings import warn_of_old
 
 PLUGINS: Final = "heimdall.commands"
-DISTRIBUTION: Final = "heimdall-worker"
+ARGUMENTS: Final = "heimdall.arguments"
+"""Key of the command and its arguments in the context's `meta`."""
+_COMPLETION: Final = ("install_completion", "show_completion")
 
 
 class LazyCommands(typer.core.TyperGroup):
@@ -51,6 +53,7 @@ class LazyCommands(typer.core.TyperGroup):
             if close := get_close_matches(args[0], self._sources, 1):
                 ctx.fail(f"No such command {args[0]!r}: did you mean {close[0]}?")
             return super().resolve_command(ctx, args)
+        ctx.meta[ARGUMENTS] = list(args)
         warn_of_old(args[1:])
         return args[0], self.load(args[0]), args[1:]
 
@@ -62,11 +65,14 @@ class LazyCommands(typer.core.TyperGroup):
         except ImportError as error:
             return _missing(source, error)
         command.name = name
+        for parameter in command.params:
+            if parameter.name in _COMPLETION:  # They work, but belong to the help of `heimdall` itself.
+                parameter.hidden = True  # type: ignore[attr-defined]
         return command
 
 
 def _sources() -> Iterator[tuple[str, EntryPoint]]:
-    for name in ("doctor", "evaluate", "follow", "formats", "gateway", "locate", "map", "publish", "result"):
+    for name in ("demo", "doctor", "evaluate", "follow", "formats", "gateway", "locate", "map", "publish", "result"):
         yield name, EntryPoint(name, f"heimdall.commands.{name}:app", PLUGINS)
     for point in sorted(entry_points(group=PLUGINS)):
         yield point.name, point
@@ -86,7 +92,8 @@ def _summary(source: EntryPoint) -> str:
 
 
 def _remedy(source: EntryPoint) -> str:
-    return f"pip install '{DISTRIBUTION}[{','.join(source.extras)}]'"
+    extras = ",".join(source.extras)
+    return f'in Heimdall\'s folder, run pip install ".[{extras}]"'
 
 
 def _missing(source: EntryPoint, error: ImportError) -> Any:

@@ -1,94 +1,81 @@
 """`heimdall` finds the worker's commands by an entry point, and works without the worker's libraries."""
 
-import shutil
 import subprocess
 import sys
 from pathlib import Path
 
 import pytest
+from typer.testing import CliRunner
+
+from heimdall.cli import app
 
 ROOT = Path(__file__).parents[3]
 WORKER_ONLY = ("aiohttp", "antimeridian", "mlflow", "onnxruntime", "prometheus_client", "pydantic_settings", "pyproj")
-WORKER_ONLY += ("redis", "shapely", "sqlalchemy", "alembic", "structlog", "uvloop", "worker")
+WORKER_ONLY += ("redis", "shapely", "sqlalchemy", "alembic", "structlog", "uvloop")
 
 
-def without_the_worker(*arguments: str) -> subprocess.CompletedProcess[str]:
-    """Run `heimdall` with only the client's libraries."""
+def in_a_new_interpreter(before: str, commands: list[list[str]], after: str = "") -> subprocess.CompletedProcess[str]:
+    """Run commands one after another, and print the exit code of each."""
     program = (
-        "import sys\n"
-        f"for name in {WORKER_ONLY!r}: sys.modules[name] = None\n"
-        "from heimdall.cli import app\n"
-        f"app({list(arguments)!r})\n"
+        f"import sys\n{before}\nfrom heimdall.cli import app\n"
+        f"for command in {commands!r}:\n"
+        "    try: app(command)\n"
+        "    except SystemExit as end: print('exit', end.code)\n"
+        f"{after}"
     )
-    return subprocess.run(
-        [sys.executable, "-c", program], capture_output=True, text=True, cwd=ROOT, timeout=60, check=False
-    )
-
-
-@pytest.mark.parametrize("arguments", [["model"], ["model", "check", "x.onnx", "--json"], ["model", "--help"]])
-def test_without_the_worker_the_extra_is_named(arguments: list[str]) -> None:
-    """Every `heimdall model` command says what to install."""
-    ran = without_the_worker(*arguments)
-    assert ran.returncode == 2
-    assert "pip install 'heimdall-worker[model,worker]'" in ran.stderr
-    assert "Traceback" not in ran.stderr
-
-
-def test_without_the_worker_the_client_works() -> None:
-    """`heimdall --help` lists both commands, and marks the unavailable one."""
-    ran = without_the_worker("--help")
+    ran = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, cwd=ROOT, check=False)
     assert ran.returncode == 0, ran.stderr
-    assert "locate" in ran.stdout
-    assert "Not available here" in ran.stdout
-    assert without_the_worker("locate", "--help").returncode == 0
+    return ran
 
 
-def test_a_missing_library_names_the_extra(tmp_path: Path) -> None:
-    """The worker's code without its libraries, as after a plain `pip install heimdall-worker`."""
-    program = (
-        "import sys\nsys.modules['onnxruntime'] = None\n"
-        "from heimdall.cli import app\napp(['model', 'check', 'x.onnx'])\n"
-    )
-    ran = subprocess.run(
-        [sys.executable, "-c", program], capture_output=True, text=True, cwd=ROOT, timeout=60, check=False
-    )
-    assert ran.returncode == 2
-    assert "No module named 'onnxruntime'" in ran.stderr
-    assert "pip install 'heimdall-worker[model,worker]'" in ran.stderr
+def test_without_the_extras_the_client_works_and_the_others_name_theirs() -> None:
+    """The worker's code is there, but not its libraries, as after a plain installation."""
+    absent = f"sys.modules.update(dict.fromkeys({WORKER_ONLY!r}))"
+    working = [["--help"], ["locate", "--help"], ["demo", "--help"]]
+    ran = in_a_new_interpreter(absent, [*working, ["model", "check", "x.onnx", "--json"], ["up"], ["demo"]])
+    assert [line for line in ran.stdout.splitlines() if line.startswith("exit ")] == ["exit 0"] * 3 + ["exit 2"] * 3
+    for extras in ("model,worker", "up", "local"):
+        assert f'pip install ".[{extras}]"' in ran.stderr
 
 
-HEAVY = {"onnxruntime", "mlflow", "shapely", "pyproj", "scipy", "sqlalchemy"}
+def test_a_plugin_that_is_absent_is_marked_in_the_list(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The other commands are listed as usual."""
+    monkeypatch.setitem(sys.modules, "worker.commands.top.cli", None)
+    listed = CliRunner().invoke(app, ["--help"]).output
+    assert listed.count("Not available here") == 1
+    assert "locate" in listed
+
+
 WITHOUT_MODELS = {"onnxruntime", "shapely", "pyproj"}
+NOWHERE = ["--url", "amqp://127.0.0.1:1/"]
 
 
 @pytest.mark.parametrize(
-    ("arguments", "absent"),
+    ("commands", "absent"),
     [
-        (["--version"], HEAVY | {"numpy.f2py"}),
-        (["--help"], HEAVY),
-        (["locate", "--help"], HEAVY),
-        (["ctl", "ping", "--url", "amqp://127.0.0.1:1/"], WITHOUT_MODELS),
-        (["top", "--once", "--url", "amqp://127.0.0.1:1/"], WITHOUT_MODELS),
-        (["dead", "list", "--url", "amqp://127.0.0.1:1/"], WITHOUT_MODELS),
-        (["ctl", "rollback", "--tracking-uri", "http://127.0.0.1:1", "--url", "amqp://127.0.0.1:1/"], WITHOUT_MODELS),
+        ([["--version"], ["--help"], ["locate", "--help"]], WITHOUT_MODELS | {"mlflow", "scipy", "sqlalchemy"}),
+        (
+            [
+                ["ctl", "ping", *NOWHERE],
+                ["top", "--once", *NOWHERE],
+                ["dead", "list", *NOWHERE],
+                ["ctl", "rollback", "--tracking-uri", "http://127.0.0.1:1", *NOWHERE],
+            ],
+            WITHOUT_MODELS,
+        ),
     ],
+    ids=["help", "operating"],
 )
-def test_a_command_imports_what_it_needs(arguments: list[str], absent: set[str]) -> None:
+def test_a_command_imports_what_it_needs(commands: list[list[str]], absent: set[str]) -> None:
     """Libraries of single commands are not imported by the others."""
-    program = (
-        "import sys\nfrom heimdall.cli import app\n"
-        f"try: app({arguments!r})\n"
-        f"finally: print('imported:', sorted({absent!r} & set(sys.modules)), file=sys.stderr)\n"
-    )
-    ran = subprocess.run(
-        [sys.executable, "-c", program], capture_output=True, text=True, cwd=ROOT, timeout=60, check=False
-    )
-    assert ran.stderr.rstrip().endswith("imported: []"), ran.stderr
+    ran = in_a_new_interpreter("", commands, f"print('imported:', sorted({absent!r} & set(sys.modules)))")
+    assert ran.stdout.rstrip().endswith("imported: []")
 
 
-def test_the_installed_command_knows_it() -> None:
-    """The entry point is part of the installed package."""
-    command = shutil.which("heimdall", path=str(Path(sys.executable).parent))
-    assert command is not None
-    ran = subprocess.run([command, "model", "--help"], capture_output=True, text=True, timeout=60, check=True)
-    assert all(name in ran.stdout for name in ("check", "register", "init"))
+@pytest.mark.parametrize("command", ["locate", "model", "up"])
+def test_completion_is_offered_once(command: str) -> None:
+    """The installed package has the plugins' entry points, and no command's help repeats these options."""
+    ran = CliRunner().invoke(app, [command, "--help"])
+    assert ran.exit_code == 0
+    assert f" {command} [OPTIONS]" in ran.output
+    assert "-completion" not in ran.output

@@ -1,0 +1,73 @@
+"""`heimdall demo`: locate simulated transmitters, and show how near the fixes are.
+
+Exit codes: 0 every job has a fix; 1 one has none; 2 wrong option or model, or an extra is absent; 3 a server failed.
+"""
+
+import signal
+from enum import StrEnum
+from pathlib import Path
+from typing import Annotated
+
+import typer
+
+from heimdall.commands.common.exits import ExitCode, command_app, error_exit
+from heimdall.commands.common.messages import stdout
+from heimdall.demo import TORINO_MODEL
+from heimdall.errors import CaptureError, HeimdallError, ModelRejected
+from heimdall.solver import BUILTIN
+
+
+class NetworkName(StrEnum):
+    """The simulated networks."""
+
+    TORINO = "torino"
+    NORTHWEST = "northwest"
+
+
+app = command_app()
+
+
+@app.command(
+    epilog="The demo starts servers of its own, as `heimdall up` does; if it can have none, it says so and runs as "
+    "with --local. Exit codes: 0 every job has a fix; 1 one has none; 2 wrong option or model; 3 a server failed."
+)
+def demo(  # noqa: PLR0913 - a command's options
+    network: Annotated[
+        NetworkName, typer.Argument(help="Sixteen receivers round Torino, or seven in north-west Italy.")
+    ] = NetworkName.TORINO,
+    *,
+    local: Annotated[bool, typer.Option("--local", help="Locate in this process, without any server.")] = False,
+    model: Annotated[
+        Path | None,
+        typer.Option(metavar="FILE.onnx", help="Model with a contract. Default: one that uses times of arrival."),
+    ] = None,
+    echoes: Annotated[bool, typer.Option(help="Simulate an echo at each receiver.")] = True,
+    jobs: Annotated[int, typer.Option(min=1, max=10_000, metavar="N", help="Number of transmitters.")] = 60,
+    seed: Annotated[int, typer.Option(min=0, metavar="N", help="The same seed gives the same scenes.")] = 1,
+    out: Annotated[Path, typer.Option(metavar="FOLDER", help="Where GeoJSON and map are written.")] = Path("out/demo"),
+) -> None:
+    """Locate simulated transmitters through a real broker and worker, and compare the fixes with the truth."""
+    try:
+        from heimdall.demo.run import WITH_ECHOES, run  # noqa: PLC0415 - these need the extra
+        from heimdall.simulation.network import NETWORKS  # noqa: PLC0415
+        from heimdall.simulation.scenes import fresh_scenes  # noqa: PLC0415
+        from heimdall.simulation.simulator import Conditions  # noqa: PLC0415
+    except ImportError as error:
+        remedy = 'in Heimdall\'s folder, run pip install ".[local]", or ".[up]" for real servers'
+        raise error_exit("demo", f"it needs more than the client ({error}): {remedy}", ExitCode.USAGE) from None
+    if not local:  # So that the servers' files are deleted.
+        signal.signal(signal.SIGTERM, signal.default_int_handler)
+    console, conditions = stdout(), WITH_ECHOES if echoes else Conditions()
+    model = model or (TORINO_MODEL if network is NetworkName.TORINO else BUILTIN)
+    try:
+        out.mkdir(parents=True, exist_ok=True)
+        console.print(f"simulating {jobs} scenes of {NETWORKS[network].title}: {conditions} …", soft_wrap=True)
+        scenes = list(fresh_scenes(NETWORKS[network], jobs, seed, conditions=conditions))
+        complete = run(scenes, model, out, console, local=local)
+    except (CaptureError, ModelRejected) as error:
+        raise error_exit("demo", error, ExitCode.USAGE) from None
+    except HeimdallError as error:
+        raise error_exit("demo", f"{error}\n--local needs no server", ExitCode.UNREACHABLE) from None
+    except OSError as error:
+        raise error_exit("demo", error, ExitCode.USAGE) from None
+    raise typer.Exit(ExitCode.DONE if complete else ExitCode.FAILED)

@@ -1,0 +1,71 @@
+"""The course of the demo: simulate, locate, report."""
+
+import asyncio
+import gc
+from collections.abc import Callable, Sequence
+from contextlib import AbstractContextManager
+from importlib.metadata import entry_points
+from pathlib import Path
+from typing import Final
+
+from rich.console import Console
+from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, TimeElapsedColumn
+
+from heimdall.demo import NoServers
+from heimdall.demo.locating import Located, locate_all, locate_here
+from heimdall.demo.report import summary, table_of, write_outputs
+from heimdall.errors import HeimdallError
+from heimdall.locating.local import Locator
+from heimdall.simulation.scenes import FreshScene
+from heimdall.simulation.simulator import Conditions
+
+WITH_ECHOES: Final = Conditions(clock_sigma_s=100e-9, echo_s=0.3e-6)
+SERVERS: Final = "heimdall.servers"
+"""Entry point of a context manager that serves a model file, and provides the broker's URL."""
+
+
+def run(scenes: Sequence[FreshScene], model: Path, out: Path, console: Console, *, local: bool) -> bool:
+    """Locate the scenes, print a table and a line of figures, and write the fixes. Returns whether each has a fix.
+
+    Raises:
+        HeimdallError: the model cannot be used, or a server or the worker did not start.
+    """
+    locator = Locator(model)  # Also for a worker, which would wait for a better model instead of saying so.
+    located = None
+    if not local:
+        try:
+            located = _through_broker(scenes, model, console)
+        except NoServers as error:
+            console.print(f"no servers: {error}\nlocating in this process instead, as with --local", soft_wrap=True)
+    if located is None:
+        with _progress(console) as progress:
+            located = locate_here(locator, scenes, progress)
+    answered = [item for item in located if not isinstance(item.answer, HeimdallError)]
+    for reason in dict.fromkeys(str(item.answer) for item in located if isinstance(item.answer, HeimdallError)):
+        console.print(f"no result: {reason}", soft_wrap=True)
+    if answered:
+        console.print(table_of(answered))
+        console.print(f"written: {', '.join(map(str, write_outputs(answered, out)))}", soft_wrap=True)
+    console.print(summary(located, answered), soft_wrap=True)
+    return len(answered) == len(located)
+
+
+def _through_broker(scenes: Sequence[FreshScene], model: Path, console: Console) -> list[Located]:
+    serving = _servers()
+    console.print("starting RabbitMQ, Redis, a model registry and a worker …")
+    with serving(model) as url, _progress(console) as progress:
+        gc.freeze()  # Otherwise a full garbage collection could add to the latency of a job.
+        return asyncio.run(locate_all(url, scenes, progress))
+
+
+def _servers() -> Callable[[Path], AbstractContextManager[str]]:
+    try:
+        serving: Callable[[Path], AbstractContextManager[str]] = entry_points(group=SERVERS)["worker"].load()
+    except (ImportError, KeyError) as error:
+        raise NoServers(f'they need the extra up ({error}): in Heimdall\'s folder, run pip install ".[up]"') from None
+    return serving
+
+
+def _progress(console: Console) -> Progress:
+    columns = (TextColumn("{task.description}"), BarColumn(), MofNCompleteColumn(), TimeElapsedColumn())
+    return Progress(*columns, console=console)

@@ -1,0 +1,78 @@
+"""`heimdall up` as its user sees it."""
+
+import json
+import re
+import signal
+import subprocess
+from pathlib import Path
+
+import psutil
+import pytest
+
+from heimdall.demo import TORINO_MODEL
+from tests.support.own_servers import given_by_url
+from tests.support.up import heimdall_up, terminal
+from tests.support.waiting import wait_until
+from worker.stack.service import read_page
+
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.timeout(1200),
+    pytest.mark.skipif(given_by_url(), reason="`up` starts its own"),
+]
+
+SCENE = str(Path(__file__).parents[2] / "examples/scene.sigmf-meta")
+
+
+def heimdall(folder, *arguments):
+    """Run a command in a second terminal."""
+    argv = ["heimdall", *arguments]
+    return subprocess.run(argv, env=terminal(folder), cwd=folder, capture_output=True, text=True, check=False)
+
+
+def pages(up):
+    """The addresses that `up` has printed."""
+    return dict(re.findall(r"^  (map|gateway|worker) +(\S+)", up.log.read_text(), re.MULTILINE))
+
+
+def alive(processes):
+    """Those that have not ended."""
+    return [process for process in processes if process.is_running() and not ended(process)]
+
+
+def ended(process):
+    """Whether nothing but an exit code is left of a process."""
+    try:
+        return process.status() == psutil.STATUS_ZOMBIE
+    except psutil.NoSuchProcess:
+        return True
+
+
+def test_it_serves_ends_cleanly_and_keeps_its_data(tmp_path):
+    """One run is ended by Ctrl-C and the next by SIGKILL; the second has the first's model, result and addresses."""
+    with heimdall_up(tmp_path, "--model", str(TORINO_MODEL)) as up:
+        located = heimdall(tmp_path, "locate", SCENE, "--job-id", "kept", "--json")
+        assert located.returncode == 0, located.stderr
+        second = heimdall(tmp_path, "up")
+        assert second.returncode == 2
+        assert f"already running, as process {up.pid}, with its map at {pages(up)['map']}" in second.stderr
+        first_pages, children = pages(up), psutil.Process(up.pid).children(recursive=True)
+        listening = [
+            c.laddr.ip for child in alive(children) for c in child.net_connections("tcp") if c.status == "LISTEN"
+        ]
+        assert set(listening) <= {"127.0.0.1", "::1"}
+        assert len(listening) >= 3
+        up.signal(signal.SIGINT)
+        assert up.wait(120) == 0
+        wait_until(lambda: not alive(children), "the end of all processes")
+
+    with heimdall_up(tmp_path) as up:
+        assert pages(up) == first_pages
+        assert "version 1 " in up.log.read_text()
+        kept = heimdall(tmp_path, "result", "kept", "--json")
+        assert json.loads(kept.stdout)["position"] == json.loads(located.stdout)["position"]
+        assert json.loads(located.stdout)["model"]["digest"] in read_page(f"{first_pages['gateway']}/model/info")[1]
+        assert read_page(f"{first_pages['map']}/")[0] == 200
+        children = psutil.Process(up.pid).children(recursive=True)
+        up.kill()
+        wait_until(lambda: not alive(children), "the end of all processes")

@@ -1,0 +1,112 @@
+"""`heimdall up`: run servers, a worker, the gateway and the map on this machine.
+
+Exit codes: 0 ended by Ctrl-C; 1 something did not start or has ended; 2 wrong option or model, or one is running.
+"""
+
+import shlex
+import signal
+import time
+from importlib.util import find_spec
+from pathlib import Path
+from typing import Annotated, Final
+
+import typer
+
+from heimdall.commands.common import up_state
+from heimdall.commands.common.exits import ExitCode, command_app, error_exit
+from heimdall.commands.common.messages import stderr
+from heimdall.errors import HeimdallError
+from heimdall.locating.local import Locator
+from heimdall.solver import BUILTIN
+from worker.stack.errors import AlreadyRunning, LocalStackError
+from worker.stack.installation import Installation, running
+from worker.stack.source import Source
+
+_POLL_S: Final = 0.5
+_SERVICES_NEED: Final = ("fastapi", "uvicorn", "nicegui", "mlflow")
+_GUIDE: Final = """\
+Heimdall is running, with version {version} of its model. Ctrl-C stops everything.
+
+  map       {map}
+  gateway   {gateway}
+  worker    {worker}   (/health/ready, /metrics, /model/info)
+  folder    {folder}   (logs; {keeps})
+
+Programs of your own need these; the `heimdall` commands do not:
+
+{exports}
+
+In another terminal:
+
+  heimdall locate --receivers receivers.csv A.wav B.wav C.wav"""
+
+Model = Annotated[
+    str | None,
+    typer.Option(
+        metavar="FILE.onnx",
+        help="Put this model into production, or `builtin`. Default: the last run's, at first the built-in one.",
+    ),
+]
+Temporary = Annotated[bool, typer.Option("--temporary", help="Start with an empty registry, and keep nothing.")]
+Servers = Annotated[
+    Source | None, typer.Option(help="Where RabbitMQ and Redis come from. Default: the first that is available.")
+]
+
+app = command_app()
+
+
+@app.command(
+    epilog="Everything listens on 127.0.0.1 only, without a login. Your other heimdall commands find it when no URL "
+    f"is given. Registry, queues and results are kept in ~/.local/share/heimdall/up, or {up_state.DIRECTORY_VARIABLE}. "
+    "Servers that are missing are downloaded from conda-forge to ~/.cache/heimdall. The worker reads its usual "
+    "settings from the environment."
+)
+def up(*, model: Model = None, temporary: Temporary = False, servers: Servers = None) -> None:
+    """Run RabbitMQ, Redis, a model registry, a worker, the gateway and the map on this machine, until Ctrl-C."""
+    messages = stderr(soft_wrap=True)
+    if missing := [name for name in _SERVICES_NEED if find_spec(name) is None]:
+        remedy = 'in Heimdall\'s folder, run pip install ".[up]"'
+        raise error_exit("up", f"{', '.join(missing)} not installed: {remedy}", ExitCode.USAGE)
+    file = _checked(model)
+    # Also SIGINT, because shells start background commands with it ignored. With nohup, SIGHUP stays ignored.
+    hangup = [] if signal.getsignal(signal.SIGHUP) is signal.SIG_IGN else [signal.SIGHUP]
+    for number in (signal.SIGINT, signal.SIGTERM, *hangup):
+        signal.signal(number, signal.default_int_handler)
+    folder = up_state.directory()
+    try:
+        with running(
+            folder, file, temporary=temporary, source=servers, say=lambda step: messages.print(f"{step} …")
+        ) as installation:
+            typer.echo(_guide(installation, folder, temporary=temporary))
+            while True:
+                installation.check()
+                time.sleep(_POLL_S)
+    except KeyboardInterrupt:
+        messages.print("stopped")
+    except AlreadyRunning as error:
+        raise error_exit("up", error, ExitCode.USAGE) from None
+    except (LocalStackError, HeimdallError, OSError) as error:
+        raise error_exit("up", error, ExitCode.FAILED) from None
+
+
+def _checked(model: str | None) -> Path | None:
+    """The model's file. One that cannot serve is refused here, because the registry would keep it in production."""
+    if model is None:
+        return None
+    if model == "builtin":
+        return BUILTIN
+    try:
+        Locator(model)
+    except HeimdallError as error:
+        raise error_exit("up", f"--model {model}: {error}", ExitCode.USAGE) from None
+    return Path(model)
+
+
+def _guide(installation: Installation, folder: Path, *, temporary: bool) -> str:
+    return _GUIDE.format(
+        version=installation.version,
+        folder=folder,
+        keeps="nothing else is kept" if temporary else "registry, queues and results, kept for the next run",
+        exports="\n".join(f"  export {name}={shlex.quote(value)}" for name, value in installation.variables.items()),
+        **{name: service.http_url for name, service in installation.services.items()},
+    )

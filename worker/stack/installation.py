@@ -1,0 +1,200 @@
+"""What `heimdall up` runs: servers, registry, worker, gateway and map, with their data in one folder."""
+
+import fcntl
+import json
+import os
+import shutil
+import sys
+import time
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import ExitStack, contextmanager, suppress
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Final
+from urllib.parse import urlsplit
+
+from heimdall.commands.common.up_state import LOCK, STATE
+from heimdall.errors import ModelRejected
+from heimdall.locating.loading import file_digest
+from heimdall.solver import BUILTIN
+from worker.rollout.plan import VersionRecord, plan_rollout
+from worker.rollout.registry.client import Registry
+from worker.stack.broker import rabbitmq
+from worker.stack.errors import AlreadyRunning, LocalStackError
+from worker.stack.server import Home
+from worker.stack.service import WORKER, ServiceProcess
+from worker.stack.source import Source
+from worker.stack.stack import MODEL_NAME, Stack, contract_file
+from worker.stack.store import redis
+
+_HEIMDALL: Final = (sys.executable, "-P", "-m", "heimdall.cli")
+_SHARED: Final = ("HEIMDALL_AMQP_URL", "HEIMDALL_REDIS_URL", "HEIMDALL_MLFLOW_TRACKING_URI")
+_LOCK_PATIENCE_S: Final = 0.5
+"""Other commands hold the lock for a moment, to see whether it is free."""
+
+
+@dataclass(frozen=True)
+class Installation:
+    """A running installation.
+
+    Attributes:
+        services: worker, gateway and map by these names.
+        version: of the model in production at the start.
+    """
+
+    stack: Stack
+    services: Mapping[str, ServiceProcess]
+    version: str
+
+    @property
+    def variables(self) -> dict[str, str]:
+        """The environment variables that lead a program to it."""
+        # Without a slash at the end, which is an empty virtual host to clients in some languages.
+        return {name: self.stack.worker_env()[name].removesuffix("/") for name in _SHARED}
+
+    def check(self) -> None:
+        """Raise `LocalStackError` with the end of its log if a service has ended."""
+        for name, service in self.services.items():
+            if not service.running:
+                tail = "\n".join(service.log_text().splitlines()[-20:])
+                raise LocalStackError(f"the {name} ended with code {service.returncode}; see {service.log}\n{tail}")
+
+
+@contextmanager
+def running(
+    folder: Path, model: Path | None, *, temporary: bool, source: Source | None, say: Callable[[str], object]
+) -> Iterator[Installation]:
+    """Run everything until the end of the block, in which the user's other commands find it.
+
+    Args:
+        folder: for the data, the logs and the state file.
+        model: to put into production; see `serve_model`.
+        temporary: neither use the folder's data nor keep any.
+        source: of the servers; by default the first that is available.
+        say: called before each step.
+
+    Raises:
+        AlreadyRunning: another process uses the folder.
+        LocalStackError: something did not start.
+    """
+    folder.mkdir(mode=0o700, parents=True, exist_ok=True)
+    with _alone(folder), ExitStack() as exits:
+        data, ports = folder / "data", _last_ports(folder)
+        shutil.rmtree(folder / "temporary", ignore_errors=True)
+        if temporary:
+            data = folder / "temporary"
+            exits.callback(shutil.rmtree, data, ignore_errors=True)
+        data.mkdir(mode=0o700, exist_ok=True)
+
+        def home(name: str) -> Home | None:
+            return None if temporary else Home(data / name, ports.get(name))
+
+        say("starting Redis and RabbitMQ")
+        store = exits.enter_context(redis(home=home("redis"), source=source))
+        broker = exits.enter_context(rabbitmq(home=home("rabbitmq"), source=source))
+        stack = Stack(broker, store, data)
+        say("opening the model registry")
+        version = serve_model(Registry(stack.tracking_uri, MODEL_NAME), model, data)
+        say("starting the worker, the gateway and the map")
+        installation = Installation(stack, _start_services(stack, folder / "logs", ports, exits), version)
+        _write_state(folder, installation)
+        yield installation
+
+
+def serve_model(registry: Registry, model: Path | None, data: Path) -> str:
+    """Put a model into production unless it is there, and return the version in production.
+
+    Without a model, production stays as it is, unless there is none or it is the built-in model of another release.
+    """
+    last_builtin = data / "builtin.digest"
+    production = _production(registry)
+    if model is None:
+        if production is not None and not (last_builtin.exists() and last_builtin.read_text() == production.digest):
+            return production.version
+        model = BUILTIN
+    digest = file_digest(model)
+    if model == BUILTIN:
+        last_builtin.write_text(digest)
+    if contract := contract_file(model):  # It may have changed, which the digest does not show.
+        return registry.register(model, contract=contract)
+    return production.version if production is not None and production.digest == digest else registry.register(model)
+
+
+def _production(registry: Registry) -> VersionRecord | None:
+    if registry.absent_file() is None:
+        with suppress(ModelRejected):
+            return plan_rollout(registry.view()).primary
+    return None
+
+
+def _start_services(stack: Stack, logs: Path, ports: Mapping[str, int], exits: ExitStack) -> dict[str, ServiceProcess]:
+    logs.mkdir(exist_ok=True)
+    env = stack.worker_env() | {
+        "HEIMDALL_CONTROL_USERS": urlsplit(stack.broker.url).username or "guest",
+        "HEIMDALL_STATE_DIR": str(stack.directory / "worker"),
+    }
+
+    def start(name: str, *argv: str) -> ServiceProcess:
+        log = logs / f"{name}.log"
+        log.unlink(missing_ok=True)
+        service = ServiceProcess(argv, env, log=log, name=name, port=ports.get(name))
+        exits.callback(service.close)
+        service.start()
+        return service
+
+    listen = ("--host", "127.0.0.1", "--port", ServiceProcess.PORT)
+    worker = start("worker", *WORKER)
+    worker.wait_ready(path="/health/startup")  # Not "ready": the registry may say that workers are paused.
+    gateway = start("gateway", *_HEIMDALL, "gateway", *listen, "--worker-url", worker.http_url)
+    live_map = start("map", *_HEIMDALL, "map", *listen)
+    gateway.wait_ready()
+    live_map.wait_ready(path="/")
+    return {"worker": worker, "gateway": gateway, "map": live_map}
+
+
+@contextmanager
+def _alone(folder: Path) -> Iterator[None]:
+    """Hold the folder's lock, which the system releases however this process ends."""
+    with (folder / LOCK).open("a+") as lock:
+        deadline = time.monotonic() + _LOCK_PATIENCE_S
+        while True:
+            try:
+                fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+                break
+            except BlockingIOError:
+                if time.monotonic() > deadline:
+                    raise AlreadyRunning(_describe_other(folder)) from None
+                time.sleep(0.05)
+        lock.truncate(0)
+        print(os.getpid(), file=lock, flush=True)
+        (folder / STATE).unlink(missing_ok=True)
+        try:
+            yield
+        finally:
+            (folder / STATE).unlink(missing_ok=True)
+
+
+def _describe_other(folder: Path) -> str:
+    text = f"one is already running, as process {(folder / LOCK).read_text().strip()}"
+    with suppress(OSError, ValueError, LookupError):
+        text += f", with its map at {json.loads((folder / STATE).read_bytes())['urls']['map']}"
+    return f"{text}; use it, or stop it first"
+
+
+def _last_ports(folder: Path) -> dict[str, int]:
+    """The ports of the last run, so that bookmarks and running clients stay valid."""
+    try:
+        return {name: int(port) for name, port in json.loads((folder / "ports.json").read_bytes()).items()}
+    except (OSError, ValueError, TypeError, AttributeError):
+        return {}
+
+
+def _write_state(folder: Path, installation: Installation) -> None:
+    urls = {name: service.http_url for name, service in installation.services.items()}
+    urls |= {"rabbitmq": installation.stack.broker.url, "redis": installation.stack.store.url}
+    if installation.stack.directory == folder / "data":
+        (folder / "ports.json").write_text(json.dumps({name: urlsplit(url).port for name, url in urls.items()}))
+    draft = folder / f"{STATE}.new"
+    draft.touch(0o600)
+    draft.write_text(json.dumps({"variables": installation.variables, "urls": urls}, indent=2))
+    draft.replace(folder / STATE)

@@ -9,8 +9,12 @@ from typing import Final
 import numpy as np
 from numpy.typing import NDArray
 
-from heimdall.dsp.arrival.estimate import arrivals
-from heimdall.dsp.arrival.spec import ArrivalSpec
+from heimdall.dsp.arrival.estimate import arrivals_in_parts
+from heimdall.dsp.arrival.recordings import Recordings
+from heimdall.dsp.arrival.search import FoundSignal, SearchSpec, find_signal
+from heimdall.dsp.arrival.spec import ArrivalSpec, Band
+from heimdall.dsp.progress import report_progress
+from heimdall.job_errors import NonFiniteIq
 from heimdall.model.contract.timing import Timing
 from heimdall.wire.geo import Receiver
 from heimdall.wire.result import Signal
@@ -26,6 +30,8 @@ _ECHO_S: Final = 30e-6
 _SKY_WAVE_BELOW_HZ: Final = 30e6
 _SKY_WAVE_S: Final = 2e-3
 """Allowance for one receiver that hears the ground wave while another hears a reflection 300 km up."""
+_ALIGNED: Final = 0.1
+"""Clock errors within this share of a fixed range of lags are only subtracted from the result."""
 _OSCILLATOR_ERROR: Final = 1e-6
 _MAX_OSCILLATOR_ERROR_HZ: Final = 250.0
 
@@ -67,7 +73,9 @@ class ArrivalMeasurement:
 
 def measure_arrivals(jobs: Sequence[TimingJob], timing: Timing) -> list[ArrivalMeasurement]:
     """Measure the times of arrival in each job. No job's result depends on the others."""
-    return [_measure(job, timing) for job in jobs]
+    measured = [_measure(job, timing) for job in jobs]
+    report_progress(1.0)
+    return measured
 
 
 def arrival_columns(
@@ -86,8 +94,7 @@ def required_samples(
 ) -> int:
     """Minimum number of samples per receiver, so that enough is left after aligning the recordings."""
     minimum = timing.min_samples(sample_rate_hz)
-    errors_s = _time_errors_s(receivers)
-    spread_s = max(errors_s, default=0.0) - min(errors_s, default=0.0)
+    spread_s = _clock_spread_s(receivers)
     if not timing.searches:
         return minimum + (math.ceil(spread_s * sample_rate_hz) if spread_s > timing.spec.max_lag_s else 0)
     max_lag_s = _max_lag_s(timing, receivers, center_frequency_hz, transmitter)
@@ -103,25 +110,66 @@ def clock_sigma_ns(receiver: Receiver, timing: Timing) -> float:
 
 def _measure(job: TimingJob, timing: Timing) -> ArrivalMeasurement:
     rate = job.sample_rate_hz
-    if timing.searches:
-        lag_s = _max_lag_s(timing, job.receivers, job.center_frequency_hz, job.transmitter)
-        spec = ArrivalSpec(bands=((-rate / 2, -10.0), (10.0, rate / 2)), max_lag_s=lag_s)
-    else:
-        spec = timing.spec
-    found = arrivals(job.samples, rate, spec, np.array(_time_errors_s(job.receivers)))
+    bands, source = _bands(job, timing)
+    searches = timing.searches or source == "stated"
+    found = _searched(job, timing, bands) if searches else _as_specified(job, timing.spec)
     columns = {
-        "arrival_ns": found.lag_s * _NS,
-        "arrival_sigma_ns": found.sigma_s * _NS,
-        "arrival_tilt_ns": found.tilt_s * _NS,
-        "arrival_coherence": found.coherence,
-        "arrival_offset_hz": found.offset_hz,
-        "arrival_heard": found.heard,
+        "arrival_ns": found.arrivals.lag_s * _NS,
+        "arrival_sigma_ns": found.arrivals.sigma_s * _NS,
+        "arrival_tilt_ns": found.arrivals.tilt_s * _NS,
+        "arrival_coherence": found.arrivals.coherence,
+        "arrival_offset_hz": found.arrivals.offset_hz,
+        "arrival_heard": found.arrivals.heard,
         "time_sigma_ns": np.array([clock_sigma_ns(receiver, timing) for receiver in job.receivers]),
     }
-    band, source = (spec.bands[0][0], spec.bands[-1][1]), "found" if timing.searches else "contract"
-    return ArrivalMeasurement(
-        columns, Signal(band_hz=band, start_s=0, duration_s=job.samples.shape[-1] / rate, source=source)
+    start, stop = found.span
+    signal = Signal(band_hz=found.band, start_s=start / rate, duration_s=(stop - start) / rate, source=source)
+    return ArrivalMeasurement(columns, signal, found.second_transmitter, found.echo_s * _NS)
+
+
+def _bands(job: TimingJob, timing: Timing) -> tuple[tuple[Band, ...] | None, str]:
+    """The bands to measure, and who says so. A stated band wins, unless it only confirms the contract's."""
+    stated = job.transmitter.band_hz if job.transmitter else None
+    if timing.bands != "auto" and (not stated or stated[0] <= timing.bands[0][0] <= timing.bands[-1][1] <= stated[1]):
+        return tuple(timing.bands), "contract"
+    if stated is None:
+        return None, "found"
+    return ((max(stated[0], -job.sample_rate_hz / 2), min(stated[1], job.sample_rate_hz / 2)),), "stated"
+
+
+def _searched(job: TimingJob, timing: Timing, bands: tuple[Band, ...] | None) -> FoundSignal:
+    spec = SearchSpec(
+        bands=bands,
+        max_lag_s=_max_lag_s(timing, job.receivers, job.center_frequency_hz, job.transmitter),
+        max_offset_hz=_max_offset_hz(timing, job.center_frequency_hz),
+        false_alarm=timing.false_alarm,
     )
+    recordings = Recordings.aligned(job.samples, job.sample_rate_hz, np.array(_time_errors_s(job.receivers)))
+    try:
+        return find_signal(recordings, spec)
+    except OverflowError as error:
+        raise NonFiniteIq("the power of the samples overflows: they lie far beyond full scale (±1)") from error
+
+
+def _as_specified(job: TimingJob, spec: ArrivalSpec) -> FoundSignal:
+    rate, errors_s = job.sample_rate_hz, np.array(_time_errors_s(job.receivers))
+    if _needs_aligning(job.receivers, spec):
+        recordings = Recordings.aligned(job.samples, rate, errors_s)
+    else:
+        recordings = Recordings.unaligned(job.samples, rate, errors_s)
+    band = (spec.bands[0][0], spec.bands[-1][1])
+    return FoundSignal(arrivals_in_parts(recordings, spec), band, (0, recordings.length))
+
+
+def _needs_aligning(receivers: Sequence[Receiver], spec: ArrivalSpec) -> bool:
+    """Whether the stated clock errors may move an arrival beyond a fixed range of lags."""
+    spread_s = _clock_spread_s(receivers)
+    return spread_s > _ALIGNED * spec.max_lag_s and spread_s + _crossing_s(receivers) > spec.max_lag_s
+
+
+def _clock_spread_s(receivers: Sequence[Receiver]) -> float:
+    errors_s = _time_errors_s(receivers)
+    return max(errors_s, default=0.0) - min(errors_s, default=0.0)
 
 
 def _time_errors_s(receivers: Sequence[Receiver]) -> list[float]:

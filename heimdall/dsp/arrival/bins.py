@@ -7,6 +7,7 @@ loss of at most 2.6 % at the greatest lag.
 
 from collections.abc import Sequence
 from dataclasses import dataclass
+from functools import lru_cache
 from typing import Any, Final
 
 import numpy as np
@@ -24,6 +25,7 @@ TUKEY_SHARE: Final = 0.25
 """Fraction of a recording that lies in the tapers at both ends."""
 TINY: Final = 1e-30
 """Avoids division by zero."""
+_MAX_CACHED: Final = 1 << 15
 _MIN_SUMS: Final = 24
 """Minimum number of sums over all bands; the phase slope over fewer would be coarse."""
 
@@ -166,12 +168,12 @@ def phasors(start: npt.NDArray[np.float64], step: npt.NDArray[np.float64], count
     """
     inner = max(1, int(np.sqrt(count)))
     outer = -(-count // inner)
-    coarse = _phasor(start[:, None] + step[:, None] * (inner * np.arange(outer)))
-    fine = _phasor(step[:, None] * np.arange(inner))
+    coarse = phasor(start[:, None] + step[:, None] * (inner * np.arange(outer)))
+    fine = phasor(step[:, None] * np.arange(inner))
     return (coarse[:, :, None] * fine[:, None, :]).reshape(len(start), -1)[:, :count]
 
 
-def _phasor(turns: Floats) -> npt.NDArray[np.complex64]:
+def phasor(turns: Floats) -> npt.NDArray[np.complex64]:
     """e^{j2πt}. Sines in single precision take a tenth of the time of a complex exponential."""
     angle = (2 * np.pi * (turns - np.rint(turns))).astype(np.float32)
     found = np.empty(turns.shape, np.complex64)
@@ -191,6 +193,38 @@ def arrival_window(window: ArrivalWindow, n_samples: int) -> Floats:
         place = np.minimum(np.minimum(place, 1 - place) / TUKEY_SHARE, 0.5)
     taper: Floats = 0.5 - 0.5 * np.cos(2 * np.pi * place)
     return taper
+
+
+def tukey(n_samples: int, share: float) -> npt.NDArray[np.float32]:
+    """A flat window with raised cosines over this share of its length; 1 gives Hann. Do not write to it."""
+    return (_cached_tukey if n_samples <= _MAX_CACHED else _tukey)(n_samples, share)
+
+
+def _tukey(n_samples: int, share: float) -> npt.NDArray[np.float32]:
+    place = (np.arange(n_samples, dtype=np.float32) + 0.5) / n_samples
+    return np.square(np.sin(np.pi * np.minimum(np.minimum(place, 1 - place) / share, 0.5)))
+
+
+_cached_tukey = lru_cache(maxsize=32)(_tukey)
+
+
+def tapered(iq: npt.NDArray[np.complex64], window: npt.NDArray[np.float32]) -> npt.NDArray[np.complex64]:
+    """Multiply by a window along the last axis, which must be contiguous. Real factors are twice as fast."""
+    return (iq.view(np.float32) * window.repeat(2)).view(np.complex64)
+
+
+def bins_within(
+    bands: Sequence[Band], n_fft: int, sample_rate_hz: float, multiple: int = 1
+) -> tuple[npt.NDArray[np.intp], npt.NDArray[np.float32]]:
+    """Consecutive bin numbers that cover the bands, a multiple of so many; and 1 for those inside a band, else 0."""
+    spans = [span for band in bands if (span := _span(band, n_fft, sample_rate_hz / n_fft))]
+    low, high = (spans[0][0], spans[-1][1]) if spans else (0, 1)
+    count = -(-(high - low) // multiple) * multiple
+    low -= (count - (high - low)) // 2
+    inside = np.zeros(count, np.float32)
+    for first, last in spans:
+        inside[first - low : last - low] = 1
+    return np.arange(low, low + count), inside
 
 
 def _span(band: Band, n_fft: int, spacing_hz: float) -> tuple[int, int] | None:

@@ -22,9 +22,10 @@ amplitude by a·sinθ·d. Its phase is random, so both are equally large on aver
 error of the lag.
 """
 
-from dataclasses import dataclass, replace
+import math
+from dataclasses import astuple, dataclass, replace
 from functools import lru_cache
-from typing import Final
+from typing import Final, Self
 
 import numpy as np
 import numpy.typing as npt
@@ -33,8 +34,10 @@ import scipy.fft
 from heimdall.dsp.arrival.bins import TINY, TUKEY_SHARE, BandBins, Floats, arrival_window
 from heimdall.dsp.arrival.frequency_offset import OffsetSearch, take_out_rest
 from heimdall.dsp.arrival.peaks import Peaks
+from heimdall.dsp.arrival.recordings import PART_SAMPLES, Recordings
 from heimdall.dsp.arrival.reference import REFERENCES, SignalToNoise, own_sigma
 from heimdall.dsp.arrival.spec import ArrivalSpec, ArrivalWindow
+from heimdall.dsp.progress import report_progress
 
 Spectra = npt.NDArray[np.complex64]
 Reals = npt.NDArray[np.float32]
@@ -66,6 +69,20 @@ class ArrivalEstimates:
     offset_hz: Floats
     heard: Floats
 
+    @classmethod
+    def of_nobody(cls, count: int, unknown_s: float) -> Self:
+        """The estimates if no receiver hears anything."""
+        lag_s, tilt_s, coherence, offset_hz, heard = np.zeros((5, count))
+        return cls(lag_s, np.full(count, unknown_s), tilt_s, coherence, offset_hz, heard)
+
+    def from_mean(self, unknown_s: float) -> "ArrivalEstimates":
+        """Make figures with any origin relative to the mean of those that hear, and clear those of the others."""
+        heard = self.heard > 0
+        values = np.where(heard, np.array([self.lag_s, self.tilt_s, self.offset_hz]), 0.0)
+        lag_s, tilt_s, offset_hz = np.where(heard, values - values.sum(axis=-1)[:, None] / max(heard.sum(), 1), 0.0)
+        sigma_s = np.where(heard, self.sigma_s, unknown_s)
+        return ArrivalEstimates(lag_s, sigma_s, tilt_s, self.coherence, offset_hz, self.heard)
+
 
 def arrivals(
     iq: npt.NDArray[np.complex64], sample_rate_hz: float, spec: ArrivalSpec, time_error_s: Floats | None = None
@@ -87,15 +104,32 @@ def arrivals(
         found = bench.compare(iq, reference)
         if found.heard.sum() > 1:
             break
-    heard = found.heard > 0
     lag_s = found.lag_s if time_error_s is None else found.lag_s - time_error_s
-    return replace(
-        found,
-        lag_s=_from_mean(lag_s, heard),
-        sigma_s=np.where(heard, found.sigma_s, spec.max_lag_s),
-        tilt_s=_from_mean(found.tilt_s, heard),
-        offset_hz=_from_mean(found.offset_hz, heard),
-    )
+    return replace(found, lag_s=lag_s).from_mean(spec.max_lag_s)
+
+
+def arrivals_in_parts(recordings: Recordings, spec: ArrivalSpec) -> ArrivalEstimates:
+    """Like `arrivals`; for a long recording, the weighted mean of the parts that the most receivers hear."""
+    if recordings.length < 0.5 * spec.required_s * recordings.rate_hz:  # Aligning has left too little.
+        return ArrivalEstimates.of_nobody(len(recordings), spec.max_lag_s)
+    spans = [(0, recordings.length)]
+    if len(recordings) * recordings.length > 2 * PART_SAMPLES:
+        spans = recordings.parts(spans[0], math.ceil(spec.required_s * recordings.rate_hz))
+    parts = []
+    for span in spans:
+        parts.append(arrivals(recordings.cut(*span), recordings.rate_hz, spec, recordings.time_error_s))
+        report_progress(len(parts) / len(spans))
+    if len(parts) == 1:
+        return parts[0]
+    heard = max((part.heard for part in parts), key=np.sum)
+    figures = np.array([astuple(part) for part in parts if np.array_equal(part.heard, heard)])
+    lags_s, variances_s2 = figures[:, 0], np.square(figures[:, 1])
+    weight = 1 / (variances_s2 @ heard + TINY)
+    weight /= weight.sum()
+    mean = ArrivalEstimates(*np.tensordot(weight, figures, 1))
+    scatter_s2 = np.maximum(weight @ (np.square(lags_s - mean.lag_s) - 2 * variances_s2), 0.0)
+    sigma_s = np.sqrt(np.square(weight) @ variances_s2 + scatter_s2)
+    return replace(mean, sigma_s=sigma_s, heard=heard).from_mean(spec.max_lag_s)
 
 
 @dataclass(frozen=True, eq=False, slots=True)
@@ -241,9 +275,3 @@ def _mean_power(spectra: Spectra) -> Floats:
     parts = spectra.view(np.float32)
     total: Floats = np.einsum("rk,rk->r", parts, parts).astype(np.float64)
     return np.asarray(total / spectra.shape[-1])
-
-
-def _from_mean(values: Floats, heard: npt.NDArray[np.bool_]) -> Floats:
-    if not heard.any():
-        return np.zeros_like(values)
-    return np.where(heard, values - values[heard].mean(), 0.0)

@@ -1,0 +1,146 @@
+"""Detect a common signal, with its rough lags and frequency offsets, in the cross-ambiguity function.
+
+    A_r(τ, δ) = Σ x_r(t)·conj(x_ref(t - τ))·e^{-j2πδt}
+
+Every bin of each recording's spectrum is first set to magnitude 1, so that a carrier, a spur or a local interferer
+counts only by its width. The sum is taken over short segments, in which the greatest offset turns by less than half a
+cycle, and a DFT over the segments gives all offsets.
+
+The score of a peak is |A|²/Σ|x_r|²·|x_ref|². Between unrelated recordings, it exceeds s with a probability of at most
+e^-s in each cell, also if the noise comes in clicks.
+"""
+
+import math
+from dataclasses import dataclass
+from typing import Final
+
+import numpy as np
+import numpy.typing as npt
+import scipy.fft
+
+from heimdall.dsp.arrival.bins import TINY, Floats, bins_within, tapered, tukey
+from heimdall.dsp.arrival.recordings import Samples
+from heimdall.dsp.arrival.spec import Band
+
+_TAPER: Final = 0.5
+_ROUNDING: Final = 3e-7
+"""Bins this far below the greatest possible hold rounding errors, which are equal for equal recordings."""
+_CYCLES: Final = 0.4
+_MIN_SEGMENTS: Final = 4
+_MAX_CELLS: Final = 1 << 19
+"""Bounds time and memory: the points of all segments' DFTs."""
+_MAIN_LOBE: Final = 3
+"""Lags, in steps of half the reciprocal bandwidth, that belong to a peak."""
+_RIVAL: Final = 0.8
+"""Height relative to the peak from which another lag may be the right one."""
+
+
+@dataclass(frozen=True, eq=False, slots=True)
+class Detection:
+    """The highest peak of each receiver's ambiguity function with a reference; arrays are (R,).
+
+    Attributes:
+        lag_s: positive = heard later than by the reference.
+        ambiguity_s2: variance of the lag because other peaks are nearly as high.
+        coherence: of the whitened recordings, 0 to 1.
+        heard: whether chance cannot explain the peak. The reference hears if another receiver does.
+        bins: number of independent values behind a peak.
+    """
+
+    reference: int
+    lag_s: Floats
+    offset_hz: Floats
+    ambiguity_s2: Floats
+    coherence: Floats
+    heard: npt.NDArray[np.bool_]
+    bins: int
+
+    @property
+    def count(self) -> int:
+        """Number of receivers that hear the signal."""
+        return int(np.count_nonzero(self.heard))
+
+
+class Ambiguity:
+    """Prepares a piece of the recordings for comparison with any of them.
+
+    Args:
+        iq: complex64 (R, N).
+        rate_hz: sample rate.
+        bands: what lies outside is ignored.
+        max_lag_s: greatest lag to search.
+        max_offset_hz: greatest frequency offset to search.
+    """
+
+    def __init__(
+        self, iq: Samples, rate_hz: float, bands: tuple[Band, ...], max_lag_s: float, max_offset_hz: float
+    ) -> None:
+        count, n_samples = iq.shape
+        numbers, inside = bins_within(bands, n_samples, rate_hz)
+        windowed = tapered(iq, tukey(n_samples, _TAPER))
+        rounding = _ROUNDING * np.sqrt(n_samples * np.vecdot(windowed, windowed).real)[:, None]
+        spectra = scipy.fft.fft(windowed, overwrite_x=True).take(numbers, axis=-1)
+        magnitude = np.abs(spectra)
+        spectra *= inside * (magnitude > rounding) / (magnitude + np.float32(TINY))
+        duration_s = n_samples / rate_hz
+        segments = max(math.ceil(max_offset_hz * duration_s / _CYCLES), _MIN_SEGMENTS) if max_offset_hz else 1
+        size = scipy.fft.next_fast_len(max(len(numbers), min(segments, n_samples)))
+        self._baseband = scipy.fft.ifft(spectra, size, norm="ortho", overwrite_x=True)
+        self._rate_hz = size / duration_s
+        self._filled = max(float(inside.sum()), 1.0) / size
+        self._reach = min(math.ceil(max_lag_s * self._rate_hz) + 1, size // 2)
+        self._segment = max(size // segments, 1)
+        self._n_fft = scipy.fft.next_fast_len(self._segment + 2 * self._reach)
+        segments = max(1, min(size // self._segment, _MAX_CELLS // (count * self._n_fft)))
+        self._times = (size - segments * self._segment) // 2 + np.arange(segments * self._segment)
+        used = self._baseband[:, self._times[0] : self._times[-1] + 1]
+        self._power = np.square(np.abs(used))
+        self._spectra = scipy.fft.fft(used.reshape(count, segments, self._segment), self._n_fft)
+
+    def detect(self, reference: int, false_alarm: float) -> Detection:
+        """Compare all recordings with one; noise counts as heard with at most this probability per receiver."""
+        surface = self._surface(reference)
+        count, turns, lags = surface.shape
+        rows, profile = np.arange(count), surface.max(axis=1)
+        column = profile.argmax(axis=-1)
+        turn = surface[rows, :, column].argmax(axis=-1)
+        peak = profile[rows, column].astype(np.float64)
+        near = np.array([[-1], [1]])
+        lag = self._reach - (column + _vertex(peak, surface[rows, turn, (column + near) % lags])) / 2
+        cycles = (turn + _vertex(peak, surface[rows, (turn + near) % turns, column])) / turns
+        offset_hz = (cycles - np.rint(cycles)) * self._rate_hz / self._segment
+
+        delayed = self._times - np.rint(lag).astype(np.intp)[:, None]
+        other = np.square(np.abs(self._baseband[reference])).take(delayed, mode="wrap")
+        square = np.square(peak / self._n_fft)
+        score = square * self._filled / (np.vecdot(self._power, other) + TINY)
+        coherence = np.sqrt(square / (self._power.sum(axis=-1) * other.sum(axis=-1) + TINY))
+        heard = score > math.log(turns * lags / false_alarm)
+        heard[reference] = False
+        heard[reference] = heard.any()
+        lag[reference] = offset_hz[reference] = 0.0
+
+        distance = np.abs(np.arange(lags) - column[:, None])
+        rivals = (profile > _RIVAL * peak[:, None]) & (distance > _MAIN_LOBE)
+        ambiguity_s2 = (
+            (np.square(distance) * rivals).sum(axis=-1) / (rivals.sum(axis=-1) + 1) / (2 * self._rate_hz) ** 2
+        )
+        bins = round(len(self._times) * self._filled)
+        return Detection(reference, lag / self._rate_hz, offset_hz, ambiguity_s2, coherence, heard, bins)
+
+    def _surface(self, reference: int) -> npt.NDArray[np.float32]:
+        """|A| times the length of a segment's DFT (R, offsets, lags), at twice the resolution in both."""
+        times = self._times[:: self._segment, None] + np.arange(-self._reach, self._n_fft - self._reach)
+        other = scipy.fft.fft(self._baseband[reference].take(times, mode="wrap"), overwrite_x=True)
+        by_lag = scipy.fft.fft(self._spectra * other.conj(), 2 * self._n_fft)[:, :, : 4 * self._reach + 1]
+        if len(times) > 1:
+            by_lag = scipy.fft.fft(by_lag, scipy.fft.next_fast_len(2 * len(times)), axis=1)
+        magnitude: npt.NDArray[np.float32] = np.abs(by_lag)
+        return magnitude
+
+
+def _vertex(peak: Floats, neighbours: npt.NDArray[np.float32]) -> Floats:
+    """Distance of a parabola's vertex from the highest of three values, in steps."""
+    before, after = neighbours
+    found: Floats = (after - before) / np.maximum(2 * (2 * peak - before - after), TINY)
+    return found

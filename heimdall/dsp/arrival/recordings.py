@@ -1,0 +1,76 @@
+"""Recordings that are aligned by their stated clock errors, and read in parts of bounded size."""
+
+from dataclasses import dataclass
+from typing import Final, Self
+
+import numpy as np
+import numpy.typing as npt
+
+from heimdall.dsp.arrival.bins import Floats
+
+Samples = npt.NDArray[np.complex64]
+Span = tuple[int, int]
+"""First and last + 1 of a range of samples or bins."""
+
+PART_SAMPLES: Final = 1 << 21
+"""Samples of all receivers that are processed at once: 16 MiB, of which a few copies exist at a time."""
+
+
+@dataclass(frozen=True, eq=False, slots=True)
+class Recordings:
+    """A view of R recordings in which equal indices are equal true times, to the nearest sample.
+
+    Attributes:
+        iq: complex64 (R, N); never copied as a whole, and never written to.
+        rate_hz: sample rate.
+        skipped: samples left out at the start of each row.
+        length: samples that all rows have after that.
+        time_error_s: what remains of each clock's error (R,).
+    """
+
+    iq: Samples
+    rate_hz: float
+    skipped: tuple[int, ...]
+    length: int
+    time_error_s: Floats
+
+    @classmethod
+    def aligned(cls, iq: Samples, rate_hz: float, time_error_s: Floats) -> Self:
+        """Align recordings with equal time stamps, where true time = time stamp - error."""
+        skipped = np.rint(np.minimum((time_error_s - time_error_s.min()) * rate_hz, iq.shape[-1]))
+        length = iq.shape[-1] - int(skipped.max())
+        return cls(iq, rate_hz, tuple(map(int, skipped)), length, time_error_s - skipped / rate_hz)
+
+    @classmethod
+    def unaligned(cls, iq: Samples, rate_hz: float, time_error_s: Floats) -> Self:
+        """Take recordings as they are, because their clocks' errors are small."""
+        return cls(iq, rate_hz, (0,) * len(iq), iq.shape[-1], time_error_s)
+
+    def __len__(self) -> int:
+        """Number of receivers."""
+        return len(self.iq)
+
+    def cut(self, start: int, stop: int) -> Samples:
+        """Samples (R, stop - start) of all receivers, which may be a view."""
+        if not any(self.skipped):
+            return self.iq[:, start:stop]
+        return self.shifted(list(range(len(self))), [start] * len(self), stop - start)
+
+    def shifted(self, rows: list[int], starts: list[int], length: int) -> Samples:
+        """A copy of some rows, each from its own start."""
+        found = np.empty((len(rows), length), np.complex64)
+        for target, row, start in zip(found, rows, starts, strict=True):
+            target[:] = self.iq[row, self.skipped[row] + start :][:length]
+        return found
+
+    def parts(self, span: Span, at_least: int = 1) -> list[Span]:
+        """Divide a span into equal parts that fit into memory, unless they would be shorter than `at_least`."""
+        start, length = span[0], span[1] - span[0]
+        count = max(1, min(-(-length * len(self) // PART_SAMPLES), length // at_least))
+        return [(start + index * (length // count), start + (index + 1) * (length // count)) for index in range(count)]
+
+
+def around(middle: int, length: int, span: Span) -> Span:
+    """The range of that length within a span that is closest to a sample."""
+    start = max(span[0], min(middle - length // 2, span[1] - length))
+    return start, min(start + length, span[1])

@@ -1,0 +1,294 @@
+"""Propose bands and time spans in which several receivers may hear one signal, from their spectrograms.
+
+Each receiver's power is taken relative to its own noise floor. The level that counts is the third highest of the
+receivers, so that nothing is proposed for what only one or two hear, however strongly. Power cannot tell whether they
+hear the same signal: `heimdall.dsp.arrival.search` tests each proposal by correlation.
+"""
+
+import math
+from collections.abc import Iterator
+from dataclasses import dataclass, replace
+from typing import Final
+
+import numpy as np
+import numpy.typing as npt
+import scipy.fft
+
+from heimdall.dsp.arrival.bins import TINY, Floats, tapered, tukey
+from heimdall.dsp.arrival.recordings import Recordings, Span
+from heimdall.dsp.arrival.spec import Band
+from heimdall.dsp.progress import report_progress
+
+Levels = npt.NDArray[np.float32]
+
+SHARE_OF_WORK: Final = 0.35
+"""Of the whole search, for reporting progress."""
+_NEEDED: Final = 3
+_N_FFT: Final = (32, 2048)
+_CHANNEL_RESOLUTION_HZ: Final = 1500.0
+"""Resolves the channels of narrow-band radio in a wide recording."""
+_MIN_FRAMES: Final = 32
+_MAX_ROWS: Final = 256
+_CHUNK_SAMPLES: Final = 1 << 19
+_FLOOR_QUANTILE: Final = 0.15
+_MEDIAN_BINS: Final = 7
+"""A median over this many bins removes a line, which is up to three bins wide."""
+_STEADY_BANDS: Final = 3
+_DYNAMIC_RANGE: Final = 1e3
+"""A band ends this far below its peak: beyond, a receiver's filter shapes the spectrum more than the signal does."""
+_VALLEY: Final = 10.0
+"""A rise by this factor on the way from a peak is another signal."""
+_CORE: Final = 0.1
+"""Level relative to the peak that bounds the core of a band."""
+_BURST: Final = 2.0
+"""Least ratio of the power in a burst to the power outside."""
+_PAUSE_COST: Final = 0.25
+"""A pause is part of a burst if it is less than four times as long as what it connects."""
+
+
+@dataclass(frozen=True, slots=True)
+class Candidate:
+    """Where a common signal may be.
+
+    Attributes:
+        bands: in hertz from the centre frequency.
+        span: in samples.
+        strongest: the sample around which it is strongest.
+        receivers: all, the one with the most power above its noise first.
+    """
+
+    bands: tuple[Band, ...]
+    span: Span
+    strongest: int
+    receivers: list[int]
+
+    @property
+    def width_hz(self) -> float:
+        """Distance from the lowest to the highest frequency."""
+        return self.bands[-1][1] - self.bands[0][0]
+
+
+class Survey:
+    """The spectrograms of recordings, with at most 256 rows however long they are.
+
+    Args:
+        recordings: at least 32 samples each.
+        max_lag_s: greatest difference of two arrivals, by which spans are widened.
+        max_offset_hz: greatest difference of two receivers' frequencies, by which bands are widened.
+
+    Raises:
+        OverflowError: the power of the samples is beyond single precision.
+    """
+
+    def __init__(self, recordings: Recordings, max_lag_s: float, max_offset_hz: float) -> None:
+        self._length, self._rate_hz = recordings.length, recordings.rate_hz
+        self._margin, self._margin_hz = math.ceil(max_lag_s * self._rate_hz), max_offset_hz / 2
+        wanted = max(math.sqrt(self._length), min(self._rate_hz / _CHANNEL_RESOLUTION_HZ, self._length / _MIN_FRAMES))
+        self._n_fft: int = min(max(2 ** round(math.log2(wanted)), _N_FFT[0]), _N_FFT[1])
+        self._pooled = -(-(self._length // self._n_fft) // _MAX_ROWS)
+        """Frames in each row."""
+        self._power = _spectrograms(recordings, self._n_fft, self._pooled)
+        self._rows: int = self._power.shape[1]
+        mean = self._power.sum(axis=1) / self._rows
+        if not math.isfinite(mean.sum()):
+            raise OverflowError("the power of the samples overflows")
+        floor = np.maximum(_quantile(mean, _FLOOR_QUANTILE), 1e-12 * mean.max(axis=-1))
+        self._gain = (1 / np.maximum(floor, TINY))[:, None]
+        self._mean = mean * self._gain
+
+    def candidates(self) -> Iterator[Candidate]:
+        """Proposals, the most promising first; computed as they are asked for. The whole band is the last."""
+        frames, seen = self._rows * self._pooled, {(0, self._n_fft)}
+        for bins, rows in self._regions(_Spectrum(_common(self._mean), frames)):
+            if bins not in seen:
+                seen.add(bins)
+                yield self._candidate(bins, rows)
+        yield from self.within(((-self._rate_hz / 2, self._rate_hz / 2),))
+
+    def within(self, bands: tuple[Band, ...]) -> Iterator[Candidate]:
+        """Proposals for given bands: the strongest burst, then all of the recording, which may hold more of them."""
+        low, high = (round(edge / self._rate_hz * self._n_fft) + self._n_fft // 2 for edge in _edges(bands))
+        low = min(max(low, 0), self._n_fft - 1)
+        bins = (low, min(max(high, low) + 1, self._n_fft))
+        burst = self._described(bands, bins, *self._active_rows(bins))
+        yield burst
+        if burst.span != (0, self._length):
+            yield replace(burst, span=(0, self._length))
+
+    def _regions(self, steady: "_Spectrum") -> Iterator[tuple[Span, Span | None]]:
+        """Bins of each proposal, and its rows if they are known."""
+        for rank in range(_STEADY_BANDS):
+            if (bins := steady.take_band()) is None:
+                break
+            yield bins, None
+            if rank == 0 and (core := steady.core(bins)):
+                yield core, None
+        if burst := self._burst():
+            yield burst
+        if bins := steady.take_line():
+            yield bins, None
+        # The third receiver may hear the signal below its noise. If it does not, the answer names the two that do.
+        if bins := _Spectrum(_common(self._mean, _NEEDED - 1), self._rows * self._pooled).take_band():
+            yield bins, None
+
+    def _burst(self) -> tuple[Span, Span] | None:
+        """The strongest burst, which may be too short to show in the mean spectrum."""
+        relative = self._power * (self._gain / np.maximum(self._mean, 1.0))[:, None]
+        cells = _common(relative.reshape(len(relative), self._rows, -1, 4).mean(axis=-1))
+        row = int(cells.max(axis=-1).argmax())
+        if cells[row].max() < 1 + 10 / math.sqrt(4 * self._pooled):
+            return None
+        bins = _Spectrum(_common(relative[:, row]), self._pooled).take_band()
+        return (bins, self._active_rows(bins)[0]) if bins else None
+
+    def _candidate(self, bins: Span, known_rows: Span | None) -> Candidate:
+        rows, strongest = self._active_rows(bins)
+        if known_rows is None and 2 * (rows[1] - rows[0]) < self._rows:
+            # The mean over all rows shows only the top of a burst's spectrum.
+            during = self._power[:, rows[0] : rows[1]].mean(axis=1) * self._gain
+            wider = _Spectrum(_common(during), (rows[1] - rows[0]) * self._pooled).take_band(bins) or bins
+            bins = (min(bins[0], wider[0]), max(bins[1], wider[1]))
+        low, high = ((edge - 0.5 - self._n_fft // 2) * self._rate_hz / self._n_fft for edge in bins)
+        band = (max(low - self._margin_hz, -self._rate_hz / 2), min(high + self._margin_hz, self._rate_hz / 2))
+        return self._described((band,), bins, rows, strongest)
+
+    def _described(self, bands: tuple[Band, ...], bins: Span, rows: Span, strongest: int) -> Candidate:
+        step = self._n_fft * self._pooled
+        margin = self._margin + step // 2
+        start = max(rows[0] * step - margin, 0)
+        stop = self._length if rows[1] == self._rows else min(rows[1] * step + margin, self._length)
+        # The logarithm keeps one strong line from deciding.
+        level = np.log1p(self._mean[:, bins[0] : bins[1]]).sum(axis=-1)
+        return Candidate(bands, (start, stop), strongest * step + step // 2, (-level).argsort(kind="stable").tolist())
+
+    def _active_rows(self, bins: Span) -> tuple[Span, int]:
+        """The rows in which there is power in these bins, and the row where it is strongest."""
+        # Steady lines count no more than other bins: they would hide a burst.
+        mean = self._mean[:, bins[0] : bins[1]]
+        weight = 1 / np.maximum(mean, np.maximum(4 * _quantile(mean, 0.5), 1.0)[:, None])
+        weight *= self._gain / weight.sum(axis=-1, keepdims=True)
+        level = _common((self._power[:, :, bins[0] : bins[1]] @ weight[:, :, None])[:, :, 0])
+        quiet, peak = float(_quantile(level, 0.05)), float(level.max())
+        scatter = math.exp(7 / math.sqrt((bins[1] - bins[0]) * self._pooled))
+        if peak <= quiet * max(_BURST, scatter):
+            return (0, self._rows), self._rows // 2
+        # Noise has level 1, or less if a burst that fills the band has raised the floor.
+        noise = min(quiet, 1.0)
+        active = level > max(min(math.sqrt(peak * noise), 4 * noise), peak / _DYNAMIC_RANGE)
+        total = np.concatenate([[0.0], np.where(active, 1.0, -_PAUSE_COST).cumsum()])
+        stop = int((total - np.minimum.accumulate(total)).argmax())
+        start = int(total[:stop].argmin())
+        strong = np.flatnonzero(level[start:stop] >= level[start:stop].max() / 2)
+        return (start, stop), start + int(strong[len(strong) // 2])
+
+
+class _Spectrum:
+    """Divides a spectrum into the bands of signals.
+
+    Args:
+        level: power relative to the noise, by ascending frequency.
+        frames: number of spectra that it is the mean of.
+    """
+
+    def __init__(self, level: Levels, frames: int) -> None:
+        self._level = level
+        near = np.arange(len(level))[:, None] + np.arange(-(_MEDIAN_BINS // 2), _MEDIAN_BINS // 2 + 1)
+        self._smooth = np.sort(level.take(near, mode="clip"), axis=-1)[:, _MEDIAN_BINS // 2]
+        self._floor = max(float(_quantile(self._smooth, _FLOOR_QUANTILE)), TINY)
+        self._scatter = 1 / math.sqrt(frames)
+        self._free = np.ones(len(level), bool)
+
+    def take_band(self, near: Span | None = None) -> Span | None:
+        """The band around the highest peak that is left, if that stands out of the noise. Lines are no peaks."""
+        first, last = near or (0, len(self._level))
+        top = first + int((self._smooth * self._free)[first:last].argmax())
+        peak = float(self._smooth[top])
+        if not self._free[top] or peak < self._floor * max(1 + 5 * self._scatter, 1.2):
+            return None
+        noise = min(2 * self._floor, math.sqrt(peak * self._floor))
+        low, high = self._extent(top, noise)
+        skirts = slice(max(low - 1, 0), high + 1)
+        if peak / _DYNAMIC_RANGE > noise:
+            low, high = self._extent(top, peak / _DYNAMIC_RANGE)
+        low, high = self._with_other_sideband(low, high, peak)
+        self._free[skirts] = self._free[low:high] = False
+        return low, high
+
+    def take_line(self) -> Span | None:
+        """The band around the highest line that is left: it may be a signal too narrow to be resolved."""
+        top = int((self._level * self._free).argmax())
+        if not self._free[top] or self._level[top] < self._floor * max(1 + 12 * self._scatter, 2.0):
+            return None
+        return max(top - 2, 0), min(top + 3, len(self._level))
+
+    def core(self, bins: Span) -> Span | None:
+        """The top of a band, if it is much narrower: the rest may be noise within the receivers' filters."""
+        top = bins[0] + int(self._smooth[bins[0] : bins[1]].argmax())
+        level = max(_CORE * float(self._smooth[top]), 2 * float(np.median(self._smooth[bins[0] : bins[1]])))
+        if level >= self._smooth[top]:
+            return None
+        low, high = self._extent(top, level)
+        return (low, high) if 3 * (high - low) < bins[1] - bins[0] else None
+
+    def _extent(self, top: int, least: float) -> Span:
+        return top + 1 - _reach(self._smooth[top::-1], least), top + _reach(self._smooth[top:], least)
+
+    def _with_other_sideband(self, low: int, high: int, peak: float) -> Span:
+        """Mirror a band at a carrier beside it, if there is as much power on the other side."""
+        reach = (high - low) // 3
+        first = max(low - reach, 0)
+        carrier = first + int(self._level[first : high + reach].argmax())
+        if self._level[carrier] < 2 * peak or low + reach <= carrier < high - reach:
+            return low, high
+        other = (max(2 * carrier + 1 - high, 0), min(2 * carrier + 1 - low, len(self._level)))
+        if other[0] >= other[1] or 3 * self._smooth[other[0] : other[1]].mean() < self._smooth[low:high].mean():
+            return low, high
+        return min(low, other[0]), max(high, other[1])
+
+
+def _reach(slope: Levels, least: float) -> int:
+    """Number of bins from a peak to where its signal falls below a level, or to the valley before the next signal."""
+    lowest = np.minimum.accumulate(slope)
+    ends = (slope < least) | (slope > _VALLEY * lowest)
+    end = int(ends.argmax())
+    if not ends[end]:
+        return len(slope)
+    return max(1, end if slope[end] < least else int(slope[:end].argmin()))
+
+
+def _spectrograms(recordings: Recordings, n_fft: int, pooled: int) -> Levels:
+    """Power (R, rows, n_fft) by ascending frequency, summed over `pooled` frames in each row."""
+    count, rows = len(recordings), recordings.length // (n_fft * pooled)
+    window = tukey(n_fft, 1.0).copy()
+    window[1::2] *= -1  # Moves 0 Hz to the middle.
+
+    def frames(first: int, last: int) -> Levels:
+        iq = recordings.cut(first * n_fft, last * n_fft).reshape(count, -1, n_fft)
+        power: Levels = np.abs(scipy.fft.fft(tapered(iq, window), axis=-1, overwrite_x=True))
+        return np.square(power, out=power)
+
+    if pooled == 1 and count * rows * n_fft <= _CHUNK_SAMPLES:
+        return frames(0, rows)
+    found = np.zeros((count, rows, n_fft), np.float32)
+    step = max(1, _CHUNK_SAMPLES // (count * n_fft))
+    for row in range(rows):
+        for first in range(row * pooled, (row + 1) * pooled, step):
+            found[:, row] += frames(first, min(first + step, (row + 1) * pooled)).sum(axis=1)
+        report_progress(SHARE_OF_WORK * (row + 1) / rows)
+    return found
+
+
+def _common(levels: Levels, receivers: int = _NEEDED) -> Levels:
+    """The level that so many receivers reach: (R, …) to (…)."""
+    found: Levels = np.sort(levels, axis=0)[-min(receivers, len(levels))]
+    return found
+
+
+def _quantile(values: Levels, share: float) -> Floats:
+    """A quantile along the last axis, without the overhead of `np.quantile`."""
+    found: Floats = np.sort(values, axis=-1)[..., int(share * values.shape[-1])]
+    return found
+
+
+def _edges(bands: tuple[Band, ...]) -> Band:
+    return bands[0][0], bands[-1][1]

@@ -1,0 +1,179 @@
+"""Simulate what receivers at varying places record in ordinary and in difficult situations.
+
+Unless a situation says otherwise: narrow-band FM with a voice on 145.5 MHz, 0.5 s at 48 kHz, 20 dB above the noise of
+the whole recorded band; clocks that are off by 100 ns; neighbouring receivers 50 to 150 km apart, anywhere between
+60° south and 60° north; and a transmitter among them.
+"""
+
+from dataclasses import dataclass
+from typing import Final
+
+import numpy as np
+import numpy.typing as npt
+import scipy.fft
+
+from heimdall.capture import Capture
+from heimdall.geo.wgs84 import enu_to_wgs84, geodesic_distance_m
+from heimdall.simulation.fm_voice import fm_voice
+from heimdall.simulation.network import Array
+from heimdall.simulation.propagation import SPEED_OF_LIGHT_M_S
+from heimdall.wire.geo import Point, Receiver
+
+Place = tuple[float, float]
+"""Latitude and longitude, degrees."""
+_Samples = npt.NDArray[np.complex64]
+
+_EARTH_RADIUS_M: Final = 6_371_000.0
+_LEVEL: Final = 0.05
+"""Amplitude of the signal; with noise and interferers, recordings stay below full scale."""
+_GUARD_S: Final = 0.01
+"""Simulated before and after the recording, because delays are circular."""
+_HALF_CHANNEL_HZ: Final = 8_000.0
+_REFLECTION_M: Final = (200e3, 320e3)
+_ECHO_AMPLITUDE: Final = (0.1, 0.5)
+_SECOND_TRANSMITTER_DB: Final = 6.0
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Situation:
+    """What is simulated. Ranges are drawn from uniformly.
+
+    Attributes:
+        hearing: how many of the receivers get the signal; None = all.
+        spacing_m: distance from each receiver to its nearest neighbour.
+        outside: distance of the transmitter from the receivers' centre, in radii of the network; None = among them.
+        oscillator_hz: greatest error of a receiver's frequency.
+        off_centre: whether the signal may be anywhere in the recorded band.
+        burst: share of the recording during which the transmitter is on, at any time.
+        echo_s: delay of one echo per receiver, which has 0.1 to 0.5 of the direct amplitude.
+        second_transmitter: whether another one is on the same channel, within ±6 dB at each receiver.
+        interferer_db: power over the signal's of an FM station that only one receiver hears, anywhere in the band.
+        sky_wave_m: if given, the signal is reflected once at 200 to 320 km, and the heights of the paths have a
+            standard deviation of up to this.
+    """
+
+    receivers: int = 7
+    hearing: int | None = None
+    spacing_m: tuple[float, float] = (50e3, 150e3)
+    outside: tuple[float, float] | None = None
+    frequency_hz: float = 145.5e6
+    sample_rate_hz: float = 48_000.0
+    duration_s: float = 0.5
+    snr_db: float = 20.0
+    clock_sigma_ns: float = 100.0
+    oscillator_hz: float = 0.0
+    off_centre: bool = False
+    burst: float = 1.0
+    echo_s: tuple[float, float] | None = None
+    second_transmitter: bool = False
+    interferer_db: float | None = None
+    sky_wave_m: float | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class SimulatedCapture:
+    """A capture with its truth.
+
+    Attributes:
+        transmitters: one or two.
+        delays_s: of the first transmitter's direct signal at each receiver, including the errors of the clocks.
+    """
+
+    capture: Capture
+    transmitters: list[Place]
+    delays_s: Array
+
+
+def simulate(situation: Situation, rng: np.random.Generator) -> SimulatedCapture:
+    """Draw places, signal and noise."""
+    count, rate = situation.receivers, situation.sample_rate_hz
+    origin = rng.uniform(-60, 60), rng.uniform(-180, 180)
+    sites_m = _sites_m(count, situation.spacing_m, rng)
+    latitude, longitude = enu_to_wgs84(*origin, *sites_m.T)
+    n_samples, guard = round(situation.duration_s * rate), round(_GUARD_S * rate)
+    total = scipy.fft.next_fast_len(n_samples + 2 * guard)
+    time_s = (np.arange(total) - guard) / rate
+    clocks_s = rng.normal(0, 1e-9 * situation.clock_sigma_ns, count)
+    free_hz = max(rate / 2 - _HALF_CHANNEL_HZ, 0.0)
+    channel_hz = rng.uniform(-free_hz, free_hz) if situation.off_centre else 0.0
+
+    heard = np.zeros((count, total), np.complex64)
+    transmitters, delays_s = [], []
+    for index in range(1 + situation.second_transmitter):
+        north, east = enu_to_wgs84(*origin, *_transmitter_m(sites_m, situation.outside, rng))
+        transmitters.append((float(north), float(east)))
+        path_m = _paths_m(geodesic_distance_m(north, east, latitude, longitude), situation.sky_wave_m, rng)
+        delays_s.append((path_m - path_m.mean()) / SPEED_OF_LIGHT_M_S + clocks_s)
+        sent = _station(time_s, rate, channel_hz + index * rng.uniform(-200, 200), rng)
+        if situation.burst < 1:
+            start_s = rng.uniform(0, 1 - situation.burst) * situation.duration_s
+            sent *= (time_s >= start_s) & (time_s < start_s + situation.burst * situation.duration_s)
+        gain = 10 ** (index * rng.uniform(-_SECOND_TRANSMITTER_DB, _SECOND_TRANSMITTER_DB, (count, 1)) / 20)
+        heard += gain.astype(np.float32) * _propagated(sent, rate, delays_s[-1], situation.echo_s, rng)
+    if situation.hearing is not None:
+        heard[rng.permutation(count)[situation.hearing :]] = 0
+    if situation.interferer_db is not None:
+        local = _station(time_s, rate, rng.uniform(-free_hz, free_hz), rng)
+        heard[rng.integers(count)] += 10 ** (situation.interferer_db / 20) * local
+    if situation.oscillator_hz:
+        heard *= _phasor(rng.uniform(-situation.oscillator_hz, situation.oscillator_hz, (count, 1)) * time_s)
+    noise = rng.standard_normal((count, 2 * n_samples), np.float32).view(np.complex64)
+    samples = heard[:, guard : guard + n_samples] + noise * np.float32(10 ** (-situation.snr_db / 20) / np.sqrt(2))
+    samples *= _LEVEL / np.maximum(samples.std(axis=-1, keepdims=True), 1.0)
+    receivers = [
+        Receiver(id=f"rx{index}", geolocation=Point(coordinates=place), time_sigma_ns=situation.clock_sigma_ns)
+        for index, place in enumerate(zip(longitude.tolist(), latitude.tolist(), strict=True))
+    ]
+    capture = Capture(samples=samples, sample_rate=rate, center_frequency=situation.frequency_hz, receivers=receivers)
+    return SimulatedCapture(capture, transmitters, delays_s[0])
+
+
+def _sites_m(count: int, spacing_m: tuple[float, float], rng: np.random.Generator) -> Array:
+    """East and north of receivers (count, 2) from their centre; each is within the spacing of two earlier ones."""
+    sites = np.zeros((1, 2))
+    while len(sites) < count:
+        site = sites[rng.integers(len(sites))] + rng.uniform(*spacing_m) * _direction(rng)
+        distances = np.sort(np.linalg.norm(sites - site, axis=-1))
+        if distances[0] >= spacing_m[0] and distances[:2].max() <= spacing_m[1]:
+            sites = np.vstack([sites, site])
+    return np.asarray(sites - sites.mean(axis=0))
+
+
+def _transmitter_m(sites_m: Array, outside: tuple[float, float] | None, rng: np.random.Generator) -> Array:
+    if outside is None:
+        return np.asarray(rng.dirichlet(np.full(len(sites_m), 3 / len(sites_m))) @ sites_m)
+    return np.asarray(np.linalg.norm(sites_m, axis=-1).max() * rng.uniform(*outside) * _direction(rng))
+
+
+def _direction(rng: np.random.Generator) -> Array:
+    angle = rng.uniform(0, 2 * np.pi)
+    return np.array([np.cos(angle), np.sin(angle)])
+
+
+def _paths_m(ground_m: Array, sky_wave_m: float | None, rng: np.random.Generator) -> Array:
+    if sky_wave_m is None:
+        return ground_m
+    top_m = _EARTH_RADIUS_M + rng.normal(rng.uniform(*_REFLECTION_M), rng.uniform(0, sky_wave_m), len(ground_m))
+    cosine = np.cos(ground_m / (2 * _EARTH_RADIUS_M))
+    return np.asarray(2 * np.sqrt(_EARTH_RADIUS_M**2 + top_m**2 - 2 * _EARTH_RADIUS_M * top_m * cosine))
+
+
+def _station(time_s: Array, rate_hz: float, frequency_hz: float, rng: np.random.Generator) -> _Samples:
+    return fm_voice(1, len(time_s), rate_hz, rng)[0].astype(np.complex64) * _phasor(frequency_hz * time_s)
+
+
+def _propagated(
+    sent: _Samples, rate_hz: float, delays_s: Array, echo_s: tuple[float, float] | None, rng: np.random.Generator
+) -> _Samples:
+    """The signal at each receiver: delayed, with a random phase, and with an echo if there is one."""
+    frequency_hz, shape = scipy.fft.fftfreq(len(sent), 1 / rate_hz), (len(delays_s), 1)
+    channel = _phasor(rng.uniform(size=shape) - frequency_hz * delays_s[:, None])
+    if echo_s is not None:
+        echo = _phasor(rng.uniform(size=shape) - frequency_hz * rng.uniform(*echo_s, shape))
+        channel *= 1 + rng.uniform(*_ECHO_AMPLITUDE, shape).astype(np.float32) * echo
+    return np.asarray(scipy.fft.ifft(scipy.fft.fft(sent) * channel, overwrite_x=True))
+
+
+def _phasor(turns: Array) -> _Samples:
+    angle = (2 * np.pi * (turns - np.rint(turns))).astype(np.float32)
+    return np.asarray(np.cos(angle) + np.complex64(1j) * np.sin(angle))

@@ -1,0 +1,296 @@
+"""The search for the signal, through the columns that a model gets."""
+
+import tracemalloc
+from dataclasses import replace
+
+import numpy as np
+import pytest
+
+from heimdall.dsp.arrival import estimate, recordings
+from heimdall.dsp.progress import reporting_progress
+from heimdall.job_errors import NonFiniteIq
+from heimdall.model.arrival_columns import TimingJob, measure_arrivals, required_samples
+from heimdall.model.contract.timing import Timing
+from heimdall.simulation.situations import Situation, simulate
+from heimdall.wire.transmitter import Transmitter
+
+AUTO = Timing(bands="auto", max_lag_s="auto", max_offset_hz="auto")
+FIXED = Timing(bands=[(-5000, 5000)], max_lag_s=6e-4)
+RATE_HZ = 48_000.0
+THREE = Situation(receivers=3, duration_s=0.25)
+
+
+def scene(seed=0, **changes):
+    """A job, and the true delays in nanoseconds."""
+    made = simulate(replace(THREE, **changes), np.random.default_rng(seed))
+    capture = made.capture
+    return TimingJob(capture.samples, capture.sample_rate, capture.receivers, capture.center_frequency), (
+        made.delays_s * 1e9
+    )
+
+
+def measure(job, timing=AUTO, **changes):
+    """Measure one job, with some of its fields changed."""
+    return measure_arrivals([replace(job, **changes)], timing)[0]
+
+
+def errors(measured, truth_ns):
+    """Errors of the receivers that hear, in nanoseconds and in their sigmas."""
+    heard = measured.columns["arrival_heard"] > 0
+    error_ns, sigma_ns = (measured.columns["arrival_ns"] - truth_ns)[heard], measured.columns["arrival_sigma_ns"][heard]
+    error_ns -= np.average(error_ns, weights=sigma_ns**-2)
+    return error_ns, error_ns / sigma_ns
+
+
+def assert_right(measured, truth_ns, within_ns=700):
+    """All hear, and the errors are small and within their sigmas."""
+    assert measured.columns["arrival_heard"].all()
+    error_ns, in_sigmas = errors(measured, truth_ns)
+    assert np.abs(error_ns).max() < within_ns
+    assert np.abs(in_sigmas).max() < 4
+
+
+def heard(measured):
+    """Number of receivers that hear."""
+    return measured.columns["arrival_heard"].sum()
+
+
+def tone(frequency_hz, samples):
+    """A tone as long as the samples."""
+    return np.exp(2j * np.pi * np.multiply.outer(frequency_hz, np.arange(samples.shape[-1])) / RATE_HZ).astype("c8")
+
+
+def noise(seed, shape, band_hz=RATE_HZ):
+    """Noise of power 1 within a band around 0 Hz."""
+    white = np.random.default_rng(seed).standard_normal((*shape, 2)) @ [1, 1j]
+    limited = np.fft.ifft(np.fft.fft(white) * (np.abs(np.fft.fftfreq(shape[-1], 1 / RATE_HZ)) <= band_hz / 2))
+    return (limited / limited.std()).astype("c8")
+
+
+def with_clock_error(job, row, samples):
+    """The job as recorded by a receiver whose clock is ahead, and that says so."""
+    iq, receivers = job.samples.copy(), list(job.receivers)
+    iq[row] = np.roll(iq[row], samples)
+    receivers[row] = receivers[row].model_copy(update={"time_error_ns": samples / RATE_HZ * 1e9})
+    return replace(job, samples=iq, receivers=receivers)
+
+
+def test_finds_band_and_offsets():
+    """A signal 12.5 kHz off centre, with each oscillator at the limit of 1 ppm."""
+    job, truth = scene()
+    offsets_hz = np.array([145.0, -145.0, 0.0])
+    measured = measure(job, samples=job.samples * tone(12_500 + offsets_hz, job.samples))
+    assert_right(measured, truth)
+    np.testing.assert_allclose(measured.columns["arrival_offset_hz"], offsets_hz, atol=0.1)
+    low, high = measured.signal.band_hz
+    assert 4_000 < low < 10_000 < 15_000 < high < 21_000
+    assert (measured.signal.source, measured.signal.duration_s, measured.second_transmitter) == ("found", 0.25, False)
+
+
+@pytest.mark.parametrize("start", [0, 9_000, 22_800])
+def test_finds_a_burst(start):
+    """5 % of the recording, also at its very start and end."""
+    job, truth = scene(duration_s=0.5, snr_db=60)
+    on = (np.arange(24_000) >= start) & (np.arange(24_000) < start + 1_200)
+    measured = measure(job, samples=job.samples * on + 0.005 * noise(1, job.samples.shape))
+    assert_right(measured, truth, within_ns=2_500)
+    assert measured.signal.start_s == pytest.approx(start / RATE_HZ, abs=0.006)
+    assert measured.signal.duration_s == pytest.approx(0.025, abs=0.01)
+
+
+def test_finds_a_burst_that_the_mean_spectrum_does_not_show():
+    """1 % of the recording at 10 dB, beside a steady tone that all receivers have."""
+    job, _ = scene()
+    shape = (3, 48_000)
+    iq = noise(1, shape) + 3 * tone(-9_000.0, np.empty(shape))
+    iq[:, 30_000:30_480] += 1.3 * noise(2, (1, 480), 12_000) * tone(15_000.0, np.empty(480))
+    measured = measure(job, samples=0.05 * iq)
+    assert_right(measured, np.zeros(3), within_ns=5_000)
+    assert measured.signal.duration_s < 0.02
+
+
+@pytest.mark.parametrize("snr_db", [40, 20, 0])
+def test_sigmas_are_honest(snr_db):
+    """The errors have the size that the sigmas say, from weak signals to strong ones."""
+    scenes = [scene(seed, receivers=5, duration_s=0.1, snr_db=snr_db, oscillator_hz=100) for seed in range(12)]
+    in_sigmas = np.concatenate([errors(measure(job), truth)[1] for job, truth in scenes])
+    assert len(in_sigmas) == 60
+    assert 0.7 < np.sqrt(np.mean(in_sigmas**2) * 5 / 4) < 1.3
+
+
+def test_echoes_widen_the_sigmas():
+    """Echoes move the lags by many times their noise."""
+    found = [(measure(job), truth) for job, truth in (scene(s, receivers=5, echo_s=(2e-6, 2e-5)) for s in range(8))]
+    error_ns, in_sigmas = np.concatenate([errors(*one) for one in found], axis=1)
+    assert error_ns.std() > 1_000
+    assert 0.5 < in_sigmas.std() < 1.3
+    assert all(one.echo_ns > 500 and not one.second_transmitter for one, _ in found)
+
+
+def test_notices_a_second_transmitter():
+    """Three receivers leave no residual that would show it."""
+    assert sum(measure(scene(seed, second_transmitter=True)[0]).second_transmitter for seed in range(10)) >= 9
+
+
+def test_two_transmitters_in_turn_give_one_of_them_or_wide_sigmas():
+    """They are 4 km apart, so that each half correlates well at the other's lags."""
+    job, truth = scene()
+    step_ns = np.array([0.0, 12_000.0, -9_000.0])
+    later = np.fft.ifft(
+        np.fft.fft(job.samples) * np.exp(-2j * np.pi * np.outer(step_ns, np.fft.fftfreq(12_000, 1e9 / RATE_HZ)))
+    )
+    measured = measure(job, samples=np.hstack([job.samples[:, :6_000], later[:, 6_000:]]).astype("c8"))
+    assert min(np.abs(errors(measured, one)[1]).max() for one in (truth, truth + step_ns)) < 3
+
+
+def _clicks(iq):
+    iq[:, 5_000] += 300
+    return iq
+
+
+NO_COMMON_SIGNAL = {
+    "noise": lambda iq: iq,
+    "silence": lambda iq: 0 * iq,
+    "constant": lambda iq: 0 * iq + 1,
+    "dc spurs": lambda iq: iq + 100,
+    "carriers": lambda iq: iq + 30 * tone(np.array([3_000.0, -11_111.0, 17_000.5]), iq).sum(axis=0),
+    "a click at the same time": _clicks,
+    "narrow filters": lambda iq: noise(7, iq.shape, 2_700) + 1e-4 * iq,
+    "a station each": lambda iq: np.vstack([20 * scene(seed)[0].samples[:1] for seed in range(3)]),
+}
+
+
+@pytest.mark.parametrize("name", NO_COMMON_SIGNAL)
+def test_nobody_hears(name):
+    """What receivers have in common without a transmission is not taken for one."""
+    job, _ = scene()
+    measured = measure(job, samples=0.003 * NO_COMMON_SIGNAL[name](noise(3, job.samples.shape)))
+    assert heard(measured) == 0
+    assert all(np.isfinite(column).all() for column in measured.columns.values())
+
+
+@pytest.mark.parametrize(("receivers", "hearing"), [(3, 2), (6, 2), (6, 4)])
+def test_says_who_hears(receivers, hearing):
+    """The others record noise."""
+    job, _ = scene(receivers=receivers, hearing=hearing, duration_s=0.1, off_centre=True)
+    np.testing.assert_array_equal(measure(job).columns["arrival_heard"], job.samples.std(axis=-1) > 0.02)
+
+
+@pytest.mark.parametrize("rows", [[0], [0, 1]], ids=["one", "two"])
+def test_a_strong_interferer_does_not_capture_the_search(rows):
+    """It is 30 dB above the signal, on another channel, and at fewer than three receivers."""
+    job, truth = scene()
+    iq = job.samples / 30
+    iq[rows] += scene(5, snr_db=80)[0].samples[0] * tone(-15_000.0, iq)
+    assert_right(measure(job, samples=iq), truth)
+
+
+def test_spurs_within_the_band_are_cut_out():
+    """A DC spur at every receiver and a tone at one, each 20 dB above the signal."""
+    job, truth = scene()
+    iq = job.samples * tone(1_500.0, job.samples) + 0.5
+    iq[1] += 0.5 * tone(2_345.0, iq)
+    assert_right(measure(job, samples=iq), truth)
+
+
+def test_a_narrow_signal_within_the_receivers_filters():
+    """The noise of the pass band looks like a signal that is twenty times as wide."""
+    job, _ = scene()
+    shape = (3, 24_000)
+    iq = (
+        noise(1, shape, 20_000) + noise(2, (1, 24_000), 1_000) * tone(4_000.0, np.empty(shape)) + 1e-3 * noise(3, shape)
+    )
+    measured = measure(job, samples=0.05 * iq)
+    assert_right(measured, np.zeros(3), within_ns=15_000)
+    assert 2_000 < measured.signal.band_hz[0] < 4_000 < measured.signal.band_hz[1] < 6_000
+
+
+def test_a_signal_below_the_noise_that_fills_the_band():
+    """No spectrum shows it."""
+    job, _ = scene()
+    iq = 0.4 * noise(1, (1, 12_000)) + noise(2, (3, 12_000))
+    assert_right(measure(job, samples=0.05 * iq), np.zeros(3), within_ns=2_000)
+
+
+def test_a_slow_chirp_gets_wide_sigmas():
+    """Nothing tells a lag from a frequency offset in it."""
+    job, _ = scene()
+    chirp = np.exp(1j * np.pi * 40_000 * np.square(np.arange(-6_000, 6_000) / RATE_HZ))
+    measured = measure(job, samples=(0.05 * chirp + 0.005 * noise(2, (3, 12_000))).astype("c8"))
+    assert measured.columns["arrival_sigma_ns"].min() > 1e5
+
+
+@pytest.mark.parametrize("timing", [AUTO, FIXED], ids=["auto", "fixed"])
+def test_a_stated_band_wins(timing):
+    """Of two stations on different channels, the stronger is found and the weaker can be asked for."""
+    job, strong = scene()
+    weak = np.array([-1.0, 0.0, 1.0]) * 1e9 / RATE_HZ
+    sent = 0.02 * noise(1, (1, 12_000), 8_000)[0] * tone(15_000.0, job.samples)
+    job = replace(job, samples=job.samples + np.stack([np.roll(sent, step) for step in (-1, 0, 1)]))
+    assert_right(measure(job, timing), strong)
+    stated = measure(job, timing, transmitter=Transmitter(band_hz=(10_000, 30_000)))
+    assert_right(stated, weak)
+    assert (stated.signal.source, stated.signal.band_hz) == ("stated", (10_000, 24_000))
+
+
+def test_a_stated_band_that_confirms_the_contract_changes_nothing():
+    """The contract may cut out a carrier, which a SigMF annotation cannot."""
+    job, _ = scene()
+    stated = measure(job, FIXED, transmitter=Transmitter(band_hz=(-6_000, 6_000)))
+    assert stated.signal.source == "contract"
+    np.testing.assert_equal(stated.columns, measure(job, FIXED).columns)
+
+
+@pytest.mark.parametrize("timing", [AUTO, FIXED], ids=["auto", "fixed"])
+@pytest.mark.parametrize("samples", [240, -2_400])
+def test_aligns_by_a_stated_clock_error(timing, samples):
+    """5 and 50 ms are far beyond the range of lags."""
+    job, truth = scene()
+    late = with_clock_error(job, 1, samples)
+    assert_right(measure(late, timing), truth)
+    assert required_samples(timing, RATE_HZ, late.receivers) >= required_samples(timing, RATE_HZ, job.receivers) + 240
+    assert heard(measure(with_clock_error(job, 1, 20_000), timing)) == 0
+
+
+def test_uncertain_clocks_widen_the_range_of_lags():
+    """The clock is 20 ms off without knowing it, and says that it may be."""
+    job, truth = scene()
+    receivers = [one.model_copy(update={"time_sigma_ns": 1e7}) for one in job.receivers]
+    iq = with_clock_error(job, 2, 960).samples
+    assert_right(measure(job, samples=iq, receivers=receivers), truth + np.array([0, 0, 2e7]))
+
+
+def test_a_result_depends_neither_on_other_jobs_nor_on_the_level():
+    """Levels in milliwatts are a millionth of full scale."""
+    jobs = [scene(seed, duration_s=0.1)[0] for seed in range(3)]
+    for timing in (AUTO, FIXED):
+        for job, together in zip(jobs, measure_arrivals(jobs, timing), strict=True):
+            np.testing.assert_equal(together.columns, measure(job, timing).columns)
+    faint = measure(jobs[0], samples=jobs[0].samples * np.float32(2**-24))
+    np.testing.assert_allclose(faint.columns["arrival_ns"], measure(jobs[0]).columns["arrival_ns"], atol=1)
+    with pytest.raises(NonFiniteIq, match="full scale"):
+        measure(jobs[0], samples=jobs[0].samples * np.float32(1e30))
+
+
+@pytest.mark.parametrize("timing", [AUTO, FIXED], ids=["auto", "fixed"])
+def test_a_long_recording_is_measured_in_parts(timing, monkeypatch):
+    """Parts are made small here. They give the accuracy of the whole, in memory that depends only on their size."""
+    job, truth = scene(duration_s=4.0, clock_sigma_ns=0)
+    job = with_clock_error(job, 0, 480)
+    whole = measure(job, timing)
+    for module in (recordings, estimate):
+        monkeypatch.setattr(module, "PART_SAMPLES", 1 << 15)
+    fractions = []
+    tracemalloc.start()
+    try:
+        with reporting_progress(fractions.append):
+            in_parts = measure(job, timing)
+        peak = tracemalloc.get_traced_memory()[1]
+    finally:
+        tracemalloc.stop()
+    assert_right(in_parts, truth, within_ns=150)
+    np.testing.assert_allclose(in_parts.columns["arrival_sigma_ns"], whole.columns["arrival_sigma_ns"], rtol=0.5)
+    assert peak < 0.6 * job.samples.nbytes
+    assert len(fractions) > 10
+    assert fractions == sorted(fractions)
+    assert fractions[-1] == 1

@@ -25,6 +25,8 @@ from heimdall.dsp.arrival.spec import Band
 _TAPER: Final = 0.5
 _ROUNDING: Final = 3e-7
 """Bins this far below the greatest possible hold rounding errors, which are equal for equal recordings."""
+_LEAKAGE: Final = 5e-5
+"""Bins this far below a line may hold its leakage, which has the shape of the window at every receiver."""
 _CYCLES: Final = 0.4
 _MIN_SEGMENTS: Final = 4
 _MAX_CELLS: Final = 1 << 19
@@ -81,13 +83,14 @@ class Ambiguity:
         rounding = _ROUNDING * np.sqrt(n_samples * np.vecdot(windowed, windowed).real)[:, None]
         spectra = scipy.fft.fft(windowed, overwrite_x=True).take(numbers, axis=-1)
         magnitude = np.abs(spectra)
-        spectra *= inside * (magnitude > rounding) / (magnitude + np.float32(TINY))
+        kept = inside * (magnitude > np.maximum(rounding, _LEAKAGE * magnitude.max(axis=-1, keepdims=True)))
+        spectra *= kept / (magnitude + np.float32(TINY))
         duration_s = n_samples / rate_hz
         segments = max(math.ceil(max_offset_hz * duration_s / _CYCLES), _MIN_SEGMENTS) if max_offset_hz else 1
         size = scipy.fft.next_fast_len(max(len(numbers), min(segments, n_samples)))
         self._baseband = scipy.fft.ifft(spectra, size, norm="ortho", overwrite_x=True)
         self._rate_hz = size / duration_s
-        self._filled = max(float(inside.sum()), 1.0) / size
+        self._filled = kept.sum(axis=-1, dtype=np.float64) / size
         self._reach = min(math.ceil(max_lag_s * self._rate_hz) + 1, size // 2)
         self._segment = max(size // segments, 1)
         self._n_fft = scipy.fft.next_fast_len(self._segment + 2 * self._reach)
@@ -113,7 +116,7 @@ class Ambiguity:
         delayed = self._times - np.rint(lag).astype(np.intp)[:, None]
         other = np.square(np.abs(self._baseband[reference])).take(delayed, mode="wrap")
         square = np.square(peak / self._n_fft)
-        score = square * self._filled / (np.vecdot(self._power, other) + TINY)
+        score = square * np.maximum(self._filled, self._filled[reference]) / (np.vecdot(self._power, other) + TINY)
         coherence = np.sqrt(square / (self._power.sum(axis=-1) * other.sum(axis=-1) + TINY))
         heard = score > math.log(turns * lags / false_alarm)
         heard[reference] = False
@@ -125,7 +128,7 @@ class Ambiguity:
         ambiguity_s2 = (
             (np.square(distance) * rivals).sum(axis=-1) / (rivals.sum(axis=-1) + 1) / (2 * self._rate_hz) ** 2
         )
-        bins = round(len(self._times) * self._filled)
+        bins = round(len(self._times) * self._filled[reference])
         return Detection(reference, lag / self._rate_hz, offset_hz, ambiguity_s2, coherence, heard, bins)
 
     def _surface(self, reference: int) -> npt.NDArray[np.float32]:

@@ -13,7 +13,6 @@ import sys
 import time
 from collections.abc import Awaitable, Callable, Sequence
 from pathlib import Path
-from types import SimpleNamespace
 from typing import Any, Final, cast
 
 import pamqp.commands
@@ -25,17 +24,16 @@ from bench.instructions import BATCH
 from bench.workloads import WORKLOADS, Workload
 from worker.amqp.direct_reply import ReplyNodes
 from worker.amqp.frames import ACK, MULTIPLE
+from worker.amqp.message import read_delivery_frames
 from worker.amqp.publishing import Publication, Publisher
-from worker.amqp.receiving import read_delivery_frames
 from worker.amqp.session import AmqpSession
 from worker.batch.batcher import BatchSlot
-from worker.batch.compute.executor import Locator
-from worker.batch.compute.plan import ComputeLimits
-from worker.batch.job import Job, read_job
 from worker.batch.pipeline import Pipeline
-from worker.batch.results.settle import AnswerPolicy, Settler
+from worker.batch.plan import ComputeLimits
+from worker.batch.settle import AnswerPolicy, Settler
 from worker.batch.shadow import Shadow
 from worker.batch.version_monitor import VersionMonitor
+from worker.jobs.delivery import Delivery, read_delivery
 from worker.memory import tune_memory
 from worker.rollout.files import MODEL_NAME, file_digest
 from worker.rollout.loading import LoadOptions, load_version
@@ -95,18 +93,17 @@ class Session(AmqpSession):
         self._socket.published += len(publications)
         return await super().publish(publications)
 
-    def deliver(self, method: bytes, header: bytes, body: bytes) -> Job:
+    def deliver(self, method: bytes, header: bytes, body: bytes) -> Delivery:
         """Create a job from the payloads of its frames."""
         message = read_delivery_frames(method, header, body)
         self._ledger.deliver(message.delivery_tag)
-        return read_job(self, message, _MAX_BODY)
+        return read_delivery(self, message, _MAX_BODY)
 
 
 class EmptyStore:
     """An empty Redis with the interface that `OutcomeStore` needs."""
 
     def __init__(self) -> None:
-        self.client = SimpleNamespace(register_script=lambda _: SimpleNamespace(sha="0"))
         self.commands = self
 
     async def call_with_retry(self, call: Callable[[], Awaitable[Any]]) -> Any:
@@ -173,10 +170,9 @@ def _pipeline(models: Models, metrics: Metrics) -> Pipeline:
     async def never(_: ModelVersion, reason: str) -> None:
         sys.exit(f"the model is at fault: {reason}")
 
-    locator = Locator(None, metrics, ComputeLimits(BATCH))
     outcomes = OutcomeStore(cast(StoreConnection, EmptyStore()), 3600)
     settler = Settler(outcomes, metrics, Performance(), AnswerPolicy("bench", events_enabled=True, stale_after_s=10.0))
-    return Pipeline(models, locator, settler, VersionMonitor(never, cast(Shadow, None), metrics), metrics)
+    return Pipeline(models, settler, VersionMonitor(never, cast(Shadow, None), metrics), metrics, ComputeLimits(BATCH))
 
 
 def _version(directory: Path) -> ModelVersion:

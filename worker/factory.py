@@ -4,19 +4,14 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final
 
-import structlog
-
 from heimdall.model.session import SessionOptions
 from worker.amqp.session import AmqpSession, open_session
 from worker.amqp.topology import Topology, published_routes
-from worker.batch.batcher import MicroBatcher
-from worker.batch.compute.executor import Locator
-from worker.batch.compute.plan import ComputeLimits
 from worker.batch.intake import Intake
-from worker.batch.job import Job
 from worker.batch.pipeline import Pipeline
-from worker.batch.policy import BatchPolicy
-from worker.batch.results.settle import AnswerPolicy, Settler
+from worker.batch.plan import BatchPolicy, ComputeLimits
+from worker.batch.settle import AnswerPolicy, Settler
+from worker.batch.version_monitor import VersionMonitor
 from worker.child import ChildLimits
 from worker.config import Settings
 from worker.jobs.claim_stores import ClaimStores
@@ -35,8 +30,6 @@ from worker.store.outcomes import OutcomeStore
 from worker.store.shares import Shares
 from worker.telemetry.metrics import Metrics
 from worker.telemetry.performance import Performance
-
-log = structlog.get_logger(__name__)
 
 BATCHES_IN_FLIGHT: Final = 4
 """One batch in features, one in the session, and two being settled. The prefetch count covers four batches."""
@@ -58,11 +51,22 @@ def build_store(settings: Settings, metrics: Metrics, on_change: Callable[[bool]
     )
 
 
-def build_locator(settings: Settings, store: StoreConnection, metrics: Metrics) -> Locator:
-    """Build the part that computes samples, with a cache of raw outputs if enabled."""
+def compute_limits(settings: Settings) -> ComputeLimits:
+    """Limits on concurrent computation."""
+    return ComputeLimits(settings.max_batch_size, settings.compute_bytes, settings.max_overlap)
+
+
+def build_pipeline(  # noqa: PLR0913, PLR0917 - its parts
+    settings: Settings,
+    models: Models,
+    store: StoreConnection,
+    settler: Settler,
+    monitor: VersionMonitor,
+    metrics: Metrics,
+) -> Pipeline:
+    """Build the part that runs micro-batches, with a cache of raw outputs if enabled."""
     cache = OutputCache(store, settings.cache_ttl_s) if settings.cache_enabled else None
-    limits = ComputeLimits(settings.max_batch_size, settings.compute_bytes, settings.max_overlap)
-    return Locator(cache, metrics, limits)
+    return Pipeline(models, settler, monitor, metrics, compute_limits(settings), cache=cache)
 
 
 def build_swapper(
@@ -110,20 +114,14 @@ def build_settler(
 
 def build_intake(settings: Settings, pipeline: Pipeline, metrics: Metrics) -> Intake:
     """Build the part that receives messages, fetches claimed datasets, and collects jobs into micro-batches."""
-    batcher: MicroBatcher[Job] = MicroBatcher(
-        BatchPolicy(settings.max_batch_size, settings.max_wait_ms / 1000, settings.eager, BATCHES_IN_FLIGHT),
-        pipeline.run,
-        is_suspect=lambda job: job.suspect,
-        size_of=lambda job: job.weight_bytes,
-        on_crash=lambda error: log.error("batch.crashed", exc_info=error),
-    )
-    claims: Claims[Job] = Claims(
+    policy = BatchPolicy(settings.max_batch_size, settings.max_wait_ms / 1000, settings.eager, BATCHES_IN_FLIGHT)
+    claims = Claims(
         ClaimStores.of(settings.claim_sources, settings.claim_immutable_sources),
         max_bytes=settings.claim_max_bytes,
         memory_bytes=settings.claim_memory_bytes,
         timeout_s=settings.claim_timeout_s,
     )
-    return Intake(claims, batcher, metrics, settings.max_body_bytes)
+    return Intake(claims, policy, pipeline.run, metrics, settings.max_body_bytes)
 
 
 def topology_of(settings: Settings) -> Topology:

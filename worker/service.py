@@ -13,11 +13,18 @@ from heimdall.errors import HeimdallError
 from worker.amqp.broker import Broker
 from worker.amqp.connect import CLOSE_TIMEOUT_S
 from worker.amqp.session import AmqpSession
-from worker.batch.pipeline import Pipeline
 from worker.batch.shadow import Shadow
 from worker.batch.version_monitor import VersionMonitor
 from worker.config import Settings
-from worker.factory import build_intake, build_locator, build_settler, build_store, build_swapper, open_worker_session
+from worker.factory import (
+    build_intake,
+    build_pipeline,
+    build_settler,
+    build_store,
+    build_swapper,
+    compute_limits,
+    open_worker_session,
+)
 from worker.memory import return_memory_soon, tune_memory
 from worker.operate.control import Control
 from worker.operate.health import DISCONNECTED, OBSTACLES, LoopBeat, Probes, Readiness
@@ -56,14 +63,13 @@ class Service:
         self._readiness = Readiness(before_first=tune_memory)  # A full collection would delay a job.
         self._models = Models(self._on_retired, self._on_serving)
         self._store = build_store(settings, metrics, self._readiness.on_store)
-        self._locator = build_locator(settings, self._store, metrics)
         self._swapper = build_swapper(settings, self._models, metrics, self._readiness.on_registry)
-        shadow = Shadow(metrics, self._locator.limits, lambda: self._intake.waiting > 0)
+        shadow = Shadow(metrics, compute_limits(settings), lambda: self._intake.waiting > 0)
         self._monitor = VersionMonitor(self._fail, shadow, metrics)
         self._shares = Shares(self._store, settings.publisher_share, settings.result_ttl_s)
         settler = build_settler(settings, self._store, self._shares, metrics, self._performance)
-        self._pipeline = pipeline = Pipeline(self._models, self._locator, settler, self._monitor, metrics)
-        self._intake = build_intake(settings, pipeline, metrics)
+        self._pipeline = build_pipeline(settings, self._models, self._store, settler, self._monitor, metrics)
+        self._intake = build_intake(settings, self._pipeline, metrics)
         self._broker = Broker(
             partial(open_worker_session, settings),
             self._readiness.flow,
@@ -105,7 +111,6 @@ class Service:
         await self._store.close()
         await self._control.close()
         await self._monitor.close()
-        self._locator.close()
         self._pipeline.close()
         self._intake.close()
         log.info("service.stopped", failed=failed)
@@ -220,7 +225,7 @@ class Service:
 
     def _progress_at(self) -> float:
         """When held jobs last made progress, or could make some again after an outage, monotonic seconds."""
-        return max(self._intake.progress_at, self._locator.progress_at, self._readiness.cleared_at)
+        return max(self._intake.progress_at, self._pipeline.progress_at, self._readiness.cleared_at)
 
     def _probes(self) -> Probes:
         return Probes(

@@ -15,6 +15,15 @@ from heimdall.model.seating import ReceiverRows
 from heimdall.wire.job import JobHeaders
 
 
+class JobIdentity(NamedTuple):
+    """What a problem says about its job. `job_id` is None if the message has no valid one."""
+
+    job_id: str | None
+    session_id: str | None
+    publisher: str | None
+    input_digest: str
+
+
 class JobSpec(NamedTuple):
     """A job that has been read: what to locate, and how to answer."""
 
@@ -33,6 +42,17 @@ class JobSpec(NamedTuple):
     def capture_time(self) -> str | None:
         """From the recording, or else from the header."""
         return self.recording.capture_time or self.headers.capture_time
+
+    @property
+    def cache_enabled(self) -> bool:
+        """Whether cached outputs may be used: from the JSON body, or else from the header."""
+        in_body = self.recording.cache_enabled
+        return self.headers.cache_enabled if in_body is None else in_body
+
+    @property
+    def identity(self) -> JobIdentity:
+        """What a problem says about the job."""
+        return JobIdentity(self.job_id, self.session_id, self.publisher, self.input_digest)
 
 
 class RawOutput(NamedTuple):

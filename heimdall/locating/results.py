@@ -11,7 +11,7 @@ import orjson
 from heimdall.geo.ellipse import ErrorEllipse, PrincipalAxes, error_ellipses, principal_axes
 from heimdall.geo.geojson import FixIdentity, feature_collections
 from heimdall.job_errors import JobError
-from heimdall.locating.fixes import JobSpec, LocatedSample
+from heimdall.locating.fixes import JobIdentity, JobSpec, LocatedSample
 from heimdall.wire.geo import Receiver
 from heimdall.wire.job import JobHeaders
 from heimdall.wire.time import format_datetime_ns, parse_datetime_ns
@@ -87,13 +87,16 @@ def encode_result(members: Members, step_s: Sequence[float], total_s: float) -> 
     return orjson.dumps(members, option=orjson.OPT_SERIALIZE_NUMPY)
 
 
-def problem_members(error: JobError, job: JobSpec, samples: Sequence[LocatedSample | JobError] = ()) -> Members:
-    """The problem of a job that failed as a whole. In a batch job it names the sample that has the error."""
+def sample_at_fault(job: JobSpec, samples: Sequence[LocatedSample | JobError], error: JobError) -> int | None:
+    """The index of the sample of a batch job whose error fails the whole job."""
+    return next((i for i, sample in enumerate(samples) if sample is error), None) if job.recording.batch else None
+
+
+def problem_members(error: JobError, job: JobIdentity, sample: int | None = None) -> Members:
+    """The problem of a job that failed as a whole."""
     problem = error.problem(job.job_id)
     problem |= {"session_id": job.session_id, "publisher": job.publisher, "input_digest": job.input_digest}
-    if job.recording.batch and error in samples:
-        problem["sample"] = samples.index(error)
-    return problem
+    return problem if sample is None else problem | {"sample": sample}
 
 
 def ellipse_members(ellipse: ErrorEllipse) -> Members:
@@ -157,7 +160,7 @@ def _fix(
 ) -> Members:
     output, (latitude, longitude, covariance, confidence), flags, assessment = sample
     written = list(map(ellipse_members, ellipses))
-    members = {
+    members: Members = {
         "position": {"latitude": latitude, "longitude": longitude},
         "covariance_m2": covariance,
         "uncertainty": {

@@ -15,7 +15,7 @@ from heimdall.model.model import Model
 from heimdall.model.seating import TOGETHER_IQ, Item, ReceiverRows
 
 
-@dataclass(slots=True)
+@dataclass(eq=False, slots=True)
 class StepTimes:
     """Seconds that a job spent in each step."""
 
@@ -126,6 +126,10 @@ class Run:
             return self
         tensors = {name: tensor[kept] for name, tensor in self.tensors.items()}
         return Run(self.model, [self.samples[row] for row in kept], tensors, self.decoded)
+
+    def without_errors(self) -> "Run":
+        """A run of the rows that could be filled."""
+        return self.part(row for row, sample in enumerate(self.samples) if sample in self.decoded)
 
     @classmethod
     def combined(cls, runs: Sequence[Self]) -> Self:

@@ -25,6 +25,7 @@ from heimdall.locating.results import (
     fatal_error,
     problem_members,
     result_members,
+    sample_at_fault,
 )
 from heimdall.locating.runs import Run, Sample, StepTimes, samples_of
 from heimdall.model.session import SessionOptions
@@ -70,10 +71,10 @@ class FileModel:
         try:
             self.model.admission.check(recording)
         except JobError as error:
-            raise _refusal(problem_members(error, spec)) from None
+            raise _refusal(problem_members(error, spec.identity)) from None
         located = self._locate_each(samples_of(spec, times), progress or (lambda _: None))
         if (fatal := fatal_error(located, headers)) is not None:
-            raise _refusal(problem_members(fatal, spec, located))
+            raise _refusal(problem_members(fatal, spec.identity, sample_at_fault(spec, located, fatal)))
         drawing = time.perf_counter()
         (members,) = result_members([LocatedJob(spec, self.reference, located)], STALE_AFTER_S)
         times.geometry = time.perf_counter() - drawing

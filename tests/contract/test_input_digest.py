@@ -5,8 +5,10 @@ from typing import Any
 import pytest
 from blake3 import blake3
 
+from heimdall.job_errors import Expired
 from worker.amqp.message import Message
-from worker.batch.job import read_job
+from worker.batch.admission import refuse
+from worker.jobs.delivery import read_delivery
 
 BODY = b"\x00\x01" * 8
 
@@ -35,6 +37,5 @@ def test_the_recipe_gives_the_digest(delivered: tuple[Any, Any, Any], described:
     headers = {} if sigmf is None else {"sigmf": sigmf}
     message = Message(1, False, BODY, user_id=user_id, content_type=content_type, headers=headers)
     session: Any = object()
-    job = read_job(session, message, len(BODY))
-    job.digest_input()
-    assert job.input_digest == recipe(*described, BODY)
+    job = refuse(read_delivery(session, message, len(BODY)), Expired(""))
+    assert job.identity.input_digest == recipe(*described, BODY)

@@ -11,8 +11,8 @@ from dataclasses import dataclass, field, replace
 from tests.unit.jobs.messages import Message
 from worker.amqp.ledger import AckLedger
 from worker.amqp.topology import DEAD
-from worker.batch.job import read_job
 from worker.errors import Unavailable
+from worker.jobs.delivery import read_delivery
 
 PREFETCH = 12
 MAX_BODY_BYTES = 1_000_000
@@ -108,7 +108,7 @@ class MemoryBroker:
                 redelivered=queued.deliveries > 0,
                 headers=queued.message.headers | count,
             )
-            yield read_job(session, message, MAX_BODY_BYTES)
+            yield read_delivery(session, message, MAX_BODY_BYTES)
 
     def take(self, publication):
         """Whether the address exists."""

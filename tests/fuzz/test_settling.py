@@ -15,11 +15,9 @@ from tests.support.graphs import Shape, load, tone
 from tests.unit.jobs.messages import sigmf_message
 from worker.amqp.flow import Flow
 from worker.batch.batcher import MicroBatcher
-from worker.batch.compute.executor import Locator
-from worker.batch.compute.plan import ComputeLimits
 from worker.batch.pipeline import Pipeline
-from worker.batch.policy import BatchPolicy
-from worker.batch.results.settle import AnswerPolicy, Settler
+from worker.batch.plan import BatchPolicy, ComputeLimits
+from worker.batch.settle import AnswerPolicy, Settler
 from worker.batch.shadow import Shadow
 from worker.batch.version_monitor import VersionMonitor
 from worker.rollout.plan import Rollout
@@ -73,15 +71,14 @@ class Settling(RuleBasedStateMachine):
         self.fragile, self.sturdy = versions()
         self.broker, self.store, self.flow, metrics = MemoryBroker(), MemoryStore(), Flow(), Metrics()
         self.crashes = []
-        self.trial = VersionMonitor(self._replace, Shadow(metrics, ComputeLimits(MAX_BATCH), lambda: True), metrics)
-        self.models = Models(self.trial.forget)
+        self.monitor = VersionMonitor(self._replace, Shadow(metrics, ComputeLimits(MAX_BATCH), lambda: True), metrics)
+        self.models = Models(self.monitor.forget)
         self.models.replace(Rollout(self.fragile))
-        self.locator = Locator(None, metrics, ComputeLimits(MAX_BATCH))
         settler = Settler(self.store, metrics, Performance(), AnswerPolicy("w-1", True, 10.0))
-        pipeline = Pipeline(self.models, self.locator, settler, self.trial, metrics)
+        self.pipeline = Pipeline(self.models, settler, self.monitor, metrics, ComputeLimits(MAX_BATCH))
         self.batcher = MicroBatcher(
             BatchPolicy(MAX_BATCH, 0.002, eager=True, max_in_flight=IN_FLIGHT),
-            pipeline.run,
+            self.pipeline.run,
             is_suspect=lambda job: job.suspect,
             size_of=lambda job: job.weight_bytes,
             on_crash=self.crashes.append,
@@ -244,8 +241,8 @@ class Settling(RuleBasedStateMachine):
     async def _close(self):
         self.running.cancel()
         await asyncio.gather(self.running, return_exceptions=True)
-        await self.trial.close()
-        self.locator.close()
+        await self.monitor.close()
+        self.pipeline.close()
 
 
 TestSettling = Settling.TestCase

@@ -9,21 +9,17 @@ import re
 import tempfile
 from collections.abc import Iterator
 from pathlib import Path
-from typing import Any, Final, cast
+from typing import Any, Final
 from unittest.mock import patch
 
 import numpy as np
 
 from heimdall.job_errors import Expired
 from tests.support.graphs import Shape, load, tone
-from tests.support.runs import prepare_runs
+from tests.support.runs import admitted, answers_to
 from tests.unit.jobs.messages import Message, sigmf_message
-from worker.amqp.session import AmqpSession
-from worker.batch.compute.validate import read_jobs
-from worker.batch.job import read_job
-from worker.batch.results.encode import decode_rows, encode_results
-from worker.batch.results.outcome import event_bodies
-from worker.rollout.plan import Rollout
+from worker.batch.admission import RefusedJob
+from worker.batch.messages import event_bodies
 from worker.rollout.versions import ModelVersion
 
 RECORDED: Final = Path(__file__).with_name("answers.jsonl")
@@ -54,17 +50,11 @@ def _answers(version: ModelVersion, messages: list[Message]) -> list[bytes]:
         patch("time.monotonic", lambda: 1000.0),
         patch("time.perf_counter", lambda: 1000.0),
     ):
-        jobs = [read_job(cast(AmqpSession, None), cast(Any, message), 1 << 20) for message in messages]
-        for job in jobs:
-            job.error, job.received = job.problem, 1000.0
-        read_jobs(jobs, Rollout(version), caching=False)
-        if jobs[-1].job_id == "late":
-            jobs[-1].error = Expired("the deadline passed 5 ms before the job was computed")
-        for run in prepare_runs([sample for job in jobs if job.error is None for sample in job.samples], 8):
-            run.compute()
-        decode_rows(jobs)
-        encode_results(jobs, stale_after_s=10.0)
-        outcomes = [job.outcome for job in jobs if job.outcome is not None]
+        jobs = admitted(version, *messages)
+        if (last := jobs[-1]).delivery.job_id == "late":
+            late = Expired("the deadline passed 5 ms before the job was computed")
+            jobs[-1] = RefusedJob(last.delivery, last.identity, None, late)
+        outcomes = [answer.outcome for answer in answers_to(jobs)]
         return [body for one in outcomes for body in (one.body, *(event for _, event in event_bodies(one)))]
 
 

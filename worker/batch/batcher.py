@@ -1,6 +1,6 @@
-"""Collect arrivals into micro-batches and run them.
+"""Collect items into micro-batches and run them.
 
-An arrival that may have crashed a worker runs alone, with no other batch beside it. If the process dies, that arrival
+An item that may have crashed a worker runs alone, with no other batch beside it. If the process dies, that item
 is the cause.
 """
 
@@ -12,81 +12,79 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import Final, Generic, TypeVar
 
-from worker.batch.policy import BatchPolicy
+from worker.batch.plan import BatchPolicy
 from worker.tasks import cancel_all
 
-Arrival = TypeVar("Arrival")
-LeaveFeatures = Callable[[], None]
+Item = TypeVar("Item")
 _CANCEL_AGAIN_S: Final = 1.0
 
 
 @dataclass(frozen=True, slots=True)
 class BatchSlot:
-    """The place of a running batch. Both functions may be called more than once.
+    """Lets a running batch make way for the next ones early. Both functions may be called more than once.
 
     Attributes:
-        leave_features: called when the batch has left the features stage, so that the next one can be dispatched.
-        step_aside: called when the rest of the batch takes turns with other batches. It then no longer counts towards
-            `max_in_flight`.
+        leave_features: the batch no longer occupies the features stage, so that the next one can be dispatched.
+        leave_flight: the rest of the batch runs at low priority, and no longer counts towards `max_in_flight`.
     """
 
-    leave_features: LeaveFeatures
-    step_aside: Callable[[], None]
+    leave_features: Callable[[], None]
+    leave_flight: Callable[[], None]
 
 
-class MicroBatcher(Generic[Arrival]):
+class MicroBatcher(Generic[Item]):
     """A queue that hands out micro-batches.
 
     `put` never blocks and never raises. Exceptions of `run_batch` go to `on_crash`, and the batcher continues.
 
     Args:
         policy: decides when a batch is dispatched.
-        run_batch: runs one micro-batch of 1 to `max_batch_size` arrivals to completion.
-        is_suspect: whether an arrival must run alone.
-        size_of: size of an arrival in bytes, for the policy.
+        run_batch: runs one micro-batch of 1 to `max_batch_size` items to completion.
+        is_suspect: whether an item must run alone.
+        size_of: size of an item in bytes, for the policy.
         on_crash: called with an exception that `run_batch` raised, which is a bug.
     """
 
     def __init__(
         self,
         policy: BatchPolicy,
-        run_batch: Callable[[list[Arrival], BatchSlot], Awaitable[None]],
+        run_batch: Callable[[list[Item], BatchSlot], Awaitable[None]],
         *,
-        is_suspect: Callable[[Arrival], bool],
-        size_of: Callable[[Arrival], int],
+        is_suspect: Callable[[Item], bool],
+        size_of: Callable[[Item], int],
         on_crash: Callable[[BaseException], None],
     ) -> None:
         self._policy = policy
         self._run_batch = run_batch
         self._is_suspect = is_suspect
-        self._size_of: Callable[[tuple[float, Arrival]], int] = lambda waiting: size_of(waiting[1])
+        self._size_of: Callable[[tuple[float, Item]], int] = lambda waiting: size_of(waiting[1])
         self._on_crash = on_crash
-        self._waiting: deque[tuple[float, Arrival]] = deque()
-        self._suspects: deque[Arrival] = deque()
+        self._waiting: deque[tuple[float, Item]] = deque()
+        self._suspects: deque[Item] = deque()
         self._running: set[asyncio.Task[None]] = set()
-        self._aside: set[asyncio.Task[None]] = set()
+        self._background: set[asyncio.Task[None]] = set()
         self._in_features: object | None = None
         self._wake = asyncio.Event()
         self.progress_at = time.monotonic()
         """When a batch last started or ended, monotonic seconds. Used by the liveness check."""
 
-    def put(self, arrival: Arrival) -> None:
-        """Add an arrival."""
-        if self._is_suspect(arrival):
-            self._suspects.append(arrival)
+    def put(self, item: Item) -> None:
+        """Add an item."""
+        if self._is_suspect(item):
+            self._suspects.append(item)
         else:
-            self._waiting.append((time.monotonic(), arrival))
+            self._waiting.append((time.monotonic(), item))
         self._wake.set()
 
     @property
     def waiting(self) -> int:
-        """Arrivals not yet in a batch."""
+        """Items not yet in a batch."""
         return len(self._waiting) + len(self._suspects)
 
     @property
     def in_flight(self) -> int:
-        """Running batches, including those that stepped aside."""
-        return len(self._running) + len(self._aside)
+        """Running batches, including those that only compute large jobs."""
+        return len(self._running) + len(self._background)
 
     @property
     def idle(self) -> bool:
@@ -111,7 +109,7 @@ class MicroBatcher(Generic[Arrival]):
     async def drain(self) -> None:
         """Wait until nothing waits and nothing runs. `run` must be running."""
         while not self.idle:
-            running = self._running | self._aside
+            running = self._running | self._background
             if running:
                 await asyncio.wait(running, timeout=0.1)
             else:
@@ -119,19 +117,21 @@ class MicroBatcher(Generic[Arrival]):
 
     async def cancel(self) -> None:
         """Cancel the running batches, and wait until they have ended."""
-        await cancel_all(self._running | self._aside, _CANCEL_AGAIN_S)
+        await cancel_all(self._running | self._background, _CANCEL_AGAIN_S)
 
-    def withdraw(self) -> list[Arrival]:
-        """Remove and return the waiting arrivals, so that they can be released."""
-        withdrawn = [*self._suspects, *(arrival for _, arrival in self._waiting)]
+    def withdraw(self) -> list[Item]:
+        """Remove and return the waiting items, so that they can be released."""
+        withdrawn = [*self._suspects, *(item for _, item in self._waiting)]
         self._suspects.clear()
         self._waiting.clear()
         return withdrawn
 
-    def drop(self, lost: Callable[[Arrival], bool]) -> None:
-        """Discard waiting arrivals that are lost."""
-        self._suspects = deque(arrival for arrival in self._suspects if not lost(arrival))
+    def drop(self, lost: Callable[[Item], bool]) -> list[Item]:
+        """Remove and return the waiting items that are lost."""
+        dropped = [item for item in (*self._suspects, *(entry[1] for entry in self._waiting)) if lost(item)]
+        self._suspects = deque(item for item in self._suspects if not lost(item))
         self._waiting = deque(entry for entry in self._waiting if not lost(entry[1]))
+        return dropped
 
     def _due_in(self) -> float | None:
         return self._policy.due_in(
@@ -146,15 +146,15 @@ class MicroBatcher(Generic[Arrival]):
             await asyncio.wait_for(self._wake.wait(), seconds)
 
     def _dispatch(self) -> asyncio.Task[None]:
-        return self._start([arrival for _, arrival in self._policy.cut(self._waiting, self._size_of)])
+        return self._start([item for _, item in self._policy.cut(self._waiting, self._size_of)])
 
     async def _run_next_alone(self) -> None:
-        while running := self._running | self._aside:
+        while running := self._running | self._background:
             await asyncio.wait(running)
         if self._suspects:  # It stays queued until it starts, so that `drain` and `withdraw` see it.
             await asyncio.wait({self._start([self._suspects.popleft()])})
 
-    def _start(self, batch: list[Arrival]) -> asyncio.Task[None]:
+    def _start(self, batch: list[Item]) -> asyncio.Task[None]:
         # Occupied from here, not from when the task first runs; otherwise a second batch would be dispatched too early.
         self._in_features = token = object()
 
@@ -163,29 +163,29 @@ class MicroBatcher(Generic[Arrival]):
                 self._in_features = None
                 self._wake.set()
 
-        def step_aside() -> None:
+        def leave_flight() -> None:
             leave()
             if task in self._running:
                 self._running.discard(task)
-                self._aside.add(task)
+                self._background.add(task)
                 self._wake.set()
 
         self.progress_at = time.monotonic()
-        task = asyncio.create_task(self._guarded(batch, BatchSlot(leave, step_aside)))
+        task = asyncio.create_task(self._guarded(batch, BatchSlot(leave, leave_flight)))
         self._running.add(task)
         task.add_done_callback(self._ended)
         return task
 
-    async def _guarded(self, batch: list[Arrival], place: BatchSlot) -> None:
+    async def _guarded(self, batch: list[Item], slot: BatchSlot) -> None:
         try:
-            await self._run_batch(batch, place)
+            await self._run_batch(batch, slot)
         except Exception as error:  # A failed batch must not stop the others.
             self._on_crash(error)
         finally:
-            place.leave_features()
+            slot.leave_features()
 
     def _ended(self, task: asyncio.Task[None]) -> None:
         self._running.discard(task)
-        self._aside.discard(task)
+        self._background.discard(task)
         self.progress_at = time.monotonic()
         self._wake.set()

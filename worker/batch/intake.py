@@ -1,13 +1,21 @@
 """Intake: check the envelope of a message, fetch its claimed body, and pass the job to the micro-batcher."""
 
 import time
+from collections.abc import Awaitable, Callable, Sequence
+
+import structlog
 
 from worker.amqp.message import Message
 from worker.amqp.session import AmqpSession
-from worker.batch.batcher import MicroBatcher
-from worker.batch.job import Job, read_job
+from worker.batch.batcher import BatchSlot, MicroBatcher
+from worker.batch.plan import BatchPolicy
 from worker.jobs.claims import Claims
+from worker.jobs.delivery import Delivery, read_delivery
 from worker.telemetry.metrics import Metrics
+
+log = structlog.get_logger(__name__)
+
+RunBatch = Callable[[Sequence[Delivery], BatchSlot], Awaitable[None]]
 
 
 class Intake:
@@ -15,24 +23,34 @@ class Intake:
 
     Args:
         claims: fetches datasets that are stored outside the message.
-        batcher: runs the jobs.
+        policy: decides when a batch is dispatched.
+        run_batch: runs one micro-batch to completion.
         metrics: counts deliveries and releases.
         max_body_bytes: maximum size of a message body.
     """
 
-    def __init__(self, claims: Claims[Job], batcher: MicroBatcher[Job], metrics: Metrics, max_body_bytes: int) -> None:
+    def __init__(
+        self, claims: Claims, policy: BatchPolicy, run_batch: RunBatch, metrics: Metrics, max_body_bytes: int
+    ) -> None:
         self._claims = claims
-        self._batcher = batcher
+        self._run_batch = run_batch
+        self._batcher: MicroBatcher[Delivery] = MicroBatcher(
+            policy,
+            self._run,
+            is_suspect=lambda delivery: delivery.suspect,
+            size_of=lambda delivery: delivery.weight_bytes,
+            on_crash=lambda error: log.error("batch.crashed", exc_info=error),
+        )
         self._metrics = metrics
         self._max_body_bytes = max_body_bytes
 
     def take(self, session: AmqpSession, message: Message) -> None:
-        """Take a message. Never blocks and never raises: an invalid message becomes a job with a problem."""
-        job = read_job(session, message, self._max_body_bytes)
+        """Take a message. Never blocks and never raises: an invalid message becomes a delivery with an error."""
+        delivery = read_delivery(session, message, self._max_body_bytes)
         self._metrics.delivered(redelivered=message.redelivered)
         if message.timestamp is not None:  # Whole seconds, from the publisher's clock.
             self._metrics.queue_age.observe(max(0.0, time.time() - message.timestamp.timestamp()))
-        self._claims.take(job, self._batcher.put)
+        self._claims.take(delivery, self._batcher.put)
 
     @property
     def progress_at(self) -> float:
@@ -61,6 +79,7 @@ class Intake:
     def release(self) -> int:
         """Return jobs that are not in a batch to the queue. Returns their number."""
         left = [*self._batcher.withdraw(), *self._claims.withdraw()]
+        self._claims.forget(left)
         for job in left:
             self._metrics.released.inc(job.session.release([job.message]))
         return len(left)
@@ -71,8 +90,14 @@ class Intake:
 
     def drop_lost(self) -> None:
         """Discard waiting jobs whose session was lost; the broker redelivers them."""
-        self._batcher.drop(lambda job: not job.held)
+        self._claims.forget(self._batcher.drop(lambda delivery: not delivery.held))
 
     def close(self) -> None:
         """Stop the threads."""
         self._claims.close()
+
+    async def _run(self, deliveries: Sequence[Delivery], slot: BatchSlot) -> None:
+        try:
+            await self._run_batch(deliveries, slot)
+        finally:
+            self._claims.forget(deliveries)

@@ -1,38 +1,54 @@
 """Run a micro-batch from delivery to acknowledgement.
 
-read jobs while stored outcomes are looked up → cache → features → cache → ONNX run → results
-→ store → dead letters → replies and events (confirmed) → acknowledgements
+    Delivery → AdmittedJob → PlannedRun → FilledRun → ComputedJob → Answer → store → reply and event → acknowledgement
+
+`_run` and `_answer` are that line. The side roads are large jobs, the canary, a version at fault, and bugs.
 """
 
 import asyncio
 import time
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Sequence
+from dataclasses import dataclass, field
 from functools import partial
 from typing import Final
 
 import structlog
 
-from heimdall.job_errors import Expired
-from worker.batch.batcher import BatchSlot, LeaveFeatures
-from worker.batch.compute.executor import Locator
-from worker.batch.compute.plan import TURN_IQ
-from worker.batch.compute.threads import Stage, all_of
-from worker.batch.compute.validate import unexpected
-from worker.batch.job import Job, Sample
-from worker.batch.results.encode import decode_rows
-from worker.batch.results.settle import Settler, take_stored
+from heimdall.job_errors import Expired, JobError
+from heimdall.wire.job import JSON_CONTENT_TYPE
+from worker.batch.admission import AdmissionRules, AdmittedJob, RefusedJob, admit, job_error, readmit, refuse
+from worker.batch.answers import Answer, ComputedJob, encode_answers, error_answer, read_outputs, stored_answer
+from worker.batch.batcher import BatchSlot
+from worker.batch.executor import BatchOutputs, Executor
+from worker.batch.plan import ComputeLimits, JobGroup, plan
+from worker.batch.settle import Settler
+from worker.batch.threads import SMALL_BYTES, SMALL_SAMPLES, Lane, LowPriority, Stage, all_of
 from worker.batch.version_monitor import VersionAtFault, VersionMonitor
 from worker.errors import Unavailable
+from worker.jobs.delivery import Delivery
+from worker.jobs.memory_budget import MemoryBudget
 from worker.rollout.plan import Rollout
 from worker.rollout.versions import Models, ModelVersion
+from worker.store.cache import OutputCache
 from worker.tasks import first_of
 from worker.telemetry import tracing
 from worker.telemetry.metrics import Metrics
 
 log = structlog.get_logger(__name__)
 
-SMALL_SAMPLES: Final = 32
-"""Decoding and encoding this many samples takes about 2 ms."""
+_LARGE_AT_ONCE: Final = 2
+"""Turns of large jobs that are computed at once: one in the features stage, one in the ONNX session."""
+
+
+@dataclass(slots=True)
+class _Batch:
+    """A micro-batch in progress. `settled` collects the answers that were sent."""
+
+    deliveries: Sequence[Delivery]
+    slot: BatchSlot
+    rollout: Rollout[ModelVersion]
+    outputs: BatchOutputs = field(default_factory=BatchOutputs)
+    settled: list[Answer] = field(default_factory=list)
 
 
 class Pipeline:
@@ -40,188 +56,225 @@ class Pipeline:
 
     Args:
         models: the model versions that serve.
-        locator: computes samples.
         settler: looks up stored outcomes, and settles jobs.
-        trial: detects faulty model versions.
-        metrics: counts batches.
+        monitor: detects faulty model versions.
+        metrics: counts batches and runs.
+        limits: limits on concurrent work.
+        cache: cache of raw outputs, or None.
     """
 
-    def __init__(
-        self, models: Models, locator: Locator, settler: Settler, trial: VersionMonitor, metrics: Metrics
+    def __init__(  # noqa: PLR0913 - its parts
+        self,
+        models: Models,
+        settler: Settler,
+        monitor: VersionMonitor,
+        metrics: Metrics,
+        limits: ComputeLimits,
+        *,
+        cache: OutputCache | None = None,
     ) -> None:
         self._models = models
-        self._locator = locator
         self._settler = settler
-        self._trial = trial
+        self._monitor = monitor
         self._metrics = metrics
-        self._geometry = Stage("geometry")
+        self._limits = limits
+        self._rules = AdmissionRules(cache is not None, limits.max_overlap)
+        self._memory = MemoryBudget(limits.memory_bytes)
+        self._features, self._session, self._geometry = Stage("features"), Stage("session"), Stage("geometry")
+        self._executor = Executor(cache, metrics, self._features, self._session)
+        self._large_executor = Executor(cache, metrics, LowPriority(self._features), LowPriority(self._session))
+        self._large_geometry = LowPriority(self._geometry)
+        self._large_turns = asyncio.Semaphore(_LARGE_AT_ONCE)  # First come, first served.
+
+    @property
+    def progress_at(self) -> float:
+        """When any batch last completed a step, monotonic seconds."""
+        return max(self._executor.progress_at, self._large_executor.progress_at)
 
     def close(self) -> None:
-        """Stop the thread."""
-        self._geometry.close()
+        """Stop the threads."""
+        for stage in (self._features, self._session, self._geometry):
+            stage.close()
 
-    async def run(self, jobs: Sequence[Job], place: BatchSlot) -> None:
-        """Run one micro-batch to completion. Every job is settled, released, or left to a lost session.
-
-        Args:
-            jobs: jobs of which nothing is computed yet.
-            place: the place that the batch leaves step by step.
-        """
-        jobs = _held(jobs)
+    async def run(self, deliveries: Sequence[Delivery], slot: BatchSlot) -> None:
+        """Run one micro-batch to completion. Every job is settled, released, or left to a lost AMQP session."""
+        held = [delivery for delivery in deliveries if delivery.held]
+        if not held:
+            return
+        self._metrics.batch_size.observe(len(held))
         try:
-            if jobs:
-                self._metrics.batch_size.observe(len(jobs))
-                with tracing.batch(jobs):
-                    await self._run(jobs, place)
+            with self._models.lease() as rollout:
+                batch = _Batch(held, slot, rollout)
+                with tracing.batch(held, batch.settled):
+                    await self._run(batch)
         except VersionAtFault as fault:
-            log.warning("batch.kept", jobs=len(jobs), reason=str(fault))
-            place.leave_features()
-            await self._settler.clear_suspects(jobs)
-            lost = [session.lost.wait() for session in {job.session for job in jobs}]
-            await first_of(self._models.replaced(fault.rollout), *lost)
-            await self.run([job.again() for job in jobs], place)
+            await self._keep_for_next_version(held, slot, fault)
         except Unavailable as error:
-            log.warning("batch.released", jobs=len(jobs), reason=str(error))
-            await self._settler.release(jobs)
+            log.warning("batch.released", jobs=len(held), reason=str(error))
+            await self._settler.release(held)
         except asyncio.CancelledError:  # The worker stops, which is no fault of a suspect.
-            await self._settler.clear_suspects([job for job in jobs if job.open])
+            await self._settler.clear_suspects([delivery for delivery in held if delivery.open])
             raise
         except Exception as error:
-            await self._after_bug([job for job in jobs if job.open], error, place)
+            await self._isolate_bug([delivery for delivery in held if delivery.open], slot, error)
 
-    async def _run(self, jobs: list[Job], place: BatchSlot) -> None:
-        _start_clock(jobs)
-        await self._settler.count_suspects(jobs)
-        with self._models.lease() as rollout:
-            await self._read(jobs, rollout)
-            open_ = [job for job in jobs if job.outcome is None and job.error is None]
-            closed = [job for job in jobs if job.outcome is not None or job.error is not None]
-            small: list[list[Job]] = []
-            large: list[list[Job]] = []
-            for group in _packed(open_, self._locator.max_batch_size):
-                (small if self._locator.in_one_turn(_samples(group)) else large).append(group)
-            if not small:
-                place.leave_features()
-            steps = [self._settler.settle(closed)] if closed else []  # First, since features may block the event loop.
-            await all_of(steps + [self._locate(group, rollout, place.leave_features) for group in small])
-            if large:
-                place.step_aside()
-                await all_of([self._locate(group, rollout, place.leave_features) for group in large])
+    async def _run(self, batch: _Batch) -> None:
+        jobs, answers = await self._admit(batch)
+        groups = plan(jobs, batch.outputs.samples, self._limits)
+        small, large = [g for g in groups if not g.large], [g for g in groups if g.large]
+        if not any(group.runs for group in small):
+            batch.slot.leave_features()
+        steps = [self._settle(batch, answers)] if answers else []  # First, since features may block the event loop.
+        await all_of(steps + [self._answer(batch, group) for group in small])
+        if large:
+            batch.slot.leave_flight()
+            await all_of([self._answer(batch, group) for group in large])
 
-    async def _read(self, jobs: Sequence[Job], rollout: Rollout[ModelVersion]) -> None:
-        """Read jobs and look up their cached rows, while Redis looks for their stored outcomes."""
-        lookup = asyncio.create_task(self._settler.look_up(jobs))
+    async def _answer(self, batch: _Batch, group: JobGroup) -> None:
+        jobs = await self._compute(batch, group)
+        if batch.rollout.canary is not None:
+            jobs = await self._rescue_from_canary(batch, jobs, batch.rollout.canary)
+        with tracing.stage("geometry"):
+            encode = partial(encode_answers, jobs, self._settler.policy.stale_after_s)
+            answers = await self._geometry_lane(group).run(encode, small=True)
+        self._monitor.judge_production(jobs, batch.rollout)
+        caching = [self._executor.remember(jobs, batch.outputs)] if self._rules.caching else []
+        await all_of([self._settle(batch, answers), *caching])
+        self._monitor.compare(jobs, batch.rollout)
+
+    async def _admit(self, batch: _Batch) -> tuple[list[AdmittedJob], list[Answer]]:
+        """The jobs to compute, and the answers to those that are refused or have a stored outcome."""
+        started, refusals = time.monotonic(), await self._refusals(batch.deliveries)
+        read: list[AdmittedJob | RefusedJob] = []
+
+        def reading(part: range) -> None:
+            for index in part:
+                delivery, error = batch.deliveries[index], refusals[index]
+                read.append(admit(delivery, batch.rollout, self._rules) if error is None else refuse(delivery, error))
+
+        lookup = asyncio.create_task(self._settler.look_up(batch.deliveries))
         try:
             await asyncio.sleep(0)  # Sends the request, since reading may block the event loop.
-            await self._locator.read(jobs, rollout)
-            await self._locator.recall(_cached(job for job in jobs if job.error is None))
+            with tracing.stage("read"):
+                await self._features.run_each(reading, list(map(_reading_size, batch.deliveries)), SMALL_BYTES)
+            await self._executor.recall([job for job in read if isinstance(job, AdmittedJob)], batch.outputs)
             stored = await lookup
         finally:
             lookup.cancel()
-        for job in jobs:
-            if job.job_id in stored:
-                take_stored(job, stored[job.job_id])
+        jobs, answers = [], []
+        for job in read:
+            if job.delivery.job_id in stored:
+                answers.append(stored_answer(job, stored[job.delivery.job_id]))
+            elif isinstance(job, RefusedJob):
+                answers.append(error_answer(job, job.error))
+            else:
+                job.times.queue = started - job.delivery.received
+                jobs.append(job)
+        return jobs, answers
 
-    async def _locate(self, jobs: list[Job], rollout: Rollout[ModelVersion], leave_features: LeaveFeatures) -> None:
-        await self._locator.locate(_samples(jobs), leave_features)
-        if rollout.canary is None:
-            with tracing.stage("geometry"):
-                await self._in_geometry(self._decode_and_encode, jobs)
-        else:
-            await self._in_geometry(decode_rows, jobs)
-            await self._rescue(jobs, rollout.canary, rollout)
-            with tracing.stage("geometry"):
-                await self._in_geometry(self._settler.encode, jobs)
-        self._trial.judge_production(jobs, rollout)
-        steps = [self._settler.settle(jobs)]
-        if cached := _cached(jobs):
-            steps.append(self._locator.remember(cached))
-        await all_of(steps)
-        self._trial.compare(jobs, rollout)
+    async def _refusals(self, deliveries: Sequence[Delivery]) -> list[JobError | None]:
+        """For each delivery, the error that ends it before it is read: its own, expiry, or too many crashes."""
+        now_ms, refusals = time.time() * 1000, []
+        for delivery in deliveries:
+            error = delivery.error or _expiry(delivery, now_ms)
+            refusals.append(await self._settler.count_start(delivery) if error is None and delivery.suspect else error)
+        return refusals
 
-    async def _in_geometry(self, step: Callable[[Sequence[Job]], None], jobs: Sequence[Job]) -> None:
-        """Compute positions, ellipses or JSON: on the event loop for few samples, otherwise in a thread."""
-        small = len(_samples(jobs)) <= SMALL_SAMPLES
-        await self._geometry.run(partial(step, jobs), small=small, aside=not small)
+    async def _compute(self, batch: _Batch, group: JobGroup) -> list[ComputedJob]:
+        batch.outputs.samples.update(group.oversized)
+        if group.large:
+            await self._compute_in_turns(batch, group)
+        elif group.runs:
+            async with self._memory.reserved(sum(run.memory_bytes for run in group.runs)):
+                filled = await self._executor.fill(group.runs, batch.outputs)
+                batch.slot.leave_features()
+                await self._executor.infer(filled, batch.outputs)
+                del filled  # Frees the tensors with their reservation.
+        self._executor.count_hits(group.jobs, batch.outputs)
+        return await self._geometry_lane(group).run(
+            partial(read_outputs, group.jobs, batch.outputs.samples), small=True
+        )
 
-    def _decode_and_encode(self, jobs: Sequence[Job]) -> None:
-        decode_rows(jobs)
-        self._settler.encode(jobs)
+    async def _settle(self, batch: _Batch, answers: Sequence[Answer]) -> None:
+        batch.settled += await self._settler.settle(answers, batch.deliveries)
 
-    async def _rescue(self, jobs: Sequence[Job], canary: ModelVersion, rollout: Rollout[ModelVersion]) -> None:
-        """Run the jobs on which the canary failed again on production, before they are answered."""
-        tried = [job for job in jobs if job.version is canary]
-        samples = len(_samples(tried))
-        failures = {job: count for job in tried if (count := job.model_failures)}
-        if failures:
-            self._metrics.reruns.inc(len(failures))
-            await self._locator.read(list(failures), Rollout(rollout.primary))
-            again = [job for job in failures if job.error is None]
-            await self._locator.recall(_cached(again))
-            await self._locator.locate(_samples(again), lambda: None)
-            await self._in_geometry(decode_rows, again)
-        located = [job for job in failures if job.error is None and not job.model_failures]
-        self._trial.judge_canary(canary, samples, sum(failures[job] for job in located))
+    # Large jobs
 
-    async def _after_bug(self, jobs: list[Job], error: Exception, place: BatchSlot) -> None:
+    async def _compute_in_turns(self, batch: _Batch, group: JobGroup) -> None:
+        """Compute one run at a time, at low priority, so that small jobs overtake and large ones alternate."""
+        executor = self._large_executor
+        for run in group.runs:
+            async with self._large_turns, self._memory.reserved(run.memory_bytes):
+                if not any(job.delivery.held for job in group.jobs):
+                    raise Unavailable("the session was lost; the broker delivers the job again")
+                await executor.infer(await executor.fill([run], batch.outputs), batch.outputs)
+
+    def _geometry_lane(self, group: JobGroup) -> Lane:
+        few = sum([len(job.samples) for job in group.jobs]) <= SMALL_SAMPLES
+        return self._geometry if few else self._large_geometry
+
+    # The canary
+
+    async def _rescue_from_canary(
+        self, batch: _Batch, jobs: Sequence[ComputedJob], canary: ModelVersion
+    ) -> list[ComputedJob]:
+        """Replace the jobs on which the canary failed by their results on production, and judge the canary."""
+        tried = [one for one in jobs if one.job.version is canary]
+        failed = [one for one in tried if one.model_failures]
+        self._metrics.reruns.inc(len(failed))
+        again = await self._on_production(batch, [one.job for one in failed])
+        rescued = [old for old, new in zip(failed, again, strict=True) if new.results and not new.model_failures]
+        self._monitor.judge_canary(canary, tried, rescued)
+        replaced = dict(zip(map(id, failed), again, strict=True))
+        return [replaced.get(id(one), one) for one in jobs]
+
+    async def _on_production(self, batch: _Batch, jobs: Sequence[AdmittedJob]) -> list[ComputedJob]:
+        """Compute jobs on production. One that production refuses has that error, and no results."""
+        primary = batch.rollout.primary
+        again = [readmit(job, primary, self._rules) for job in jobs]
+        admitted = [job for job in again if isinstance(job, AdmittedJob)]
+        await self._executor.recall(admitted, batch.outputs)
+        groups = plan(admitted, batch.outputs.samples, self._limits)
+        computed = iter([one for group in groups for one in await self._compute(batch, group)])
+        return [
+            ComputedJob(old._replace(version=primary), (), new.error) if isinstance(new, RefusedJob) else next(computed)
+            for old, new in zip(jobs, again, strict=True)
+        ]
+
+    # Faults
+
+    async def _keep_for_next_version(self, held: Sequence[Delivery], slot: BatchSlot, fault: VersionAtFault) -> None:
+        """Hold the jobs until another version serves, then run them again."""
+        log.warning("batch.kept", jobs=len(held), reason=str(fault))
+        slot.leave_features()
+        await self._settler.clear_suspects(held)
+        lost = [session.lost.wait() for session in {delivery.session for delivery in held}]
+        await first_of(self._models.replaced(fault.rollout), *lost)
+        await self.run(held, slot)
+
+    async def _isolate_bug(self, deliveries: Sequence[Delivery], slot: BatchSlot, error: Exception) -> None:
         """Handle a bug that no single job accounts for: run each job alone, so that only those at fault fail."""
-        if len(jobs) > 1:
-            log.error("batch.internal_error", jobs=len(jobs), exc_info=error)
-            for job in jobs:
-                await self.run([job.again()], place)
-            return
-        for job in jobs:
-            await self._fail(job.again(), error)
-
-    async def _fail(self, job: Job, error: Exception) -> None:
-        job.digest_input()
-        job.error = unexpected(error, job)
-        try:
-            await self._settler.settle([job])
-        except Exception as second:
-            log.exception("batch.released", jobs=1, reason=str(second))
-            await self._settler.release([job])
+        if len(deliveries) > 1:
+            log.error("batch.internal_error", jobs=len(deliveries), exc_info=error)
+            for delivery in deliveries:
+                await self.run([delivery], slot)
+        elif deliveries:
+            job = refuse(deliveries[0], job_error(error, deliveries[0]))
+            try:
+                await self._settler.settle([error_answer(job, job.error)], deliveries)
+            except Exception as second:
+                log.exception("batch.released", jobs=1, reason=str(second))
+                await self._settler.release(deliveries)
 
 
-def _held(jobs: Iterable[Job]) -> list[Job]:
-    """The jobs that can still be settled. Sets their `batch_job_ids`."""
-    held = [job for job in jobs if job.held]
-    batch_job_ids = tuple(job.job_id for job in held if job.job_id)
-    for job in held:
-        job.batch_job_ids = batch_job_ids
-    return held
+def _expiry(delivery: Delivery, now_ms: float) -> Expired | None:
+    deadline_ms = delivery.headers.deadline_ms
+    if deadline_ms is None or now_ms <= deadline_ms:
+        return None
+    return Expired(f"the deadline passed {now_ms - deadline_ms:.0f} ms before the job was computed")
 
 
-def _start_clock(jobs: Iterable[Job]) -> None:
-    now, now_ms = time.monotonic(), time.time() * 1000
-    for job in jobs:
-        job.timings.queue = now - job.received
-        job.error = job.problem
-        deadline = job.headers.deadline_ms
-        if job.error is None and deadline is not None and now_ms > deadline:
-            job.error = Expired(f"the deadline passed {now_ms - deadline:.0f} ms before the job was computed")
-
-
-def _samples(jobs: Iterable[Job]) -> list[Sample]:
-    return [sample for job in jobs for sample in job.samples]
-
-
-def _cached(jobs: Iterable[Job]) -> list[Sample]:
-    """Samples that use the cache."""
-    return [sample for sample in _samples(jobs) if sample.front_key is not None]
-
-
-def _packed(jobs: Iterable[Job], size: int) -> Iterator[list[Job]]:
-    """Group jobs into one turn's work each, so that small jobs do not wait for a large one."""
-    group: list[Job] = []
-    filled = filled_iq = 0
-    for job in jobs:
-        job_iq = job.iq_count
-        if group and (filled + len(job.samples) > size or filled_iq + job_iq > TURN_IQ):
-            yield group
-            group, filled, filled_iq = [], 0, 0
-        group.append(job)
-        filled += len(job.samples)
-        filled_iq += job_iq
-    if group:
-        yield group
+def _reading_size(delivery: Delivery) -> int:
+    """Bytes to read. JSON and compressed bodies never count as small, because they take far longer per byte."""
+    slow = delivery.content_type == JSON_CONTENT_TYPE or delivery.compressed
+    return SMALL_BYTES + 1 if slow else len(delivery.dataset)

@@ -12,13 +12,13 @@ import numpy as np
 import structlog
 
 from heimdall.geo.wgs84 import wgs84_to_enu
+from heimdall.locating.fixes import LocatedSample, RawOutput
+from heimdall.locating.runs import Run, Sample
 from heimdall.model.outputs import Estimate
-from worker.batch.compute.plan import ComputeLimits, Run, plan_runs, sound_runs
-from worker.batch.compute.threads import Stage
-from worker.batch.compute.validate import read_jobs
-from worker.batch.job import Job
-from worker.batch.results.encode import decode_rows
-from worker.rollout.plan import Rollout
+from worker.batch.admission import AdmissionRules, AdmittedJob, readmit
+from worker.batch.answers import ComputedJob, read_outputs
+from worker.batch.plan import ComputeLimits, PlannedRun, plan
+from worker.batch.threads import Stage
 from worker.rollout.versions import ModelVersion
 from worker.telemetry.metrics import Metrics
 
@@ -41,13 +41,13 @@ class Shadow:
         self._stage = Stage("shadow")
         self._task: asyncio.Task[None] | None = None
 
-    def offer(self, jobs: Sequence[Job], version: ModelVersion) -> None:
+    def offer(self, jobs: Sequence[ComputedJob], version: ModelVersion) -> None:
         """Offer settled jobs for comparison; returns at once."""
-        located = [job for job in jobs if job.error is None and any(sample.fix for sample in job.samples)]
+        located = [one for one in jobs if any(isinstance(result, LocatedSample) for result in one.results)]
         if not located:
             return
         if self._under_load() or (self._task is not None and not self._task.done()):
-            self._metrics.shadow_runs.labels("dropped").inc(sum(len(job.samples) for job in located))
+            self._metrics.shadow_runs.labels("dropped").inc(sum(len(one.results) for one in located))
             return
         self._task = asyncio.create_task(self._run(located, version))
 
@@ -58,25 +58,27 @@ class Shadow:
             await asyncio.gather(self._task, return_exceptions=True)
         self._stage.close()
 
-    async def _run(self, jobs: Sequence[Job], version: ModelVersion) -> None:
+    async def _run(self, jobs: Sequence[ComputedJob], version: ModelVersion) -> None:
         try:
             await self._stage.run(partial(self._compare, jobs, version))
         except Exception as error:
-            self._metrics.shadow_runs.labels("failed").inc(sum(len(job.samples) for job in jobs))
+            self._metrics.shadow_runs.labels("failed").inc(sum(len(one.results) for one in jobs))
             log.warning("shadow.failed", version=version.label, error=repr(error))
 
-    def _compare(self, jobs: Sequence[Job], version: ModelVersion) -> None:
-        copies = [job.again() for job in jobs]
-        read_jobs(copies, Rollout(version), caching=False)
-        samples = [sample for copy in copies for sample in copy.samples]
-        for run in plan_runs(samples, self._limits.max_batch_size, self._limits.memory_bytes):
-            _compute(run)
-        decode_rows(copies)
-        for job, copy in zip(jobs, copies, strict=True):
-            fixes = {sample.index: sample.fix for sample in copy.samples}  # Empty if the shadow refuses the job.
-            for sample in job.samples:
-                if sample.fix is not None:
-                    self._note(sample.fix, fixes.get(sample.index))
+    def _compare(self, jobs: Sequence[ComputedJob], version: ModelVersion) -> None:
+        again = [readmit(one.job, version, AdmissionRules()) for one in jobs]
+        admitted = [job for job in again if isinstance(job, AdmittedJob)]
+        outputs: dict[Sample, RawOutput | Exception] = {}
+        for group in plan(admitted, (), self._limits):
+            outputs.update(group.oversized)
+            for planned in group.runs:
+                outputs.update(_compute(planned))
+        computed = iter(read_outputs(admitted, outputs))
+        for one, job in zip(jobs, again, strict=True):
+            shadows = next(computed).results if isinstance(job, AdmittedJob) else [job.error] * len(one.results)
+            for result, shadow in zip(one.results, shadows, strict=True):
+                if isinstance(result, LocatedSample):
+                    self._note(result.estimate, shadow.estimate if isinstance(shadow, LocatedSample) else None)
 
     def _note(self, fix: Estimate, shadow: Estimate | None) -> None:
         metrics = self._metrics
@@ -92,10 +94,8 @@ class Shadow:
         metrics.shadow_area.observe(float(areas))
 
 
-def _compute(run: Run) -> None:
-    """Compute one run, and free its tensors before the next one allocates its own."""
-    run.allocate()
+def _compute(planned: PlannedRun) -> dict[Sample, RawOutput | Exception]:
+    run = Run.allocate(planned.version.model, planned.samples)
     run.fill(range(len(run.samples)))
-    for sound in sound_runs([run]):
-        sound.compute()
-    run.tensors = {}
+    filled = run.without_errors()
+    return {**run.errors, **dict(zip(filled.samples, filled.compute() if filled.samples else (), strict=True))}

@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 
 from heimdall.errors import HeimdallError
-from worker.batch.job import Job
+from worker.batch.answers import ComputedJob
 from worker.batch.shadow import Shadow
 from worker.rollout.plan import Rollout
 from worker.rollout.verdict import CanaryWatch, ProductionWatch
@@ -37,31 +37,31 @@ class VersionMonitor:
         self._watches: dict[ModelVersion, ProductionWatch] = {}
         self._failing: dict[ModelVersion, asyncio.Task[None]] = {}
 
-    def judge_production(self, jobs: Sequence[Job], rollout: Rollout[ModelVersion]) -> None:
+    def judge_production(self, jobs: Sequence[ComputedJob], rollout: Rollout[ModelVersion]) -> None:
         """Record the results of a batch on production.
 
         Raises:
             VersionAtFault: production is at fault; the batch's failures must not be sent.
         """
         version = rollout.primary
-        tried = [job for job in jobs if job.version is version]
-        failed = sum(job.model_failures for job in tried)
+        tried = [one for one in jobs if one.job.version is version]
+        failed = sum([one.model_failures for one in tried])
         self._metrics.failures.labels(version.label).inc(failed)
-        samples = sum(len(job.samples) for job in tried)
-        reason = self._watches.setdefault(version, ProductionWatch()).observe(samples, failed)
+        reason = self._watches.setdefault(version, ProductionWatch()).observe(_samples(tried), failed)
         if reason is not None:
             self._begin_to_fail(version, reason)
             raise VersionAtFault(rollout)
 
-    def compare(self, jobs: Sequence[Job], rollout: Rollout[ModelVersion]) -> None:
+    def compare(self, jobs: Sequence[ComputedJob], rollout: Rollout[ModelVersion]) -> None:
         """Offer jobs that production answered to the shadow, if there is one. Returns at once."""
         if rollout.shadow is not None:
-            self._shadow.offer([job for job in jobs if job.version is rollout.primary], rollout.shadow)
+            self._shadow.offer([one for one in jobs if one.job.version is rollout.primary], rollout.shadow)
 
-    def judge_canary(self, version: ModelVersion, samples: int, rescued: int) -> None:
-        """Record how many samples the canary computed, and how many of its failures production then located."""
-        self._metrics.failures.labels(version.label).inc(rescued)
-        reason = self._trials.setdefault(version, CanaryWatch()).observe(samples, rescued)
+    def judge_canary(self, version: ModelVersion, tried: Sequence[ComputedJob], rescued: Sequence[ComputedJob]) -> None:
+        """Record the jobs that the canary computed, and those of its failures that production then located."""
+        failed = sum(one.model_failures for one in rescued)
+        self._metrics.failures.labels(version.label).inc(failed)
+        reason = self._trials.setdefault(version, CanaryWatch()).observe(_samples(tried), failed)
         if reason is not None:
             self._begin_to_fail(version, reason)
 
@@ -82,3 +82,7 @@ class VersionMonitor:
             task = asyncio.ensure_future(self._fail(version, reason))
             self._failing[version] = task
             task.add_done_callback(lambda _: self._failing.pop(version, None))
+
+
+def _samples(jobs: Sequence[ComputedJob]) -> int:
+    return sum([len(one.results) for one in jobs])

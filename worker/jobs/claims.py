@@ -1,27 +1,26 @@
 """Fetch claimed datasets, before their jobs join a micro-batch.
 
-A store may be slow, so no other job waits for a fetch. Each dataset counts against a memory budget until its job is
-settled. If the budget is used up, further claims wait.
+A store may be slow, so no other job waits for a fetch. Each dataset counts against a memory budget until its job
+leaves the worker. If the budget is used up, further claims wait.
 """
 
 import asyncio
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
-from typing import Any, Final, Generic, Protocol, TypeVar
-from weakref import ref
+from typing import Any, Final, TypeVar
 
 import structlog
 
 from heimdall.job_errors import ClaimRefused, ClaimUnavailable, InternalError, JobError, MalformedEnvelope, TooLarge
-from heimdall.wire.claim import Claim, claims_of
-from heimdall.wire.job import SIGMF_CONTENT_TYPE, JobHeaders
+from heimdall.wire.claim import Claim, ClaimHeader, claims_of
+from heimdall.wire.job import SIGMF_CONTENT_TYPE
 from heimdall.wire.problems import ProblemError
 from worker.jobs.channels import joined
-from worker.jobs.claim_budget import ClaimBudget
-from worker.jobs.claim_places import FILES_AT_ONCE
-from worker.jobs.claim_stores import ClaimStores
+from worker.jobs.claim_stores import FILES_AT_ONCE, ClaimStores
+from worker.jobs.delivery import Delivery
+from worker.jobs.memory_budget import MemoryBudget
 from worker.tasks import shield
 
 log = structlog.get_logger(__name__)
@@ -31,36 +30,10 @@ _MARGIN_S: Final = 1.0
 """Time for the thread to give up by itself, with a better message. It cannot while a call to the store blocks it."""
 
 
-class Claimant(Protocol):
-    """What `Claims` needs to know of a job.
-
-    Attributes:
-        fetched: the dataset, once it is fetched.
-        problem: what is wrong with the job, or None.
-    """
-
-    fetched: bytes | None
-    problem: JobError | None
-
-    @property
-    def job_id(self) -> str | None: ...  # noqa: D102
-    @property
-    def content_type(self) -> str: ...  # noqa: D102
-    @property
-    def headers(self) -> JobHeaders: ...  # noqa: D102
-    @property
-    def body(self) -> bytes: ...  # noqa: D102
-    @property
-    def publisher(self) -> str | None: ...  # noqa: D102
-    @property
-    def held(self) -> bool: ...  # noqa: D102
-
-
-Held = TypeVar("Held", bound=Claimant)
 Value = TypeVar("Value")
 
 
-class Claims(Generic[Held]):
+class Claims:
     """Fetches the datasets of jobs with a claim.
 
     Args:
@@ -74,30 +47,31 @@ class Claims(Generic[Held]):
         self._stores = stores
         self._max_bytes = max_bytes
         self._timeout_s = timeout_s
-        self._budget = ClaimBudget(memory_bytes)
+        self._budget = MemoryBudget(memory_bytes)
         self._threads = ThreadPoolExecutor(FETCHES_AT_ONCE, thread_name_prefix="claims")
         self._files = ThreadPoolExecutor(FILES_AT_ONCE, thread_name_prefix="claimed-files")
         self._thread_free = asyncio.Semaphore(FETCHES_AT_ONCE)
-        self._tasks: dict[asyncio.Task[None], Held] = {}
+        self._tasks: dict[asyncio.Task[None], Delivery] = {}
         self.progress_at = time.monotonic()
         """When a store last answered, or a fetch ended or began after a pause, monotonic seconds.
 
         Used by the liveness check.
         """
 
-    def take(self, delivery: Held, put: Callable[[Held], None]) -> None:
+    def take(self, delivery: Delivery, put: Callable[[Delivery], None]) -> None:
         """Pass a job on: at once, or when its dataset is fetched. Never blocks, never raises.
 
         Args:
             delivery: from intake.
-            put: takes the job, whose `fetched` or `problem` is set if it has a claim.
+            put: takes the job, with `fetched` or `error` if it has a claim.
         """
-        if delivery.headers.claim is None or delivery.problem is not None:
+        header = delivery.headers.claim
+        if header is None or delivery.error is not None:
             put(delivery)
             return
         if not self._tasks:
             self.progress_at = time.monotonic()
-        task = asyncio.get_running_loop().create_task(self._redeem_then(delivery, put))
+        task = asyncio.get_running_loop().create_task(self._redeem(delivery, header, put))
         self._tasks[task] = delivery
         task.add_done_callback(lambda done: self._tasks.pop(done, None))
 
@@ -106,7 +80,7 @@ class Claims(Generic[Held]):
         while self._tasks:
             await asyncio.wait(set(self._tasks))
 
-    def withdraw(self) -> list[Held]:
+    def withdraw(self) -> list[Delivery]:
         """Cancel all fetches, and return their jobs, so that they can be released."""
         withdrawn = list(self._tasks.values())
         for task in self._tasks:
@@ -118,34 +92,39 @@ class Claims(Generic[Held]):
         for threads in (self._threads, self._files):
             threads.shutdown(wait=False, cancel_futures=True)
 
-    async def redeem(self, delivery: Held) -> None:
-        """Fetch the dataset of a job with a claim. Never raises; sets the job's `problem` if that fails."""
+    def forget(self, deliveries: Iterable[Delivery]) -> None:
+        """Free the memory of the datasets of jobs that were passed on, and have left the worker."""
+        if self._budget.used:
+            self._budget.give(sum(len(delivery.fetched or b"") for delivery in deliveries))
+
+    async def _redeem(self, delivery: Delivery, header: ClaimHeader, put: Callable[[Delivery], None]) -> None:
         try:
-            delivery.fetched = await self._fetch(delivery)
+            delivery = delivery._replace(fetched=await self._fetch(delivery, header))
         except JobError as error:
-            delivery.problem = error.detach_traceback()
+            delivery = delivery._replace(error=error.detach_traceback())
         except Exception as error:
             log.exception("job.internal_error", job_id=delivery.job_id)
-            delivery.problem = InternalError(f"fetching the body failed unexpectedly ({type(error).__name__})")
+            bug = InternalError(f"fetching the body failed unexpectedly ({type(error).__name__})")
+            delivery = delivery._replace(error=bug)
         self.progress_at = time.monotonic()
-
-    async def _redeem_then(self, delivery: Held, put: Callable[[Held], None]) -> None:
-        await self.redeem(delivery)
         put(delivery)
 
-    async def _fetch(self, delivery: Held) -> bytes:
-        header = delivery.headers.claim
-        assert header is not None
+    async def _fetch(self, delivery: Delivery, header: ClaimHeader) -> bytes:
+        """Fetch the dataset. Its length stays reserved in the budget."""
         claims = claims_of(header)
         self._check(delivery, claims)
         if any(claim.size is None for claim in claims):
             claims = await self._in_thread(delivery, claims, partial(self._sized, claims, delivery.publisher))
-        if await self._budget.reserve(self._size(claims), _held_by(ref(delivery))):
-            sigmf = None if isinstance(header, Claim) else delivery.headers.sigmf or ""
-            return await self._in_thread(delivery, claims, partial(self._read, claims, delivery.publisher, sigmf))
-        raise _lost(claims)
+        sigmf = None if isinstance(header, Claim) else delivery.headers.sigmf or ""
+        size, dataset = self._size(claims), b""
+        await self._budget.take(size)
+        try:
+            dataset = await self._in_thread(delivery, claims, partial(self._read, claims, delivery.publisher, sigmf))
+        finally:
+            self._budget.give(size - len(dataset))
+        return dataset
 
-    async def _in_thread(self, delivery: Held, claims: Sequence[Claim], ask: Callable[[float], Value]) -> Value:
+    async def _in_thread(self, delivery: Delivery, claims: Sequence[Claim], ask: Callable[[float], Value]) -> Value:
         """Access a store in a thread. The time limit does not include the wait for a free thread.
 
         Args:
@@ -156,7 +135,7 @@ class Claims(Generic[Held]):
         await self._thread_free.acquire()
         if not delivery.held:
             self._thread_free.release()
-            raise _lost(claims)
+            raise ClaimUnavailable(f"{claims[0].url} was not fetched: the delivery was lost with its connection")
         ends = time.monotonic() + self._timeout_s
         reading = asyncio.get_running_loop().run_in_executor(self._threads, ask, ends)
         reading.add_done_callback(self._end_read)
@@ -180,9 +159,9 @@ class Claims(Generic[Held]):
         self._thread_free.release()
         self.progress_at = time.monotonic()
 
-    def _check(self, delivery: Held, claims: Sequence[Claim]) -> None:
+    def _check(self, delivery: Delivery, claims: Sequence[Claim]) -> None:
         """Check everything that does not need the store."""
-        if delivery.content_type != SIGMF_CONTENT_TYPE or delivery.body:
+        if delivery.content_type != SIGMF_CONTENT_TYPE or delivery.message.body:
             raise MalformedEnvelope(
                 f"a claim replaces the body of a SigMF Recording: content_type must be {SIGMF_CONTENT_TYPE}, and the "
                 "body empty"
@@ -204,17 +183,3 @@ class Claims(Generic[Held]):
                 detail, [ProblemError(detail=detail, pointer="headers/claim/size", expected=self._max_bytes)]
             )
         return size
-
-
-def _lost(claims: Sequence[Claim]) -> ClaimUnavailable:
-    return ClaimUnavailable(f"{claims[0].url} was not fetched: the delivery was lost with its connection")
-
-
-def _held_by(delivery: "ref[Held]") -> Callable[[], bool]:
-    """Whether a job is held. Refers to it weakly, or the budget would keep settled jobs and their bodies in memory."""
-
-    def held() -> bool:
-        it = delivery()
-        return it is not None and it.held
-
-    return held

@@ -1,11 +1,16 @@
-"""Decompress bodies according to `content_encoding`, up to a size limit."""
+"""How a body is written: its media type, and its compression, which is undone up to a size limit."""
 
+import re
 import zlib
 from typing import Final
 
 from heimdall.job_errors import MalformedEnvelope, TooLarge
+from heimdall.wire.job import JSON_CONTENT_TYPE, SIGMF_CONTENT_TYPE
 from heimdall.wire.problems import ProblemError
 
+TYPES: Final = (SIGMF_CONTENT_TYPE, JSON_CONTENT_TYPE)
+_UTF_8: Final = re.compile(rf'{JSON_CONTENT_TYPE}\s*;\s*charset\s*=\s*("?)utf-?8\1\s*;?', re.ASCII | re.IGNORECASE)
+"""HTTP libraries add the charset, although JSON is always UTF-8."""
 GZIP: Final = "gzip"
 DEFLATE: Final = "deflate"
 _PLAIN: Final = frozenset({"", "identity", "binary", "utf-8"})
@@ -14,6 +19,16 @@ _GZIP_BITS: Final = 31
 _ZLIB_BITS: Final = 15
 _RAW_BITS: Final = -15
 _ZLIB_METHOD: Final = 8
+
+
+def media_type(content_type: str | None) -> str:
+    """Return one of `TYPES`, or the value unchanged if it is none of them."""
+    if content_type in TYPES:
+        return content_type
+    text = content_type or ""
+    if text.lower() in TYPES:
+        return text.lower()
+    return JSON_CONTENT_TYPE if _UTF_8.fullmatch(text) else text
 
 
 def encoding_of(content_encoding: str | None) -> str | None:

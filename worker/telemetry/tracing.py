@@ -32,10 +32,13 @@ _NOTHING: Final[AbstractContextManager[None]] = nullcontext()
 class TracedJob(Protocol):
     """The attributes of a job that its span needs."""
 
-    message: Any
-    received: float
-    outcome: Any
-    version: Any
+    @property
+    def message(self) -> Any:
+        """As the broker delivered it."""
+
+    @property
+    def received(self) -> float:
+        """Time of delivery, monotonic seconds."""
 
     @property
     def job_id(self) -> str | None:
@@ -58,7 +61,7 @@ class _Spans:
         return found
 
     @contextmanager
-    def batch(self, jobs: Sequence[TracedJob]) -> Iterator[None]:
+    def batch(self, jobs: Sequence[TracedJob], answers: Sequence[Any]) -> Iterator[None]:
         """Open spans for the jobs, and one for the batch with links to them."""
         from opentelemetry.trace import Link  # noqa: PLC0415
 
@@ -69,8 +72,9 @@ class _Spans:
             with self._tracer.start_as_current_span("micro-batch", links=links, attributes=attributes):
                 yield
         finally:
+            answered = {id(answer.delivery): answer for answer in answers}
             for job, span in zip(jobs, spans, strict=True):
-                _end(job, span)
+                _end(answered.get(id(job)), span)
 
     def _start(self, job: TracedJob) -> Any:
         from opentelemetry.context import Context  # noqa: PLC0415
@@ -95,17 +99,17 @@ class _Spans:
         )
 
 
-def _end(job: TracedJob, span: Any) -> None:
+def _end(answer: Any, span: Any) -> None:
     from opentelemetry.trace import StatusCode  # noqa: PLC0415
 
-    error = job.outcome.error if job.outcome is not None else None
-    outcome = "kept or released" if job.outcome is None else "error" if error else "result"
+    error = answer.outcome.error if answer is not None else None
+    outcome = "kept or released" if answer is None else "error" if error else "result"
     span.set_attribute("heimdall.outcome", outcome)
-    if job.version is not None:
-        span.set_attribute("heimdall.model_version", job.version.label)
+    if answer is not None and answer.version is not None:
+        span.set_attribute("heimdall.model_version", answer.version.label)
     if error is not None:
         span.set_attribute("error.type", error)
-        span.set_status(StatusCode.ERROR, job.outcome.reason[:_MAX_HEADER])
+        span.set_status(StatusCode.ERROR, answer.outcome.detail[:_MAX_HEADER])
     span.end()
 
 
@@ -119,9 +123,9 @@ def _carrier(headers: Mapping[str, Any]) -> dict[str, str]:
 _spans: _Spans | None = None
 
 
-def batch(jobs: Sequence[TracedJob]) -> AbstractContextManager[None]:
-    """Trace a whole micro-batch; at the end, the jobs' spans get their outcomes."""
-    return _NOTHING if _spans is None else _spans.batch(jobs)
+def batch(jobs: Sequence[TracedJob], answers: Sequence[Any] = ()) -> AbstractContextManager[None]:
+    """Trace a whole micro-batch; at the end, the jobs' spans get the outcomes that `answers` then holds."""
+    return _NOTHING if _spans is None else _spans.batch(jobs, answers)
 
 
 def stage(name: str) -> AbstractContextManager[Any]:

@@ -24,9 +24,10 @@ from worker.amqp.frames import DELIVER
 from worker.amqp.message import Message, read_delivery_frames
 from worker.amqp.session import AmqpSession
 from worker.amqp.stream import FrameReader
-from worker.batch.job import Job, read_job
-from worker.batch.results.encode import error_outcome
-from worker.batch.results.messages import dead_letter, is_dead, reply
+from worker.batch.admission import refuse
+from worker.batch.answers import error_answer
+from worker.batch.messages import dead_letter, is_dead, reply
+from worker.jobs.delivery import Delivery, read_delivery
 from worker.jobs.reply_to import refuse_reply_to
 
 MAX_BODY_BYTES: Final = 4096
@@ -54,11 +55,11 @@ def run(data: bytes) -> str:
         message = delivered(data)
     except InvalidFrameError:
         return REFUSED
-    job = read_job(_SESSION, message, MAX_BODY_BYTES)
+    job = read_delivery(_SESSION, message, MAX_BODY_BYTES)
     assert job.reply_to is None or not refuse_reply_to(job.reply_to, message.user_id)
     assert job.suspect in {True, False}
     _check_settling(job)
-    return REFUSED if job.problem else TAKEN
+    return REFUSED if job.error else TAKEN
 
 
 def delivered(data: bytes) -> Message:
@@ -91,17 +92,15 @@ def frames(header: bytes, body: bytes, *, redelivered: bool) -> bytes:
     return b"".join((pamqp.frame.marshal(deliver, CHANNEL), *content))
 
 
-def _check_settling(job: Job) -> None:
-    job.digest_input()
-    job.error = job.problem
+def _check_settling(job: Delivery) -> None:
     if job.error is None:
         return
     check_refusal(job.error)
-    job.outcome = error_outcome(job, job.error)
-    assert is_dead(job)
-    answer = reply(job)
+    failed = error_answer(refuse(job, job.error), job.error)
+    assert is_dead(failed)
+    answer = reply(failed)
     assert answer is None or answer.routing_key == job.reply_to
-    letter = dead_letter(job, "w-1")
+    letter = dead_letter(failed, [job], "w-1")
     assert not {"CC", "BCC"} & letter.headers.keys()
     assert len(pamqp.encode.field_table(dict(letter.headers))) < _MAX_HEADER_BYTES
 

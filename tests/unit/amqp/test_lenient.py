@@ -5,7 +5,7 @@ import pytest
 
 from tests.unit.jobs.messages import Message
 from worker.amqp import connect as connecting
-from worker.batch.job import read_job
+from worker.jobs.delivery import read_delivery
 
 
 def header_frame(**properties):
@@ -28,4 +28,4 @@ def test_a_property_that_is_no_text_does_not_close_the_connection(name):
     value = getattr(header.properties, name)
     assert len(value.encode()) <= 255
     message = Message(**{"message_id": "job-1", "content_type": "application/json", name: value})
-    assert read_job(object(), message, 1000).body == message.body
+    assert read_delivery(object(), message, 1000).dataset == message.body

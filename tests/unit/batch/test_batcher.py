@@ -3,7 +3,7 @@ from contextlib import asynccontextmanager
 from dataclasses import replace
 
 from worker.batch.batcher import MicroBatcher
-from worker.batch.policy import BatchPolicy
+from worker.batch.plan import BatchPolicy
 
 PATIENCE_S = 60.0
 
@@ -16,18 +16,18 @@ class Stage:
         self.beside = []
         self.running = 0
         self.leaves = []
-        self.asides = []
+        self.flight_exits = []
         self.crashes = []
         self.error = None
         self._changed = asyncio.Event()
         self._gates = asyncio.Semaphore(0)
         self._hold = hold
 
-    async def run_batch(self, batch, place):
+    async def run_batch(self, batch, slot):
         """Run a batch like the pipeline."""
         self.batches.append(batch)
-        self.leaves.append(place.leave_features)
-        self.asides.append(place.step_aside)
+        self.leaves.append(slot.leave_features)
+        self.flight_exits.append(slot.leave_flight)
         self.beside.append(self.running)
         self.running += 1
         self._changed.set()
@@ -335,17 +335,17 @@ async def test_small_arrivals_overtake_what_a_batch_has_no_room_for():
         assert stage.batches == [["a", "B" * 12, "e", "f"], ["C" * 10]]
 
 
-async def test_what_steps_aside_keeps_no_batch_from_running_but_a_drain_from_ending():
+async def test_a_batch_at_low_priority_holds_up_no_other_but_a_drain():
     """Large jobs that yield do not occupy the stage, but drains and suspects wait for them."""
     stage = Stage(hold=True)
     async with running(stage, BatchPolicy(1, 0.0, eager=True), max_in_flight=1) as batcher:
         for arrival in ("a", "b"):
             batcher.put(arrival)
         await stage.until(lambda: stage.running == 1)
-        stage.asides[0]()
+        stage.flight_exits[0]()
         await stage.until(lambda: stage.running == 2)
         assert batcher.in_flight == 2
-        stage.asides[1]()
+        stage.flight_exits[1]()
         batcher.put("!c")
         await settle()
         assert not batcher.idle

@@ -3,10 +3,10 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
+from tests.support.waiting import until
 from tests.unit.jobs.messages import sigmf_message
-from worker.batch.batcher import MicroBatcher
 from worker.batch.intake import Intake
-from worker.batch.policy import BatchPolicy
+from worker.batch.plan import BatchPolicy
 from worker.jobs.claim_stores import ClaimStores
 from worker.jobs.claims import Claims
 from worker.telemetry.metrics import Metrics
@@ -19,6 +19,11 @@ class Session:
 
     def __init__(self):
         self.released = []
+        self.lost = asyncio.Event()
+
+    def holds(self, message):
+        """Nothing is settled."""
+        return True
 
     def release(self, messages):
         """Record released messages."""
@@ -34,9 +39,10 @@ class SlowClaims(Claims):
         super().__init__(ClaimStores.of(()), max_bytes=1, memory_bytes=1, timeout_s=1.0)
         self.gate = asyncio.Event()
 
-    async def redeem(self, delivery):
-        """Wait until the test allows it."""
+    async def _fetch(self, delivery, header):
         await self.gate.wait()
+        await self._budget.take(1)
+        return b"x"
 
 
 class Desk:
@@ -47,14 +53,8 @@ class Desk:
         self.metrics = Metrics()
         self.session = Session()
         self.claims = SlowClaims()
-        batcher = MicroBatcher(
-            BatchPolicy(4, 0.0, eager=True, max_in_flight=1),
-            self.run_batch,
-            is_suspect=lambda job: job.suspect,
-            size_of=lambda job: job.weight_bytes,
-            on_crash=lambda _: None,
-        )
-        self.intake = Intake(self.claims, batcher, self.metrics, MAX_BODY)
+        policy = BatchPolicy(4, 0.0, eager=True, max_in_flight=1)
+        self.intake = Intake(self.claims, policy, self.run_batch, self.metrics, MAX_BODY)
 
     async def run_batch(self, jobs, leave):
         """Record the batch."""
@@ -117,3 +117,22 @@ async def test_what_is_in_no_batch_is_given_back(desk):
     assert desk.intake.release() == 2
     assert sorted(desk.session.released) == ["a", "b"]
     assert desk.value("heimdall_released_total") == 2
+
+
+@pytest.mark.parametrize("end", ["run", "released", "lost"])
+async def test_the_memory_of_a_claimed_dataset_is_freed_however_its_job_leaves(desk, end):
+    """The budget holds one dataset, so the second is fetched only then."""
+    desk.claims.gate.set()
+    for name in "ab":
+        desk.take_claim(name)
+        await until(lambda: desk.intake.waiting)
+        if end == "run":
+            running = asyncio.create_task(desk.intake.run())
+            await desk.intake.drain()
+            running.cancel()
+        elif end == "released":
+            desk.intake.release()
+        else:
+            desk.session.lost.set()
+            desk.intake.drop_lost()
+    assert (desk.intake.waiting, desk.claims._budget.used) == (0, 0)

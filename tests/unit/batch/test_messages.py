@@ -6,12 +6,12 @@ import pytest
 from pamqp.header import ContentHeader
 
 from heimdall.job_errors import Expired, InferenceFailed, MalformedIq
+from tests.support.runs import delivered
 from tests.unit.jobs.messages import Message
-from worker.batch.job import read_job
-from worker.batch.results.diagnostics import diagnostic_headers
-from worker.batch.results.encode import error_outcome
-from worker.batch.results.messages import dead_letter, event_publications, is_dead, reply
-from worker.batch.results.outcome import Outcome
+from worker.batch import messages
+from worker.batch.admission import refuse
+from worker.batch.answers import Outcome, error_answer
+from worker.batch.messages import diagnostic_headers, event_publications, is_dead, reply
 
 REPLAYED = {
     "session_id": "s",
@@ -27,16 +27,20 @@ RESULT = Outcome(b'{"job_id":"job-1"}', None)
 
 
 def job_of(error=None, outcome=None, **message):
-    """Build a job with an outcome: an error, or a given one."""
-    job = read_job(object(), Message(**message), 10_000_000)
-    job.digest_input()
-    job.outcome = error_outcome(job, error) if error is not None else outcome
-    return job
+    """Build an answer with an error, or with a given outcome."""
+    error = error or Expired("")
+    answer = error_answer(refuse(delivered(Message(**message)), error), error)
+    return answer._replace(outcome=outcome or answer.outcome)
+
+
+def dead_letter(answer, instance):
+    """The dead letter of a job that ran alone."""
+    return messages.dead_letter(answer, [answer.delivery], instance)
 
 
 def stored(outcome):
     """Build the same outcome as read from the store."""
-    return Outcome(outcome.body, outcome.error, fresh=False)
+    return outcome._replace(fresh=False)
 
 
 def header_bytes(publication):
@@ -75,14 +79,6 @@ def test_nobody_is_answered_who_did_not_ask_or_may_not(reply_to):
     assert reply(job_of(outcome=RESULT, reply_to=reply_to)) is None
 
 
-def test_a_job_without_outcome_has_nothing_to_publish():
-    """Nothing is published before there is an outcome."""
-    job = job_of(reply_to="amq.gen-x")
-    assert reply(job) is None
-    assert event_publications(job) == []
-    assert not is_dead(job)
-
-
 @pytest.mark.parametrize(
     ("error", "fresh", "redelivered", "dead"),
     [
@@ -98,7 +94,7 @@ def test_errors_die_once_unless_the_broker_is_not_sure(error, fresh, redelivered
     """A stored error is dead-lettered again only after a redelivery, because the first letter may be missing."""
     job = job_of(error, None if error else RESULT, redelivered=redelivered)
     if not fresh:
-        job.outcome = stored(job.outcome)
+        job = job._replace(outcome=stored(job.outcome))
     assert is_dead(job) is dead
 
 
@@ -122,7 +118,7 @@ def test_a_dead_letter_says_what_failed_and_whose_it_was():
     letter = dead_letter(job, "worker-1")
     assert (letter.exchange, letter.mandatory, letter.persistent) == ("heimdall.dead", True, True)
     assert (letter.body, letter.content_type, letter.correlation_id) == (b"iq", "application/octet-stream", "c")
-    beside = {name: value for name, value in letter.headers.items() if name not in diagnostic_headers(job)}
+    beside = {name: value for name, value in letter.headers.items() if name not in diagnostic_headers(job, [])}
     assert beside == REPLAYED | {
         "heimdall-job-id": "job-1",
         "heimdall-code": "inference_failed",
@@ -137,7 +133,6 @@ def test_a_dead_letter_has_the_body_as_sent(encoding):
     """The broker accepted it in this size; with its encoding, a replay is the same job."""
     body = gzip.compress(bytes(100))
     job = job_of(InferenceFailed("no fix"), body=body, content_encoding=encoding)
-    job.decode_body()
     letter = dead_letter(job, "worker-1")
     assert letter.body == body
     assert encoding.startswith(letter.content_encoding or "none")
@@ -205,5 +200,5 @@ def test_a_valid_session_is_always_kept():
     """A replay belongs to the same session, in any alphabet."""
     session = "東" * 128
     job = job_of(MalformedIq("x"), headers={"session_id": session})
-    assert job.session_id == session
+    assert job.identity.session_id == session
     assert dead_letter(job, "w").headers["session_id"] == session

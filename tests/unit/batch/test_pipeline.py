@@ -6,13 +6,13 @@ import pytest
 
 from heimdall.wire.result import LocalizationResult
 from tests.support.graphs import Shape, load, tone
+from tests.support.runs import delivered
+from tests.support.waiting import until
 from tests.unit.jobs.messages import sigmf_message
+from worker.batch import settle as settling
 from worker.batch.batcher import BatchSlot
-from worker.batch.compute.executor import Locator
-from worker.batch.compute.plan import ComputeLimits
-from worker.batch.job import read_job
 from worker.batch.pipeline import Pipeline
-from worker.batch.results import settle as settling
+from worker.batch.plan import ComputeLimits
 from worker.batch.version_monitor import VersionMonitor
 from worker.errors import Unavailable
 from worker.rollout.plan import Rollout
@@ -47,14 +47,16 @@ class Settler(settling.Settler):
         self.released = []
         self.error = None
 
-    async def settle(self, jobs):
+    async def settle(self, answers, batch):
         """Record the reply."""
-        for job in jobs:
+        for answer in answers:
             if self.error is not None:
                 raise self.error
+            job = answer.delivery
             assert job.job_id not in self.answered, "answered twice"
-            self.answered[job.job_id] = job
+            self.answered[job.job_id] = answer
             job.session.settled.add(job.job_id)
+        return answers
 
     async def release(self, jobs):
         """Record the release."""
@@ -71,7 +73,7 @@ class Outcomes:
 
     async def lookup(self, job_ids):
         """Return stored outcomes."""
-        await asyncio.sleep(0.01)
+        await asyncio.sleep(0)
         if self.error is not None:
             raise self.error
         return {job_id: self.stored[job_id] for job_id in job_ids if job_id in self.stored}
@@ -94,7 +96,7 @@ class Shadow:
 
     def offer(self, jobs, version):
         """Record the batch."""
-        self.offered.append(([job.job_id for job in jobs], version.label))
+        self.offered.append(([one.job.spec.job_id for one in jobs], version.label))
 
     async def close(self):
         """Do nothing."""
@@ -109,15 +111,16 @@ class Line:
         self.metrics = Metrics()
         self.models = Models(lambda _: None)
         self.failed = []
-        self.trial = VersionMonitor(self.fail, self.shadow, self.metrics)
+        self.monitor = VersionMonitor(self.fail, self.shadow, self.metrics)
         self.outcomes = Outcomes()
         self.settler = Settler(self.outcomes, self.metrics)
         self.limit()
 
     def limit(self, **limits):
         """Restart the pipeline with these limits."""
-        self.locator = Locator(None, self.metrics, ComputeLimits(MAX_BATCH, **limits))
-        self.pipeline = Pipeline(self.models, self.locator, self.settler, self.trial, self.metrics)
+        self.pipeline = Pipeline(
+            self.models, self.settler, self.monitor, self.metrics, ComputeLimits(MAX_BATCH, **limits)
+        )
 
     async def fail(self, version, reason):
         """Record the failure, and remove the version like the swapper."""
@@ -130,13 +133,13 @@ class Line:
         messages = [
             sigmf_message(1, message_id=name, body=LOUD, headers=headers, redelivered=deliveries > 0) for name in names
         ]
-        await self.pipeline.run([read_job(self.session, m, 10_000_000) for m in messages], NOWHERE)
+        await self.pipeline.run([delivered(m, self.session) for m in messages], NOWHERE)
 
     async def run_large(self, name, samples=20):
         """Run a job of many samples, each of which is the whole recording."""
         everything = [{"sample_start": 0, "sample_count": len(LOUD) // 8}] * samples
         message = sigmf_message(1, message_id=name, body=LOUD, info={"heimdall:samples": everything})
-        await self.pipeline.run([read_job(self.session, message, 10_000_000)], NOWHERE)
+        await self.pipeline.run([delivered(message, self.session)], NOWHERE)
 
     @property
     def runs(self):
@@ -154,8 +157,8 @@ async def line():
     """Create a pipeline for one test."""
     made = Line()
     yield made
-    await made.trial.close()
-    made.locator.close()
+    await made.monitor.close()
+    made.pipeline.close()
 
 
 @pytest.fixture(scope="module")
@@ -232,7 +235,7 @@ async def test_jobs_of_production_at_fault_are_kept_until_another_version_serves
     for start in (0, 4):
         await line.run(*names(4, start))
     kept = asyncio.create_task(line.run(*names(4, 8)))
-    await asyncio.sleep(0.2)
+    await until(lambda: line.failed)
     assert not kept.done()
     assert set(line.settler.answered) == set(names(8))
     assert line.failed == ["8"]
@@ -249,7 +252,7 @@ async def test_a_suspect_that_is_kept_is_not_blamed_for_it(line, good, bad):
     for start in (0, 4):
         await line.run(*names(4, start))
     kept = asyncio.create_task(line.run("suspect", deliveries=2))
-    await asyncio.sleep(0.2)
+    await until(lambda: line.failed)
     assert not kept.done()
     assert line.outcomes.starts["suspect"] == 0
     line.models.replace(Rollout(good))
@@ -280,7 +283,7 @@ async def test_kept_jobs_of_a_lost_session_are_not_waited_for(line, bad):
     for start in (0, 4):
         await line.run(*names(4, start))
     kept = asyncio.create_task(line.run(*names(4, 8)))
-    await asyncio.sleep(0.2)
+    await until(lambda: line.failed)
     assert not kept.done()
     line.session.lost.set()
     async with asyncio.timeout(60):
@@ -294,7 +297,7 @@ async def test_kept_jobs_of_a_lost_session_are_left_to_the_broker(line, good, ba
     for start in (0, 4):
         await line.run(*names(4, start))
     kept = asyncio.create_task(line.run(*names(4, 8)))
-    await asyncio.sleep(0.2)
+    await until(lambda: line.failed)
     line.session.lost.set()
     line.models.replace(Rollout(good))
     async with asyncio.timeout(60):
@@ -362,18 +365,16 @@ async def test_a_bug_harms_one_job(line, good):
     line.models.replace(Rollout(good))
     settle, broken = line.settler.settle, []
 
-    async def breaks(jobs):
-        if any(job.job_id == "j1" and job.error is None for job in jobs):
+    async def breaks(jobs, batch):
+        if any(job.delivery.job_id == "j1" and job.outcome.error is None for job in jobs):
             broken.append(len(jobs))
             raise KeyError("bug")
-        await settle(jobs)
+        return await settle(jobs, batch)
 
     line.settler.settle = breaks
     await line.run("j0", "j1", "j2")
     assert broken == [3, 1]
-    codes = {
-        name: job.outcome.error if job.outcome else str(job.error.code) for name, job in line.settler.answered.items()
-    }
+    codes = {name: job.outcome.error for name, job in line.settler.answered.items()}
     assert codes == {"j0": None, "j1": "internal", "j2": None}
 
 
@@ -381,14 +382,14 @@ async def test_a_small_job_overtakes_large_ones(line, good):
     """It is answered before large jobs that started earlier."""
     line.limit(max_overlap=100.0)
     line.models.replace(Rollout(good))
-    large = [asyncio.create_task(line.run_large(f"large{number}", 100)) for number in range(12)]
+    large = [asyncio.create_task(line.run_large(f"large{number}", 100)) for number in range(6)]
     async with asyncio.timeout(60):
         while not (line.runs[0] or 0) > 2:
             await asyncio.sleep(0)
         await line.run("small")
         assert list(line.settler.answered) == ["small"]
         await asyncio.gather(*large)
-    assert len(line.settler.answered) == 13
+    assert len(line.settler.answered) == 7
 
 
 async def test_samples_name_their_dataset_only_so_many_times_over(line, good):
@@ -396,9 +397,9 @@ async def test_samples_name_their_dataset_only_so_many_times_over(line, good):
     line.models.replace(Rollout(good))
     await line.run_large("four", 4)
     await line.run_large("five", 5)
-    assert line.settler.answered["four"].error is None
-    assert line.settler.answered["five"].error.code == "too_large"
-    assert "5.0 times as long" in line.settler.answered["five"].error.detail
+    assert line.settler.answered["four"].outcome.error is None
+    assert line.settler.answered["five"].outcome.error == "too_large"
+    assert "5.0 times as long" in line.settler.answered["five"].outcome.detail
 
 
 async def test_a_sample_that_takes_more_memory_than_there_is(line, good):

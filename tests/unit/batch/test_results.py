@@ -6,11 +6,9 @@ from weakref import ref
 
 import numpy as np
 import pytest
-from hypothesis import given
-from hypothesis import strategies as st
 
 from heimdall.geo.wgs84 import metres_per_degree
-from heimdall.job_errors import Expired, InferenceFailed
+from heimdall.job_errors import InferenceFailed, JobIdConflict
 from heimdall.model import model as models
 from heimdall.wire.events import COMPLETE, FAILED, CompleteEvent, FailedEvent
 from heimdall.wire.problems import ErrorCode, Problem
@@ -18,16 +16,12 @@ from heimdall.wire.result import BatchResult, LocalizationResult
 from heimdall.wire.time import parse_datetime_ns
 from tests.support.graphs import ANSWERS_NAN, Shape, answer, load, receivers
 from tests.support.rfc7946 import assert_rfc7946
-from tests.support.runs import prepare_runs
+from tests.support.runs import admitted, answers_to, filled_runs, located, result_of
 from tests.unit.jobs.messages import Message, sigmf_message
-from worker.batch.compute import validate
-from worker.batch.compute.validate import read_jobs
-from worker.batch.job import read_job
-from worker.batch.results.encode import decode_rows, encode_results, error_outcome
-from worker.batch.results.outcome import event_bodies, stored_outcome
-from worker.rollout.plan import Rollout
+from worker.batch import admission
+from worker.batch.answers import error_answer, stored_answer
+from worker.batch.messages import event_bodies
 
-STALE_AFTER_S = 10.0
 SAMPLES = [{"sample_start": 0, "sample_count": 200}, {"sample_start": 56, "sample_count": 200}]
 
 
@@ -35,30 +29,6 @@ SAMPLES = [{"sample_start": 0, "sample_count": 200}, {"sample_start": 56, "sampl
 def version(tmp_path_factory):
     """A model version that answers 45, 7.6 and a little."""
     return load(tmp_path_factory.mktemp("linear"))
-
-
-def read(version, *messages):
-    """Jobs whose features are computed."""
-    jobs = [read_job(object(), message, 10_000_000) for message in messages]
-    for job in jobs:
-        job.error = job.problem
-    read_jobs(jobs, Rollout(version), caching=False)
-    return jobs
-
-
-def located(version, *messages):
-    """Jobs that went through the model and have their outcomes."""
-    jobs = read(version, *messages)
-    for run in prepare_runs([sample for job in jobs if job.error is None for sample in job.samples], 8):
-        run.compute()
-    decode_rows(jobs)
-    encode_results(jobs, stale_after_s=STALE_AFTER_S)
-    return jobs
-
-
-def result_of(version, message):
-    """The validated result of a job with one sample."""
-    return LocalizationResult.model_validate_json(located(version, message)[0].outcome.body)
 
 
 def test_a_result_is_as_the_wire_describes_it(version):
@@ -71,7 +41,7 @@ def test_a_result_is_as_the_wire_describes_it(version):
     assert result.model.model_dump() == version.reference()
     assert result.capture_time == "2026-01-01T00:00:00.123456789Z"
     assert result.center_frequency_hz == 145.5e6
-    assert result.input_digest == job.input_digest
+    assert result.input_digest == job.identity.input_digest
     assert before <= parse_datetime_ns(result.timestamp) <= time.time_ns()
     age_ns = parse_datetime_ns(result.timestamp) - parse_datetime_ns(result.capture_time)
     assert result.age_ms == pytest.approx(age_ns / 1e6, rel=1e-12)
@@ -88,7 +58,7 @@ def test_position_and_uncertainty_are_the_models(version):
     """The fix is the graph's answer; degrees of sigma are metres at the fix; both ellipses are drawn."""
     job = located(version, sigmf_message(1))[0]
     result = LocalizationResult.model_validate_json(job.outcome.body)
-    raw = job.samples[0].row["position"]
+    raw = job.computed.results[0].output.row["position"]
     assert (result.position.latitude, result.position.longitude) == pytest.approx(tuple(raw.tolist()))
     north, east = metres_per_degree(result.position.latitude)
     assert result.uncertainty.sigma_x == pytest.approx(0.02 * float(east), rel=1e-6)
@@ -243,8 +213,8 @@ def test_the_first_error_fails_the_job_that_requested_that(version):
     job = located(version, half_broken(headers={"continue_on_error": False}))[0]
     problem = Problem.model_validate_json(job.outcome.body)
     assert (problem.code, job.outcome.error) == (ErrorCode.NON_FINITE_IQ, "non_finite_iq")
-    assert problem.input_digest == job.input_digest
-    assert job.outcome.reason == problem.detail
+    assert problem.input_digest == job.identity.input_digest
+    assert job.outcome.detail == problem.detail
     assert problem.sample == 1
 
 
@@ -264,25 +234,17 @@ def test_what_is_no_position_is_an_error(tmp_path):
 
 
 def test_jobs_of_a_batch_are_answered_apart(version):
-    """Located, refused and expired jobs of one batch each have their own outcome."""
-    jobs = read(version, sigmf_message(2, message_id="a"), Message(message_id="b"), sigmf_message(1, message_id="c"))
-    jobs[2].error = Expired("too late")
-    for run in prepare_runs([sample for job in jobs if job.error is None for sample in job.samples], 8):
-        run.compute()
-    decode_rows(jobs)
-    encode_results(jobs, stale_after_s=STALE_AFTER_S)
-    assert [job.outcome.error for job in jobs] == [None, "malformed_metadata", "expired"]
+    """Located, refused and failed jobs of one batch each have their own outcome."""
+    failing = sigmf_message(1, message_id="a", body=np.full(256, np.nan, "<c8").tobytes())
+    jobs = located(version, failing, Message(message_id="b"), sigmf_message(2, message_id="c"))
+    assert [job.outcome.error for job in jobs] == ["non_finite_iq", "malformed_metadata", None]
     assert [json.loads(job.outcome.body)["job_id"] for job in jobs] == ["a", "b", "c"]
 
 
 def test_two_versions_in_one_batch_answer_as_themselves(version, tmp_path):
     """A canary's jobs are read by the canary's contract."""
     other = load(tmp_path, Shape(position=(44.0, 8.0)), version="8")
-    jobs = read(version, sigmf_message(1, message_id="a")) + read(other, sigmf_message(1, message_id="b"))
-    for run in prepare_runs([sample for job in jobs for sample in job.samples], 8):
-        run.compute()
-    decode_rows(jobs)
-    encode_results(jobs, stale_after_s=STALE_AFTER_S)
+    jobs = answers_to(admitted(version, sigmf_message(1)) + admitted(other, sigmf_message(1)))
     results = [LocalizationResult.model_validate_json(job.outcome.body) for job in jobs]
     assert [result.model_version for result in results] == ["7", "8"]
     assert results[0].position.latitude - results[1].position.latitude == pytest.approx(1.0, abs=1e-4)
@@ -290,11 +252,9 @@ def test_two_versions_in_one_batch_answer_as_themselves(version, tmp_path):
 
 def test_answers_can_be_computed_by_hand(version):
     """The position is the graph's formula on the spectrogram's mean."""
-    job = read(version, sigmf_message(2))[0]
-    run = prepare_runs(job.samples, 8)[0]
-    run.compute()
+    (run,) = filled_runs(admitted(version, sigmf_message(2)))
     mean = float(run.tensors["mel"].astype(np.float64).mean())
-    np.testing.assert_allclose(job.samples[0].row["position"], answer(mean), rtol=1e-6)
+    np.testing.assert_allclose(run.compute()[0].row["position"], answer(mean), rtol=1e-6)
 
 
 def test_no_number_of_a_result_is_infinite(tmp_path):
@@ -315,20 +275,18 @@ def test_an_error_without_an_id_is_not_stored(version):
 
 def test_an_outcome_can_be_kept_from_the_store(version):
     """A conflict must never take the place of what is stored."""
-    job = read(version, sigmf_message(1))[0]
-    assert error_outcome(job, InferenceFailed("x")).storable
-    assert not error_outcome(job, InferenceFailed("x"), storable=False).storable
+    (job,) = admitted(version, sigmf_message(1))
+    assert error_answer(job, InferenceFailed("x")).outcome.storable
+    assert not error_answer(job, JobIdConflict("x")).outcome.storable
 
 
 def test_a_stored_outcome_is_what_it_was(version):
     """Read back, result and error keep their bytes; the digest says what they answer."""
     for message in (sigmf_message(1), Message(message_id="b")):
         job = located(version, message)[0]
-        outcome, digest = stored_outcome(job.outcome.body)
-        assert (outcome.body, outcome.error) == (job.outcome.body, job.outcome.error)
-        assert outcome.fresh is False
-        assert digest == job.input_digest
-    assert stored_outcome(b'{"code": "expired"}')[1] is None
+        assert stored_answer(job, job.outcome.body).outcome == job.outcome._replace(fresh=False)
+    for foreign in (b'{"code": "expired"}', b"[1]", b"no JSON"):
+        assert stored_answer(job, foreign).outcome.error == "job_id_conflict"
 
 
 def test_a_located_job_is_one_event(version):
@@ -360,34 +318,22 @@ def test_a_batch_job_is_one_event_per_sample(version):
     assert (failed.data.session_id, failed.data.sample, failed.data.code) == ("s", 1, ErrorCode.NON_FINITE_IQ)
 
 
-@given(st.sampled_from(['"predictions":', 'x"predictions": [', '"code":']))
-def test_text_of_a_publisher_is_not_taken_for_structure(text):
+@pytest.mark.parametrize("text", ['"predictions":', 'x"predictions": [', '"code":'])
+def test_text_of_a_publisher_is_not_taken_for_structure(version, text):
     """A session named like a field changes nothing."""
-    document = {"job_id": "j", "session_id": text, "position": {}}
-    outcome, _ = stored_outcome(json.dumps(document, separators=(",", ":")).encode())
+    (job,) = located(version, sigmf_message(1, headers={"session_id": text}))
+    outcome = stored_answer(job, job.outcome.body).outcome
     assert outcome.error is None
     assert [key for key, _ in event_bodies(outcome)] == [COMPLETE]
-
-
-def test_samples_are_computed_in_runs_of_limited_size(version):
-    """Three samples with runs of two are two runs; order and rows are kept."""
-    jobs = read(version, *(sigmf_message(1, seed=i, message_id=f"j{i}") for i in range(3)))
-    runs = prepare_runs([sample for job in jobs for sample in job.samples], 2)
-    assert [[sample.job.job_id for sample in run.samples] for run in runs] == [["j0", "j1"], ["j2"]]
-    part = runs[0].part([1])
-    assert part.samples == runs[0].samples[1:]
-    assert part.tensors["mel"].tobytes() == runs[0].tensors["mel"][1:].tobytes()
 
 
 @pytest.mark.filterwarnings("ignore::RuntimeWarning")
 def test_a_sample_whose_features_overflow_is_in_no_run(version):
     """It carries its error, and its neighbour is computed."""
     loud = np.full(256, 1e30, "<c8").tobytes()
-    jobs = read(version, sigmf_message(1, body=loud, message_id="a"), sigmf_message(1, message_id="b"))
-    (run,) = prepare_runs([sample for job in jobs for sample in job.samples], 8)
-    assert [sample.job.job_id for sample in run.samples] == ["b"]
-    assert jobs[0].samples[0].error.code is ErrorCode.NON_FINITE_IQ
-    assert prepare_runs(jobs[0].samples, 8) == []
+    (run,) = filled_runs(admitted(version, sigmf_message(1, body=loud), sigmf_message(1, message_id="b")))
+    assert [sample.job.job_id for sample in run.without_errors().samples] == ["b"]
+    assert run.errors[run.samples[0]].code is ErrorCode.NON_FINITE_IQ
 
 
 @pytest.mark.filterwarnings("ignore::RuntimeWarning")
@@ -396,21 +342,20 @@ def test_neighbours_of_every_kind_have_the_features_of_each_alone(version):
     loud, broken = np.full(256, 1e30, "<c8").tobytes(), np.full(256, np.nan, "<c8").tobytes()
     bodies = {3: {"body": loud}, 5: {"body": broken}}
     messages = [sigmf_message(2 if i == 7 else 1, seed=i, message_id=f"j{i}", **bodies.get(i, {})) for i in range(10)]
-    jobs = read(version, *messages)
-    (run,) = prepare_runs([sample for job in jobs for sample in job.samples], 16)
-    assert [sample.job.job_id for sample in run.samples] == [f"j{i}" for i in range(10) if i not in bodies]
-    assert {job.samples[0].error and job.samples[0].error.code for job in jobs} == {None, ErrorCode.NON_FINITE_IQ}
-    for row, sample in enumerate(run.samples):
-        (alone,) = prepare_runs([sample], 1)
-        assert {name: tensor[row].tobytes() for name, tensor in run.tensors.items()} == {
-            name: tensor[0].tobytes() for name, tensor in alone.tensors.items()
-        }
-    assert all(job.timings.features > 0 for job in jobs if job.samples[0].error is None)
+    jobs = admitted(version, *messages)
+    (run,) = filled_runs(jobs, 16)
+    assert {(sample.job.job_id, error.code) for sample, error in run.errors.items()} == {
+        (f"j{i}", ErrorCode.NON_FINITE_IQ) for i in bodies
+    }
+    sound, tensors = [job for i, job in enumerate(jobs) if i not in bodies], run.without_errors().tensors
+    assert all(job.times.features > 0 for job in sound)
+    for row, alone in enumerate(filled_runs(sound, 1)):
+        assert all(tensor[row].tobytes() == alone.tensors[name][0].tobytes() for name, tensor in tensors.items())
 
 
 def test_a_bug_fails_its_own_job_alone(version, monkeypatch):
     """What is not foreseen is `internal`; neighbours are read and computed all the same."""
-    decode, read_one = models.decode_capture, validate.read_sigmf
+    decode, read_one = models.decode_capture, admission.read_sigmf
 
     def broken_decode(recording, index, level):
         if recording.receivers[0].id == "bug":
@@ -423,39 +368,16 @@ def test_a_bug_fails_its_own_job_alone(version, monkeypatch):
         return read_one(header, body)
 
     monkeypatch.setattr(models, "decode_capture", broken_decode)
-    monkeypatch.setattr(validate, "read_sigmf", broken_read)
+    monkeypatch.setattr(admission, "read_sigmf", broken_read)
     bug = [receivers(1)[0] | {"id": "bug"}]
-    jobs = read(
+    jobs = located(
         version,
         sigmf_message(1, info={"heimdall:receivers": bug}),
         Message(message_id="b", body=b"bug"),
         sigmf_message(1, message_id="c"),
     )
-    (run,) = prepare_runs([sample for job in jobs for sample in job.samples], 8)
-    assert [sample.job.job_id for sample in run.samples] == ["c"]
-    assert jobs[0].samples[0].error.code is ErrorCode.INTERNAL
-    assert jobs[1].error.code is ErrorCode.INTERNAL
-    assert "KeyError" in jobs[1].error.detail
-
-
-def test_cache_keys_are_made_where_both_sides_want_them(version):
-    """The job may forbid the cache, and so may the worker; each sample of a batch job has its own key."""
-
-    def keys(message, *, caching=True):
-        job = read_job(object(), message, 10_000_000)
-        read_jobs([job], Rollout(version), caching=caching)
-        prepare_runs(job.samples, 8)
-        return [(sample.front_key, sample.row_key) for sample in job.samples]
-
-    assert keys(sigmf_message(1), caching=False) == [(None, None)]
-    assert keys(sigmf_message(1, headers={"cache_enabled": False})) == [(None, None)]
-    ((front, row),) = keys(sigmf_message(1))
-    assert front.startswith(b"heimdall:cache:f:")
-    assert row.startswith(b"heimdall:cache:r:")
-    assert keys(sigmf_message(1, message_id="other", headers={"confidence": 0.5})) == [(front, row)]
-    batch = keys(sigmf_message(1, info={"heimdall:samples": SAMPLES}))
-    assert len({key for pair in batch for key in pair}) == 4
-    assert front not in {key for key, _ in batch}
+    assert [job.outcome.error for job in jobs] == ["internal", "internal", None]
+    assert "KeyError" in jobs[1].outcome.detail
 
 
 @pytest.mark.usefixtures("no_garbage_collector")
@@ -475,6 +397,6 @@ def test_a_batch_with_a_bad_job_goes_with_who_held_it(version, wrong):
     """The error that a job carries keeps neither it nor its neighbours until the garbage collector comes by."""
     jobs = located(version, sigmf_message(1), sigmf_message(1, **wrong))
     assert [job.outcome.error is None for job in jobs] == [True, False]
-    kept = [ref(job) for job in jobs]
+    kept = [ref(job.delivery.message) for job in jobs]
     del jobs
     assert [held() for held in kept] == [None] * 2

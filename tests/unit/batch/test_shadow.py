@@ -1,18 +1,17 @@
 import asyncio
+from weakref import ref
 
+import numpy as np
 import pytest
 from structlog.testing import capture_logs
 
 from heimdall.geo.wgs84 import metres_per_degree
+from heimdall.locating.runs import Run
 from tests.support.graphs import Shape, load, tone
-from tests.support.runs import prepare_runs
+from tests.support.runs import admitted, computed
 from tests.unit.jobs.messages import sigmf_message
-from worker.batch.compute.plan import ComputeLimits, Run
-from worker.batch.compute.validate import read_jobs
-from worker.batch.job import read_job
-from worker.batch.results.encode import decode_rows, encode_results
+from worker.batch.plan import ComputeLimits
 from worker.batch.shadow import Shadow
-from worker.rollout.plan import Rollout
 from worker.telemetry.metrics import Metrics
 
 
@@ -30,14 +29,8 @@ def candidate(tmp_path_factory):
 
 
 def answered(version, *messages):
-    """Build located jobs with their outcomes."""
-    jobs = [read_job(object(), message, 10_000_000) for message in messages]
-    read_jobs(jobs, Rollout(version), caching=False)
-    for run in prepare_runs([sample for job in jobs for sample in job.samples], 8):
-        run.compute()
-    decode_rows(jobs)
-    encode_results(jobs, stale_after_s=10.0)
-    return jobs
+    """Build jobs with their fixes."""
+    return computed(admitted(version, *messages))
 
 
 class Desk:
@@ -90,15 +83,12 @@ async def test_a_version_does_not_differ_from_itself(desk, production):
     assert desk.value("heimdall_shadow_area_ratio_sum") == pytest.approx(4.0)
 
 
-async def test_the_jobs_are_not_touched(desk, production, candidate):
-    """Version, rows, fixes and bodies of the answered jobs are unchanged."""
+async def test_the_jobs_timings_are_not_touched(desk, production, candidate):
+    """They are all that can change in a computed job."""
     jobs = answered(production, sigmf_message(1))
-    job = jobs[0]
-    before = (job.version, job.outcome, job.outcome.body, job.samples[0], job.samples[0].fix, job.samples[0].row)
+    before = jobs[0].job.times.seconds
     await desk.compare(jobs, candidate)
-    after = (job.version, job.outcome, job.outcome.body, job.samples[0], job.samples[0].fix, job.samples[0].row)
-    assert all(a is b for a, b in zip(after, before, strict=True))
-    assert job.error is None
+    assert jobs[0].job.times.seconds == before
 
 
 async def test_what_comes_while_it_is_busy_or_under_load_is_dropped(desk, production, candidate):
@@ -119,7 +109,7 @@ async def test_what_comes_while_it_is_busy_or_under_load_is_dropped(desk, produc
 
 async def test_jobs_without_a_fix_are_not_offered(desk, production, candidate):
     """There is nothing to compare."""
-    jobs = answered(production, sigmf_message(1, body=b"123"))
+    jobs = answered(production, sigmf_message(1, body=np.full(256, np.nan, "<c8").tobytes()))
     assert jobs[0].error is not None
     desk.shadow.offer(jobs, candidate)
     desk.shadow.offer([], candidate)
@@ -174,10 +164,11 @@ async def test_each_run_is_freed_before_the_next(desk, production, candidate, mo
     held = []
     allocate = Run.allocate
 
-    def allocated(run):
-        assert not any(one.tensors for one in held)
-        held.append(run)
-        allocate(run)
+    def allocated(model, samples):
+        assert not any(tensor() is not None for tensor in held)
+        run = allocate(model, samples)
+        held.append(ref(run.tensors["mel"]))
+        return run
 
     monkeypatch.setattr(Run, "allocate", allocated)
     desk.shadow._limits = ComputeLimits(1)

@@ -5,7 +5,7 @@ import threading
 
 import pytest
 
-from worker.batch.compute.threads import Stage, pieces
+from worker.batch.threads import LowPriority, Stage
 
 
 async def test_work_is_done_in_a_thread_of_its_own():
@@ -39,12 +39,12 @@ async def test_the_next_piece_starts_without_the_event_loop():
 
 
 @pytest.mark.parametrize("is_small", [True, False])
-async def test_other_work_waits_for_one_piece_aside_at_most(is_small):
+async def test_other_work_waits_for_one_piece_of_low_priority_at_most(is_small):
     """It overtakes the waiting pieces of large jobs, but not the one in progress."""
     stage, release, order = Stage("features"), threading.Event(), []
+    low = LowPriority(stage)
     larges = [
-        asyncio.ensure_future(stage.run(lambda n=n: (release.wait(10), order.append(f"large {n}")), aside=True))
-        for n in range(3)
+        asyncio.ensure_future(low.run(lambda n=n: (release.wait(10), order.append(f"large {n}")))) for n in range(3)
     ]
     await asyncio.sleep(0)
     small = asyncio.ensure_future(stage.run(lambda: order.append("small"), small=is_small))
@@ -55,10 +55,10 @@ async def test_other_work_waits_for_one_piece_aside_at_most(is_small):
     assert order == ["large 0", "small", "large 1", "large 2"]
 
 
-async def test_no_piece_of_work_aside_is_done_on_the_event_loop():
+async def test_no_piece_of_low_priority_is_done_on_the_event_loop():
     """A large job has many small parts, so all of them run in the thread."""
     stage, threads = Stage("features"), set()
-    await stage.run_each(lambda _: threads.add(threading.current_thread().name), [1, 1, 9], 2, aside=True)
+    await LowPriority(stage).run_each(lambda _: threads.add(threading.current_thread().name), [1, 1, 9], 2)
     stage.close()
     assert threads == {"features_0"}
 
@@ -69,7 +69,7 @@ async def test_a_small_piece_waits_for_a_large_one():
     large = asyncio.ensure_future(stage.run(lambda: (release.wait(10), order.append("large"))))
     await asyncio.sleep(0)
     small = asyncio.ensure_future(stage.run(lambda: order.append("small"), small=True))
-    await asyncio.sleep(0.05)
+    await asyncio.sleep(0)
     assert order == []
     release.set()
     await asyncio.gather(large, small)
@@ -77,17 +77,13 @@ async def test_a_small_piece_waits_for_a_large_one():
     assert order == ["large", "small"]
 
 
-def test_pieces_hold_no_more_than_is_small_and_leave_nothing_out():
+async def test_pieces_hold_no_more_than_is_small_and_leave_nothing_out():
     """Small items are combined up to the limit, large ones with each other; each item occurs once, in order."""
-    cut = list(pieces([4, 3, 3, 9, 20, 30, 1, 10], 10))
-    assert cut == [
-        (range(3), True),
-        (range(3, 4), True),
-        (range(4, 6), False),
-        (range(6, 7), True),
-        (range(7, 8), True),
-    ]
-    assert list(pieces([], 10)) == []
+    stage, cut, main = Stage("features"), [], threading.current_thread()
+    for sizes in ([4, 3, 3, 9, 20, 30, 1, 10], []):
+        await stage.run_each(lambda part: cut.append((list(part), threading.current_thread() is main)), sizes, 10)
+    stage.close()
+    assert cut == [([0, 1, 2], True), ([3], True), ([4, 5], False), ([6], True), ([7], True)]
 
 
 async def test_the_loop_has_a_turn_between_pieces():

@@ -1,13 +1,13 @@
 import asyncio
-from weakref import ref
+from types import SimpleNamespace
 
 import pytest
 
 from heimdall.job_errors import InferenceFailed, NonFiniteIq
 from tests.support.graphs import record
-from tests.unit.jobs.messages import Message
-from worker.batch.compute.plan import ComputeLimits
-from worker.batch.job import Sample, read_job
+from tests.support.waiting import until
+from worker.batch.answers import ComputedJob
+from worker.batch.plan import ComputeLimits
 from worker.batch.shadow import Shadow
 from worker.batch.version_monitor import VersionAtFault, VersionMonitor
 from worker.rollout.plan import Rollout
@@ -23,14 +23,14 @@ class Version:
 
 
 class Desk:
-    """A trial with a record of failed versions; rollbacks end on request."""
+    """A monitor with a record of failed versions; rollbacks end on request."""
 
     def __init__(self):
         self.failed = []
         self.gate = asyncio.Event()
         self.metrics = Metrics()
         shadow = Shadow(self.metrics, ComputeLimits(8), lambda: True)
-        self.trial = VersionMonitor(self.fail, shadow, self.metrics)
+        self.monitor = VersionMonitor(self.fail, shadow, self.metrics)
         self.rollout = Rollout(Version("1"), Version("2"), 50.0)
 
     async def fail(self, version, reason):
@@ -42,6 +42,13 @@ class Desk:
         """Build a batch of production with one sample per error."""
         return [job(self.rollout.primary, error) for error in errors]
 
+    def canary(self, samples, rescued):
+        """Report a batch of the canary, of whose samples production had to locate some."""
+        failed = [job(self.rollout.canary, bad())] * rescued
+        self.monitor.judge_canary(
+            self.rollout.canary, failed + [job(self.rollout.canary)] * (samples - rescued), failed
+        )
+
     def failures(self, version):
         """Number of failed samples of production."""
         return self.metrics.registry.get_sample_value("heimdall_model_failures_total", {"version": version})
@@ -49,16 +56,13 @@ class Desk:
 
 @pytest.fixture
 async def desk():
-    """Create the trial of a test."""
+    """Create the monitor of a test."""
     return Desk()
 
 
 def job(version, error=None):
     """Build a job with one sample."""
-    made = read_job(None, Message(), 1000)
-    made.version = version
-    made.samples = [Sample(ref(made), 0, error=error)]
-    return made
+    return ComputedJob(SimpleNamespace(version=version), [error], error)
 
 
 def bad():
@@ -69,10 +73,10 @@ def bad():
 async def test_production_at_fault_keeps_its_jobs(desk):
     """The batch that proves the failure raises an exception with the current roll-out, and a rollback starts."""
     batch = desk.production(*[bad()] * 4)
-    desk.trial.judge_production(batch, desk.rollout)
-    desk.trial.judge_production(batch, desk.rollout)
+    desk.monitor.judge_production(batch, desk.rollout)
+    desk.monitor.judge_production(batch, desk.rollout)
     with pytest.raises(VersionAtFault, match="version 1 is at fault") as fault:
-        desk.trial.judge_production(batch, desk.rollout)
+        desk.monitor.judge_production(batch, desk.rollout)
     assert fault.value.rollout is desk.rollout
     await asyncio.sleep(0)
     assert desk.failed == [("1", "most items of 3 batches in a row failed (12 items)")]
@@ -84,16 +88,16 @@ async def test_a_rollback_begins_once_and_again_only_when_it_has_ended(desk):
     batch = desk.production(*[bad()] * 8)
     for number in range(6):
         if number < 2:
-            desk.trial.judge_production(batch, desk.rollout)
+            desk.monitor.judge_production(batch, desk.rollout)
         else:
             with pytest.raises(VersionAtFault):
-                desk.trial.judge_production(batch, desk.rollout)
+                desk.monitor.judge_production(batch, desk.rollout)
     await asyncio.sleep(0)
     assert len(desk.failed) == 1
     desk.gate.set()
-    await asyncio.sleep(0.01)
+    await until(lambda: not desk.monitor._failing)
     with pytest.raises(VersionAtFault):
-        desk.trial.judge_production(batch, desk.rollout)
+        desk.monitor.judge_production(batch, desk.rollout)
     await asyncio.sleep(0)
     assert len(desk.failed) == 2
 
@@ -102,19 +106,18 @@ async def test_bad_inputs_and_other_versions_do_not_blame_production(desk):
     """Errors caused by the jobs, and jobs of the canary, do not count."""
     jobs = desk.production(*[NonFiniteIq("NaN")] * 20) + [job(desk.rollout.canary, bad()) for _ in range(20)]
     for _ in range(10):
-        desk.trial.judge_production(jobs, desk.rollout)
-    desk.trial.judge_production([], desk.rollout)
+        desk.monitor.judge_production(jobs, desk.rollout)
+    desk.monitor.judge_production([], desk.rollout)
     assert desk.failed == []
     assert desk.failures("1") == 0
 
 
 async def test_a_canary_that_fails_is_rolled_back_once(desk):
     """Only samples that production then located count, and the batch continues."""
-    canary = desk.rollout.canary
-    desk.trial.judge_canary(canary, 10, 4)
+    desk.canary(10, 4)
     assert desk.failed == []
-    desk.trial.judge_canary(canary, 10, 1)
-    desk.trial.judge_canary(canary, 10, 1)
+    desk.canary(10, 1)
+    desk.canary(10, 1)
     await asyncio.sleep(0)
     assert desk.failed == [("2", "5 of its last 20 items failed where production did not")]
     assert desk.failures("2") == 6
@@ -123,23 +126,22 @@ async def test_a_canary_that_fails_is_rolled_back_once(desk):
 async def test_a_version_that_retired_is_forgotten(desk):
     """If the version returns, its record is empty."""
     canary, batch = desk.rollout.canary, desk.production(*[bad()] * 8)
-    desk.trial.judge_canary(canary, 4, 4)
-    desk.trial.judge_production(batch, desk.rollout)
-    desk.trial.judge_production(batch, desk.rollout)
-    desk.trial.forget(canary)
-    desk.trial.forget(desk.rollout.primary)
-    desk.trial.forget(Version("9"))
-    desk.trial.judge_canary(canary, 1, 1)
-    desk.trial.judge_production(batch, desk.rollout)
+    desk.canary(4, 4)
+    desk.monitor.judge_production(batch, desk.rollout)
+    desk.monitor.judge_production(batch, desk.rollout)
+    desk.monitor.forget(canary)
+    desk.monitor.forget(desk.rollout.primary)
+    desk.monitor.forget(Version("9"))
+    desk.canary(1, 1)
+    desk.monitor.judge_production(batch, desk.rollout)
     await asyncio.sleep(0)
     assert desk.failed == []
 
 
 async def test_the_end_does_not_wait_for_a_rollback(desk):
     """A registry that hangs does not delay the exit."""
-    canary = desk.rollout.canary
-    desk.trial.judge_canary(canary, 5, 5)
+    desk.canary(5, 5)
     await asyncio.sleep(0)
     async with asyncio.timeout(60):
-        await desk.trial.close()
+        await desk.monitor.close()
     assert len(desk.failed) == 1

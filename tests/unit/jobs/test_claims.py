@@ -7,7 +7,7 @@ import json
 import os
 import socket
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -19,30 +19,41 @@ from pydantic import ValidationError
 
 from heimdall.job_errors import ClaimMissing, ClaimRefused, ClaimUnavailable, JobError
 from heimdall.wire.claim import Claim
-from heimdall.wire.job import SIGMF_CONTENT_TYPE, JobHeaders
 from heimdall.wire.problems import ErrorCode
 from tests.support.object_store import LOGIN
+from tests.support.runs import delivered
+from tests.support.waiting import until
+from tests.unit.jobs.messages import Message
 from worker.config import Settings
-from worker.jobs.claim_budget import ClaimBudget
-from worker.jobs.claim_places import Chunks
-from worker.jobs.claim_stores import ClaimStores
+from worker.jobs.claim_stores import Chunks, ClaimStores
 from worker.jobs.claims import FETCHES_AT_ONCE, Claims
+from worker.jobs.delivery import Delivery
 
 BODY = b"\x01\x02" * 500
 
 
-@dataclass
-class Delivered:
-    """A delivery as claims see it."""
+class Session:
+    """Holds every message until it is lost."""
 
-    headers: JobHeaders
-    content_type: str = SIGMF_CONTENT_TYPE
-    body: bytes = b""
-    job_id: str = "job"
-    publisher: str | None = None
-    held: bool = True
-    fetched: bytes | None = None
-    problem: JobError | None = None
+    def __init__(self) -> None:
+        self.lost = asyncio.Event()
+
+    def holds(self, _: object) -> bool:
+        """Nothing is settled."""
+        return True
+
+
+def with_headers(headers: dict[str, str], **message: object) -> Delivery:
+    """A delivery without a body."""
+    return delivered(Message(**{"body": b"", "headers": headers} | message), Session())
+
+
+async def redeemed(under_test: Claims, delivery: Delivery) -> Delivery:
+    """The delivery as it is passed on."""
+    done: list[Delivery] = []
+    under_test.take(delivery, done.append)
+    await under_test.drain()
+    return done.pop()
 
 
 @dataclass
@@ -61,13 +72,13 @@ class SlowStore:
         yield len(self.body), iter([self.body])
 
 
-def referring(url: str = "s3://jobs/iq/x", body: bytes = BODY, **changes: object) -> Delivered:
+def referring(url: str = "s3://jobs/iq/x", body: bytes = BODY, **changes: object) -> Delivery:
     """A delivery with a claim."""
     stated = Claim.model_validate({"url": url, "size": len(body), "sha256": hashlib.sha256(body).hexdigest()} | changes)
-    return Delivered(JobHeaders.model_validate({"claim": stated.model_dump_json()}))
+    return with_headers({"claim": stated.model_dump_json()})
 
 
-def claims(store: object, *, memory_bytes: int = 10_000, timeout_s: float = 5.0) -> Claims[Delivered]:
+def claims(store: object, *, memory_bytes: int = 10_000, timeout_s: float = 5.0) -> Claims:
     """Claims whose `s3://jobs/iq/` is the given store."""
     stores = ClaimStores(("s3://jobs/iq/",), {"s3://": store})  # type: ignore[dict-item]
     return Claims(stores, max_bytes=memory_bytes, memory_bytes=memory_bytes, timeout_s=timeout_s)
@@ -122,24 +133,22 @@ def test_a_file_below_a_linked_folder_is_read(folder: Path) -> None:
 async def test_a_claim_without_a_digest(source: str, code: ErrorCode | None, folder: Path) -> None:
     """Where the operator says that nothing changes, the URL is enough; elsewhere size and digest are asked for."""
     stores = ClaimStores.of([f"file://{folder}/iq"], [f"file://{folder}/{source}"])
-    under_test: Claims[Delivered] = Claims(stores, max_bytes=10_000, memory_bytes=10_000, timeout_s=5.0)
+    under_test = Claims(stores, max_bytes=10_000, memory_bytes=10_000, timeout_s=5.0)
     stated = json.dumps({"url": f"file://{folder}/iq/deep/x"})
-    delivery = Delivered(JobHeaders.model_validate({"claim": stated}))
-    await under_test.redeem(delivery)
-    assert (delivery.problem and delivery.problem.code) == code
+    delivery = with_headers({"claim": stated})
+    delivery = await redeemed(under_test, delivery)
+    assert (delivery.error and delivery.error.code) == code
     assert delivery.fetched == (None if code else BODY)
 
 
 async def test_a_claim_without_a_size_keeps_to_the_limit(folder: Path) -> None:
     """What the store says of the size counts as if it were claimed."""
     where = f"file://{folder}/iq"
-    under_test: Claims[Delivered] = Claims(
-        ClaimStores.of([where], [where]), max_bytes=len(BODY) - 1, memory_bytes=10_000, timeout_s=5.0
-    )
-    delivery = Delivered(JobHeaders.model_validate({"claim": json.dumps({"url": f"{where}/deep/x"})}))
-    await under_test.redeem(delivery)
-    assert delivery.problem is not None
-    assert delivery.problem.code is ErrorCode.TOO_LARGE
+    under_test = Claims(ClaimStores.of([where], [where]), max_bytes=len(BODY) - 1, memory_bytes=10_000, timeout_s=5.0)
+    delivery = with_headers({"claim": json.dumps({"url": f"{where}/deep/x"})})
+    delivery = await redeemed(under_test, delivery)
+    assert delivery.error is not None
+    assert delivery.error.code is ErrorCode.TOO_LARGE
 
 
 def test_half_a_claim_is_none() -> None:
@@ -161,9 +170,9 @@ async def test_files_of_a_job_are_fetched_together() -> None:
 
     one = json.loads(referring().headers.claim.model_dump_json())  # type: ignore[union-attr]
     sigmf = json.dumps({"global": {"core:datatype": "ci8", "core:num_channels": 7}})
-    delivery = Delivered(JobHeaders.model_validate({"claim": json.dumps([one] * 7), "sigmf": sigmf}))
-    await claims(Meeting()).redeem(delivery)
-    assert delivery.problem is None
+    delivery = with_headers({"claim": json.dumps([one] * 7), "sigmf": sigmf})
+    delivery = await redeemed(claims(Meeting()), delivery)
+    assert delivery.error is None
     assert len(delivery.fetched or b"") == 7 * len(BODY)
 
 
@@ -187,8 +196,8 @@ async def test_objects_that_are_not_requested(url: str) -> None:
     """A key outside the prefix, or one that a proxy could shorten, is refused before the store hears of it."""
     store = SlowStore()
     delivery = referring(url)
-    await claims(store).redeem(delivery)
-    assert isinstance(delivery.problem, ClaimRefused)
+    delivery = await redeemed(claims(store), delivery)
+    assert isinstance(delivery.error, ClaimRefused)
     assert not store.requested
 
 
@@ -199,26 +208,24 @@ async def test_objects_that_are_not_requested(url: str) -> None:
         (referring(size=999), ErrorCode.CLAIM_MISMATCH),
         (referring(sha256="0" * 64), ErrorCode.CLAIM_MISMATCH),
         (referring(size=10_001), ErrorCode.TOO_LARGE),
-        (Delivered(referring().headers, body=b"x"), ErrorCode.MALFORMED_ENVELOPE),
-        (Delivered(referring().headers, content_type="application/json"), ErrorCode.MALFORMED_ENVELOPE),
+        (with_headers(referring().message.headers, body=b"x"), ErrorCode.MALFORMED_ENVELOPE),
+        (with_headers(referring().message.headers, content_type="application/json"), ErrorCode.MALFORMED_ENVELOPE),
     ],
 )
-async def test_what_becomes_of_a_claim(delivery: Delivered, code: ErrorCode | None) -> None:
+async def test_what_becomes_of_a_claim(delivery: Delivery, code: ErrorCode | None) -> None:
     """The dataset is there, or the problem has its code."""
-    await claims(SlowStore()).redeem(delivery)
+    delivery = await redeemed(claims(SlowStore()), delivery)
     if code is None:
         assert delivery.fetched == BODY
     else:
-        assert delivery.problem is not None
-        assert delivery.problem.code is code
+        assert delivery.error is not None
+        assert delivery.error.code is code
 
 
 async def test_who_guesses_a_reference_learns_nothing() -> None:
     """A wrong size and a wrong digest get the same answer, which says nothing of what lies there."""
-    wrong_size, wrong_digest = referring(size=999), referring(sha256="0" * 64)
-    for delivery in (wrong_size, wrong_digest):
-        await claims(SlowStore()).redeem(delivery)
-    reported = [delivery.problem.detail for delivery in (wrong_size, wrong_digest) if delivery.problem]
+    wrong = referring(size=999), referring(sha256="0" * 64)
+    reported = [(await redeemed(claims(SlowStore()), delivery)).error.detail for delivery in wrong]
     assert len(reported) == 2
     true = (str(len(BODY)), hashlib.sha256(BODY).hexdigest())
     assert reported[0].replace("999 bytes", "N").replace(true[1], "D") == reported[1].replace(
@@ -260,30 +267,30 @@ def test_each_publisher_has_a_prefix(url: str, publisher: str | None, followed: 
 async def test_without_an_allow_list_nothing_is_followed() -> None:
     """The default refuses every reference, and names the setting."""
     delivery = referring()
-    nothing: Claims[Delivered] = Claims(ClaimStores.of([]), max_bytes=10_000, memory_bytes=10_000, timeout_s=1)
-    await nothing.redeem(delivery)
-    assert isinstance(delivery.problem, ClaimRefused)
-    assert "HEIMDALL_CLAIM_SOURCES" in delivery.problem.detail
+    nothing = Claims(ClaimStores.of([]), max_bytes=10_000, memory_bytes=10_000, timeout_s=1)
+    delivery = await redeemed(nothing, delivery)
+    assert isinstance(delivery.error, ClaimRefused)
+    assert "HEIMDALL_CLAIM_SOURCES" in delivery.error.detail
 
 
 async def test_a_slow_fetch_delays_nobody_else() -> None:
     """What has its body is handed on at once, while a fetch before it is still under way."""
-    order: list[Delivered] = []
-    slow, plain = referring(), Delivered(JobHeaders())
+    order: list[Delivery] = []
+    slow, plain = referring(), with_headers({})
     under_test = claims(SlowStore(delay_s=0.3))
     under_test.take(slow, order.append)
     under_test.take(plain, order.append)
     assert order == [plain]
-    await _until(lambda: order == [plain, slow])
-    assert slow.fetched == BODY
+    await under_test.drain()
+    assert order == [plain, slow._replace(fetched=BODY)]
 
 
 async def test_a_store_that_hangs_ends_as_unavailable() -> None:
     """The job is answered when its time is over, not when the store's is; and that is progress."""
     under_test = claims(SlowStore(delay_s=1.5), timeout_s=0.01)
     before, delivery = under_test.progress_at, referring()
-    await under_test.redeem(delivery)
-    assert isinstance(delivery.problem, ClaimUnavailable)
+    delivery = await redeemed(under_test, delivery)
+    assert isinstance(delivery.error, ClaimUnavailable)
     assert under_test.progress_at > before
 
 
@@ -295,36 +302,36 @@ async def test_a_silent_s3_is_unavailable(monkeypatch: pytest.MonkeyPatch) -> No
             monkeypatch.setenv(name, value)
         stores = ClaimStores.of(["s3://jobs"])
         delivery = referring()
-        under_test: Claims[Delivered] = Claims(stores, max_bytes=10_000, memory_bytes=10_000, timeout_s=0.5)
-        await under_test.redeem(delivery)
-    assert isinstance(delivery.problem, ClaimUnavailable)
+        under_test = Claims(stores, max_bytes=10_000, memory_bytes=10_000, timeout_s=0.5)
+        delivery = await redeemed(under_test, delivery)
+    assert isinstance(delivery.error, ClaimUnavailable)
 
 
 async def test_a_size_that_was_requested_is_progress() -> None:
     """A claim without its size asks the store twice, and each time may take as long as one fetch."""
     store, place = SlowStore(delay_s=0.1), ("s3://jobs/iq/",)
     stores = ClaimStores(place, {"s3://": store}, immutable=place)  # type: ignore[dict-item]
-    under_test = Claims[Delivered](stores, max_bytes=10_000, memory_bytes=10_000, timeout_s=5.0)
+    under_test = Claims(stores, max_bytes=10_000, memory_bytes=10_000, timeout_s=5.0)
     before, delivery = under_test.progress_at, referring(size=None, sha256=None)
-    fetching = asyncio.create_task(under_test.redeem(delivery))
-    await _until(lambda: len(store.requested) == 2)
+    fetching = asyncio.create_task(redeemed(under_test, delivery))
+    await until(lambda: len(store.requested) == 2)
     assert under_test.progress_at > before
-    await fetching
-    assert delivery.fetched == BODY
+    assert (await fetching).fetched == BODY
 
 
 async def test_the_budget_holds_back_what_does_not_fit() -> None:
-    """A claim waits until what was fetched before it is settled; the sizes that count are the declared ones."""
-    under_test = claims(SlowStore(), memory_bytes=1500)
-    first, second = referring(), referring()
-    done: list[Delivered] = []
-    under_test.take(first, done.append)
-    await _until(lambda: done == [first])
-    under_test.take(second, done.append)
-    await asyncio.sleep(0.2)
-    assert done == [first]
-    first.held = False
-    await _until(lambda: done == [first, second])
+    """A claim waits until the job fetched before it has left. One that failed, or was lost meanwhile, takes nothing."""
+    store, done = SlowStore(), []
+    under_test = claims(store, memory_bytes=1500)
+    assert (await redeemed(under_test, referring(size=999))).error is not None
+    first, lost = await redeemed(under_test, referring()), referring()
+    for delivery in (lost, referring()):
+        under_test.take(delivery, done.append)
+    await until(lambda: len(under_test._budget._waiting) == 2)
+    lost.session.lost.set()
+    under_test.forget([first])
+    await under_test.drain()
+    assert ([delivery.fetched for delivery in done], len(store.requested)) == ([None, BODY], 3)
 
 
 @pytest.mark.usefixtures("no_garbage_collector")
@@ -332,38 +339,11 @@ async def test_the_budget_holds_back_what_does_not_fit() -> None:
 async def test_a_delivery_goes_with_who_held_it(body: bytes) -> None:
     """Neither the budget nor a refusal keeps it, and what was fetched for it, until the garbage collector comes by."""
     under_test, delivery = claims(SlowStore(body)), referring()
-    await under_test.redeem(delivery)
-    assert (delivery.problem is None) == (body == BODY)
-    kept = ref(delivery)
+    delivery = await redeemed(under_test, delivery)
+    assert (delivery.error is None) == (body == BODY)
+    kept = ref(delivery.message)
     del delivery
     assert kept() is None
-
-
-async def test_the_budget_is_never_exceeded() -> None:
-    """Many claims at once: reservations never come to more than the limit, and all have their turn."""
-    budget, held = ClaimBudget(100), [True] * 8
-    peak = 0
-
-    async def one(index: int) -> None:
-        nonlocal peak
-        await budget.reserve(40, lambda: held[index])
-        peak = max(peak, budget.used_bytes)
-        await asyncio.sleep(0.01)
-        held[index] = False
-
-    await asyncio.gather(*map(one, range(8)))
-    assert peak == 80
-
-
-async def test_the_budget_gives_nothing_to_what_was_lost() -> None:
-    """Whoever waits for room that it needs no more takes none, so that others have it."""
-    budget, held = ClaimBudget(100), [True] * 20
-    assert await budget.reserve(100, lambda: True)
-    waiting = [asyncio.ensure_future(budget.reserve(100, lambda index=index: held[index])) for index in range(20)]
-    await asyncio.sleep(0.01)
-    held[:] = [False] * 20
-    assert not any(await asyncio.gather(*waiting))
-    assert budget.used_bytes == 100
 
 
 async def test_what_was_lost_is_not_fetched() -> None:
@@ -373,12 +353,12 @@ async def test_what_was_lost_is_not_fetched() -> None:
     deliveries = [referring() for _ in range(3 * FETCHES_AT_ONCE)]
     for delivery in deliveries:
         under_test.take(delivery, done.append)
-    await _until(lambda: len(store.requested) == FETCHES_AT_ONCE)
+    await until(lambda: len(store.requested) == FETCHES_AT_ONCE)
     for delivery in deliveries:
-        delivery.held = False
+        delivery.session.lost.set()
     await under_test.drain()
     assert len(store.requested) == FETCHES_AT_ONCE
-    assert sum(isinstance(delivery.problem, ClaimUnavailable) for delivery in done) == 2 * FETCHES_AT_ONCE
+    assert sum(isinstance(delivery.error, ClaimUnavailable) for delivery in done) == 2 * FETCHES_AT_ONCE
 
 
 async def test_waiting_for_a_thread_is_not_the_stores_fault() -> None:
@@ -387,7 +367,7 @@ async def test_waiting_for_a_thread_is_not_the_stores_fault() -> None:
     for _ in range(5 * FETCHES_AT_ONCE):
         under_test.take(referring(), done.append)
     await under_test.drain()
-    assert [delivery.problem for delivery in done] == [None] * 5 * FETCHES_AT_ONCE
+    assert [delivery.error for delivery in done] == [None] * 5 * FETCHES_AT_ONCE
 
 
 async def test_a_drain_ends_when_all_is_handed_on() -> None:
@@ -400,13 +380,14 @@ async def test_a_drain_ends_when_all_is_handed_on() -> None:
 
 async def test_what_is_withdrawn_is_not_handed_on() -> None:
     """At the end of a drain, deliveries that still wait come back to be released."""
-    order: list[Delivered] = []
+    order: list[Delivery] = []
     slow = referring()
     under_test = claims(SlowStore(delay_s=0.2))
     under_test.take(slow, order.append)
-    await asyncio.sleep(0.05)
+    await until(lambda: under_test._budget.used)
     assert under_test.withdraw() == [slow]
-    await asyncio.sleep(0.3)
+    await under_test.drain()
+    assert under_test._budget.used == 0
     assert not order
     under_test.close()
 
@@ -439,19 +420,13 @@ def test_claim_settings_that_do_not_fit(changes: dict[str, object], message: str
         Settings.model_validate(SOURCE | changes)
 
 
-async def _until(condition: Callable[[], bool]) -> None:
-    async with asyncio.timeout(60):
-        while not condition():
-            await asyncio.sleep(0.01)
-
-
 async def test_a_fetch_after_a_pause_does_not_count_from_before_it() -> None:
     """A worker that had nothing to do for an hour would otherwise look dead while it fetches."""
-    under_test, order = claims(SlowStore(delay_s=0.1)), list[Delivered]()
+    under_test, order = claims(SlowStore(delay_s=0.1)), list[Delivery]()
     under_test.progress_at -= 3600
     under_test.take(referring(), order.append)
     assert under_test.progress_at > time.monotonic() - 60
     under_test.progress_at -= 3600
     under_test.take(referring(), order.append)
     assert under_test.progress_at < time.monotonic() - 3000, "jobs that keep coming are no progress"
-    await _until(lambda: len(order) == 2)
+    await until(lambda: len(order) == 2)

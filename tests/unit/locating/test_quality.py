@@ -13,7 +13,7 @@ from heimdall.locating.quality import NOTHING_TO_CHECK
 from heimdall.model.measures import HEARD, UNFAMILIARITY
 from heimdall.wire.result import LocalizationResult
 from tests.support.graphs import Shape, load
-from tests.unit.batch.test_results import located, result_of
+from tests.support.runs import located, result_of
 from tests.unit.jobs.messages import sigmf_message
 from worker.rollout.files import MODEL_NAME, file_digest
 from worker.rollout.loading import LoadOptions, load_version
@@ -127,14 +127,14 @@ def test_flags_are_counted_with_the_sample(tmp_path: Path) -> None:
     """The metrics agree with the result."""
     version = load(tmp_path, Shape(confidence=0.001), checks=[CONSISTENT])
     [job] = located(version, sigmf_message(3))
-    assert list(job.samples[0].flags) == LocalizationResult.model_validate_json(job.outcome.body).flags
+    assert list(job.flags) == LocalizationResult.model_validate_json(job.outcome.body).flags
 
 
 def test_a_cached_row_carries_what_the_checks_need(tmp_path: Path) -> None:
     """A repeated input has no features, but the same quality."""
     version = load(tmp_path, Shape(confidence=0.5), checks=[CONSISTENT, statistics(-6.0, 30.0)])
     [job] = located(version, sigmf_message(3))
-    row = job.samples[0].row
+    row = job.computed.results[0].output.row
     again = _read_row(_write_row(row))
     assert set(again) == {"position", "uncertainty", "confidence", HEARD, UNFAMILIARITY}
     assert all((again[name] == row[name]).all() for name in row)

@@ -24,8 +24,7 @@ from heimdall.model.seating import Item
 from heimdall.wire.job import JOB_ID, JSON_CONTENT_TYPE, JobHeaders
 from heimdall.wire.validation import explain
 from worker.child import Line, Tell
-from worker.jobs.encoding import decode_body, encoding_of
-from worker.jobs.media_type import TYPES, media_type
+from worker.jobs.encoding import TYPES, decode_body, encoding_of, media_type
 from worker.rollout.loading import LoadOptions, load_version
 from worker.rollout.plan import VersionRecord
 from worker.rollout.versions import ModelVersion

@@ -1,14 +1,14 @@
 import asyncio
 
-from worker.batch.compute.memory_budget import MemoryBudget
+from worker.jobs.memory_budget import MemoryBudget
 
 
-async def hold(room, size, begun, over):
+async def hold(budget, size, begun, over):
     """Reserve memory, record it, and release it when told."""
-    await room.take(size)
+    await budget.take(size)
     begun.append(size)
     await over.wait()
-    room.give(size)
+    budget.give(size)
 
 
 async def settled():
@@ -19,25 +19,25 @@ async def settled():
 
 async def test_who_finds_too_little_waits_and_nobody_overtakes():
     """A small request behind a large one waits, too, and both continue when there is memory."""
-    room, begun, overs = MemoryBudget(10), [], [asyncio.Event() for _ in range(3)]
-    tasks = [asyncio.create_task(hold(room, size, begun, over)) for size, over in zip((6, 8, 2), overs, strict=True)]
+    budget, begun, overs = MemoryBudget(10), [], [asyncio.Event() for _ in range(3)]
+    tasks = [asyncio.create_task(hold(budget, size, begun, over)) for size, over in zip((6, 8, 2), overs, strict=True)]
     await settled()
     assert begun == [6]
-    assert room.used == 6
+    assert budget.used == 6
     overs[0].set()
     await settled()
     assert begun == [6, 8, 2]
-    assert room.used == 10
+    assert budget.used == 10
     for over in overs:
         over.set()
     await asyncio.gather(*tasks)
-    assert room.used == 0
+    assert budget.used == 0
 
 
 async def test_who_gives_up_waiting_keeps_nobody():
     """A cancelled request reserves nothing, and the next ones continue."""
-    room, begun, overs = MemoryBudget(10), [], [asyncio.Event() for _ in range(3)]
-    tasks = [asyncio.create_task(hold(room, size, begun, over)) for size, over in zip((6, 8, 4), overs, strict=True)]
+    budget, begun, overs = MemoryBudget(10), [], [asyncio.Event() for _ in range(3)]
+    tasks = [asyncio.create_task(hold(budget, size, begun, over)) for size, over in zip((6, 8, 4), overs, strict=True)]
     await settled()
     tasks[1].cancel()
     await settled()
@@ -45,4 +45,4 @@ async def test_who_gives_up_waiting_keeps_nobody():
     overs[0].set()
     overs[2].set()
     await asyncio.gather(*tasks, return_exceptions=True)
-    assert room.used == 0
+    assert budget.used == 0

@@ -3,20 +3,17 @@
 import asyncio
 import math
 import threading
-from collections.abc import Sequence
 
 import numpy as np
 import pytest
 
 from heimdall.job_errors import InferenceFailed
 from tests.support.graphs import LINEAR, Shape, load, tone
-from tests.support.runs import prepare_runs
+from tests.support.runs import admitted, filled_runs
 from tests.unit.jobs.messages import sigmf_message
-from worker.batch.compute.inference import Inference
-from worker.batch.compute.plan import Run
-from worker.batch.compute.validate import read_jobs
-from worker.batch.job import read_job
-from worker.rollout.plan import Rollout
+from worker.batch.executor import BatchOutputs, Executor, FilledRun
+from worker.batch.plan import ComputeLimits, plan
+from worker.batch.threads import LowPriority, Stage
 from worker.telemetry.metrics import Metrics
 
 CAPACITY = 4
@@ -24,16 +21,15 @@ QUIET, LOUD = 1e-3, 1000.0
 
 
 class Queue:
-    """An `Inference` with real models, whose first run lasts until all others wait."""
+    """An executor with real models, whose first run lasts until all others wait."""
 
     def __init__(self, folder):
-        self.metrics = Metrics()
-        self.inference = Inference(self.metrics)
+        self.metrics, self.outputs, self.stage = Metrics(), BatchOutputs(), Stage("session")
+        self.executor = Executor(None, self.metrics, Stage("features"), self.stage)
         self.sizes = []
         """Number of samples in each ONNX run."""
         self.running, self.release = threading.Event(), threading.Event()
         self._folder = folder
-        self._jobs = []  # Samples refer to them weakly.
 
     def version(self, shape=LINEAR, label="7"):
         """Load a model that counts as slow."""
@@ -50,19 +46,20 @@ class Queue:
         return version
 
     def run(self, version, *amplitudes):
-        """A run with one sample of each amplitude."""
-        messages = [sigmf_message(1, body=tone(0, amplitude=amplitude)) for amplitude in amplitudes]
-        jobs = [read_job(object(), message, 10_000_000) for message in messages]
-        read_jobs(jobs, Rollout(version), caching=False)
-        self._jobs += jobs
-        [run] = prepare_runs([job.samples[0] for job in jobs], CAPACITY)
-        return run
+        """A filled run with one sample of each amplitude."""
+        jobs = admitted(version, *(sigmf_message(1, body=tone(0, amplitude=amplitude)) for amplitude in amplitudes))
+        [group] = plan(jobs, (), ComputeLimits(CAPACITY))
+        return FilledRun(group.runs[0], filled_runs(jobs, CAPACITY)[0])
 
-    async def waiting(self, runs: Sequence[Run]):
+    def positions(self, runs):
+        """The raw position of each sample."""
+        return np.array([self.outputs.samples[sample].row["position"] for one in runs for sample in one.run.samples])
+
+    async def waiting(self, runs):
         """Occupy the session with a run of one sample, and queue these behind it. Returns the tasks of all."""
-        first = asyncio.create_task(self.inference.infer(self.run(runs[0].version, QUIET)))
+        first = asyncio.create_task(self.executor.infer([self.run(runs[0].planned.version, QUIET)], self.outputs))
         assert await asyncio.to_thread(self.running.wait, 60)
-        tasks = [asyncio.create_task(self.inference.infer(run)) for run in runs]
+        tasks = [asyncio.create_task(self.executor.infer([run], self.outputs)) for run in runs]
         await asyncio.sleep(0)
         return [first, *tasks]
 
@@ -80,12 +77,7 @@ async def queue(tmp_path_factory):
     made = Queue(lambda: tmp_path_factory.mktemp("model"))
     yield made
     made.release.set()
-    made.inference.close()
-
-
-def positions(runs):
-    """The raw position of each sample."""
-    return np.array([sample.row["position"] for run in runs for sample in run.samples])
+    made.stage.close()
 
 
 async def test_waiting_runs_become_one(queue):
@@ -95,10 +87,9 @@ async def test_waiting_runs_become_one(queue):
     assert await queue.infer(*runs) == [4]
     assert queue.metrics.registry.get_sample_value("heimdall_onnx_runs_total", {"version": "7"}) == 2
     assert queue.metrics.registry.get_sample_value("heimdall_run_size_sum") == 5
-    for run in alone:
-        run.compute()
-    assert len(np.unique(positions(alone), axis=0)) == 4
-    np.testing.assert_array_equal(positions(runs), positions(alone))
+    expected = [output.row["position"] for one in alone for output in one.run.compute()]
+    assert len(np.unique(expected, axis=0)) == 4
+    np.testing.assert_array_equal(queue.positions(runs), expected)
 
 
 async def test_a_combined_run_keeps_no_second_copy_of_the_tensors(queue):
@@ -106,7 +97,7 @@ async def test_a_combined_run_keeps_no_second_copy_of_the_tensors(queue):
     version = queue.version()
     first, second = queue.run(version, 0.1), queue.run(version, 0.2)
     await queue.infer(first, second)
-    assert first.tensors["mel"].base is second.tensors["mel"].base is not None
+    assert first.run.tensors["mel"].base is second.run.tensors["mel"].base is not None
 
 
 async def test_no_run_exceeds_the_largest_batch(queue):
@@ -120,15 +111,20 @@ async def test_versions_are_not_mixed(queue):
     production, canary = queue.version(), queue.version(Shape(position=(10.0, 20.0)), "8")
     runs = [queue.run(version, 0.1) for version in (production, canary, production, canary)]
     assert await queue.infer(*runs) == [2, 2]
-    assert (positions(runs)[:, 0] < 30).tolist() == [False, True, False, True]
+    assert (queue.positions(runs)[:, 0] < 30).tolist() == [False, True, False, True]
 
 
 async def test_pieces_of_large_jobs_are_not_combined(queue):
     """Other jobs overtake them instead."""
     version = queue.version()
     large, small = queue.run(version, 0.1, 0.1), queue.run(version, 0.1)
-    large.aside = True
-    assert await queue.infer(large, small) == [2, 1]
+    tasks = await queue.waiting([small])
+    low = LowPriority(queue.stage)
+    tasks.append(asyncio.create_task(Executor(None, queue.metrics, low, low).infer([large], queue.outputs)))
+    await asyncio.sleep(0)
+    queue.release.set()
+    await asyncio.gather(*tasks)
+    assert queue.sizes == [1, 1, 2]
 
 
 async def test_a_poison_sample_costs_other_batches_one_run(queue):
@@ -136,9 +132,8 @@ async def test_a_poison_sample_costs_other_batches_one_run(queue):
     version = queue.version(Shape(fails_above=0.0))
     runs = [queue.run(version, QUIET), queue.run(version, QUIET, LOUD), queue.run(version, QUIET)]
     assert await queue.infer(*runs) == [4, 1, 2, 1, 1, 1]
-    samples = [sample for run in runs for sample in run.samples]
-    assert [sample.row is not None for sample in samples] == [True, True, False, True]
-    assert [isinstance(sample.error, InferenceFailed) for sample in samples] == [False, False, True, False]
+    found = [queue.outputs.samples[sample] for one in runs for sample in one.run.samples]
+    assert [isinstance(output, InferenceFailed) for output in found] == [False, False, True, False]
 
 
 async def test_a_cancelled_run_neither_runs_nor_holds_up_others(queue):
@@ -152,4 +147,4 @@ async def test_a_cancelled_run_neither_runs_nor_holds_up_others(queue):
     queue.release.set()
     await asyncio.gather(first, *tasks[1::2])
     assert queue.sizes == [1, 2]
-    assert [run.computed for run in runs] == [False, True, False, True]
+    assert [bool(run.outputs) for run in runs] == [False, True, False, True]

@@ -2,6 +2,8 @@
 
 import asyncio
 from collections import deque
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
 
 
 class MemoryBudget:
@@ -16,6 +18,15 @@ class MemoryBudget:
         self.used = 0
         """Reserved bytes."""
         self._waiting: deque[tuple[int, asyncio.Future[None]]] = deque()
+
+    @asynccontextmanager
+    async def reserved(self, size: int) -> AsyncIterator[None]:
+        """Reserve memory for the duration of a block; see `take`."""
+        await self.take(size)
+        try:
+            yield
+        finally:
+            self.give(size)
 
     async def take(self, size: int) -> None:
         """Reserve memory, waiting until it is available. Return it with `give`.

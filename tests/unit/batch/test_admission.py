@@ -1,40 +1,57 @@
+import gzip
+import json
 from itertools import combinations
-from weakref import ref
 
 import pytest
-from blake3 import blake3
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from heimdall.jobs.reading import read_json
+from heimdall.job_errors import Expired
+from tests.support.graphs import load
+from tests.support.runs import admitted, delivered
 from tests.unit.jobs.messages import Message, sigmf_message
-from worker.batch.job import Sample, read_job
-from worker.batch.results.outcome import Outcome
+from worker.batch.admission import refuse
+from worker.batch.answers import Outcome
 
 TYPE = "application/octet-stream"
 
 
+@pytest.fixture(scope="module")
+def version(tmp_path_factory):
+    """A model version."""
+    return load(tmp_path_factory.mktemp("linear"))
+
+
 def job_of(message):
-    """Build a job with its digests."""
-    job = read_job(object(), message, 10_000_000)
-    job.digest_input()
-    return job
+    """The identity of a job, with its digest."""
+    return refuse(delivered(message), Expired("")).identity
 
 
-def test_the_body_digest_is_that_of_the_body():
-    """BLAKE3, as bytes."""
-    assert job_of(Message(body=b"abc")).body_digest == blake3(b"abc").digest()
+def json_job(version, headers, **members):
+    """What is known of an admitted JSON job."""
+    body = json.dumps({"iq_data": [[0.1, 0.2]] * 256} | {name: v for name, v in members.items() if v is not None})
+    return admitted(version, Message(body=body.encode(), content_type="application/json", headers=headers))[0].spec
 
 
-@pytest.mark.usefixtures("no_garbage_collector")
-def test_a_job_goes_with_who_held_it():
-    """Its body is freed with the last reference, without the garbage collector."""
-    job = job_of(Message(body=b"abc"))
-    job.samples = [Sample(ref(job), index) for index in range(2)]
-    assert all(sample.job is job for sample in job.samples)
-    kept = ref(job)
-    del job
-    assert kept() is None
+def test_a_refused_job_has_the_digest_of_the_admitted_one(version):
+    """Otherwise a repeat that comes after its deadline would conflict with its own stored result."""
+    plain = sigmf_message()
+    packed = sigmf_message(body=gzip.compress(plain.body), content_encoding="gzip")
+    assert job_of(packed) == job_of(plain) == admitted(version, packed)[0].identity
+
+
+def test_cache_keys_are_made_where_both_sides_want_them(version):
+    """The job may forbid the cache, and so may the worker; each sample of a batch job has its own key."""
+
+    def keys(*, caching=True, **message):
+        return list(admitted(version, sigmf_message(1, **message), caching=caching)[0].front_keys)
+
+    assert keys(caching=False) == keys(headers={"cache_enabled": False}) == []
+    (front,) = keys()
+    assert front.startswith(b"heimdall:cache:f:")
+    assert keys(message_id="other", headers={"confidence": 0.5}) == [front]
+    windows = [{"sample_start": 0, "sample_count": 200}, {"sample_start": 56, "sample_count": 200}]
+    assert len({front, *keys(info={"heimdall:samples": windows})}) == 3
 
 
 def test_the_input_digest_names_its_algorithm():
@@ -87,32 +104,26 @@ def test_metadata_as_bytes_are_the_same_metadata():
 
 
 @pytest.mark.parametrize(("header", "body", "expected"), [("h", "b", "h"), (None, "b", "b"), (None, None, None)])
-def test_the_session_is_the_headers_else_the_bodys(header, body, expected):
+def test_the_session_is_the_headers_else_the_bodys(version, header, body, expected):
     """A JSON body may name the session; the header takes precedence."""
-    job = job_of(Message(headers={"session_id": header} if header else {}))
-    assert job.session_id == header
-    job.recording = read_json(b'{"iq_data": [[0, 0]]' + (f', "session_id": "{body}"'.encode() if body else b"") + b"}")
-    assert job.session_id == expected
+    assert json_job(version, {"session_id": header} if header else {}, session_id=body).session_id == expected
 
 
 @pytest.mark.parametrize(
     ("header", "body", "expected"),
-    [(True, None, True), (False, None, False), (True, "false", False), (False, "true", True)],
+    [(True, None, True), (False, None, False), (True, False, False), (False, True, True)],
 )
-def test_the_body_has_the_last_word_on_the_cache(header, body, expected):
+def test_the_body_has_the_last_word_on_the_cache(version, header, body, expected):
     """Headers apply to both kinds of body; a JSON body can override them."""
-    job = job_of(Message(headers={"cache_enabled": header}))
-    assert job.cache_enabled is header
-    job.recording = read_json(b'{"iq_data": [[0, 0]]' + (f', "cache_enabled": {body}'.encode() if body else b"") + b"}")
-    assert job.cache_enabled is expected
+    assert json_job(version, {"cache_enabled": header}, cache_enabled=body).cache_enabled is expected
 
 
-def test_the_capture_time_is_the_captures_else_the_headers():
+def test_the_capture_time_is_the_captures_else_the_headers(version):
     """core:datetime takes precedence over the header."""
-    job = job_of(Message(headers={"capture_time": "2026-01-01T00:00:00Z"}))
-    job.recording = read_json(b'{"iq_data": [[0, 0]]}')
-    assert job.capture_time == "2026-01-01T00:00:00Z"
-    assert job_of(Message()).capture_time is None
+    headers = {"capture_time": "2020-01-01T00:00:00Z"}
+    assert json_job(version, headers).capture_time == "2020-01-01T00:00:00Z"
+    assert json_job(version, {}).capture_time is None
+    assert admitted(version, sigmf_message(headers=headers))[0].spec.capture_time.startswith("2026")
 
 
 def test_content_types_tell_results_from_problems():

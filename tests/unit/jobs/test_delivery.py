@@ -10,8 +10,7 @@ from hypothesis import strategies as st
 from heimdall.wire.problems import ErrorCode
 from tests.support.addresses import direct_address
 from tests.unit.jobs.messages import Message, sigmf_message
-from worker.batch.job import read_job
-from worker.jobs.envelope import earlier_deliveries
+from worker.jobs.delivery import earlier_deliveries, read_delivery
 
 MAX_BODY = 1000
 SESSION = object()
@@ -52,7 +51,7 @@ NOT_TEXT = [5, 1.5, True, Decimal("1.5"), datetime(2026, 1, 1, tzinfo=UTC), [1],
 
 def read(message):
     """Read a message."""
-    return read_job(SESSION, message, MAX_BODY)
+    return read_delivery(SESSION, message, MAX_BODY)
 
 
 def test_a_sound_envelope_is_read():
@@ -66,9 +65,9 @@ def test_a_sound_envelope_is_read():
         headers={"session_id": "s", "confidence": [0.5, 0.9], "deadline_ms": 5, "cache_enabled": False},
     )
     job = read(message)
-    assert job.problem is None
+    assert job.error is None
     assert (job.job_id, job.message.correlation_id, job.reply_to) == ("a.B-9_", "c", "amq.gen-x")
-    assert (job.message.user_id, job.content_type, job.body) == (
+    assert (job.message.user_id, job.content_type, job.dataset) == (
         "alice",
         "application/json",
         b"x",
@@ -85,9 +84,9 @@ def test_a_job_needs_a_plain_id(message_id):
     """Without a valid id nothing can be stored; the error describes valid ids."""
     job = read(Message(message_id=message_id))
     assert job.job_id is None
-    assert job.problem is not None
-    assert job.problem.code is ErrorCode.MALFORMED_ENVELOPE
-    assert "message_id" in job.problem.detail
+    assert job.error is not None
+    assert job.error.code is ErrorCode.MALFORMED_ENVELOPE
+    assert "message_id" in job.error.detail
 
 
 @pytest.mark.parametrize(
@@ -97,8 +96,8 @@ def test_the_content_type_is_one_of_two(content_type):
     """The content type selects the format of the body; others are refused, and the job's id is kept."""
     job = read(Message(content_type=content_type))
     assert job.job_id == "job-1"
-    assert job.problem is not None
-    assert "content_type" in job.problem.detail
+    assert job.error is not None
+    assert "content_type" in job.error.detail
 
 
 @pytest.mark.parametrize(
@@ -108,29 +107,29 @@ def test_the_content_type_may_say_that_json_is_utf_8(content_type):
     """Many HTTP libraries add it; the job has the same digest."""
     stated, plain = read(Message(content_type=content_type)), read(Message(content_type="application/json"))
     assert stated.content_type == plain.content_type == "application/json"
-    assert "content_type" not in (stated.problem.detail if stated.problem else "")
+    assert "content_type" not in (stated.error.detail if stated.error else "")
 
 
 def test_long_texts_of_a_publisher_are_cut():
     """The error quotes only the beginning of long values."""
     for message in (Message(message_id="!" * 255), Message(content_type="!" * 255), Message(reply_to="!" * 255)):
-        problem = read(message).problem
+        problem = read(message).error
         assert problem is not None
         assert len(problem.detail) < 400
 
 
 def test_a_long_correlation_id_is_refused():
     """255 characters are accepted, 256 are not."""
-    assert read(Message(correlation_id="c" * 255)).problem is None
-    problem = read(Message(correlation_id="c" * 256)).problem
+    assert read(Message(correlation_id="c" * 255)).error is None
+    problem = read(Message(correlation_id="c" * 256)).error
     assert problem is not None
     assert "correlation_id" in problem.detail
 
 
 def test_a_large_body_is_refused_unread():
     """The limit is inclusive, in bytes."""
-    assert read(Message(body=b"x" * MAX_BODY)).problem is None
-    problem = read(Message(body=b"x" * (MAX_BODY + 1))).problem
+    assert read(Message(body=b"x" * MAX_BODY)).error is None
+    problem = read(Message(body=b"x" * (MAX_BODY + 1))).error
     assert problem is not None
     assert problem.code is ErrorCode.TOO_LARGE
     assert "1001 bytes; the limit is 1000" in problem.detail
@@ -138,16 +137,16 @@ def test_a_large_body_is_refused_unread():
 
 def test_metadata_over_64_kib_are_refused():
     """The header `sigmf` has its own limit and error."""
-    assert read(Message(headers={"sigmf": "x" * 65_536})).problem is None
+    assert read(Message(headers={"sigmf": "x" * 65_536})).error is None
     for text in ("x" * 65_537, b"x" * 65_537):
-        problem = read(Message(headers={"sigmf": text})).problem
+        problem = read(Message(headers={"sigmf": text})).error
         assert problem is not None
         assert problem.code is ErrorCode.TOO_LARGE
 
 
 def test_metadata_are_counted_in_bytes():
     """64 KiB are bytes in any alphabet."""
-    problem = read(Message(headers={"sigmf": "é" * 40_000})).problem
+    problem = read(Message(headers={"sigmf": "é" * 40_000})).error
     assert problem is not None
 
 
@@ -169,20 +168,20 @@ def test_metadata_are_counted_in_bytes():
 def test_a_wrong_header_is_named(headers, pointer):
     """The error points to the header, and defaults replace all headers."""
     job = read(Message(headers=headers))
-    assert job.problem is not None
-    assert job.problem.code is ErrorCode.MALFORMED_ENVELOPE
-    assert any((e.pointer or "").startswith(pointer) for e in job.problem.errors)
+    assert job.error is not None
+    assert job.error.code is ErrorCode.MALFORMED_ENVELOPE
+    assert any((e.pointer or "").startswith(pointer) for e in job.error.errors)
     assert job.headers.confidences == (0.68, 0.95)
 
 
 def test_text_may_come_as_bytes():
     """Some clients send text as byte arrays; invalid UTF-8 is refused."""
     job = read(Message(headers={"session_id": "Zürich".encode(), "confidence": b"0.5", "sigmf": b"{}"}))
-    assert job.problem is None
+    assert job.error is None
     assert job.headers.session_id == "Zürich"
     assert job.headers.confidences == (0.5,)
     assert job.sigmf == b"{}"
-    problem = read(Message(headers={"session_id": b"\xff"})).problem
+    problem = read(Message(headers={"session_id": b"\xff"})).error
     assert problem is not None
     assert "session_id is not UTF-8" in problem.detail
 
@@ -214,7 +213,7 @@ def test_no_header_of_any_type_raises(headers):
     """Any AMQP table is read, and faults are in the error."""
     if isinstance(headers.get("sigmf"), str | bytes | list | dict | None):
         job = read(Message(headers=headers))
-        assert job.problem is None or job.problem.code in {
+        assert job.error is None or job.error.code in {
             ErrorCode.MALFORMED_ENVELOPE,
             ErrorCode.TOO_LARGE,
         }
@@ -224,14 +223,14 @@ def test_no_header_of_any_type_raises(headers):
 @pytest.mark.parametrize("value", [v for v in NOT_TEXT if not isinstance(v, list | dict)])
 def test_metadata_of_another_type_are_refused(value):
     """A number, boolean or timestamp as header `sigmf` is a malformed envelope."""
-    problem = read(Message(headers={"sigmf": value})).problem
+    problem = read(Message(headers={"sigmf": value})).error
     assert problem is not None
     assert problem.code is ErrorCode.MALFORMED_ENVELOPE
 
 
 def test_no_headers_are_the_defaults():
     """A message without headers is valid."""
-    assert read(replace(Message(), headers={})).problem is None
+    assert read(replace(Message(), headers={})).error is None
 
 
 HOSTILE = [
@@ -265,8 +264,8 @@ def test_known_tricks_are_refused(address, user):
     """Job queues, queues of other users and similar names get no reply, and are not kept."""
     job = read(Message(reply_to=address, user_id=user))
     assert job.reply_to is None
-    assert job.problem is not None
-    assert "is refused" in job.problem.detail
+    assert job.error is not None
+    assert "is refused" in job.error.detail
 
 
 @pytest.mark.parametrize(
@@ -281,7 +280,7 @@ def test_known_tricks_are_refused(address, user):
 def test_proper_addresses_are_kept(address, user):
     """The addresses of real clients are accepted."""
     job = read(Message(reply_to=address, user_id=user))
-    assert job.problem is None
+    assert job.error is None
     assert job.reply_to == address
 
 
@@ -310,6 +309,6 @@ def test_a_publisher_cannot_make_its_job_suspect():
 def test_a_whole_job_passes():
     """A typical job is read without an error."""
     message = sigmf_message(2)
-    job = read_job(SESSION, message, 10_000_000)
-    assert job.problem is None
+    job = read_delivery(SESSION, message, 10_000_000)
+    assert job.error is None
     assert job.sigmf == message.headers["sigmf"]

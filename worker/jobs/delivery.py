@@ -1,21 +1,25 @@
-"""Check a job's message properties and headers, without reading the body."""
+"""A delivered job, whose message properties and headers are checked without reading the body."""
 
 import math
 import re
 import struct
-from typing import Any, Final
+import time
+from typing import Any, Final, NamedTuple
 
 from pydantic import ValidationError
 
 from heimdall.job_errors import JobError, MalformedEnvelope, TooLarge
 from heimdall.wire.claim import MAX_CLAIM_HEADER_BYTES
-from heimdall.wire.job import JOB_ID, MAX_CORRELATION_ID, MAX_SIGMF_HEADER_BYTES, JobHeaders
+from heimdall.wire.job import JOB_ID, JSON_CONTENT_TYPE, MAX_CORRELATION_ID, MAX_SIGMF_HEADER_BYTES, JobHeaders
 from heimdall.wire.problems import ProblemError
-from worker.amqp.lenient import UNREADABLE
-from worker.amqp.message import Message
-from worker.jobs.encoding import encoding_of
-from worker.jobs.media_type import TYPES, media_type
+from worker.amqp.message import UNREADABLE, Message
+from worker.amqp.session import AmqpSession
+from worker.jobs.encoding import TYPES, decode_body, encoding_of, media_type
+from worker.jobs.reply_to import refuse_reply_to
 
+_SUSPICIOUS_DELIVERIES: Final = 2
+_JSON_WEIGHT: Final = 8
+"""Reading a byte of JSON takes this many times as long as reading a byte of IQ."""
 _DEFAULTS: Final = JobHeaders()
 _LARGEST_SINGLE: Final = 3.4028234e38
 _EXACT_SINGLE: Final = 2**24
@@ -30,12 +34,99 @@ _READ: Final = frozenset(JobHeaders.model_fields)
 _METADATA: Final = frozenset({"sigmf"})
 
 
-def read_envelope(message: Message, max_body_bytes: int) -> tuple[JobHeaders, JobError | None]:
-    """Check the properties and headers of a message, and the size of its body. Never raises.
+class Delivery(NamedTuple):
+    """A job as the broker delivered it.
 
-    Returns:
-        The headers (defaults if they are not valid), and the error or None.
+    Attributes:
+        session: only the AMQP session that delivered the message can settle it.
+        job_id: None if the message has no valid id.
+        reply_to: None if the message has none, or if it was refused.
+        content_type: media type of the body.
+        headers: defaults if they are not valid.
+        error: what is wrong with the envelope or the claim, or None.
+        max_body_bytes: maximum size of the decompressed body.
+        received: time of delivery, monotonic seconds.
+        fetched: the dataset that the job's claim refers to, once it is fetched.
     """
+
+    session: AmqpSession
+    message: Message
+    job_id: str | None
+    reply_to: str | None
+    content_type: str
+    headers: JobHeaders
+    error: JobError | None
+    max_body_bytes: int
+    received: float
+    fetched: bytes | None = None
+
+    @property
+    def open(self) -> bool:
+        """Whether the job is not settled yet."""
+        return self.session.holds(self.message)
+
+    @property
+    def held(self) -> bool:
+        """Whether the job is not settled yet, and its session can still settle it."""
+        return self.open and not self.session.lost.is_set()
+
+    @property
+    def suspect(self) -> bool:
+        """Whether the message was delivered at least twice before. It may have crashed a worker, so it runs alone."""
+        return earlier_deliveries(self.message) >= _SUSPICIOUS_DELIVERIES
+
+    @property
+    def publisher(self) -> str | None:
+        """The publishing user, validated by the broker; None if the message names none."""
+        return self.message.user_id
+
+    @property
+    def sigmf(self) -> str | bytes | None:
+        """The `sigmf` header: unparsed JSON."""
+        text = self.message.headers.get("sigmf")
+        return text if isinstance(text, str | bytes) else None
+
+    @property
+    def dataset(self) -> bytes:
+        """The message's body, or the dataset that was fetched for its claim."""
+        return self.message.body if self.fetched is None else self.fetched
+
+    @property
+    def compressed(self) -> bool:
+        """Whether the body may have to be decompressed."""
+        return self.message.content_encoding is not None
+
+    @property
+    def weight_bytes(self) -> int:
+        """Estimated cost of the job in bytes, used to size batches before the body is read."""
+        if self.compressed:
+            return self.max_body_bytes
+        return len(self.dataset) * (_JSON_WEIGHT if self.content_type == JSON_CONTENT_TYPE else 1)
+
+    def decompressed(self) -> tuple[bytes, JobError | None]:
+        """The message's body without its compression. If the job has an error, the body as it is, and the error."""
+        body = self.message.body
+        if self.error is not None or not self.compressed:
+            return body, self.error
+        try:
+            encoding = encoding_of(self.message.content_encoding)
+            return body if encoding is None else decode_body(body, encoding, self.max_body_bytes), None
+        except JobError as error:
+            return body, error.detach_traceback()
+
+
+def read_delivery(session: AmqpSession, message: Message, max_body_bytes: int) -> Delivery:
+    """Check a message without reading its body. Never raises: what is wrong becomes the delivery's `error`."""
+    headers, error = _read_envelope(message, max_body_bytes)
+    refused = refuse_reply_to(message.reply_to, message.user_id)
+    reply_to, kind = None if refused else message.reply_to, media_type(message.content_type)
+    return Delivery(
+        session, message, _job_id(message), reply_to, kind, headers, refused or error, max_body_bytes, time.monotonic()
+    )
+
+
+def _read_envelope(message: Message, max_body_bytes: int) -> tuple[JobHeaders, JobError | None]:
+    """The headers (defaults if they are not valid), and what is wrong with them, the properties or the body's size."""
     headers = _DEFAULTS
     try:
         _check_properties(message)
@@ -52,7 +143,7 @@ def read_envelope(message: Message, max_body_bytes: int) -> tuple[JobHeaders, Jo
     return headers, None
 
 
-def job_id_of(message: Message) -> str | None:
+def _job_id(message: Message) -> str | None:
     """The job id; None if not valid. RabbitMQ writes UUIDs of AMQP 1.0 as `urn:uuid:…`, which is removed."""
     message_id = message.message_id or ""
     if JOB_ID.fullmatch(message_id):
@@ -72,7 +163,7 @@ def _check_properties(message: Message) -> None:
         raise MalformedEnvelope("the body is an AMQP 1.0 value or sequence; it must be one data section: bytes")
     if message.message_id is None and _BINARY_MESSAGE_ID in message.headers:
         raise MalformedEnvelope("message-id is binary (AMQP 1.0); it must be a string, a ulong or a uuid")
-    if job_id_of(message) is None:
+    if _job_id(message) is None:
         raise MalformedEnvelope(
             f"message_id is {message.message_id!r:.140}; it must be the job id, 1-128 of A-Z a-z 0-9 . _ -"
         )

@@ -1,0 +1,71 @@
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from tests.support.graphs import load
+from tests.support.runs import admitted
+from tests.unit.jobs.messages import sigmf_message
+from worker.batch.plan import BatchPolicy, ComputeLimits, plan
+
+policies = st.builds(BatchPolicy, st.integers(1, 1024), st.floats(0, 10), st.booleans())
+times = st.floats(0, 1e9)
+
+
+@given(policies, st.integers(0, 2000), times, times, st.booleans())
+def test_nothing_is_due_while_nothing_waits_or_the_stage_is_busy(policy, waiting, first, now, stage_free):
+    """A batch is due only with a waiting item and a free stage, and then within max_wait."""
+    due = policy.due_in(waiting=waiting, first_arrival=first, now=max(first, now), stage_free=stage_free)
+    if not waiting or not stage_free:
+        assert due is None
+    else:
+        assert due is not None
+        # The clock's own resolution at such an hour is what the rounding may add.
+        assert 0 <= due <= policy.max_wait + 1e-6
+
+
+@given(policies, st.integers(1, 2000), times, st.floats(0, 100))
+def test_a_full_batch_is_due_at_once(policy, waiting, first, later):
+    """A full batch does not wait; an eager policy never waits."""
+    due = policy.due_in(waiting=waiting, first_arrival=first, now=first + later, stage_free=True)
+    if policy.eager or waiting >= policy.max_batch_size:
+        assert due == 0
+
+
+@given(st.floats(0.001, 10), times, st.floats(0, 20))
+def test_a_waiting_batch_is_due_max_wait_after_its_first_arrival(max_wait, first, later):
+    """The wait counts from the oldest item."""
+    policy = BatchPolicy(8, max_wait, eager=False)
+    due = policy.due_in(waiting=1, first_arrival=first, now=first + later, stage_free=True)
+    assert due == pytest.approx(max(0.0, max_wait - later), abs=1e-6)
+
+
+@pytest.fixture(scope="module")
+def version(tmp_path_factory):
+    """A model version."""
+    return load(tmp_path_factory.mktemp("linear"))
+
+
+def planned(version, *windows, cached=0, **limits):
+    """For jobs with these numbers of samples, each group's number of jobs, sizes of runs, and whether it is large."""
+    window = {"sample_start": 0, "sample_count": 200}
+    jobs = admitted(version, *(sigmf_message(info={"heimdall:samples": [window] * count}) for count in windows))
+    groups = plan(jobs, jobs[0].samples[:cached], ComputeLimits(4, **limits))
+    return [(len(group.jobs), [len(run.samples) for run in group.runs], group.large) for group in groups]
+
+
+def test_small_jobs_share_runs_and_a_large_one_stands_alone(version):
+    """So they do not wait for it."""
+    assert planned(version, 1, 2, 10, 3, 2) == [(2, [3], False), (1, [4, 4, 2], True), (1, [3], False), (1, [2], False)]
+
+
+def test_cached_samples_are_in_no_run(version):
+    """What remains of a large job may be small."""
+    assert planned(version, 10, cached=7) == [(1, [3], False)]
+    assert planned(version, 2, cached=2) == [(1, [], False)]
+
+
+def test_runs_that_do_not_fit_into_memory_together_take_turns(version):
+    """A small group reserves the memory of all its runs at once, and would wait for ever."""
+    one = 16 * 200 + 2 * version.model.plan.item_bytes(200)
+    assert planned(version, 1, 1, memory_bytes=2 * one) == [(2, [1, 1], False)]
+    assert planned(version, 1, 1, memory_bytes=2 * one - 1) == [(2, [1, 1], True)]

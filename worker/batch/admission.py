@@ -1,0 +1,154 @@
+"""Read a delivery, and admit it to the model version that will locate it. No I/O, so it may run in a thread."""
+
+import math
+from collections.abc import Sequence
+from typing import NamedTuple
+
+import structlog
+from blake3 import blake3
+
+from heimdall.job_errors import InternalError, JobError, TooLarge
+from heimdall.jobs.digests import input_digest
+from heimdall.jobs.reading import read_json, read_sigmf
+from heimdall.jobs.recording import Recording
+from heimdall.locating.fixes import JobIdentity, JobSpec
+from heimdall.locating.runs import Sample, StepTimes, samples_of
+from heimdall.wire.claim import claimed_digest
+from heimdall.wire.job import JSON_CONTENT_TYPE
+from worker.jobs.delivery import Delivery
+from worker.rollout.plan import Rollout
+from worker.rollout.versions import ModelVersion
+from worker.store.cache import front_key
+
+log = structlog.get_logger(__name__)
+
+
+class AdmittedJob(NamedTuple):
+    """A job that its model version accepts.
+
+    Attributes:
+        front_keys: each sample's key in the cache; empty if the cache is not used.
+    """
+
+    delivery: Delivery
+    spec: JobSpec
+    version: ModelVersion
+    samples: Sequence[Sample]
+    times: StepTimes
+    body_digest: bytes
+    front_keys: Sequence[bytes]
+
+    @property
+    def identity(self) -> JobIdentity:
+        """What the job's outcome says about it."""
+        return self.spec.identity
+
+
+class RefusedJob(NamedTuple):
+    """A job that is not computed. It has a version only if that version refused it."""
+
+    delivery: Delivery
+    identity: JobIdentity
+    version: ModelVersion | None
+    error: JobError
+
+
+class AdmissionRules(NamedTuple):
+    """How jobs are admitted.
+
+    Attributes:
+        caching: whether the worker has a cache.
+        max_overlap: how many times over the samples of one job may cover its dataset.
+    """
+
+    caching: bool = False
+    max_overlap: float = math.inf
+
+
+def admit(delivery: Delivery, rollout: Rollout[ModelVersion], rules: AdmissionRules) -> AdmittedJob | RefusedJob:
+    """Decompress, hash, parse and check a job. Never raises."""
+    body, error = delivery.decompressed()
+    body_digest, digest = _digests(delivery, body)
+    if error is None:
+        try:
+            spec = JobSpec(delivery.job_id or "", _read(delivery, body), delivery.headers, digest, delivery.publisher)
+        except Exception as failure:
+            error = job_error(failure, delivery)
+        else:
+            version = rollout.choose(spec.session_id or spec.job_id)
+            return _admit_to(version, rules, delivery, spec, body_digest, StepTimes())
+    return RefusedJob(delivery, _identity(delivery, digest), None, error)
+
+
+def readmit(job: AdmittedJob, version: ModelVersion, rules: AdmissionRules) -> AdmittedJob | RefusedJob:
+    """Admit a job to another version, without reading it again."""
+    return _admit_to(version, rules, job.delivery, job.spec, job.body_digest, StepTimes(queue=job.times.queue))
+
+
+def refuse(delivery: Delivery, error: JobError) -> RefusedJob:
+    """Refuse a job without parsing it. Its digest still tells whether a stored outcome is its own."""
+    _, digest = _digests(delivery, delivery.decompressed()[0])
+    return RefusedJob(delivery, _identity(delivery, digest), None, error)
+
+
+def job_error(error: Exception, delivery: Delivery) -> JobError:
+    """The error that answers a job. Anything but a `JobError` is a bug, whose traceback is logged."""
+    if isinstance(error, JobError):
+        return error.detach_traceback()
+    message = delivery.message
+    log.error("job.internal_error", job_id=delivery.job_id, correlation_id=message.correlation_id, exc_info=error)
+    return InternalError(f"the worker failed unexpectedly ({type(error).__name__}); its log has the traceback")
+
+
+def _digests(delivery: Delivery, body: bytes) -> tuple[bytes, str]:
+    """The digests of the body and of the whole input. A claim that states its digest saves hashing the dataset."""
+    claim = delivery.headers.claim
+    body_digest = (None if claim is None or body else claimed_digest(claim)) or blake3(body).digest()
+    return body_digest, input_digest(delivery.publisher, delivery.content_type, delivery.sigmf, body_digest)
+
+
+def _identity(delivery: Delivery, digest: str) -> JobIdentity:
+    return JobIdentity(delivery.job_id, delivery.headers.session_id, delivery.publisher, digest)
+
+
+def _read(delivery: Delivery, body: bytes) -> Recording:
+    if delivery.content_type == JSON_CONTENT_TYPE:
+        return read_json(body)
+    return read_sigmf(delivery.sigmf, body if delivery.fetched is None else delivery.fetched)
+
+
+def _admit_to(  # noqa: PLR0913, PLR0917 - the fields of the result
+    version: ModelVersion,
+    rules: AdmissionRules,
+    delivery: Delivery,
+    spec: JobSpec,
+    body_digest: bytes,
+    times: StepTimes,
+) -> AdmittedJob | RefusedJob:
+    recording = spec.recording
+    try:
+        version.model.admission.check(recording)
+        if recording.batch:
+            _check_overlap(recording, rules.max_overlap)
+        keys = _front_keys(version, recording, body_digest) if rules.caching and spec.cache_enabled else ()
+    except Exception as error:
+        return RefusedJob(delivery, spec.identity, version, job_error(error, delivery))
+    return AdmittedJob(delivery, spec, version, samples_of(spec, times), times, body_digest, keys)
+
+
+def _front_keys(version: ModelVersion, recording: Recording, body_digest: bytes) -> list[bytes]:
+    scope, described = version.cache_scope, recording.describe()
+    return [front_key(scope, body_digest, described, place, index) for index, place in enumerate(recording.ranges)]
+
+
+def _check_overlap(recording: Recording, limit: float) -> None:
+    """Refuse a job whose samples overlap so often that the work far exceeds the size of its dataset."""
+    if recording.datatype is None:
+        return
+    frame = recording.datatype.sample_bytes * recording.channels
+    covered = sum(count for _, count in recording.ranges) * frame / len(recording.body)
+    if covered > limit:
+        raise TooLarge(
+            f"the samples of heimdall:samples overlap too much: in total, they are {covered:.1f} times as long as the "
+            f"dataset; the limit is {limit:g} (HEIMDALL_MAX_OVERLAP)"
+        )

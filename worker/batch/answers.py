@@ -1,0 +1,145 @@
+"""From raw outputs to answers: the fix of each sample, then the JSON that is stored and sent."""
+
+import time
+from collections.abc import Mapping, Sequence
+from typing import NamedTuple
+
+import orjson
+
+from heimdall.job_errors import InferenceFailed, JobError, JobIdConflict
+from heimdall.locating.fixes import JobIdentity, LocatedSample, RawOutput, read_fixes
+from heimdall.locating.results import (
+    LocatedJob,
+    encode_result,
+    fatal_error,
+    problem_members,
+    result_members,
+    sample_at_fault,
+)
+from heimdall.locating.runs import Sample
+from heimdall.wire.job import JSON_CONTENT_TYPE, PROBLEM_CONTENT_TYPE
+from worker.batch.admission import AdmittedJob, RefusedJob, job_error
+from worker.jobs.delivery import Delivery
+from worker.rollout.versions import ModelVersion
+
+
+class ComputedJob(NamedTuple):
+    """A job with the fix or the error of each sample, and the error that fails it as a whole, if any."""
+
+    job: AdmittedJob
+    results: Sequence[LocatedSample | JobError]
+    error: JobError | None
+
+    @property
+    def model_failures(self) -> int:
+        """Number of samples on which the model failed."""
+        return sum([isinstance(result, InferenceFailed) for result in self.results])
+
+
+class Outcome(NamedTuple):
+    """The final result or error of a job.
+
+    Attributes:
+        body: JSON, as stored and sent.
+        error: error code, or None for a result.
+        detail: of the error.
+        fresh: whether it was computed now, not found in the store.
+        storable: False for errors that must not replace a stored outcome, or have no job id.
+        batch: whether it holds one prediction per sample of a batch job.
+    """
+
+    body: bytes
+    error: str | None = None
+    detail: str = ""
+    fresh: bool = True
+    storable: bool = True
+    batch: bool = False
+
+    @property
+    def content_type(self) -> str:
+        """Content type of the reply."""
+        return PROBLEM_CONTENT_TYPE if self.error else JSON_CONTENT_TYPE
+
+
+class Answer(NamedTuple):
+    """A delivery with its outcome, ready to be settled.
+
+    Attributes:
+        version: the model version that the job was given to, if it got that far.
+        computed, flags: what a fresh result was made from, and the flags of all its fixes; for the metrics.
+    """
+
+    delivery: Delivery
+    identity: JobIdentity
+    version: ModelVersion | None
+    outcome: Outcome
+    computed: ComputedJob | None = None
+    flags: Sequence[str] = ()
+
+
+def read_outputs(jobs: Sequence[AdmittedJob], outputs: Mapping[Sample, RawOutput | Exception]) -> list[ComputedJob]:
+    """Read the fixes of jobs whose samples all have a raw output or an error."""
+    started = time.perf_counter()
+    results: dict[Sample, LocatedSample | JobError] = {}
+    by_version: dict[ModelVersion, dict[Sample, RawOutput]] = {}
+    for job in jobs:
+        for sample in job.samples:
+            output = outputs[sample]
+            if isinstance(output, Exception):
+                results[sample] = job_error(output, job.delivery)
+                output.__traceback__ = None  # Its frames refer to `outputs`, and would keep the batch in memory.
+            else:
+                by_version.setdefault(job.version, {})[sample] = output
+    for version, some in by_version.items():
+        fixes = read_fixes(version.model, [(sample.job, output) for sample, output in some.items()])
+        results.update(zip(some, fixes, strict=True))
+    took, computed = time.perf_counter() - started, []
+    for job in jobs:
+        job.times.geometry += took
+        own = [results[sample] for sample in job.samples]
+        computed.append(ComputedJob(job, own, fatal_error(own, job.spec.headers)))
+    return computed
+
+
+def encode_answers(jobs: Sequence[ComputedJob], stale_after_s: float) -> list[Answer]:
+    """The answer to each job: its result, or the error that fails it as a whole."""
+    started = time.perf_counter()
+    located = [LocatedJob(job.spec, job.version.reference(), results) for job, results, error in jobs if error is None]
+    documents = iter(result_members(located, stale_after_s))
+    took, now, answers = time.perf_counter() - started, time.monotonic(), []
+    for computed in jobs:
+        job, results, error = computed
+        if error is not None:
+            answers.append(error_answer(job, error, sample_at_fault(job.spec, results, error)))
+            continue
+        job.times.geometry += took
+        members, batch = next(documents), job.spec.recording.batch
+        flags = [f for one in members["predictions"] for f in one.get("flags", ())] if batch else members["flags"]
+        outcome = Outcome(encode_result(members, job.times.seconds, now - job.delivery.received), batch=batch)
+        answers.append(Answer(job.delivery, job.identity, job.version, outcome, computed, flags))
+    return answers
+
+
+def error_answer(job: AdmittedJob | RefusedJob | Answer, error: JobError, sample: int | None = None) -> Answer:
+    """The answer to a job that failed as a whole."""
+    body = orjson.dumps(problem_members(error, job.identity, sample))
+    storable = job.delivery.job_id is not None and not isinstance(error, JobIdConflict)
+    outcome = Outcome(body, str(error.code), error.detail, storable=storable)
+    return Answer(job.delivery, job.identity, job.version, outcome)
+
+
+def stored_answer(job: AdmittedJob | RefusedJob | Answer, body: bytes) -> Answer:
+    """The answer to a job whose id has an outcome in the store: that outcome, unless it belongs to other input."""
+    try:
+        document = orjson.loads(body)
+        digest = document.get("input_digest")
+    except (ValueError, AttributeError):
+        conflict = "the value stored under this job id is not an outcome: another program writes to Redis"
+        return error_answer(job, JobIdConflict(conflict))
+    if digest != job.identity.input_digest:
+        conflict = "this job id was already used, with another body, other metadata or by another user"
+        return error_answer(job, JobIdConflict(conflict))
+    outcome = Outcome(
+        body, document.get("code"), document.get("detail", ""), fresh=False, batch="predictions" in document
+    )
+    return Answer(job.delivery, job.identity, job.version, outcome)

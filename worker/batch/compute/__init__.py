@@ -1,1 +1,0 @@
-"""From the jobs of a micro-batch to the model's raw outputs."""

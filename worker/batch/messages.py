@@ -1,0 +1,170 @@
+"""Messages published for a settled job: reply, events, dead letter. They never contain all headers of the job."""
+
+import platform
+import struct
+import time
+from collections.abc import Iterator, Mapping, Sequence
+from functools import cache
+from importlib.metadata import PackageNotFoundError, version
+from typing import Any, Final
+
+import orjson
+import pamqp.encode
+
+from heimdall.wire import events
+from heimdall.wire.claim import MAX_CLAIM_HEADER_BYTES
+from heimdall.wire.job import MAX_SESSION_ID, MAX_SIGMF_HEADER_BYTES, JobHeaders
+from heimdall.wire.problems import DEAD_CODES
+from heimdall.wire.result import JobFields
+from heimdall.wire.time import format_datetime_ns
+from worker.amqp.publishing import Publication
+from worker.amqp.topology import DEAD, DEAD_ROUTING_KEY
+from worker.batch.answers import Answer, Outcome
+from worker.jobs.delivery import Delivery
+from worker.jobs.reply_to import reply_publication
+
+MAX_BATCH_JOB_IDS: Final = 32
+"""Job ids have up to 128 characters, and the broker closes the connection if headers exceed 128 KiB."""
+_LIBRARIES: Final = ("heimdall-worker", "onnxruntime", "numpy")
+_JOB_FIELDS: Final = tuple(JobFields.model_fields)
+"""Members of the whole job, which the event of each sample repeats."""
+# Original headers that a dead letter keeps, because a replay needs them. Others are dropped: CC and BCC would add
+# routes.
+_REPLAYED: Final = tuple(JobHeaders.model_fields)
+_SHED: Final = ("heimdall-reason", "heimdall-worker", "heimdall-model-version", "heimdall-publisher")
+_MAX_VALUE_BYTES: Final = 4 * MAX_SESSION_ID
+_MAX_BYTES: Final = {"sigmf": MAX_SIGMF_HEADER_BYTES, "claim": MAX_CLAIM_HEADER_BYTES}
+_MAX_REASON: Final = 1000
+_MAX_ENCODING: Final = 40
+"""Characters. A longer value is not a valid encoding, and might not fit into the property."""
+
+
+def is_dead(answer: Answer) -> bool:
+    """Whether the job's error sends it to the dead-letter queue."""
+    return answer.outcome.error in DEAD_CODES and _is_news(answer)  # A stored code may be one of another release.
+
+
+def reply(answer: Answer) -> Publication | None:
+    """The reply, or None if the job requests none."""
+    delivery, outcome = answer.delivery, answer.outcome
+    if delivery.reply_to is None:
+        return None
+    return reply_publication(delivery.reply_to, outcome.body, outcome.content_type, delivery.message.correlation_id)
+
+
+def event_publications(answer: Answer) -> list[Publication]:
+    """The job's events."""
+    # A message without an id is not a job. If a binding routed events to the job queue, they would cause further
+    # events.
+    if answer.delivery.job_id is None or not _is_news(answer):
+        return []
+    return [Publication(events.EXCHANGE, key, body, "application/json") for key, body in event_bodies(answer.outcome)]
+
+
+def event_bodies(outcome: Outcome) -> Iterator[tuple[str, bytes]]:
+    """Routing key and body of each event of an outcome: one event per sample."""
+    timestamp = format_datetime_ns(time.time_ns())
+    if not outcome.batch:
+        key = events.FAILED if outcome.error else events.COMPLETE
+        yield key, _event(key, timestamp, orjson.Fragment(outcome.body))
+        return
+    document = orjson.loads(outcome.body)
+    shared = {name: document.get(name) for name in _JOB_FIELDS}
+    for prediction in document["predictions"]:
+        if "code" in prediction:
+            origin = {name: shared[name] for name in ("session_id", "publisher")}
+            yield events.FAILED, _event(events.FAILED, timestamp, prediction | origin)
+        else:
+            yield events.COMPLETE, _event(events.COMPLETE, timestamp, shared | prediction)
+
+
+def dead_letter(answer: Answer, batch: Sequence[Delivery], instance: str) -> Publication:
+    """The body as received, with headers that describe the error, the job, its publisher and this worker."""
+    delivery, message = answer.delivery, answer.delivery.message
+    about = {
+        "heimdall-job-id": delivery.job_id or message.message_id,
+        "heimdall-code": answer.outcome.error,
+        "heimdall-reason": answer.outcome.detail[:_MAX_REASON],
+        "heimdall-publisher": message.user_id,
+        "heimdall-worker": instance,
+        "heimdall-model-version": answer.version.record.version if answer.version else None,
+    }
+    original, diagnostics = _original(message.headers), diagnostic_headers(answer, batch)
+    return Publication(
+        exchange=DEAD,
+        routing_key=DEAD_ROUTING_KEY,
+        body=message.body,
+        content_type=delivery.content_type,
+        content_encoding=(message.content_encoding or "")[:_MAX_ENCODING] or None,
+        mandatory=True,
+        persistent=True,
+        correlation_id=message.correlation_id,
+        headers=original | {n: value for n, value in about.items() if value is not None} | diagnostics,
+        # Dropped first: diagnostics, then facts known elsewhere, then what a replay needs. The code is always kept.
+        sheds=(*reversed(diagnostics), *_SHED, *original, "heimdall-job-id"),
+    )
+
+
+def diagnostic_headers(answer: Answer, batch: Sequence[Delivery]) -> dict[str, Any]:
+    """The `heimdall-*` headers that describe how a failed job was computed."""
+    others = [one.job_id for one in batch if one.job_id and one.job_id != answer.delivery.job_id]
+    model = answer.version.reference() if answer.version else {}
+    headers = {
+        "heimdall-failed-at": format_datetime_ns(time.time_ns()),
+        "heimdall-input-digest": answer.identity.input_digest,
+        "heimdall-routing-key": answer.delivery.message.routing_key,
+        "heimdall-model-name": model.get("name"),
+        "heimdall-model-digest": model.get("digest"),
+        "heimdall-model-alias": model.get("alias"),
+        "heimdall-batch-size": len(others) + 1,
+        "heimdall-batch-mates": others[:MAX_BATCH_JOB_IDS],
+        "heimdall-versions": _versions(),
+    }
+    return {name: value for name, value in headers.items() if value is not None}
+
+
+@cache
+def _versions() -> str:
+    """Versions of the worker, its numerical libraries and Python."""
+    found = [f"{name} {_version(name)}" for name in _LIBRARIES]
+    return ", ".join([*found, f"python {platform.python_version()}"])
+
+
+def _version(name: str) -> str:
+    try:
+        return version(name)
+    except PackageNotFoundError:
+        return "unknown"
+
+
+def _is_news(answer: Answer) -> bool:
+    """A stored outcome is published again only after a redelivery, since the first attempt may have failed."""
+    return answer.outcome.fresh or answer.delivery.message.redelivered
+
+
+def _event(key: str, timestamp: str, data: Any) -> bytes:
+    return orjson.dumps({"event": key, "timestamp": timestamp, "data": data})
+
+
+def _original(raw: Mapping[str, Any]) -> dict[str, Any]:
+    kept = {name: raw[name] for name in _REPLAYED if name in raw and _is_valid_size(name, raw[name])}
+    # pamqp decodes some header values as bytes, but cannot encode bytes.
+    text = {name: v.decode(errors="replace") if isinstance(v, bytes) else v for name, v in kept.items()}
+    return {name: value for name, value in text.items() if _is_writable(value)}
+
+
+def _is_writable(value: Any) -> bool:
+    # pamqp decodes values that it cannot encode. One of them would keep the dead letter from ever being published.
+    try:
+        pamqp.encode.encode_table_value(value)
+    except (ValueError, TypeError, ArithmeticError, RecursionError, struct.error):
+        return False
+    return True
+
+
+def _is_valid_size(name: str, value: Any) -> bool:
+    # Headers over 128 KiB would close the connection, so values longer than any valid one are dropped.
+    if isinstance(value, bool | int | float):
+        return True
+    limit = _MAX_BYTES.get(name, _MAX_VALUE_BYTES)
+    return len(value if isinstance(value, bytes) else str(value).encode()) <= limit

@@ -1,1 +1,0 @@
-"""From raw outputs to outcomes that are stored, sent and acknowledged."""

@@ -1,0 +1,226 @@
+"""Settle jobs in the order that loses none: store → dead letters → replies and events → acknowledgement.
+
+The stored outcome is the one that is sent, and a job is acknowledged only after its reply is confirmed. Each job is
+first looked up in the store, so that a redelivered job gets its stored outcome.
+"""
+
+import time
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass
+from typing import Final
+
+import structlog
+
+from heimdall.geo.ellipse import sigma_area_m2
+from heimdall.job_errors import CrashesWorker, TooLarge
+from heimdall.locating.fixes import LocatedSample
+from heimdall.locating.results import STEPS
+from worker.amqp.session import AmqpSession
+from worker.batch.answers import Answer, ComputedJob, error_answer, stored_answer
+from worker.batch.messages import dead_letter, event_publications, is_dead, reply
+from worker.errors import Unavailable
+from worker.jobs.delivery import Delivery
+from worker.store.outcomes import OutcomeStore
+from worker.store.shares import Shares, Stored
+from worker.telemetry import tracing
+from worker.telemetry.metrics import Metrics
+from worker.telemetry.performance import Performance
+
+log = structlog.get_logger(__name__)
+
+MAX_SOLO_STARTS: Final = 3
+
+
+@dataclass(frozen=True, slots=True)
+class AnswerPolicy:
+    """How jobs are answered.
+
+    Attributes:
+        instance: name of this worker, for dead letters.
+        events_enabled: whether events are published.
+        stale_after_s: age above which a result is flagged as stale, seconds.
+        max_outcome_bytes: maximum size of the outcome of one job.
+    """
+
+    instance: str
+    events_enabled: bool
+    stale_after_s: float
+    max_outcome_bytes: int = 1 << 20
+
+
+class Settler:
+    """Stores outcomes, publishes answers, and acknowledges jobs.
+
+    Args:
+        outcomes: the store.
+        metrics: counts outcomes.
+        performance: latencies by version.
+        policy: how jobs are answered.
+        shares: limit on stored results per publisher, or None.
+    """
+
+    def __init__(
+        self,
+        outcomes: OutcomeStore,
+        metrics: Metrics,
+        performance: Performance,
+        policy: AnswerPolicy,
+        shares: Shares | None = None,
+    ) -> None:
+        self._outcomes = outcomes
+        self._shares = shares
+        self._metrics = metrics
+        self._performance = performance
+        self.policy = policy
+
+    async def count_start(self, suspect: Delivery) -> CrashesWorker | None:
+        """Count a suspect's start in the store, so that a crash leaves a trace. Returns an error after too many."""
+        starts = await self._outcomes.count_suspect(suspect.job_id or "")
+        log.warning("job.suspect", job_id=suspect.job_id, starts=starts)
+        if starts < MAX_SOLO_STARTS:
+            return None
+        return CrashesWorker(f"the worker process died {starts - 1} times while it worked on this job alone")
+
+    async def clear_suspects(self, deliveries: Sequence[Delivery]) -> None:
+        """Undo `count_start` for jobs that ended without an outcome, but also without a crash."""
+        await self._outcomes.forgive_suspects(_suspect_ids(deliveries))
+
+    async def look_up(self, deliveries: Sequence[Delivery]) -> dict[str, bytes]:
+        """The stored outcomes of jobs, by their ids.
+
+        Raises:
+            Unavailable: Redis does not answer.
+        """
+        return await self._outcomes.lookup([delivery.job_id for delivery in deliveries if delivery.job_id])
+
+    async def settle(self, answers: Sequence[Answer], batch: Sequence[Delivery]) -> list[Answer]:
+        """Store, send and acknowledge answers. Returns them as they were sent.
+
+        Args:
+            answers: of some jobs of a micro-batch.
+            batch: all its jobs, which a dead letter names.
+
+        Raises:
+            Unavailable: Redis or the broker does not answer. The caller must release the jobs that are not settled.
+        """
+        with tracing.stage("store"):
+            final, stored = await self._store([self._bounded(answer) for answer in answers])
+        sessions: dict[AmqpSession, list[Answer]] = {}
+        for answer in final:
+            sessions.setdefault(answer.delivery.session, []).append(answer)
+        for session, members in sessions.items():
+            with tracing.stage("reply"):
+                await self._publish(session, members, batch)
+            session.ack([answer.delivery.message for answer in members])
+        await self._outcomes.clear_suspects(_suspect_ids([answer.delivery for answer in final]))
+        if self._shares is not None:
+            await self._shares.fill(stored)
+        self._count(final)
+        return final
+
+    async def release(self, deliveries: Sequence[Delivery]) -> None:
+        """Return unsettled jobs to the queue."""
+        for session in {delivery.session for delivery in deliveries}:
+            self._metrics.released.inc(session.release(one.message for one in deliveries if one.session is session))
+        await self.clear_suspects(deliveries)
+
+    def _bounded(self, answer: Answer) -> Answer:
+        """The answer, or an error if it is a result too large to store."""
+        if answer.computed is None:
+            return answer
+        size, limit = len(answer.outcome.body), self.policy.max_outcome_bytes
+        if size > limit:
+            wrong = f"the result has {size} bytes; the limit is {limit}: ask for fewer samples or confidences"
+            return error_answer(answer, TooLarge(wrong))
+        if self._shares is not None and not self._shares.admits(answer.identity.publisher, size):
+            wrong = f"this publisher's share of the store is full: a result of {size} bytes is refused for now"
+            return error_answer(answer, TooLarge(wrong))
+        return answer
+
+    async def _store(self, answers: list[Answer]) -> tuple[list[Answer], list[Stored]]:
+        """Store the fresh outcomes. Where another worker was first, its outcome replaces ours."""
+        fresh = {index: one for index, one in enumerate(answers) if one.outcome.fresh and one.outcome.storable}
+        entries = [(one.delivery.job_id or "", one.outcome.body) for one in fresh.values()]
+        lives = [self._shares.life_s(one.identity.publisher) for one in fresh.values()] if self._shares else []
+        started = time.perf_counter()
+        bodies = await self._outcomes.save(entries, lives)
+        self._metrics.stage.labels("store").observe(time.perf_counter() - started)
+        for (index, answer), body in zip(fresh.items(), bodies, strict=True):
+            if body != answer.outcome.body:
+                answers[index] = stored_answer(answer, body)
+        return answers, [
+            Stored(job_id, answer.identity.publisher, len(body), life)
+            for (index, answer), (job_id, body), life in zip(fresh.items(), entries, lives, strict=False)
+            if answers[index] is answer
+        ]
+
+    async def _publish(self, session: AmqpSession, answers: Sequence[Answer], batch: Sequence[Delivery]) -> None:
+        started = time.perf_counter()
+        letters = [dead_letter(answer, batch, self.policy.instance) for answer in answers if is_dead(answer)]
+        if letters and not all(await session.publish(letters)):
+            session.lose("the dead-letter queue is missing or refuses messages")
+            raise Unavailable(
+                "the dead-letter queue is missing or refuses messages, so the failed job is not acknowledged"
+            )
+        replies = [(answer.delivery, publication) for answer in answers if (publication := reply(answer)) is not None]
+        events = [e for answer in answers for e in event_publications(answer)] if self.policy.events_enabled else []
+        routed = await session.publish([publication for _, publication in replies] + events)
+        lost = [job for (job, _), arrived in zip(replies, routed, strict=False) if not arrived]
+        if lost:  # One line for all: a client that leaves may have thousands of jobs under way.
+            self._metrics.undeliverable.inc(len(lost))
+            first = lost[0]
+            log.warning(
+                "reply.undeliverable",
+                jobs=len(lost),
+                job_id=first.job_id,
+                correlation_id=first.message.correlation_id,
+                reply_to=first.reply_to,
+            )
+        self._metrics.stage.labels("reply").observe(time.perf_counter() - started)
+
+    def _count(self, answers: Sequence[Answer]) -> None:
+        """Count settled jobs in metrics, latency figures and logs."""
+        located: dict[str, list[ComputedJob]] = {}
+        for answer in answers:
+            if answer.computed is not None:
+                located.setdefault(answer.computed.job.version.label, []).append(answer.computed)
+            elif not answer.outcome.fresh:
+                self._metrics.repeats.inc()
+            else:
+                self._count_failure(answer)
+        errors = sum([answer.outcome.error is not None for answer in answers])
+        self._metrics.ended(results=len(answers) - errors, errors=errors)
+        self._metrics.flagged([flag for answer in answers for flag in answer.flags])
+        for version, jobs in located.items():
+            self._count_results(version, jobs)
+
+    def _count_failure(self, answer: Answer) -> None:
+        delivery, code = answer.delivery, answer.outcome.error or ""
+        self._metrics.failed(code)
+        log.info(
+            "job.failed",
+            job_id=delivery.job_id,
+            correlation_id=delivery.message.correlation_id,
+            code=code,
+            reason=answer.outcome.detail,
+        )
+        if is_dead(answer):
+            self._metrics.dead_letters.labels(code).inc()
+
+    def _count_results(self, version: str, jobs: Sequence[ComputedJob]) -> None:
+        now, deliveries = time.monotonic(), [one.job.delivery for one in jobs]
+        totals = [now - delivery.received for delivery in deliveries]
+        fixes = [result.estimate for one in jobs for result in one.results if isinstance(result, LocatedSample)]
+        self._metrics.fixed(version, [sigma_area_m2(fix.covariance_m2) for fix in fixes])
+        steps = zip(*[one.job.times.seconds for one in jobs], strict=True)
+        self._metrics.located(version, totals, zip(STEPS, steps, strict=True))
+        version_log = log.bind(version=version)  # Bound once, because this creates a logger even if nothing is logged.
+        for delivery in deliveries:
+            version_log.debug("job.located", job_id=delivery.job_id, correlation_id=delivery.message.correlation_id)
+        self._performance.record(version, totals, len(fixes))
+        self._metrics.samples.labels(version).inc(len(fixes))
+        self._metrics.up_inferences.inc(len(fixes))
+
+
+def _suspect_ids(deliveries: Iterable[Delivery]) -> list[str]:
+    return [delivery.job_id for delivery in deliveries if delivery.job_id and delivery.suspect]

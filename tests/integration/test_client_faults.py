@@ -9,12 +9,12 @@ import pytest
 
 from heimdall import BrokerUnreachable, HeimdallClient, HeimdallError, LocalizationTimeout, PublishRefused
 from heimdall.wire.job import EXCHANGE
+from tests.support.waiting import until
 from tests.unit.client.fakes import (
     FakeWorker,
     Proxy,
     capture,
     declare_topology,
-    eventually,
     fake_worker,
     result,
 )
@@ -65,7 +65,7 @@ async def test_cut_connection_is_made_anew(amqp_url: str, worker: FakeWorker) ->
     worker.answer = lambda message: result(message.message_id or "") if held.is_set() else None
     async with proxy.running() as url, HeimdallClient(url) as client:
         calls = [asyncio.create_task(client.locate(capture(), job_id=f"job-{i}", timeout=20)) for i in range(5)]
-        await eventually(lambda: len(worker.jobs) == 5)
+        await until(lambda: len(worker.jobs) == 5)
         held.set()
         proxy.cut()
         answers = await asyncio.gather(*calls)

@@ -22,12 +22,12 @@ from typer.testing import CliRunner
 from heimdall import BrokerUnreachable, Capture, HeimdallClient, PublishRefused, cut
 from heimdall.cli import app
 from heimdall.wire.problems import ErrorCode
+from tests.support.waiting import until
 from tests.unit.client.fakes import (
     FakeWorker,
     Proxy,
     capture,
     declare_topology,
-    eventually,
     fake_worker,
     problem,
     rate_mismatch,
@@ -92,9 +92,7 @@ async def test_windows_are_cut_as_requested(publish: Publish, worker: FakeWorker
     options = ("--window-ms", 200, "--windows-per-s", 10, "--rate", "10k", "--time", "2026-01-01T00:00:00Z")
     ran = await publish(drive, *options, "--rx", "A=45,7", "--rx", "B=45,8", "--json")
     assert ran.exit_code == 0, ran.output
-    async with asyncio.timeout(60):  # What the broker has confirmed is not yet delivered.
-        while len(worker.jobs) < 19:
-            await asyncio.sleep(0.01)
+    await until(lambda: len(worker.jobs) >= 19)  # What the broker has confirmed is not yet delivered.
     assert len({job.message_id for job in worker.jobs}) == len(worker.jobs) == 19
     assert {job.headers["session_id"] for job in worker.jobs} == {"drive"}
     assert times(worker.jobs)[:2] == ["2026-01-01T00:00:00.000000000Z", "2026-01-01T00:00:00.100000000Z"]
@@ -116,7 +114,7 @@ async def test_the_rate_that_a_worker_asks_for(publish: Publish, worker: FakeWor
     ran = await publish(drive, "--window-ms", 200, "--rate", RATE)
     assert ran.exit_code == 0, ran.output
     assert "the model takes 48000 S/s, not 10000" in ran.stderr
-    await eventually(lambda: len(worker.jobs) > 10)  # Confirmed jobs may not be delivered yet.
+    await until(lambda: len(worker.jobs) > 10)  # Confirmed jobs may not be delivered yet.
     refused, *others = worker.jobs
     assert len(others) == 10
     assert {metadata(job)["global"]["core:sample_rate"] for job in others} == {48e3}
@@ -141,7 +139,7 @@ async def test_without_a_worker_the_queue_takes_all(publish: Publish, worker: Fa
     ran = await publish(drive, "--window-ms", 200, "--rate", RATE, "--ask", 0.3)
     assert ran.exit_code == 0, ran.output
     assert "no reply from a worker" in ran.stderr
-    await eventually(lambda: len(worker.jobs) >= 10)
+    await until(lambda: len(worker.jobs) >= 10)
     assert len({job.message_id for job in worker.jobs}) == 10
 
 
@@ -150,7 +148,7 @@ async def test_a_killed_run_goes_on_where_it_stopped(amqp_url: str, worker: Fake
     options = (drive, "--window-ms", 20, "--rate", "10k", "--time", "2026-01-01T00:00:00Z", "--ask", 0)
     journal = ("--journal", drive.with_name("drive.journal"))
     first = started(amqp_url, *options, *journal, "--realtime")
-    await eventually(lambda: len(worker.jobs) >= 10, timeout=60)
+    await until(lambda: len(worker.jobs) >= 10)
     first.kill()
     first.communicate()
     before = len(worker.jobs)
@@ -159,7 +157,7 @@ async def test_a_killed_run_goes_on_where_it_stopped(amqp_url: str, worker: Fake
     _, error_output = await asyncio.to_thread(second.communicate)
     assert second.returncode == 0, error_output
     assert "confirmed before" in error_output
-    await eventually(lambda: len({job.message_id for job in worker.jobs}) == 100)
+    await until(lambda: len({job.message_id for job in worker.jobs}) == 100)
     assert len(set(times(worker.jobs))) == 100
     assert len(worker.jobs) <= 100 + before
 
@@ -173,9 +171,9 @@ async def test_a_folder_is_watched(amqp_url: str, worker: FakeWorker, tmp_path: 
             slow.flush()
             await asyncio.sleep(0.5)
     (tmp_path / "broken.npy").write_bytes(b"no array")
-    await eventually(lambda: bool(worker.jobs), timeout=60)
+    await until(lambda: bool(worker.jobs))
     (tmp_path / "late.cs16").write_bytes(bytes(400))
-    await eventually(lambda: len(worker.jobs) == 2, timeout=60)
+    await until(lambda: len(worker.jobs) == 2)
     watching.send_signal(signal.SIGINT)
     _, error_output = await asyncio.to_thread(watching.communicate)
     assert watching.returncode == 0, error_output
@@ -189,7 +187,7 @@ async def test_a_large_body_becomes_a_reference(publish: Publish, worker: FakeWo
     store.mkdir()
     ran = await publish(drive, "--rate", RATE, "--claims", f"file://{store}", "--claims-above", 1000, "--ask", 0)
     assert ran.exit_code == 0, ran.output
-    await eventually(lambda: bool(worker.jobs))
+    await until(lambda: bool(worker.jobs))
     claim = orjson.loads(str(worker.jobs[0].headers["claim"]))
     stored = await asyncio.to_thread(Path(claim["url"].removeprefix("file://")).read_bytes)
     assert worker.jobs[0].body == b""
@@ -201,7 +199,7 @@ async def test_publish_returns_when_the_broker_has_it(amqp_url: str, worker: Fak
     """The job is persistent, without reply address or deadline, and has the returned id."""
     async with HeimdallClient(amqp_url) as client:
         job_id = await client.publish(capture(), session_id="s1")
-    await eventually(lambda: bool(worker.jobs))
+    await until(lambda: bool(worker.jobs))
     (job,) = worker.jobs
     assert (job.message_id, job.reply_to, job.headers["session_id"]) == (job_id, None, "s1")
     assert "deadline_ms" not in job.headers
@@ -216,7 +214,7 @@ async def test_many_arrays_in_order(amqp_url: str, worker: FakeWorker) -> None:
     )
     async with HeimdallClient(amqp_url) as client:
         ids = await client.publish_many(cut(whole, window_s=0.1), outstanding=4, confirmed=reported.append)
-    await eventually(lambda: len(worker.jobs) == 50)
+    await until(lambda: len(worker.jobs) == 50)
     assert sorted(reported) == sorted(ids)
     by_id = {job.message_id: job for job in worker.jobs}
     assert times(by_id[one] for one in ids) == sorted(times(worker.jobs))
@@ -251,7 +249,7 @@ async def test_a_cut_connection_loses_nothing(amqp_url: str, worker: FakeWorker)
                 proxy.cut()
 
         ids = await client.publish_many((capture() for _ in range(100)), outstanding=8, confirmed=cutting)
-    await eventually(lambda: {job.message_id for job in worker.jobs} == set(ids))
+    await until(lambda: {job.message_id for job in worker.jobs} == set(ids))
     assert len(ids) == 100
     assert proxy.connections == 3
 
@@ -273,7 +271,7 @@ async def test_a_full_queue_is_waited_for(amqp_url: str) -> None:
 
             await queue.consume(take)
             ids = await publishing
-        await eventually(lambda: set(got) >= set(ids))
+        await until(lambda: set(got) >= set(ids))
 
 
 async def test_a_full_queue_is_waited_for_by_the_command(amqp_url: str, publish: Publish, drive: Path) -> None:
@@ -324,7 +322,7 @@ async def test_patience_covers_the_start(
     async with proxy.running() as url:
         line = ["publish", str(drive), "--rate", "10k", "--patience", "60", "--url", url]
         publishing = asyncio.create_task(asyncio.to_thread(CliRunner().invoke, app, line, env=environment(url)))
-        await asyncio.sleep(2.5)
+        await until(lambda: proxy.connections > 1)
         assert not publishing.done()
         proxy.thawed.set()
         ran = await publishing

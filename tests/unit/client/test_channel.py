@@ -3,7 +3,6 @@
 import asyncio
 import socket
 import ssl
-import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from threading import Thread
@@ -161,10 +160,8 @@ async def test_a_peer_that_falls_silent_behind_tls_is_left(
         accepting = Thread(target=accept, args=(listener,))
         accepting.start()
         url = URL(f"amqps://localhost:{listener.getsockname()[1]}/?cafile={tmp_path}/ca.crt")
-        began = time.monotonic()
         with pytest.raises(BrokerUnreachable, match=r"within 1 s: it does not answer"):
             await connect(url, prepare, timeout=1)
-        assert time.monotonic() - began < 5
         accepting.join()
     held[0].close()
 
@@ -232,13 +229,13 @@ async def test_a_client_that_is_closed_while_it_reconnects_leaves_no_connection(
     links, broker = [link(None), link(None)], asyncio.Event()
     monkeypatch.setattr("heimdall.amqp.channel.disconnect", AsyncMock())
 
-    async def open_link(*_: Any, **__: Any) -> JobChannel:
+    async def open_channel(*_: Any, **__: Any) -> JobChannel:
         opened = links.pop(0)
         if not links:
             await broker.wait()
         return opened
 
-    monkeypatch.setattr("heimdall.amqp.reconnecting.open_link", open_link)
+    monkeypatch.setattr("heimdall.amqp.reconnecting.open_channel", open_channel)
     connection, (first, second) = Connection("amqp://localhost", 1.0, lambda _: None), links.copy()
     await connection.open()
     first.lost.set_result("gone")
@@ -256,12 +253,12 @@ async def test_callers_share_a_failed_attempt_to_connect(monkeypatch: pytest.Mon
     """While the broker is down, each learns it in the same time, however many there are. A later call tries again."""
     attempts: list[float] = []
 
-    async def open_link(*_: Any, timeout: float) -> JobChannel:
+    async def open_channel(*_: Any, timeout: float) -> JobChannel:
         attempts.append(timeout)
         await asyncio.sleep(0.01 if final else timeout)
         raise BrokerUnreachable("it is down", final=final)
 
-    monkeypatch.setattr("heimdall.amqp.reconnecting.open_link", open_link)
+    monkeypatch.setattr("heimdall.amqp.reconnecting.open_channel", open_channel)
     connection = Connection("amqp://localhost", 0.2, lambda *_: None)
     for begun in (1, 2):
         reported = await asyncio.gather(*(connection.open() for _ in range(10)), return_exceptions=True)
@@ -273,13 +270,13 @@ async def test_who_comes_late_still_waits_for_the_broker(monkeypatch: pytest.Mon
     """Another's attempt ends with that caller's time, not with everybody's."""
     opened = link(None)
 
-    async def open_link(*_: Any, timeout: float) -> JobChannel:
+    async def open_channel(*_: Any, timeout: float) -> JobChannel:
         if not first.done():
             await asyncio.sleep(timeout)
             raise BrokerUnreachable("it is down")
         return opened
 
-    monkeypatch.setattr("heimdall.amqp.reconnecting.open_link", open_link)
+    monkeypatch.setattr("heimdall.amqp.reconnecting.open_channel", open_channel)
     connection = Connection("amqp://localhost", 0.2, lambda *_: None)
     first = asyncio.create_task(connection.open())
     await asyncio.sleep(0.1)

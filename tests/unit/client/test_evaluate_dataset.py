@@ -213,7 +213,7 @@ def test_plots_are_drawn(tmp_path: Path) -> None:
 def test_without_matplotlib_it_says_what_to_install(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The report is still complete."""
     monkeypatch.setitem(sys.modules, "matplotlib", None)
-    with pytest.raises(PlotsUnavailable, match=r"pip install 'heimdall-worker\[plots\]'"):
+    with pytest.raises(PlotsUnavailable, match=r"pip install '\.\[plots\]'"):
         draw_all(evaluate([scene()]), tmp_path)
 
 

@@ -19,6 +19,7 @@ for package in sys.argv[1:]:
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("packages", [("heimdall",), ("worker.commands.dead", "worker.commands.model")])
 def test_nothing_needs_modules_that_only_unix_has(packages: Sequence[str]) -> None:
     """Windows has no `resource`, and there is no uvloop for it."""

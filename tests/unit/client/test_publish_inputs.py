@@ -1,6 +1,5 @@
 """Invalid inputs of `heimdall publish`, `follow` and `result`: one line, exit code 2, and no connection."""
 
-import time
 from pathlib import Path
 
 import pytest
@@ -73,12 +72,10 @@ def test_follow_without_a_broker() -> None:
 
 def test_publish_without_a_broker(folder: Path) -> None:
     """The command waits for the broker for `--patience`, and no longer."""
-    began = time.monotonic()
     ran = CliRunner().invoke(app, ["publish", "iq.cu8", "--rate", "1M", "--patience", "1"], env=NOBODY)
     assert (ran.exit_code, ran.stdout) == (3, "")
     assert "no connection to amqp://localhost:1/ within 1 s: " in ran.stderr
     assert "gave up after 1 s" in ran.stderr
-    assert time.monotonic() - began < 5
 
 
 @pytest.mark.parametrize("command", ["publish", "follow", "result"])

@@ -20,6 +20,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 if TYPE_CHECKING:
     from heimdall.amqp.subscriber import follow
+    from heimdall.calibration.clocks import Calibration
     from heimdall.capture import Capture, receiver
     from heimdall.claim_store import ClaimStore
     from heimdall.client import HeimdallClient
@@ -54,6 +55,7 @@ __all__ = [
     "BadReply",
     "BatchResult",
     "BrokerUnreachable",
+    "Calibration",
     "Capture",
     "CaptureError",
     "ClaimStore",
@@ -94,6 +96,7 @@ os.environ["ORT_DISABLE_TELEMETRY"] = "1"
 # Names are imported when they are first used, so that `heimdall.wire` and the worker do not load the whole client.
 _MODULES: Final = {
     "amqp.subscriber": ("follow",),
+    "calibration.clocks": ("Calibration",),
     "capture": ("Capture", "receiver"),
     "claim_store": ("ClaimStore",),
     "client": ("HeimdallClient",),

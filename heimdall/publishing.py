@@ -5,12 +5,13 @@ import hashlib
 import logging
 import time
 from collections.abc import Callable
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import Final
 
 from heimdall.amqp.publisher import Sender
 from heimdall.amqp.replies import model_rate
+from heimdall.calibration.clocks import Calibration
 from heimdall.capture import Capture, as_ci16, with_time_sigma
 from heimdall.client import HeimdallClient
 from heimdall.errors import BrokerUnreachable, LocalizationError, LocalizationTimeout, PublishRefused
@@ -59,6 +60,7 @@ class RecordingOptions:
         compact: send 16-bit integers.
         time_sigma_ns: for receivers that do not state it; None = unknown.
         realtime: publish no faster than the recording.
+        calibration: of the receivers' clocks, applied to each window.
     """
 
     windows: Windows
@@ -68,6 +70,7 @@ class RecordingOptions:
     compact: bool = False
     time_sigma_ns: float | None = None
     realtime: bool = False
+    calibration: Calibration = field(default_factory=Calibration)
 
 
 class Publishing:
@@ -199,7 +202,7 @@ class Publishing:
         return self._how.options.get("session_id") or slug(source.name)
 
     def _read(self, source: Source, stretch: Stretch, rate: float) -> Capture:
-        capture = with_time_sigma(source.read(stretch, rate), self._how.time_sigma_ns)
+        capture = self._how.calibration.correct(with_time_sigma(source.read(stretch, rate), self._how.time_sigma_ns))
         if not self._how.compact or capture.datatype == "ci16_le":
             return capture
         return as_ci16(capture)

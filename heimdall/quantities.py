@@ -8,7 +8,7 @@ from typing import Final
 from heimdall.capture import receiver
 from heimdall.errors import CaptureError
 from heimdall.files.receivers import read_receivers
-from heimdall.wire.geo import Receiver
+from heimdall.wire.geo import Point, Receiver
 
 _NUMBER: Final = re.compile(r"([+-]?(?:\d+\.?\d*|\.\d+)(?:[eE][+-]?\d+)?)\s*([kKMG]?)(?:Hz|S/s|s)?", re.ASCII)
 _PREFIX: Final = {"": 1, "k": 1e3, "K": 1e3, "M": 1e6, "G": 1e9}
@@ -75,15 +75,30 @@ def parse_receiver(text: str) -> Receiver:
     """
     form = f"--rx {text!r}: it must be ID=LAT,LON or ID=LAT,LON,ALT, such as Torino=45.044,7.672,250"
     name, equals, place = text.partition("=")
-    parts = place.split(",")
-    if not (equals and name and len(parts) in (_WITHOUT_ALTITUDE, _WITH_ALTITUDE)):
+    if not (equals and name):
         raise CaptureError(form)
+    latitude, longitude, *altitude = _coordinates(place, form)
+    return receiver(name, latitude=latitude, longitude=longitude, altitude_m=altitude[0] if altitude else None)
+
+
+def parse_place(text: str, what: str) -> Point:
+    """Parse `LAT,LON[,ALT]`, the value of the option `what`. Raises the same errors as `parse_receiver`."""
+    form = f"{what} {text!r}: it must be LAT,LON or LAT,LON,ALT on Earth, such as 45.044,7.672,250"
+    latitude, longitude, *altitude = _coordinates(text, form)
     try:
-        numbers = [float(part) for part in parts]
+        return Point.model_validate({"coordinates": [longitude, latitude, *altitude]})
     except ValueError:
         raise CaptureError(form) from None
-    altitude_m = numbers[2] if len(numbers) == _WITH_ALTITUDE else None
-    return receiver(name, latitude=numbers[0], longitude=numbers[1], altitude_m=altitude_m)
+
+
+def _coordinates(text: str, form: str) -> list[float]:
+    try:
+        numbers = [float(part) for part in text.split(",")]
+    except ValueError:
+        raise CaptureError(form) from None
+    if len(numbers) not in (_WITHOUT_ALTITUDE, _WITH_ALTITUDE):
+        raise CaptureError(form)
+    return numbers
 
 
 def given_receivers(rx: Sequence[str], file: Path | None) -> tuple[Receiver, ...]:

@@ -17,6 +17,7 @@ import typer
 import typer.core
 from rich.console import Console
 
+from heimdall.calibration.clocks import Calibration
 from heimdall.claim_store import ClaimStore
 from heimdall.client import HeimdallClient
 from heimdall.commands.common import parameters as p
@@ -27,11 +28,10 @@ from heimdall.commands.common.option_groups import grouped
 from heimdall.commands.common.spellings import is_window_rate, warn
 from heimdall.commands.publish_progress import Progress
 from heimdall.errors import CaptureError, LocalizationError
-from heimdall.files.combine import is_one_scene, open_together
-from heimdall.files.folders import files_in
+from heimdall.files.combine import open_scenes
+from heimdall.files.folders import files_in, watch
 from heimdall.files.reading import ReadOptions
-from heimdall.files.sources import Source, check, open_sources
-from heimdall.files.watching import watch
+from heimdall.files.sources import Source, check
 from heimdall.files.windows import Windows
 from heimdall.journal import Journal
 from heimdall.options import DEFAULT_OUTSTANDING, DEFAULT_TIMEOUT_S, PublishOptions
@@ -124,6 +124,7 @@ def publish(  # noqa: PLR0913 - a command's options
             compact=ci16,
             time_sigma_ns=described.time_sigma_ns(),
             realtime=realtime,
+            calibration=Calibration.read(described.receivers),
         )
         _run(_Task(url, recordings, described.reading(), how, outstanding, watch), journal, messages, json=json)
 
@@ -175,10 +176,7 @@ def _sources(task: _Task) -> list[Source]:
     files = [file for path in task.paths for file in (_recordings_in(path) if path.is_dir() else [path])]
     if not files:
         raise CaptureError(f"{', '.join(map(str, folders))}: no recordings found")
-    if is_one_scene(files, task.reading):
-        sources: list[Source] = [*open_together(files, task.reading)]
-    else:
-        sources = [source for file in files for source in open_sources(file, task.reading)]
+    sources = open_scenes(files, task.reading)
     for source in sources:
         check(source)
     return sources

@@ -15,10 +15,18 @@ DEFAULT_URL = "amqp://guest:guest@localhost:5672/"
 DEFAULT_REDIS_URL = "redis://localhost:6379/0"
 
 Files = Annotated[
-    list[str],
+    list[str] | None,
     typer.Argument(
         metavar="FILE",
-        help="SigMF recordings (.sigmf-meta) and collections (.sigmf-collection), .npy arrays, raw IQ, or - for stdin.",
+        help="WAV (KiwiSDR, SDR#, …), SigMF, .npy, raw IQ and all that `heimdall formats` lists; - for stdin.",
+    ),
+]
+ArrivalsFile = Annotated[
+    Path | None,
+    typer.Option(
+        "--arrivals",
+        metavar="FILE",
+        help="Instead of recordings: a table (CSV) with the columns transmission, receiver and arrival_ns.",
     ),
 ]
 Url = Annotated[
@@ -72,7 +80,7 @@ Recordings = Annotated[
     list[Path],
     typer.Argument(
         metavar="FILE|FOLDER",
-        help="SigMF recordings and collections, .npy arrays, raw IQ, or folders of them.",
+        help="WAV, SigMF, .npy, raw IQ and all that `heimdall formats` lists, or folders of them.",
     ),
 ]
 WindowMs = Annotated[

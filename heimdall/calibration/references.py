@@ -1,0 +1,160 @@
+"""Measure by how much the receivers' clocks differ at one moment, from a transmitter at a known place."""
+
+import math
+import statistics
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import Final
+
+import numpy as np
+from geographiclib.geodesic import Geodesic
+from numpy.typing import NDArray
+from scipy import fft
+
+from heimdall.capture import Capture
+from heimdall.errors import CaptureError
+from heimdall.model.arrival_columns import TimingJob, measure_arrivals
+from heimdall.model.contract.timing import Timing
+from heimdall.wire.geo import Point, Receiver
+from heimdall.wire.job import Arrival
+from heimdall.wire.time import NANOSECONDS, parse_datetime_ns
+
+_LIGHT_M_NS: Final = 0.299792458
+_BLOCKS: Final = 4
+"""Measurements per recording. Several show whether the clocks run evenly."""
+_BLOCK_SAMPLES: Final = (1024, 65_536)
+"""Least and greatest length of one. A longer one is smeared by the drift."""
+_ALIGNING_SAMPLES: Final = 1 << 19
+_FINE_LAG_SAMPLES: Final = 32
+
+Iq = NDArray[np.complex64]
+
+
+@dataclass(frozen=True, slots=True)
+class Reference:
+    """One reference transmission.
+
+    Attributes:
+        time_ns: about when it was heard, by the receivers' stamps.
+        sent_ns: by receiver id: when it was sent by that receiver's clock, after `time_ns`.
+        sigma_ns: by receiver id: standard deviation of that figure from noise.
+        frequency_ppm: by receiver id: by how much its oscillator is above the others; empty if unknown.
+    """
+
+    time_ns: int
+    sent_ns: Mapping[str, float]
+    sigma_ns: Mapping[str, float]
+    frequency_ppm: Mapping[str, float] = field(default_factory=dict)
+
+
+def from_arrivals(arrivals: Sequence[Arrival], place: Point) -> Reference:
+    """The reference of one transmission's time stamps."""
+    time_ns = round(statistics.median_low(one.arrival_ns for one in arrivals))
+    delays_ns = _known_delays_ns(place, arrivals)
+    return Reference(
+        time_ns,
+        {one.id: one.arrival_ns - time_ns - delay for one, delay in zip(arrivals, delays_ns, strict=True)},
+        {one.id: one.arrival_sigma_ns or 0.0 for one in arrivals},
+    )
+
+
+def from_capture(capture: Capture, place: Point) -> list[Reference]:
+    """The references in a recording of the transmitter. The stamps may be off by up to a third of its length.
+
+    Raises:
+        CaptureError: it has no time or receivers, is too short, or no two receivers hear the same signal.
+    """
+    if capture.capture_time is None or len(capture.receivers) < 2:  # noqa: PLR2004 - a difference
+        raise CaptureError("a reference needs the time of its first sample (--time), and two receivers or more")
+    if capture.length < (least := _BLOCKS * _BLOCK_SAMPLES[0]):
+        raise CaptureError(f"a reference needs {least} samples per receiver; this one has {capture.length}")
+    delays_ns = _known_delays_ns(place, capture.receivers)
+    found = list(_blocks(capture, parse_datetime_ns(capture.capture_time), delays_ns))
+    if not found:
+        raise CaptureError(
+            f"no two receivers hear the same signal in these {capture.duration_s:.3g} s: check the frequency, and "
+            "record the reference for at least three times as long as the stamps may be off"
+        )
+    return found
+
+
+def _blocks(capture: Capture, start_ns: int, delays_ns: Sequence[float]) -> Iterator[Reference]:
+    iq, rate, ids = capture.array(), capture.sample_rate, [one.id for one in capture.receivers]
+    middle = iq[:, max(0, (capture.length - _ALIGNING_SAMPLES) // 2) :][:, :_ALIGNING_SAMPLES]
+    base, lags = _clearest_alignment(middle)
+    first, end = -lags.min(), capture.length - lags.max()
+    length = min((end - first) // _BLOCKS, _BLOCK_SAMPLES[1])
+    timing = Timing(bands="auto", max_lag_s=_FINE_LAG_SAMPLES / rate, time_sigma_ns=0)
+    unstated = [Receiver(id=one.id, geolocation=one.geolocation) for one in capture.receivers]
+    for start in np.linspace(first, end - length, _BLOCKS).astype(int):
+        block = np.stack([row[start + lag :][:length] for row, lag in zip(iq, lags, strict=True)])
+        drifted, _ = _whole_lags(block, base)
+        block = np.stack([np.roll(row, -lag) for row, lag in zip(block, drifted, strict=True)])
+        cycles = _offsets(block, base)
+        block *= np.exp(-2j * np.pi * np.outer(cycles, np.arange(length))).astype(np.complex64)
+        job = TimingJob(block, rate, unstated, capture.center_frequency, capture.transmitter)
+        columns = measure_arrivals([job], timing)[0].columns
+        heard = np.flatnonzero(columns["arrival_heard"])
+        sent_ns = (lags + drifted) / rate * NANOSECONDS + columns["arrival_ns"] - delays_ns
+        # A receiver whose oscillator is high sees the signal low.
+        ppm = -1e6 * cycles * rate / capture.center_frequency if capture.center_frequency else None
+        if len(heard) > 1:
+            yield Reference(
+                start_ns + round((start + length / 2) / rate * NANOSECONDS),
+                {ids[row]: float(sent_ns[row]) for row in heard},
+                {ids[row]: float(columns["arrival_sigma_ns"][row]) for row in heard},
+                {} if ppm is None else {ids[row]: float(ppm[row]) for row in heard},
+            )
+
+
+def _clearest_alignment(iq: Iq) -> tuple[int, NDArray[np.intp]]:
+    """The receiver that matches the others best, of the first three, and everyone's lag behind it in samples."""
+    found = [_whole_lags(iq, base) for base in range(min(len(iq), 3))]
+    base = int(np.argmax([clarity for _, clarity in found]))
+    return base, found[base][0]
+
+
+def _whole_lags(iq: Iq, base: int) -> tuple[NDArray[np.intp], float]:
+    """Lags in whole samples behind one receiver, and the sum of the correlations at them.
+
+    The products of neighbouring samples are correlated, since a frequency offset only turns them by a constant phase.
+    """
+    steps = iq[:, 1:] * iq[:, :-1].conj()
+    steps -= steps.mean(axis=1, keepdims=True)
+    steps /= np.maximum(np.linalg.norm(steps, axis=1, keepdims=True), np.finfo(np.float32).tiny)
+    reach = steps.shape[1] // 3
+    spectra = fft.fft(steps, fft.next_fast_len(steps.shape[1] + reach))
+    correlation = np.abs(np.roll(fft.ifft(spectra * spectra[base].conj()), reach, axis=1)[:, : 2 * reach + 1])
+    return correlation.argmax(axis=1) - reach, float(correlation.max(axis=1).sum())
+
+
+def _offsets(aligned: Iq, base: int) -> NDArray[np.float64]:
+    """Frequency offsets from one receiver in cycles per sample: the tone that is left of x_r·conj(x_base)."""
+    centred = aligned - aligned.mean(axis=1, keepdims=True)
+    size = fft.next_fast_len(8 * aligned.shape[1])
+    offsets: NDArray[np.float64] = fft.fftfreq(size)[np.abs(fft.fft(centred * centred[base].conj(), size)).argmax(1)]
+    return offsets
+
+
+def _known_delays_ns(place: Point, receivers: Sequence[Receiver]) -> list[float]:
+    """What makes each receiver's stamp late besides the error that is sought: the flight, and its stated error."""
+    flights_ns = _flights_ns(place, receivers)
+    return [flight + (one.time_error_ns or 0.0) for one, flight in zip(receivers, flights_ns, strict=True)]
+
+
+def _flights_ns(place: Point, receivers: Sequence[Receiver]) -> list[float]:
+    """Time from the transmitter to each receiver: straight if its height is known, else along the ground."""
+    points = [one.geolocation for one in receivers]
+    if len(place.coordinates) > 2:  # noqa: PLR2004 - with an altitude
+        return [math.dist(_earth_centred_m(place), _earth_centred_m(point)) / _LIGHT_M_NS for point in points]
+    lines = [Geodesic.WGS84.Inverse(place.latitude, place.longitude, one.latitude, one.longitude) for one in points]
+    return [line["s12"] / _LIGHT_M_NS for line in lines]
+
+
+def _earth_centred_m(point: Point) -> tuple[float, float, float]:
+    latitude, longitude = math.radians(point.latitude), math.radians(point.longitude)
+    squashed = (1 - Geodesic.WGS84.f) ** 2
+    normal_m = Geodesic.WGS84.a / math.sqrt(1 - (1 - squashed) * math.sin(latitude) ** 2)
+    radius_m = (normal_m + point.altitude_m) * math.cos(latitude)
+    north_m = (normal_m * squashed + point.altitude_m) * math.sin(latitude)
+    return radius_m * math.cos(longitude), radius_m * math.sin(longitude), north_m

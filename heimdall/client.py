@@ -17,6 +17,8 @@ from heimdall.amqp.replies import JobResult, RawReply, model_rate, read_reply
 from heimdall.amqp.rpc import RpcClient
 from heimdall.capture import Capture
 from heimdall.errors import CaptureError, HeimdallError, LocalizationError
+from heimdall.files.load import JOB_BYTES, fit
+from heimdall.iq import sample_bytes
 from heimdall.options import (
     DEFAULT_OUTSTANDING,
     DEFAULT_PATIENCE_S,
@@ -146,7 +148,7 @@ class HeimdallClient:
             again: JobOptions = {**options, "job_id": resampled_id(error.problem.job_id)}
         logger.info("the model takes %.12g S/s, not %.12g: resampled and sent again", rate, capture.sample_rate)
         left = max(0.0, ends - time.monotonic())  # Resampling here is no waiting for a worker.
-        capture = await asyncio.to_thread(capture.resampled, rate)
+        capture = await asyncio.to_thread(_resampled, capture, rate)
         return await self._ask(capture, left, again)
 
     async def ask(self, job: JobMessage, *, timeout: float, attempt_timeout: float | None = None) -> RawReply:
@@ -280,6 +282,16 @@ async def _each(
         return
     for capture in captures:
         yield capture
+
+
+def _resampled(capture: Capture, rate: float) -> Capture:
+    """The capture at another rate, and no larger than it was or than workers accept by default."""
+    size = capture.length * capture.num_channels * sample_bytes(capture.datatype)
+    whole = capture.resampled(rate)
+    fitted = fit(whole, max(JOB_BYTES, size))
+    if fitted.length < whole.length:
+        logger.info("at that rate, only the first %.3g s of %.3g s fit into a job", fitted.duration_s, whole.duration_s)
+    return fitted
 
 
 def _is_batch(capture: Capture | Arrivals) -> bool:

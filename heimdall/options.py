@@ -2,9 +2,12 @@
 
 import asyncio
 from collections.abc import Mapping, Sequence
-from typing import Final, TypedDict
+from typing import Final, Protocol, TypedDict, Unpack
 
+from heimdall.amqp.replies import JobResult
+from heimdall.capture import Capture
 from heimdall.claim_store import ClaimStore
+from heimdall.wire.job import Arrivals
 
 DEFAULT_TIMEOUT_S: Final = 10.0
 DEFAULT_PATIENCE_S: Final = 60.0
@@ -40,6 +43,13 @@ class JobOptions(TypedDict, total=False):
     cache_enabled: bool
     continue_on_error: bool
     compact: bool
+
+
+class Requester(Protocol):
+    """Whatever locates jobs, such as a connected `HeimdallClient`."""
+
+    async def request(self, capture: Capture | Arrivals, **options: Unpack[JobOptions]) -> JobResult:
+        """Locate one job, or raise a `HeimdallError`."""
 
 
 class PublishOptions(TypedDict, total=False):

@@ -166,6 +166,12 @@ def make_raw_job(
     return JobMessage(chosen, uuid.uuid4().hex, body, given, user_id, reply_to, content_type)
 
 
+def check_job_options(job_id: str | None, session_id: str | None, confidence: float | Sequence[float] | None) -> None:
+    """Raise CaptureError if `make_job` would refuse one of these."""
+    levels = confidence_header(confidence)
+    make_raw_job(b"", JSON_CONTENT_TYPE, user_id=None, job_id=job_id, session_id=session_id, confidence=levels)
+
+
 def with_claim(job: JobMessage, claim: Claim) -> JobMessage:
     """Replace a job's body by a claim."""
     return replace(job, body=b"", headers={**job.headers, "claim": claim.model_dump_json()})

@@ -12,13 +12,13 @@ from typing import Annotated, Final
 import orjson
 import typer
 from rich.console import Console
-from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, TimeElapsedColumn
 from rich.table import Table
 
-from heimdall.client import HeimdallClient
+from heimdall.commands.common.backend import Backend
 from heimdall.commands.common.exits import ExitCode, command_app, reporting_errors
-from heimdall.commands.common.messages import silence_amqp, stderr, stdout
-from heimdall.commands.common.parameters import DEFAULT_URL, AsJson, Url
+from heimdall.commands.common.messages import progress_bar, silence_amqp, stderr, stdout
+from heimdall.commands.common.option_groups import grouped
+from heimdall.commands.common.parameters import AsJson
 from heimdall.errors import CaptureError
 from heimdall.evaluation.gate import Gate, parse_gate
 from heimdall.evaluation.labels import Labelled, find_labelled
@@ -55,24 +55,25 @@ app = command_app()
     epilog="Exit codes: 0 evaluated; 1 a --fail-if is true, or a scene has no fix; 2 wrong input, nothing sent; 3 no "
     'answer from the broker. Example: heimdall evaluate drives/ --out out/eval --fail-if "coverage90<0.8"',
 )
+@grouped
 def evaluate_command(  # noqa: PLR0913 - a command's options
     datasets: Datasets,
     *,
-    url: Url = DEFAULT_URL,
+    backend: Backend,
     fail_if: FailIf = None,
     out: Out = None,
     timeout: Timeout = _TIMEOUT_S,
     concurrency: Concurrency = 16,
     json: AsJson = False,
 ) -> None:
-    """Measure the accuracy of the model that serves, on recordings with known positions."""
+    """Measure the accuracy of the model that serves, or of a local one, on recordings with known positions."""
     messages = stderr(soft_wrap=True)
     with reporting_errors(messages):
         gates = [parse_gate(text, METRICS) for text in fail_if or []]
         _make(out)
         earlier = [scene for path in datasets if path.is_file() for scene in read_report(path)]
         labelled = [one for path in datasets if not path.is_file() for one in find_labelled(path)]
-        evaluation = evaluate([*earlier, *_ask(url, labelled, timeout, concurrency, messages)])
+        evaluation = evaluate([*earlier, *_ask(backend, labelled, timeout, concurrency, messages)])
         if out is not None:
             _write(evaluation, [str(path) for path in datasets], out, messages)
     raise typer.Exit(_print(evaluation, [str(path) for path in datasets], gates, messages, json=json))
@@ -87,24 +88,25 @@ def _make(out: Path | None) -> None:
         raise CaptureError(f"--out {out}: {error.strerror}") from None
 
 
-def _ask(url: str, labelled: list[Labelled], timeout: float, concurrency: int, messages: Console) -> list[Scene]:
+def _ask(
+    backend: Backend, labelled: list[Labelled], timeout: float, concurrency: int, messages: Console
+) -> list[Scene]:
     silence_amqp()
-    columns = (TextColumn("{task.description}"), BarColumn(), MofNCompleteColumn(), TimeElapsedColumn())
-    with Progress(*columns, console=messages, transient=True) as progress:
-        task = progress.add_task("locating", total=len(labelled))
-        all_notes: list[str] = []
+    notes: list[Sequence[str]] = []
+    with progress_bar(messages, "locating", len(labelled)) as advance:
 
-        def done(notes: Sequence[str]) -> None:
-            all_notes.extend(notes)
-            progress.advance(task)
+        def done(more: Sequence[str]) -> None:
+            notes.append(more)
+            advance(len(notes))
 
         async def run() -> list[Scene]:
-            async with HeimdallClient(url, connect_timeout=min(timeout, 10.0)) as client:
-                job_options: JobOptions = {"timeout": timeout, "resample": True}
-                return await ask_all(client, labelled, job_options, concurrency=concurrency, done=done)
+            async with backend.open(min(timeout, 10.0)) as requester:
+                options: JobOptions = {"timeout": timeout, "resample": True}
+                at_once = 1 if backend.is_local else concurrency
+                return await ask_all(requester, labelled, options, concurrency=at_once, done=done)
 
         scenes = asyncio.run(run()) if labelled else []
-    _print_some(all_notes, "", messages, "dim")
+    _print_some([note for some in notes for note in some], "", messages, "dim")
     return scenes
 
 

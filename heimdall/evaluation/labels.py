@@ -139,7 +139,7 @@ def _selected(document: _Meta, annotation: _Annotation) -> ReadOptions:
     start = max(first, annotation.sample_start)
     capture = sum(one <= start for one in later)
     after_s = (start - [first, *later][capture]) / rate if rate else 0.0
-    return ReadOptions(capture=capture or None, window=Window(after_s, at_most=annotation.sample_count or None))
+    return ReadOptions(capture=capture, window=Window(after_s, at_most=annotation.sample_count or None))
 
 
 def _label(path: Path, annotations: Sequence[_Annotation], sample: SampleRange | None) -> Label:

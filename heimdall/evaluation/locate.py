@@ -1,22 +1,21 @@
-"""Locate labelled recordings through the queue."""
+"""Locate labelled recordings."""
 
 import asyncio
 from collections.abc import Callable, Sequence
 from itertools import chain
 
 from heimdall.amqp.replies import JobResult
-from heimdall.client import HeimdallClient
 from heimdall.errors import HeimdallError
 from heimdall.evaluation.labels import Labelled
 from heimdall.evaluation.scenes import Scene, failed, located
 from heimdall.files.load import load
-from heimdall.options import JobOptions
+from heimdall.options import JobOptions, Requester
 from heimdall.wire.problems import Problem
 from heimdall.wire.result import BatchResult
 
 
 async def ask_all(
-    client: HeimdallClient,
+    client: Requester,
     labelled: Sequence[Labelled],
     options: JobOptions,
     *,
@@ -26,7 +25,7 @@ async def ask_all(
     """Locate every recording; a recording is in memory only while its job is in progress.
 
     Args:
-        client: a connected client.
+        client: a connected client, or whatever else locates jobs.
         labelled: the recordings.
         options: options of each job.
         concurrency: number of concurrent jobs.
@@ -46,7 +45,7 @@ async def ask_all(
     return list(chain.from_iterable(await asyncio.gather(*map(one, labelled))))
 
 
-async def _ask(client: HeimdallClient, recording: Labelled, options: JobOptions) -> tuple[list[Scene], Sequence[str]]:
+async def _ask(client: Requester, recording: Labelled, options: JobOptions) -> tuple[list[Scene], Sequence[str]]:
     notes: Sequence[str] = ()
     try:
         loaded = await asyncio.to_thread(load, recording.path, recording.options)

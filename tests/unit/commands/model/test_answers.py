@@ -1,10 +1,11 @@
 """Golden vectors, synthetic recordings and batches of `heimdall model check`, with models that fail them."""
 
+import numpy as np
 import pytest
 from onnx import TensorProto, helper
 
 from heimdall.doctor.finding import State
-from tests.support.deadly_graphs import before_column
+from tests.support.deadly_graphs import add_constants, before_column
 from tests.support.graphs import Shape, contract, iq_golden, tensor_golden
 from tests.unit.commands.models import (
     ABSOLUTE,
@@ -221,3 +222,24 @@ def test_dynamic_quantisation_has_a_cure_that_works(tmp_path):
         assert ("static" in text, "max_batch" in text) == (True, True), text
     assert "eval mode" not in only(report, "batch").cure
     assert report_on(tmp_path, document=proven(max_batch=1), change=quantised_dynamically).passed
+
+
+def test_rounding_along_a_long_ellipse_is_no_mixing(tmp_path):
+    """A solver with three receivers moves by metres along an axis of kilometres, whatever the other axis is."""
+    reports = {}
+    for name, sigmas in {"long": (0.001, 0.5), "across": (0.5, 0.001)}.items():
+
+        def east_in_a_batch(model):
+            next(node for node in model.graph.node if node.output[0] == "position").output[0] = "exact"
+            add_constants(model, east=np.float32([[0, 1e-6]]))
+            model.graph.node.extend(
+                [
+                    helper.make_node("Size", ["exact"], ["size"]),
+                    helper.make_node("Cast", ["size"], ["count"], to=TensorProto.FLOAT),
+                    helper.make_node("Mul", ["count", "east"], ["shift"]),
+                    helper.make_node("Add", ["exact", "shift"], ["position"]),
+                ]
+            )
+
+        reports[name] = report_on(tmp_path, Shape(uncertainty=sigmas), change=east_in_a_batch, max_batch=32)
+    assert [statuses(report)["batch"] for report in reports.values()] == ["ok", "fail"]

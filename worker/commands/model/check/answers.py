@@ -8,7 +8,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from heimdall.geo.ellipse import principal_axes
-from heimdall.geo.wgs84 import distance_m, metres_per_degree
+from heimdall.geo.wgs84 import metres_per_degree, wgs84_to_enu
 from heimdall.job_errors import NoCommonSignal
 from heimdall.model.model import Model, Outputs
 from heimdall.model.outputs import NOT_FINITE, Estimate, Estimates
@@ -140,7 +140,9 @@ def _check_plausible(model: Model, batch: Batch, fixes: Estimates, report: Repor
         return
     outside = model.admission.outside_area(fixes.latitude_deg, fixes.longitude_deg) & valid
     tones = np.array(["tone" in label for label in batch.labels])
-    if (outside & tones).any():
+    if not tones.any():
+        report.skip(PLAUSIBLE, "not run: the model does not locate synthetic tones")
+    elif (outside & tones).any():
         row = int(np.flatnonzero(outside & tones)[0])
         report.warn(
             PLAUSIBLE,
@@ -202,7 +204,7 @@ def _check_resolution(model: Model, file: OnnxFile, runs: list[tuple[Outputs, Es
 
 def _check_batch(model: Model, batch: Batch, together: Estimates, remedy: str, report: Report) -> None:
     """Check that an item gets the same answer alone and in a batch."""
-    found = _Differences(np.zeros(len(batch)), np.zeros(len(batch)), [])
+    found = _Differences(np.zeros(len(batch)), np.zeros(len(batch)), np.zeros(len(batch)), [])
     for row, label in enumerate(batch.labels):
         try:
             _, alone = run_batch(model, batch.part([row]))
@@ -212,8 +214,10 @@ def _check_batch(model: Model, batch: Batch, together: Estimates, remedy: str, r
         if (alone.faults[0] is None) != (together.faults[row] is None):
             found.fix_or_none.append(label)
         elif alone.faults[0] is None:
-            found.shift_m[row], found.widening[row] = _difference(together.items[row], alone.items[0])
-    _judge_batch(batch, together, found, remedy, report)
+            found.shift_m[row], found.shift_sigmas[row], found.widening[row] = _difference(
+                together.items[row], alone.items[0]
+            )
+    _judge_batch(batch, found, remedy, report)
 
 
 _BATCH_REMEDY: Final = (
@@ -232,20 +236,20 @@ class _Differences:
 
     Attributes:
         shift_m: of the positions, metres, (B,).
+        shift_sigmas: the same in sigmas along its direction, (B,).
         widening: relative change of the larger sigma, (B,).
         fix_or_none: labels of items that get a fix only alone, or only in a batch.
     """
 
     shift_m: NDArray[np.float64]
+    shift_sigmas: NDArray[np.float64]
     widening: NDArray[np.float64]
     fix_or_none: list[str]
 
 
-def _judge_batch(batch: Batch, fixes: Estimates, differences: _Differences, remedy: str, report: Report) -> None:
+def _judge_batch(batch: Batch, differences: _Differences, remedy: str, report: Report) -> None:
     shift, widening = differences.shift_m, differences.widening
-    judged = zip(fixes.items, fixes.faults, strict=True)
-    narrowest = np.array([0.0 if fault else principal_axes(fix.covariance_m2).sigma_minor_m for fix, fault in judged])
-    excess = np.maximum(shift / np.maximum(_SHIFT_M, _SHIFT_OF_SIGMA * narrowest), widening / _WIDENING)
+    excess = np.maximum(np.minimum(shift / _SHIFT_M, differences.shift_sigmas / _SHIFT_OF_SIGMA), widening / _WIDENING)
     worst = int(np.argmax(excess))
     found = (
         f"alone and in a batch of {len(batch)}: positions differ by at most {metres(float(shift.max()))}, "
@@ -267,11 +271,14 @@ def _judge_batch(batch: Batch, fixes: Estimates, differences: _Differences, reme
         report.ok(BATCH, found, **figures)
 
 
-def _difference(together: Estimate, alone: Estimate) -> tuple[float, float]:
-    """Distance between two fixes in metres, and the larger relative change of their sigmas."""
-    distance = distance_m(together.latitude_deg, together.longitude_deg, alone.latitude_deg, alone.longitude_deg)
+def _difference(together: Estimate, alone: Estimate) -> tuple[float, float, float]:
+    """Distance between two fixes in metres and in sigmas, and the larger relative change of their sigmas."""
+    shift = np.array(
+        wgs84_to_enu(together.latitude_deg, together.longitude_deg, alone.latitude_deg, alone.longitude_deg)
+    )
+    sigmas = float(np.sqrt(shift @ np.linalg.solve(together.covariance_m2, shift)))
     before, after = (np.array(principal_axes(fix.covariance_m2)[:2]) for fix in (together, alone))
-    return distance, float(np.max(np.abs(after - before) / before))
+    return float(np.hypot(*shift)), sigmas, float(np.max(np.abs(after - before) / before))
 
 
 def _valid(fixes: Estimates) -> NDArray[np.bool_]:

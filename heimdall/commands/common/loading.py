@@ -16,6 +16,19 @@ from heimdall.commands.common.exits import ExitCode
 from heimdall.commands.common.messages import write_utf8
 from heimdall.commands.common.spellings import warn_of_old
 
+_OWN: Final = (
+    "calibrate",
+    "demo",
+    "doctor",
+    "evaluate",
+    "follow",
+    "formats",
+    "gateway",
+    "locate",
+    "map",
+    "publish",
+    "result",
+)
 PLUGINS: Final = "heimdall.commands"
 ARGUMENTS: Final = "heimdall.arguments"
 """Key of the command and its arguments in the context's `meta`."""
@@ -72,7 +85,7 @@ class LazyCommands(typer.core.TyperGroup):
 
 
 def _sources() -> Iterator[tuple[str, EntryPoint]]:
-    for name in ("demo", "doctor", "evaluate", "follow", "formats", "gateway", "locate", "map", "publish", "result"):
+    for name in _OWN:
         yield name, EntryPoint(name, f"heimdall.commands.{name}:app", PLUGINS)
     for point in sorted(entry_points(group=PLUGINS)):
         yield point.name, point

@@ -13,7 +13,7 @@ from examples.powder.survey import NOISE, SAMPLES, SITES, Survey, read_noise_flo
 from examples.powder.training import Samples
 
 DIRECTORY: Final = "POWDER_DIR"
-DEFAULT_DIRECTORY: Final = Path(__file__).parents[3] / "shared" / "powder"
+DATA: Final = "HEIMDALL_DATA"
 MODELS: Final = Path(__file__).parents[1] / "models"
 FINAL: Final = MODELS / "powder.onnx"
 OUTER_SEED: Final = 462_700
@@ -41,8 +41,8 @@ PARTS: Final = tuple(Part(cell_m, fold) for cell_m in (CELL_M, COARSE_CELL_M) fo
 
 
 def data_directory() -> Path:
-    """Where the data set is: `POWDER_DIR`, or `../shared/powder` beside the project."""
-    return Path(os.environ.get(DIRECTORY) or DEFAULT_DIRECTORY)
+    """Where the data set is: `POWDER_DIR`, or else `powder` in `HEIMDALL_DATA` or in the current folder."""
+    return Path(os.environ.get(DIRECTORY) or Path(os.environ.get(DATA, ""), "powder"))
 
 
 def load_campus(directory: Path) -> tuple[Campus, Survey]:

@@ -144,8 +144,8 @@ _LIMITS: Final = """## Limits
 
 _AGAIN: Final = """## Make it again
 
-The data are not part of the project: put them into `../shared/powder`, or name their directory in
-`POWDER_DIR`.
+The data are not part of the project: put them into `powder/` in the folder that `HEIMDALL_DATA` names, or name their
+own folder in `POWDER_DIR`.
 
 ```
 make powder-train

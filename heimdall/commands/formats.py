@@ -15,7 +15,7 @@ COLUMNS = ("FORMAT", "FILES", "SAYS ITSELF", "NEEDS")
 def formats() -> None:
     """List the supported formats, the metadata in each, and the options and packages it needs."""
     rows = [
-        (one.name, one.files, one.metadata, "" if one.extra is None else f"pip install 'heimdall-worker[{one.extra}]'")
+        (one.name, one.files, one.metadata, "" if one.extra is None else f'pip install ".[{one.extra}]"')
         for one in FORMATS
     ]
     print_table(stdout(), COLUMNS, rows)

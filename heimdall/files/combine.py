@@ -93,23 +93,32 @@ def _single_channels(paths: Sequence[Path], options: ReadOptions) -> list[_Captu
 
 def _is_one_per_receiver(files: Sequence[_Captures], options: ReadOptions) -> bool:
     """Raw IQ has one channel per receiver, unless the names or the number of files say that it has one per file."""
-    named = named_in(_stems(files), options.receivers)
+    named = _named(files, options.receivers)
     surplus = len(files) - len(options.receivers)
-    several_each = all(named) and len({one.id for one in named if one}) > 1
+    several_each = all(named) and _count(named) > 1
     if surplus == 0 or several_each or (surplus < 0 and any(named)):
         return True
     return open_sources(files[0][0].files[0], replace(options, transmitter=None, band_hz=None))[0].channels == 1
 
 
-def _stems(files: Sequence[_Captures]) -> list[str]:
-    return [captures[0].files[0].stem for captures in files]
+def _named(files: Sequence[_Captures], receivers: Sequence[Receiver]) -> list[Receiver | None]:
+    """The receiver that each file is named after; or its folder, if that tells more."""
+    paths = [captures[0].files[0].absolute() for captures in files]
+    by_file = named_in([path.stem for path in paths], receivers)
+    shared = set(paths[0].parents).intersection(*(path.parents for path in paths))
+    by_folder = named_in([" ".join(one.name for one in path.parents if one not in shared) for path in paths], receivers)
+    return by_folder if all(by_folder) and _count(by_folder) > _count(by_file) else by_file
+
+
+def _count(named: Sequence[Receiver | None]) -> int:
+    return len({one.id for one in named if one is not None})
 
 
 def _together(files: Sequence[_Captures], options: ReadOptions) -> list[Aligned]:
     """Match files and the user's receivers by name, or else by order."""
-    named = named_in(_stems(files), options.receivers)
+    named = _named(files, options.receivers)
     matched = [one for one in named if one is not None]
-    if len(matched) == len(files) and len({one.id for one in matched}) > 1:
+    if len(matched) == len(files) and _count(named) > 1:
         return _aligned(files, matched, options, "")
     if not matched and len(files) == len(options.receivers):
         return _aligned(files, options.receivers, options, "no file is named after a receiver, so the order decides: ")
@@ -157,7 +166,7 @@ def _aligned(
     ]
     title = f"{firsts[0].title} and {len(files) - 1} more"
     paths = tuple(file for first in firsts for file in first.files)
-    spans = align(_stems(files)[0], title, paths, [_timeline(one) for one in streams.values()], notes)
+    spans = align(paths[0].stem, title, paths, [_timeline(one) for one in streams.values()], notes)
     return [with_options(span, options) for span in spans]
 
 

@@ -44,8 +44,12 @@ _FOUND_MARGIN: Final = 2.0
 _SLOWEST_FOUND_HZ: Final = 48_000.0
 """A band that was found is kept at least this wide: weak sidebands carry much of the timing."""
 _PROBES: Final = 256
-_BINS: Final = 4096
-_TONE_BINS: Final = 7
+_FEWEST_PROBES: Final = 8
+_MOST_SPECTRA: Final = 2048
+_BINS: Final = 8192
+_KAISER_BETA: Final = 12.0
+"""A tone covers 8 bins, and its side lobes are 90 dB lower."""
+_TONE_BINS: Final = 17
 """A running median of this width removes tones, such as spurs and the peak at the centre."""
 _EVIDENT: Final = 10.0
 """Power above the noise floor from which a signal is evident."""
@@ -225,11 +229,11 @@ def _narrowed(source: Source, band_hz: tuple[float, float], wanted: float) -> tu
 def _survey(source: Source, start_s: float, duration_s: float) -> _Survey | None:
     """Look at a part of a recording; None if it is too short or not finite."""
     rate = source.sample_rate
-    probes = min(int(duration_s * rate) // _BINS, _PROBES)
-    if probes < _TONE_BINS:
+    probes = min(int(duration_s * rate) // _BINS, _PROBES, _MOST_SPECTRA // source.channels)
+    if probes < _FEWEST_PROBES:
         return None
     starts_s = start_s + np.linspace(0, duration_s - _BINS / rate, probes)
-    taper = np.hanning(_BINS).astype(np.float32)
+    taper = np.kaiser(_BINS, _KAISER_BETA).astype(np.float32)
     power = np.empty((probes, source.channels, _BINS), np.float32)
     with np.errstate(all="ignore"):
         for spectra, at_s in zip(power, starts_s, strict=True):

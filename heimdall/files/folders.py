@@ -10,12 +10,14 @@ import logging
 import re
 import time
 from collections.abc import AsyncIterator, Collection, Iterable
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
 from heimdall.errors import CaptureError
 from heimdall.files.documents import read_as
+from heimdall.files.readers.gnuradio import header_file
 from heimdall.files.readers.hints import PORTAPACK_SUFFIXES
 from heimdall.files.reading import ReadOptions
 from heimdall.files.sidecars import sibling
@@ -97,6 +99,7 @@ def files_in(folder: Path, *, unreadable: Collection[Path] = ()) -> FolderListin
     collections = [file for file in known if metas and file.suffix.lower() == COLLECTION_SUFFIX]
     parts = {part for file in metas for part in _dataset_of(file, files)}
     parts.update(sibling(file, ".txt") for file in known if file.suffix.lower() in PORTAPACK_SUFFIXES)
+    parts.update(map(header_file, known))
     parts.update(part for file in collections for part in _streams_of(file, unreadable))
     recordings = [file for file in known if file not in parts]
     data = {file for file in files if file.suffix.lower() == DATA_SUFFIX}
@@ -157,6 +160,7 @@ class _Folder:
         self._settled_s = settled_s
         self._changed: dict[Path, tuple[str, float]] = {}
         self._finished: dict[Path, str] = {}
+        self._files: dict[Path, list[Path]] = {}
         self._others: set[Path] = set()
 
     def look(self) -> list[Source]:
@@ -180,11 +184,15 @@ class _Folder:
 
     def _look_at(self, file: Path) -> list[Source]:
         now = time.monotonic()
+        with suppress(CaptureError):  # Opening may mean unpacking, so do not repeat it for a finished recording.
+            if file in self._files and self._finished.get(file) == identity(self._files[file]):
+                return []
         try:
             sources = open_sources(file, self._options)
             for source in sources:
                 check(source)
-            state = identity([path for source in sources for path in source.files])
+            self._files[file] = [path for source in sources for path in source.files]
+            state = identity(self._files[file])
         except (CaptureError, OSError) as error:
             self._unreadable(file, error, now)
             return []

@@ -2,7 +2,7 @@
 
 import io
 from bisect import bisect_right
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from functools import cached_property
 from itertools import accumulate
@@ -58,7 +58,11 @@ class FileBytes:
 
     def part(self, first: int, count: int) -> "FileBytes":
         """A part of these bytes, still unread."""
-        return FileBytes(self.path, tuple(self._within(first, count)))
+        return self.select([(first, count)])
+
+    def select(self, extents: Iterable[tuple[int, int]]) -> "FileBytes":
+        """Parts of these bytes, each given by its offset and length."""
+        return FileBytes(self.path, tuple(one for first, count in extents for one in self._within(first, count)))
 
     def read(self, first: int, count: int) -> bytes:
         """Read `count` bytes from offset `first`.
@@ -96,7 +100,7 @@ def _pieces(starts: Sequence[int], first: int, count: int) -> Iterator[tuple[int
 
 @dataclass(frozen=True, slots=True)
 class HeldBytes:
-    """Bytes in memory, such as those from standard input."""
+    """Bytes in memory, from standard input or a compressed file."""
 
     body: bytes
 
@@ -108,6 +112,10 @@ class HeldBytes:
     def read(self, first: int, count: int) -> bytes:
         """`count` bytes from offset `first`."""
         return self.body[first : first + count]
+
+    def select(self, extents: Iterable[tuple[int, int]]) -> "HeldBytes":
+        """Parts of these bytes, each given by its offset and length."""
+        return HeldBytes(b"".join(self.read(first, count) for first, count in extents))
 
 
 Bytes = FileBytes | HeldBytes

@@ -8,10 +8,11 @@ from typing import Final, TypeVar
 from heimdall.errors import CaptureError
 from heimdall.files.alignment import Aligned
 from heimdall.files.readers.arrays import open_hdf5, open_mat, open_npy, open_npz
+from heimdall.files.readers.gnuradio import has_headers, open_gnuradio
 from heimdall.files.readers.hints import PORTAPACK_SUFFIXES, hints_in_name
 from heimdall.files.readers.magic import WAVE, head
 from heimdall.files.readers.raw_iq import BY_SUFFIX, STDIN, open_raw
-from heimdall.files.readers.sdriq import open_sdriq
+from heimdall.files.readers.sdriq import is_sdriq, open_sdriq
 from heimdall.files.readers.wav import open_wav
 from heimdall.files.reading import ReadOptions, band_offsets
 from heimdall.files.recording import StoredRecording
@@ -19,7 +20,13 @@ from heimdall.files.samples import implausible
 from heimdall.files.sidecars import is_file, missing
 from heimdall.files.sigmf.archive import open_archive
 from heimdall.files.sigmf.collection import open_collection
-from heimdall.files.sigmf.metadata import ARCHIVE_SUFFIX, COLLECTION_SUFFIX, DATA_SUFFIX, META_SUFFIX
+from heimdall.files.sigmf.metadata import (
+    ARCHIVE_SUFFIX,
+    COLLECTION_SUFFIX,
+    COMPRESSED_SUFFIXES,
+    DATA_SUFFIX,
+    META_SUFFIX,
+)
 from heimdall.files.sigmf.recording import open_sigmf
 from heimdall.files.windows import Stretch
 from heimdall.wire.transmitter import Transmitter
@@ -57,14 +64,15 @@ class Format:
 
 
 _PLAIN: Final = frozenset(BY_SUFFIX) - PORTAPACK_SUFFIXES
+_ARCHIVES: Final = (ARCHIVE_SUFFIX, *COMPRESSED_SUFFIXES)
 _NOTHING: Final[frozenset[str]] = frozenset()
 
 FORMATS: Final = (
     Format("SigMF recording", ".sigmf-meta .sigmf-data", frozenset({META_SUFFIX}), "all", open_sigmf),
     Format("SigMF collection", COLLECTION_SUFFIX, frozenset({COLLECTION_SUFFIX}), "all", open_collection),
-    Format("SigMF archive", ARCHIVE_SUFFIX, frozenset({ARCHIVE_SUFFIX}), "all", open_archive),
+    Format("SigMF archive", " ".join(_ARCHIVES), frozenset(_ARCHIVES), "all", open_archive),
     Format(
-        "WAV, RF64, BW64 of SDR#, HDSDR, SDRuno, SDR++",
+        "WAV, RF64, BW64 of SDR#, HDSDR, SDRuno, SDR++, SDR Console",
         ".wav .rf64 .bw64",
         frozenset({".wav", ".rf64", ".bw64"}),
         "type, rate; frequency, time (auxi or name)",
@@ -72,6 +80,13 @@ FORMATS: Final = (
     ),
     Format("KiwiSDR", "…Z_FREQ[_NAME]_iq.wav", _NOTHING, "type, rate, frequency, time to the nanosecond", open_wav),
     Format("SDRangel", ".sdriq", frozenset({".sdriq"}), "type, rate, frequency, time", open_sdriq),
+    Format(
+        "GNU Radio File Meta Sink",
+        "any; headers inline or in .hdr",
+        _NOTHING,
+        "type, rate, frequency, time",
+        open_gnuradio,
+    ),
     Format("gqrx", "gqrx_DATE_TIME_FREQ_RATE_fc.raw", _NOTHING, "type, rate, frequency, time", _open_raw),
     Format("rtl_433", "g001_433.92M_250k.cu8", _NOTHING, "type, rate, frequency", _open_raw),
     Format("PortaPack", ".C16 .C8 with .TXT", PORTAPACK_SUFFIXES, "type, rate, frequency", _open_raw),
@@ -81,6 +96,7 @@ FORMATS: Final = (
     Format("MATLAB", ".mat", frozenset({".mat"}), "type; rate, frequency where named", open_mat),
     Format("MATLAB 7.3", ".mat", _NOTHING, "type; rate, frequency where named", open_mat, "hdf5"),
     Format("HDF5", ".h5 .hdf5", frozenset({".h5", ".hdf5"}), "type; rate, frequency where named", open_hdf5, "hdf5"),
+    Format("Digital RF", "rf@….h5 drf_properties.h5", _NOTHING, "type, rate, time", open_hdf5, "hdf5"),
 )
 _OPENERS: Final[dict[str, Opener]] = {
     DATA_SUFFIX: open_sigmf,
@@ -90,17 +106,27 @@ _OPENERS: Final[dict[str, Opener]] = {
 
 def is_known(path: Path) -> bool:
     """Whether a file's name is that of a recording."""
-    return path.suffix.lower() in _OPENERS.keys() - {DATA_SUFFIX} or hints_in_name(path.name).datatype is not None
+    return _suffix(path) in _OPENERS.keys() - {DATA_SUFFIX} or hints_in_name(path.name).datatype is not None
 
 
 def opener(path: Path) -> Opener:
-    """The function that opens a file. WAV files are recognised by their first bytes, whatever their suffix.
+    """The function that opens a file. A header is recognised before a file is taken for raw IQ.
 
     Raises:
         CaptureError: the file is unreadable.
     """
-    found = _OPENERS.get(path.suffix.lower(), _open_raw)
-    return open_wav if found is _open_raw and head(path).startswith(WAVE) else found
+    found = _OPENERS.get(_suffix(path), _open_raw)
+    if found is not _open_raw:
+        return found
+    if head(path).startswith(WAVE):
+        return open_wav
+    if is_sdriq(path):
+        return open_sdriq
+    return open_gnuradio if has_headers(path) else _open_raw
+
+
+def _suffix(path: Path) -> str:
+    return next((one for one in COMPRESSED_SUFFIXES if path.name.lower().endswith(one)), path.suffix.lower())
 
 
 def open_sources(path: Path, options: ReadOptions) -> list[Source]:

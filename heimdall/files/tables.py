@@ -12,6 +12,7 @@ from typing import Final
 
 from heimdall.errors import CaptureError
 from heimdall.files.documents import decode_text, read_bytes
+from heimdall.files.sidecars import is_file
 from heimdall.wire.text import printable
 
 logger = logging.getLogger(__name__)
@@ -22,6 +23,8 @@ _HEADER_WITHIN: Final = 20
 _BETWEEN_WORDS: Final = re.compile(r"[\W_]+")
 _NUMBER: Final = re.compile(r"[+-]?(?:\d+(?:[.,]\d*)?|[.,]\d+)(?:[eE][+-]?\d+)?", re.ASCII)
 _THOUSANDS: Final = re.compile(r"[+-]?[1-9]\d{0,2},\d{3}", re.ASCII)
+_PIPES: Final[dict[Path, bytes]] = {}
+"""A pipe can be read only once, but a table may have several readers."""
 _WORKBOOK: Final = (b"PK\x03\x04", b"\xd0\xcf\x11\xe0")
 
 
@@ -73,7 +76,9 @@ def read_text(path: Path, where: str) -> str:
     Raises:
         CaptureError: it is unreadable, a workbook, or not Unicode.
     """
-    data = read_bytes(path, where)
+    data = _PIPES[path] if path in _PIPES else read_bytes(path, where)
+    if not is_file(path):
+        _PIPES[path] = data
     if data.startswith(_WORKBOOK):
         raise CaptureError(f"{where}: a workbook: save its sheet as CSV UTF-8")
     return decode_text(data, where)

@@ -1,7 +1,9 @@
-"""Complex arrays in numpy, MATLAB and HDF5 files.
+"""Complex arrays in numpy, MATLAB, HDF5 and Digital RF files.
 
 A file with several variables must contain exactly one complex array. Scalars with common names, such as `fs` or `fc`,
 give its sample rate and centre frequency. HDF5 files, and MATLAB files since version 7.3, need the extra `hdf5`.
+
+Digital RF is HDF5 with the dataset `rf_data`. Its `drf_properties.h5` stands for all files of that channel.
 """
 
 import json
@@ -10,7 +12,7 @@ import sys
 import tempfile
 import warnings
 import zipfile
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from importlib.util import find_spec
 from pathlib import Path
@@ -25,6 +27,7 @@ from heimdall.files.readers.magic import HDF5, head
 from heimdall.files.reading import ReadOptions, file_or_option, read_instant
 from heimdall.files.recording import StoredRecording
 from heimdall.files.samples import ArraySamples
+from heimdall.wire.sigmf import MAX_CHANNELS
 
 _RATES: Final = ("sample_rate", "samp_rate", "sampling_rate", "samplerate", "fs", "rate")
 _FREQUENCIES: Final = ("center_frequency", "centre_frequency", "center_freq", "centerfrequency", "fc", "freq")
@@ -46,11 +49,13 @@ class Contents:
         name: the name of the complex array.
         array: (N,) or (R, N).
         numbers: scalars by name.
+        blocks: of Digital RF: Unix nanoseconds, first sample and length of each run without a gap.
     """
 
     name: str
     array: NDArray[Any]
     numbers: Mapping[str, float]
+    blocks: Sequence[tuple[int | None, int, int]] = ()
 
 
 def open_npy(path: Path, options: ReadOptions) -> list[StoredRecording]:
@@ -88,8 +93,25 @@ def open_mat(path: Path, options: ReadOptions) -> list[StoredRecording]:
 
 
 def open_hdf5(path: Path, options: ReadOptions) -> list[StoredRecording]:
-    """Open an HDF5 file with one complex dataset; raises what `open_npy` raises."""
-    return [_of(path, read_in_child(path, "hdf5", "HDF5 file", options.unpacked_bytes), options)]
+    """Open Digital RF, or an HDF5 file with one complex dataset; raises what `open_npy` raises."""
+    contents = read_in_child(path, "hdf5", "HDF5 file", options.unpacked_bytes)
+    if not contents.blocks:
+        return [_of(path, contents, options)]
+    whole = _recording(path, contents.array, contents.numbers, options)
+    if path.name == variables.DIGITAL_RF_CHANNEL:
+        whole = replace(whole, name=path.absolute().parent.name, title=path.absolute().parent.name)
+    # The user's time replaces that of the first block.
+    shift_ns = 0 if whole.start_ns is None else whole.start_ns - (contents.blocks[0][0] or 0)
+    return [
+        replace(
+            whole,
+            name=f"{whole.name}.{index}" if contents.blocks[1:] else whole.name,
+            samples=ArraySamples(contents.array[:, first : first + length]),
+            start_ns=(None if index else whole.start_ns) if start_ns is None else start_ns + shift_ns,
+            index=index,
+        )
+        for index, (start_ns, first, length) in enumerate(contents.blocks)
+    ]
 
 
 def _load_npz(path: Path) -> dict[str, Any]:
@@ -99,13 +121,15 @@ def _load_npz(path: Path) -> dict[str, Any]:
 
 def _of(path: Path, contents: Contents, options: ReadOptions) -> StoredRecording:
     recording = _recording(path, contents.array, contents.numbers, options)
-    return replace(recording, notes=(f"{path.name}: the array {contents.name}",))
+    return replace(recording, notes=(f"{path.name}: the array {contents.name}", *recording.notes))
 
 
 def _recording(path: Path, array: NDArray[Any], numbers: Mapping[str, float], options: ReadOptions) -> StoredRecording:
     if not np.iscomplexobj(array) or array.ndim not in (1, _MAX_DIMENSIONS):
         raise CaptureError(f"{path}: {array.dtype} {array.shape}; it must be complex, (N,) or (receivers, N)")
-    samples = ArraySamples(np.atleast_2d(array))
+    rows = np.atleast_2d(array)
+    by_column = rows.shape[0] > MAX_CHANNELS >= rows.shape[1]
+    samples = ArraySamples(rows.T if by_column else rows)
     if not samples.array.size:
         raise CaptureError(f"{path}: it contains no samples")
     where, positive = str(path), {name.lower(): number for name, number in numbers.items() if number > 0}
@@ -122,6 +146,7 @@ def _recording(path: Path, array: NDArray[Any], numbers: Mapping[str, float], op
         center_frequency=file_or_option(where, "its centre frequency", own, "--freq", options.center_frequency),
         start_ns=None if options.capture_time is None else read_instant(options.capture_time, "--time"),
         receivers=options.receivers,
+        notes=(f"{path.name}: its shape is {rows.shape}: each column is a channel",) if by_column else (),
     )
 
 
@@ -146,14 +171,15 @@ def read_in_child(path: Path, kind: str, what: str, unpacked_bytes: int) -> Cont
         CaptureError: the file is damaged or too large, h5py is missing, or there is not exactly one complex array.
     """
     if kind == "hdf5" and find_spec("h5py") is None:
-        raise CaptureError(f"{path}: HDF5 needs h5py: pip install 'heimdall-worker[hdf5]'")
+        raise CaptureError(f'{path}: HDF5 needs h5py: in Heimdall\'s folder, run pip install ".[hdf5]"')
     with tempfile.TemporaryDirectory(prefix="heimdall-") as folder:
         arguments = [kind, str(path.absolute()), folder, str(unpacked_bytes)]
         _run(path, [sys.executable, "-P", variables.__file__, *arguments], what)
         arrays, there = json.loads((Path(folder) / "names.json").read_bytes())
         name = _only(path, arrays, there)
         numbers = json.loads((Path(folder) / "numbers.json").read_bytes())
-        return Contents(name, np.load(Path(folder) / "iq.npy", allow_pickle=False), numbers)
+        blocks = json.loads((Path(folder) / "blocks.json").read_bytes())
+        return Contents(name, np.load(Path(folder) / "iq.npy", allow_pickle=False), numbers, blocks)
 
 
 def one_array(path: Path, named: Mapping[str, Any]) -> Contents:

@@ -1,5 +1,6 @@
 """Recognise file formats by their first bytes, so that no other format is read as raw IQ."""
 
+import struct
 from pathlib import Path
 from typing import Final
 
@@ -19,12 +20,18 @@ OTHERS: Final = {
     b"7z\xbc\xaf\x27\x1c": "a 7-Zip archive",
     b"BLUE": "a BLUE file",
     b"MATLAB 5.0 MAT": "a MATLAB file",
+    b"\x5a\xb9\xf7\x2b": "a stream of KrakenSDR frames",
+    b"VRLP": "a stream of VITA 49 packets",
+    **dict.fromkeys((b"\xd4\xc3\xb2\xa1", b"\x4d\x3c\xb2\xa1", b"\n\r\r\n"), "a packet capture (pcap)"),
     HDF5: "an HDF5 file",
     b"\x93NUMPY": "a numpy array",
     **dict.fromkeys(WAVE, "a WAV file"),
 }
 """First bytes → what to call the file in a message."""
 _LONGEST: Final = 16
+_VRT_PACKETS: Final = 8
+_VRT_DATA: Final = range(4)
+_VRT_TYPES: Final = range(8)
 _TEXT_BYTES: Final = 256
 """If so many bytes are all printable, the file is text, not IQ."""
 _TEXT: Final = frozenset(b"\t\r\n") | frozenset(range(0x20, 0x7F))
@@ -52,9 +59,44 @@ def starts_with(data: Bytes, marks: tuple[bytes, ...]) -> bool:
 def refuse_container(data: Bytes, name: str) -> None:
     """Raise CaptureError if supposedly raw IQ is a file of another format."""
     first = data.read(0, min(_LONGEST, data.size))
-    for mark, what in OTHERS.items():
-        if first.startswith(mark):
-            raise CaptureError(f"{name}: it is {what}, not raw IQ: its header would be read as samples")
+    what = next((what for mark, what in OTHERS.items() if first.startswith(mark)), None)
+    if is_gnuradio(data):
+        what = "GNU Radio's metadata format"
+    elif _is_vita49(data, ">") or _is_vita49(data, "<"):
+        what = OTHERS[b"VRLP"]
+    if what is not None:
+        raise CaptureError(f"{name}: it is {what}, not raw IQ: its header would be read as samples")
     text = data.read(0, min(_TEXT_BYTES, data.size))
     if b"\n" in text and _TEXT.issuperset(text):
         raise CaptureError(f"{name}: it is text, not raw IQ")
+
+
+def is_gnuradio(data: Bytes) -> bool:
+    """Whether the data starts with a header of GNU Radio's File Meta Sink: a list of pairs with known keys."""
+    first = data.read(0, min(_TEXT_BYTES, data.size))
+    return first.startswith((b"\x07\x07\x02", b"\x09\x07\x02")) and b"strt" in first and b"rx_rate" in first
+
+
+def _is_vita49(data: Bytes, order: str) -> bool:
+    """Whether the data is a chain of VITA 49 packets, which have no signature.
+
+    A packet's first word has its type and flags (12 bits), a counter (4) and its length in words (16).
+    """
+    at, steps = 0, 0
+    counters: dict[tuple[int, bytes], int] = {}
+    for _ in range(16 * _VRT_PACKETS):
+        if at + 8 > data.size or steps >= _VRT_PACKETS:
+            break
+        first = data.read(at, 8)
+        (word,) = struct.unpack_from(f"{order}I", first)
+        kind, counter, words = word >> 28, word >> 16 & 0xF, word & 0xFFFF
+        if kind not in _VRT_TYPES or words < 2:  # noqa: PLR2004 - a header and a word of content
+            return False
+        if kind in _VRT_DATA:
+            stream = (word >> 20, first[4:] if kind % 2 else b"")  # Odd types have a stream id.
+            if stream in counters and (counter - counters[stream]) % 16 != 1:
+                break
+            steps += stream in counters
+            counters[stream] = counter
+        at += 4 * words
+    return steps > 1 or (steps > 0 and at == data.size)

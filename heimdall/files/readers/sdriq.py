@@ -32,6 +32,16 @@ _SECONDS_BEFORE: Final = 100_000_000_000
 """Smaller times are seconds: as milliseconds they would be before 1973, as seconds this is the year 5138."""
 
 
+def is_sdriq(path: Path) -> bool:
+    """Whether a file begins with SDRangel's header."""
+    whole = whole_file(path)
+    return _is_header(whole.read(0, min(_HEADER.size, whole.size)))
+
+
+def _is_header(header: bytes) -> bool:
+    return len(header) == _HEADER.size and zlib.crc32(header[:-4]) == int.from_bytes(header[-4:], "little")
+
+
 def open_sdriq(path: Path, options: ReadOptions) -> list[StoredRecording]:
     """Open a recording of SDRangel.
 
@@ -40,8 +50,10 @@ def open_sdriq(path: Path, options: ReadOptions) -> list[StoredRecording]:
     """
     title, whole = path.name, whole_file(path)
     header = whole.read(0, min(_HEADER.size, whole.size))
-    if len(header) < _HEADER.size or zlib.crc32(header[:-4]) != int.from_bytes(header[-4:], "little"):
+    if not _is_header(header):
         raise CaptureError(f"{title}: its header is damaged; SDRangel's rescuesdriq writes a new one")
+    while _is_header(again := whole.read(_HEADER.size, min(_HEADER.size, whole.size - _HEADER.size))):
+        header, whole = again, whole.part(_HEADER.size, whole.size - _HEADER.size)  # Some versions write it twice.
     rate, frequency, time, bits, _, _ = _HEADER.unpack(header)
     if bits not in _TYPES or rate == 0:
         raise CaptureError(f"{title}: {rate} samples per second of {bits} bits; it must be 16 or 24 bits")

@@ -6,9 +6,11 @@
 | `data` | all; KiwiSDR writes many   | the samples                                                       |
 | `auxi` | SDR#, HDSDR, SDRuno        | start time (UTC, milliseconds) and centre frequency (32 bits)     |
 |        | SDRangel                   | the same in local time                                            |
+|        | SDR Console                | XML with `UTCSeconds` and `RadioCenterFreq`                       |
 | `kiwi` | KiwiSDR                    | GNSS time of the next `data` chunk; see `kiwi`                    |
 """
 
+import re
 import struct
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
@@ -44,6 +46,7 @@ _LOOKED_AT: Final = 16_384
 """Samples compared to tell audio from IQ."""
 _ZONE_NS: Final = 15 * 60 * 1000 * MILLISECOND_NS
 """Time zones differ by multiples of this."""
+_XML_BYTES: Final = 16_384
 _WRAPS_AT_HZ: Final = 1 << 32
 _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 
@@ -171,9 +174,24 @@ def _auxi(whole: FileBytes, found: Sequence[Chunk]) -> Hints | None:
     chunk = next((one for one in found if one.name == b"auxi" and one.size >= _AUXI.size), None)
     if chunk is None:
         return None
+    text = whole.read(chunk.first, min(chunk.size, _XML_BYTES)).replace(b"\0", b"")  # UTF-16 or UTF-8.
+    if b"<SDR-XML-Root" in text:
+        return _console(text.decode("latin-1"))
     fields = _AUXI.unpack(whole.read(chunk.first, _AUXI.size))
     start_ns = _system_time(fields[:8])
     return None if start_ns is None else Hints("its chunk auxi", None, float(fields[16]) or None, start_ns)
+
+
+def _console(xml: str) -> Hints:
+    stated = dict(re.findall(r'(\w{1,32})="([^"]{0,64})"', xml))
+    frequency, seconds = (stated.get(name, "") for name in ("RadioCenterFreq", "UTCSeconds"))
+    start_ns = int(seconds) * 1000 * MILLISECOND_NS if seconds.isdecimal() else None
+    if start_ns is None and (
+        time := re.fullmatch(r"(\d\d)-(\d\d)-(\d{4}) (\d\d):(\d\d):(\d\d)", stated.get("CurrentTimeUTC", ""))
+    ):
+        day, month, year, *clock = map(int, time.groups())
+        start_ns = _system_time((year, month, 0, day, *clock, 0))
+    return Hints("its chunk auxi", None, float(frequency) if frequency.isdecimal() else None, start_ns)
 
 
 def _system_time(fields: Sequence[int]) -> int | None:

@@ -1,30 +1,52 @@
-"""SigMF archives: recordings in an uncompressed tar file, read in place."""
+"""SigMF archives: recordings in a tar file, which is read in place, or in a compressed one, which is unpacked."""
 
+import gzip
+import io
+import lzma
 import tarfile
-from collections.abc import Iterator
+import zipfile
+import zlib
+from collections.abc import Iterator, Mapping
 from dataclasses import replace
 from pathlib import Path, PurePosixPath
 
-from heimdall.errors import CaptureError
+from heimdall.errors import CaptureError, reason_of
 from heimdall.files.documents import parse_as
 from heimdall.files.reading import ReadOptions
 from heimdall.files.recording import StoredRecording, with_notes
-from heimdall.files.samples import FileBytes
+from heimdall.files.samples import Bytes, HeldBytes, whole_file
 from heimdall.files.sigmf.metadata import COLLECTION_SUFFIX, DATA_SUFFIX, META_SUFFIX, MetadataOnDisk
 from heimdall.files.sigmf.recording import SigmfPair, captures_of
 from heimdall.wire.text import printable
 
 _MAX_META_BYTES = 64 * 1024 * 1024
 _MAX_MEMBERS = 10_000
+_READ_BYTES = 1 << 22
+_DAMAGED = (
+    tarfile.TarError,
+    zipfile.BadZipFile,
+    lzma.LZMAError,
+    zlib.error,
+    OSError,
+    ValueError,
+    EOFError,
+    OverflowError,
+    RuntimeError,
+)
 
 
 def open_archive(path: Path, options: ReadOptions) -> list[StoredRecording]:
     """Open every capture of every recording in an archive.
 
     Raises:
-        CaptureError: it is no tar file, it is compressed, or a recording in it is not valid.
+        CaptureError: it is damaged or too large when unpacked, or a recording in it is not valid.
     """
-    members = {PurePosixPath(one.name): one for one in _members(path)}
+    try:
+        members = {PurePosixPath(name): data for name, data in _members(path, options.unpacked_bytes)}
+    except CaptureError:
+        raise
+    except _DAMAGED as error:
+        raise CaptureError(f"{path}: not a SigMF archive: {printable(reason_of(error)[:200])}") from None
     found = [_found(path, name, members) for name in members if name.suffix.lower() == META_SUFFIX]
     if not found:
         raise CaptureError(f"{path}: a SigMF archive without a recording")
@@ -35,31 +57,50 @@ def open_archive(path: Path, options: ReadOptions) -> list[StoredRecording]:
     return with_notes(numbered, [note] if collections else [])
 
 
-def _members(path: Path) -> Iterator[tarfile.TarInfo]:
-    try:
-        with tarfile.open(path, "r:") as archive:
-            for count, member in enumerate(archive):
-                if count >= _MAX_MEMBERS:
-                    raise CaptureError(f"{path}: more than {_MAX_MEMBERS} files in it")
-                if member.isreg() and not member.issparse():
-                    yield member
-    except (tarfile.TarError, OSError, ValueError, EOFError, OverflowError) as error:
-        raise CaptureError(f"{path}: not a SigMF archive (an uncompressed tar file): {error}") from None
+def _members(path: Path, limit: int) -> Iterator[tuple[str, Bytes]]:
+    suffix = path.suffix.lower()
+    if suffix == ".zip":
+        yield from _zip_members(path, limit)
+        return
+    whole = _unpacked(path, limit) if suffix in {".gz", ".xz"} else whole_file(path)
+    with tarfile.open(path, "r:", io.BytesIO(whole.body) if isinstance(whole, HeldBytes) else None) as archive:
+        for count, member in enumerate(archive):
+            if count >= _MAX_MEMBERS:
+                raise CaptureError(f"{path}: more than {_MAX_MEMBERS} files in it")
+            if member.isreg() and not member.issparse():
+                yield member.name, whole.select([(member.offset_data, member.size)])
 
 
-def _found(path: Path, name: PurePosixPath, members: dict[PurePosixPath, tarfile.TarInfo]) -> SigmfPair:
-    where = f"{path}: {printable(str(name))}"
-    meta = _bytes(path, members[name])
+def _unpacked(path: Path, limit: int) -> HeldBytes:
+    body = io.BytesIO()
+    with gzip.open(path) if path.suffix.lower() == ".gz" else lzma.open(path) as file:
+        while body.write(file.read(_READ_BYTES)):
+            if body.tell() > limit:
+                raise CaptureError(f"{path}: at least {body.tell()} bytes when unpacked; the limit is {limit}")
+    return HeldBytes(body.getvalue())
+
+
+def _zip_members(path: Path, limit: int) -> Iterator[tuple[str, Bytes]]:
+    with zipfile.ZipFile(path) as archive:
+        members = [one for one in archive.infolist() if not one.filename.startswith("__MACOSX/")]
+        if len(members) > _MAX_MEMBERS:
+            raise CaptureError(f"{path}: more than {_MAX_MEMBERS} files in it")
+        if (size := sum(one.file_size for one in members)) > limit:
+            raise CaptureError(f"{path}: {size} bytes when unpacked; the limit is {limit}")
+        for member in members:
+            if member.compress_type not in {zipfile.ZIP_STORED, zipfile.ZIP_DEFLATED}:  # Others ignore the size.
+                raise CaptureError(f"{path}: it is not compressed with deflate: unpack it")
+            with archive.open(member) as file:
+                yield member.filename, HeldBytes(file.read(member.file_size))
+
+
+def _found(path: Path, name: PurePosixPath, members: Mapping[PurePosixPath, Bytes]) -> SigmfPair:
+    where, meta = f"{path}: {printable(str(name))}", members[name]
     if meta.size > _MAX_META_BYTES:
         raise CaptureError(f"{where}: metadata of {meta.size} bytes")
     document = parse_as(MetadataOnDisk, meta.read(0, meta.size), where)
-    data = next(
-        (name.with_suffix(one) for one in (DATA_SUFFIX, DATA_SUFFIX.upper()) if name.with_suffix(one) in members), None
-    )
-    if data is None:
-        raise CaptureError(f"{where}: its {DATA_SUFFIX} is not in the archive")
-    return SigmfPair(name.stem, where, document, _bytes(path, members[data]), (path,))
-
-
-def _bytes(path: Path, member: tarfile.TarInfo) -> FileBytes:
-    return FileBytes(path, ((member.offset_data, member.size),))
+    named = [name.parent / document.global_.dataset] if document.global_.dataset else []
+    for data in (*named, name.with_suffix(DATA_SUFFIX), name.with_suffix(DATA_SUFFIX.upper())):
+        if data in members:
+            return SigmfPair(name.stem, where, document, members[data], (path,))
+    raise CaptureError(f"{where}: its {DATA_SUFFIX} is not in the archive")

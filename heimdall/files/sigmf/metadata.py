@@ -17,6 +17,7 @@ META_SUFFIX: Final = ".sigmf-meta"
 DATA_SUFFIX: Final = ".sigmf-data"
 COLLECTION_SUFFIX: Final = ".sigmf-collection"
 ARCHIVE_SUFFIX: Final = ".sigmf"
+COMPRESSED_SUFFIXES: Final = (".sigmf.gz", ".sigmf.xz", ".sigmf.zip")
 Rate = Annotated[float, Field(ge=1e-3, le=1e12, allow_inf_nan=False)]
 _LARGEST_FILE: Final = 2**62
 Count = Annotated[int, Field(ge=0, le=_LARGEST_FILE)]

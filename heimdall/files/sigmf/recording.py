@@ -21,7 +21,7 @@ from heimdall.files.readers.integers import raised, unused_bits
 from heimdall.files.readers.magic import WAVE, starts_with
 from heimdall.files.reading import ReadOptions, band_offsets, file_or_option, given_datatype, read_instant
 from heimdall.files.recording import StoredRecording, is_same_instant, with_notes
-from heimdall.files.samples import FileBytes, Interleaved, whole_file
+from heimdall.files.samples import Bytes, FileBytes, Interleaved, whole_file
 from heimdall.files.sidecars import below, is_file, missing, sibling
 from heimdall.files.sigmf.metadata import DATA_SUFFIX, META_SUFFIX, CaptureOnDisk, GlobalOnDisk, MetadataOnDisk
 from heimdall.iq import normal_datatype
@@ -52,7 +52,7 @@ class SigmfPair:
     name: str
     where: str
     document: MetadataOnDisk
-    data: FileBytes
+    data: Bytes
     files: tuple[Path, ...]
 
 
@@ -111,9 +111,8 @@ def captures_of(found: SigmfPair, options: ReadOptions, *, separate: bool = Fals
         raise CaptureError("; ".join([f"{where}: no capture contains samples", *notes]))
     checked = check_hash(found.data, info.sha512, f"{where}: core:sha512", verify=options.verify)
     runs = _runs(_timed(parts, options, rate, where), rate, options.capture)
-    stored = max(1, len(found.document.captures))
     bands = found.document.bands_hz()
-    recordings = [_with_band(_capture(found, options, rate, run, stored), bands, run) for run in runs]
+    recordings = [_with_band(_capture(found, options, whole, rate, run), bands, run) for run in runs]
     return with_notes(recordings, [*notes, *filter(None, [assumed, checked, unused_bits(whole, found.name, options)])])
 
 
@@ -144,7 +143,9 @@ class _Part:
 
     index: int
     capture: CaptureOnDisk
-    samples: Interleaved
+    extent: tuple[int, int]
+    """Offset and size in the dataset, bytes."""
+    length: int
     after: int
     """Samples since the start of the first capture, including those that were lost."""
     start_ns: int | None = None
@@ -164,8 +165,8 @@ def _extents(found: SigmfPair, whole: Interleaved) -> tuple[list[_Part], list[st
         headers += capture.header_bytes
         lost = lost if (lead := _index_lead(capture)) is None else lead - origin
         if 0 <= start < end:
-            data = found.data.part(headers + start * frame, (end - start) * frame)
-            parts.append(_Part(index, capture, replace(whole, data=data), start - starts[0] + lost))
+            extent = (headers + start * frame, (end - start) * frame)
+            parts.append(_Part(index, capture, extent, end - start, start - starts[0] + lost))
         else:
             notes.append(
                 f"{found.where}: capture {index} contains no samples: it begins at {start}, the next at {end}, and the "
@@ -221,19 +222,20 @@ def _continues(first: _Part, last: _Part, part: _Part, rate: float) -> bool:
         return False
     if any((one.model_extra or {}).get(name) != value for name, value in (other.model_extra or {}).items()):
         return False
-    if part.after != last.after + last.samples.length:
+    if part.after != last.after + last.length:
         return False
     if first.start_ns is None or part.start_ns is None:
         return first.start_ns is part.start_ns
     return is_same_instant(part.start_ns - first.start_ns - (part.after - first.after) * NANOSECONDS / rate, rate)
 
 
-def _capture(found: SigmfPair, options: ReadOptions, rate: float, run: Sequence[_Part], stored: int) -> StoredRecording:
-    part = run[0]
+def _capture(
+    found: SigmfPair, options: ReadOptions, whole: Interleaved, rate: float, run: Sequence[_Part]
+) -> StoredRecording:
+    part, stored = run[0], max(1, len(found.document.captures))
     info, capture, where = found.document.global_, part.capture, f"{found.where}: captures/{part.index}"
     receivers, notes = _receivers(found, capture, where)
-    extents = [extent for one in run if isinstance(one.samples.data, FileBytes) for extent in one.samples.data.extents]
-    samples = replace(part.samples, data=FileBytes(found.data.path, tuple(extents)))
+    samples = replace(whole, data=whole.data.select(one.extent for one in run))
     numbers = f"{part.index}-{run[-1].index}" if run[1:] else str(part.index)
     return StoredRecording(
         name=found.name if len(run) == stored else f"{found.name}.{numbers}",
@@ -306,7 +308,7 @@ def receiver_id(name: str) -> str:
     return printable(name)[:_LONGEST_ID] or "receiver"
 
 
-def check_hash(data: FileBytes, expected: Any, where: str, *, verify: bool) -> str | None:
+def check_hash(data: Bytes, expected: Any, where: str, *, verify: bool) -> str | None:
     """Compare data with its hash.
 
     Args:
@@ -325,9 +327,11 @@ def check_hash(data: FileBytes, expected: Any, where: str, *, verify: bool) -> s
         return f"{where} is missing: nothing to verify" if verify else None
     if not verify and data.size > ALWAYS_VERIFIED_BYTES:
         return f"{where}: not checked ({data.size / 2**20:.0f} MiB): --verify checks it"
-    if isinstance(expected, str) and _sha512(data, data.changed_ns()) == expected.strip().lower():
+    digest = _sha512(data, data.changed_ns()) if isinstance(data, FileBytes) else hashlib.sha512(data.body).hexdigest()
+    if isinstance(expected, str) and digest == expected.strip().lower():
         return None
-    wrong = f"{where}: {data.path} does not match it: the file was changed or damaged"
+    what = data.path if isinstance(data, FileBytes) else "the dataset"
+    wrong = f"{where}: {what} does not match it: the file was changed or damaged"
     if verify:
         raise CaptureError(wrong)
     return wrong

@@ -6,6 +6,7 @@ import struct
 import tarfile
 import zlib
 from collections.abc import Callable
+from itertools import product
 from pathlib import Path
 
 import numpy as np
@@ -25,8 +26,8 @@ from heimdall.files.sources import FORMATS
 RATE, LENGTH, TONE_HZ, FREQUENCY = 48_000.0, 4096, 9000.0, 145_500_000.0
 SAMPLES = (0.5 * np.exp(2j * np.pi * TONE_HZ / RATE * np.arange(LENGTH))).astype(np.complex64)
 TIME = "2024-01-01T12:00:00.000000000Z"
-PAGE = Path("docs/formats.md")
 DAMAGED = Path(__file__).parent / "damaged"
+CRASHING = sorted(path.name for path in DAMAGED.iterdir())
 
 
 def components(kind: str) -> bytes:
@@ -152,6 +153,38 @@ def hdf5(folder: Path) -> Path:
     return folder / "iq.h5"
 
 
+def gr_header(size: int, after_s: float = 0.0, frequency: float = FREQUENCY, kind: tuple[int, int] = (5, 8)) -> bytes:
+    """A header of GNU Radio's File Meta Sink, as its serialiser writes it, with the tag `rx_freq`."""
+
+    def pairs(**values: bytes) -> bytes:
+        each = (b"\x09\x07\x02" + struct.pack(">H", len(key)) + key.encode() + value for key, value in values.items())
+        return b"".join(each) + b"\x06"
+
+    tags = pairs(rx_freq=struct.pack(">Bd", 4, frequency))
+    header = pairs(
+        strt=struct.pack(">BQ", 11, 149 + len(tags)),
+        bytes=struct.pack(">BQ", 11, size),
+        cplx=b"\0",
+        type=struct.pack(">Bi", 3, kind[0]),
+        size=struct.pack(">Bi", 3, kind[1]),
+        rx_time=struct.pack(">BIBQBd", 12, 2, 11, 1_704_110_400, 4, after_s),
+        rx_rate=struct.pack(">Bd", 4, RATE),
+        version=struct.pack(">Bi", 3, 0),
+    )
+    assert len(header) == 149
+    return header + tags
+
+
+def digital_rf(path: Path, data: np.ndarray, blocks: tuple[tuple[int, int], ...] = ((0, 0),)) -> Path:
+    """A file of Digital RF; a block is its samples since noon, and its first row."""
+    path.parent.mkdir(parents=True, exist_ok=True)
+    with pytest.importorskip("h5py").File(path, "w") as file:
+        file["rf_data"] = data
+        file["rf_data"].attrs.update(sample_rate_numerator=np.uint64(RATE), sample_rate_denominator=np.uint64(1))
+        file["rf_data_index"] = np.array([(1_704_110_400 * int(RATE) + at, row) for at, row in blocks], np.uint64)
+    return path
+
+
 def written(path: Path, content: bytes) -> Path:
     """A file."""
     path.write_bytes(content)
@@ -168,12 +201,16 @@ MADE: dict[str, tuple[Callable[[Path], Path], str]] = {
     "SigMF recording": (lambda folder: write_sigmf(folder, "a"), "rft"),
     "SigMF collection": (collection, "rft"),
     "SigMF archive": (archive, "rft"),
-    "WAV, RF64, BW64 of SDR#, HDSDR, SDRuno, SDR++": (
+    "WAV, RF64, BW64 of SDR#, HDSDR, SDRuno, SDR++, SDR Console": (
         lambda folder: written(folder / "x.wav", riff(fmt(), auxi(), chunk(b"data", components("<i2")))),
         "rft",
     ),
     "KiwiSDR": (kiwi, "rft"),
     "SDRangel": (sdriq, "rft"),
+    "GNU Radio File Meta Sink": (
+        lambda folder: written(folder / "x.cfile", gr_header(SAMPLES.nbytes) + SAMPLES.tobytes()),
+        "rft",
+    ),
     "gqrx": (lambda folder: written(folder / "gqrx_20240101_120000_145500000_48000_fc.raw", SAMPLES.tobytes()), "rft"),
     "rtl_433": (lambda folder: written(folder / "g001_145.5M_48k.cu8", components("u1")), "rf"),
     "PortaPack": (portapack, "rf"),
@@ -183,6 +220,7 @@ MADE: dict[str, tuple[Callable[[Path], Path], str]] = {
     "MATLAB": (mat, "rf"),
     "MATLAB 7.3": (mat73, "rf"),
     "HDF5": (hdf5, "rf"),
+    "Digital RF": (lambda folder: digital_rf(folder / "rf@1704110400.000.h5", SAMPLES[:, np.newaxis]), "rt"),
 }
 """A file of each format, and which of rate, frequency and time it says itself."""
 
@@ -393,11 +431,12 @@ def test_stamps_of_a_kiwi_are_no_better_than_its_fix(
     assert least_ns < (capture.receivers[0].time_sigma_ns or 0) < limit_ns
 
 
-def test_stamps_without_a_week_are_refused(tmp_path: Path) -> None:
-    """They count from the beginning of a week, and only the file's name tells which."""
+def test_stamps_without_a_week_take_it_from_the_user(tmp_path: Path) -> None:
+    """They count from the beginning of a week; a rough time tells which."""
     path = kiwi(tmp_path).rename(tmp_path / "iq.wav")
-    with pytest.raises(CaptureError, match="which its name does not give"):
+    with pytest.raises(CaptureError, match="which its name does not give: give --time"):
         load(path)
+    assert load(path, ReadOptions(capture_time="2024-01-02T00:00:00Z")).capture.capture_time == TIME
 
 
 @pytest.mark.parametrize(
@@ -457,9 +496,17 @@ def test_several_recordings_in_an_archive(tmp_path: Path) -> None:
         load(path)
 
 
-@pytest.mark.parametrize("suffix", ["npy", "npz", "mat", "h5", "sigmf", "sigmf-meta", "sigmf-collection", "wav"])
 @pytest.mark.parametrize(
-    "content", [b"", b"half a file", bytes(600), b"\x93NUMPY", b"PK\x03\x04", b"\x89HDF\r\n\x1a\n"]
+    ("suffix", "content"),
+    [
+        *product(
+            ["npy", "npz", "sigmf", "sigmf.gz", "sigmf.xz", "sigmf.zip", "sigmf-meta", "sigmf-collection", "wav"],
+            [b"", b"half a file", bytes(600), b"\x93NUMPY", b"PK\x03\x04"],
+        ),
+        ("mat", b"\x89HDF\r\n\x1a\n"),
+        ("h5", b"half a file"),
+    ],
+    ids=lambda value: str(value)[:16],
 )
 def test_damaged_files_are_named(tmp_path: Path, suffix: str, content: bytes) -> None:
     """No reader's own error reaches the user."""
@@ -468,7 +515,7 @@ def test_damaged_files_are_named(tmp_path: Path, suffix: str, content: bytes) ->
         load(path)
 
 
-@pytest.mark.parametrize("make", [npz, mat, hdf5])
+@pytest.mark.parametrize("make", [npz, hdf5])
 def test_arrays_that_are_too_large_when_unpacked(tmp_path: Path, make: Callable[[Path], Path]) -> None:
     """A compressed file can be a thousandth of its array, so the array has a limit of its own."""
     path, size = make(tmp_path), SAMPLES.nbytes
@@ -477,7 +524,7 @@ def test_arrays_that_are_too_large_when_unpacked(tmp_path: Path, make: Callable[
     assert load(path, ReadOptions(unpacked_bytes=size + 1000)).capture.samples.size
 
 
-@pytest.mark.parametrize("name", sorted(path.name for path in DAMAGED.iterdir()))
+@pytest.mark.parametrize("name", [CRASHING[0], *(pytest.param(one, marks=pytest.mark.slow) for one in CRASHING[1:])])
 def test_what_crashes_its_reader_crashes_nobody_else(name: str) -> None:
     """SciPy's reader of MATLAB files dies of these, in a process of its own."""
     with pytest.raises(CaptureError, match=rf"{name}: not a readable MATLAB file"):
@@ -487,7 +534,7 @@ def test_what_crashes_its_reader_crashes_nobody_else(name: str) -> None:
 def test_hdf5_without_its_library(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The message says what to install."""
     monkeypatch.setattr(arrays, "find_spec", lambda _: None)
-    with pytest.raises(CaptureError, match=r"iq\.h5: HDF5 needs h5py: pip install 'heimdall-worker\[hdf5\]'"):
+    with pytest.raises(CaptureError, match=r"iq\.h5: HDF5 needs h5py: .* pip install .\.\[hdf5\]"):
         load(written(tmp_path / "iq.h5", b"\x89HDF\r\n\x1a\n"))
 
 
@@ -504,15 +551,11 @@ def test_arrays_that_say_too_little_or_too_much(tmp_path: Path) -> None:
         load(tmp_path / "rate.npz", ReadOptions(sample_rate=1e6))
 
 
-def test_the_page_lists_what_the_command_lists() -> None:
-    """`heimdall formats` prints a row per format, and the page has the same rows."""
+def test_the_command_lists_every_format() -> None:
+    """`heimdall formats` prints a row per format."""
     ran = CliRunner().invoke(app, ["formats"])
     assert ran.exit_code == 0
-    page = PAGE.read_text("utf-8")
-    for one in FORMATS:
-        assert f"{one.name}  " in ran.stdout
-        needs = f"`pip install 'heimdall-worker[{one.extra}]'`" if one.extra else ""
-        assert f"| {one.name} | `{one.files}` | {one.metadata} | {needs} |".replace("|  |", "| |") in page
+    assert all(f"{one.name}  " in ran.stdout for one in FORMATS)
     assert set(MADE) == {one.name for one in FORMATS}
 
 

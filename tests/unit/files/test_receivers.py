@@ -1,6 +1,7 @@
 """Files of receivers, as maps write them and as spreadsheets save them."""
 
 import codecs
+import os
 from pathlib import Path
 
 import pytest
@@ -50,6 +51,15 @@ def read(path: Path, text: str | bytes) -> list[tuple[str, tuple[float, ...]]]:
 def test_tables(tmp_path: Path, text: str | bytes) -> None:
     """However a spreadsheet saves a table, the receivers are the same."""
     assert read(tmp_path / "rx.csv", text) == READ
+
+
+def test_a_pipe_can_be_read_twice() -> None:
+    """The calibration reads the same table again."""
+    reading, writing = os.pipe()
+    with os.fdopen(writing, "wb") as pipe:
+        pipe.write(TABLE.encode())
+    with os.fdopen(reading):
+        assert [len(read_receivers(Path(f"/dev/fd/{reading}"))) for _ in range(2)] == [2, 2]
 
 
 def test_what_a_receiver_states_of_itself(tmp_path: Path) -> None:

@@ -52,7 +52,7 @@ def test_samples_of_other_files_are_named(tmp_path: Path) -> None:
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="the reader's memory is only limited on Linux")
-@pytest.mark.parametrize("kind", ["mat", "hdf5"])
+@pytest.mark.parametrize("kind", [pytest.param("mat", marks=pytest.mark.slow), "hdf5"])
 def test_a_small_file_takes_little_memory(tmp_path: Path, kind: str) -> None:
     """Zeros are compressed to a thousandth, so the size is checked before they are unpacked."""
     if kind == "mat":

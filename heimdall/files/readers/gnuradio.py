@@ -1,0 +1,218 @@
+"""Recordings of GNU Radio's File Meta Sink: segments of samples, whose headers are inline or in `FILE.hdr`.
+
+A header is two serialised dictionaries of polymorphic types (PMT), big-endian: the fields below, then stream tags such
+as `rx_freq`.
+
+| field                  | value                                                      |
+|------------------------|------------------------------------------------------------|
+| `rx_rate`              | sample rate, hertz                                         |
+| `rx_time`              | whole and fractional seconds of the first sample; 0 = none |
+| `type`, `cplx`, `size` | type of a component, whether it is IQ, bytes of an item    |
+| `strt`, `bytes`        | bytes of the header, and of the samples after it           |
+
+Sources: `file_meta_sink.h`, `file_meta_sink_impl.cc` and `pmt_serial_tags.h` in https://github.com/gnuradio/gnuradio
+"""
+
+import struct
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, replace
+from pathlib import Path
+from typing import Any, Final
+
+from heimdall.errors import CaptureError
+from heimdall.files.readers.hints import hints_of
+from heimdall.files.readers.integers import raised, unused_bits
+from heimdall.files.readers.magic import is_gnuradio
+from heimdall.files.reading import ReadOptions, file_or_option, given_datatype
+from heimdall.files.recording import StoredRecording, is_same_instant, with_notes
+from heimdall.files.samples import FileBytes, Interleaved, whole_file
+from heimdall.files.sidecars import is_file
+from heimdall.iq import sample_bytes
+from heimdall.wire.time import NANOSECONDS
+
+_TYPES: Final = {0: "ci8", 1: "ci16_le", 2: "ci32_le", 3: "ci32_le", 5: "cf32_le", 6: "cf64_le"}
+_CONSTANTS: Final = {0x00: True, 0x01: False, 0x06: None}
+_NUMBERS: Final = {0x03: ">i", 0x04: ">d", 0x05: ">2d", 0x0B: ">Q", 0x0D: ">q"}
+_SYMBOL: Final = 0x02
+_PAIRS: Final = (0x07, 0x09)
+_SEQUENCES: Final = (0x08, 0x0C)
+_READ_BYTES: Final = 4096
+"""Of a header; tags beyond them are ignored."""
+_MAX_SEGMENTS: Final = 1_000_000
+_DAMAGED: Final = (ValueError, TypeError, LookupError, OverflowError, RecursionError, struct.error)
+
+
+@dataclass(frozen=True, slots=True)
+class _Segment:
+    """A header, and where its samples are."""
+
+    datatype: str
+    item_bytes: int
+    rate: float
+    frequency: float | None
+    time_ns: int
+    first: int
+    size: int
+
+    @property
+    def duration_ns(self) -> float:
+        return self.size / self.item_bytes / self.rate * NANOSECONDS
+
+
+def header_file(path: Path) -> Path:
+    """Where the detached headers of a recording would be."""
+    return path.with_name(path.name + ".hdr")
+
+
+def has_headers(path: Path) -> bool:
+    """Whether a file has GNU Radio's headers, inline or detached."""
+    return is_gnuradio(whole_file(path)) or (is_file(header_file(path)) and is_gnuradio(whole_file(header_file(path))))
+
+
+def open_gnuradio(path: Path, options: ReadOptions) -> list[StoredRecording]:
+    """Open a recording; a gap or a change of rate or frequency begins another capture.
+
+    Raises:
+        CaptureError: a header is damaged or contradicts the options, or the samples are not IQ.
+    """
+    if path.suffix == ".hdr" and is_file(path.with_suffix("")):
+        path = path.with_suffix("")
+    title, data = path.name, whole_file(path)
+    headers = data if is_gnuradio(data) else whole_file(header_file(path))
+    runs = _runs([one for one in _segments(headers, data) if one.size >= one.item_bytes])
+    if not runs:
+        raise CaptureError(f"{title}: it contains no samples")
+    hints, first_ns = hints_of(path), runs[0][0].time_ns
+    frequency, start_ns = replace(hints, start_ns=first_ns or hints.start_ns).unless_given(options)
+    made = []
+    for index, run in enumerate(runs):
+        head = run[0]
+        file_or_option(title, "its header's datatype", head.datatype, "--datatype", given_datatype(options))
+        extents = [(one.first, one.size - one.size % one.item_bytes) for one in run]
+        samples = Interleaved(data.select(extents), head.datatype, _channels(head, options, title))
+        made.append(
+            StoredRecording(
+                name=f"{path.stem}.{index}" if runs[1:] else path.stem,
+                title=title,
+                files=(path,),
+                samples=raised(samples, options, title),
+                sample_rate=options.sample_rate or head.rate,  # The header's is only as right as the flow graph's.
+                center_frequency=options.center_frequency or head.frequency or frequency,
+                start_ns=None if start_ns is None else start_ns + head.time_ns - first_ns,
+                receivers=options.receivers,
+                index=index,
+                notes=tuple(filter(None, [unused_bits(samples, title, options)])),
+            )
+        )
+    rate = runs[0][0].rate
+    replaced = "" if options.sample_rate in (None, rate) else "; --rate replaces that"
+    return with_notes(made, [f"{title}: GNU Radio's header states {rate:.12g} S/s{replaced}"])
+
+
+def _channels(segment: _Segment, options: ReadOptions, title: str) -> int:
+    """An item may be a vector, of channels or of consecutive samples."""
+    width, rest = divmod(segment.item_bytes, sample_bytes(segment.datatype))
+    if rest or width != (options.channels or (len(options.receivers) if width > 1 else 1)):
+        raise CaptureError(
+            f"{title}: its items are {segment.item_bytes} bytes, or {width} samples of {segment.datatype}; "
+            f"if these are channels, give --channels {width}"
+        )
+    return width
+
+
+def _segments(headers: FileBytes, data: FileBytes) -> Iterator[_Segment]:
+    at = end = 0
+    for _ in range(_MAX_SEGMENTS):
+        if at >= headers.size or end >= data.size:
+            return
+        try:
+            fields = _header(headers.read(at, min(_READ_BYTES, headers.size - at)))
+            segment = _segment(fields, at + fields["strt"] if headers is data else end, data.size)
+        except _DAMAGED:
+            raise CaptureError(f"{headers.path.name}: GNU Radio's header at byte {at} is damaged") from None
+        if not fields.get("cplx"):
+            raise CaptureError(f"{data.path.name}: its header says that the samples are real-valued, not IQ")
+        at += fields["strt"] + (segment.size if headers is data else 0)
+        # The size is written when a segment ends; after a crash, the last one has none.
+        if not segment.size and not is_gnuradio(headers.part(at, headers.size - at)):
+            yield replace(segment, size=max(0, data.size - segment.first))
+            return
+        end = segment.first + segment.size
+        yield segment
+    raise CaptureError(f"{headers.path.name}: more than {_MAX_SEGMENTS} segments")
+
+
+def _segment(fields: dict[str, Any], first: int, file_bytes: int) -> _Segment:
+    seconds, fraction = fields["rx_time"]
+    if not all(isinstance(fields[name], int) for name in ("strt", "size", "bytes")):
+        raise TypeError
+    if min(fields["strt"], fields["size"], fields["bytes"] + 1) < 1 or not 1e-3 <= fields["rx_rate"] <= 1e12:  # noqa: PLR2004 - as in SigMF
+        raise ValueError
+    frequency = fields.get("rx_freq")
+    return _Segment(
+        datatype=_TYPES[fields["type"]],
+        item_bytes=fields["size"],
+        rate=float(fields["rx_rate"]),
+        frequency=float(frequency) if isinstance(frequency, int | float) else None,
+        time_ns=int(seconds) * NANOSECONDS + round(float(fraction) * NANOSECONDS),
+        first=first,
+        size=max(0, min(fields["bytes"], file_bytes - first)),
+    )
+
+
+def _runs(segments: Sequence[_Segment]) -> list[list[_Segment]]:
+    """Group the segments that continue each other.
+
+    A segment that a tag began repeats the time of the one before, and later times then count on from that one.
+    """
+    runs: list[list[_Segment]] = []
+    lag_ns = 0.0
+    for index, one in enumerate(segments):
+        before = segments[max(0, index - 1)]
+        repeated = index > 0 and one.time_ns == before.time_ns
+        counted = index > 0 and is_same_instant(one.time_ns - before.time_ns - before.duration_ns, one.rate)
+        confirmed = index > 0 and is_same_instant(one.time_ns - before.time_ns - before.duration_ns - lag_ns, one.rate)
+        lag_ns = lag_ns + before.duration_ns if repeated else lag_ns if counted else 0.0
+        alike = replace(one, time_ns=0, first=0, size=0) == replace(before, time_ns=0, first=0, size=0)
+        if alike and (repeated or counted or confirmed):
+            runs[-1].append(one)
+        else:
+            runs.append([replace(one, time_ns=one.time_ns + round(lag_ns))])
+    return runs
+
+
+def _header(content: bytes) -> dict[str, Any]:
+    fields, at = _dictionary(content, 0)
+    with suppress(*_DAMAGED):  # Tags may hold any type.
+        return _dictionary(content[: fields["strt"]], at)[0] | fields
+    return fields
+
+
+def _dictionary(content: bytes, at: int) -> tuple[dict[str, Any], int]:
+    """Parse a list of pairs; returns them, and the offset after them."""
+    rest, at = _value(content, at)
+    fields = {}
+    while rest is not None:
+        (key, value), rest = rest
+        fields[key] = value
+    return fields, at
+
+
+def _value(content: bytes, at: int) -> tuple[Any, int]:
+    tag, at = content[at], at + 1
+    if tag in _CONSTANTS:
+        return _CONSTANTS[tag], at
+    if tag in _NUMBERS:
+        return struct.unpack_from(_NUMBERS[tag], content, at)[0], at + struct.calcsize(_NUMBERS[tag])
+    if tag == _SYMBOL:
+        end = at + 2 + int.from_bytes(content[at : at + 2])
+        return content[at + 2 : end].decode(errors="replace"), end
+    if tag not in (*_PAIRS, *_SEQUENCES):
+        raise ValueError(tag)
+    count, at = (2, at) if tag in _PAIRS else (int.from_bytes(content[at : at + 4]), at + 4)
+    items = []
+    for _ in range(count):
+        item, at = _value(content, at)
+        items.append(item)
+    return tuple(items), at

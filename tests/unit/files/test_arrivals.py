@@ -1,0 +1,91 @@
+"""Tables of times of arrival."""
+
+import pytest
+
+from heimdall import CaptureError, receiver
+from heimdall.files.arrivals import read_arrivals
+from heimdall.files.receivers import read_receivers
+from heimdall.wire.transmitter import Transmitter
+
+STATIONS = [receiver(name, latitude=45, longitude=7, time_sigma_ns=5 if name == "a" else None) for name in "abc"]
+HEADER = "transmission,receiver,arrival_ns"
+STAMPS = [1_700_000_000_123_456_789, 1_700_000_000_123_466_001, 1_700_000_000_123_499_999]
+TABLE = f"{HEADER}\n" + "".join(f"t,{name},{stamp}\n" for name, stamp in zip("abc", STAMPS, strict=True))
+
+
+@pytest.fixture
+def read(tmp_path):
+    """Read a table's text."""
+
+    def saved_and_read(text, receivers=STATIONS, **options):
+        (tmp_path / "arrivals.csv").write_bytes(text.encode())
+        return read_arrivals(tmp_path / "arrivals.csv", receivers, **options)
+
+    return saved_and_read
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        TABLE,
+        "\ufeffTitle;;\r\n" + TABLE.replace(",", ";").replace("\n", "\r\n") + ";;\r\n",
+        TABLE.replace(HEADER, "Transmission, Receiver, Arrival (ns)"),
+        TABLE.replace(str(STAMPS[0]), f'"{STAMPS[0]:,}"').replace(str(STAMPS[1]), f"'{STAMPS[1]}"),
+        TABLE.replace(str(STAMPS[0]), f"{STAMPS[0]}.00").replace(str(STAMPS[1]), "1.700000000123466001E+18"),
+    ],
+)
+def test_stamps_keep_every_digit(read, text):
+    """However a spreadsheet writes them; the default sigma is for receivers that state none."""
+    (only,) = read(text, time_sigma_ns=100.0)
+    assert [(one.arrival_ns, one.time_sigma_ns) for one in only.job.receivers] == [
+        *zip(STAMPS, (5, 100, 100), strict=True)
+    ]
+
+
+@pytest.mark.parametrize(
+    ("rounded", "message"),
+    [
+        (lambda stamp: f"{stamp:.1E}", "line 2: arrival_ns is 1.7E.18, without its last digits; a spreadsheet"),
+        (lambda stamp: repr(float(stamp)), "without its last digits"),
+        (lambda stamp: str(stamp // 10_000 * 10_000), "only 15 digits"),
+        (lambda stamp: f"{float(stamp):.0f}", "multiple of 256.*floating point"),
+    ],
+)
+def test_rounded_stamps_are_refused(read, rounded, message):
+    """They would give a wrong fix."""
+    with pytest.raises(CaptureError, match=message):
+        read(f"{HEADER}\n" + "".join(f"t,{name},{rounded(one)}\n" for name, one in zip("abc", STAMPS, strict=True)))
+
+
+def test_transmissions_keep_their_order_and_their_columns(read, tmp_path):
+    """Rows may be mixed, and name a receiver by its id or its name."""
+    (tmp_path / "rx.csv").write_text("id,name,lat,lon\n1,Torino,45,7\n2,Genova,44,9\n")
+    text = f"{HEADER},arrival_sigma_ns,height_m,lat,lon\nz,1,5,20,,,\ny,Torino,-7,,,,\nz,Genova,6.25,,900,45.5,8\n"
+    given = Transmitter(height_m=10_000, height_sigma_m=300)
+    first, second = read(text, read_receivers(tmp_path / "rx.csv"), transmitter=given)
+    assert [(one.id, one.arrival_ns, one.arrival_sigma_ns) for one in first.job.receivers] == [
+        ("1", 5, 20),
+        ("2", 6.25, None),
+    ]
+    assert (first.name, first.place.coordinates) == ("z", (8, 45.5, 900))
+    assert first.job.transmitter == Transmitter(height_m=900, height_sigma_m=300)
+    assert (second.name, second.place, second.job.transmitter) == ("y", None, given)
+
+
+@pytest.mark.parametrize(
+    ("row", "message"),
+    [
+        ("t,x,1,", "line 3: the receiver 'x' is not in the receivers' table"),
+        ("t,a,2,", "receiver 'a' has more than one arrival"),
+        ("t,b,,", "line 3: no arrival_ns"),
+        ("t,b,12:00,", "is not a whole number of nanoseconds"),
+        ('t,b,"1,234",', "may separate thousands"),
+        ("t,b,2,200", "height_m is 200, but 100 in an earlier row"),
+    ],
+)
+def test_a_faulty_row_fails_its_transmission_only(read, row, message):
+    """The others are located."""
+    faulty, fine = read(f"{HEADER},height_m\nt,a,1,100\n{row}\nu,a,1,\n")
+    assert isinstance(faulty.job, CaptureError)
+    assert message in str(faulty.job)
+    assert fine.job.receivers[0].arrival_ns == 1

@@ -1,0 +1,270 @@
+"""What real receivers leave on disk becomes one aligned scene, with the signal at the stated instants."""
+
+import json
+import struct
+from pathlib import Path
+
+import numpy as np
+import pytest
+
+from heimdall import CaptureError, Loaded, ReadOptions, Window, cut, load, receiver
+from heimdall.commands.common.file_options import FileOptions
+from heimdall.files.combine import open_scenes
+from heimdall.files.load import load_scenes
+from heimdall.files.receivers import named_in, read_receivers
+from heimdall.files.windows import Stretch
+from heimdall.wire.time import format_datetime_ns, parse_datetime_ns
+from heimdall.wire.transmitter import Transmitter
+from tests.unit.files.test_formats import chunk, fmt, riff
+
+NAMES = ("Torino", "Genova", "Milano", "Aosta")
+STATIONS = tuple(receiver(name, latitude=45 + index / 4, longitude=7) for index, name in enumerate(NAMES))
+LISTED = ReadOptions(receivers=STATIONS)
+NOON_NS = parse_datetime_ns("2024-01-01T12:00:00Z")
+RATE, CENTRE, TONE_HZ = 12_000.0, 77_500.0, 1234.5
+
+
+def tone(start_ns, count, rate=RATE, centre=CENTRE):
+    """What a receiver records from nanoseconds after noon on."""
+    return 0.5 * np.exp(2j * np.pi * (CENTRE + TONE_HZ - centre) * (start_ns * 1e-9 + np.arange(count) / rate))
+
+
+def sigmf(folder, name, start_ns=123, count=2400, centre=CENTRE, place=None, band=None):
+    """Write a recording of the tone."""
+    folder.mkdir(exist_ok=True)
+    first = {"core:frequency": centre, "core:datetime": start_ns and format_datetime_ns(NOON_NS + start_ns)}
+    info = {"core:datatype": "cf32_le", "core:sample_rate": RATE, "core:geolocation": place and place.model_dump()}
+    marks = [
+        {"core:sample_start": 0, "core:freq_lower_edge": low, "core:freq_upper_edge": up} for low, up in band or ()
+    ]
+    tone(start_ns or 0, count, centre=centre).astype(np.complex64).tofile(folder / f"{name}.sigmf-data")
+    (folder / f"{name}.sigmf-meta").write_text(json.dumps({"global": info, "captures": [first], "annotations": marks}))
+    return folder / f"{name}.sigmf-meta"
+
+
+def kiwi(folder, name, blocks=range(8), rate=12_001.1, age_s=1):
+    """Write some of a KiwiSDR's blocks; its stamps scatter by 30 ns."""
+    chunks = []
+    for block in blocks:
+        start_ns = round(block * 512e9 / rate)
+        stamp = divmod(129_618 * 10**9 + start_ns + (30 if block % 2 else -30), 10**9)
+        pairs = np.rint(tone(start_ns, 512, rate).view(float) * 32768).astype("<i2")
+        chunks += [chunk(b"kiwi", struct.pack("<BBII", age_s, 0, *stamp)), chunk(b"data", pairs.tobytes())]
+    path = folder / f"20240101T1200{blocks[0]:02}Z_77500_{name}_iq.wav"
+    path.write_bytes(riff(fmt(rate=12_001), *chunks))
+    return path
+
+
+def scene(files, options=LISTED) -> Loaded:
+    """Load one scene, and check that every channel has the tone at the instants that its metadata state."""
+    (loaded,) = load_scenes(files, options, None)
+    capture = loaded.capture
+    capture.metadata()
+    for samples, one in zip(capture.array(), capture.receivers, strict=True):
+        start_ns = parse_datetime_ns(capture.capture_time) - NOON_NS - (one.time_error_ns or 0)
+        ratio = (samples / tone(start_ns, capture.length, capture.sample_rate, capture.center_frequency))[60:-60]
+        phase = 1 if capture.center_frequency == CENTRE else ratio[0]  # Each oscillator has its own.
+        assert np.abs(ratio - phase).max() < 2e-3  # 260 ns
+    return loaded
+
+
+def ids(loaded):
+    """The receivers of the channels."""
+    return [one.id for one in loaded.capture.receivers]
+
+
+@pytest.mark.parametrize(
+    "table",
+    [
+        "id,name,lat,lon\n1,Genova,44,8\n2,Milano,45,9\n3,Torino,45,7\n",
+        json.dumps(
+            {
+                "features": [
+                    {"id": id_, "properties": {"name": name}, "geometry": {"type": "Point", "coordinates": [7, 45]}}
+                    for id_, name in enumerate(("Genova", "Milano", "Torino"), 1)
+                ]
+            }
+        ),
+    ],
+    ids=["csv", "geojson"],
+)
+def test_files_match_the_id_or_the_name(tmp_path, table):
+    """A number in a date or a counter is no id; further names are not sent."""
+    (tmp_path / "rx").write_text(table)
+    options = ReadOptions(receivers=read_receivers(tmp_path / "rx"))
+    by_name = scene([sigmf(tmp_path, f"20240101_{name}_1") for name in NAMES[:3]], options)
+    assert ids(by_name) == ids(scene([sigmf(tmp_path, f"20240101_rx0{id_}") for id_ in "312"], options)) == [*"312"]
+    assert "Torino" not in json.dumps(by_name.capture.metadata())
+    by_order = scene([sigmf(tmp_path, f"20240101_{name}") for name in "xyz"], options)
+    assert any("the order decides: 20240101_x is 1" in note for note in by_order.notes)
+
+
+@pytest.mark.parametrize(
+    ("listed", "files"),
+    [
+        (["North", "North East"], ["a_north", "a_North_East"]),
+        (["Cuorgnè", "Passo dei Giovi"], ["cuorgne", "PassodeiGiovi2"]),
+        (["A", "B"], ["data_a", "data_b"]),
+        (["R1", "R10"], ["myr1", "myr10"]),
+    ],
+)
+def test_names_as_people_write_them(listed, files):
+    """Without accents and spaces, in any case, and never as part of a longer one."""
+    receivers = [receiver(name, latitude=45, longitude=7) for name in listed]
+    assert named_in(files, receivers) == receivers
+
+
+def test_folders_may_name_the_receivers(tmp_path):
+    """Recorders give every file the same name."""
+    assert ids(scene([sigmf(tmp_path / name, "rec") for name in NAMES[::-1]])) == [*NAMES[::-1]]
+
+
+def test_streams_of_a_collection_match_by_name(tmp_path):
+    """The table's order does not matter."""
+    for name in NAMES:
+        sigmf(tmp_path, name)
+    (tmp_path / "all.sigmf-collection").write_text(json.dumps({"collection": {"core:streams": NAMES[::-1]}}))
+    assert ids(scene([tmp_path / "all.sigmf-collection"])) == [*NAMES[::-1]]
+
+
+def test_a_file_of_an_unlisted_receiver_is_named(tmp_path):
+    """It is not dropped in silence."""
+    with pytest.raises(CaptureError, match=r"^Aosta: 4 files, 3 receivers"):
+        scene([sigmf(tmp_path, name) for name in NAMES], ReadOptions(receivers=STATIONS[:3]))
+
+
+def test_files_that_continue_each_other_are_one_recording(tmp_path):
+    """In any order, wherever each receiver began a new one; both files of a SigMF recording may be named."""
+    parts = [(name, part) for at, name in enumerate(NAMES[:3], 3) for part in (range(at, 12), range(at))]
+    assert scene([kiwi(tmp_path, *one) for one in parts]).capture.length == pytest.approx(12 * 512, abs=1)
+    for name in NAMES:
+        for part in range(3):
+            sigmf(tmp_path / "sigmf", f"{name}_{part}", 123 + part * 200_000_000)
+    assert scene(sorted((tmp_path / "sigmf").iterdir())).capture.length == 7200
+
+
+def test_files_with_a_gap_are_not_joined(tmp_path):
+    """The longest span counts; after a long pause, files are another scene."""
+    files = [sigmf(tmp_path, f"{name}_a") for name in NAMES]
+    files += [sigmf(tmp_path, f"{name}_b", 200_020_123, 3000) for name in NAMES]
+    assert scene(files).capture.length == 3000
+    files += [sigmf(tmp_path, f"{name}_c", 3600 * 10**9, 1000) for name in NAMES]
+    assert [one.capture.length for one in load_scenes(files, LISTED)] == [3000, 1000]
+    with pytest.raises(CaptureError, match="both named after Torino, but overlap in time"):
+        scene([*files, sigmf(tmp_path, "Torino_copy")])
+
+
+def test_a_lost_block_leaves_the_longest_span(tmp_path):
+    """The rest is reported; a window that the first span holds stays there."""
+    files = [kiwi(tmp_path, name, [0, 1, *range(3 if name == "Genova" else 2, 10)]) for name in NAMES]
+    loaded = scene(files)
+    assert loaded.capture.length == pytest.approx(7 * 512, abs=1)
+    assert "0.0853 s are left out" in loaded.notes[0]
+    early = scene(files, ReadOptions(receivers=STATIONS, window=Window(samples=500))).capture
+    assert parse_datetime_ns(early.capture_time) == pytest.approx(NOON_NS, abs=1000)
+
+
+def test_a_kiwi_without_gnss_is_left_out(tmp_path):
+    """Among too few others it is an error, because the time in its name is no better than a second."""
+    files = [kiwi(tmp_path, name, age_s=255 if name == "Aosta" else 1) for name in NAMES]
+    loaded = scene(files)
+    assert ids(loaded) == [*NAMES[:3]]
+    assert [(one.id, "no GNSS fix" in one.reason) for one in loaded.ignored] == [("Aosta", True)]
+    with pytest.raises(CaptureError, match=r"Aosta_iq\.wav: the receiver had no GNSS fix"):
+        scene(files[1:])
+
+
+@pytest.mark.parametrize(
+    ("fault", "reason"),
+    [({"start_ns": None}, "datetime"), ({"start_ns": 10**10}, "shares no time"), ({"centre": 1e6}, "shares no band")],
+)
+def test_a_receiver_that_does_not_fit_is_left_out(tmp_path, fault, reason):
+    """Three others remain."""
+    loaded = scene([sigmf(tmp_path, "Aosta", **fault), *(sigmf(tmp_path, name) for name in NAMES[:3])])
+    assert [(one.id, reason in one.reason) for one in loaded.ignored] == [("Aosta", True)]
+
+
+def test_a_renamed_kiwi_takes_week_and_frequency_from_the_others(tmp_path):
+    """Its own stamps give the rest."""
+    files = [kiwi(tmp_path, name) for name in NAMES]
+    files[0] = files[0].rename(tmp_path / "temp_torino.wav")
+    assert ids(scene(files)) == [*NAMES]
+
+
+def test_files_that_state_their_positions_are_one_scene(tmp_path):
+    """But not those of one receiver that moves."""
+    files = [
+        sigmf(tmp_path, f"{one.id}{part}", 123 + part * 200_000_000, place=one.geolocation)
+        for one in STATIONS
+        for part in range(2)
+    ]
+    assert scene(files, ReadOptions()).capture.array().shape == (4, 4800)
+    drive = [sigmf(tmp_path, f"at{n}", n * 10**9, place=one.geolocation) for n, one in enumerate(STATIONS, 1)]
+    assert len(list(load_scenes(drive, ReadOptions()))) == len(open_scenes(drive, ReadOptions())) == 4
+
+
+def test_different_centres_are_shifted_to_their_common_band(tmp_path):
+    """A band that a file marks stays at its radio frequency."""
+    centres = zip(NAMES, (CENTRE - 500, CENTRE + 1500, CENTRE), strict=False)
+    capture = scene([sigmf(tmp_path, name, centre=hz, band=[(78e3, 79e3)]) for name, hz in centres]).capture
+    assert (capture.center_frequency, capture.sample_rate) == (78_000, 10_000)
+    assert capture.transmitter.band_hz == (0, 1000)
+
+
+def test_a_stated_clock_error_of_seconds_decides_what_is_shared(tmp_path):
+    """One receiver stamps GPS time instead of UTC."""
+    files = [sigmf(tmp_path, name) for name in NAMES]
+    files[0].write_text(files[0].read_text().replace("12:00:00", "12:00:18"))
+    late = STATIONS[0].model_copy(update={"time_error_ns": 18e9})
+    assert ids(scene(files, ReadOptions(receivers=(late, *STATIONS[1:])))) == [*NAMES]
+
+
+def test_an_annotation_says_which_signal_is_meant(tmp_path):
+    """The band stays through windows and resampling; of several bands none is guessed."""
+    path = sigmf(tmp_path, "x", band=[(78e3, 79e3)])
+    capture = load(path).capture
+    (source,) = open_scenes([path], ReadOptions())
+    derived = [
+        capture,
+        capture.resampled(RATE + 1),
+        next(cut(capture, window_s=0.1)),
+        source.read(Stretch(0, 0, 0.1), None),
+    ]
+    assert {one.transmitter for one in derived} == {Transmitter(band_hz=(500, 1500))}
+    several = load(sigmf(tmp_path, "x", band=[(78e3, 79e3), (75e3, 76e3)]))
+    assert several.capture.transmitter is None
+    assert "choose one with --band" in several.notes[0]
+
+
+@pytest.mark.parametrize(
+    ("given", "stated"),
+    [
+        ({"band": "76k:77k"}, {"band_hz": (-1500, -500)}),
+        ({"band": "76kHz-77kHz"}, {"band_hz": (-1500, -500)}),
+        ({"band": "-1.5k:-500"}, {"band_hz": (-1500, -500)}),
+        ({"band": "1k:2k"}, {"band_hz": (1000, 2000)}),
+        ({"propagation": "line-of-sight"}, {"propagation": "line_of_sight"}),
+        ({"height": "10km", "height_sigma": "300"}, {"height_m": 10_000, "height_sigma_m": 300}),
+    ],
+)
+def test_options_about_the_transmitter(tmp_path, given, stated):
+    """They go before the file's annotation, and keep what they do not replace."""
+    capture = load(sigmf(tmp_path, "x", band=[(78e3, 79e3)]), FileOptions(**given).reading()).capture
+    assert capture.transmitter == Transmitter(**{"band_hz": (500, 1500)} | stated)
+
+
+@pytest.mark.parametrize(
+    ("given", "message"),
+    [
+        ({"band": "5k"}, "it must be LOW:HIGH"),
+        ({"band": "145M:146M"}, "was not recorded: it holds ±6000 Hz around 77500 Hz"),
+        ({"propagation": "tropo"}, "--propagation.*'ground', 'sky' or 'line_of_sight'"),
+        ({"height": "high"}, "--height: 'high' is not a length"),
+        ({"height_sigma": "1km"}, "--height-sigma needs --height"),
+        ({"height": "1km", "propagation": "sky"}, "--height applies to line_of_sight"),
+    ],
+)
+def test_wrong_options_about_the_transmitter(tmp_path: Path, given, message):
+    """The message names the option."""
+    with pytest.raises(CaptureError, match=message):
+        load(sigmf(tmp_path, "x"), FileOptions(**given).reading())

@@ -1,5 +1,0 @@
-"""Watch folders."""
-
-from heimdall.files.folders import watch
-
-__all__ = ["watch"]

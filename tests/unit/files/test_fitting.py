@@ -117,7 +117,7 @@ def test_a_capture_in_memory_is_fitted():
 def test_alignment_in_parts_has_no_seams_and_no_copies(tmp_path, monkeypatch):
     """Memory is the result's size and a constant."""
     monkeypatch.setattr(recording, "_PART", 4096)
-    files = [kiwi(tmp_path, name, range(150), rate=12_001 + n / 10) for n, name in enumerate(NAMES)]
+    files = [kiwi(tmp_path, name, range(400), rate=12_001 + n / 10) for n, name in enumerate(NAMES[:3])]
     options = ReadOptions(receivers=scene(files).capture.receivers)
     tracemalloc.start()
     (loaded,) = load_scenes(files, options, None)

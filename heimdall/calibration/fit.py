@@ -27,6 +27,7 @@ MAX_DRIFT_PPM: Final = 100.0
 _GNSS_WITHIN_NS: Final = 5000.0
 _GNSS_PRIOR_NS: Final = 300.0
 _UNEVEN_SIGMAS: Final = 8.0
+_ONE_CRYSTAL_PPM: Final = 0.3
 _ROUNDS: Final = 12
 _DEGREES: Final = 4
 _SIGMA_PER_MEDIAN: Final = 1.4826
@@ -138,6 +139,18 @@ def refuse_uneven(fitted: Mapping[str, FittedClock]) -> None:
             "straight line. Either it lost samples, or the recording holds more than the reference: name the "
             "reference's seconds with --part"
         )
+
+
+def mistuned(fitted: Mapping[str, FittedClock]) -> dict[str, float]:
+    """The receivers whose drift differs from their tuning error, by ppm, if the two agree in most others.
+
+    One crystal usually causes both. Then a difference shows lost samples that are too few for the other checks.
+    """
+    clocks = {name: one.clock for name, one in fitted.items() if one.clock and one.free_running}
+    apart = {name: one.drift_ppm - one.frequency_ppm for name, one in clocks.items() if one.frequency_ppm is not None}
+    middle = float(np.median(list(apart.values()) or [0.0]))
+    odd = {name: ppm - middle for name, ppm in apart.items() if abs(ppm - middle) > _ONE_CRYSTAL_PPM}
+    return odd if 3 * len(odd) < len(apart) else {}
 
 
 def _free_running(seen: _Observations, count: int) -> NDArray[np.bool_]:

@@ -15,7 +15,7 @@ import typer
 from rich.table import Table
 
 from heimdall.calibration.clocks import receivers_table
-from heimdall.calibration.fit import MAX_DRIFT_PPM, FittedClock, fit_clocks, refuse_uneven
+from heimdall.calibration.fit import MAX_DRIFT_PPM, FittedClock, fit_clocks, mistuned, refuse_uneven
 from heimdall.calibration.references import Reference, from_arrivals, from_capture
 from heimdall.commands.common import parameters as p
 from heimdall.commands.common.exits import command_app, reporting_errors
@@ -103,6 +103,9 @@ def calibrate(  # noqa: PLR0913 - a command's options
         fitted = fit_clocks(references, sigma_ns=sigma_ns, max_age_s=max_age, max_drift_ppm=max_drift)
         if arrivals is None:
             refuse_uneven(fitted)
+        for name, ppm in mistuned(fitted).items():
+            doubt = f"the drift of {name} is {ppm:+.2f} ppm from its tuning error: it may have lost samples"
+            messages.print(f"! {doubt}", style="yellow")
         _write(out, receivers, fitted, sigma_ns)
     _report(fitted, json=json)
     messages.print(f"written: {out}")

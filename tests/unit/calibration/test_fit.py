@@ -1,0 +1,112 @@
+import numpy as np
+import pytest
+
+from heimdall import Arrival, Arrivals, Calibration, CaptureError, Point, receiver
+from heimdall.calibration.clocks import Clock, receivers_table
+from heimdall.calibration.fit import fit_clocks
+from heimdall.calibration.references import Reference, from_arrivals
+from heimdall.files.receivers import read_receivers
+
+NOON_NS = 1_772_625_600 * 10**9
+NAMES = "ABCDE"
+
+
+def references(offsets_ns, drifts_ppm, times_s, *, noise_ns=0.0, names=NAMES):
+    """References that all the receivers hear."""
+    random = np.random.default_rng(1)
+    found = []
+    for time_s in times_s:
+        errors_ns = np.add(offsets_ns, np.multiply(drifts_ppm, 1000 * time_s)) + random.normal(0, noise_ns, len(names))
+        sent = dict(zip(names, errors_ns, strict=True))
+        found.append(Reference(NOON_NS + round(time_s * 1e9), sent, dict.fromkeys(names, 0.0)))
+    return found
+
+
+def corrected_ns(fitted, reference):
+    """How far apart the receivers still are on one reference."""
+    left = [
+        sent - fitted[name].clock.error_ns(reference.time_ns + round(sent)) for name, sent in reference.sent_ns.items()
+    ]
+    return np.ptp(left)
+
+
+@pytest.mark.parametrize("scale_ns", [2e6, 1e13])
+def test_free_clocks_are_interpolated(scale_ns):
+    """Whether they are milliseconds off, or counters that began hours apart."""
+    clocks = (np.array([0.3, -1, 0.7, 0.1, -0.4]) * scale_ns, [1.3, -40, 0.2, 25, 0])
+    fitted = fit_clocks(references(*clocks, [0, 10]))
+    assert all(one.free_running for one in fitted.values())
+    assert fitted["B"].clock.drift_ppm - fitted["E"].clock.drift_ppm == pytest.approx(-40, abs=1e-3)
+    assert corrected_ns(fitted, references(*clocks, [4])[0]) < 1
+
+
+def test_gnss_clocks_get_an_offset_and_an_outlier_is_ignored():
+    """No drift is fitted to their noise, and one free-running receiver among them is tied to true time."""
+    clocks = ([150, -200, 50, 0, 3e6], [0, 0, 0, 0, 2])
+    found = references(*clocks, range(0, 400, 10), noise_ns=30)
+    found[7].sent_ns["A"] += 50_000
+    fitted = fit_clocks(found)
+    assert [one.free_running for one in fitted.values()] == [False] * 4 + [True]
+    assert [one.clock.drift_ppm for one in fitted.values()] == pytest.approx([0, 0, 0, 0, 2], abs=1e-3)
+    assert [fitted[name].clock.offset_ns for name in "ABCD"] == pytest.approx(clocks[0][:4], abs=20)
+    assert fitted["A"].residual_ns == pytest.approx(27, abs=12)
+    assert (fitted["A"].clock.until_ns - NOON_NS) / 1e9 == pytest.approx(390 + 3600, abs=0.1)
+    assert (fitted["E"].clock.until_ns - NOON_NS) / 1e9 == pytest.approx(390 + 30, abs=0.1)
+
+
+def test_an_implausible_drift_is_refused():
+    """A millisecond of lost samples between two references looks like 1,000 ppm."""
+    found = references([1e6, -1e6, 5e5, 0, 2e6], np.zeros(5), [0, 1])
+    found[1].sent_ns["C"] -= 1e6
+    with pytest.raises(CaptureError, match=r"implausible drift, in ppm: C -1000; .* Lost samples"):
+        fit_clocks(found)
+
+
+def test_what_the_references_do_not_determine_gets_no_clock():
+    """Receivers that share no reference with the others, and a drift from one moment."""
+    found = references([1e6, -1e6, 0], [0, 0, 0], [0, 5], names="ABC")
+    found += references([4e6, 2e6], [0, 0], [0, 5], names="DE") + references([1e6, 7e6], [0, 0], [3], names="AF")
+    fitted = fit_clocks(found)
+    assert [name for name, one in fitted.items() if one.clock] == ["A", "B", "C"]
+    assert "links it to the others" in fitted["D"].note
+    assert "two times" in fitted["F"].note
+    with pytest.raises(CaptureError, match="two times"):
+        fit_clocks(found[:1])
+
+
+def arrival(name, latitude, stamp_ns, **more):
+    """A receiver on the meridian of Greenwich."""
+    return Arrival(id=name, geolocation=Point(coordinates=(0, latitude, 0)), arrival_ns=stamp_ns, **more)
+
+
+def test_a_reference_is_what_is_left_after_the_flight_and_the_stated_error():
+    """Unix time keeps its last digit. 3 km straight up take 10,006.9 ns."""
+    heard = [arrival("A", 0, NOON_NS + 10_008), arrival("B", 0, NOON_NS + 10_047, time_error_ns=30)]
+    found = from_arrivals(heard, Point(coordinates=(0, 0, 3000)))
+    assert [found.time_ns - NOON_NS + sent for sent in found.sent_ns.values()] == pytest.approx([1.08, 10.08], abs=0.01)
+
+
+CLOCK = Clock(offset_ns=2e6, drift_ppm=1.5, epoch_ns=NOON_NS, from_ns=NOON_NS, until_ns=NOON_NS + 30 * 10**9)
+
+
+def test_a_job_is_corrected_only_while_the_calibration_holds():
+    """The correction adds to a stated error, and leaves other receivers alone."""
+    stamp_ns = NOON_NS + 10 * 10**9 + 2_015_000
+    job = Arrivals(receivers=[arrival("A", 0, stamp_ns, time_error_ns=5), arrival("B", 1, stamp_ns)])
+    errors_ns = [one.time_error_ns for one in Calibration({"A": CLOCK}).correct(job).receivers]
+    assert errors_ns == [pytest.approx(2_015_005, abs=0.01), None]
+    with pytest.raises(CaptureError, match=r"calibration of A holds from 2026-03-04T12:00:00 to .* 70\.0 s outside"):
+        Calibration({"A": CLOCK}).correct(Arrivals(receivers=[arrival("A", 0, NOON_NS + 100 * 10**9)]))
+
+
+def test_the_table_is_read_back_and_names_stay_text(tmp_path):
+    """A spreadsheet would run a cell that begins with `=`."""
+    receivers = [receiver("=1+1", latitude=45, longitude=7, altitude_m=9), receiver("a, b", latitude=44, longitude=8)]
+    text = receivers_table(receivers, {"=1+1": CLOCK})
+    assert text.splitlines()[1].startswith(" =1+1,")
+    (tmp_path / "table.csv").write_text(text)
+    assert [one.model_dump() for one in read_receivers(tmp_path / "table.csv")] == [r.model_dump() for r in receivers]
+    assert Calibration.read(tmp_path / "table.csv").clocks == {"=1+1": CLOCK}
+    (tmp_path / "table.csv").write_text(text.replace("2026-03-04T12:00:30.000000000Z", "04.03.2026"))
+    with pytest.raises(CaptureError, match="line 2: clock_until"):
+        Calibration.read(tmp_path / "table.csv")

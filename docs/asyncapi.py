@@ -24,7 +24,8 @@ _MESSAGE_ID: Final = {"type": "string", "pattern": f"^{JOB_ID.pattern}$", "descr
 _CORRELATION_ID: Final = {"type": "string", "maxLength": MAX_CORRELATION_ID, "description": "Repeated in the reply."}
 _REPLY_TO: Final = {
     "type": "string",
-    "description": "Direct reply-to, a queue that the broker named (amq.gen-…), or heimdall.reply.<user>.<name> "
+    "description": "Direct reply-to, a queue that the broker named (amq.gen-…, amq.dyn-…), or "
+    "heimdall.reply.<user>.<name> "
     "where <user> equals user_id and <name> contains no dot. Anything else is refused.",
 }
 _USER_ID: Final = {"type": "string", "description": "The publisher, as the broker validated it."}

@@ -250,7 +250,7 @@ components:
           description: Repeated in the reply.
         reply_to: &id002
           type: string
-          description: Direct reply-to, a queue that the broker named (amq.gen-…), or heimdall.reply.<user>.<name>
+          description: Direct reply-to, a queue that the broker named (amq.gen-…, amq.dyn-…), or heimdall.reply.<user>.<name>
             where <user> equals user_id and <name> contains no dot. Anything else is refused.
         user_id: &id003
           type: string

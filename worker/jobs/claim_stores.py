@@ -149,6 +149,9 @@ def _s3_client() -> Any:
         read_timeout=READ_TIMEOUT_S,
         retries={"total_max_attempts": ATTEMPTS, "mode": "standard"},
         max_pool_connections=FILES_AT_ONCE,
+        # Some S3 stores refuse boto3's default checksums, and a claim has its own digest.
+        request_checksum_calculation=os.environ.get("AWS_REQUEST_CHECKSUM_CALCULATION", "when_required").lower(),
+        response_checksum_validation=os.environ.get("AWS_RESPONSE_CHECKSUM_VALIDATION", "when_required").lower(),
     )
     return boto3.session.Session().client("s3", config=config)
 

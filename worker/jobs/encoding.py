@@ -13,8 +13,10 @@ _UTF_8: Final = re.compile(rf'{JSON_CONTENT_TYPE}\s*;\s*charset\s*=\s*("?)utf-?8
 """HTTP libraries add the charset, although JSON is always UTF-8."""
 GZIP: Final = "gzip"
 DEFLATE: Final = "deflate"
-_PLAIN: Final = frozenset({"", "identity", "binary", "utf-8"})
-"""Values that mean "not compressed"; Kombu sets the last two."""
+PLAIN: Final = frozenset(
+    {"", "identity", "binary", "7bit", "8bit", "utf-8", "utf8", "ascii", "us-ascii", "latin-1", "latin1", "iso-8859-1"}
+)
+"""Values that mean "not compressed". Some libraries, such as Kombu, put a character set there."""
 _GZIP_BITS: Final = 31
 _ZLIB_BITS: Final = 15
 _RAW_BITS: Final = -15
@@ -38,7 +40,7 @@ def encoding_of(content_encoding: str | None) -> str | None:
         MalformedEnvelope: the encoding is not supported.
     """
     encoding = (content_encoding or "").lower()
-    if encoding in _PLAIN:
+    if encoding in PLAIN:
         return None
     if encoding not in {GZIP, DEFLATE}:
         raise MalformedEnvelope(

@@ -7,7 +7,7 @@ from heimdall.job_errors import MalformedEnvelope
 from worker.amqp.direct_reply import DIRECT, node_of
 from worker.amqp.publishing import Publication
 
-_BROKER_NAMED: Final = re.compile(r"amq\.gen-[\x21-\x7e]{1,200}", re.ASCII)
+_BROKER_NAMED: Final = re.compile(r"amq\.(?:gen|dyn)-[\x21-\x7e]{1,200}", re.ASCII)
 _NAME: Final = re.compile(r"[^.]+")
 _USER_QUEUE: Final = "heimdall.reply."
 _MAX_QUEUE_NAME: Final = 255
@@ -22,8 +22,8 @@ def refuse_reply_to(reply_to: str | None, user_id: str | None) -> MalformedEnvel
     if own and reply_to.startswith(own) and _NAME.fullmatch(reply_to, len(own)) and len(reply_to) <= _MAX_QUEUE_NAME:
         return None
     return MalformedEnvelope(
-        f"reply_to {reply_to!r:.140} is refused: use direct reply-to, a queue the broker named (amq.gen-…), or "
-        f"{_USER_QUEUE}<user>.<name> with user_id set to <user>, and no dot in <name>"
+        f"reply_to {reply_to!r:.140} is refused: use direct reply-to, a queue the broker named (amq.gen-…, "
+        f"amq.dyn-…), or {_USER_QUEUE}<user>.<name> with user_id set to <user>, and no dot in <name>"
     )
 
 

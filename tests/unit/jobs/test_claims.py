@@ -25,7 +25,7 @@ from tests.support.runs import delivered
 from tests.support.waiting import until
 from tests.unit.jobs.messages import Message
 from worker.config import Settings
-from worker.jobs.claim_stores import Chunks, ClaimStores
+from worker.jobs.claim_stores import Chunks, ClaimStores, S3Store
 from worker.jobs.claims import FETCHES_AT_ONCE, Claims
 from worker.jobs.delivery import Delivery
 
@@ -430,3 +430,12 @@ async def test_a_fetch_after_a_pause_does_not_count_from_before_it() -> None:
     under_test.take(referring(), order.append)
     assert under_test.progress_at < time.monotonic() - 3000, "jobs that keep coming are no progress"
     await until(lambda: len(order) == 2)
+
+
+def test_s3_is_asked_for_checksums_only_where_it_requires_them(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Unless the operator says otherwise."""
+    for name, value in (LOGIN | {"AWS_REQUEST_CHECKSUM_CALCULATION": "WHEN_SUPPORTED"}).items():
+        monkeypatch.setenv(name, value)
+    config = S3Store()._connected().meta.config
+    assert config.request_checksum_calculation == "when_supported"
+    assert config.response_checksum_validation == "when_required"

@@ -73,3 +73,9 @@ def test_which_encodings_are_read():
     assert (encoding_of("GZIP"), encoding_of("deflate")) == ("gzip", "deflate")
     with pytest.raises(MalformedEnvelope, match=r"'br'; it must be gzip, deflate"):
         encoding_of("br")
+
+
+@pytest.mark.parametrize("charset", ["ascii", "US-ASCII", "utf8", "latin-1", "ISO-8859-1"])
+def test_a_character_set_is_no_compression(charset):
+    """Some libraries state one there."""
+    assert encoding_of(charset) is None

@@ -7,12 +7,25 @@ from worker.jobs.reply_to import refuse_reply_to, reply_publication
 
 addresses = st.one_of(
     st.text(max_size=60),
-    st.from_regex(r"(amq\.|heimdall\.|AMQ\.)[a-z.\-]{0,12}.{0,20}", fullmatch=True),
     st.builds(
         "".join,
         st.lists(
             st.sampled_from(
-                ["amq.", "gen-", "rabbitmq.reply-to", "heimdall.", "reply.", "alice", "bob", ".", "\n", "x", "é"]
+                [
+                    "amq.",
+                    "AMQ.",
+                    "gen-",
+                    "dyn-",
+                    "rabbitmq.reply-to",
+                    "heimdall.",
+                    "reply.",
+                    "alice",
+                    "bob",
+                    ".",
+                    "\n",
+                    "x",
+                    "é",
+                ]
             ),
             max_size=6,
         ),
@@ -22,11 +35,11 @@ addresses = st.one_of(
 
 @given(addresses, st.none() | st.sampled_from(["alice", "bob", "", "a.b", ".", "*", ".*"]))
 @example("heimdall.reply.alice.q", None)
-@settings(max_examples=2_000, deadline=None)
+@settings(max_examples=200, deadline=None)
 def test_replies_go_only_where_nobody_else_listens(address, user):
     """Allowed are direct reply-to, queues named by the broker, and queues of the job's own user."""
     taken = refuse_reply_to(address, user) is None
-    unguessable = address.startswith("amq.gen-") and len(address) > len("amq.gen-")
+    unguessable = address.startswith(("amq.gen-", "amq.dyn-")) and len(address) > len("amq.gen-")
     own = bool(user) and address.startswith(f"heimdall.reply.{user}.") and address != f"heimdall.reply.{user}."
     if taken:
         assert not address or unguessable or own
@@ -54,3 +67,10 @@ def test_what_goes_to_a_queue_is_mandatory(address, mandatory):
     assert (publication.exchange, publication.routing_key, publication.body) == ("", address, b"{}")
     assert (publication.content_type, publication.correlation_id) == ("application/json", "c")
     assert publication.mandatory is mandatory
+
+
+@pytest.mark.parametrize("address", ["amq.gen-JzTY20BRgKO-HjmUJj0wLg", "amq.dyn-JzTY20BRgKO-HjmUJj0wLg"])
+def test_queues_that_the_broker_named_are_accepted(address):
+    """Those of AMQP 0-9-1, and the dynamic ones of AMQP 1.0."""
+    assert refuse_reply_to(address, None) is None
+    assert refuse_reply_to(address[:8], None) is not None

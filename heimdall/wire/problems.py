@@ -154,7 +154,8 @@ ERROR_TABLE: Final[dict[ErrorCode, ErrorRow]] = {
         ErrorRow(
             ErrorCode.EXPIRED,
             "The deadline passed before the job was computed",
-            "Publish again under a new message_id with a later deadline_ms, or add workers.",
+            "Compare the publisher's clock with the worker's, which `errors` gives. If they agree, publish again under "
+            "a new message_id with a later deadline_ms, or add workers.",
             retriable=True,
             disposition=Disposition.ANSWERED,
         ),

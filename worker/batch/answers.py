@@ -42,7 +42,7 @@ class Outcome(NamedTuple):
     Attributes:
         body: JSON, as stored and sent.
         error: error code, or None for a result.
-        detail: of the error.
+        detail, reason: of the error.
         fresh: whether it was computed now, not found in the store.
         storable: False for errors that must not replace a stored outcome, or have no job id.
         batch: whether it holds one prediction per sample of a batch job.
@@ -51,6 +51,7 @@ class Outcome(NamedTuple):
     body: bytes
     error: str | None = None
     detail: str = ""
+    reason: str | None = None
     fresh: bool = True
     storable: bool = True
     batch: bool = False
@@ -124,7 +125,7 @@ def error_answer(job: AdmittedJob | RefusedJob | Answer, error: JobError, sample
     """The answer to a job that failed as a whole."""
     body = orjson.dumps(problem_members(error, job.identity, sample))
     storable = job.delivery.job_id is not None and not isinstance(error, JobIdConflict)
-    outcome = Outcome(body, str(error.code), error.detail, storable=storable)
+    outcome = Outcome(body, str(error.code), error.detail, error.reason and str(error.reason), storable=storable)
     return Answer(job.delivery, job.identity, job.version, outcome)
 
 
@@ -139,7 +140,6 @@ def stored_answer(job: AdmittedJob | RefusedJob | Answer, body: bytes) -> Answer
     if digest != job.identity.input_digest:
         conflict = "this job id was already used, with another body, other metadata or by another user"
         return error_answer(job, JobIdConflict(conflict))
-    outcome = Outcome(
-        body, document.get("code"), document.get("detail", ""), fresh=False, batch="predictions" in document
-    )
+    code, detail, reason = document.get("code"), document.get("detail", ""), document.get("reason")
+    outcome = Outcome(body, code, detail, reason, fresh=False, batch="predictions" in document)
     return Answer(job.delivery, job.identity, job.version, outcome)

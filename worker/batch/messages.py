@@ -14,7 +14,7 @@ import pamqp.encode
 from heimdall.wire import events
 from heimdall.wire.claim import MAX_CLAIM_HEADER_BYTES
 from heimdall.wire.job import MAX_SESSION_ID, MAX_SIGMF_HEADER_BYTES, JobHeaders
-from heimdall.wire.problems import DEAD_CODES
+from heimdall.wire.problems import Disposition, error_row
 from heimdall.wire.result import JobFields
 from heimdall.wire.time import format_datetime_ns
 from worker.amqp.publishing import Publication
@@ -23,6 +23,8 @@ from worker.batch.answers import Answer, Outcome
 from worker.jobs.delivery import Delivery
 from worker.jobs.reply_to import reply_publication
 
+DIAGNOSTICS_VERSION: Final = 1
+"""Increase it when a diagnostic header changes its meaning or type. A letter without it has version 1."""
 MAX_BATCH_JOB_IDS: Final = 32
 """Job ids have up to 128 characters, and the broker closes the connection if headers exceed 128 KiB."""
 _LIBRARIES: Final = ("heimdall-worker", "onnxruntime", "numpy")
@@ -31,7 +33,13 @@ _JOB_FIELDS: Final = tuple(JobFields.model_fields)
 # Original headers that a dead letter keeps, because a replay needs them. Others are dropped: CC and BCC would add
 # routes.
 _REPLAYED: Final = tuple(JobHeaders.model_fields)
-_SHED: Final = ("heimdall-reason", "heimdall-worker", "heimdall-model-version", "heimdall-publisher")
+_SHED: Final = (
+    "heimdall-reason",
+    "heimdall-problem-reason",
+    "heimdall-worker",
+    "heimdall-model-version",
+    "heimdall-publisher",
+)
 _MAX_VALUE_BYTES: Final = 4 * MAX_SESSION_ID
 _MAX_BYTES: Final = {"sigmf": MAX_SIGMF_HEADER_BYTES, "claim": MAX_CLAIM_HEADER_BYTES}
 _MAX_REASON: Final = 1000
@@ -41,7 +49,9 @@ _MAX_ENCODING: Final = 40
 
 def is_dead(answer: Answer) -> bool:
     """Whether the job's error sends it to the dead-letter queue."""
-    return answer.outcome.error in DEAD_CODES and _is_news(answer)  # A stored code may be one of another release.
+    code = answer.outcome.error
+    row = None if code is None else error_row(code, answer.outcome.reason)  # A stored code may be another release's.
+    return row is not None and row.disposition is Disposition.DEAD and _is_news(answer)
 
 
 def reply(answer: Answer) -> Publication | None:
@@ -84,6 +94,7 @@ def dead_letter(answer: Answer, batch: Sequence[Delivery], instance: str) -> Pub
     about = {
         "heimdall-job-id": delivery.job_id or message.message_id,
         "heimdall-code": answer.outcome.error,
+        "heimdall-problem-reason": answer.outcome.reason,
         "heimdall-reason": answer.outcome.detail[:_MAX_REASON],
         "heimdall-publisher": message.user_id,
         "heimdall-worker": instance,
@@ -110,6 +121,7 @@ def diagnostic_headers(answer: Answer, batch: Sequence[Delivery]) -> dict[str, A
     others = [one.job_id for one in batch if one.job_id and one.job_id != answer.delivery.job_id]
     model = answer.version.reference() if answer.version else {}
     headers = {
+        "heimdall-diagnostics-version": DIAGNOSTICS_VERSION,
         "heimdall-failed-at": format_datetime_ns(time.time_ns()),
         "heimdall-input-digest": answer.identity.input_digest,
         "heimdall-routing-key": answer.delivery.message.routing_key,

@@ -14,7 +14,7 @@ from typing import Final
 
 import structlog
 
-from heimdall.job_errors import Expired, JobError
+from heimdall.job_errors import JobError
 from heimdall.wire.job import JSON_CONTENT_TYPE
 from worker.batch.admission import AdmissionRules, AdmittedJob, RefusedJob, admit, job_error, readmit, refuse
 from worker.batch.answers import Answer, ComputedJob, encode_answers, error_answer, read_outputs, stored_answer
@@ -176,7 +176,7 @@ class Pipeline:
         """For each delivery, the error that ends it before it is read: its own, expiry, or too many crashes."""
         now_ms, refusals = time.time() * 1000, []
         for delivery in deliveries:
-            error = delivery.error or _expiry(delivery, now_ms)
+            error = delivery.error or delivery.expiry(now_ms)
             refusals.append(await self._settler.count_start(delivery) if error is None and delivery.suspect else error)
         return refusals
 
@@ -223,7 +223,7 @@ class Pipeline:
         failed = [one for one in tried if one.model_failures]
         self._metrics.reruns.inc(len(failed))
         again = await self._on_production(batch, [one.job for one in failed])
-        rescued = [old for old, new in zip(failed, again, strict=True) if new.results and not new.model_failures]
+        rescued = [old for old, new in zip(failed, again, strict=True) if new.error is None and not new.model_failures]
         self._monitor.judge_canary(canary, tried, rescued)
         replaced = dict(zip(map(id, failed), again, strict=True))
         return [replaced.get(id(one), one) for one in jobs]
@@ -265,13 +265,6 @@ class Pipeline:
             except Exception as second:
                 log.exception("batch.released", jobs=1, reason=str(second))
                 await self._settler.release(deliveries)
-
-
-def _expiry(delivery: Delivery, now_ms: float) -> Expired | None:
-    deadline_ms = delivery.headers.deadline_ms
-    if deadline_ms is None or now_ms <= deadline_ms:
-        return None
-    return Expired(f"the deadline passed {now_ms - deadline_ms:.0f} ms before the job was computed")
 
 
 def _reading_size(delivery: Delivery) -> int:

@@ -196,7 +196,7 @@ class Settler:
 
     def _count_failure(self, answer: Answer) -> None:
         delivery, code = answer.delivery, answer.outcome.error or ""
-        self._metrics.failed(code)
+        self._metrics.failed(answer.outcome.reason or code)
         log.info(
             "job.failed",
             job_id=delivery.job_id,

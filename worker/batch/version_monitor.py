@@ -4,6 +4,7 @@ import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 
 from heimdall.errors import HeimdallError
+from heimdall.job_errors import NoCommonSignal
 from worker.batch.answers import ComputedJob
 from worker.batch.shadow import Shadow
 from worker.rollout.plan import Rollout
@@ -85,4 +86,5 @@ class VersionMonitor:
 
 
 def _samples(jobs: Sequence[ComputedJob]) -> int:
-    return sum([len(one.results) for one in jobs])
+    """The number of samples that say something about a version. Silence does not."""
+    return sum([not isinstance(result, NoCommonSignal) for one in jobs for result in one.results])

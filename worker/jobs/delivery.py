@@ -4,17 +4,19 @@ import math
 import re
 import struct
 import time
+from datetime import datetime
 from typing import Any, Final, NamedTuple
 
 from pydantic import ValidationError
 
-from heimdall.job_errors import JobError, MalformedEnvelope, TooLarge
+from heimdall.job_errors import Expired, JobError, MalformedEnvelope, TooLarge
 from heimdall.wire.claim import MAX_CLAIM_HEADER_BYTES
 from heimdall.wire.job import JOB_ID, JSON_CONTENT_TYPE, MAX_CORRELATION_ID, MAX_SIGMF_HEADER_BYTES, JobHeaders
 from heimdall.wire.problems import ProblemError
+from heimdall.wire.time import format_datetime_ns
 from worker.amqp.message import UNREADABLE, Message
 from worker.amqp.session import AmqpSession
-from worker.jobs.encoding import TYPES, decode_body, encoding_of, media_type
+from worker.jobs.encoding import PLAIN, TYPES, decode_body, encoding_of, media_type
 from worker.jobs.reply_to import refuse_reply_to
 
 _SUSPICIOUS_DELIVERIES: Final = 2
@@ -93,8 +95,9 @@ class Delivery(NamedTuple):
 
     @property
     def compressed(self) -> bool:
-        """Whether the body may have to be decompressed."""
-        return self.message.content_encoding is not None
+        """Whether the body has to be decompressed."""
+        encoding = self.message.content_encoding
+        return encoding is not None and encoding.lower() not in PLAIN
 
     @property
     def weight_bytes(self) -> int:
@@ -102,6 +105,18 @@ class Delivery(NamedTuple):
         if self.compressed:
             return self.max_body_bytes
         return len(self.dataset) * (_JSON_WEIGHT if self.content_type == JSON_CONTENT_TYPE else 1)
+
+    def expiry(self, now_ms: float) -> Expired | None:
+        """The error of a job whose deadline has passed at this Unix time."""
+        deadline_ms = self.headers.deadline_ms
+        if deadline_ms is None or now_ms <= deadline_ms:
+            return None
+        detail = f"the deadline passed {now_ms - deadline_ms:.0f} ms before the job was computed"
+        delivered_ms = now_ms - 1000 * (time.monotonic() - self.received)
+        if delivered_ms > deadline_ms:
+            detail += _why_late(self.message.timestamp, deadline_ms, delivered_ms)
+        clock = f"the worker's clock reads {format_datetime_ns(int(now_ms) * 1_000_000)}"
+        return Expired(detail, [ProblemError(detail=clock, pointer="deadline_ms", expected=int(now_ms))])
 
     def decompressed(self) -> tuple[bytes, JobError | None]:
         """The message's body without its compression. If the job has an error, the body as it is, and the error."""
@@ -122,6 +137,19 @@ def read_delivery(session: AmqpSession, message: Message, max_body_bytes: int) -
     reply_to, kind = None if refused else message.reply_to, media_type(message.content_type)
     return Delivery(
         session, message, _job_id(message), reply_to, kind, headers, refused or error, max_body_bytes, time.monotonic()
+    )
+
+
+def _why_late(published: datetime | None, deadline_ms: int, delivered_ms: float) -> str:
+    """Why a job arrived after its deadline. A worker cannot tell time in the queue from a slow clock."""
+    if published is None:
+        return ", and before it arrived: the publisher's clock is behind the worker's, or the job waited in the queue"
+    published_ms = 1000 * published.timestamp()
+    if published_ms > deadline_ms:
+        return ": by its timestamp, it was published after its deadline"
+    return (
+        f"; by its timestamp, it was published {(delivered_ms - published_ms) / 1000:.0f} s before it arrived: unless "
+        "it waited so long in the queue, the publisher's clock is that far behind the worker's"
     )
 
 

@@ -5,12 +5,12 @@ import pamqp.commands
 import pytest
 from pamqp.header import ContentHeader
 
-from heimdall.job_errors import Expired, InferenceFailed, MalformedIq
+from heimdall.job_errors import Expired, InferenceFailed, MalformedIq, NeedsIq, NoCommonSignal
 from tests.support.runs import delivered
 from tests.unit.jobs.messages import Message
 from worker.batch import messages
 from worker.batch.admission import refuse
-from worker.batch.answers import Outcome, error_answer
+from worker.batch.answers import Outcome, error_answer, stored_answer
 from worker.batch.messages import diagnostic_headers, event_publications, is_dead, reply
 
 REPLAYED = {
@@ -88,13 +88,16 @@ def test_nobody_is_answered_who_did_not_ask_or_may_not(reply_to):
         (MalformedIq("x"), False, True, True),
         (Expired("x"), True, False, False),
         (Expired("x"), False, True, False),
+        (NoCommonSignal("x"), True, False, False),
+        (NoCommonSignal("x"), False, True, False),
+        (NeedsIq("x"), False, True, True),
     ],
 )
 def test_errors_die_once_unless_the_broker_is_not_sure(error, fresh, redelivered, dead):
     """A stored error is dead-lettered again only after a redelivery, because the first letter may be missing."""
     job = job_of(error, None if error else RESULT, redelivered=redelivered)
     if not fresh:
-        job = job._replace(outcome=stored(job.outcome))
+        job = stored_answer(job, job.outcome.body) if error else job._replace(outcome=stored(RESULT))
     assert is_dead(job) is dead
 
 
@@ -202,3 +205,13 @@ def test_a_valid_session_is_always_kept():
     job = job_of(MalformedIq("x"), headers={"session_id": session})
     assert job.identity.session_id == session
     assert dead_letter(job, "w").headers["session_id"] == session
+
+
+def test_a_dead_letter_has_its_version_and_the_problems_reason():
+    """The version is the last of the diagnostics to be left out of a letter that is too large."""
+    letter = dead_letter(job_of(NeedsIq("x")), "w")
+    assert (letter.headers["heimdall-diagnostics-version"], letter.headers["heimdall-problem-reason"]) == (
+        1,
+        "needs_iq",
+    )
+    assert letter.sheds.index("heimdall-diagnostics-version") > letter.sheds.index("heimdall-failed-at")

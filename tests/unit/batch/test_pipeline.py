@@ -1,9 +1,14 @@
 import asyncio
+import re
+import time
 from collections import Counter
 from dataclasses import dataclass, field, replace
+from datetime import UTC, datetime
 
 import pytest
 
+from heimdall.job_errors import NoCommonSignal
+from heimdall.wire.problems import Problem
 from heimdall.wire.result import LocalizationResult
 from tests.support.graphs import Shape, load, tone
 from tests.support.runs import delivered
@@ -428,3 +433,42 @@ async def test_a_large_job_of_a_lost_session_ends_after_its_turn(line, good):
     assert line.runs[0] < 25
     assert line.settler.released == ["large"]
     assert line.settler.answered == {}
+
+
+async def test_a_canary_is_not_blamed_for_what_production_finds_silent(line, bad, folder, monkeypatch):
+    """Production did not locate it either."""
+
+    def silent(*_):
+        raise NoCommonSignal("nobody hears")
+
+    deaf = load(folder())
+    monkeypatch.setattr(deaf.model.plan, "fill", silent)
+    line.models.replace(Rollout(deaf, bad, 100.0))
+    for batch in range(4):
+        await line.run(*names(4, 4 * batch))
+    await asyncio.sleep(0)
+    assert {answer.outcome.reason for answer in line.settler.answered.values()} == {"no_common_signal"}
+    assert line.failed == []
+
+
+@pytest.mark.parametrize(
+    ("published_s", "delivered_s", "said"),
+    [
+        (-15, 0, r"published 1\d+ s before.* the publisher's clock is that far behind"),
+        (None, 0, "the publisher's clock is behind"),
+        (-2, 0, "published after its deadline"),
+        (-15, -14, "ms before the job was computed$"),
+    ],
+)
+async def test_an_expired_job_is_told_whether_a_clock_may_be_the_cause(line, good, published_s, delivered_s, said):
+    """The deadline is 5 s ago. Every answer has the worker's time, for programs to compare."""
+    line.models.replace(Rollout(good))
+    now = time.time()
+    stamp = None if published_s is None else datetime.fromtimestamp(int(now + published_s), UTC)
+    job = delivered(sigmf_message(headers={"deadline_ms": int(1000 * (now - 5))}, timestamp=stamp), line.session)
+    await line.pipeline.run([job._replace(received=job.received + delivered_s)], NOWHERE)
+    problem = Problem.model_validate_json(line.settler.answered["job-1"].outcome.body)
+    assert re.search(said, problem.detail)
+    assert "clock" in problem.remedy
+    assert problem.errors[0].pointer == "deadline_ms"
+    assert int(1000 * now) <= problem.errors[0].expected <= 1000 * time.time()

@@ -3,7 +3,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from heimdall.job_errors import InferenceFailed, NonFiniteIq
+from heimdall.job_errors import InferenceFailed, NoCommonSignal, NonFiniteIq
 from tests.support.graphs import record
 from tests.support.waiting import until
 from worker.batch.answers import ComputedJob
@@ -145,3 +145,14 @@ async def test_the_end_does_not_wait_for_a_rollback(desk):
     async with asyncio.timeout(60):
         await desk.monitor.close()
     assert len(desk.failed) == 1
+
+
+async def test_silence_neither_blames_a_version_nor_clears_it(desk):
+    """A model that fails on every transmission is at fault, however quiet the channel is between them."""
+    silence = desk.production(*[NoCommonSignal("nobody hears")] * 20)
+    for _ in range(2):
+        desk.monitor.judge_production(desk.production(*[bad()] * 4), desk.rollout)
+        desk.monitor.judge_production(silence, desk.rollout)
+    assert desk.failures("1") == 8
+    with pytest.raises(VersionAtFault):
+        desk.monitor.judge_production(desk.production(*[bad()] * 4) + silence, desk.rollout)

@@ -11,6 +11,7 @@ import orjson
 from heimdall.geo.ellipse import ErrorEllipse, PrincipalAxes, error_ellipses, principal_axes
 from heimdall.geo.geojson import FixIdentity, feature_collections
 from heimdall.job_errors import JobError
+from heimdall.locating.confidence import default_confidence
 from heimdall.locating.fixes import JobIdentity, JobSpec, LocatedSample
 from heimdall.wire.geo import Receiver
 from heimdall.wire.job import JobHeaders
@@ -171,7 +172,7 @@ def _fix(
         },
         "ellipse": written[0],
         "ellipses": written,
-        "confidence": confidence,
+        "confidence": default_confidence(axes.sigma_major_m, axes.sigma_minor_m) if confidence is None else confidence,
         "geojson": _NO_FEATURES,
         "receivers_used": _receivers(job.recording.receivers, output.rows.hearing),
         "receivers_ignored": [{"id": receiver_id, "reason": reason} for receiver_id, reason in output.rows.ignored],

@@ -47,7 +47,7 @@ def test_a_result_is_as_the_wire_describes_it(version):
     assert result.age_ms == pytest.approx(age_ns / 1e6, rel=1e-12)
     assert [receiver.id for receiver in result.receivers_used] == ["rx0", "rx1", "rx2"]
     assert result.receivers_ignored == []
-    assert result.confidence is None
+    assert result.confidence == pytest.approx(0.25, abs=0.01)  # Sigmas of 1.1 and 1.6 km.
     assert result.cache_hit is False
     assert result.timings_ms.total >= result.timings_ms.decode >= 0
     assert job.outcome.content_type == "application/json"

@@ -89,7 +89,7 @@ figures: $(READY) ## Measure the documentation's figures again; says first how l
 	@TMPDIR=$(IN_MEMORY) $(PYTHON_IN_VENV) -m docs.figures $(PARTS)
 
 .PHONY: kiwi
-kiwi: $(READY) ## Locate DCF77 from recordings of three KiwiSDRs (../shared/iq); map in out/kiwi (DATA=FILE)
+kiwi: $(READY) ## Locate DCF77 from recordings of three KiwiSDRs; map in out/kiwi (HEIMDALL_DATA, or DATA=FILE)
 	@$(PYTHON_IN_VENV) -m examples.kiwi $(if $(DATA),--data "$(DATA)")
 
 .PHONY: train
@@ -98,7 +98,7 @@ train: $(READY) .venv-train/.ready ## Train the demo model again (PyTorch, in .v
 	@$(PYTHON_IN_VENV) -m examples.training.familiar --network $(or $(NETWORK),torino)
 
 .PHONY: powder
-powder: $(READY) ## Evaluate models on measured powers (../shared/powder); report in out/powder (DATA=FILE)
+powder: $(READY) ## Evaluate models on measured powers; report in out/powder (HEIMDALL_DATA, or DATA=FILE)
 	@$(PYTHON_IN_VENV) -m examples.powder $(if $(DATA),--data "$(DATA)")
 
 .PHONY: powder-train

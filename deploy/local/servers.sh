@@ -21,7 +21,8 @@ if { has_broker && has_store; } || docker info > /dev/null 2>&1; then
     exit 0
 fi
 
-lock=$(mktemp)
+mkdir -p out
+lock=out/py-rattler.lock
 trap 'rm -f "$lock"' EXIT
 sed -n '/^py-rattler==/,/[^\\]$/p' requirements/demo.lock > "$lock"
 sh deploy/local/venv.sh "$directory" --no-deps --require-hashes -r "$lock" >&2
@@ -41,9 +42,9 @@ try:
     with tempfile.TemporaryDirectory(ignore_cleanup_errors=True) as cache:
         asyncio.run(ask(cache))
 except Exception as error:
-    cause = " ".join(str(error).split()) or "no answer"
+    cause = " ".join(str(error).rpartition("Caused by:")[2].split()) or "no answer"
     print(
-        f"RabbitMQ and Redis are not installed, no Docker engine answers, and conda-forge has none to give ({cause}).",
+        f"RabbitMQ and Redis are not installed, no Docker engine answers, and asking conda-forge failed ({cause}).",
         "The demo will locate in its own process, without a broker.", sep="\n", file=sys.stderr,
     )
     print("--local")

@@ -63,8 +63,8 @@ install_lock() {
     sed -n '/^uv==/,/[^\\]$/p' requirements/dev.lock > "$directory/uv.lock"
     pip --only-binary :all: --no-deps --require-hashes -r "$directory/uv.lock" || return
     index=$("$directory/bin/python" -m pip config list | sed -n "s/^[^ ]*\.index-url='\(.*\)'\$/\1/p" | head -n 1)
-    UV_SYSTEM_CERTS=1 UV_DEFAULT_INDEX=${index:-https://pypi.org/simple} \
-        "$directory/bin/uv" pip install --quiet --python "$directory/bin/python" "$@"
+    if [ -n "$index" ]; then export UV_DEFAULT_INDEX="$index"; fi
+    UV_SYSTEM_CERTS=1 "$directory/bin/uv" pip install --quiet --python "$directory/bin/python" "$@"
 }
 
 pip() {

@@ -1,4 +1,4 @@
-"""`heimdall up` as its user sees it."""
+"""`heimdall up` and `heimdall demo` with real servers, as their user sees them."""
 
 import json
 import re
@@ -24,10 +24,18 @@ pytestmark = [
 SCENE = str(Path(__file__).parents[2] / "examples/scene.sigmf-meta")
 
 
+@pytest.fixture(autouse=True)
+def beside_the_users_modules(tmp_path, monkeypatch):
+    """The commands run in a folder whose files have the names of our packages."""
+    monkeypatch.chdir(tmp_path)
+    for name in ("client", "schemas", "worker"):
+        (tmp_path / f"{name}.py").write_text("raise SystemExit('the wrong module')")
+
+
 def heimdall(folder, *arguments):
     """Run a command in a second terminal."""
     argv = ["heimdall", *arguments]
-    return subprocess.run(argv, env=terminal(folder), cwd=folder, capture_output=True, text=True, check=False)
+    return subprocess.run(argv, env=terminal(folder), capture_output=True, text=True, check=False)
 
 
 def pages(up):
@@ -50,6 +58,10 @@ def ended(process):
 
 def test_it_serves_ends_cleanly_and_keeps_its_data(tmp_path):
     """One run is ended by Ctrl-C and the next by SIGKILL; the second has the first's model, result and addresses."""
+    interrupted = tmp_path / "up/data"  # What an earlier Ctrl-C left of a new registry.
+    interrupted.mkdir(parents=True)
+    (interrupted / "registry.unfinished").touch()
+    (interrupted / "mlflow.db").write_text("half a database")
     with heimdall_up(tmp_path, "--model", str(TORINO_MODEL)) as up:
         located = heimdall(tmp_path, "locate", SCENE, "--job-id", "kept", "--json")
         assert located.returncode == 0, located.stderr
@@ -76,3 +88,11 @@ def test_it_serves_ends_cleanly_and_keeps_its_data(tmp_path):
         children = psutil.Process(up.pid).children(recursive=True)
         up.kill()
         wait_until(lambda: not alive(children), "the end of all processes")
+
+
+def test_the_demo_locates_all_through_a_broker(tmp_path):
+    """The figures that README.md shows."""
+    ran = heimdall(tmp_path, "demo")
+    assert ran.returncode == 0, ran.stdout + ran.stderr
+    assert "no servers" not in ran.stdout
+    assert ran.stdout.splitlines()[-1].startswith("demo: jobs=60 results=60 errors=0 median_error_m=35 ")

@@ -28,7 +28,7 @@ def programs(package: str) -> Path:
         try:
             _install_once(package, prefix)
         except Exception as error:  # rattler's exceptions have no common base.
-            cause = " ".join(str(error).split())
+            cause = " ".join(str(error).rpartition("Caused by:")[2].split())  # The first cause of a chain.
             raise MissingProgram(f"{package} could not be downloaded from {CHANNEL} to {prefix}: {cause}") from error
     return prefix / "bin"
 

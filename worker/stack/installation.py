@@ -94,11 +94,27 @@ def running(
         broker = exits.enter_context(rabbitmq(home=home("rabbitmq"), source=source))
         stack = Stack(broker, store, data)
         say("opening the model registry")
-        version = serve_model(Registry(stack.tracking_uri, MODEL_NAME), model, data)
+        with _opened_registry(stack, say) as registry:
+            version = serve_model(registry, model, data)
         say("starting the worker, the gateway and the map")
         installation = Installation(stack, _start_services(stack, folder / "logs", ports, exits), version)
         _write_state(folder, installation)
         yield installation
+
+
+@contextmanager
+def _opened_registry(stack: Stack, say: Callable[[str], object]) -> Iterator[Registry]:
+    """The registry in the installed MLflow's schema. A new one counts only if the block ends without an error."""
+    registry, unfinished = Registry(stack.tracking_uri, MODEL_NAME), stack.directory / "registry.unfinished"
+    if unfinished.exists():  # MLflow cannot open a database whose creation was interrupted.
+        for file in stack.directory.glob("mlflow.db*"):
+            file.unlink()
+    if registry.absent_file() is not None:
+        unfinished.touch()
+    elif copy := registry.migrate()[1]:  # Safe, because no other worker reads this registry.
+        say(f"migrated it to the installed MLflow, and kept a copy as {copy}")
+    yield registry
+    unfinished.unlink(missing_ok=True)
 
 
 def serve_model(registry: Registry, model: Path | None, data: Path) -> str:

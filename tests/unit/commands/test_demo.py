@@ -1,4 +1,4 @@
-"""`heimdall demo` without servers; tests/acceptance/test_installed.py has it with them."""
+"""`heimdall demo` without servers; tests/acceptance/test_up.py has it with them."""
 
 import json
 import signal

@@ -1,0 +1,126 @@
+"""The installed package with the extra `local` alone: no clone, no server, and no root."""
+
+import os
+import re
+import shutil
+import subprocess
+import sys
+import tempfile
+from pathlib import Path
+
+import pytest
+
+from heimdall.geo.wgs84 import geodesic_distance_m
+
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(1800)]
+
+ROOT = Path(__file__).resolve().parents[2]
+UV = str(Path(sys.executable).with_name("uv"))
+NOBODY = {"user": 65534, "group": 65534, "extra_groups": []} if os.geteuid() == 0 else {}
+DCF77 = (50.0152, 9.0112)
+RECEIVERS = "name,latitude,longitude\nHB9ODP,46.4994,8.7988\nJO51xl,51.4660,11.9772\npa0rdt,51.5005,3.6007\n"
+PROGRAM = """
+import client, schemas, worker
+from heimdall import HeimdallClient, load, locate
+
+print(locate(load("scene.sigmf-meta").capture).position.latitude, client.MINE, schemas.MINE, worker.MINE)
+"""
+
+
+def usable_python():
+    """A Python that the user may run: root's own may lie in a folder that is closed to others."""
+    check = "import sys; sys.exit(sys.version_info < (3, 11))"
+    for python in (os.path.realpath(sys.executable), "/usr/bin/python3"):
+        try:
+            subprocess.run([python, "-c", check], check=True, capture_output=True, cwd="/", **NOBODY)
+        except (OSError, subprocess.CalledProcessError):
+            continue
+        return python
+    return pytest.skip("no Python 3.11 or newer can be run by a user other than root")
+
+
+def open_folder(parent=None):
+    """A new folder that the user may write to; pytest's own are closed to others."""
+    folder = Path(tempfile.mkdtemp(prefix="heimdall-installed-", dir=parent))
+    if NOBODY:
+        os.chown(folder, NOBODY["user"], NOBODY["group"])
+    return folder
+
+
+@pytest.fixture(scope="module")
+def home():
+    """The user's home."""
+    folder = open_folder()
+    yield folder
+    shutil.rmtree(folder)
+
+
+@pytest.fixture(scope="module", params=["wheel", "git"])
+def programs(request, home, tmp_path_factory):
+    """The programs of a new environment. Dependencies are those that the package declares, in the locked versions."""
+    if request.param == "wheel":
+        built = tmp_path_factory.mktemp("wheel")
+        subprocess.run([sys.executable, "-m", "hatchling", "build", "-t", "wheel", "-d", built], cwd=ROOT, check=True)
+        source = next(built.glob("*.whl")).as_uri()
+    elif (ROOT / ".git").exists():
+        commit = subprocess.check_output(["git", "rev-parse", "HEAD"], cwd=ROOT, text=True).strip()
+        source = f"git+{ROOT.as_uri()}@{commit}"
+    else:
+        pytest.skip("this is no clone")
+    venv, env = home / "venv", {"UV_SYSTEM_CERTS": "1", **os.environ}
+    subprocess.run([UV, "venv", "--quiet", "--clear", "--python", usable_python(), venv], check=True)
+    wanted = ["--constraint", ROOT / "requirements/dev.lock", f"heimdall-worker[local] @ {source}"]
+    subprocess.run([UV, "pip", "install", "--quiet", "--python", venv / "bin/python", *wanted], env=env, check=True)
+    return venv / "bin"
+
+
+@pytest.fixture
+def folder(home):
+    """The user's empty working directory."""
+    return open_folder(home)
+
+
+@pytest.fixture
+def run(programs, home, folder):
+    """Run a command that must succeed, with nothing but the environment's programs on the path."""
+    env = {"HOME": str(home), "PATH": str(programs), "PYTHONPYCACHEPREFIX": str(home / "bytecode"), "COLUMNS": "200"}
+
+    def run(*argv):
+        done = subprocess.run(argv, cwd=folder, env=env, capture_output=True, encoding="utf-8", check=False, **NOBODY)
+        assert done.returncode == 0, done.stdout + done.stderr
+        return done.stdout
+
+    return run
+
+
+def test_three_recordings_give_a_fix_and_a_map(recordings, run, folder):
+    """One command finds DCF77 within 5 km."""
+    files = sorted((recordings / "kiwi-dcf77-2020-wav").glob("*.wav"))
+    for file in files:
+        shutil.copyfile(file, folder / file.name)
+    (folder / "receivers.csv").write_text(RECEIVERS)
+    names = [file.name for file in files]
+    printed = run("heimdall", "locate", "--local", "--receivers", "receivers.csv", "--map", "fix.html", *names)
+    latitude, longitude = map(float, re.findall(r"(\d+\.\d+)° [NE]", printed)[:2])
+    assert geodesic_distance_m(latitude, longitude, *DCF77) < 5000
+    page = (folder / "fix.html").read_text("utf-8")
+    assert all(text in page for text in ("<svg", "HB9ODP", "JO51xl", "pa0rdt"))
+
+
+def test_the_demo_needs_no_server(run, folder):
+    """Its model is in the package."""
+    printed = run("heimdall", "demo", "--local", "--jobs", "5")
+    assert printed.splitlines()[-1].startswith("demo: jobs=5 results=5 errors=0 median_error_m=")
+    assert (folder / "out/demo/map.html").exists()
+
+
+def test_the_users_modules_may_have_our_names(run, folder):
+    """The program gets its own modules and a fix, and the commands run in its folder."""
+    for name in ("client", "schemas", "worker"):
+        (folder / f"{name}.py").write_text(f"MINE = 'my {name}'\n")
+    for file in ROOT.glob("examples/scene.sigmf-*"):
+        shutil.copyfile(file, folder / file.name)
+    (folder / "main.py").write_text(PROGRAM)
+    assert re.fullmatch(r"4[45]\.\d+ my client my schemas my worker\n", run("python", "main.py"))
+    assert "° N" in run("heimdall", "locate", "--local", "scene.sigmf-meta")
+    assert "demo" in run("heimdall", "--help")

@@ -50,6 +50,7 @@ demo: ## Locate 60 transmitters through a real broker and worker; map in out/dem
 
 .PHONY: run
 run: $(RUNNABLE) ## Run `heimdall up` with the demo model until Ctrl-C, and keep nothing (MODEL=anywhere: the built-in one)
+	@$(if $(filter anywhere,$(MODEL)),,echo "a recording for the demo model: examples/scene.sigmf-meta")
 	@$(BIN)/heimdall up --temporary --model $(if $(filter anywhere,$(MODEL)),builtin,examples/models/torino.onnx)
 
 .PHONY: map

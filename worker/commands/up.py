@@ -4,7 +4,9 @@ Exit codes: 0 ended by Ctrl-C; 1 something did not start or has ended; 2 wrong o
 """
 
 import shlex
+import shutil
 import signal
+import sys
 import time
 from importlib.util import find_spec
 from pathlib import Path
@@ -38,7 +40,7 @@ Programs of your own need these; the `heimdall` commands do not:
 
 In another terminal:
 
-  heimdall locate --receivers receivers.csv A.wav B.wav C.wav"""
+  {heimdall} locate {recordings}"""
 
 Model = Annotated[
     str | None,
@@ -77,7 +79,7 @@ def up(*, model: Model = None, temporary: Temporary = False, servers: Servers = 
         with running(
             folder, file, temporary=temporary, source=servers, say=lambda step: messages.print(f"{step} …")
         ) as installation:
-            typer.echo(_guide(installation, folder, temporary=temporary))
+            typer.echo(_guide(installation, folder, file, temporary=temporary))
             while True:
                 installation.check()
                 time.sleep(_POLL_S)
@@ -102,10 +104,12 @@ def _checked(model: str | None) -> Path | None:
     return Path(model)
 
 
-def _guide(installation: Installation, folder: Path, *, temporary: bool) -> str:
+def _guide(installation: Installation, folder: Path, model: Path | None, *, temporary: bool) -> str:
     return _GUIDE.format(
         version=installation.version,
         folder=folder,
+        heimdall="heimdall" if shutil.which("heimdall") else shlex.quote(sys.argv[0]),
+        recordings="--receivers receivers.csv A.wav B.wav C.wav" if model in (None, BUILTIN) else "RECORDING",
         keeps="nothing else is kept" if temporary else "registry, queues and results, kept for the next run",
         exports="\n".join(f"  export {name}={shlex.quote(value)}" for name, value in installation.variables.items()),
         **{name: service.http_url for name, service in installation.services.items()},

@@ -1,6 +1,7 @@
 """The columns of receiver features that hold times of arrival. Pure."""
 
 import math
+from collections import defaultdict
 from collections.abc import Sequence
 from dataclasses import dataclass
 from functools import lru_cache
@@ -9,7 +10,7 @@ from typing import Final
 import numpy as np
 from numpy.typing import NDArray
 
-from heimdall.dsp.arrival.estimate import arrivals_in_parts
+from heimdall.dsp.arrival.estimate import arrivals_in_parts, arrivals_together
 from heimdall.dsp.arrival.recordings import Recordings
 from heimdall.dsp.arrival.search import FoundSignal, SearchSpec, find_signal
 from heimdall.dsp.arrival.spec import ArrivalSpec, Band
@@ -30,6 +31,8 @@ _ECHO_S: Final = 30e-6
 _SKY_WAVE_BELOW_HZ: Final = 30e6
 _SKY_WAVE_S: Final = 2e-3
 """Allowance for one receiver that hears the ground wave while another hears a reflection 300 km up."""
+_TOGETHER_SAMPLES: Final = 1 << 19
+"""Samples of the jobs that are measured at once; more would not stay in the processor's cache."""
 _ALIGNED: Final = 0.1
 """Clock errors within this share of a fixed range of lags are only subtracted from the result."""
 _OSCILLATOR_ERROR: Final = 1e-6
@@ -73,7 +76,25 @@ class ArrivalMeasurement:
 
 def measure_arrivals(jobs: Sequence[TimingJob], timing: Timing) -> list[ArrivalMeasurement]:
     """Measure the times of arrival in each job. No job's result depends on the others."""
-    measured = [_measure(job, timing) for job in jobs]
+    spec = None if timing.searches else timing.spec
+    alike: dict[tuple[tuple[int, ...], float], list[int]] = defaultdict(list)
+    found: dict[int, FoundSignal] = {}
+    chosen = [_bands(job, timing) for job in jobs]
+    for index, (job, (bands, source)) in enumerate(zip(jobs, chosen, strict=True)):
+        if spec is None or source == "stated":
+            found[index] = _searched(job, timing, bands)
+        elif job.samples.size > _TOGETHER_SAMPLES or _needs_aligning(job.receivers, spec):
+            found[index] = _in_parts(job, spec)
+        else:
+            alike[job.samples.shape, job.sample_rate_hz].append(index)
+    for ((count, length), rate), indices in alike.items():
+        assert spec is not None
+        step = _TOGETHER_SAMPLES // (count * length)
+        for group in (indices[first : first + step] for first in range(0, len(indices), step)):
+            errors_s = np.array([_time_errors_s(jobs[index].receivers) for index in group])
+            estimates = arrivals_together([jobs[index].samples for index in group], rate, spec, errors_s)
+            found |= {i: FoundSignal(one, spec.edges_hz, (0, length)) for i, one in zip(group, estimates, strict=True)}
+    measured = [_measurement(job, timing, found[index], chosen[index][1]) for index, job in enumerate(jobs)]
     report_progress(1.0)
     return measured
 
@@ -108,11 +129,8 @@ def clock_sigma_ns(receiver: Receiver, timing: Timing) -> float:
     return stated
 
 
-def _measure(job: TimingJob, timing: Timing) -> ArrivalMeasurement:
+def _measurement(job: TimingJob, timing: Timing, found: FoundSignal, source: str) -> ArrivalMeasurement:
     rate = job.sample_rate_hz
-    bands, source = _bands(job, timing)
-    searches = timing.searches or source == "stated"
-    found = _searched(job, timing, bands) if searches else _as_specified(job, timing.spec)
     columns = {
         "arrival_ns": found.arrivals.lag_s * _NS,
         "arrival_sigma_ns": found.arrivals.sigma_s * _NS,
@@ -151,14 +169,13 @@ def _searched(job: TimingJob, timing: Timing, bands: tuple[Band, ...] | None) ->
         raise NonFiniteIq("the power of the samples overflows: they lie far beyond full scale (±1)") from error
 
 
-def _as_specified(job: TimingJob, spec: ArrivalSpec) -> FoundSignal:
+def _in_parts(job: TimingJob, spec: ArrivalSpec) -> FoundSignal:
     rate, errors_s = job.sample_rate_hz, np.array(_time_errors_s(job.receivers))
     if _needs_aligning(job.receivers, spec):
         recordings = Recordings.aligned(job.samples, rate, errors_s)
     else:
         recordings = Recordings.unaligned(job.samples, rate, errors_s)
-    band = (spec.bands[0][0], spec.bands[-1][1])
-    return FoundSignal(arrivals_in_parts(recordings, spec), band, (0, recordings.length))
+    return FoundSignal(arrivals_in_parts(recordings, spec), spec.edges_hz, (0, recordings.length))
 
 
 def _needs_aligning(receivers: Sequence[Receiver], spec: ArrivalSpec) -> bool:

@@ -11,14 +11,14 @@ e^-s in each cell, also if the noise comes in clicks.
 """
 
 import math
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Final
 
 import numpy as np
 import numpy.typing as npt
 import scipy.fft
 
-from heimdall.dsp.arrival.bins import TINY, Floats, bins_within, tapered, tukey
+from heimdall.dsp.arrival.bins import TINY, Floats, bins_within, take_bins, tapered, tukey
 from heimdall.dsp.arrival.recordings import Samples
 from heimdall.dsp.arrival.spec import Band
 
@@ -62,6 +62,15 @@ class Detection:
         """Number of receivers that hear the signal."""
         return int(np.count_nonzero(self.heard))
 
+    def with_rows(self, rows: list[int], other: "Detection") -> "Detection":
+        """Replace some receivers' figures by those of another detection, which has the reference first, then these."""
+        changed = {
+            name: getattr(self, name).copy() for name in ("lag_s", "offset_hz", "ambiguity_s2", "coherence", "heard")
+        }
+        for name, values in changed.items():
+            values[rows] = getattr(other, name)[1:]
+        return replace(self, bins=other.bins, **changed)
+
 
 class Ambiguity:
     """Prepares a piece of the recordings for comparison with any of them.
@@ -81,7 +90,7 @@ class Ambiguity:
         numbers, inside = bins_within(bands, n_samples, rate_hz)
         windowed = tapered(iq, tukey(n_samples, _TAPER))
         rounding = _ROUNDING * np.sqrt(n_samples * np.vecdot(windowed, windowed).real)[:, None]
-        spectra = scipy.fft.fft(windowed, overwrite_x=True).take(numbers, axis=-1)
+        spectra = take_bins(scipy.fft.fft(windowed, overwrite_x=True), numbers)
         magnitude = np.abs(spectra)
         kept = inside * (magnitude > np.maximum(rounding, _LEAKAGE * magnitude.max(axis=-1, keepdims=True)))
         spectra *= kept / (magnitude + np.float32(TINY))

@@ -25,6 +25,7 @@ TUKEY_SHARE: Final = 0.25
 """Fraction of a recording that lies in the tapers at both ends."""
 TINY: Final = 1e-30
 """Avoids division by zero."""
+_QUARTER_TURN: Final = np.array([[0.0], [0.25]])
 _MAX_CACHED: Final = 1 << 15
 _MIN_SUMS: Final = 24
 """Minimum number of sums over all bands; the phase slope over fewer would be coarse."""
@@ -96,13 +97,13 @@ class BandBins:
         """Multiply by e^{j(2πfτ - φ)} in place.
 
         Args:
-            values: complex64 (R, K).
-            lag_s: τ of each row (R,).
-            phase: φ of each row (R,), radians; 0 by default.
+            values: complex64 (…, K).
+            lag_s: τ of each row (…).
+            phase: φ of each row (…), radians; 0 by default.
         """
         start, turns = 0, 0.0 if phase is None else phase / (2 * np.pi)
         for run in self.runs:
-            part = values[:, start : start + run]
+            part = values[..., start : start + run]
             part *= phasors(lag_s * self.frequency_hz[start] - turns, lag_s * self.spacing_hz, run)
             start += run
 
@@ -114,38 +115,43 @@ class BandBins:
         Uses Gauss-Newton steps on the slope of the phase, with the phase as a free parameter.
 
         Args:
-            sums: complex64 (R, J).
-            lag_s: initial lags (R,).
+            sums: complex64 (…, R, J).
+            lag_s: initial lags (…, R).
             step_s: maximum length of a step.
             steps: number of steps; one is enough close to the maximum.
 
         Returns:
-            Lag in seconds, float64 (R,), and the sum, complex128 (R,).
+            Lag in seconds, float64 (…, R), and the sum, complex128 (…, R).
         """
-        turned = sums * np.exp(2j * np.pi * self.sum_frequency_hz * lag_s[:, None])
+        turned = (sums * phasor(self.sum_frequency_hz * lag_s[..., None])).astype(np.complex128)
         for _ in range(steps):
-            step = np.clip(phase_slope(turned, self.sum_moments) / self.unit_rad_s, -step_s, step_s)
-            turned *= np.exp(-2j * np.pi * self.sum_frequency_hz * step[:, None])
+            step = np.minimum(np.maximum(phase_slope(turned, self.sum_moments) / self.unit_rad_s, -step_s), step_s)
+            turned *= phasor(self.sum_frequency_hz * -step[..., None])
             lag_s = lag_s - step
         return lag_s, turned.sum(axis=-1)
 
 
 def phase_slope(turned: npt.NDArray[np.complexfloating], moments: npt.NDArray[np.complex128]) -> Floats:
-    """Slope of the phase of each row (R,), whose phases must be close to one angle.
+    """Slope of the phase of each row (…, R), whose phases must be close to one angle.
 
     Values are weighted by their component at that angle.
 
     Args:
-        turned: complex128 (R, J).
+        turned: complex128 (…, R, J).
         moments: 1, u and u² of the abscissa u, (J, 3).
     """
-    zeroth, first, second = (turned @ moments).T
+    zeroth, first, second = columns_of(turned @ moments)
     weight = np.maximum(np.abs(zeroth), TINY)
     direction = zeroth.conj() / weight
     aligned = first * direction
     bend = (second * direction).real - np.square(aligned.real) / weight
     found: Floats = aligned.imag / np.maximum(bend, TINY)
     return found
+
+
+def columns_of(moments: npt.NDArray[Any]) -> tuple[Any, Any, Any]:
+    """The three moments (…) of an array (…, 3)."""
+    return moments[..., 0], moments[..., 1], moments[..., 2]
 
 
 def moments_of(u: Floats) -> npt.NDArray[np.complex128]:
@@ -159,18 +165,20 @@ def phasors(start: npt.NDArray[np.float64], step: npt.NDArray[np.float64], count
     Computed as a product of two short series, which is faster than exponentials.
 
     Args:
-        start: turns (R,).
-        step: turns (R,).
+        start: turns (…).
+        step: turns (…).
         count: number of phasors per row.
 
     Returns:
-        complex64 (R, count).
+        complex64 (…, count).
     """
     inner = max(1, int(np.sqrt(count)))
     outer = -(-count // inner)
-    coarse = phasor(start[:, None] + step[:, None] * (inner * np.arange(outer)))
-    fine = phasor(step[:, None] * np.arange(inner))
-    return (coarse[:, :, None] * fine[:, None, :]).reshape(len(start), -1)[:, :count]
+    coarse = phasor(start[..., None] + step[..., None] * (inner * np.arange(outer)))
+    fine = phasor((step[..., None] * np.arange(inner))[..., None, :] + _QUARTER_TURN)
+    # (a + jb)·z = a·z + b·jz, as a product of real matrices: twice as fast as broadcasting.
+    product = coarse.view(np.float32).reshape(*coarse.shape, 2) @ fine.view(np.float32)
+    return product.view(np.complex64).reshape(*start.shape, -1)[..., :count]
 
 
 def phasor(turns: Floats) -> npt.NDArray[np.complex64]:
@@ -225,6 +233,12 @@ def bins_within(
     for first, last in spans:
         inside[first - low : last - low] = 1
     return np.arange(low, low + count), inside
+
+
+def take_bins(spectra: npt.NDArray[np.complex64], numbers: npt.NDArray[np.intp]) -> npt.NDArray[np.complex64]:
+    """Copy consecutive bins from DFTs along the last axis."""
+    parts = _slices(int(numbers[0]), int(numbers[-1]) + 1, spectra.shape[-1])
+    return np.concatenate([spectra[..., part] for part in parts], axis=-1)
 
 
 def _span(band: Band, n_fft: int, spacing_hz: float) -> tuple[int, int] | None:

@@ -26,7 +26,7 @@ import scipy.fft
 from numpy.lib.stride_tricks import as_strided
 
 from heimdall.dsp.arrival.ambiguity import Detection
-from heimdall.dsp.arrival.bins import TINY, Floats, bins_within, phasor, phasors, tukey
+from heimdall.dsp.arrival.bins import TINY, Floats, bins_within, phasor, phasors, take_bins, tukey
 from heimdall.dsp.arrival.recordings import Recordings, Samples, Span
 from heimdall.dsp.arrival.spec import Band
 
@@ -199,7 +199,7 @@ def _cross_spectra(
     wanted = min(bins / _GROUP_BINS, weakest * length * width_hz / rate_hz / _GROUP_SCORE)
     groups = min(max(int(wanted), _GROUPS[0]), _GROUPS[1])
     numbers, inside = bins_within(bands, block, rate_hz, multiple=groups)
-    spectra = scipy.fft.fft(spectra, overwrite_x=True).take(numbers, axis=-1)
+    spectra = take_bins(scipy.fft.fft(spectra, overwrite_x=True), numbers)
 
     parts = spectra.view(np.float32)
     squares = np.einsum("rbk,rbk->rk", parts, parts)
@@ -220,7 +220,7 @@ def _cross_spectra(
     np.multiply(grouped, (rotation * np.sqrt(weight))[:, :, None, None], out=stacked.transpose(1, 2, 0, 3))
     del spectra, parts, grouped
     flat = stacked.reshape(groups, len(rows), -1)
-    covariance = (flat @ flat.conj().mT).astype(np.complex128)
+    covariance = np.vecdot(flat[:, None], flat[:, :, None]).astype(np.complex128)
     amplitude = np.sqrt(covariance.diagonal(axis1=1, axis2=2).real + TINY)
 
     covered = (hop * (blocks - 1) / block + _HOP) * float(weight.mean())

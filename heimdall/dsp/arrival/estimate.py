@@ -23,7 +23,8 @@ error of the lag.
 """
 
 import math
-from dataclasses import astuple, dataclass, replace
+from collections.abc import Sequence
+from dataclasses import dataclass, replace
 from functools import lru_cache
 from typing import Final, Self
 
@@ -31,7 +32,7 @@ import numpy as np
 import numpy.typing as npt
 import scipy.fft
 
-from heimdall.dsp.arrival.bins import TINY, TUKEY_SHARE, BandBins, Floats, arrival_window
+from heimdall.dsp.arrival.bins import TINY, TUKEY_SHARE, BandBins, Floats, arrival_window, columns_of
 from heimdall.dsp.arrival.frequency_offset import OffsetSearch, take_out_rest
 from heimdall.dsp.arrival.peaks import Peaks
 from heimdall.dsp.arrival.recordings import PART_SAMPLES, Recordings
@@ -40,6 +41,7 @@ from heimdall.dsp.arrival.spec import ArrivalSpec, ArrivalWindow
 from heimdall.dsp.progress import report_progress
 
 Spectra = npt.NDArray[np.complex64]
+Indices = npt.NDArray[np.intp]
 Reals = npt.NDArray[np.float32]
 
 WINDOW_CORRELATION: Final[dict[ArrivalWindow, float]] = {
@@ -51,7 +53,7 @@ WINDOW_CORRELATION: Final[dict[ArrivalWindow, float]] = {
 
 @dataclass(frozen=True, slots=True)
 class ArrivalEstimates:
-    """Times of arrival at R receivers, each float64 (R,).
+    """Times of arrival at R receivers, each float64 (R,), or (B, R) for several jobs.
 
     Attributes:
         lag_s: relative to the mean of the receivers that hear the transmission; 0 for the others.
@@ -75,11 +77,16 @@ class ArrivalEstimates:
         lag_s, tilt_s, coherence, offset_hz, heard = np.zeros((5, count))
         return cls(lag_s, np.full(count, unknown_s), tilt_s, coherence, offset_hz, heard)
 
+    def figures(self) -> Floats:
+        """All attributes in one array (6, …), in their order."""
+        return np.array([self.lag_s, self.sigma_s, self.tilt_s, self.coherence, self.offset_hz, self.heard])
+
     def from_mean(self, unknown_s: float) -> "ArrivalEstimates":
         """Make figures with any origin relative to the mean of those that hear, and clear those of the others."""
         heard = self.heard > 0
         values = np.where(heard, np.array([self.lag_s, self.tilt_s, self.offset_hz]), 0.0)
-        lag_s, tilt_s, offset_hz = np.where(heard, values - values.sum(axis=-1)[:, None] / max(heard.sum(), 1), 0.0)
+        mean = values.sum(axis=-1, keepdims=True) / np.maximum(self.heard.sum(axis=-1, keepdims=True), 1)
+        lag_s, tilt_s, offset_hz = np.where(heard, values - mean, 0.0)
         sigma_s = np.where(heard, self.sigma_s, unknown_s)
         return ArrivalEstimates(lag_s, sigma_s, tilt_s, self.coherence, offset_hz, self.heard)
 
@@ -98,14 +105,26 @@ def arrivals(
     Raises:
         ValueError: no bin lies within the bands.
     """
-    iq = np.ascontiguousarray(iq)
-    bench = _bench(spec, iq.shape[-1], float(sample_rate_hz))
-    for reference in bench.snr.clearest(iq):
-        found = bench.compare(iq, reference)
-        if found.heard.sum() > 1:
+    errors_s = np.zeros(len(iq)) if time_error_s is None else time_error_s
+    return arrivals_together([iq], sample_rate_hz, spec, errors_s[None])[0]
+
+
+def arrivals_together(
+    jobs: Sequence[Spectra], sample_rate_hz: float, spec: ArrivalSpec, time_error_s: Floats
+) -> list[ArrivalEstimates]:
+    """`arrivals` of B jobs of one shape, with clock errors (B, R). Faster than one by one, with the same results."""
+    jobs = [iq if iq.strides[-1] == iq.itemsize else np.ascontiguousarray(iq) for iq in jobs]
+    bench = _bench(spec, jobs[0].shape[-1], float(sample_rate_hz))
+    figures, left = np.empty((6, *time_error_s.shape)), np.arange(len(jobs))
+    for references in bench.snr.clearest(np.array([iq[:, bench.snr.part] for iq in jobs])).T:
+        found = bench.compare([jobs[index] for index in left], references[left])
+        figures[:, left] = found.figures()
+        left = left[found.heard.sum(axis=-1) <= 1]
+        if not left.size:
             break
-    lag_s = found.lag_s if time_error_s is None else found.lag_s - time_error_s
-    return replace(found, lag_s=lag_s).from_mean(spec.max_lag_s)
+    figures[0] -= time_error_s
+    figures = ArrivalEstimates(*figures).from_mean(spec.max_lag_s).figures()
+    return [ArrivalEstimates(*job) for job in figures.swapaxes(0, 1)]
 
 
 def arrivals_in_parts(recordings: Recordings, spec: ArrivalSpec) -> ArrivalEstimates:
@@ -122,7 +141,7 @@ def arrivals_in_parts(recordings: Recordings, spec: ArrivalSpec) -> ArrivalEstim
     if len(parts) == 1:
         return parts[0]
     heard = max((part.heard for part in parts), key=np.sum)
-    figures = np.array([astuple(part) for part in parts if np.array_equal(part.heard, heard)])
+    figures = np.array([part.figures() for part in parts if np.array_equal(part.heard, heard)])
     lags_s, variances_s2 = figures[:, 0], np.square(figures[:, 1])
     weight = 1 / (variances_s2 @ heard + TINY)
     weight /= weight.sum()
@@ -138,7 +157,7 @@ class _Bench:
 
     Attributes:
         window: taper, float32 (2N,); each value occurs twice, for real and imaginary part.
-        times: sample times relative to the middle, as a fraction of the recording's length, float32 (N,).
+        times: sample times relative to the middle, as a fraction of the recording's length, float32 (2N,) likewise.
         bins: bins within the bands.
         moments: 1, g and g² of each bin, float32 (K, 3); g is its frequency relative to the middle of the bands, over
             their half-width.
@@ -162,83 +181,78 @@ class _Bench:
     snr: SignalToNoise
     search: OffsetSearch | None
 
-    def compare(self, iq: npt.NDArray[np.complex64], reference: int) -> ArrivalEstimates:
-        """Measure recordings (R, N) relative to one of them, instead of relative to the mean."""
-        spectrum, offset_hz, delay = self.transform(iq, reference)
-        spectra, power = _normalised(self.bins.of_spectrum(spectrum))
-        lag_s, covariance_s2, tilt_s, coherence = self.measure(spectra, reference, delay)
+    def compare(self, jobs: Sequence[Spectra], references: Indices) -> ArrivalEstimates:
+        """Measure B recordings (R, N), each relative to one of its rows instead of relative to the mean."""
+        offset_hz = self.search(jobs, references) if self.search else np.zeros((len(jobs), len(jobs[0])))
+        spectra = np.array([self._transform(*job) for job in zip(jobs, references, offset_hz, strict=True)])
+        own, delay = (np.arange(len(jobs))[:, None], references[:, None]), None
+        if self.search:
+            spectra, delay = spectra[:, :-1], _group_delay(spectra[:, -1:], spectra[own])
+        power = _normalise(spectra)
+        lag_s, covariance_s2, tilt_s, coherence = self._measure(spectra, spectra[own], delay)
         heard = (coherence >= self.threshold) & (power > 0)
-        sigma_s = own_sigma(covariance_s2, heard, reference, self.spec.max_lag_s)
+        sigma_s = own_sigma(covariance_s2, heard, references, self.spec.max_lag_s)
         return ArrivalEstimates(lag_s, sigma_s, tilt_s, coherence, offset_hz, heard.astype(np.float64))
 
-    def transform(self, iq: npt.NDArray[np.complex64], reference: int) -> tuple[Spectra, Floats, Reals | None]:
-        """DFT (R, N) of the tapered recordings without offsets, the offsets (R,), and the reference's group delay."""
-        windowed = (iq.view(np.float32) * self.window).view(np.complex64)  # Real factors are twice as fast.
-        if self.search is None:
-            return scipy.fft.fft(windowed, axis=-1, overwrite_x=True), np.zeros(len(iq)), None
-        offset_hz = self.search(iq, reference)
-        self.search.align(windowed, offset_hz)
-        late = scipy.fft.fft(windowed[reference] * self.times)
-        spectrum = scipy.fft.fft(windowed, axis=-1, overwrite_x=True)
-        return spectrum, offset_hz, self._group_delay(late, spectrum[reference])
+    def _transform(self, iq: Spectra, reference: int, offset_hz: Floats) -> Spectra:
+        """Bins (R, K) of the tapered recordings without offsets; after a search, also the reference times `times`."""
+        windowed = np.empty((len(iq) + bool(self.search), iq.shape[-1]), np.complex64)
+        np.multiply(iq.view(np.float32), self.window, out=windowed[: len(iq)].view(np.float32))
+        if self.search:
+            self.search.align(windowed[:-1], offset_hz)
+            np.multiply(windowed[reference].view(np.float32), self.times, out=windowed[-1].view(np.float32))
+        return self.bins.of_spectrum(scipy.fft.fft(windowed, axis=-1, overwrite_x=True))
 
-    def _group_delay(self, late: Spectra, spectrum: Spectra) -> Reals:
-        """Group delay of each bin (K,), from the DFTs (N,) of a recording times `times` and of the recording itself."""
-        late, plain = self.bins.of_spectrum(late), self.bins.of_spectrum(spectrum)
-        delay = (late * plain.conj()).real / np.maximum(np.square(np.abs(plain)), np.float32(TINY))
-        limited: Reals = np.clip(delay, -0.5, 0.5)
-        return limited
-
-    def measure(self, spectra: Spectra, reference: int, delay: Reals | None) -> tuple[Floats, Floats, Floats, Floats]:
-        """Compare normalised bins (R, K) with the reference's.
+    def _measure(
+        self, cross: Spectra, reference: Spectra, delay: Reals | None
+    ) -> tuple[Floats, Floats, Floats, Floats]:
+        """Compare normalised bins (B, R, K), which are overwritten, with the references' (B, 1, K).
 
         Returns:
-            Lag (R,), covariance of the lags (R, R), tilt (R,) and coherence (R,).
+            Lag (B, R), covariance of the lags (B, R, R), tilt (B, R) and coherence (B, R).
         """
-        cross = spectra * spectra[reference].conj()
+        shape = cross.shape[:2]
+        cross *= reference.conj()
         if self.spec.weighting == "phat":
             cross /= np.maximum(np.abs(cross), np.float32(TINY))
         sums, step_s = self.bins.sums(cross), 1 / self.spec.span_hz
-        peaks = Peaks.of(self.bins, sums, np.abs(sums @ self.to_lags), self.lags_s, step_s)
-        lag_s = peaks.lag_s[peaks.highest]
+        heights = np.abs(sums @ self.to_lags).reshape(-1, len(self.lags_s))
+        peaks = Peaks.of(self.bins, sums.reshape(len(heights), -1), heights, self.lags_s, step_s)
+        lag_s = peaks.lag_s[peaks.highest].reshape(shape)
         self.bins.turn(cross, lag_s)
         # After this rotation, the bins of each sum have equal phase, wherever in the sum the signal lies.
-        rest_s, total = self.bins.peak(self.bins.sums(cross), np.zeros_like(lag_s), step_s, steps=1)
+        rest_s, total = self.bins.peak(self.bins.sums(cross), np.zeros(shape), step_s, steps=1)
         self.bins.turn(cross, rest_s, np.angle(total))
         real, imaginary = np.ascontiguousarray(cross.real), np.ascontiguousarray(cross.imag)
-        power = self._reference_power(spectra[reference])
+        power = np.square(np.abs(reference)) if self.spec.weighting == "none" else np.ones(reference.shape, np.float32)
         if delay is not None:
             take_out_rest(imaginary, power, self.moments, delay)
-        noise = WINDOW_CORRELATION[self.spec.window] * np.einsum("rk,rk->r", imaginary, imaginary).astype(np.float64)
-        moments = (power @ self.moments).astype(np.float64)
-        lag_s, covariance_s2, tilt_s, coherence = self._fine(real, imaginary, moments, lag_s + rest_s)
-        return lag_s, covariance_s2 + np.diag(peaks.ambiguity_s2(noise)), tilt_s, coherence
+        noise = WINDOW_CORRELATION[self.spec.window] * np.vecdot(imaginary, imaginary).astype(np.float64)
+        lag_s, covariance_s2, tilt_s, coherence = self._fine(real, imaginary, power, lag_s + rest_s)
+        covariance_s2 += peaks.ambiguity_s2(noise.ravel()).reshape(*shape, 1) * np.eye(shape[1])
+        return lag_s, covariance_s2, tilt_s, coherence
 
     def _fine(
-        self, real: Reals, imaginary: Reals, power: Floats, lag_s: Floats
+        self, real: Reals, imaginary: Reals, power: Reals, lag_s: Floats
     ) -> tuple[Floats, Floats, Floats, Floats]:
-        """Last correction from the phase slope over all bins. Returns the same as `measure`."""
-        r0, r1, r2 = (real @ self.moments).T.astype(np.float64)
-        i0, i1, _ = (imaginary @ self.moments).T.astype(np.float64)
+        """Last correction from the phase slope over all bins. Returns the same as `_measure`."""
+        (r0, r1, r2), (i0, i1, _), (p0, p1, _) = (
+            columns_of((values @ self.moments).astype(np.float64)) for values in (real, imaginary, power)
+        )
         mean = r1 / np.where(np.abs(r0) > TINY, r0, 1.0)
         bend = np.maximum(r2 - mean * r1, TINY)
         unit = 1.0 / (2 * np.pi * self.half_width_hz)
-        noise = self.moments[:, 1] - mean[:, None].astype(np.float32)
+        noise = np.ascontiguousarray(self.moments[:, 1]) - mean[..., None].astype(np.float32)
         noise *= imaginary
-        p0, p1, _ = power
-        tilt = (r1 - mean * r0 - (r0 / max(p0, TINY)) * (p1 - mean * p0)) / bend
-        # Of two different arrays; for one and its transpose, BLAS takes a path that is five times slower here.
-        covariance = (WINDOW_CORRELATION[self.spec.window] * noise) @ noise.T / np.outer(bend, bend)
+        tilt = (r1 - mean * r0 - (r0 / np.maximum(p0, TINY)) * (p1 - mean * p0)) / bend
+        covariance = np.vecdot(noise[:, :, None], noise[:, None]) / (bend[:, :, None] * bend[:, None])
         limit_s = self.spec.max_lag_s
         return (
             np.clip(lag_s - unit * (i1 - mean * i0) / bend, -limit_s, limit_s),
-            unit**2 * covariance,
+            WINDOW_CORRELATION[self.spec.window] * unit**2 * covariance,
             np.clip(unit * tilt, -limit_s, limit_s),
             np.minimum(np.hypot(r0, i0) / self.bins.frequency_hz.size, 1.0),
         )
-
-    def _reference_power(self, spectrum: Spectra) -> Reals:
-        return np.square(np.abs(spectrum)) if self.spec.weighting == "none" else np.ones(spectrum.shape, np.float32)
 
 
 @lru_cache(maxsize=16)
@@ -259,19 +273,20 @@ def _bench(spec: ArrivalSpec, n_samples: int, sample_rate_hz: float) -> _Bench:
     moments = np.stack([np.ones_like(g), g, g * g], axis=-1).astype(np.float32)
     window = arrival_window(spec.window, n_samples).astype(np.float32).repeat(2)
     snr = SignalToNoise.of(spec, n_samples, sample_rate_hz)
-    times = np.linspace(-0.5, 0.5, n_samples, dtype=np.float32)
+    times = np.linspace(-0.5, 0.5, n_samples, dtype=np.float32).repeat(2)
     return _Bench(spec, window, times, bins, moments, half_width_hz, lags_s, to_lags, threshold, snr, search)
 
 
-def _normalised(spectra: Spectra) -> tuple[Spectra, Floats]:
-    """Scale bins in place to a mean |X|² of 1. Returns them with the original mean (R,). Silence stays zero."""
-    power = _mean_power(spectra)
-    spectra *= np.where(power > 0, 1 / np.sqrt(np.maximum(power, TINY)), 0.0).astype(np.float32)[:, None]
-    return spectra, power
+def _group_delay(late: Spectra, plain: Spectra) -> Reals:
+    """Group delay of each bin, from the bins of a recording times `times` and of the recording itself."""
+    delay = (late * plain.conj()).real / np.maximum(np.square(np.abs(plain)), np.float32(TINY))
+    limited: Reals = np.clip(delay, -0.5, 0.5)
+    return limited
 
 
-def _mean_power(spectra: Spectra) -> Floats:
-    """Mean of |X|² of each row, (R,)."""
+def _normalise(spectra: Spectra) -> Floats:
+    """Scale each row of bins in place to a mean |X|² of 1, and return its original mean. Silence stays zero."""
     parts = spectra.view(np.float32)
-    total: Floats = np.einsum("rk,rk->r", parts, parts).astype(np.float64)
-    return np.asarray(total / spectra.shape[-1])
+    power: Floats = np.vecdot(parts, parts).astype(np.float64) / spectra.shape[-1]
+    parts *= np.where(power > 0, 1 / np.sqrt(np.maximum(power, TINY)), 0.0).astype(np.float32)[..., None]
+    return power

@@ -4,6 +4,7 @@ With x_r(t) = a_r·e^{j2π·f_r·t}·s(t - τ_r), the cross-spectrum rotates by 
 next. The offset of two receivers is found at the greatest magnitude over lag and rotation frequency.
 """
 
+from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Any, Final
 
@@ -11,7 +12,17 @@ import numpy as np
 import numpy.typing as npt
 import scipy.fft
 
-from heimdall.dsp.arrival.bins import TINY, BandBins, Floats, arrival_window, moments_of, phase_slope, phasors
+from heimdall.dsp.arrival.bins import (
+    TINY,
+    BandBins,
+    Floats,
+    arrival_window,
+    columns_of,
+    moments_of,
+    phase_slope,
+    phasor,
+    phasors,
+)
 from heimdall.dsp.arrival.spec import ArrivalSpec, segment_length
 
 _PADDED: Final = 2
@@ -53,39 +64,43 @@ class OffsetSearch:
         taper = np.square(arrival_window("hann", count)).astype(np.float32)
         return cls(segment, count, n_fft, bins, taper, lags_s, to_lags, sample_rate_hz)
 
-    def _spectra(self, iq: npt.NDArray[np.complex64]) -> npt.NDArray[np.complex64]:
-        """DFT of each segment, complex64 (R, count, n_fft), of recordings (R, N)."""
-        segments = iq[:, : self.count * self.segment].reshape(len(iq), self.count, self.segment)
-        return np.asarray(scipy.fft.fft(segments, self.n_fft, axis=-1))
-
-    def __call__(self, iq: npt.NDArray[np.complex64], reference: int) -> Floats:
-        """Offset of each receiver from the reference in hertz, float64 (R,), from recordings (R, N).
-
-        The taper weights whole segments. Within a segment, it would shift the time that its phase belongs to.
-        """
-        inside = self.bins.of_spectrum(self._spectra(iq))
-        cross = self.bins.sums(inside * inside[reference].conj()) * self.taper[:, None]
+    def __call__(self, jobs: Sequence[npt.NDArray[np.complex64]], references: npt.NDArray[np.intp]) -> Floats:
+        """Offset of each receiver from its job's reference in hertz, float64 (B, R), from B recordings (R, N)."""
         padded = scipy.fft.next_fast_len(_PADDED * self.count)
-        turning = np.abs(scipy.fft.fft(cross @ self.to_lags, padded, axis=1))
-        peak = turning.reshape(len(iq), -1).argmax(axis=-1)
-        turns, lag = np.divmod(peak, turning.shape[-1])
+        cross = np.array([self._cross(iq, reference) for iq, reference in zip(jobs, references, strict=True)])
+        turns, lag = np.divmod([self._highest(one, padded) for one in cross], len(self.lags_s))
         turns = np.where(turns > padded / 2, turns - padded, turns) / padded
         turns = turns + self._rest(cross, turns, self.lags_s[lag])
         offset_hz: Floats = turns * self.sample_rate_hz / self.segment
-        offset_hz[reference] = 0.0
+        offset_hz[np.arange(len(jobs)), references] = 0.0
         return offset_hz
 
+    def _cross(self, iq: npt.NDArray[np.complex64], reference: int) -> npt.NDArray[np.complex64]:
+        """Sums of each segment's cross-spectrum with the reference (R, count, J).
+
+        The taper weights whole segments. Within a segment, it would shift the time that its phase belongs to.
+        """
+        segments = iq[:, : self.count * self.segment].reshape(len(iq), self.count, self.segment)
+        inside = self.bins.of_spectrum(scipy.fft.fft(segments, self.n_fft, axis=-1))
+        inside *= inside[reference].conj() * self.taper[:, None]
+        return self.bins.sums(inside)
+
+    def _highest(self, cross: npt.NDArray[np.complex64], padded: int) -> npt.NDArray[np.intp]:
+        """Index of each receiver's highest peak in the flattened array of rotations by lags (R,)."""
+        by_lag = (cross.reshape(-1, cross.shape[-1]) @ self.to_lags).reshape(len(cross), self.count, -1)
+        found: npt.NDArray[np.intp] = np.abs(scipy.fft.fft(by_lag, padded, axis=1)).reshape(len(cross), -1).argmax(-1)
+        return found
+
     def _rest(self, cross: npt.NDArray[Any], turns: Floats, lag_s: Floats) -> Floats:
-        """Remaining rotation per segment after the search (R,), in turns.
+        """Remaining rotation per segment after the search (B, R), in turns.
 
         The lag is refined first: with a wrong lag, the phase of a segment's sum depends on where in the bands the
         signal is.
         """
         number: Floats = np.arange(self.count, dtype=np.float64) - (self.count - 1) / 2
-        still = cross * phasors(turns * -number[0], -turns, self.count)[:, :, None]
-        lag_s, _ = self.bins.peak(still.sum(axis=1), lag_s, float(self.lags_s[1] - self.lags_s[0]))
-        to_lag = np.exp(2j * np.pi * self.bins.sum_frequency_hz * lag_s[:, None])
-        summed = (still @ to_lag.astype(np.complex64)[:, :, None])[:, :, 0]
+        still = phasor(turns[..., None] * -number)
+        lag_s, _ = self.bins.peak((still[..., None, :] @ cross)[..., 0, :], lag_s, self.lags_s[1] - self.lags_s[0])
+        summed = (cross @ phasor(self.bins.sum_frequency_hz * lag_s[..., None])[..., None])[..., 0] * still
         return phase_slope(summed.astype(np.complex128), moments_of(number)) / (2 * np.pi)
 
     def align(self, iq: npt.NDArray[np.complex64], offset_hz: Floats) -> None:
@@ -108,16 +123,15 @@ def take_out_rest(
     less accurate than it is.
 
     Args:
-        imaginary: imaginary part of the cross-spectra (R, K).
-        power: power of the reference (K,), used as weight.
+        imaginary: imaginary part of the cross-spectra (B, R, K).
+        power: power of the reference (B, 1, K), used as weight.
         moments: 1, g and g² of the frequencies g (K, 3).
-        delay: group delay of the reference (K,).
+        delay: group delay of the reference (B, 1, K).
     """
-    p0, p1, p2 = power @ moments
+    p0, p1, p2 = columns_of((power @ moments)[..., None, :])
     late = power * delay
-    q0, q1, _ = late @ moments
-    mean = p1 / max(p0, TINY)
-    slope = (q1 - mean * q0) / max(p2 - mean * p1, TINY)
-    residual = delay - q0 / max(p0, TINY) - slope * (moments[:, 1] - mean)
-    turns = imaginary @ residual / max(float(late @ residual), TINY)
-    imaginary -= turns[:, None] * late
+    q0, q1, _ = columns_of((late @ moments)[..., None, :])
+    mean = p1 / np.maximum(p0, TINY)
+    slope = (q1 - mean * q0) / np.maximum(p2 - mean * p1, TINY)
+    residual = (delay - q0 / np.maximum(p0, TINY) - slope * (moments[:, 1] - mean)).mT
+    imaginary -= (imaginary @ residual) / np.maximum(late @ residual, TINY) * late

@@ -44,12 +44,15 @@ class Peaks:
             lags_s: these lags (L,).
             step_s: limit of a refining step.
         """
-        around = np.pad(found, ((0, 0), (1, 1)))
-        local = (found >= around[:, :-2]) & (found >= around[:, 2:])
-        row, column = np.nonzero(local & (found >= _RIVAL * found.max(axis=-1, keepdims=True)))
-        lag_s, total = bins.peak(sums[row], lags_s[column], step_s)
+        local = found >= _RIVAL * found.max(axis=-1, keepdims=True)
+        local[:, 1:] &= found[:, 1:] >= found[:, :-1]
+        local[:, :-1] &= found[:, :-1] >= found[:, 1:]
+        local[:, 0] |= ~local.any(axis=-1)  # A correlation that has overflowed has no maximum.
+        row, column = np.nonzero(local)
+        # As matrices of one row each, so that the last bits do not depend on the number of peaks.
+        lag_s, total = (one[:, 0] for one in bins.peak(sums[row, None], lags_s[column, None], step_s))
         power = np.square(np.abs(total))
-        order, highest = np.argsort(power), np.empty(len(sums), np.intp)
+        order, highest = np.argsort(power, kind="stable"), np.empty(len(sums), np.intp)
         highest[row[order]] = order  # Of several values for one row, the last remains.
         return cls(row, lag_s, power, highest)
 

@@ -7,7 +7,7 @@ import numpy as np
 import numpy.typing as npt
 import scipy.fft
 
-from heimdall.dsp.arrival.bins import TINY, BandBins, Floats, arrival_window
+from heimdall.dsp.arrival.bins import TINY, BandBins, Floats, arrival_window, tapered
 from heimdall.dsp.arrival.spec import ArrivalSpec
 
 _MIN_SAMPLES: Final = 512
@@ -42,53 +42,52 @@ class SignalToNoise:
         bins = BandBins.of(spec.bands, size, sample_rate_hz, spec.max_lag_s)
         return cls(slice(first, first + size), arrival_window("hann", size).astype(np.float32), bins)
 
-    def clearest(self, iq: npt.NDArray[np.complex64]) -> list[int]:
-        """Receivers to try as the reference, the clearest first; of equal ones, the first.
+    def clearest(self, parts: npt.NDArray[np.complex64]) -> npt.NDArray[np.intp]:
+        """Receivers (…, 3) to try as the reference, the clearest first; of equal ones, the first.
 
         A receiver whose filter empties the bins of its noise floor seems clear even if it hears nothing.
         """
-        order: list[int] = np.argsort(-self(iq), kind="stable")[:REFERENCES].tolist()
-        return order
+        return np.argsort(-self(parts), kind="stable")[..., :REFERENCES]
 
-    def __call__(self, iq: npt.NDArray[np.complex64]) -> Floats:
-        """Power within the bands relative to the noise floor, up to a common factor, (R,).
+    def __call__(self, parts: npt.NDArray[np.complex64]) -> Floats:
+        """Power within the bands relative to the noise floor, up to a common factor, (…, R), from each `part`.
 
         The noise floor is the 15th percentile of the power of all bins.
         """
-        spectra = scipy.fft.fft(iq[:, self.part] * self.window, axis=-1, overwrite_x=True)
+        spectra = scipy.fft.fft(tapered(parts, self.window), axis=-1, overwrite_x=True)
         power = np.square(np.abs(spectra))
         rank = int(_FLOOR_QUANTILE * power.shape[-1])
-        floor = np.partition(power, rank, axis=-1)[:, rank].astype(np.float64)
+        floor = np.partition(power, rank, axis=-1)[..., rank].astype(np.float64)
         inside = self.bins.of_spectrum(power).mean(axis=-1, dtype=np.float64)
         return np.asarray(inside / np.maximum(floor, TINY))
 
 
-def own_sigma(covariance_s2: Floats, heard: npt.NDArray[np.bool_], reference: int, unknown_s: float) -> Floats:
-    """Each receiver's own sigma (R,), from the covariance of the lags relative to the reference.
+def own_sigma(
+    covariance_s2: Floats, heard: npt.NDArray[np.bool_], reference: npt.ArrayLike, unknown_s: float
+) -> Floats:
+    """Each receiver's own sigma (…, R), from the covariance of the lags relative to the reference.
 
     The reference's noise is in all lags, and the others' noise only in their own. So the variance of the reference is
     the covariance of two lags, and what remains of a lag's variance is its receiver's.
 
     Args:
-        covariance_s2: covariance of the lags relative to the reference (R, R).
-        heard: which receivers hear the transmission (R,); the sigmas of the others mean nothing.
-        reference: index of the reference.
+        covariance_s2: covariance of the lags relative to the reference (…, R, R).
+        heard: which receivers hear the transmission (…, R); the sigmas of the others mean nothing.
+        reference: index of the reference (…).
         unknown_s: the reference's sigma if no other receiver hears the transmission, and the greatest of all.
     """
-    pair_variance_s2 = np.diagonal(covariance_s2)
-    weight = heard / np.maximum(pair_variance_s2, TINY)
-    weight[reference] = 0.0
-    if not weight.any():
-        return np.full(heard.size, unknown_s)
-    shared = max(_shared(covariance_s2, weight), _MIN_SHARE / weight.max())
-    variance = np.maximum(pair_variance_s2 - shared, _MIN_SHARE * pair_variance_s2)
-    variance[reference] = shared
-    return np.asarray(np.minimum(np.sqrt(variance), unknown_s))
+    is_reference = np.arange(heard.shape[-1]) == np.asarray(reference)[..., None]
+    pair_variance_s2 = covariance_s2.diagonal(axis1=-2, axis2=-1)
+    weight = (heard & ~is_reference) / np.maximum(pair_variance_s2, TINY)
+    greatest = weight.max(axis=-1, keepdims=True)
+    least_s2 = 1 / np.maximum(greatest, TINY)
+    shared = np.maximum(_shared(covariance_s2, weight, least_s2), _MIN_SHARE * least_s2)
+    variance = np.where(is_reference, shared, np.maximum(pair_variance_s2 - shared, _MIN_SHARE * pair_variance_s2))
+    return np.where(greatest > 0, np.minimum(np.sqrt(variance), unknown_s), unknown_s)
 
 
-def _shared(covariance: Floats, weight: Floats) -> float:
-    """Mean covariance of two different lags, weighted by both; of a single lag, half its variance."""
-    weights = np.outer(weight, weight)
-    np.fill_diagonal(weights, 0.0)
-    total = float(weights.sum())
-    return float((weights * covariance).sum()) / total if total > 0 else 0.5 / float(weight.max())
+def _shared(covariance: Floats, weight: Floats, least: Floats) -> Floats:
+    """Mean covariance (…, 1) of two different lags, weighted by both; of a single lag, half its variance."""
+    weights = weight[..., None] * weight[..., None, :] * (1 - np.eye(weight.shape[-1]))
+    total, weighted = (one.reshape(*least.shape, -1).sum(axis=-1) for one in (weights, weights * covariance))
+    return np.where(total > 0, weighted / np.maximum(total, TINY), least / 2)

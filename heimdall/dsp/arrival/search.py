@@ -27,10 +27,11 @@ from heimdall.dsp.progress import report_progress
 _NEEDED: Final = 3
 _MIN_SAMPLES: Final = 32
 _SHORT_BINS: Final = 768
+_MEDIUM_BINS: Final = 3072
 _LONG_BINS: Final = 1 << 15
 _LAGS_IN_PIECE: Final = 6
-_TESTS: Final = 36
-"""Greatest number of tests in a search: nine proposals, four times each. They share the false alarms."""
+_TESTS: Final = 45
+"""Greatest number of tests in a search: nine proposals, five times each. They share the false alarms."""
 _ZOOM: Final = 3.0
 """A band is measured again if the receivers are coherent in less than this fraction of it."""
 
@@ -134,6 +135,14 @@ class _Search:
         best = ambiguity.detect(candidate.receivers[1], false_alarm)
         if best.count == len(self._recordings):
             return best
+        medium = self._piece(candidate, part, _MEDIUM_BINS)
+        if best.count >= _NEEDED and medium not in {short, long}:
+            # Most often only the farthest receivers are missing.
+            missing = np.flatnonzero(~best.heard).tolist()
+            few = self._ambiguity(candidate, medium, [best.reference, *missing])
+            best = best.with_rows(missing, few.detect(0, false_alarm))
+            if best.count == len(self._recordings):
+                return best
         if long != short:
             ambiguity = self._ambiguity(candidate, long)
         for reference in candidate.receivers[: min(_NEEDED, len(self._recordings) - 1)]:
@@ -149,8 +158,9 @@ class _Search:
         length = part[1] - part[0]
         return around(candidate.strongest, scipy.fft.prev_fast_len(length if 1.5 * wanted > length else wanted), part)
 
-    def _ambiguity(self, candidate: Candidate, piece: Span) -> Ambiguity:
+    def _ambiguity(self, candidate: Candidate, piece: Span, rows: list[int] | None = None) -> Ambiguity:
         iq, rate_hz = self._recordings.cut(*piece), self._recordings.rate_hz
+        iq = iq if rows is None else iq[rows]
         return Ambiguity(iq, rate_hz, candidate.bands, self._max_lag_s, self._spec.max_offset_hz)
 
     def _delays(self, candidate: Candidate, part: Span, detection: Detection) -> Delays | None:

@@ -41,6 +41,11 @@ class ArrivalSpec:
         return sum(high - low for low, high in self.bands)
 
     @property
+    def edges_hz(self) -> Band:
+        """The lowest and the highest frequency of the bands."""
+        return self.bands[0][0], self.bands[-1][1]
+
+    @property
     def span_hz(self) -> float:
         """Distance from the lowest to the highest frequency of the bands."""
         return self.bands[-1][1] - self.bands[0][0]

@@ -42,6 +42,8 @@ _CORE: Final = 0.1
 """Level relative to the peak that bounds the core of a band."""
 _BURST: Final = 2.0
 """Least ratio of the power in a burst to the power outside."""
+_BURST_BINS: Final = 4
+_BURST_MEAN: Final = np.full(_BURST_BINS, 1 / _BURST_BINS, np.float32)
 _PAUSE_COST: Final = 0.25
 """A pause is part of a burst if it is less than four times as long as what it connects."""
 
@@ -134,10 +136,11 @@ class Survey:
     def _burst(self) -> tuple[Span, Span] | None:
         """The strongest burst, which may be too short to show in the mean spectrum."""
         relative = self._power * (self._gain / np.maximum(self._mean, 1.0))[:, None]
-        cells = _common(relative.reshape(len(relative), self._rows, -1, 4).mean(axis=-1))
-        row = int(cells.max(axis=-1).argmax())
-        if cells[row].max() < 1 + 10 / math.sqrt(4 * self._pooled):
+        cells = (relative.reshape(-1, _BURST_BINS) @ _BURST_MEAN).reshape(len(relative), self._rows, -1)
+        least = 1 + 10 / math.sqrt(_BURST_BINS * self._pooled)
+        if (cells > least).sum(axis=0, dtype=np.int16).max() < min(_NEEDED, len(cells)):
             return None
+        row = int(_common(cells).max(axis=-1).argmax())
         bins = _Spectrum(_common(relative[:, row]), self._pooled).take_band()
         return (bins, self._active_rows(bins)[0]) if bins else None
 

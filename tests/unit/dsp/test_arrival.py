@@ -90,6 +90,9 @@ def test_the_noise_of_the_reference_is_what_all_lags_share(reference: int) -> No
     assert own_sigma(covariance, np.arange(4) == reference, reference, 1.0)[reference] == 1.0
 
 
+SNR = SignalToNoise.of(SPEC, SAMPLES, RATE_HZ)
+
+
 def filtered(iq: npt.NDArray[np.complex64], half_width_hz: float) -> npt.NDArray[np.complex64]:
     """Without all frequencies further from the centre, as behind a receiver's own filter."""
     spectrum = np.fft.fft(iq)
@@ -117,7 +120,7 @@ def test_a_filtered_receiver_that_hears_nothing_hides_nobody() -> None:
     """Its empty noise floor makes it the reference at first; the others still hear the transmission."""
     truth = scene(1, receivers=5, snr_db=[20, 20, -60, 20, 20])
     truth.iq[2] = filtered(truth.iq[2], 7_000)
-    assert SignalToNoise.of(SPEC, SAMPLES, RATE_HZ).clearest(truth.iq)[0] == 2
+    assert SNR.clearest(truth.iq[:, SNR.part])[0] == 2
     found = arrivals(truth.iq, RATE_HZ, SPEC)
     assert found.heard.tolist() == [1, 1, 0, 1, 1]
     assert np.abs(errors_s(found, truth)).max() < 1e-6
@@ -128,7 +131,7 @@ def test_the_clearest_receiver_is_the_reference_whatever_the_levels() -> None:
     for seed in range(20):
         order = np.random.default_rng(seed).permutation(6)
         truth = scene(seed, snr_db=list(10.0 * (1 + order)))
-        assert np.argmax(SignalToNoise.of(SPEC, SAMPLES, RATE_HZ)(truth.iq)) == np.argmax(order)
+        assert np.argmax(SNR(truth.iq[:, SNR.part])) == np.argmax(order)
 
 
 def test_an_offset_found_almost_does_not_pass_for_noise() -> None:

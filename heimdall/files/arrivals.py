@@ -11,6 +11,7 @@
 """
 
 import re
+from collections import Counter
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from decimal import Decimal
@@ -94,7 +95,9 @@ def read_arrivals(
         one.model_copy(update={"time_sigma_ns": time_sigma_ns}) if one.time_sigma_ns is None else one
         for one in receivers
     ]
-    by_name = {name: one for one in listed for name in names_of(one)} | {one.id: one for one in listed}
+    spellings = [(_plain(name), one) for one in listed for name in names_of(one)]
+    counts = Counter(name for name, _ in {(name, one.id) for name, one in spellings})
+    by_name = {name: one for name, one in spellings if counts[name] == 1} | {one.id: one for one in listed}
     sigma_m = height_sigma_m or (transmitter.height_sigma_m if transmitter else None)
     return [_transmission(printable(name), rows, by_name, transmitter, sigma_m) for name, rows in transmissions.items()]
 
@@ -145,10 +148,16 @@ def _place(shared: Mapping[str, float], where: str) -> Point | None:
 def _arrival(row: TableRow, receivers: Mapping[str, Receiver]) -> Arrival:
     row.require(_NEEDED)
     name = row.cells["receiver"]
-    if name not in receivers:
+    listed = receivers.get(name) or receivers.get(_plain(name))
+    if listed is None:
         raise CaptureError(f"{row.where}: the receiver {printable(name[:64])!r} is not in the receivers' table")
-    stated = {field: getattr(receivers[name], field) for field in Receiver.model_fields}
+    stated = {field: getattr(listed, field) for field in Receiver.model_fields}
     return Arrival(**stated, arrival_ns=_stamp(row), **row.numbers(["arrival_sigma_ns"]))
+
+
+def _plain(name: str) -> str:
+    """A name without what spreadsheets change: capitals, and the decimals of a whole number."""
+    return re.sub(r"^0*(\d+)(?:[.,]0+)?$", r"\1", name.casefold())
 
 
 def _stamp(row: TableRow) -> int | float:

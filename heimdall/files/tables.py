@@ -4,6 +4,7 @@ import csv
 import io
 import logging
 import re
+import unicodedata
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from itertools import islice
@@ -22,9 +23,11 @@ _HEADER_WITHIN: Final = 20
 """Rows searched for the header; a title may stand above it."""
 _BETWEEN_WORDS: Final = re.compile(r"[\W_]+")
 _NUMBER: Final = re.compile(r"[+-]?(?:\d+(?:[.,]\d*)?|[.,]\d+)(?:[eE][+-]?\d+)?", re.ASCII)
-_THOUSANDS: Final = re.compile(r"[+-]?[1-9]\d{0,2},\d{3}", re.ASCII)
+_THOUSANDS: Final = re.compile(r"[+-]?[1-9]\d{0,2}[.,]\d{3}", re.ASCII)
+_GROUPING_SPACE: Final = re.compile(r"(?<=\d)\s(?=\d{3}(?!\d))")
 _PIPES: Final[dict[Path, bytes]] = {}
 """A pipe can be read only once, but a table may have several readers."""
+_DEGREES: Final = ("latitude", "longitude")
 _WORKBOOK: Final = (b"PK\x03\x04", b"\xd0\xcf\x11\xe0")
 
 
@@ -51,23 +54,23 @@ class TableRow:
         """The numbers in those of the fields that are not empty, written with a decimal point or a decimal comma.
 
         Raises:
-            CaptureError: a cell is not a number, or its comma may separate thousands.
+            CaptureError: a cell is not a number, or its point or comma may separate thousands.
         """
         cells = {field: self.cells[field] for field in fields if field in self.cells}
-        with_comma = {field: cell for field, cell in cells.items() if "," in cell}
-        if with_comma and any("." in cell for cell in cells.values()):
+        if all(any(mark in cell for cell in cells.values()) for mark in ",."):
             raise CaptureError(
                 f"{self.where}: some numbers have a comma, others a point: write 1234.5, without separators"
             )
-        # Degrees have no thousands, so their comma shows what the others mean.
-        if with_comma and self.delimiter != ";" and not with_comma.keys() & {"latitude", "longitude"}:
-            field, cell = next(iter(with_comma.items()))
-            if all(map(_THOUSANDS.fullmatch, with_comma.values())):
-                raise CaptureError(
-                    f"{self.where}: {field}: the comma in {cell} may separate thousands or decimals: "
-                    "write 1234.5, without separators"
-                )
-        return {field: _number(cell, f"{self.where}: {field}") for field, cell in cells.items()}
+        mark, name = (".", "point") if self.delimiter == ";" else (",", "comma")
+        marked = {field: cell for field, cell in cells.items() if mark in cell}
+        # Degrees have no thousands, so their mark shows what the others mean.
+        if marked and marked.keys().isdisjoint(_DEGREES) and all(map(_THOUSANDS.fullmatch, marked.values())):
+            field, cell = next(iter(marked.items()))
+            raise CaptureError(
+                f"{self.where}: {field}: the {name} in {cell} may separate thousands or decimals: "
+                "write it without separators, or with another number of decimals"
+            )
+        return {field: _number(cell, field, self.where) for field, cell in cells.items()}
 
 
 def read_text(path: Path, where: str) -> str:
@@ -81,7 +84,7 @@ def read_text(path: Path, where: str) -> str:
         _PIPES[path] = data
     if data.startswith(_WORKBOOK):
         raise CaptureError(f"{where}: a workbook: save its sheet as CSV UTF-8")
-    return decode_text(data, where)
+    return unicodedata.normalize("NFC", decode_text(data, where))
 
 
 def read_table(text: str, where: str, columns: Mapping[str, str], needed: Sequence[str]) -> Iterator[TableRow]:
@@ -151,8 +154,9 @@ def _parsed(reader: Iterable[list[str]], where: str) -> Iterator[list[str]]:
         raise CaptureError(f"{where}: not a valid table: {error}") from None
 
 
-def _number(cell: str, where: str) -> float:
-    text = cell.replace("\N{MINUS SIGN}", "-").removesuffix("°").rstrip()
+def _number(cell: str, field: str, where: str) -> float:
+    text = cell.replace("\N{MINUS SIGN}", "-").removesuffix(field.rpartition("_")[2])  # Its unit.
+    text = _GROUPING_SPACE.sub("", text.removesuffix("°").rstrip())
     if _NUMBER.fullmatch(text) is None:
-        raise CaptureError(f"{where}: {printable(cell[:32])!r} is not a decimal number such as 45.044")
+        raise CaptureError(f"{where}: {field}: {printable(cell[:32])!r} is not a decimal number such as 45.044")
     return float(text.replace(",", "."))

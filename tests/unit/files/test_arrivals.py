@@ -60,7 +60,9 @@ def test_rounded_stamps_are_refused(read, rounded, message):
 def test_transmissions_keep_their_order_and_their_columns(read, tmp_path):
     """Rows may be mixed, and name a receiver by its id or its name."""
     (tmp_path / "rx.csv").write_text("id,name,lat,lon\n1,Torino,45,7\n2,Genova,44,9\n")
-    text = f"{HEADER},arrival_sigma_ns,height_m,lat,lon\nz,1,5,20,,,\ny,Torino,-7,,,,\nz,Genova,6.25,,900,45.5,8\n"
+    text = (
+        f"{HEADER},arrival_sigma_ns,height_m,lat,lon\nz,1.0,5,20 ns,,,\ny,TORINO,-7,,,,\nz,Genova,6.25,,900 m,45.5,8\n"
+    )
     given = Transmitter(height_m=10_000, height_sigma_m=300)
     first, second = read(text, read_receivers(tmp_path / "rx.csv"), transmitter=given)
     assert [(one.id, one.arrival_ns, one.arrival_sigma_ns) for one in first.job.receivers] == [

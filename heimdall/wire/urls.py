@@ -1,4 +1,4 @@
-"""Parse URLs that may contain a password.
+"""Addresses: URLs that may contain a password, and the key of the model pages in Redis.
 
 The message of each error continues a sentence about the URL, and contains no part of it.
 """
@@ -8,22 +8,39 @@ from typing import Final
 
 from yarl import URL
 
+MODEL_PAGES_KEY: Final = "heimdall:model:pages"
+"""Workers that serve keep their `/model/*` pages here for the gateway: a JSON object of pages by path."""
+
 _REDIS: Final = ("redis", "rediss", "unix")
 _DATABASE: Final = re.compile(r"(/[0-9]*)?")
+_INVALID: Final = "is not a valid URL: its port must be a number, and / # ? @ : in user and password percent-encoded"
+_AUTHORITY: Final = re.compile(r"//([^/?#]*)(.*)", re.DOTALL)
+_SECOND_HOST: Final = re.compile(r"[^=]*@[^@/:]+[:/]|.*#.*@", re.DOTALL)
 
 
 def parse_url(text: str) -> URL:
     """Parse a URL.
 
     Raises:
-        ValueError: it is not valid.
+        ValueError: it is not valid, or a part of its password would be read as host, port or path, and so be shown.
     """
+    if _login_is_cut(text):
+        raise ValueError(f"{_INVALID}; so must be an @ after the host (%40)")
     try:
         return URL(text)
     except ValueError:  # The library's message may quote part of the password.
-        raise ValueError(
-            "is not a valid URL: its port must be a number, and / # ? @ : in user and password percent-encoded"
-        ) from None
+        raise ValueError(_INVALID) from None
+
+
+def _login_is_cut(text: str) -> bool:
+    """Whether `/`, `?` or `#` in the login ends the authority early, as in `amqp://user:12345/rest@host/`."""
+    found = _AUTHORITY.search(text)
+    if found is None:
+        return False
+    authority, rest = found.groups()
+    if "@" in authority:  # A virtual host or a parameter may contain another one.
+        return _SECOND_HOST.match(rest) is not None
+    return ":" in (authority + rest).rpartition("@")[0]
 
 
 def parse_redis_url(text: str) -> URL:

@@ -319,3 +319,21 @@ def test_a_wrong_value_of_such_a_name_is_named(monkeypatch, name, value):
     monkeypatch.setenv(name, value)
     with pytest.raises(ValueError, match=name):
         Settings()
+
+
+@pytest.mark.parametrize(("vhost", "path"), [("/prod", "%2Fprod"), ("prod", "prod"), ("/", "")])
+def test_a_slash_is_part_of_a_virtual_hosts_name(monkeypatch, vhost, path):
+    """`/prod` and `prod` are two virtual hosts; `/` is the default one."""
+    monkeypatch.setenv("RABBITMQ_HOST", "h")
+    monkeypatch.setenv("RABBITMQ_VHOST", vhost)
+    assert Settings().amqp_url.get_secret_value() == f"amqp://h/{path}"
+
+
+@pytest.mark.parametrize(
+    ("name", "scheme"), [("amqp_url", "amqp"), ("redis_url", "redis"), ("mlflow_tracking_uri", "http")]
+)
+def test_a_password_that_looks_like_port_and_path_is_refused_unseen(name, scheme):
+    """It would otherwise appear in the log and in `/health/ready` as the server's address."""
+    (explained,) = refusals(refusal(**{name: f"{scheme}://me:12345/{SECRET}@h/"}))
+    assert "percent-encoded" in explained
+    assert not [part for part in ("12345", SECRET) if part in explained]

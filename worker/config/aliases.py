@@ -65,5 +65,7 @@ def _url(setting: str, names: tuple[str, ...], environment: Mapping[str, str]) -
         raise ValueError(f"{names[1]} {port[:32]!r}: it must be the number of a port")
     login = f"{quote(user, safe='')}:{quote(password, safe='')}@" if user or password else ""
     place = f"[{host}]" if ":" in host else host
-    database = quote(path.removeprefix("/") or _DEFAULT_PATH[setting], safe="")
+    if setting == "redis_url" or path == "/":  # Otherwise a slash is part of the virtual host's name.
+        path = path.removeprefix("/")
+    database = quote(path or _DEFAULT_PATH[setting], safe="")
     return f"{_SCHEMES[setting]}://{login}{place}{port and f':{port}'}/{database}"

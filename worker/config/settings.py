@@ -37,8 +37,15 @@ _URL_CHECKS = {
 
 Names = Annotated[tuple[str, ...], NoDecode]
 
-_OF_TOOLS = ("HEIMDALL_TEST_", "HEIMDALL_CHAOS_", "HEIMDALL_LOCAL_", "HEIMDALL_GATEWAY_", "HEIMDALL_DATA")
-"""Prefixes of variables that belong to other programs: tests, fault injection, `make run`, the gateway."""
+_OF_TOOLS = (
+    "HEIMDALL_TEST_",
+    "HEIMDALL_CHAOS_",
+    "HEIMDALL_LOCAL_",
+    "HEIMDALL_GATEWAY_",
+    "HEIMDALL_DATA",
+    "HEIMDALL_UP_DIR",
+)
+"""Prefixes of variables that belong to other programs: tests, fault injection, `heimdall up`, the gateway."""
 _MIN_SIMILARITY = 0.8  # Similarity, 0 to 1; the common prefix alone gives 0.6.
 
 
@@ -229,7 +236,7 @@ class Settings(BaseSettings):
     def _are_claim_sources(cls, value: tuple[str, ...]) -> tuple[str, ...]:
         prefixes = tuple(map(source_prefix, value))
         if any(prefix.startswith("s3://") for prefix in prefixes) and find_spec("boto3") is None:
-            raise ValueError("s3:// needs boto3: pip install 'heimdall-worker[worker,s3]'")
+            raise ValueError('s3:// needs boto3: pip install ".[worker,s3]"')
         return prefixes
 
     @model_validator(mode="after")

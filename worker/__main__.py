@@ -25,24 +25,31 @@ from argparse import ArgumentParser
 from functools import partial
 from secrets import token_hex
 
-# If rich is installed, structlog imports it to format tracebacks. The worker does not use it, and it costs a fifteenth
-# of the start time and 3 MiB.
-sys.modules.setdefault("rich", None)  # type: ignore[arg-type]
-import structlog
+try:
+    # If rich is installed, structlog imports it to format tracebacks. The worker does not use it, and it costs a
+    # fifteenth of the start time and 3 MiB.
+    sys.modules.setdefault("rich", None)  # type: ignore[arg-type]
+    import structlog
 
-if not sys.modules["rich"]:
-    del sys.modules["rich"]
-import uvloop
-from pydantic import ValidationError
+    if not sys.modules["rich"]:
+        del sys.modules["rich"]
+    import uvloop
+    from pydantic import ValidationError
 
-from worker.config import ENV_PREFIX, Settings, refusals, unknown_variables
-from worker.errors import SettingRefused
-from worker.processes.count import count_processes
-from worker.processes.front import Front
-from worker.processes.supervisor import Supervisor
-from worker.service import Service
-from worker.telemetry import tracing
-from worker.telemetry.logs import configure
+    from worker.config import ENV_PREFIX, Settings, refusals, unknown_variables
+    from worker.errors import SettingRefused
+    from worker.processes.count import count_processes
+    from worker.processes.front import Front
+    from worker.processes.supervisor import Supervisor
+    from worker.service import Service
+    from worker.telemetry import tracing
+    from worker.telemetry.logs import configure
+except ModuleNotFoundError as missing:
+    print(  # noqa: T201
+        f'heimdall-worker: the extra `worker` is not installed ({missing}); in the project: pip install ".[worker]"',
+        file=sys.stderr,
+    )
+    sys.exit(2)
 
 gc.freeze()
 gc.enable()
@@ -96,7 +103,7 @@ def _read_options() -> None:
 def _serve(settings: Settings, address: str | None = None) -> int:
     """Run one process that serves jobs. For `address`, see `Service`."""
     configure(settings.log_level, settings.log_format, settings.instance)
-    tracing.configure(settings.instance)
+    tracing.configure(settings.instance, settings.queue)
 
     async def serve() -> int:
         try:

@@ -30,10 +30,11 @@ from worker.operate.control import Control
 from worker.operate.health import DISCONNECTED, OBSTACLES, LoopBeat, Probes, Readiness
 from worker.operate.http import HttpServer, Pages
 from worker.operate.operations import Operations
-from worker.operate.pages import LATENCIES, SNAPSHOT, ServedModelPages
+from worker.operate.pages import LATENCIES, SNAPSHOT, ServedModelPages, SharedPages
 from worker.rollout.versions import Models, ModelVersion
 from worker.store.shares import Shares
 from worker.tasks import cancel_all
+from worker.telemetry.logs import count_dropped_lines
 from worker.telemetry.metrics import Metrics
 from worker.telemetry.performance import Performance
 from worker.telemetry.sums import snapshot
@@ -62,7 +63,9 @@ class Service:
         self._performance = Performance()
         self._readiness = Readiness(before_first=tune_memory)  # A full collection would delay a job.
         self._models = Models(self._on_retired, self._on_serving)
-        self._store = build_store(settings, metrics, self._readiness.on_store)
+        self._store = build_store(settings, metrics, self._on_store)
+        self._pages = ServedModelPages(self._models, self._performance, metrics)
+        self._shared_pages = SharedPages(self._pages, self._store)
         self._swapper = build_swapper(settings, self._models, metrics, self._readiness.on_registry)
         shadow = Shadow(metrics, compute_limits(settings), lambda: self._intake.waiting > 0)
         self._monitor = VersionMonitor(self._fail, shadow, metrics)
@@ -127,6 +130,7 @@ class Service:
             self._beat.run(),
             self._store.watch(),
             self._watch_memory(),
+            self._shared_pages.run(),
             self._follow_registry(),
             self._intake.run(),
             self._broker.run(),
@@ -167,10 +171,15 @@ class Service:
             self._readiness.on_production_failed()
         await self._swapper.fail(version, reason)
 
+    def _on_store(self, up: bool) -> None:  # noqa: FBT001 - the only argument of a callback
+        self._shared_pages.refresh()
+        self._readiness.on_store(up)
+
     def _on_serving(self) -> None:
         """Called when the serving versions have changed."""
         rollout = self._models.current
         assert rollout is not None
+        self._shared_pages.refresh()
         if not self._swapper.at_fault:  # Otherwise only a canary or shadow was removed.
             self._readiness.on_serving()
         parts = [(version.record.name, version.label, version.record.alias) for version in rollout.versions]
@@ -201,6 +210,7 @@ class Service:
 
     def _show_state(self) -> None:
         metrics = self._metrics
+        count_dropped_lines(metrics.log_dropped.inc)
         metrics.worker.labels(self._settings.instance).set(1)
         metrics.store_up.set_function(lambda: float(self._store.up))
         metrics.in_flight.set_function(lambda: self._broker.held)
@@ -241,7 +251,7 @@ class Service:
     async def _start_http(self) -> HttpServer:
         settings = self._settings
         probes = self._probes()
-        pages = ServedModelPages(self._models, self._performance, self._metrics).by_path()
+        pages = self._pages.by_path()
         if self._address is None:
             server = HttpServer(self._metrics, probes, pages)
             await server.start(settings.http_host, settings.http_port)

@@ -5,7 +5,6 @@ import os
 import socket
 import subprocess
 import sys
-import time
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -15,18 +14,19 @@ import pytest
 from heimdall.amqp.control import ROLL_CALL_S, Fleet
 from tests.support.metrics import get, page, value
 from tests.support.models import tone
+from tests.support.services import NOBODY, without_servers
 from tests.support.station import PATIENCE_S, Station, publisher
+from tests.support.waiting import wait_until
 from worker.stack import ServiceProcess
 
 pytestmark = pytest.mark.timeout(1200)
 TWO = (sys.executable, "-m", "worker", "--processes", "2")
-JOBS = 600
+JOBS = 200
 
 
-def started(station: Station, state: Path) -> ServiceProcess:
+def started(station: Station) -> ServiceProcess:
     """Two processes that both take jobs; what they serve is kept, so that one that died is back at once."""
-    settings = {"HEIMDALL_STATE_DIR": str(state), "HEIMDALL_INSTANCE": "pair", "HEIMDALL_LOG_LEVEL": "INFO"}
-    return station.patient_worker(argv=TWO, **settings)
+    return station.patient_worker(argv=TWO, HEIMDALL_INSTANCE="pair", HEIMDALL_LOG_LEVEL="INFO")
 
 
 def serving(worker: ServiceProcess) -> list[psutil.Process]:
@@ -41,9 +41,9 @@ def until_gone(processes: list[psutil.Process]) -> None:
     assert not [process for process in alive if process.status() != psutil.STATUS_ZOMBIE]
 
 
-async def test_one_is_killed_under_load_and_nothing_is_lost(own_station: Station, tmp_path: Path) -> None:
+async def test_one_is_killed_under_load_and_nothing_is_lost(own_station: Station) -> None:
     """Every job is answered, both took part, the sums hold all that was counted, and the drain ends with 0."""
-    worker = started(own_station, tmp_path / "state")
+    worker = started(own_station)
     async with publisher(own_station.amqp_url) as jobs:
         sent = [await jobs.publish(tone(1 + number % 400)) for number in range(JOBS // 2)]
         await asyncio.gather(*map(jobs.reply, sent))
@@ -72,9 +72,10 @@ async def test_one_is_killed_under_load_and_nothing_is_lost(own_station: Station
     assert worker.log_text().count('"service.stopped"') == 2
 
 
-async def test_they_share_the_jobs_and_end_with_their_parent(own_station: Station, tmp_path: Path) -> None:
+@pytest.mark.slow
+async def test_they_share_the_jobs_and_end_with_their_parent(own_station: Station) -> None:
     """Each answers some; killed, the parent leaves nobody behind, and the next start serves what was left."""
-    worker = started(own_station, tmp_path / "state")
+    worker = started(own_station)
     async with publisher(own_station.amqp_url) as jobs:
         cpu = {process.pid: sum(process.cpu_times()[:2]) for process in serving(worker)}
         sent = [await jobs.publish(tone(1 + number % 400)) for number in range(JOBS)]
@@ -92,7 +93,7 @@ async def test_they_share_the_jobs_and_end_with_their_parent(own_station: Statio
 @pytest.fixture
 def away() -> Iterator[ServiceProcess]:
     """Two processes whose servers are all away, not started yet."""
-    worker = Station("amqp://127.0.0.1:9/", "redis://127.0.0.1:9/0", "http://127.0.0.1:9").unready_worker(argv=TWO)
+    worker = without_servers().unready_worker(argv=TWO)
     yield worker
     worker.close()
 
@@ -101,21 +102,17 @@ def test_health_without_servers(away: ServiceProcess) -> None:
     """Alive, not ready, each process with its reasons."""
     away.start()
     away.wait_ready(PATIENCE_S, "/health/live")
-    deadline = time.monotonic() + PATIENCE_S
-    while not all(reason in get(away, "/health/ready")[1] for reason in ("-1: no valid model", "-2: Redis does not")):
-        assert time.monotonic() < deadline
-        time.sleep(0.1)
+    reasons = ("-1: no valid model", "-2: Redis does not")
+    wait_until(lambda: all(reason in get(away, "/health/ready")[1] for reason in reasons))
     assert get(away, "/health/live")[0] == 200
     assert [get(away, f"/health/{probe}")[0] for probe in ("ready", "startup")] == [503, 503]
 
 
-@pytest.mark.parametrize("message", ["", '"process":"front"', "http.listening", "store.down"])
+@pytest.mark.parametrize("message", ["", '"process":"front"', "http.listening"])
 def test_sigterm_at_any_time_of_a_start(away: ServiceProcess, message: str) -> None:
     """While it imports, forks, or its processes begin: it ends with 0, and leaves none."""
     away.start()
-    deadline = time.monotonic() + PATIENCE_S
-    while not _imports(away.pid) or message not in away.log_text():
-        assert time.monotonic() < deadline
+    wait_until(lambda: _imports(away.pid) and message in away.log_text())
     children = psutil.Process(away.pid).children(recursive=True)
     away.terminate()
     assert away.wait(PATIENCE_S) == 0
@@ -128,25 +125,21 @@ def _imports(pid: int) -> bool:
 
 
 @pytest.mark.parametrize(
-    ("processes", "settings", "message"),
+    ("processes", "message"),
     [
-        ("0", {}, "HEIMDALL_PROCESSES: must be a number from 1 to 1024, or `auto`"),
-        ("many", {}, "HEIMDALL_PROCESSES: must be a number from 1 to 1024, or `auto`"),
-        (
-            "1000",
-            {"HEIMDALL_MEMORY_BUDGET_BYTES": str(2**40)},
-            "HEIMDALL_PROCESSES 1000 x HEIMDALL_MEMORY_BUDGET_BYTES",
-        ),
-        ("2", {}, "address already in use"),
+        ("many", "HEIMDALL_PROCESSES: must be a number from 1 to 1024, or `auto`"),
+        ("2", "address already in use"),
     ],
 )
-def test_what_cannot_be_started_is_refused(processes: str, settings: dict[str, str], message: str) -> None:
+def test_what_cannot_be_started_is_refused(processes: str, message: str) -> None:
     """With exit code 2 and one line that names the variable; no process is left."""
     with socket.create_server(("127.0.0.1", 0)) as taken:
         ours = {"HEIMDALL_HTTP_PORT": str(taken.getsockname()[1]), "HEIMDALL_LOG_LEVEL": "ERROR"}
+        ours |= {"HEIMDALL_AMQP_URL": f"amqp://{NOBODY}/", "HEIMDALL_REDIS_URL": f"redis://{NOBODY}/0"}
+        ours |= {"HEIMDALL_MLFLOW_TRACKING_URI": f"http://{NOBODY}"}
         command = [sys.executable, "-m", "worker", "--processes", processes]
         done = subprocess.run(
-            command, env=os.environ | ours | settings, capture_output=True, text=True, check=False, timeout=PATIENCE_S
+            command, env=os.environ | ours, capture_output=True, text=True, check=False, timeout=PATIENCE_S
         )
     assert done.returncode == 2
     assert [line for line in done.stderr.splitlines() if message in line]

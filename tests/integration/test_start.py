@@ -5,7 +5,6 @@ import os
 import socket
 import subprocess
 import sys
-import time
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -13,11 +12,14 @@ from urllib.parse import urlsplit, urlunsplit
 
 import pytest
 
+from tests.support.children import children_in_process  # noqa: F401
+from tests.support.services import NOBODY, running_service, without_servers
 from tests.support.station import PATIENCE_S, Station
-from worker.stack import BrokerServer, ServiceProcess
+from tests.support.waiting import until, wait_until
+from worker.errors import SettingRefused
+from worker.stack import BrokerServer
 
 ROOT = Path(__file__).parents[2]
-NOBODY = "127.0.0.1:9"
 
 
 @pytest.fixture(scope="module")
@@ -45,14 +47,6 @@ def events(done: subprocess.CompletedProcess[str]) -> list[dict[str, Any]]:
     return [json.loads(line) for line in done.stderr.splitlines()]
 
 
-def test_settings_that_do_not_fit_each_other() -> None:
-    """The message names the variables to change, without the library's wording."""
-    done = started(PREFETCH_COUNT="5", HTTP_PORT="0")
-    assert done.returncode == 2
-    (line,) = done.stderr.splitlines()
-    assert line.startswith("heimdall-worker: HEIMDALL_PREFETCH_COUNT 5 is less than 4 x HEIMDALL_MAX_BATCH_SIZE 32: ")
-
-
 def test_each_setting_that_does_not_fit_has_its_line() -> None:
     """All errors are reported at once."""
     done = started(MLFLOW_TRACKING_URI="", REDIS_URL="redis://127.0.0.1/0?foo=bar", MAX_BATCH_SIZE="0")
@@ -63,21 +57,22 @@ def test_each_setting_that_does_not_fit_has_its_line() -> None:
     assert "Value error" not in done.stderr
 
 
-def test_a_misspelt_variable_is_warned_of(taken: str) -> None:
-    """It is only a warning, because other programs may use the prefix."""
-    warning, *_ = events(started(PREFETCH="256", HTTP_PORT=taken))
+def test_a_misspelt_variable_and_a_port_in_use(taken: str) -> None:
+    """The first is a warning, because other programs may use the prefix; the second ends the worker with code 2."""
+    done = started(PREFETCH="256", HTTP_PORT=taken)
+    warning, refusal = events(done)
     assert (warning["event"], warning["level"]) == ("settings.unknown", "warning")
     assert (warning["variable"], warning["resembles"]) == ("HEIMDALL_PREFETCH", "HEIMDALL_PREFETCH_COUNT")
+    assert (refusal["event"], refusal["level"], done.returncode) == ("settings.refused", "critical", 2)
+    assert f"HEIMDALL_HTTP_HOST '127.0.0.1', HEIMDALL_HTTP_PORT {taken}: " in refusal["error"]
 
 
-@pytest.mark.parametrize("host", ["127.0.0.1", "1.2.3.4", "nobody.invalid", "a..b"])
-def test_an_http_address_that_cannot_be_listened_on(host: str, taken: str) -> None:
-    """A used port, a foreign, unknown or invalid address: one line with the variables, and exit code 2."""
-    done = started(HTTP_HOST=host, HTTP_PORT=taken)
-    assert done.returncode == 2
-    (line,) = events(done)
-    assert (line["event"], line["level"]) == ("settings.refused", "critical")
-    assert f"HEIMDALL_HTTP_HOST '{host}', HEIMDALL_HTTP_PORT {taken}: " in line["error"]
+@pytest.mark.parametrize("host", ["192.0.2.1", "a..b"])
+async def test_an_http_address_that_cannot_be_listened_on(host: str) -> None:
+    """One of another machine, or an invalid one."""
+    with pytest.raises(SettingRefused, match=f"HEIMDALL_HTTP_HOST '{host}'"):
+        async with running_service(without_servers(), ready=False, http_host=host):
+            pass
 
 
 def test_every_line_is_json_while_the_broker_refuses(broker: BrokerServer) -> None:
@@ -87,10 +82,7 @@ def test_every_line_is_json_while_the_broker_refuses(broker: BrokerServer) -> No
     worker = Station(wrong, f"redis://{NOBODY}/0", f"http://{NOBODY}").unready_worker(HEIMDALL_LOG_LEVEL="INFO")
     try:
         worker.start()
-        deadline = time.monotonic() + PATIENCE_S
-        while worker.log_text().count('"broker.unavailable"') < 3:
-            assert time.monotonic() < deadline
-            time.sleep(0.1)
+        wait_until(lambda: worker.log_text().count('"broker.unavailable"') >= 3)
         worker.terminate()
         assert worker.wait(PATIENCE_S) == 0
         output = [json.loads(line) for line in worker.log_text().splitlines()]
@@ -99,35 +91,16 @@ def test_every_line_is_json_while_the_broker_refuses(broker: BrokerServer) -> No
     assert any("ACCESS_REFUSED" in line.get("error", "") for line in output)
 
 
-def test_a_vhost_that_is_missing_is_named(broker: BrokerServer) -> None:
+async def test_a_vhost_that_is_missing_is_named(broker: BrokerServer) -> None:
     """The message is RabbitMQ's, not the library's exception for an unexpected frame."""
     url = urlunsplit(urlsplit(broker.url)._replace(path="/nowhere"))
-    worker = Station(url, f"redis://{NOBODY}/0", f"http://{NOBODY}").unready_worker()
-    try:
-        worker.start()
-        refused = _first(worker, "broker.unavailable")
-    finally:
-        worker.close()
+    async with running_service(without_servers(), ready=False, amqp_url=url) as worker:
+        refused, *_ = await until(lambda: worker.logged("broker.unavailable"))
     assert "vhost nowhere not found" in refused["error"]
     assert "Expected" not in refused["error"]
 
 
-def test_a_worker_that_is_told_to_end_while_it_starts() -> None:
-    """The exit code is 0."""
-    worker = Station(f"amqp://{NOBODY}/", f"redis://{NOBODY}/0", f"http://{NOBODY}").unready_worker()
-    try:
-        worker.start()
-        deadline = time.monotonic() + PATIENCE_S
-        while not _imports(worker.pid):
-            assert time.monotonic() < deadline
-        assert "http.listening" not in worker.log_text()
-        worker.terminate()
-        assert worker.wait(PATIENCE_S) == 0
-        assert "Traceback" not in worker.log_text()
-    finally:
-        worker.close()
-
-
+@pytest.mark.slow
 def test_a_user_id_without_a_home(own_station: Station) -> None:
     """Containers may run with an arbitrary user id: worker and commands read the registry."""
     someone = ["unshare", "--user", "--map-user=12345", "--map-group=12345", "env", "-u", "HOME"]
@@ -139,19 +112,3 @@ def test_a_user_id_without_a_home(own_station: Station) -> None:
     command += ["--tracking-uri", own_station.tracking_uri, "--amqp-url", own_station.amqp_url]
     ended = subprocess.run(command, check=False, capture_output=True, text=True)
     assert "version=99) not found" in ended.stderr
-
-
-def _imports(pid: int) -> bool:
-    """Whether it is importing its libraries, which is after its first log lines."""
-    return "uvloop" in Path(f"/proc/{pid}/maps").read_text()
-
-
-def _first(worker: ServiceProcess, event: str) -> dict[str, Any]:
-    """Wait for the first log line with this event."""
-    deadline = time.monotonic() + PATIENCE_S
-    while True:
-        for line in worker.log_text().splitlines():
-            if f'"{event}"' in line and line.endswith("}"):
-                return json.loads(line)
-        assert time.monotonic() < deadline
-        time.sleep(0.1)

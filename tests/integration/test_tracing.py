@@ -1,12 +1,8 @@
-"""Traces of a real worker at an OTLP/HTTP collector, and their cost when disabled."""
+"""Traces of a real worker at an OTLP/HTTP collector."""
 
 import gzip
-import os
-import subprocess
-import sys
 from collections.abc import Iterator
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
-from pathlib import Path
 from threading import Thread
 from typing import Any
 
@@ -14,10 +10,9 @@ import pytest
 from opentelemetry.proto.collector.trace.v1.trace_service_pb2 import ExportTraceServiceRequest
 
 from tests.support.models import tone
+from tests.support.services import NOBODY
 from tests.support.station import Station, command, publisher
-from worker.telemetry import tracing
 
-ROOT = Path(__file__).parents[2]
 TRACE = "4bf92f3577b34da6a3ce929d0e0e4736"
 PARENT = "00f067aa0ba902b7"
 JOBS = 5
@@ -96,6 +91,8 @@ def check_jobs(collector: Collector) -> None:
     assert failing.trace_id.hex() != TRACE
     for span in spans.values():
         assert (span.trace_id.hex(), span.parent_span_id.hex()) == (TRACE, PARENT)
+        assert attributes(span)["messaging.destination.name"] == "heimdall.inference"
+        assert attributes(span)["messaging.operation.name"] == "process"
         assert attributes(span)["heimdall.outcome"] == "result"
         assert attributes(span)["heimdall.model_version"] == "1"
         assert span.end_time_unix_nano > span.start_time_unix_nano
@@ -120,45 +117,11 @@ def attributes(span: Any) -> dict[str, Any]:
     return {a.key: a.value.string_value or a.value.int_value for a in span.attributes}
 
 
+@pytest.mark.slow
 async def test_a_collector_that_is_away_harms_nobody(own_station: Station) -> None:
     """Jobs are located, and the worker exits in time, without a collector."""
-    worker = own_station.worker(OTEL_EXPORTER_OTLP_ENDPOINT="http://127.0.0.1:9", OTEL_EXPORTER_OTLP_TIMEOUT="1")
+    worker = own_station.worker(OTEL_EXPORTER_OTLP_ENDPOINT=f"http://{NOBODY}", OTEL_EXPORTER_OTLP_TIMEOUT="1")
     async with publisher(own_station.amqp_url) as jobs:
         assert (await jobs.locate(tone(1))).code is None
     worker.terminate()
     assert worker.wait(30) == 0
-
-
-def test_off_costs_nothing() -> None:
-    """Without an endpoint OpenTelemetry is not imported, and all spans are one object that does nothing."""
-    tracing.configure("off")
-    assert tracing.stage("features") is tracing.batch([])
-    program = (
-        "import sys, worker.service\n"
-        "from worker.telemetry import tracing\n"
-        "tracing.configure('off')\n"
-        "with tracing.batch([]), tracing.stage('features'): pass\n"
-        "print([name for name in sys.modules if name.startswith('opentelemetry') and 'exporter' in name])\n"
-    )
-    environment = {name: value for name, value in os.environ.items() if not name.startswith("OTEL_")}
-    ran = subprocess.run(
-        [sys.executable, "-c", program], env=environment, cwd=ROOT, capture_output=True, text=True, check=True
-    )
-    assert ran.stdout.strip() == "[]"
-
-
-def test_without_the_extra_the_worker_says_what_to_install() -> None:
-    """An endpoint without the libraries gives a warning, and the worker continues."""
-    program = (
-        "import sys\n"
-        "sys.modules['opentelemetry.exporter.otlp.proto.http.trace_exporter'] = None\n"
-        "from worker.telemetry import tracing\n"
-        "tracing.configure('w')\n"
-        "with tracing.stage('features'): pass\n"
-    )
-    environment = os.environ | {"OTEL_EXPORTER_OTLP_ENDPOINT": "http://127.0.0.1:4318"}
-    ran = subprocess.run(
-        [sys.executable, "-c", program], env=environment, cwd=ROOT, capture_output=True, text=True, check=True
-    )
-    assert "tracing.unavailable" in ran.stdout + ran.stderr
-    assert "heimdall-worker[tracing]" in ran.stdout + ran.stderr

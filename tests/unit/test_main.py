@@ -4,18 +4,33 @@ import sys
 import pytest
 
 
-@pytest.mark.parametrize(("name", "goes_on"), [("SIGTERM", False), ("SIGINT", False), ("SIGHUP", True)])
-def test_signals_during_a_start(name, goes_on):
-    """They mean the same as later: nothing has to be finished yet, and the models will be read from the registry."""
-    program = f"import os, signal, worker.__main__; os.kill(os.getpid(), signal.{name}); print('on')"
-    done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=False)
-    assert (done.returncode, done.stdout, done.stderr) == (0, "on\n" if goes_on else "", "")
+def python(program):
+    """Run a program in a new interpreter."""
+    return subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=False)
 
 
-def test_garbage_is_collected_from_the_start():
-    """A worker may wait for its servers for days. What was imported is left out, because it stays."""
-    program = "import gc, worker.__main__; print(gc.isenabled(), gc.get_freeze_count() > len(gc.get_objects()))"
-    assert subprocess.run([sys.executable, "-c", program], capture_output=True, check=True).stdout == b"True True\n"
+START = """
+import gc, os, signal, sys, worker.__main__
+print(gc.isenabled(), gc.get_freeze_count() > len(gc.get_objects()))
+print([name for name in sys.modules if name.startswith("opentelemetry") and "exporter" in name])
+os.kill(os.getpid(), signal.SIGHUP)
+print(signal.getsignal(signal.SIGINT) not in (signal.default_int_handler, signal.SIG_DFL), flush=True)
+os.kill(os.getpid(), signal.SIGTERM)
+print("after SIGTERM")
+"""
+
+
+def test_a_start():
+    """Garbage is collected, but for what was imported; tracing costs nothing; signals mean the same as later."""
+    done = python(START)
+    assert (done.returncode, done.stdout, done.stderr) == (0, "True True\n[]\nTrue\n", "")
+
+
+def test_without_its_extra_the_worker_says_what_to_install():
+    """In one line, without a traceback."""
+    done = python("import sys; sys.modules['structlog'] = None; from worker.__main__ import main")
+    (line,) = done.stderr.splitlines()
+    assert (done.returncode, line.endswith('pip install ".[worker]"')) == (2, True)
 
 
 HANGING = """
@@ -29,16 +44,18 @@ class Service:
         pass
 
     async def run(self):
-        asyncio.get_running_loop().run_in_executor({executor}, time.sleep, 60)
+        asyncio.get_running_loop().run_in_executor({executor}, time.sleep, 600)
         return {code}
 
-main.Service = Service
+main.Service, main.EXIT_S = Service, 0.1
 sys.exit(main._serve(Settings()))
 """
 
 
-@pytest.mark.parametrize(("executor", "code"), [("None", 0), ("ThreadPoolExecutor()", 1)])
+@pytest.mark.parametrize(
+    ("executor", "code"), [("None", 0), pytest.param("ThreadPoolExecutor()", 1, marks=pytest.mark.slow)]
+)
 def test_a_thread_that_hangs_does_not_keep_a_stopped_worker(executor, code):
     """A claimed file on a dead network drive, or a model's run, can be neither finished nor cancelled."""
     program = HANGING.format(executor=executor, code=code)
-    assert subprocess.run([sys.executable, "-c", program], timeout=30, check=False).returncode == code
+    assert subprocess.run([sys.executable, "-c", program], timeout=300, check=False).returncode == code

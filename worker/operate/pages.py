@@ -1,12 +1,22 @@
 """The content of `/model/info`, `/model/versions` and `/model/performance`."""
 
+import asyncio
+from contextlib import suppress
 from typing import Any, Final
 
+import orjson
+import structlog
+
 from heimdall.wire.time import format_datetime_ns
+from heimdall.wire.urls import MODEL_PAGES_KEY
 from worker.operate.http import Pages
 from worker.rollout.versions import Models, ModelVersion
+from worker.store.client import FAILURES
+from worker.store.connection import StoreConnection
 from worker.telemetry.metrics import Metrics
 from worker.telemetry.performance import Performance
+
+log = structlog.get_logger(__name__)
 
 INFO: Final = "/model/info"
 VERSIONS: Final = "/model/versions"
@@ -14,6 +24,8 @@ PERFORMANCE: Final = "/model/performance"
 SNAPSHOT: Final = "/share/metrics"
 """Metrics of one of several processes, to be merged."""
 LATENCIES: Final = "/share/latencies"
+_SHARED_INTERVAL_S: Final = 2.0
+_SHARED_TTL_S: Final = 10
 
 
 class ServedModelPages:
@@ -83,3 +95,38 @@ class ServedModelPages:
             "providers": version.model.session.providers,
             "last_reloaded": format_datetime_ns(version.loaded_ns),
         }
+
+
+class SharedPages:
+    """Keeps the model pages in Redis, where the gateway reads them. Of several workers, the last to write is shown.
+
+    Args:
+        pages: the pages of this worker.
+        store: connection to Redis.
+    """
+
+    def __init__(self, pages: ServedModelPages, store: StoreConnection) -> None:
+        self._pages = pages
+        self._store = store
+        self._due = asyncio.Event()
+
+    def refresh(self) -> None:
+        """Write the pages now, without waiting for the interval."""
+        self._due.set()
+
+    async def run(self) -> None:
+        """Write the pages while a version serves, until cancelled. A failure concerns no job, and is logged once."""
+        warned = False
+        while True:
+            self._due.clear()
+            if self._store.up and self._pages.versions():
+                document = orjson.dumps({path: page() for path, page in self._pages.by_path().items()})
+                try:
+                    await self._store.commands.execute("SET", MODEL_PAGES_KEY, document, "EX", _SHARED_TTL_S)
+                except FAILURES as error:
+                    if not warned:
+                        log.warning("store.pages_unshared", error=self._store.explain(error))
+                    warned = True
+            with suppress(TimeoutError):
+                async with asyncio.timeout(_SHARED_INTERVAL_S):
+                    await self._due.wait()

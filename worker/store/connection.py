@@ -16,6 +16,7 @@ from redis.exceptions import (
     OutOfMemoryError,
     ReadOnlyError,
     RedisError,
+    ResponseError,
 )
 from tenacity import (
     AsyncRetrying,
@@ -176,11 +177,13 @@ class StoreConnection:
         return f"{described} - {cure}" if cure else described
 
     async def info(self, section: str) -> dict[str, str]:
-        """A section of Redis's `INFO`; empty if the login may not read it."""
+        """A section of Redis's `INFO`; empty if the login may not read it, or if the command is renamed."""
         try:
             text: bytes = await self.commands.execute("INFO", section)
-        except NoPermissionError:
-            return {}
+        except ResponseError as error:
+            if isinstance(error, NoPermissionError) or "unknown command" in str(error):
+                return {}
+            raise
         return dict(line.split(":", 1) for line in text.decode(errors="replace").splitlines() if ":" in line)
 
     async def _read_memory(self) -> dict[str, str]:

@@ -2,13 +2,21 @@
 
 import json
 import logging
+import os
+import select
+import stat
 import sys
-from collections.abc import MutableMapping
-from typing import Any
+from collections.abc import Callable, MutableMapping
+from contextlib import suppress
+from typing import Any, Final
 
 import orjson
 import structlog
 
+log = structlog.get_logger(__name__)
+
+_READER_MS: Final = 100
+"""How long a reader of the log may pause before lines are dropped."""
 # Libraries of which only errors are logged.
 _QUIET = ("aio_pika", "aiormq", "mlflow", "alembic", "urllib3", "aiohttp.access", "git")
 
@@ -38,7 +46,7 @@ def configure(level: str, log_format: str, instance: str) -> None:
         logger_factory=structlog.stdlib.LoggerFactory(),
         cache_logger_on_first_use=False,
     )
-    handler = logging.StreamHandler(sys.stderr)
+    handler = _DroppingHandler() if _may_block() else logging.StreamHandler(sys.stderr)
     handler.setFormatter(
         structlog.stdlib.ProcessorFormatter(
             foreign_pre_chain=shared,
@@ -56,6 +64,61 @@ def configure(level: str, log_format: str, instance: str) -> None:
         library.propagate = True
     # The worker's own event for a failed connection includes the address.
     logging.getLogger("aiormq.connection").setLevel(logging.CRITICAL)
+
+
+def count_dropped_lines(count: Callable[[], None]) -> None:
+    """Have `count` called for each line that is dropped because nobody reads standard error."""
+    for handler in logging.getLogger().handlers:
+        if isinstance(handler, _DroppingHandler):
+            handler.count = count
+
+
+def _may_block() -> bool:
+    """Whether standard error is a pipe, socket or terminal."""
+    try:
+        return not stat.S_ISREG(os.fstat(sys.stderr.fileno()).st_mode)
+    except (AttributeError, OSError, ValueError):
+        return False
+
+
+class _DroppingHandler(logging.Handler):
+    """Writes to standard error, and drops lines while nobody reads it: a blocked write would freeze the event loop.
+
+    The descriptor stays blocking, because other processes share that mode. A write of at most `PIPE_BUF` bytes does not
+    block after `poll` has allowed one.
+    """
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.count: Callable[[], None] = lambda: None
+        self._descriptor = sys.stderr.fileno()
+        self._poll = select.poll()
+        self._poll.register(self._descriptor, select.POLLOUT)
+        self._rest = b""
+        """Unwritten part of a line; it is written first, so that every line stays whole."""
+        self._dropped = 0
+
+    def emit(self, record: logging.LogRecord) -> None:
+        """Write a line, or drop it. After dropped lines, say how many."""
+        if self._rest and not self._write(wait_ms=0):
+            self._dropped += 1
+            self.count()
+            return
+        if dropped := self._dropped:
+            self._dropped = 0
+            log.warning("log.dropped", lines=dropped)
+        try:
+            self._rest += f"{self.format(record)}\n".encode(errors="backslashreplace")
+        except Exception:  # As in the standard handlers, a bad message must not fail the caller.
+            self.handleError(record)
+        self._write(wait_ms=_READER_MS)
+
+    def _write(self, wait_ms: int) -> bool:
+        """Write as much of the rest as the reader takes. Returns whether that is all."""
+        with suppress(OSError):  # The reader has gone.
+            while self._rest and self._poll.poll(wait_ms):
+                self._rest = self._rest[os.write(self._descriptor, self._rest[: select.PIPE_BUF]) :]
+        return not self._rest
 
 
 class _Json:

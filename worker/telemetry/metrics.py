@@ -79,7 +79,7 @@ class Metrics:
     jobs = counter("heimdall_jobs", "Jobs with a terminal outcome.", "outcome")
     samples = counter("heimdall_samples", "Samples located, by model version.", "version")
     flags = counter("heimdall_flags", "Flags of located samples.", "flag")
-    errors = counter("heimdall_errors", "Jobs that ended with an error.", "code")
+    errors = counter("heimdall_errors", "Jobs that ended with an error, by code, or by reason if there is one.", "code")
     repeats = counter("heimdall_repeats", "Jobs answered with a stored outcome.")
     dead_letters = counter("heimdall_dead_letters", "Jobs copied to the dead-letter queue.", "code")
     undeliverable = counter(
@@ -109,6 +109,7 @@ class Metrics:
     consuming = gauge("heimdall_consuming", "1 while the worker takes jobs.")
     cache = counter("heimdall_cache_lookups", "Cache lookups by level (front, row) and result.", "level", "result")
     loop_lag = histogram("heimdall_event_loop_lag_seconds", "Delay with which the event loop wakes up.", SECONDS)
+    log_dropped = counter("heimdall_log_lines_dropped", "Log lines dropped because nobody read standard error.")
     connects = counter("heimdall_broker_connects", "Sessions opened with the broker.")
     store_failures = counter("heimdall_store_failures", "Calls to Redis that failed.")
     store_up = gauge("heimdall_store_up", "1 while Redis takes writes.")

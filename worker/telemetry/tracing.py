@@ -3,9 +3,9 @@
 A job's span continues the trace that its publisher names in the header `traceparent` (W3C Trace Context). The batch has
 a trace of its own, because it serves many; its links lead from one to the other.
 
-Off unless `OTEL_EXPORTER_OTLP_ENDPOINT` or `OTEL_EXPORTER_OTLP_TRACES_ENDPOINT` is set. If it is off,
-OpenTelemetry is not imported, and `batch` and `stage` return one shared object that does nothing. The SDK's variables
-(`OTEL_SERVICE_NAME`, `OTEL_TRACES_SAMPLER`, `OTEL_EXPORTER_OTLP_HEADERS`, …) have their usual effect.
+Off unless `OTEL_EXPORTER_OTLP_ENDPOINT` or `OTEL_EXPORTER_OTLP_TRACES_ENDPOINT` is set, and with
+`OTEL_TRACES_EXPORTER=none`. If it is off, OpenTelemetry is not imported, and `batch` and `stage` return one shared
+object that does nothing. The SDK's variables (`OTEL_SERVICE_NAME`, `OTEL_TRACES_SAMPLER`, …) have their usual effect.
 """
 
 import os
@@ -18,10 +18,13 @@ from typing import Any, Final, Protocol
 import structlog
 
 from heimdall.wire.time import NANOSECONDS
+from heimdall.wire.urls import parse_url
 
 log = structlog.get_logger(__name__)
 
 ENDPOINTS: Final = ("OTEL_EXPORTER_OTLP_ENDPOINT", "OTEL_EXPORTER_OTLP_TRACES_ENDPOINT")
+_PROTOCOLS: Final = ("OTEL_EXPORTER_OTLP_TRACES_PROTOCOL", "OTEL_EXPORTER_OTLP_PROTOCOL")
+_PROTOCOL: Final = "http/protobuf"
 _SERVICE: Final = "heimdall-worker"
 _CARRIED: Final = ("traceparent", "tracestate")
 _MAX_HEADER: Final = 512
@@ -48,10 +51,16 @@ class TracedJob(Protocol):
 class _Spans:
     """Enabled tracing; created by `configure`."""
 
-    def __init__(self, provider: Any) -> None:
+    def __init__(self, provider: Any, queue: str) -> None:
         from opentelemetry.trace.propagation.tracecontext import TraceContextTextMapPropagator  # noqa: PLC0415
 
         self.provider = provider
+        self._messaging = {
+            "messaging.system": "rabbitmq",
+            "messaging.destination.name": queue,
+            "messaging.operation.name": "process",
+            "messaging.operation.type": "process",
+        }
         self._tracer = provider.get_tracer("heimdall.worker")
         self._propagator = TraceContextTextMapPropagator()
 
@@ -67,7 +76,7 @@ class _Spans:
 
         spans = [self._start(job) for job in jobs]
         links = [Link(span.get_span_context()) for span in spans]
-        attributes = {"messaging.system": "rabbitmq", "messaging.batch.message_count": len(jobs)}
+        attributes = {**self._messaging, "messaging.batch.message_count": len(jobs)}
         try:
             with self._tracer.start_as_current_span("micro-batch", links=links, attributes=attributes):
                 yield
@@ -84,8 +93,8 @@ class _Spans:
         parent = self._propagator.extract(_carrier(job.message.headers), Context())
         age_ns = int((time.monotonic() - job.received) * NANOSECONDS)
         attributes = {
-            "messaging.system": "rabbitmq",
-            "messaging.operation.type": "process",
+            **self._messaging,
+            "messaging.rabbitmq.destination.routing_key": job.message.routing_key,
             "messaging.message.id": job.job_id,
             "messaging.message.conversation_id": job.message.correlation_id,
             "messaging.message.body.size": len(job.message.body),
@@ -133,22 +142,44 @@ def stage(name: str) -> AbstractContextManager[Any]:
     return _NOTHING if _spans is None else _spans.stage(name)
 
 
-def configure(instance: str) -> None:
-    """Enable tracing if the environment has an endpoint. Never raises, because a worker works without traces.
+def traces_url(environment: Mapping[str, str]) -> str | None:
+    """The URL that traces are sent to; None if tracing is off.
+
+    Raises:
+        ValueError: the environment asks for what the worker cannot do. The message names the variable.
+    """
+    base, own = (environment.get(name) for name in ENDPOINTS)
+    url = own or (base and f"{base.rstrip('/')}/v1/traces")
+    exporters = [name.strip() for name in (environment.get("OTEL_TRACES_EXPORTER") or "otlp").lower().split(",")]
+    if not url or "none" in exporters:
+        return None
+    if "otlp" not in exporters:
+        raise ValueError(f"OTEL_TRACES_EXPORTER is {','.join(exporters)}, but only otlp and none are supported")
+    variable = next((name for name in _PROTOCOLS if environment.get(name)), None)
+    if variable and environment[variable].strip().lower() != _PROTOCOL:
+        raise ValueError(f"{variable} is {environment[variable]}, but only {_PROTOCOL} is supported")
+    try:
+        parse_url(url)
+    except ValueError as error:
+        raise ValueError(f"{ENDPOINTS[bool(own)]} {error}") from None
+    return url
+
+
+def configure(instance: str, queue: str) -> None:
+    """Enable tracing if the environment asks for it. Never raises, because a worker works without traces.
 
     Args:
         instance: name of this worker.
+        queue: the queue that it takes jobs from.
     """
     global _spans  # noqa: PLW0603 - one per process, like the SDK's provider
-    endpoint = next((os.environ[name] for name in ENDPOINTS if os.environ.get(name)), None)
-    if endpoint is None:
-        return
     try:
-        _spans = _Spans(_provider(instance))
-    except ImportError as error:
-        log.warning("tracing.unavailable", error=str(error), remedy="pip install 'heimdall-worker[tracing]'")
-    else:
-        log.info("tracing.enabled", endpoint=endpoint)
+        if (url := traces_url(os.environ)) is not None:
+            _spans = _Spans(_provider(instance), queue)
+            log.info("tracing.enabled", endpoint=str(parse_url(url).with_user(None)))
+    except (ImportError, ValueError) as error:
+        remedy = 'pip install ".[tracing]"' if isinstance(error, ImportError) else "correct or unset it"
+        log.warning("tracing.unavailable", error=str(error), remedy=remedy)
 
 
 def shutdown(limit_s: float) -> None:

@@ -3,6 +3,7 @@ import asyncio
 import pytest
 from redis.exceptions import ResponseError
 
+from tests.support.services import NOBODY
 from worker.store.client import FAILURES, connect
 
 
@@ -100,7 +101,7 @@ async def test_a_command_starts_no_task(commands):
 
 async def test_nobody_listens():
     """A Redis that is not there is a failure like any other, each time anew."""
-    commands = connect("redis://127.0.0.1:1/0", 0.5)
+    commands = connect(f"redis://{NOBODY}/0", 0.5)
     for _ in range(2):
         with pytest.raises(FAILURES):
             await commands.execute("PING")

@@ -1,7 +1,9 @@
 import gc
 import json
 import logging
+import os
 import sys
+import threading
 import warnings
 from decimal import Decimal
 from pathlib import Path
@@ -9,7 +11,7 @@ from pathlib import Path
 import pytest
 import structlog
 
-from worker.telemetry.logs import configure
+from worker.telemetry.logs import configure, count_dropped_lines
 
 
 @pytest.fixture(autouse=True)
@@ -165,3 +167,29 @@ def test_configuring_twice_does_not_write_twice(capsys):
     structlog.get_logger().info("event")
     assert len(lines(capsys)) == 1
     assert [getattr(handler, "stream", None) for handler in logging.getLogger().handlers] == [sys.stderr]
+
+
+@pytest.mark.parametrize("size", [100, 10_000])
+def test_a_pipe_that_nobody_reads_drops_lines_and_counts_them(monkeypatch, size):
+    """Logging returns, every line that arrives is whole, and the reader learns how many it has missed."""
+    reading, writing = os.pipe()
+    os.set_blocking(reading, False)
+    dropped, sent = [], 1000
+
+    def flood():
+        for _ in range(sent):
+            structlog.get_logger().info("flood", text="x" * size)
+
+    with os.fdopen(reading, "rb") as reader, os.fdopen(writing, "w") as writer, monkeypatch.context() as patch:
+        patch.setattr(sys, "stderr", writer)
+        configure("INFO", "json", "w")
+        count_dropped_lines(lambda: dropped.append(1))
+        thread = threading.Thread(target=flood, daemon=True)
+        thread.start()
+        thread.join(60)
+        assert not thread.is_alive()
+        written = reader.read()
+        structlog.get_logger().info("again")
+        *floods, notice, last = map(json.loads, (written + reader.read()).splitlines())
+    assert (notice["event"], notice["lines"], last["event"]) == ("log.dropped", len(dropped), "again")
+    assert len(floods) + len(dropped) == sent

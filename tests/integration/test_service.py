@@ -1,0 +1,167 @@
+"""A worker's service, as its operator and its publishers see it."""
+
+import asyncio
+import gc
+import json
+import time
+from dataclasses import replace
+from types import SimpleNamespace
+from unittest.mock import Mock
+
+import pytest
+from redis import Redis
+
+from heimdall.wire.urls import MODEL_PAGES_KEY
+from tests.support.children import children_in_process  # noqa: F401
+from tests.support.graphs import load
+from tests.support.models import tone
+from tests.support.services import running_service, without_servers
+from tests.support.station import publisher
+from tests.support.waiting import until
+from worker import service
+from worker.operate import health
+from worker.rollout.plan import Rollout
+from worker.store.outcomes import OutcomeStore
+
+NO_MODEL = "no valid model"
+SHORT_GRACE_S = service.RESERVE_S + 0.05
+
+
+@pytest.fixture
+def saving(monkeypatch):
+    """Holds jobs: storing outcomes sets `entered`, and waits for `may_begin` before, and for `may_end` afterwards."""
+    gate = SimpleNamespace(entered=asyncio.Event(), may_begin=asyncio.Event(), may_end=asyncio.Event())
+    save = OutcomeStore.save
+
+    async def held(*arguments):
+        gate.entered.set()
+        await gate.may_begin.wait()
+        stored = await save(*arguments)
+        await gate.may_end.wait()
+        return stored
+
+    monkeypatch.setattr(OutcomeStore, "save", held)
+    return gate
+
+
+@pytest.fixture
+def by_hand(monkeypatch, tmp_path):
+    """Takes the place of the registry and of the version monitor: the test makes versions serve, and fail."""
+    swapper, monitor = Mock(wraps=service.build_swapper), Mock(wraps=service.VersionMonitor)
+    monkeypatch.setattr(service, "build_swapper", swapper)
+    monkeypatch.setattr(service, "VersionMonitor", monitor)
+    (tmp_path / "8").mkdir()
+    return SimpleNamespace(
+        production=load(tmp_path),
+        canary=load(tmp_path / "8", version="8"),
+        serve=lambda *versions: swapper.call_args.args[1].replace(Rollout(*versions)),
+        fail=lambda version: monitor.call_args.args[0](version, "5 of 5"),
+    )
+
+
+async def test_a_ready_worker_has_collected_its_garbage_and_shares_its_pages(own_station):
+    """No job waits for the full collection, and the gateway finds the model pages in Redis."""
+    gc.unfreeze()
+    async with running_service(own_station) as worker:
+        assert gc.get_freeze_count() > 0
+        shared = json.loads(await until(lambda: own_station.redis.get(MODEL_PAGES_KEY)))
+        assert shared == {
+            path: await worker.get(path) for path in ("/model/info", "/model/versions", "/model/performance")
+        }
+        assert own_station.redis.ttl(MODEL_PAGES_KEY) > 0
+    assert worker.exit_code.result() == 0
+
+
+async def test_a_redis_without_info_and_the_key_of_the_pages_serves(own_station, start_redis):
+    """Hosted servers rename INFO, and older access lists lack the key: neither keeps a job from its answer."""
+    url = start_redis(**{"rename-command INFO": "hidden"}).url
+    with Redis.from_url(url) as admin:
+        admin.execute_command("ACL", "SETUSER", "w", "on", ">pw", "+@all", "~heimdall:result:*", "~heimdall:suspect:*")
+    settings = {"redis_url": url.replace("//", "//w:pw@"), "cache_enabled": False}
+    async with running_service(own_station, **settings) as worker, publisher(own_station.amqp_url) as jobs:
+        assert (await jobs.locate(tone(1))).code is None
+        await until(lambda: worker.logged("store.pages_unshared"))
+        assert await worker.metric("heimdall_store_failures_total") == 0
+
+
+async def test_held_jobs_have_time_to_go_on_after_an_outage(own_station, start_redis, saving, monkeypatch):
+    """An hour without progress is a reason for a restart, but neither during nor just after an outage."""
+    store = start_redis()
+    async with running_service(own_station, redis_url=store.url) as worker, publisher(own_station.amqp_url) as jobs:
+        await jobs.publish(tone(1))
+        await until(saving.entered.is_set)
+        monkeypatch.setattr(health, "time", SimpleNamespace(monotonic=lambda: time.monotonic() + 3600))
+        await worker.until_reported("no progress", "live")
+        with Redis.from_url(store.url) as admin:
+            admin.config_set("maxmemory", 1)
+            saving.may_begin.set()
+            await worker.until_reported("Redis does not take writes")
+            await worker.until_reported("", "live")
+            admin.config_set("maxmemory", 0)
+        await until(lambda: len(worker.logged("store.up")) > 1)
+        assert await worker.problems("live") == ""
+        saving.may_end.set()
+
+
+async def test_a_job_that_cannot_finish_in_the_grace_period_returns_to_the_queue(own_station, saving):
+    """The worker says so, and exits with 0."""
+    async with running_service(own_station, grace_s=SHORT_GRACE_S) as worker, publisher(own_station.amqp_url) as jobs:
+        await jobs.publish(tone(1))
+        await until(saving.entered.is_set)
+        worker.service.stop()
+        assert await worker.exit_code == 0
+        await until(jobs.queue_counts)
+    assert [line["batches"] for line in worker.logged("drain.unfinished")] == [1]
+
+
+@pytest.mark.parametrize("error", [KeyError("a bug"), asyncio.CancelledError()])
+async def test_a_task_that_ends_by_itself_stops_the_worker(error, monkeypatch):
+    """Also if a library cancelled it: it is logged, the rest is closed, and the exit code is 1."""
+    monkeypatch.setattr(health.LoopBeat, "run", lambda _: _fail(error))
+    async with running_service(without_servers(), ready=False) as worker:
+        assert await worker.exit_code == 1
+    assert [line["log_level"] for line in worker.logged("service.task_failed")] == ["critical"]
+    assert worker.logged("service.stopped")
+
+
+async def test_a_task_that_fails_during_the_drain_is_not_overlooked(own_station, saving, monkeypatch):
+    """The held job is answered, and the exit code is 1."""
+    failing = asyncio.Event()
+    monkeypatch.setattr(health.LoopBeat, "run", lambda _: _fail(KeyError("a bug"), failing))
+    async with running_service(own_station) as worker, publisher(own_station.amqp_url) as jobs:
+        sent = await jobs.publish(tone(1))
+        await until(saving.entered.is_set)
+        worker.service.stop()
+        await worker.until_reported("draining")
+        failing.set()
+        saving.may_begin.set()
+        saving.may_end.set()
+        assert ((await jobs.reply(sent)).code, await worker.exit_code) == (None, 1)
+
+
+async def _fail(error, when=None):
+    if when is not None:
+        await when.wait()
+    raise error
+
+
+async def test_a_canary_that_fails_after_production_leaves_no_model(by_hand):
+    """The registry is away, so production stays in place. It gets no jobs, and dashboards show that none serves."""
+    async with running_service(without_servers(), ready=False) as worker:
+        assert await worker.metric("model_loaded") == 0
+        by_hand.serve(by_hand.production, by_hand.canary, 50.0)
+        assert NO_MODEL not in await worker.problems()
+        assert await worker.metric("model_loaded") == 1
+        for version in (by_hand.production, by_hand.canary):
+            await by_hand.fail(version)
+        assert [version["version"] for version in await worker.get("/model/versions")] == ["7"]
+        assert NO_MODEL in await worker.problems()
+        assert await worker.metric("model_loaded") == 0
+
+
+async def test_a_canary_that_is_promoted_does_not_retire(by_hand):
+    """Only the version that it replaces does."""
+    async with running_service(without_servers(), ready=False) as worker:
+        by_hand.serve(by_hand.production, by_hand.canary, 50.0)
+        by_hand.serve(replace(by_hand.canary))
+    assert [line["version"] for line in worker.logged("model.retired")] == ["7"]

@@ -77,7 +77,7 @@ async def open_backlog(url: str, length: int, take: Take, *, timeout: float) -> 
         timeout: for connecting, seconds.
 
     Raises:
-        CaptureError: the URL is not a valid AMQP URL.
+        InvalidUrl: the URL is not a valid AMQP URL.
         BrokerUnreachable: no connection in time, or there is no event exchange.
     """
     feed = await connect(check_url(url), partial(declare_feed, length=length), timeout=timeout)

@@ -1,7 +1,7 @@
 """Follow live results from the event exchange.
 
 Each follower has its own queue, which the broker deletes with the connection. Events during a lost connection are
-missed, but every outcome can still be looked up.
+missed, but every outcome can still be looked up. A deleted exchange counts as a lost connection.
 """
 
 import asyncio
@@ -45,17 +45,29 @@ _HELD: Final = 200
 _QUEUED: Final = 100_000
 """Number of events kept for a slow reader; beyond that, the oldest are dropped."""
 _STEP_S: Final = 10.0
+BINDING_CHECK_S: Final = 2.0
+"""Interval at which a follower checks that its queue is still bound, seconds."""
 
 
 class Feed:
-    """A queue of events on one connection."""
+    """A queue of events on one connection. Made by `declare_feed`.
 
-    def __init__(self, connection: AbstractConnection, channel: AbstractChannel, queue: AbstractQueue) -> None:
+    Args:
+        connection: its connection.
+        channel: its channel.
+        queue: bound to the event exchange.
+        sentinel: a second queue that was bound with it; see `_watch_binding`.
+    """
+
+    def __init__(
+        self, connection: AbstractConnection, channel: AbstractChannel, queue: AbstractQueue, sentinel: AbstractQueue
+    ) -> None:
         # Keep a reference: the connection only has weak ones.
         self.connection, self._channel, self.queue = connection, channel, queue
         self.arrived: asyncio.Queue[AbstractIncomingMessage | None] = asyncio.Queue()
         self.lost: asyncio.Future[str] = asyncio.get_running_loop().create_future()
         channel.close_callbacks.add(self._on_close)
+        self._watching = asyncio.create_task(self._watch_binding(sentinel))
 
     async def take(self) -> AbstractIncomingMessage | None:
         """Return the next event, acknowledged; None if the connection is lost and all events of it are read."""
@@ -82,6 +94,30 @@ class Feed:
         if not self.lost.done():
             self.lost.set_result(reason)
             self.arrived.put_nowait(None)
+            self._watching.cancel()
+
+    async def _watch_binding(self, sentinel: AbstractQueue) -> None:
+        """Bind the queue again while no events come, and give up the connection if its binding had been deleted.
+
+        A deleted exchange takes its bindings with it. The broker tells nobody, and AMQP cannot ask for a binding. So
+        the sentinel is never bound again: an event that reaches a newly bound probe, but not the sentinel, proves that
+        events may have been missed.
+        """
+        probe: AbstractQueue | None = None
+        with self.lost_on_error():
+            while True:
+                await asyncio.sleep(BINDING_CHECK_S)
+                published = probe is not None and await _purge(probe)
+                if await _purge(sentinel):
+                    if probe is not None:
+                        await probe.delete(if_unused=False, if_empty=False, timeout=_STEP_S)
+                    probe = None
+                elif published:
+                    self.lose(f"the exchange {EXCHANGE} was deleted and declared again")
+                    return
+                else:
+                    probe = probe or await _declare(self._channel, 1)
+                    await _bind(self.queue, probe)
 
     def _on_close(self, _: object, reason: BaseException | None) -> None:
         self.lose(str(reason) if reason else "the connection closed")
@@ -110,7 +146,7 @@ async def follow(  # noqa: PLR0913 - options of following
         Events in order of arrival; sort them by `capture_time` if order matters.
 
     Raises:
-        CaptureError: the URL is not a valid AMQP URL.
+        InvalidUrl: the URL is not a valid AMQP URL.
         BrokerUnreachable: no connection in time, or there is no event exchange at the start.
     """
     options = {"connect_timeout": connect_timeout, "patience_s": patience_s}
@@ -172,15 +208,29 @@ async def declare_feed(connection: AbstractConnection, length: int) -> Feed:
     """
     channel = await connection.channel()
     await channel.set_qos(prefetch_count=_HELD, timeout=_STEP_S)
-    queue = await channel.declare_queue(exclusive=True, arguments={"x-max-length": length}, timeout=_STEP_S)
+    queue, sentinel = await _declare(channel, length), await _declare(channel, 1)
     try:
-        for key in (COMPLETE, FAILED):
-            await queue.bind(EXCHANGE, key, timeout=_STEP_S)
+        await _bind(queue, sentinel)
     except ChannelNotFoundEntity:
         raise BrokerUnreachable(
             f"the exchange {EXCHANGE} does not exist: was a worker ever started?", final=True
         ) from None
-    return Feed(connection, channel, queue)
+    return Feed(connection, channel, queue, sentinel)
+
+
+async def _declare(channel: AbstractChannel, length: int) -> AbstractQueue:
+    return await channel.declare_queue(exclusive=True, arguments={"x-max-length": length}, timeout=_STEP_S)
+
+
+async def _bind(*queues: AbstractQueue) -> None:
+    for queue in queues:
+        for key in (COMPLETE, FAILED):
+            await queue.bind(EXCHANGE, key, timeout=_STEP_S)
+
+
+async def _purge(queue: AbstractQueue) -> bool:
+    """Empty a queue. Returns whether it held an event."""
+    return bool((await queue.purge(timeout=_STEP_S)).message_count)
 
 
 def _read(raw: RawEvent) -> Event | None:

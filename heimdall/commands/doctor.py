@@ -112,8 +112,8 @@ def _of_worker(operator_url: str | None, only: Sequence[str]) -> Findings:
             examine: Any = point.load()
         except ImportError as error:
             raise CaptureError(
-                f"the worker is not installed here ({error}): pip install 'heimdall-worker[worker]', or --client"
+                f'the worker is not installed here ({error}): pip install ".[worker]", or use --client'
             ) from None
         found: Findings = examine(operator_url, only)
         return found
-    raise CaptureError("the worker is not installed here: pip install 'heimdall-worker[worker]', or use --client")
+    raise CaptureError('the worker is not installed here: pip install ".[worker]", or use --client')

@@ -4,6 +4,8 @@ The test job has already expired. It is answered, stored and published as an eve
 inference and no dead letter.
 """
 
+import time
+from collections.abc import Iterator
 from contextlib import suppress
 from importlib.util import find_spec
 from typing import Final
@@ -28,11 +30,13 @@ from heimdall.errors import (
     PublishRefused,
 )
 from heimdall.outcomes import Outcomes
-from heimdall.wire.problems import ErrorCode
+from heimdall.wire.problems import ErrorCode, Problem
 
 _BROKER: Final = Part("RabbitMQ")
 _WORKER: Final = Part("worker")
 _STORE: Final = Part("Redis")
+_CLOCK: Final = Part("clock")
+_SKEW_S: Final = 2.0
 _LONG_AGO_MS: Final = 1
 _NO_ANSWER: Final = (
     "start a worker (`heimdall top` shows queues and workers); if workers serve and heimdall.unrouted grows, the job "
@@ -56,8 +60,8 @@ async def examine_client(url: str, redis_url: str | None, timeout_s: float) -> F
     Raises:
         CaptureError: a URL is not valid.
     """
-    asker = RpcClient()
-    connection = Connection(url, timeout_s, asker.on_reply)
+    rpc = RpcClient()
+    connection = Connection(url, timeout_s, rpc.on_reply)
     try:
         await connection.open()
     except BrokerUnreachable as error:
@@ -66,7 +70,7 @@ async def examine_client(url: str, redis_url: str | None, timeout_s: float) -> F
     else:
         yield _BROKER.well("connection", "the login is accepted")
         job = make_job(_capture(), user_id=connection.user, deadline_ms=_LONG_AGO_MS)
-        async for finding in _sent(asker, connection, job, timeout_s):
+        async for finding in _sent(rpc, connection, job, timeout_s):
             yield finding
         yield await _events(url, timeout_s)
     finally:
@@ -75,10 +79,10 @@ async def examine_client(url: str, redis_url: str | None, timeout_s: float) -> F
         yield await _stored(redis_url)
 
 
-async def _sent(asker: RpcClient, connection: Connection, job: JobMessage, timeout_s: float) -> Findings:
-    published, answered = "publish to heimdall.iq", "answer"
+async def _sent(rpc: RpcClient, connection: Connection, job: JobMessage, timeout_s: float) -> Findings:
+    published, answered, sent_at = "publish to heimdall.iq", "answer", time.time()
     try:
-        reply = await asker.ask(connection, job, timeout=timeout_s, attempt_timeout=timeout_s)
+        reply = await rpc.ask(connection, job, timeout=timeout_s, attempt_timeout=timeout_s)
     except (PublishRefused, BrokerUnreachable, LocalizationTimeout) as error:
         if isinstance(error, LocalizationTimeout) and error.confirmed:
             yield _BROKER.well(published, "the job queue accepts jobs")
@@ -88,19 +92,39 @@ async def _sent(asker: RpcClient, connection: Connection, job: JobMessage, timeo
             yield _WORKER.skipped(answered, "jobs cannot be published")
         return
     yield _BROKER.well(published, "the job queue accepts jobs")
-    yield _judged(answered, job, reply.content_type, reply.body)
+    for finding in _judged(answered, job, reply.content_type, reply.body, sent_at):
+        yield finding
 
 
-def _judged(what: str, job: JobMessage, content_type: str | None, body: bytes) -> Finding:
+def _judged(what: str, job: JobMessage, content_type: str | None, body: bytes, sent_at: float) -> Iterator[Finding]:
     try:
         read_reply(job.job_id, content_type, body, batch=False)
     except LocalizationError as error:
         if error.code is ErrorCode.EXPIRED:
-            return _WORKER.well(what, "a worker answers")
-        return _WORKER.note(what, f"a worker answers a trial with {error.code}: {error.problem.detail}", error.remedy)
+            yield _WORKER.well(what, "a worker answers")
+            yield from _clock(error.problem, sent_at, time.time())
+        else:
+            found = f"a worker answers the test job with {error.code}: {error.problem.detail}"
+            yield _WORKER.note(what, found, error.remedy)
     except BadReply as error:
-        return _WORKER.wrong(what, str(error), "client and worker are different releases: install the same release")
-    return _WORKER.note(what, "a worker located an expired job", "synchronise the clocks of both machines")
+        yield _WORKER.wrong(what, str(error), "client and worker are different releases: install the same release")
+    else:
+        yield _WORKER.note(what, "a worker located an expired job", "synchronise the clocks of both machines")
+
+
+def _clock(expired: Problem, sent_at: float, answered_at: float) -> Iterator[Finding]:
+    """Compare clocks, if the worker states its own: it read that between these two times of ours, Unix seconds."""
+    for detail in expired.errors or ():
+        if detail.pointer == "deadline_ms" and isinstance(detail.expected, int | float):
+            worker_at = detail.expected / 1000
+            behind_s, ahead_s = worker_at - answered_at, sent_at - worker_at
+            if (skew_s := max(behind_s, ahead_s)) > _SKEW_S:
+                found = (
+                    f"this machine's clock is {skew_s:.0f} s {'behind' if behind_s > 0 else 'ahead of'} the worker's"
+                )
+                yield _CLOCK.wrong("agreement", found, "synchronise both by NTP: deadlines depend on them")
+            else:
+                yield _CLOCK.well("agreement", f"within {_SKEW_S:g} s of the worker's")
 
 
 async def _events(url: str, timeout_s: float) -> Finding:
@@ -120,7 +144,7 @@ async def _events(url: str, timeout_s: float) -> Finding:
 async def _stored(redis_url: str) -> Finding:
     what = "look up an outcome"
     if find_spec("redis") is None:
-        return _STORE.wrong(what, "the package redis is missing", "pip install 'heimdall-worker[redis]'")
+        return _STORE.wrong(what, "the package redis is missing", 'pip install ".[redis]"')
     try:
         async with Outcomes(redis_url) as outcomes:
             with suppress(BadReply):

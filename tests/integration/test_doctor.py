@@ -4,27 +4,33 @@ import asyncio
 import json
 import resource
 import socket
+import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 from unittest.mock import Mock
 from urllib.parse import urlsplit
 
+import aio_pika
 import pytest
 import redis as redis_client
 from typer.testing import CliRunner
 
 from heimdall.commands.doctor import app
+from heimdall.doctor import checks
+from tests.support.children import (
+    children_in_process,  # noqa: F401
+    use_real_children,
+)
 from tests.support.object_store import LOGIN
-from tests.support.secured import Secured
+from tests.support.services import NOBODY, running_service
 from tests.support.stack import management
 from tests.support.station import Station, publisher
-from tests.support.worlds import copied_registry
+from worker.amqp.topology import Topology
 from worker.stack import BrokerServer
-
-NOBODY = "127.0.0.1:9"
 
 
 @dataclass
@@ -98,25 +104,6 @@ def test_where_all_is_well_nothing_is_wrong(examine: Callable[..., Diagnosis]) -
     assert not diagnosis.of("note")
 
 
-def test_the_logins_of_deploy_are_enough(secured: Secured, registry_file: Path, tmp_path: Path) -> None:
-    """With the worker's own permissions, which declare nothing, every trial but that of a namesake is made."""
-    diagnosis = doctor(
-        environment={
-            "HEIMDALL_AMQP_URL": secured.amqp("worker"),
-            "HEIMDALL_REDIS_URL": secured.redis("worker"),
-            "HEIMDALL_MLFLOW_TRACKING_URI": copied_registry(registry_file, tmp_path),
-            "HEIMDALL_STATE_DIR": str(tmp_path),
-            "HEIMDALL_DECLARE_TOPOLOGY": "false",
-            "HEIMDALL_INSTANCE": "w",
-            "HEIMDALL_HTTP_PORT": "0",
-            "HEIMDALL_REGISTRY_TIMEOUT_S": "120",
-        }
-    )
-    assert diagnosis.code == 0, diagnosis.wrong()
-    assert list(diagnosis.of("note")) == ["name: another worker of this name"]
-    assert "--operator-url" in diagnosis.of("note")["name: another worker of this name"]["cure"]
-
-
 def test_what_was_tried_in_redis_is_gone_in_seconds(own_station: Station, examine: Callable[..., Diagnosis]) -> None:
     """No key of a trial is for ever, or of a job."""
     assert examine("--only", "redis").code == 0
@@ -164,11 +151,47 @@ def test_a_broker_that_takes_no_more_connections(
     assert "limit" in examine("--only", "rabbitmq").one_fault("RabbitMQ: connection")["cure"]
 
 
+@pytest.fixture
+async def declared(amqp_url: str) -> None:
+    """Exchanges and queues, as a worker with the default settings leaves them."""
+    async with await aio_pika.connect(amqp_url) as connection:
+        await Topology("heimdall.inference", "localize", 2**30, 2**28, declare=True).establish(connection.channel, 15)
+
+
+def test_the_doctor_changes_nothing(
+    examine: Callable[..., Diagnosis], broker: BrokerServer, vhost: str, tmp_path: Path
+) -> None:
+    """Before the first worker, what that will declare or create is neither missing nor made."""
+    assert examine("--only", "rabbitmq", "--only", "machine", STATE_DIR=str(tmp_path / "new")).code == 0
+    assert not (tmp_path / "new").exists()
+    for kind in ("exchanges", "queues"):
+        assert not [one for one in management(broker, "GET", f"/{kind}/{vhost}") if "heimdall" in one["name"]]
+
+
+def test_a_login_that_may_not_declare(examine: Callable[..., Diagnosis], broker: BrokerServer, vhost: str) -> None:
+    """This is found without declaring anything."""
+    own = {"configure": "^amq\\.gen.*$", "write": ".*", "read": ".*"}
+    management(broker, "PUT", f"/permissions/{vhost}/{urlsplit(broker.url).username}", own)
+    wrong = examine("--only", "rabbitmq").wrong()
+    assert all("permissions.md" in wrong[f"RabbitMQ: {kind} heimdall.dead"]["cure"] for kind in ("exchange", "queue"))
+
+
+@pytest.mark.usefixtures("declared")
+@pytest.mark.parametrize("declares", ["true", "false"])
+def test_a_deleted_exchange(examine: Callable[..., Diagnosis], broker: BrokerServer, vhost: str, declares: str) -> None:
+    """It is reported, and stays deleted."""
+    assert examine("--only", "rabbitmq", DECLARE_TOPOLOGY=declares).code == 0
+    management(broker, "DELETE", f"/exchanges/{vhost}/heimdall.iq")
+    for _ in range(2):
+        examine("--only", "rabbitmq", DECLARE_TOPOLOGY=declares).one_fault("RabbitMQ: exchange heimdall.iq")
+
+
 def test_a_broker_without_queues(examine: Callable[..., Diagnosis]) -> None:
     """Where the worker declares nothing each that is missing is named, and each right that it cannot have."""
     diagnosis = examine("--only", "rabbitmq", DECLARE_TOPOLOGY="false")
     assert diagnosis.code == 1
     missing = [
+        "exchange heimdall.iq",
         "exchange heimdall.dead",
         "exchange heimdall.events",
         "exchange heimdall.control",
@@ -202,6 +225,7 @@ def test_a_queue_of_another_kind(examine: Callable[..., Diagnosis], broker: Brok
         ({"read": "^heimdall\\.inference$"}, ["hear commands"]),
     ],
 )
+@pytest.mark.usefixtures("declared")
 def test_a_right_that_is_missing(
     examine: Callable[..., Diagnosis], broker: BrokerServer, vhost: str, permissions: dict[str, str], faults: list[str]
 ) -> None:
@@ -220,6 +244,7 @@ def test_a_right_that_is_missing(
 # --- Another worker of the same name --------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 def test_two_workers_of_one_name(own_station: Station, examine: Callable[..., Diagnosis]) -> None:
     """Their answers are counted; one alone is noted, as it may be the worker of these settings."""
     assert examine("--only", "name", INSTANCE="twin").of("well")["name: another worker of this name"]
@@ -289,6 +314,13 @@ def test_a_login_that_may_not_do_the_work(
     assert "users.acl" in fault["cure"]
 
 
+def test_a_redis_whose_info_is_renamed(examine: Callable[..., Diagnosis], start_redis: Callable[..., Any]) -> None:
+    """It works, and its eviction policy is not claimed to be right."""
+    diagnosis = examine("--only", "redis", REDIS_URL=start_redis(**{"rename-command INFO": "hidden"}).url)
+    assert (diagnosis.code, list(diagnosis.of("note"))) == (0, ["Redis: release"])
+    assert "Redis: eviction policy" not in diagnosis.of("well")
+
+
 def test_a_redis_that_evicts(examine: Callable[..., Diagnosis], start_redis: Callable[..., Any]) -> None:
     """Its policy drops what is still wanted."""
     fault = examine("--only", "redis", REDIS_URL=start_redis(maxmemory_policy="allkeys-lru").url).one_fault(
@@ -307,8 +339,10 @@ def test_no_registry(examine: Callable[..., Diagnosis]) -> None:
     assert "HEIMDALL_MLFLOW_TRACKING_URI" in fault["cure"]
 
 
-def test_a_registry_that_stays_silent(examine: Callable[..., Diagnosis]) -> None:
+@pytest.mark.slow
+def test_a_registry_that_stays_silent(examine: Callable[..., Diagnosis], monkeypatch: pytest.MonkeyPatch) -> None:
     """The look has its time, as the worker's has."""
+    use_real_children(monkeypatch)
     with socket.create_server(("127.0.0.1", 0)) as silent:
         uri = f"http://127.0.0.1:{silent.getsockname()[1]}"
         fault = examine("--only", "models", MLFLOW_TRACKING_URI=uri, REGISTRY_TIMEOUT_S="2").one_fault(
@@ -346,7 +380,6 @@ def second_version(station: Station, source: str, **tags: str) -> None:
     [
         ("s3://models/one", "credentials"),
         ("gs://models/one", "install"),
-        ("wasbs://models@account.blob.core.windows.net/one", "install"),
         ("hdfs://nowhere/models/one", "install"),
         ("https://elsewhere.example/one", "register"),
     ],
@@ -358,6 +391,7 @@ def test_a_store_that_gives_no_files(
     for name in LOGIN:
         monkeypatch.delenv(name, raising=False)
     monkeypatch.setenv("AWS_EC2_METADATA_DISABLED", "true")
+    monkeypatch.setenv("AWS_ENDPOINT_URL_S3", f"http://{NOBODY}")
     second_version(own_station, source)
     diagnosis = examine("--only", "models")
     assert cure in diagnosis.one_fault("model: files of production 2")["cure"]
@@ -398,6 +432,7 @@ def test_places_of_claims(examine: Callable[..., Diagnosis], tmp_path: Path, mon
 
 def test_a_collector_that_never_answers(examine: Callable[..., Diagnosis], monkeypatch: pytest.MonkeyPatch) -> None:
     """It takes the connection, and would hold up each exit."""
+    monkeypatch.setattr("worker.commands.doctor.host._ANSWER_S", 0.2)
     with socket.create_server(("127.0.0.1", 0)) as silent:
         monkeypatch.setenv("OTEL_EXPORTER_OTLP_ENDPOINT", f"http://127.0.0.1:{silent.getsockname()[1]}")
         assert "collector" in examine("--only", "machine").one_fault("machine: traces")["cure"]
@@ -462,37 +497,39 @@ def test_what_is_to_be_known(examine: Callable[..., Diagnosis]) -> None:
 # --- A client's settings --------------------------------------------------------------------------------------------
 
 
-async def test_a_client_where_a_worker_answers(shared_station: Station) -> None:
-    """The trial goes the whole way, costs no inference, and leaves no dead letter."""
-    async with publisher(shared_station.amqp_url) as jobs:
-        diagnosis = await asyncio.to_thread(
-            doctor, "--client", "--url", shared_station.amqp_url, "--redis-url", shared_station.redis_url
-        )
+async def test_a_client_where_a_worker_answers(own_station: Station) -> None:
+    """The test job goes the whole way, costs no inference, and leaves no dead letter."""
+    where = ("--client", "--url", own_station.amqp_url, "--redis-url", own_station.redis_url)
+    async with running_service(own_station), publisher(own_station.amqp_url) as jobs:
+        diagnosis = await asyncio.to_thread(doctor, *where)
         assert diagnosis.code == 0, diagnosis.findings
-        assert [one["state"] for one in diagnosis.findings] == ["well"] * 5
+        assert [one["state"] for one in diagnosis.findings] == ["well"] * 6
         await jobs.until(lambda: bool(jobs.events))
         assert [event.json["data"]["code"] for event in jobs.events] == ["expired"]
         assert jobs.dead == []
 
 
-def test_a_client_without_a_worker(own_station: Station) -> None:
-    """No queue takes jobs; then one does, and nobody answers."""
-    where = ("--client", "--timeout", "1", "--url", own_station.amqp_url)
-    fault = doctor(*where).one_fault("RabbitMQ: publish to heimdall.iq")
+async def test_a_client_whose_clock_is_wrong(own_station: Station, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Behind the worker's, its jobs would expire at once."""
+    async with running_service(own_station):
+        for error_s, direction in ((-600, "behind"), (600, "ahead of")):
+            monkeypatch.setattr(checks, "time", SimpleNamespace(time=lambda error_s=error_s: time.time() + error_s))
+            diagnosis = await asyncio.to_thread(doctor, "--client", "--url", own_station.amqp_url)
+            assert f"s {direction} the worker's" in diagnosis.one_fault("clock: agreement")["found"]
+
+
+def test_a_client_without_a_worker(amqp_url: str) -> None:
+    """No queue takes jobs."""
+    fault = doctor("--client", "--timeout", "3", "--url", amqp_url).one_fault("RabbitMQ: publish to heimdall.iq")
     assert "worker" in fault["cure"]
-    with own_station.unready_worker():
-        pass
-    assert "start a worker" in doctor(*where).one_fault("worker: answer")["cure"]
 
 
-def test_clients_with_the_logins_of_deploy(secured: Secured) -> None:
-    """The acquisition publishes and follows nothing; the operator's queues are none of a client's business."""
-    where = ("--client", "--timeout", "1", "--url")
-    diagnosis = doctor(*where, secured.amqp("acquisition"))
-    assert list(diagnosis.of("note")) == ["RabbitMQ: follow heimdall.events"]
-    assert doctor(*where, secured.amqp("client")).of("note") == {}
-    refused = doctor(*where, secured.amqp("monitor"))
-    assert "acquisition" in refused.wrong()["RabbitMQ: publish to heimdall.iq"]["cure"]
+@pytest.mark.usefixtures("declared")
+def test_a_client_whose_worker_has_gone(amqp_url: str) -> None:
+    """A queue takes jobs, and nobody answers."""
+    assert (
+        "start a worker" in doctor("--client", "--timeout", "3", "--url", amqp_url).one_fault("worker: answer")["cure"]
+    )
 
 
 def test_a_client_with_a_wrong_redis(own_station: Station) -> None:

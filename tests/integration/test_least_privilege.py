@@ -2,7 +2,6 @@
 
 import asyncio
 import json
-import time
 from collections.abc import AsyncIterator, Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -13,12 +12,16 @@ from aio_pika.abc import AbstractChannel
 from click.testing import Result
 from typer.testing import CliRunner
 
+from tests.integration.test_doctor import doctor
+from tests.support.children import children_in_process  # noqa: F401
 from tests.support.models import metadata, tone
 from tests.support.secured import DEFINITIONS, Secured
 from tests.support.station import Station, station
+from tests.support.waiting import until, wait_until
+from tests.support.worlds import copied_registry
 from worker.commands.top.cli import app
-from worker.stack import ServiceProcess
 
+pytestmark = pytest.mark.slow
 JOBS = 40
 LIMIT = {"HEIMDALL_DECLARE_TOPOLOGY": "false", "HEIMDALL_INSTANCE": "w"}
 
@@ -39,13 +42,6 @@ def worker_may_write(secured: Secured, pattern: str) -> Iterator[None]:
         yield
     finally:
         secured.broker.ctl(*set_, own["write"], own["read"])
-
-
-async def says(worker: ServiceProcess, event: str, times: int) -> None:
-    """Wait until a worker has logged an event this many times."""
-    async with asyncio.timeout(120):
-        while worker.log_text().count(f'"{event}"') < times:
-            await asyncio.sleep(0.1)
 
 
 @pytest.fixture
@@ -94,7 +90,7 @@ async def test_a_worker_that_may_not_publish_takes_no_jobs(
         worker = world.unready_worker()
         worker.start()
         try:
-            await says(worker, "broker.unavailable", times=3)
+            await until(lambda: worker.log_text().count('"broker.unavailable"') >= 3)
             text = worker.log_text()
         finally:
             worker.close()
@@ -114,13 +110,41 @@ def test_top_tells_what_may_not_be_seen_from_what_is_missing(secured: Secured, w
     """If AMQP refuses the operator, the numbers of the job queue come from the management API."""
     world.worker(HEIMDALL_CONTROL_USERS="operator")
     api = ("--management-url", secured.broker.management_url.replace("guest:guest", "operator:operator"))
-    deadline = time.monotonic() + 60
-    while True:  # The API's figures are some seconds old.
+
+    def job_queue() -> tuple[object, ...]:
         done = top(secured, *api, "--json")
         assert done.exit_code == 0, done.output
         jobs = json.loads(done.stdout)["queues"][0]
-        assert jobs["present"]
-        if (jobs["name"], jobs["ready"], jobs["consumers"]) == ("heimdall.inference", 0, 1):
-            break
-        assert time.monotonic() < deadline, jobs
+        return jobs["name"], jobs["present"], jobs["ready"], jobs["consumers"]
+
+    wait_until(lambda: job_queue() == ("heimdall.inference", True, 0, 1))  # The API's figures are some seconds old.
     assert "missing" in top(secured, *api, "--queue", "heimdall.nobody").output
+
+
+def test_the_logins_of_deploy_are_enough(secured: Secured, registry_file: Path, tmp_path: Path) -> None:
+    """With the worker's own permissions, which declare nothing, every check but that of the name is made."""
+    diagnosis = doctor(
+        environment={
+            "HEIMDALL_AMQP_URL": secured.amqp("worker"),
+            "HEIMDALL_REDIS_URL": secured.redis("worker"),
+            "HEIMDALL_MLFLOW_TRACKING_URI": copied_registry(registry_file, tmp_path),
+            "HEIMDALL_STATE_DIR": str(tmp_path),
+            "HEIMDALL_DECLARE_TOPOLOGY": "false",
+            "HEIMDALL_INSTANCE": "w",
+            "HEIMDALL_HTTP_PORT": "0",
+            "HEIMDALL_REGISTRY_TIMEOUT_S": "120",
+        }
+    )
+    assert diagnosis.code == 0, diagnosis.wrong()
+    assert list(diagnosis.of("note")) == ["name: another worker of this name"]
+    assert "--operator-url" in diagnosis.of("note")["name: another worker of this name"]["cure"]
+
+
+def test_clients_with_the_logins_of_deploy(secured: Secured) -> None:
+    """The acquisition publishes and follows nothing; the operator's queues are none of a client's business."""
+    where = ("--client", "--timeout", "1", "--url")
+    diagnosis = doctor(*where, secured.amqp("acquisition"))
+    assert list(diagnosis.of("note")) == ["RabbitMQ: follow heimdall.events"]
+    assert doctor(*where, secured.amqp("client")).of("note") == {}
+    refused = doctor(*where, secured.amqp("monitor"))
+    assert "acquisition" in refused.wrong()["RabbitMQ: publish to heimdall.iq"]["cure"]

@@ -1,14 +1,9 @@
 """TLS to RabbitMQ and Redis, with certificates made here: what works, and what is refused before a login is sent."""
 
 import asyncio
-import http.client
 import json
-import time
-from collections.abc import Callable, Iterator
-from contextlib import ExitStack
+from collections.abc import Iterator
 from pathlib import Path
-from typing import Any
-from urllib.parse import urlsplit
 
 import aio_pika
 import pytest
@@ -18,17 +13,15 @@ from prometheus_client import CollectorRegistry, Counter
 
 from heimdall import BrokerUnreachable, HeimdallClient
 from heimdall.amqp.control import open_fleet
+from tests.support.children import children_in_process  # noqa: F401
 from tests.support.models import metadata, tone
 from tests.support.secured import HOST, Secured
+from tests.support.services import running_service
 from tests.support.station import PATIENCE_S, Station, station
-from worker.stack import ServiceProcess
+from tests.support.waiting import until
 from worker.store.client import connect
 from worker.store.connection import StoreConnection
 
-ATTEMPTS = 3
-"""Refusals that a worker must have logged before it counts as one that never becomes ready."""
-
-PROBLEMS = {"Redis does not take writes", "no connection to RabbitMQ"}
 CASES = ("wrong CA", "wrong host name", "plaintext server", "plaintext client")
 EXPECTED = {
     ("RabbitMQ", "wrong CA"): "self-signed certificate in certificate chain",
@@ -61,22 +54,6 @@ def urls(secured: Secured, case: str) -> tuple[str, str]:
 def tracking_uri(registry_file: Path) -> str:
     """A registry that serves, so that nothing else keeps a worker from being ready."""
     return f"sqlite:///{registry_file}"
-
-
-@pytest.fixture(scope="module")
-def refused(secured: Secured, tracking_uri: str) -> Iterator[dict[str, ServiceProcess]]:
-    """One worker for each way, all started at once, with the log level that operators have."""
-    with ExitStack() as stack:
-        workers = {}
-        for case in CASES:
-            amqp_url, redis_url = urls(secured, case)
-            world = stack.enter_context(station(amqp_url, redis_url, tracking_uri))
-            workers[case] = world.unready_worker(
-                HEIMDALL_LOG_LEVEL="INFO", HEIMDALL_REDIS_TIMEOUT_S="2", HEIMDALL_DECLARE_TOPOLOGY="false"
-            )
-            stack.callback(workers[case].close)
-            workers[case].start()
-        yield workers
 
 
 @pytest.fixture(scope="module")
@@ -131,35 +108,18 @@ async def test_an_operator_commands_workers_on_tls(secured: Secured, secure_stat
     assert [answer.ok for answer in answers.values()] == [True]
 
 
-@pytest.mark.parametrize(("server", "case"), EXPECTED)
-def test_a_worker_that_cannot_trust_a_server_says_why(
-    refused: dict[str, ServiceProcess], case: str, server: str
-) -> None:
-    """The log names the server and what is wrong in words; at the level that operators have."""
-    event = {"RabbitMQ": "broker.unavailable", "Redis": "store.down"}[server]
-    errors = _wait(lambda: [entry["error"] for entry in _log(refused[case]) if entry["event"] == event])
-    assert any(EXPECTED[server, case] in error for error in errors), errors
-
-
 @pytest.mark.parametrize("case", CASES)
-def test_a_worker_that_cannot_trust_a_server_is_never_ready(refused: dict[str, ServiceProcess], case: str) -> None:
-    """After several attempts it is alive, has never been ready, and says that both servers are missing."""
-    worker = refused[case]
-    _wait(lambda: [e for e in _log(worker) if e["event"] == "broker.unavailable" and e["attempt"] >= ATTEMPTS])
-    _wait(lambda: [e for e in _log(worker) if e["event"] == "model.serving"])
-    assert _get(worker, "/health/live")[0] == 200
-    assert _get(worker, "/health/startup")[0] == 503
-    status, body = _get(worker, "/health/ready")
-    assert (status, {problem.partition(": ")[0] for problem in body["problems"]}) == (503, PROBLEMS)
-    for server in ("RabbitMQ", "Redis"):
-        assert any(EXPECTED[server, case] in problem for problem in body["problems"])
-    assert not [e for e in _log(worker) if e["event"] in {"broker.connected", "store.up", "consumer.started"}]
-
-
-@pytest.mark.parametrize("case", CASES)
-def test_no_password_is_logged_when_a_server_is_refused(refused: dict[str, ServiceProcess], case: str) -> None:
-    """The URL with its password never appears; its user and host may."""
-    assert "worker:worker" not in refused[case].log_text()
+async def test_a_worker_that_cannot_trust_a_server_says_why(secured: Secured, tracking_uri: str, case: str) -> None:
+    """In its log and its health check, without a password. It is alive, and has never been ready."""
+    world = Station(*urls(secured, case), tracking_uri)
+    async with running_service(world, ready=False, redis_timeout_s=2, declare_topology=False) as worker:
+        for server, event in (("RabbitMQ", "broker.unavailable"), ("Redis", "store.down")):
+            await worker.until_reported(EXPECTED[server, case])
+            assert any(EXPECTED[server, case] in line["error"] for line in worker.logged(event))
+        assert await worker.problems("live") == ""
+        assert "starting" in await worker.problems("startup")
+    assert not {line["event"] for line in worker.log} & {"broker.connected", "store.up", "consumer.started"}
+    assert "worker:worker" not in str(worker.log)
 
 
 @pytest.mark.parametrize(
@@ -178,33 +138,7 @@ async def test_a_client_refuses_what_it_cannot_trust(secured: Secured, case: str
 
 async def _first(queue: AbstractQueue) -> AbstractIncomingMessage:
     """The first message of a queue, once it comes."""
-    async with asyncio.timeout(PATIENCE_S):
-        while (message := await queue.get(fail=False, no_ack=True)) is None:
-            await asyncio.sleep(0.05)
-        return message
-
-
-def _wait(found: Callable[[], list[Any]]) -> list[Any]:
-    """What is found, once it is not empty."""
-    deadline = time.monotonic() + PATIENCE_S
-    while not (answer := found()):
-        assert time.monotonic() < deadline, "it did not come in time"
-        time.sleep(0.1)
-    return answer
-
-
-def _log(worker: ServiceProcess) -> list[dict[str, Any]]:
-    return [json.loads(line) for line in worker.log_text().splitlines() if line.startswith("{") and line.endswith("}")]
-
-
-def _get(worker: ServiceProcess, path: str) -> tuple[int, Any]:
-    connection = http.client.HTTPConnection("127.0.0.1", urlsplit(worker.http_url).port or 0, timeout=10)
-    try:
-        connection.request("GET", path)
-        answer = connection.getresponse()
-        return answer.status, json.loads(answer.read())
-    finally:
-        connection.close()
+    return await until(lambda: queue.get(fail=False, no_ack=True))
 
 
 async def test_a_silent_redis_can_be_left(secured: Secured) -> None:

@@ -3,11 +3,16 @@
 import asyncio
 import json
 from typing import Any
+from uuid import uuid4
 
 import pytest
 from typer.testing import CliRunner
+from yarl import URL
 
+from tests.support.children import children_in_process  # noqa: F401
 from tests.support.models import tone
+from tests.support.services import NOBODY, running_service
+from tests.support.stack import EVERYTHING, management
 from tests.support.station import Publisher, Station
 from worker.commands.top.cli import app
 from worker.stack import BrokerServer
@@ -15,7 +20,7 @@ from worker.stack import BrokerServer
 
 def top(station: Station, *arguments: str, code: int = 0) -> str:
     """Run `heimdall top --once`, and return its output."""
-    options = ["--once", "--interval", "1", "--url", station.amqp_url, *arguments]
+    options = ["--once", "--interval", "0.5", "--url", station.amqp_url, *arguments]
     done = CliRunner().invoke(app, options, env={"COLUMNS": "160"})
     assert done.exit_code == code, done.output
     return done.stdout or done.stderr
@@ -70,8 +75,8 @@ def test_without_metrics_and_management(shared_station: Station) -> None:
 
 def test_what_cannot_be_asked_is_reported(shared_station: Station) -> None:
     """A wrong worker URL or a missing queue is reported, the rest is shown, and the exit code is 1."""
-    text = top(shared_station, "--worker", "http://127.0.0.1:9", "--queue", "heimdall.other", code=1)
-    assert "http://127.0.0.1:9" in text
+    text = top(shared_station, "--worker", f"http://{NOBODY}", "--queue", "heimdall.other", code=1)
+    assert f"http://{NOBODY}" in text
     assert "missing" in text
     assert "production 1" in text
 
@@ -80,7 +85,28 @@ async def test_nobody_there(amqp_url: str) -> None:
     """The view shows that the virtual host has no workers and queues."""
     text = await asyncio.to_thread(top, Station(amqp_url, "", ""), code=1)
     assert "no worker answers" in text
-    assert text.count("missing") == 3
+    assert text.count("missing") == 4
+
+
+async def test_a_deleted_exchange_is_a_problem(
+    own_station: Station, broker: BrokerServer, vhost: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Also while no worker has noticed it."""
+    monkeypatch.setattr("worker.amqp.session.TOPOLOGY_CHECK_S", 3600)
+    async with running_service(own_station):
+        await asyncio.to_thread(top, own_station)
+        management(broker, "DELETE", f"/exchanges/{vhost}/heimdall.iq")
+        assert "heimdall.iq is missing" in await asyncio.to_thread(top, own_station, code=1)
+
+
+def test_a_password_beyond_ascii(shared_station: Station, broker: BrokerServer) -> None:
+    """RabbitMQ's HTTP API takes it in UTF-8."""
+    user = f"top-{uuid4().hex[:8]}"
+    management(broker, "PUT", f"/users/{user}", {"password": "più€", "tags": "monitoring"})
+    management(broker, "PUT", f"/permissions{URL(shared_station.amqp_url).path}/{user}", EVERYTHING)
+    url = str(URL(broker.management_url).with_user(user).with_password("più€"))
+    assert json.loads(top(shared_station, "--management-url", url, "--json"))["problems"] == []
+    management(broker, "DELETE", f"/users/{user}")
 
 
 @pytest.mark.parametrize(
@@ -88,7 +114,7 @@ async def test_nobody_there(amqp_url: str) -> None:
     [
         ("http://example.org", 2, "amqp://"),
         ("amqp://guest:secret@127.0.0.1:PORT/", 2, "its port must be a number"),
-        ("amqp://guest:secret@127.0.0.1:9/", 3, "no connection"),
+        (f"amqp://guest:secret@{NOBODY}/", 3, "no connection"),
     ],
 )
 def test_a_wrong_broker(url: str, code: int, message: str) -> None:

@@ -1,41 +1,135 @@
-"""A worker in a virtual host where other programs declare the same exchanges, before or after it."""
+"""Exchanges that other programs declare, and that operators delete."""
 
-import json
+import asyncio
+from contextlib import aclosing
 
 import aio_pika
 import pytest
 from aio_pika import ExchangeType
 from aio_pika.exceptions import ChannelPreconditionFailed
 
+from heimdall.amqp import subscriber
+from heimdall.amqp.backlog import open_backlog
+from heimdall.amqp.control import open_fleet
 from heimdall.wire.events import EXCHANGE
+from tests.support.children import children_in_process  # noqa: F401
 from tests.support.models import tone
-from tests.support.station import Station, publisher
+from tests.support.services import running_service
+from tests.support.stack import management
+from tests.support.station import publisher
+from tests.support.waiting import until
+from worker.amqp import session
+from worker.amqp.topology import Topology
 
 
-@pytest.mark.parametrize(
-    ("kind", "declared"),
-    [(ExchangeType.TOPIC, {"durable": False}), (ExchangeType.FANOUT, {"durable": True})],
-    ids=["not durable", "of another type"],
-)
-async def test_an_exchange_declared_otherwise_is_used(own_station: Station, kind: ExchangeType, declared: dict) -> None:
+@pytest.fixture(autouse=True)
+def _quick_checks(monkeypatch):
+    """Look for deleted exchanges often."""
+    monkeypatch.setattr(session, "TOPOLOGY_CHECK_S", 0.05)
+    monkeypatch.setattr(subscriber, "BINDING_CHECK_S", 0.2)
+
+
+@pytest.fixture
+async def channel(amqp_url):
+    """An operator's channel."""
+    async with await aio_pika.connect(amqp_url) as connection:
+        yield await connection.channel()
+
+
+@pytest.mark.parametrize(("kind", "durable"), [(ExchangeType.TOPIC, False), (ExchangeType.FANOUT, True)])
+async def test_an_exchange_declared_otherwise_is_used(own_station, channel, kind, durable):
     """Events use the existing exchange, and the log says how it differs."""
-    async with await aio_pika.connect(own_station.amqp_url) as connection:
-        channel = await connection.channel()
-        await channel.declare_exchange(EXCHANGE, kind, **declared)
-    worker = own_station.worker()
-    async with publisher(own_station.amqp_url) as jobs:
+    await channel.declare_exchange(EXCHANGE, kind, durable=durable)
+    async with running_service(own_station) as worker, publisher(own_station.amqp_url) as jobs:
         await jobs.locate(tone(1))
         await jobs.until(lambda: bool(jobs.events))
-    (line,) = [json.loads(one) for one in worker.log_text().splitlines() if "topology.differs" in one]
+    (line,) = worker.logged("topology.differs")
     assert line["what"] == f"exchange {EXCHANGE}"
     assert "inequivalent arg" in line["error"]
 
 
-async def test_another_program_may_declare_the_events_later(own_station: Station) -> None:
+async def test_another_program_may_declare_the_events_later(own_station, channel):
     """With the right setting, the worker declares them as not durable, as that program will."""
-    own_station.worker(HEIMDALL_EVENTS_DURABLE="false")
-    async with await aio_pika.connect(own_station.amqp_url) as connection:
-        channel = await connection.channel()
+    async with running_service(own_station, events_durable=False):
         await channel.declare_exchange(EXCHANGE, ExchangeType.TOPIC, durable=False)
         with pytest.raises(ChannelPreconditionFailed):
             await channel.declare_exchange(EXCHANGE, ExchangeType.TOPIC, durable=True)
+
+
+async def test_a_worker_declares_deleted_exchanges_again(own_station, channel, broker, vhost):
+    """With their bindings: jobs and commands arrive again, in the same session."""
+    async with running_service(own_station) as worker, publisher(own_station.amqp_url) as jobs:
+        for name in ("heimdall.iq", "heimdall.control"):
+            await channel.exchange_delete(name)
+
+        def bound():
+            sources = [binding["source"] for binding in management(broker, "GET", f"/bindings/{vhost}")]
+            return (sources.count("heimdall.iq"), sources.count("heimdall.control")) == (1, 2)
+
+        await until(lambda: asyncio.to_thread(bound))
+        assert (await jobs.locate(tone(1))).code is None
+        async with open_fleet(own_station.amqp_url) as fleet:
+            assert len(await fleet.roll_call()) == 1
+        assert worker.logged("topology.missing")
+        assert not worker.logged("broker.lost")
+
+
+async def test_a_worker_that_may_not_declare_reports_a_deleted_exchange(own_station, channel):
+    """It is not ready until the exchange is back, but keeps taking what is queued."""
+    async with await aio_pika.connect(own_station.amqp_url) as connection:
+        await Topology("heimdall.inference", "localize", 2**20, 2**20, declare=True).establish(connection.channel, 15)
+    async with running_service(own_station, declare_topology=False) as worker:
+        await channel.exchange_delete("heimdall.iq")
+        await worker.until_reported("missing in RabbitMQ: exchange heimdall.iq")
+        assert await worker.metric("heimdall_consuming") == 1
+        await channel.declare_exchange("heimdall.iq", durable=True)
+        await worker.until_reported("")
+
+
+@pytest.mark.parametrize("at_once", [True, False])
+async def test_a_follower_binds_again_and_reports_the_gap(amqp_url, teller, channel, at_once):
+    """Whether or not it ever finds the exchange missing."""
+    seen = []
+
+    async def follow():
+        callbacks = {"on_ready": lambda: seen.append("ready"), "on_lost": lambda _: seen.append("gap")}
+        async with aclosing(subscriber.follow(amqp_url, **callbacks)) as events:
+            async for event in events:
+                seen.append(event.data.job_id)  # noqa: PERF401
+
+    async def heard(job_id):
+        await teller.locate(job_id)
+        return job_id in seen
+
+    following = asyncio.create_task(follow())
+    await until(lambda: heard("before"))
+    await channel.exchange_delete(EXCHANGE)
+    if not at_once:
+        await until(lambda: "gap" in seen)
+    await channel.declare_exchange(EXCHANGE, "topic", durable=True)
+    await until(lambda: heard("after"))
+    await until(lambda: seen.count("ready") == 2)
+    await until(lambda: heard("later"))
+    following.cancel()
+    await asyncio.gather(following, return_exceptions=True)
+    assert seen.count("gap") == 1
+
+
+async def test_a_backlog_that_nobody_reads_notices_too(amqp_url, teller, channel, broker, vhost):
+    """Silence, and events after silence, are no loss; a deleted exchange is."""
+
+    def queues():
+        return len({one["destination"] for one in management(broker, "GET", f"/bindings/{vhost}") if one["source"]})
+
+    async def after_an_event(condition):
+        await teller.locate("job")
+        return await asyncio.to_thread(condition)
+
+    async with open_backlog(amqp_url, 3, lambda _: None, timeout=20) as backlog:
+        await until(lambda: asyncio.to_thread(lambda: queues() == 3), "a check during silence")
+        await until(lambda: after_an_event(lambda: queues() == 2), "a check that has seen events")
+        assert not backlog.lost.done()
+        await channel.exchange_delete(EXCHANGE)
+        await channel.declare_exchange(EXCHANGE, "topic", durable=True)
+        await until(lambda: after_an_event(backlog.lost.done))
+        assert EXCHANGE in backlog.lost.result()

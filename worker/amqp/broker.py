@@ -150,6 +150,7 @@ class Broker:
 
     async def _serve(self, session: AmqpSession) -> None:
         consuming = asyncio.ensure_future(self._consume(session))
+        watching = asyncio.ensure_future(session.watch_topology())
         lost = asyncio.ensure_future(session.lost.wait())
         try:
             await asyncio.wait({consuming, lost}, return_when=asyncio.FIRST_COMPLETED)
@@ -160,7 +161,7 @@ class Broker:
                 session.lose(f"consuming failed: {error!r}")
         finally:
             session.lose("the worker stops")
-            await cancel_all({consuming, lost}, _CANCEL_AGAIN_S)
+            await cancel_all({consuming, watching, lost}, _CANCEL_AGAIN_S)
 
     async def _consume(self, session: AmqpSession) -> None:
         await self._on_open(session)

@@ -7,7 +7,9 @@ outcomes already computed are found in the store. A lost session therefore needs
 
 import asyncio
 from collections.abc import Callable, Iterable, Sequence
+from contextlib import suppress
 from functools import partial
+from typing import Final
 
 import aiormq.abc
 import aiormq.exceptions
@@ -22,11 +24,14 @@ from worker.amqp.ledger import AckLedger
 from worker.amqp.message import Message, read_delivery_frames
 from worker.amqp.publishing import Confirm, NackRetry, Publication, Publisher
 from worker.amqp.stream import StreamConnection
-from worker.amqp.topology import Topology, prove_may_publish
+from worker.amqp.topology import Topology, TopologyStep, prove_may_publish
 from worker.errors import Unavailable
 from worker.tasks import first_of
 
 log = structlog.get_logger(__name__)
+
+TOPOLOGY_CHECK_S: Final = 5.0
+"""Interval at which a session looks for deleted exchanges, seconds."""
 
 
 class AmqpSession:
@@ -51,6 +56,10 @@ class AmqpSession:
         self.lost = asyncio.Event()
         self.reason = ""
         """Why the session was lost."""
+        self.missing: list[str] = []
+        """What did not exist at the last check, and could not be declared."""
+        self.recurring: list[TopologyStep] = []
+        """The steps of that check."""
         self.idle = asyncio.Event()
         """Set while the session does not consume."""
         self.idle.set()
@@ -66,7 +75,7 @@ class AmqpSession:
         self._inbox: aiormq.abc.AbstractChannel
         self._publisher: Publisher
         self._nack_retry = NackRetry(publisher)
-        self._queue = ""
+        self._topology: Topology
         self._prefetch_count = 1
         self._one_by_one = 0
         self._full_prefetch = asyncio.Event()
@@ -82,7 +91,8 @@ class AmqpSession:
         self._out = await self._channel(self.publisher)
         self._jobs = await self._channel(self.consumer, publisher_confirms=False)
         self.control = await self._channel(self.consumer, publisher_confirms=False)
-        self._queue = topology.queue
+        self._topology = topology
+        self.recurring += topology.recurring_steps()
         self._prefetch_count = prefetch_count
         self._inbox = await self._jobs.get_underlay_channel()
         self._inbox.on_consumer_cancel_callbacks.add(self._on_lost)
@@ -116,13 +126,40 @@ class AmqpSession:
             self.idle.clear()  # Before any request: a drain that begins now must wait for what will be delivered.
             full = self._full_prefetch.is_set()
             await self._jobs.set_qos(prefetch_count=self._prefetch_count if full else 1, timeout=STEP_TIMEOUT_S)
-            consumer = await self._inbox.basic_consume(self._queue, _intercepted, timeout=STEP_TIMEOUT_S)
+            consumer = await self._inbox.basic_consume(self._topology.queue, _intercepted, timeout=STEP_TIMEOUT_S)
             assert consumer.consumer_tag is not None
-            log.info("consumer.started", queue=self._queue, one_by_one=not full)
+            log.info("consumer.started", queue=self._topology.queue, one_by_one=not full)
             await self._until_consumer_changes(flow)
             await self._inbox.basic_cancel(consumer.consumer_tag, timeout=STEP_TIMEOUT_S)
             self.idle.set()
             log.info("consumer.stopped", reasons=flow.reasons)
+
+    async def watch_topology(self) -> None:
+        """Look for deleted exchanges, of which the broker tells nobody, and declare them if allowed. Never returns."""
+        channel = None
+        while True:
+            with suppress(*LOST):  # A lost connection ends the session by itself; anything else is tried again.
+                missing = []
+                for step in list(self.recurring):
+                    try:
+                        async with asyncio.timeout(STEP_TIMEOUT_S):
+                            if channel is None or channel.is_closed:  # A refusal closes it.
+                                channel = await self.consumer.channel(publisher_confirms=False)
+                            await step.act(channel)
+                    except aiormq.exceptions.ChannelNotFoundEntity:
+                        missing.append(step.what)
+                    except aiormq.exceptions.ChannelAccessRefused:  # The broker would log every further attempt.
+                        self.recurring.remove(step)
+                await self._on_checked(missing)
+            await asyncio.sleep(TOPOLOGY_CHECK_S)
+
+    async def _on_checked(self, missing: list[str]) -> None:
+        if missing and missing != self.missing:
+            log.warning("topology.missing", what=missing, declares=self._topology.declare)
+        self.missing = missing
+        if missing and self._topology.declare:
+            await self._topology.establish(partial(self.consumer.channel, publisher_confirms=False), STEP_TIMEOUT_S)
+            self.missing = []
 
     async def _until_consumer_changes(self, flow: Flow) -> None:
         """Wait until consumption must stop, or may use the full prefetch count."""

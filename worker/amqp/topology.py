@@ -5,6 +5,7 @@ Keep deploy/rabbitmq/definitions.json in line with it.
 
 import asyncio
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 from typing import Any, Final, NamedTuple
@@ -31,6 +32,10 @@ DEAD_ROUTING_KEY: Final = "dead"
 DELIVERY_LIMIT: Final = 100
 """A last resort: the worker itself dead-letters a job that crashes it long before this limit."""
 
+BINDING: Final = "binding"
+"""First word of a step that binds. The others start with `exchange` or `queue`."""
+
+_USED_EXCHANGES: Final = (job.EXCHANGE, DEAD, events.EXCHANGE, control.EXCHANGE)
 _NO_QUEUE: Final = "heimdall.no-queue"
 _INSPECTED_DELIVERY_LIMIT: Final = 1_000_000
 """For queues that people inspect: reading a message and putting it back must not exhaust it."""
@@ -85,6 +90,15 @@ async def prove_may_consume(connection: AbstractConnection, queue: str, timeout:
             await underlay.basic_consume(queue, _nothing, arguments={"x-priority": _INVALID})
         except ChannelPreconditionFailed:
             return
+
+
+async def prove_may_declare(kind: str, name: str, channel: AbstractChannel) -> None:
+    """Check that a login may declare an `exchange` or `queue` that is missing; see `prove_may_publish`."""
+    with suppress(ChannelPreconditionFailed):
+        if kind == "queue":
+            await channel.declare_queue(name, durable=True, arguments={"x-max-length": _INVALID})
+        else:
+            await channel.declare_exchange(name, arguments={"alternate-exchange": 0})
 
 
 async def _nothing(_: aiormq.abc.DeliveredMessage) -> None:
@@ -156,6 +170,11 @@ class Topology:
         """The steps of `establish`, in order."""
         return self._declarations() if self.declare else self._checks()
 
+    def recurring_steps(self) -> list[TopologyStep]:
+        """Steps that notice a deleted exchange and, if this worker declares, restore the bindings that went with it."""
+        checks = [TopologyStep(f"exchange {name}", partial(check_exchange, name)) for name in _USED_EXCHANGES]
+        return checks + [step for step in self.steps() if step.what.startswith(BINDING)]
+
     def _declarations(self) -> list[TopologyStep]:
         bounded = _bounded(self.dead_max_bytes)
         return [
@@ -177,8 +196,8 @@ class Topology:
     def _checks(self) -> list[TopologyStep]:
         exchanges = (DEAD, events.EXCHANGE, control.EXCHANGE)
         return [
-            *(TopologyStep(f"exchange {name}", partial(_check_exchange, name)) for name in exchanges),
-            *(TopologyStep(f"queue {name}", partial(_check_queue, name)) for name in (DEAD, self.queue)),
+            *(TopologyStep(f"exchange {name}", partial(check_exchange, name)) for name in exchanges),
+            *(TopologyStep(f"queue {name}", partial(check_queue, name)) for name in (DEAD, self.queue)),
         ]
 
     def _job_arguments(self) -> dict[str, Any]:
@@ -211,12 +230,14 @@ def _bound_queue(
     async def bind(channel: AbstractChannel) -> None:
         await (await channel.get_queue(name, ensure=False)).bind(exchange, routing_key)
 
-    return TopologyStep(f"queue {name}", declare), TopologyStep(f"binding of {name} to {exchange}", bind)
+    return TopologyStep(f"queue {name}", declare), TopologyStep(f"{BINDING} of {name} to {exchange}", bind)
 
 
-async def _check_exchange(name: str, channel: AbstractChannel) -> None:
+async def check_exchange(name: str, channel: AbstractChannel) -> None:
+    """Raise `ChannelNotFoundEntity` if an exchange does not exist."""
     await channel.declare_exchange(name, passive=True)
 
 
-async def _check_queue(name: str, channel: AbstractChannel) -> None:
+async def check_queue(name: str, channel: AbstractChannel) -> None:
+    """Raise `ChannelNotFoundEntity` if a queue does not exist."""
     await channel.declare_queue(name, passive=True)

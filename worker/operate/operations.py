@@ -45,7 +45,10 @@ class Operations:
 
     def obstacles(self) -> list[str]:
         """Why no jobs are taken; empty if they are."""
-        return self._readiness.obstacles(connected=self._broker.connected, consuming=self.consuming)
+        found = self._readiness.obstacles(connected=self._broker.connected, consuming=self.consuming)
+        if self._broker.session is not None and (missing := self._broker.session.missing):
+            found.append(f"missing in RabbitMQ: {', '.join(missing)}")  # Jobs that are queued are still taken.
+        return found
 
     def state(self) -> str:
         """`serving`, or why no jobs are taken."""

@@ -26,6 +26,9 @@ class Session:
         await asyncio.wait_for(self.replied.wait(), 15)
         await flow.wait(open_=False)
 
+    async def watch_topology(self):
+        """Do nothing."""
+
     def lose(self, _reason):
         """Note the loss."""
         self.lost.set()

@@ -9,7 +9,6 @@ import pytest
 
 from worker.amqp.publishing import Confirm, Publication, Publisher
 from worker.amqp.stream import StreamConnection
-from worker.stack import rabbitmq
 
 ACCEPTED, DROPPED, REFUSED = Confirm
 
@@ -123,25 +122,24 @@ async def test_what_cannot_be_framed_fails_alone(channel, way, spoilt):
     assert await bodies(queue, 3) == [b"1", b"3", b"next"]
 
 
-async def test_headers_are_shed_in_their_order_until_the_rest_fits():
+async def test_headers_are_shed_in_their_order_until_the_rest_fits(strict_amqp_url):
     """The limit is the negotiated frame size; if everything fits, no header is removed."""
-    with rabbitmq(config={"frame_max": "8192"}) as small:
-        async with await aio_pika.connect(small.url, connection_class=StreamConnection) as connection:
-            own, queues = await connection.channel(), await connection.channel()
-            way = Publisher(connection, await own.get_underlay_channel())
-            queue = await queues.declare_queue(exclusive=True)
-            headers = {"kept": "k", "last": "l" * 3000, "second": "s" * 3000, "first": "f" * 3000}
-            sheds = ("first", "absent", "second", "last")
-            large = to(queue.name, b"large", headers=headers, sheds=sheds)
-            larger = to(queue.name, b"larger", headers=headers | {"kept": "k" * 8000}, sheds=sheds)
-            fits = to(queue.name, b"fits", headers={"kept": "k", "first": "f" * 3000}, sheds=sheds)
-            assert await way.publish([large, larger, fits]) == [ACCEPTED, ACCEPTED, ACCEPTED]
-            found = [await queue.get(no_ack=True, timeout=5) for _ in range(3)]
-            assert [set(message.headers) for message in found] == [
-                {"kept", "last", "second"},
-                {"kept"},
-                {"kept", "first"},
-            ]
+    async with await aio_pika.connect(strict_amqp_url, connection_class=StreamConnection) as connection:
+        own, queues = await connection.channel(), await connection.channel()
+        way = Publisher(connection, await own.get_underlay_channel())
+        queue = await queues.declare_queue(exclusive=True)
+        headers = {"kept": "k", "last": "l" * 3000, "second": "s" * 3000, "first": "f" * 3000}
+        sheds = ("first", "absent", "second", "last")
+        large = to(queue.name, b"large", headers=headers, sheds=sheds)
+        larger = to(queue.name, b"larger", headers=headers | {"kept": "k" * 8000}, sheds=sheds)
+        fits = to(queue.name, b"fits", headers={"kept": "k", "first": "f" * 3000}, sheds=sheds)
+        assert await way.publish([large, larger, fits]) == [ACCEPTED, ACCEPTED, ACCEPTED]
+        found = [await queue.get(no_ack=True, timeout=5) for _ in range(3)]
+        assert [set(message.headers) for message in found] == [
+            {"kept", "last", "second"},
+            {"kept"},
+            {"kept", "first"},
+        ]
 
 
 async def test_a_wait_that_was_given_up_disturbs_no_other(channel, way):

@@ -99,7 +99,7 @@ async def test_a_pause_does_not_let_more_in_than_the_prefetch(broker):
     async with opened(broker.url) as it, await aio_pika.connect(broker.url) as connection:
         channel = await connection.channel()
         for number in range(3 * PREFETCH):
-            await channel.default_exchange.publish(aio_pika.Message(b"%d" % number), it._queue)
+            await channel.default_exchange.publish(aio_pika.Message(b"%d" % number), it._topology.queue)
         consuming = asyncio.ensure_future(it.consume(flow, got.append))
         await eventually(lambda: len(got) == PREFETCH)
         for _ in range(2):
@@ -125,7 +125,7 @@ async def test_a_blocked_broker_does_not_keep_a_session_from_closing(broker, mon
     async with asyncio.timeout(60), proxy.running() as url:
         async with opened(url) as it:
             proxy.thawed.clear()
-            publications = [Publication("", it._queue, bytes(4 * 2**20), "application/json") for _ in range(8)]
+            publications = [Publication("", it._topology.queue, bytes(4 * 2**20), "application/json") for _ in range(8)]
             publishing = asyncio.ensure_future(it.publish(publications))
             await asyncio.sleep(0.3)
             assert it.publisher.writer.transport.get_write_buffer_size() > 0
@@ -177,7 +177,7 @@ async def test_a_full_queue_delays_only_a_new_session(broker, monkeypatch):
         reply = Publication("", queue.name, b"reply", "application/json")
         assert await it.publish([reply]) == [False]
         monkeypatch.setattr(publishing, "_accepts", None)
-        assert await it.publish([reply, Publication("", it._queue, b"", "application/json")]) == [False, True]
+        assert await it.publish([reply, Publication("", it._topology.queue, b"", "application/json")]) == [False, True]
         assert not it.lost.is_set()
 
 
@@ -187,7 +187,7 @@ async def test_jobs_are_taken_one_by_one_until_enough_were_settled(broker):
     async with opened(broker.url) as it, await aio_pika.connect(broker.url) as connection:
         channel = await connection.channel()
         for number in range(10 * PREFETCH):
-            await channel.default_exchange.publish(aio_pika.Message(b"%d" % number), it._queue)
+            await channel.default_exchange.publish(aio_pika.Message(b"%d" % number), it._topology.queue)
         consuming = asyncio.ensure_future(it.consume(flow, got.append, one_by_one=2))
         for number in range(3):
             await eventually(lambda count=number + 1: len(got) == count)

@@ -36,6 +36,7 @@ class Desk:
     """A control with one allowed user, and a record of its actions."""
 
     def __init__(self):
+        self.recurring = []
         self.reloads = []
         self.calls = []
         self.error = None

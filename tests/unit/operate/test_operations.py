@@ -12,6 +12,8 @@ from worker.operate.operations import Operations
 class Session:
     """A fake session, with or without a consumer."""
 
+    missing = ()
+
     def __init__(self):
         self.idle = asyncio.Event()
 

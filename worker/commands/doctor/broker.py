@@ -1,6 +1,7 @@
 """Check RabbitMQ: connection, release, exchanges, queues, permissions, and other workers of the same name."""
 
 from collections.abc import Awaitable, Callable, Mapping
+from contextlib import suppress
 from functools import partial
 from typing import Any, Final
 
@@ -13,11 +14,24 @@ from aiormq.exceptions import (
 )
 
 from heimdall.amqp.control import ROLL_CALL_S, open_fleet
-from heimdall.doctor.finding import Finding, Findings, Part
+from heimdall.doctor.finding import Finding, Findings, Part, State
 from heimdall.errors import BrokerUnreachable, CaptureError, reason_of
+from heimdall.wire.job import EXCHANGE
 from worker.amqp.connect import LOST, STEP_TIMEOUT_S, connect, unavailable
 from worker.amqp.stream import StreamConnection
-from worker.amqp.topology import Route, Topology, TopologyStep, prove_may_consume, prove_may_publish
+from worker.amqp.topology import (
+    BINDING,
+    DEAD,
+    Act,
+    Route,
+    Topology,
+    TopologyStep,
+    check_exchange,
+    check_queue,
+    prove_may_consume,
+    prove_may_declare,
+    prove_may_publish,
+)
 from worker.commands.doctor.host import older
 from worker.config import Settings
 from worker.factory import topology_of
@@ -43,7 +57,7 @@ _SAME_NAME: Final = "another worker of this name"
 
 
 async def examine_broker(settings: Settings) -> Findings:
-    """Check what a worker's session needs. Declares the same exchanges and queues as a worker.
+    """Check what a worker's session needs. It declares nothing but a temporary queue.
 
     Yields:
         The result of each check.
@@ -65,21 +79,59 @@ async def examine_broker(settings: Settings) -> Findings:
 
 
 async def _permissions(connection: StreamConnection, topology: Topology, instance: str) -> Findings:
-    for step in topology.steps():
-        act = partial(_on_own_channel, connection, step)
-        yield await _tried(step.what, act, declares=topology.declare, may_differ=step.may_differ)
-    for route in topology.published:
-        yield await _tried(f"publish to {_named(route)}", partial(prove_may_publish, connection, route, STEP_TIMEOUT_S))
-    consume = partial(prove_may_consume, connection, topology.queue, STEP_TIMEOUT_S)
-    yield await _tried(f"consume {topology.queue}", consume)
-    listen = TopologyStep("hear commands", partial(bind_control_queue, instance=instance))
-    yield await _tried(listen.what, partial(_on_own_channel, connection, listen))
+    # Before the first worker, nothing exists. Once its queues do, whatever is missing has been deleted.
+    first_start = topology.declare and not (
+        await _exists(connection, "queue", DEAD) and await _exists(connection, "queue", topology.queue)
+    )
+    jobs = TopologyStep(f"exchange {EXCHANGE}", partial(check_exchange, EXCHANGE))
+    for step in topology.steps() if topology.declare else [jobs, *topology.steps()]:
+        kind, _, name = step.what.partition(" ")
+        if kind == BINDING:  # AMQP cannot ask for one; `doctor --client` finds it missing.
+            continue
+        if topology.declare and not await _exists(connection, kind, name):
+            yield await _undeclared(connection, kind, name, first_start=first_start)
+        else:  # Declaring what exists only compares its properties.
+            act = partial(_on_own_channel, connection, step.act)
+            yield await _tried(step.what, act, declares=topology.declare, may_differ=step.may_differ)
+    uses: dict[str, Callable[[], Awaitable[None]]] = {
+        f"publish to {_named(route)}": partial(prove_may_publish, connection, route, STEP_TIMEOUT_S)
+        for route in topology.published
+    }
+    uses[f"consume {topology.queue}"] = partial(prove_may_consume, connection, topology.queue, STEP_TIMEOUT_S)
+    uses["hear commands"] = partial(_on_own_channel, connection, partial(bind_control_queue, instance=instance))
+    for what, use in uses.items():
+        yield await _tried(what, partial(_unless_missing, use) if first_start else use)
 
 
-async def _on_own_channel(connection: StreamConnection, step: TopologyStep) -> None:
-    """Run a step on its own channel, because a refusal closes it."""
+async def _on_own_channel(connection: StreamConnection, act: Act) -> None:
+    """Act on a channel of its own, because a refusal closes it."""
     async with connection.channel(publisher_confirms=False) as channel:
-        await step.act(channel)
+        await act(channel)
+
+
+async def _exists(connection: StreamConnection, kind: str, name: str) -> bool:
+    """Whether an exchange or queue is known to exist."""
+    try:
+        await _on_own_channel(connection, partial(check_queue if kind == "queue" else check_exchange, name))
+    except LOST:
+        return False
+    return True
+
+
+async def _undeclared(connection: StreamConnection, kind: str, name: str, *, first_start: bool) -> Finding:
+    what = f"{kind} {name}"
+    allowed = await _tried(what, partial(_on_own_channel, connection, partial(prove_may_declare, kind, name)))
+    if allowed.state is State.WRONG:
+        return allowed
+    if first_start:
+        return BROKER.well(what, "it does not exist yet; the worker will declare it")
+    return BROKER.wrong(what, "it has been deleted", "start a worker, which declares it again")
+
+
+async def _unless_missing(use: Callable[[], Awaitable[None]]) -> None:
+    """Check a permission for what is not declared yet: the broker checks it before it looks for the thing itself."""
+    with suppress(ChannelNotFoundEntity):
+        await use()
 
 
 async def _tried(

@@ -23,7 +23,7 @@ from worker.config import Settings, unknown_variables
 from worker.jobs.claim_stores import USER, ClaimStores
 from worker.memory import BASE_BYTES, memory_limit
 from worker.processes.count import wanted_processes
-from worker.telemetry.tracing import ENDPOINTS
+from worker.telemetry.tracing import ENDPOINTS, traces_url
 
 HOST: Final = Part("machine")
 _DESCRIPTORS: Final = 1024
@@ -106,9 +106,9 @@ def _folders(settings: Settings) -> Iterator[Finding]:
             yield HOST.note(what, found, "set it to a persistent folder")
             continue
         try:
-            folder.mkdir(parents=True, exist_ok=True)
-            with tempfile.NamedTemporaryFile(dir=folder):
-                free = shutil.disk_usage(folder).free
+            existing = next(path for path in (folder, *folder.absolute().parents) if path.exists())
+            with tempfile.TemporaryFile(dir=existing):  # A worker creates the rest of the path.
+                free = shutil.disk_usage(existing).free
         except OSError as error:
             yield HOST.wrong(what, f"{folder}: {error.strerror}", cure)
             continue
@@ -147,13 +147,16 @@ async def _port(settings: Settings) -> Finding:
 
 async def _traces(environment: Mapping[str, str]) -> Findings:
     """Check that the collector responds; one that accepts connections but never replies would delay every exit."""
-    endpoint = next((environment[name] for name in reversed(ENDPOINTS) if environment.get(name)), None)
-    if endpoint is None:
+    try:
+        url = traces_url(environment)
+    except ValueError as error:
+        yield HOST.wrong("traces", str(error), "correct or unset it")
+        return
+    if url is None:
         return
     if not _installed("opentelemetry-exporter-otlp-proto-http"):
-        yield HOST.wrong("traces", "OpenTelemetry is not installed", "pip install 'heimdall-worker[tracing]'")
+        yield HOST.wrong("traces", "OpenTelemetry is not installed", 'pip install ".[tracing]"')
         return
-    url = environment.get(ENDPOINTS[1]) or f"{endpoint.rstrip('/')}/v1/traces"
     try:
         async with (
             aiohttp.ClientSession(timeout=aiohttp.ClientTimeout(total=_ANSWER_S)) as http,

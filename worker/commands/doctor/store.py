@@ -16,6 +16,7 @@ from worker.telemetry.metrics import Metrics
 
 STORE: Final = Part("Redis")
 CLOCK: Final = Part("clock")
+_NO_INFO: Final = "INFO is renamed or not permitted: release, eviction policy, memory and clock are unknown"
 _RELEASE: Final = "7.0"
 _SKEW_S: Final = 2.0
 _FULL: Final = 0.9
@@ -38,8 +39,9 @@ async def examine_store(settings: Settings) -> Findings:
             yield STORE.skipped("the worker's commands", "no connection")
             return
         yield await _calls(store)
-        yield await _eviction(store)
-        async for finding in _check_info(await store.info("server") | await store.info("memory")):
+        if info := await store.info("server") | await store.info("memory"):
+            yield await _eviction(store)
+        async for finding in _check_info(info):
             yield finding
     finally:
         await store.close()
@@ -72,7 +74,7 @@ async def _eviction(store: StoreConnection) -> Finding:
 async def _check_info(info: dict[str, str]) -> Findings:
     """Check Redis's release, memory and clock."""
     if not info:
-        yield STORE.note("release", "the login may not read it", "grant it +info, as deploy/redis/users.acl does")
+        yield STORE.note("release", _NO_INFO, "allow INFO under its own name, as deploy/redis/users.acl does")
         return
     yield _release(info.get("redis_version", "0"))
     yield _memory(int(info.get("used_memory", 0)), int(info.get("maxmemory", 0)))

@@ -2,7 +2,9 @@
 
 import asyncio
 import time
+from base64 import b64encode
 from collections.abc import Sequence
+from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass, replace
 from http import HTTPStatus
 from typing import Any, Final
@@ -19,6 +21,7 @@ from heimdall.amqp.connect import broker_errors, without_password
 from heimdall.amqp.control import ROLL_CALL_S, Fleet, is_duplicate
 from heimdall.errors import reason_of
 from heimdall.wire.control import CommandReply
+from heimdall.wire.job import EXCHANGE
 from worker.amqp.topology import DEAD, UNROUTED
 from worker.commands.ctl.status import SHARED_NAME, difference, parts_of
 from worker.commands.top.figures import Reading, WorkerRates, figures, read_metrics
@@ -143,6 +146,8 @@ class Sources:
 
     async def _look_at_queues(self, http: aiohttp.ClientSession, problems: list[str]) -> list[QueueFigures]:
         queues = [await self._declare(name) for name in self._queues]
+        if await self._lacks_exchange():
+            problems.append(f"the exchange {EXCHANGE} is missing: no job can be published")
         if self._management_url is not None:
             try:
                 queues = [await self._ask_management(http, self._management_url, queue) for queue in queues]
@@ -153,6 +158,14 @@ class Sources:
             who = self._user or "this login"
             problems.append(f"{who} may not see {', '.join(hidden)}, according to the management API")
         return queues
+
+    async def _lacks_exchange(self) -> bool:
+        try:
+            async with self._connection.channel() as channel:
+                await channel.declare_exchange(EXCHANGE, passive=True, timeout=_TIMEOUT_S)
+        except (ChannelAccessRefused, ChannelNotFoundEntity) as error:
+            return isinstance(error, ChannelNotFoundEntity)
+        return False
 
     async def _declare(self, name: str) -> QueueFigures:
         """Query a queue by a passive declaration, on its own channel, because a refusal closes it."""
@@ -167,7 +180,7 @@ class Sources:
 
     async def _ask_management(self, http: aiohttp.ClientSession, url: str, queue: QueueFigures) -> QueueFigures:
         """Add what AMQP does not provide. Figures from AMQP take precedence, because they are newer."""
-        async with http.get(f"{url.rstrip('/')}/api/queues/{quote(self._vhost, safe='')}/{queue.name}") as answer:
+        async with _get(http, url, f"/api/queues/{quote(self._vhost, safe='')}/{queue.name}") as answer:
             if answer.status == HTTPStatus.NOT_FOUND:  # If AMQP knows the queue, the API has not noticed it yet.
                 return queue if queue.ready is not None else replace(queue, present=False)
             answer.raise_for_status()
@@ -203,7 +216,7 @@ class Sources:
 
     async def _measure_one(self, http: aiohttp.ClientSession, url: str) -> WorkerRates | str:
         try:
-            async with http.get(f"{url.rstrip('/')}/metrics") as answer:
+            async with _get(http, url, "/metrics") as answer:
                 answer.raise_for_status()
                 reading = read_metrics(await answer.text(), time.monotonic())
         except (aiohttp.ClientError, TimeoutError, ValueError) as error:
@@ -212,6 +225,13 @@ class Sources:
         before = self._readings.get(url, reading)
         self._readings[url] = reading
         return figures(before, reading)
+
+
+def _get(http: aiohttp.ClientSession, base: str, path: str) -> AbstractAsyncContextManager[aiohttp.ClientResponse]:
+    """Request a page with the URL's login in UTF-8, as RabbitMQ expects it; aiohttp would send Latin-1."""
+    url = URL(base.rstrip("/") + path)
+    login = b64encode(f"{url.user}:{url.password or ''}".encode()).decode()
+    return http.get(url.with_user(None), headers={"Authorization": f"Basic {login}"} if url.user else None)
 
 
 def _joined(answered: dict[str, CommandReply], measured: dict[str, WorkerRates]) -> list[WorkerFigures]:

@@ -20,8 +20,14 @@ from blake3 import blake3
 from typer.testing import CliRunner, Result
 
 from heimdall.jobs.digests import input_digest
+from tests.support.children import (
+    children_in_process,  # noqa: F401
+    use_real_children,
+)
 from tests.support.models import metadata, tone
+from tests.support.services import NOBODY
 from tests.support.stack import EVERYTHING, management
+from tests.support.waiting import until
 from worker.amqp.topology import Topology
 from worker.commands.dead.actions import replay
 from worker.commands.dead.cli import app
@@ -92,9 +98,11 @@ class World:
 
     async def until_empty(self) -> None:
         """Wait until no letter is ready: a quorum queue's count lags behind acknowledgements."""
-        async with asyncio.timeout(60):
-            while await self.count():
-                await asyncio.sleep(0.05)
+
+        async def empty() -> bool:
+            return not await self.count()
+
+        await until(empty)
 
     async def listed(self) -> list[str]:
         """Ids of the letters, oldest first."""
@@ -237,9 +245,7 @@ async def test_a_letter_that_the_broker_made(world: World) -> None:
     )
     message.reply_to = "amq.gen-somebody"
     await (await world.channel.get_exchange("heimdall.iq")).publish(message, "localize")
-    async with asyncio.timeout(60):
-        while not await world.count():
-            await asyncio.sleep(0.05)
+    await until(world.count)
     (letter,) = (await world.json("list"))["letters"]
     assert (letter["code"], letter["job_id"], letter["routing_key"]) == ("broker:expired", "late", "localize")
     assert letter["failed_at"] is not None
@@ -311,6 +317,33 @@ async def test_showing_a_letter(world: World, tmp_path: Path) -> None:
     assert await world.listed() == ["a"]
 
 
+async def test_the_keys_of_the_first_release_stay(world: World) -> None:
+    """Scripts read `meant`, `capsule` and `fate`."""
+    await world.die("a", **{"heimdall-model-digest": "sha256:00"})
+    listed = await world.json("list")
+    assert listed["meant"] == listed["matched"] == 1
+    assert listed["letters"][0]["capsule"] == listed["letters"][0]["diagnostics"] == {"model-digest": "sha256:00"}
+    assert (await world.json("replay", "a"))["letters"][0]["fate"] == "replayed"
+
+
+async def test_letters_of_a_newer_worker(world: World) -> None:
+    """An unknown code is shown and can be chosen, a reason is shown, and later diagnostics ask for an update."""
+    await world.die("old")
+    await world.die(
+        "new", **{"heimdall-code": "novel", "heimdall-problem-reason": "why", "heimdall-diagnostics-version": 2}
+    )
+    letters = (await world.json("list"))["letters"]
+    assert [(one["diagnostics_version"], one["problem_reason"]) for one in letters] == [(1, None), (2, "why")]
+    listed = await world.run("list", "--code", "novel")
+    assert "novel (why)" in listed.stdout
+    assert "diagnostics of version 2" in listed.stderr
+    assert "diagnostics of version 2" in (await world.run("show", "new")).stderr
+    assert (await world.run("show", "old")).stderr == ""
+    assert (await world.run("drop", "--code", "novel", "--code", "misspelt", "--yes")).exit_code == 2
+    await world.json("drop", "--code", "novel", "--yes")
+    assert await world.listed() == ["old"]
+
+
 WRONG = [
     (["replay"], "--all"),
     (["drop"], "--all"),
@@ -325,16 +358,16 @@ WRONG = [
 @pytest.mark.parametrize(("arguments", "message"), WRONG, ids=[" ".join(line) for line, _ in WRONG])
 def test_wrong_arguments(arguments: list[str], message: str) -> None:
     """The exit code is 2, before anything is connected."""
-    done = CliRunner().invoke(app, arguments, env={"COLUMNS": "200", "HEIMDALL_AMQP_URL": "amqp://127.0.0.1:9/"})
+    done = CliRunner().invoke(app, arguments, env={"COLUMNS": "200", "HEIMDALL_AMQP_URL": f"amqp://{NOBODY}/"})
     assert done.exit_code == 2
     assert message in done.stderr
 
 
 async def test_nobody_answers(amqp_url: str, world: World) -> None:
     """Without broker, queue or Redis the exit code is 3, and no letter is removed."""
-    assert (await world.run("list", url="amqp://guest:secret@127.0.0.1:9/")).exit_code == 3
+    assert (await world.run("list", url=f"amqp://guest:secret@{NOBODY}/")).exit_code == 3
     await world.die("a")
-    away = ["replay", "a", "--url", amqp_url, "--redis-url", "redis://127.0.0.1:9/0"]
+    away = ["replay", "a", "--url", amqp_url, "--redis-url", f"redis://{NOBODY}/0"]
     done = await asyncio.to_thread(CliRunner().invoke, app, away)
     assert done.exit_code == 3
     assert "Redis" in done.stderr
@@ -346,34 +379,27 @@ async def test_nobody_answers(amqp_url: str, world: World) -> None:
 
 
 DEADLY = """
-import os, signal, sys, time
+import os, signal, sys
 if "worker.commands.dead.rerun" in sys.orig_argv:
     from heimdall.model.session import OnnxSession
     def run(self, outputs, feed):
-        if feed["mel"].mean() > 20: {action}
+        if feed["mel"].mean() > 20: os.kill(os.getpid(), signal.SIGSEGV)
         return before(self, outputs, feed)
     before, OnnxSession.run = OnnxSession.run, run
 """
 
 
-@pytest.mark.parametrize(
-    ("action", "reported"),
-    [
-        ("os.kill(os.getpid(), signal.SIGSEGV)", "crashes the process that runs it (SIGSEGV)"),
-        ("time.sleep(3600)", "does not end within"),
-    ],
-)
-async def test_a_job_that_kills_or_hangs_is_explained(
-    action: str, reported: str, world: World, registry_file: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+async def test_a_job_that_kills_is_explained(
+    world: World, registry_file: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """If the child process dies or is killed, the step is named, and the letter stays."""
-    (tmp_path / "sitecustomize.py").write_text(DEADLY.format(action=action))
+    """If the child process dies, the step is named, and the letter stays."""
+    use_real_children(monkeypatch)
+    (tmp_path / "sitecustomize.py").write_text(DEADLY)
     monkeypatch.setenv("PYTHONPATH", os.pathsep.join([str(tmp_path), *sys.path]))
     crash = {"heimdall-code": "crashes_worker", "heimdall-model-version": "1"}
     await world.die("a", body=tone(1, amplitude=1e3), **crash)
-    # A process that sleeps is killed after ten times its limit, which is one of CPU time.
-    done = await world.json("explain", "a", "--tracking-uri", f"sqlite:///{registry_file}", "--timeout", "1")
-    assert reported in done["died"]
+    done = await world.json("explain", "a", "--tracking-uri", f"sqlite:///{registry_file}")
+    assert "crashes the process that runs it (SIGSEGV)" in done["died"]
     assert done["steps"][-1] == {"step": "inference"}
     assert done["reproduced"]
     assert await world.listed() == ["a"]

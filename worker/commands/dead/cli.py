@@ -5,7 +5,8 @@ done; 3 the broker, Redis or the registry does not answer.
 """
 
 import asyncio
-from collections.abc import Coroutine
+from collections.abc import Coroutine, Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import Any, TypeVar
 
@@ -19,7 +20,8 @@ from heimdall.errors import BrokerUnreachable, CaptureError, HeimdallError
 from worker.commands.dead import actions, view
 from worker.commands.dead import explain as dead_explain
 from worker.commands.dead import options as o
-from worker.commands.dead.letter import Letter, decompressed
+from worker.commands.dead.letter import CODES, DIAGNOSTICS_VERSION, Letter, Selection, decompressed
+from worker.commands.dead.queue import MAX_LETTERS
 from worker.errors import Unavailable
 from worker.rollout.registry.client import Registry
 
@@ -46,7 +48,8 @@ def list_(
     json: o.AsJson = False,
 ) -> None:
     """List failed jobs and why they failed."""
-    found = _run(actions.find(url, o.selection(None, code, since), limit))
+    found = _run(actions.find(url, _known(o.selection(None, code, since), url), limit))
+    _warn_of_newer(found.letters)
     if json:
         _print_json(found.document())
         return
@@ -90,7 +93,7 @@ def replay(  # noqa: PLR0913 - a command's options
     json: o.AsJson = False,
 ) -> None:
     """Publish failed jobs again, after a fix. Deletes their stored errors, never a result."""
-    selected = o.deliberate(o.selection(jobs, code, since), everything=everything)
+    selected = _known(o.deliberate(o.selection(jobs, code, since), everything=everything), url)
     done = _run(actions.replay(url, redis_url, selected, limit, new_id=new_id, routing_key=routing_key))
     if json:
         _print_json(actions.replay_document(done))
@@ -112,7 +115,7 @@ def drop(  # noqa: PLR0913 - a command's options
     json: o.AsJson = False,
 ) -> None:
     """Delete letters permanently. Stored outcomes stay."""
-    selected = o.deliberate(o.selection(jobs, code, since), everything=everything)
+    selected = _known(o.deliberate(o.selection(jobs, code, since), everything=everything), url)
 
     async def agree(found: actions.Matches) -> bool:
         if not json:
@@ -164,7 +167,30 @@ def _letters_of(job: str, url: str) -> list[tuple[Letter, bytes]]:
     letters = _run(actions.find_bodies(url, job))
     if not letters:
         raise error_exit("dead", f"no dead letter of job {job}", ExitCode.FAILED)
+    _warn_of_newer([letter for letter, _ in letters])
     return letters
+
+
+def _known(selected: Selection, url: str) -> Selection:
+    """Refuse a code that would silently match nothing: this release does not know it, and no letter has it."""
+    if unknown := selected.codes.difference(CODES):
+        silence_amqp()
+        with suppress(HeimdallError, AMQPError):  # A newer worker may have written it.
+            found = asyncio.run(actions.find(url, Selection(codes=unknown), MAX_LETTERS))
+            unknown -= {letter.code for letter in found.letters}
+    if unknown:
+        message = f"no dead letter has the code {min(unknown)!r:.40}. The codes are {', '.join(CODES)}"
+        raise typer.BadParameter(message, param_hint="--code")
+    return selected
+
+
+def _warn_of_newer(letters: Sequence[Letter]) -> None:
+    if newer := [letter.diagnostics_version for letter in letters if letter.is_newer]:
+        typer.echo(
+            f"heimdall dead: a newer worker wrote diagnostics of version {max(newer)}, and this release knows version "
+            f"{DIAGNOSTICS_VERSION}: they are shown as they are. Update heimdall-worker.",
+            err=True,
+        )
 
 
 def _print_json(document: dict[str, Any]) -> None:

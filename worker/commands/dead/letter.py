@@ -37,6 +37,8 @@ _BROKER_REASONS: Final = {
 }
 _KEPT_OF_ID: Final = 100
 _KEPT_OF_REASON: Final = 300
+DIAGNOSTICS_VERSION: Final = 1
+"""The latest format of diagnostics that is understood. Letters without a version have format 1."""
 MAX_DECODED_BYTES: Final = 64 * 2**20
 UNREADABLE: Final = "unreadable"
 """Code given to a letter that cannot be parsed; it can still be dropped."""
@@ -46,7 +48,7 @@ CODES: Final = (
     *(f"{_BROKER}{reason}" for reason in (*_BROKER_REASONS, _UNKNOWN)),
     UNREADABLE,
 )
-"""Every code that a letter can have."""
+"""Every code that this release gives to letters."""
 _AGE: Final = re.compile(r"([0-9]+(?:\.[0-9]+)?)(s|m|h|d)")
 _SECONDS: Final = {"s": 1, "m": 60, "h": 3600, "d": 86_400}
 
@@ -58,18 +60,22 @@ class Letter:
     Attributes:
         job_id: None if the job had none.
         code: from the error table, or `broker:` and the broker's reason if the broker dead-lettered the message.
+        reason: what went wrong, for people.
+        problem_reason: the problem's `reason`, a more exact cause than the code; None if it has none.
         publisher: user that published the job; None if unknown.
         failed_ns: Unix time in nanoseconds; None if unknown.
         body_bytes, body_digest: size and BLAKE3 digest of the body as it was sent.
         input_digest: as in the job's outcome.
         headers: the job's headers that a replay needs.
         diagnostics: further facts about the failure: model digest, other jobs in the batch, library versions.
+        diagnostics_version: version of their format.
         reply_to: set only if the job has not been answered.
     """
 
     job_id: str | None
     code: str
     reason: str
+    problem_reason: str | None = None
     publisher: str | None = None
     worker: str | None = None
     model_version: str | None = None
@@ -84,11 +90,17 @@ class Letter:
     reply_to: str | None = None
     headers: Mapping[str, Any] = field(default_factory=dict)
     diagnostics: Mapping[str, Any] = field(default_factory=dict)
+    diagnostics_version: int = DIAGNOSTICS_VERSION
 
     @property
     def batch_job_ids(self) -> list[str]:
         """Ids of the other jobs in the same micro-batch."""
-        return list(self.diagnostics.get("batch-mates", ()))
+        return [] if self.is_newer else list(self.diagnostics.get("batch-mates", ()))
+
+    @property
+    def is_newer(self) -> bool:
+        """Whether its diagnostics have a format that this release does not know."""
+        return self.diagnostics_version > DIAGNOSTICS_VERSION
 
     @property
     def failed_at(self) -> str | None:
@@ -106,6 +118,7 @@ class Letter:
         return {
             "job_id": self.job_id,
             "code": self.code,
+            "problem_reason": self.problem_reason,
             "reason": self.reason,
             "failed_at": self.failed_at,
             "publisher": self.publisher,
@@ -118,7 +131,9 @@ class Letter:
             "body_bytes": self.body_bytes,
             "body_digest": self.body_digest,
             "input_digest": self.input_digest,
+            "diagnostics_version": self.diagnostics_version,
             "diagnostics": dict(self.diagnostics),
+            "capsule": dict(self.diagnostics),  # Its name in release 0.1.
             "headers": dict(self.headers),
         }
 
@@ -159,6 +174,7 @@ def _read(message: AbstractIncomingMessage) -> Letter:
         job_id=str(job_id) if job_id else None,
         code=str(fields.pop("code", None) or f"{_BROKER}{death.get('reason', _UNKNOWN)}"),
         reason=str(fields.pop("reason", None) or _broker_reason(death)),
+        problem_reason=_optional(fields.pop("problem-reason", None)),
         publisher=publisher,
         worker=_optional(fields.pop("worker", None)),
         model_version=_optional(fields.pop("model-version", None)),
@@ -174,6 +190,7 @@ def _read(message: AbstractIncomingMessage) -> Letter:
         # The worker answers a job before it dead-letters it; the broker does not.
         reply_to=None if made_by_worker else message.reply_to,
         headers={name: headers[name] for name in sorted(REPLAYED_HEADERS & headers.keys())},
+        diagnostics_version=int(fields.pop("diagnostics-version", 1)),
         diagnostics=fields,
     )
 

@@ -17,7 +17,7 @@ from worker.commands.ctl.options import (
     TrackingUri,
     check_version,
 )
-from worker.commands.dead.letter import CODES, Selection, since
+from worker.commands.dead.letter import Selection, since
 
 DEFAULT_REDIS_URL: Final = "redis://127.0.0.1:6379/0"
 DEFAULT_LIMIT: Final = 10_000
@@ -26,19 +26,11 @@ _WHICH = "Which letters"
 _LOOK_AGAIN_S: Final = 0.05
 
 
-def _known(codes: list[str] | None) -> list[str] | None:
-    """Refuse a code that no letter can have, which would silently match none."""
-    for code in codes or ():
-        if code not in CODES:
-            raise typer.BadParameter(f"no dead letter has the code {code!r:.40}. The codes are {', '.join(CODES)}")
-    return codes
-
-
 Job = Annotated[str, typer.Argument(metavar="JOB", help="Job id.")]
 Jobs = Annotated[list[str] | None, typer.Argument(metavar="JOB", help="Job ids.")]
 Codes = Annotated[
     list[str] | None,
-    typer.Option("--code", metavar="CODE", callback=_known, help="Error code; repeatable.", rich_help_panel=_WHICH),
+    typer.Option("--code", metavar="CODE", help="Error code; repeatable.", rich_help_panel=_WHICH),
 ]
 Since = Annotated[
     str | None,

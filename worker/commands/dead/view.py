@@ -35,7 +35,8 @@ def show_list(letters: Sequence[Letter], *, matched: int, in_queue: int, console
 
 def _cells(letter: Letter) -> list[str]:
     when = (letter.failed_at or "")[:_SECONDS]
-    cells = (when, letter.job_id, letter.code, letter.publisher, letter.model_version, f"{letter.body_bytes}")
+    code = f"{letter.code} ({letter.problem_reason})" if letter.problem_reason else letter.code
+    cells = (when, letter.job_id, code, letter.publisher, letter.model_version, f"{letter.body_bytes}")
     return [printable(cell or "-") for cell in (*cells, letter.reason)]
 
 
@@ -57,7 +58,7 @@ def show_letter(letter: Letter, console: Console) -> None:
 
 
 def _rows(document: Mapping[str, Any]) -> list[tuple[str, str]]:
-    nested = {"diagnostics", "headers"}
+    nested = {"diagnostics", "capsule", "headers"}
     plain = [(name.replace("_", " "), _plain(value)) for name, value in document.items() if name not in nested]
     diagnostics = [(name.replace("-", " "), _plain(value)) for name, value in document["diagnostics"].items()]
     return plain + diagnostics + [(f"header {name}", _plain(value)) for name, value in document["headers"].items()]

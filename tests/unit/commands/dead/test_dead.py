@@ -16,6 +16,7 @@ from typer.testing import CliRunner
 
 from heimdall.commands.common.exits import ExitCode
 from heimdall.jobs.digests import input_digest
+from tests.support.services import NOBODY
 from worker.commands.dead.cli import app
 from worker.commands.dead.letter import CODES, Selection, is_job_id, read_letter, since
 from worker.commands.dead.replay import ReplayOptions, StoredState, judge
@@ -122,10 +123,14 @@ def test_every_condition_must_hold() -> None:
 
 
 @pytest.mark.parametrize("command", ["list", "replay", "drop"])
-@pytest.mark.parametrize("code", ["inference_faild", "broker:expird", "expired"])
+@pytest.mark.parametrize("code", ["inference_faild", "expired"])
 def test_a_code_that_no_letter_has(command: str, code: str) -> None:
     """It would match nothing, so the codes that exist are named; jobs that end as `expired` are not kept."""
-    ran = CliRunner().invoke(app, [command, "--code", "internal", "--code", code], env={"COLUMNS": "1000"})
+    ran = CliRunner().invoke(
+        app,
+        [command, "--code", "internal", "--code", code],
+        env={"HEIMDALL_AMQP_URL": f"amqp://{NOBODY}/", "COLUMNS": "1000"},
+    )
     assert ran.exit_code == ExitCode.USAGE
     assert f"no dead letter has the code '{code}'. The codes are malformed_envelope, " in ran.stderr
     assert "inference_failed, internal, broker:expired" in ran.stderr

@@ -8,6 +8,7 @@
 #   Prometheus  http://127.0.0.1:9090
 #   Grafana     http://127.0.0.1:3000      (anonymous viewer)
 #
+# Health checks bypass `http_proxy`, which Docker may set in every container.
 # Logins here are for a laptop: every port is published on loopback only. docs/permissions.md says who may do what.
 
 name: heimdall
@@ -34,6 +35,7 @@ services:
     volumes:
       - rabbitmq:/var/lib/rabbitmq
       - ./deploy/rabbitmq/rabbitmq.conf:/etc/rabbitmq/conf.d/20-heimdall.conf:ro
+      - ./deploy/rabbitmq/rabbitmq-4.3.conf:/etc/rabbitmq/conf.d/21-heimdall-4.3.conf:ro
       - ./deploy/rabbitmq/definitions.json:/etc/rabbitmq/definitions.json:ro
       - ./deploy/rabbitmq/enabled_plugins:/etc/rabbitmq/enabled_plugins:ro
     healthcheck:
@@ -79,7 +81,7 @@ services:
     ports: ["127.0.0.1:5000:5000"]
     volumes: ["mlflow:/data"]
     healthcheck:
-      test: ["CMD", "python", "-c", "import urllib.request as u; u.urlopen('http://127.0.0.1:5000/health', timeout=2)"]
+      test: ["CMD", "python", "-c", "import urllib.request as u; u.build_opener(u.ProxyHandler({})).open('http://127.0.0.1:5000/health', timeout=2)"]
       interval: 10s
       timeout: 5s
       start_period: 60s
@@ -116,7 +118,6 @@ services:
       HEIMDALL_REDIS_URL: redis://client:client@redis:6379/0
       HEIMDALL_GATEWAY_HOST: 0.0.0.0
       HEIMDALL_GATEWAY_PORT: "8090"
-      HEIMDALL_GATEWAY_WORKER_URL: http://worker:8080
       HEIMDALL_GATEWAY_TOKENS: |
         [client]
         role = "submit"
@@ -133,7 +134,7 @@ services:
     mem_limit: 2g
     stop_grace_period: 40s # It finishes open requests for up to 25 s.
     healthcheck:
-      test: ["CMD", "python", "-c", "import urllib.request as u; u.urlopen('http://127.0.0.1:8090/health/live', timeout=2)"]
+      test: ["CMD", "python", "-c", "import urllib.request as u; u.build_opener(u.ProxyHandler({})).open('http://127.0.0.1:8090/health/live', timeout=2)"]
       interval: 10s
       timeout: 3s
       start_period: 20s
@@ -185,7 +186,7 @@ services:
       - ./deploy/prometheus:/etc/prometheus:ro
       - prometheus:/prometheus
     healthcheck:
-      test: ["CMD", "wget", "-q", "-O", "/dev/null", "http://127.0.0.1:9090/-/ready"]
+      test: ["CMD", "wget", "-q", "-Y", "off", "-O", "/dev/null", "http://127.0.0.1:9090/-/ready"]
       interval: 10s
       timeout: 3s
       retries: 6
@@ -205,7 +206,7 @@ services:
       - ./deploy/grafana/dashboards:/etc/heimdall/dashboards:ro
       - grafana:/var/lib/grafana
     healthcheck:
-      test: ["CMD", "wget", "-q", "-O", "/dev/null", "http://127.0.0.1:3000/api/health"]
+      test: ["CMD", "wget", "-q", "-Y", "off", "-O", "/dev/null", "http://127.0.0.1:3000/api/health"]
       interval: 10s
       timeout: 3s
       retries: 6

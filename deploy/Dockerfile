@@ -47,7 +47,7 @@ WORKDIR /data
 VOLUME /data
 EXPOSE 5000
 HEALTHCHECK --interval=10s --timeout=5s --start-period=60s --retries=6 \
-    CMD ["python", "-c", "import urllib.request as u; u.urlopen('http://127.0.0.1:5000/health', timeout=4)"]
+    CMD ["python", "-c", "import urllib.request as u; u.build_opener(u.ProxyHandler({})).open('http://127.0.0.1:5000/health', timeout=4)"]
 ENTRYPOINT ["mlflow", "server", "--host", "0.0.0.0", "--port", "5000", \
             "--backend-store-uri", "sqlite:////data/mlflow.db", "--artifacts-destination", "/data/artifacts"]
 
@@ -63,7 +63,7 @@ WORKDIR /tmp
 EXPOSE 8080
 # Liveness only: a broker or Redis that is away must not restart the worker.
 HEALTHCHECK --interval=10s --timeout=3s --start-period=60s --retries=3 \
-    CMD ["python", "-c", "import os, urllib.request as u; u.urlopen('http://127.0.0.1:' + os.environ['HEIMDALL_HTTP_PORT'] + '/health/live', timeout=2)"]
+    CMD ["python", "-c", "import os, urllib.request as u; u.build_opener(u.ProxyHandler({})).open('http://127.0.0.1:' + os.environ['HEIMDALL_HTTP_PORT'] + '/health/live', timeout=2)"]
 # Exec form: SIGTERM reaches the worker itself, which then drains.
 STOPSIGNAL SIGTERM
 ENTRYPOINT ["python", "-m", "worker"]

@@ -144,6 +144,15 @@ tests:
             exp_annotations:
               summary: Over a fifth of the jobs end with an error.
               runbook: docs/runbook.md#heimdallerrors
+  - name: HeimdallErrors on a quiet channel
+    interval: 1m
+    input_series:
+      - series: 'heimdall_jobs_total{job="heimdall-worker",instance="w:8080",outcome="error"}'
+        values: 0+60x60
+      - series: 'heimdall_errors_total{job="heimdall-worker",instance="w:8080",code="no_common_signal"}'
+        values: 0+60x60
+    alert_rule_test:
+      - { eval_time: 50m, alertname: HeimdallErrors, exp_alerts: [] }
   - name: HeimdallSlow
     interval: 1m
     input_series:

@@ -57,8 +57,10 @@ groups:
           summary: heimdall.dead holds over 1000 jobs, or over 80 % of its bytes; when full it drops its oldest.
           runbook: docs/runbook.md#heimdalldeadletterqueuefills
       - alert: HeimdallErrors
+        # A quiet channel is no fault.
         expr: >-
-          sum(rate(heimdall_jobs_total{outcome="error"}[10m]))
+          (sum(rate(heimdall_jobs_total{outcome="error"}[10m]))
+          - (sum(rate(heimdall_errors_total{code="no_common_signal"}[10m])) or vector(0)))
           / sum(rate(heimdall_jobs_total[10m])) > 0.2
         for: 5m
         labels: { severity: warning }

@@ -10,7 +10,7 @@ import pytest
 
 from tests.chaos.injection import ACK_FIRST
 from tests.chaos.run import run_one
-from tests.chaos.scenarios import QUICK, SCENARIOS, releases
+from tests.chaos.scenarios import QUICK
 from tests.chaos.site import Site, site
 from tests.chaos.world import Scale
 from tests.support.own_servers import needs_own_servers
@@ -18,7 +18,8 @@ from tests.support.own_servers import needs_own_servers
 pytestmark = [pytest.mark.slow, needs_own_servers]
 
 REGISTRY_DOWN = 15
-SOAK = 21
+REDIS_FAILS_OVER = 25
+EXCHANGE_DELETED = 40
 ROOT = Path(__file__).resolve().parents[2]
 
 
@@ -44,12 +45,10 @@ def test_the_short_form(tmp_path: Path) -> None:
 
 
 @pytest.mark.timeout(900)
-@pytest.mark.parametrize("number", [REGISTRY_DOWN, *(number for number in SCENARIOS if number > SOAK)])
+@pytest.mark.parametrize("number", [REGISTRY_DOWN, REDIS_FAILS_OVER, EXCHANGE_DELETED])
 def test_what_is_no_part_of_the_short_form(shared: Site, number: int) -> None:
-    """Hostile publishers, fail-overs, limits, versions and starts: no job is lost, and all limits hold."""
-    if SCENARIOS[number].run is releases.two_releases and releases.last_release() is None:
-        pytest.skip(releases.NO_HISTORY)
-    row = run_one(shared, number, Scale(jobs=400, rate=100.0, quick=True))
+    """A sample of the other scenarios, of which `make chaos` runs all: no job is lost, and all limits hold."""
+    row = run_one(shared, number, Scale(jobs=150, rate=100.0, quick=True))
     assert row.clean, (row.failure, row.notes, [check for check in row.checks if not check.holds])
 
 

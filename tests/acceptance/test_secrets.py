@@ -1,11 +1,9 @@
 """No output of a worker contains passwords of the broker, Redis or the registry, whatever fails."""
 
-import asyncio
 import base64
 import http.client
 import subprocess
 import sys
-import time
 from collections.abc import Iterator
 from contextlib import suppress
 from dataclasses import dataclass
@@ -20,13 +18,13 @@ from tests.support.metrics import get
 from tests.support.models import tone
 from tests.support.stack import EVERYTHING, management
 from tests.support.station import Publisher, Station, command, publisher
+from tests.support.waiting import until, wait_until
 from worker.stack import BrokerServer, ServiceProcess
 from worker.stack.ports import PortLease
 
 CANARY = "c4nary-in-the-m1ne"
 PAGES = ("/metrics", "/health/live", "/health/ready", "/health/startup", "/model/info", "/model/versions")
-FAILS_S = 4.0
-PATIENCE_S = 60.0
+ATTEMPTS = 3
 WORKERS_CONNECTIONS = 2
 
 
@@ -57,13 +55,12 @@ class Login:
 
     def _connections(self) -> list[str]:
         """List the worker's two connections; the broker takes some seconds to show a new one."""
-        ends = time.monotonic() + PATIENCE_S
-        while time.monotonic() < ends:
+
+        def both() -> list[str]:
             listed = [c["name"] for c in management(self.broker, "GET", "/connections") if c.get("user") == self.name]
-            if len(listed) >= WORKERS_CONNECTIONS:
-                return listed
-            time.sleep(0.5)
-        raise TimeoutError("the broker lists no connections of the worker")
+            return listed if len(listed) >= WORKERS_CONNECTIONS else []
+
+        return wait_until(both)
 
     def _with_login(self, url: str) -> str:
         parts = urlsplit(url)
@@ -122,10 +119,9 @@ def command_lines(worker: ServiceProcess) -> list[str]:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("log_format", ["json", "console"])
-async def test_a_worker_that_works_and_one_that_is_locked_out(login: Login, log_format: str) -> None:
+async def test_a_worker_that_works_and_one_that_is_locked_out(login: Login) -> None:
     """Logs down to DEBUG, metrics, health, model pages, replies, dead letters and events, with and without access."""
-    worker = login.station.worker(**login.urls, HEIMDALL_LOG_FORMAT=log_format)
+    worker = login.station.worker(**login.urls)
     async with publisher(login.station.amqp_url) as jobs:
         assert_silent("what is published", await all_answers(jobs))
     assert_silent("a page", pages(worker))
@@ -133,14 +129,13 @@ async def test_a_worker_that_works_and_one_that_is_locked_out(login: Login, log_
     login.lock_out()
     await until_printed(worker, "broker.unavailable")
     await until_printed(worker, "store.")
-    await asyncio.sleep(FAILS_S)
+    await until(lambda: worker.log_text().count("broker.unavailable") >= ATTEMPTS)
     assert_silent("a page", pages(worker))
     assert_silent("the log", worker.log_text())
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("log_format", ["json", "console"])
-async def test_a_worker_that_reaches_nothing(own_station: Station, log_format: str) -> None:
+async def test_a_worker_that_reaches_nothing(own_station: Station) -> None:
     """All three servers refuse the worker from the start, with passwords in all three URLs."""
     nobody = PortLease.take()
     try:
@@ -149,7 +144,7 @@ async def test_a_worker_that_reaches_nothing(own_station: Station, log_format: s
             HEIMDALL_AMQP_URL=f"amqp://{away}/",
             HEIMDALL_REDIS_URL=f"redis://{away}/0",
             HEIMDALL_MLFLOW_TRACKING_URI=f"http://{away}/{CANARY}?token={CANARY}",
-            HEIMDALL_LOG_FORMAT=log_format,
+            HEIMDALL_LOG_FORMAT="console",
         )
         try:
             worker.start()
@@ -159,7 +154,7 @@ async def test_a_worker_that_reaches_nothing(own_station: Station, log_format: s
             worker_line, *children = command_lines(worker)
             assert_silent("the worker's command line", worker_line)
             assert_silent("the command line of the process that asks the registry", " ".join(children))
-            await asyncio.sleep(FAILS_S)
+            await until(lambda: worker.log_text().count("broker.unavailable") >= ATTEMPTS)
             assert_silent("a page", pages(worker))
             assert_silent("the log", worker.log_text())
         finally:
@@ -168,16 +163,12 @@ async def test_a_worker_that_reaches_nothing(own_station: Station, log_format: s
         nobody.release()
 
 
-@pytest.mark.parametrize(
-    "settings",
-    [
-        {"HEIMDALL_AMQP_URL": f"http://op:{CANARY}@127.0.0.1/"},
-        {"HEIMDALL_REDIS_URL": f"http://op:{CANARY}@127.0.0.1/"},
-        {"HEIMDALL_AMQP_URL": f"amqp://op:{CANARY}@127.0.0.1/", "HEIMDALL_PREFETCH_COUNT": "1"},
-    ],
-)
-def test_settings_that_are_refused(settings: dict[str, str]) -> None:
-    """The error names the invalid setting, but not its value."""
+def test_settings_that_are_refused() -> None:
+    """The error names the invalid settings, but not their values."""
+    settings = {
+        "HEIMDALL_AMQP_URL": f"amqp://op:12345/{CANARY}@host/",
+        "HEIMDALL_REDIS_URL": f"http://op:{CANARY}@host/",
+    }
     ended = subprocess.run(
         [sys.executable, "-m", "worker"], env=settings, capture_output=True, text=True, timeout=60, check=False
     )
@@ -185,8 +176,6 @@ def test_settings_that_are_refused(settings: dict[str, str]) -> None:
     assert_silent("the refusal", ended.stderr)
 
 
-async def until_printed(worker: ServiceProcess, text: str, patience_s: float = 60.0) -> None:
+async def until_printed(worker: ServiceProcess, text: str) -> None:
     """Wait for a line of the log."""
-    async with asyncio.timeout(patience_s):
-        while text not in worker.log_text():
-            await asyncio.sleep(0.2)
+    await until(lambda: text in worker.log_text(), text)

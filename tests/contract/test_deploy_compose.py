@@ -4,9 +4,14 @@ import base64
 import hashlib
 import json
 import re
+import shutil
+import subprocess
+import sys
 import tomllib
+from http.server import BaseHTTPRequestHandler, HTTPServer
 from importlib.util import find_spec
 from pathlib import Path
+from threading import Thread
 from typing import Any
 from urllib.parse import urlsplit
 
@@ -18,8 +23,10 @@ import yaml
 from deploy.local.image import TARGETS
 from heimdall.commands.gateway import app as gateway
 from heimdall.gateway.tokens import read_tokens
+from tests.support.composed import Service
 from tests.support.manifests import ROOT, amount
 from tests.support.secured import settings_of
+from tests.support.services import NOBODY
 from worker.config import ENV_PREFIX, Settings
 from worker.stack.broker import ALONE
 
@@ -212,3 +219,42 @@ def test_private_brokers_keep_the_log_of_the_deployed_one() -> None:
     """Tests and benchmarks use the same quorum log settings as deployments."""
     deployed = settings_of(ROOT / "deploy/rabbitmq/rabbitmq.conf", "=")
     assert deployed.items() >= ALONE.items()
+
+
+def test_the_brokers_release_gets_its_own_key_for_the_log() -> None:
+    """RabbitMQ 4.3 ignores the key of earlier releases, which in turn do not start with its key."""
+    broker = SERVICES["rabbitmq"]
+    release = tuple(map(int, re.search(r":(\d+)\.(\d+)", broker["image"]).groups()))
+    files = [volume.split(":")[0] for volume in broker["volumes"] if "/conf.d/" in volume]
+    settings = {key: value for file in files for key, value in settings_of(ROOT / file, "=").items()}
+    wanted = ALONE["raft.wal_max_size_bytes"] if release >= (4, 3) else None
+    assert settings.get("quorum_queue.wal_max_size_bytes") == wanted
+
+
+@pytest.mark.parametrize("name", ["worker", "gateway", "mlflow", "prometheus", "grafana"])
+def test_health_checks_bypass_a_proxy(name: str) -> None:
+    """Docker sets `http_proxy` in every container if the host has one."""
+    program, *arguments = SERVICES[name].get("healthcheck", {}).get("test", [None])[1:] or Service.of(name).health
+    if shutil.which(program := sys.executable if program == "python" else program) is None:
+        pytest.skip(f"{program} is not installed")
+
+    class Healthy(BaseHTTPRequestHandler):
+        def do_GET(self) -> None:
+            self.send_response(200)
+            self.end_headers()
+
+    with HTTPServer(("127.0.0.1", 0), Healthy) as server:
+        Thread(target=server.serve_forever, args=(0.01,), daemon=True).start()
+        argv = [re.sub(r"(?<=127\.0\.0\.1:)\d+", str(server.server_port), word) for word in arguments]
+        environment = {"http_proxy": f"http://{NOBODY}", "HEIMDALL_HTTP_PORT": str(server.server_port)}
+        done = subprocess.run([shutil.which(program), *argv], env=environment, capture_output=True, check=False)
+        server.shutdown()
+    assert done.returncode == 0, done.stderr
+
+
+def test_dynamic_reply_queues_are_allowed_and_bounded() -> None:
+    """AMQP 1.0 clients get them under names of another form."""
+    definitions = json.loads((ROOT / "deploy/rabbitmq/definitions.json").read_text(encoding="utf-8"))
+    client = next(one for one in definitions["permissions"] if one["user"] == "client")
+    for pattern in (client["configure"], client["read"], definitions["policies"][0]["pattern"]):
+        assert re.match(pattern, "amq.dyn-a1")

@@ -355,6 +355,7 @@ def test_rabbitmq_is_configured_as_on_a_laptop(manifests: tuple[Manifest, ...]) 
 def test_the_scaler_counts_what_workers_hold(manifests: tuple[Manifest, ...]) -> None:
     """A queue that exists, unacknowledged jobs included, and a target that one worker's prefetch does not reach."""
     (trigger,) = only(manifests, "ScaledObject", "heimdall-worker")["spec"]["triggers"]
+    assert trigger["metricType"] == "AverageValue", "KEDA 2.17.0 refuses `fallback` without it"
     metadata = trigger["metadata"]
     assert metadata["queueName"] in {queue["name"] for queue in DEFINITIONS["queues"]}
     assert (metadata["protocol"], metadata["excludeUnacknowledged"]) == ("http", "false")
@@ -433,6 +434,7 @@ def test_the_gateway_component_fits_what_is_there(tmp_path: Path, base: str, com
     for manifest in ours:
         validate_manifest(manifest)
     (container,) = only(found, "Deployment", "heimdall-gateway")["spec"]["template"]["spec"]["containers"]
+    assert container["lifecycle"]["preStop"]["exec"]["command"][0] == "sleep"
     known = {str(option.envvar) for option in typer.main.get_command(gateway).params if option.envvar}
     variables = {entry["name"]: entry.get("value") for entry in container["env"]}
     assert {name for name in variables if name.startswith(ENV_PREFIX)} <= known

@@ -10,6 +10,7 @@ import yaml
 from deploy.local.prometheus import promtool
 from worker.stack.errors import LocalStackError
 
+pytestmark = pytest.mark.slow
 ROOT = Path(__file__).parents[2]
 FOLDER = ROOT / "deploy/prometheus"
 RULES = yaml.safe_load((FOLDER / "alerts.yml").read_text())["groups"][0]["rules"]

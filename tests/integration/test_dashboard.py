@@ -18,11 +18,12 @@ from deploy.local.prometheus import prometheus
 from tests.support.models import tone
 from tests.support.stack import fresh_database
 from tests.support.station import Station, publisher, station
+from tests.support.waiting import wait_until
 from tests.support.worlds import copied_registry
 from worker.stack import BrokerServer, RedisServer, rabbit_node, rabbitmq
 from worker.stack.ports import PortLease
 
-pytestmark = [pytest.mark.slow, pytest.mark.xdist_group("dashboard")]
+pytestmark = pytest.mark.slow
 
 ROOT = Path(__file__).parents[2]
 DASHBOARD = json.loads((ROOT / "deploy/grafana/dashboards/worker.json").read_text())
@@ -149,10 +150,7 @@ def test_every_query_of_the_alerts_asks_for_metrics_that_exist(server: str) -> N
 
 def test_dead_letters_fire_their_alert(server: str) -> None:
     """The alert fires with a real worker as in the rule tests, and no other alert does."""
-    deadline = time.monotonic() + 120
-    while not (firing := [a for a in ask(server, "alerts")["alerts"] if a["state"] == "firing"]):
-        assert time.monotonic() < deadline
-        time.sleep(0.2)
+    firing = wait_until(lambda: [a for a in ask(server, "alerts")["alerts"] if a["state"] == "firing"], timeout=120)
     assert {(alert["labels"]["alertname"], alert["labels"].get("code")) for alert in firing} == {
         ("HeimdallDeadLetters", "malformed_iq")
     }

@@ -22,6 +22,7 @@ from worker.commands.dead.replay import _TAKE_IF_SAME
 from worker.store.outcomes import _SAVE
 from worker.store.shares import _FILL
 
+pytestmark = pytest.mark.slow
 PAGE = (Path(__file__).parents[2] / "docs/permissions.md").read_text(encoding="utf-8")
 ACCESS_REFUSED, PRECONDITION_FAILED = 403, 406
 UNAUTHORIZED = 401
@@ -250,6 +251,8 @@ REDIS_ACTIONS: dict[str, Callable[[redis_client.Redis], object]] = {
     "read the cache": lambda client: client.mget(["heimdall:cache:f:a", "heimdall:cache:r:a"]),
     "write the cache": lambda client: client.set("heimdall:cache:r:a", b"x", ex=10),
     "probe with a write": lambda client: client.set("heimdall:probe:a", b"1", ex=10),
+    "read the model pages": lambda client: client.get("heimdall:model:pages"),
+    "write the model pages": lambda client: client.set("heimdall:model:pages", b"{}", ex=10),
     "read the memory usage": lambda client: client.info("memory"),
     "read any other key": lambda client: client.get("session:somebody"),
     "write any other key": lambda client: client.set("session:somebody", b"x"),

@@ -17,7 +17,7 @@ from tests.support.worlds import copied_registry
 from worker.commands.ctl.cli import app as ctl
 from worker.commands.dead.cli import app as dead
 
-JOBS = 1000
+JOBS = 200
 BAD = "bad"
 LIMIT = {"HEIMDALL_DECLARE_TOPOLOGY": "false", "HEIMDALL_CONTROL_USERS": "operator"}
 

@@ -104,7 +104,8 @@ class Room:
         self.start(Service("names", ["/usr/bin/python3", str(ROOT / "tests/support/names.py")], {}, []))
         for service in SERVICES.values():
             for volume in service.get("volumes", []):
-                self._mount(*volume.split(":")[:2])
+                if "rabbitmq-4.3.conf" not in volume:  # The RabbitMQ of this machine may be too old to start with it.
+                    self._mount(*volume.split(":")[:2])
 
     def close(self) -> None:
         """End all services."""

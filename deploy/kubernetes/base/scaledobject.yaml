@@ -1,5 +1,6 @@
 # KEDA scales the workers with the length of the queue. Unacknowledged jobs count too: otherwise the queue would look
 # empty as soon as the workers have prefetched it, and they would be stopped while they compute.
+# Needs KEDA 2.16 or later, for `username` and `password`.
 apiVersion: keda.sh/v1alpha1
 kind: ScaledObject
 metadata:
@@ -23,6 +24,7 @@ spec:
             - { type: Pods, value: 1, periodSeconds: 60 }
   triggers:
     - type: rabbitmq
+      metricType: AverageValue # KEDA 2.17.0 refuses `fallback` without it.
       metadata:
         protocol: http # Only the HTTP API counts unacknowledged messages.
         host: http://rabbitmq.heimdall.svc:15672 # KEDA runs in another namespace.

@@ -16,7 +16,7 @@ spec:
     spec:
       automountServiceAccountToken: false
       enableServiceLinks: false # Otherwise a variable of the Service would look like the setting HEIMDALL_GATEWAY_PORT.
-      terminationGracePeriodSeconds: 40 # It finishes open requests for up to 25 s.
+      terminationGracePeriodSeconds: 40 # preStop, and up to 25 s to finish open requests.
       securityContext:
         runAsNonRoot: true
         runAsUser: 10001
@@ -51,6 +51,9 @@ spec:
               value: /etc/heimdall/tokens.toml
           ports:
             - { name: http, containerPort: 8090 }
+          lifecycle:
+            preStop: # Requests keep arriving until every node has removed the pod from the Service.
+              exec: { command: [sleep, "5"] }
           startupProbe:
             httpGet: { path: /health/live, port: http }
             periodSeconds: 1

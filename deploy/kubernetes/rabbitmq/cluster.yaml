@@ -11,7 +11,7 @@ spec:
     requests: { cpu: "1", memory: 4Gi }
     limits: { memory: 4Gi }
   rabbitmq:
-    # As in deploy/rabbitmq/rabbitmq.conf, except raft.wal_max_size_bytes: measure that in a cluster first (ADR 17).
+    # As in deploy/rabbitmq/rabbitmq.conf, except wal_max_size_bytes, which may slow the elections of a cluster.
     additionalConfig: |
       vm_memory_high_watermark.relative = 0.6
       disk_free_limit.absolute = 2GB

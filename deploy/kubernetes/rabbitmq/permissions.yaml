@@ -19,9 +19,9 @@ spec:
   vhost: /
   userReference: { name: heimdall-client }
   permissions:
-    configure: ^(amq\.gen-.*|heimdall\.reply\.client\.[^.]+)$
-    write: ^(heimdall\.iq|amq\.gen-.*|heimdall\.reply\.client\.[^.]+)$
-    read: ^(heimdall\.events|amq\.gen-.*|heimdall\.reply\.client\.[^.]+)$
+    configure: ^(amq\.(gen|dyn)-.*|heimdall\.reply\.client\.[^.]+)$
+    write: ^(heimdall\.iq|amq\.(gen|dyn)-.*|heimdall\.reply\.client\.[^.]+)$
+    read: ^(heimdall\.events|amq\.(gen|dyn)-.*|heimdall\.reply\.client\.[^.]+)$
   rabbitmqClusterReference: { name: rabbitmq }
 ---
 apiVersion: rabbitmq.com/v1beta1
@@ -34,7 +34,7 @@ spec:
   permissions:
     configure: ^amq\.gen-.*$
     write: ^(amq\.default|heimdall\.(events|dead)|amq\.gen-.*)$
-    read: ^(heimdall\.(inference|control)|amq\.gen-.*)$
+    read: ^(heimdall\.(inference|iq|control)|amq\.gen-.*)$
   rabbitmqClusterReference: { name: rabbitmq }
 ---
 apiVersion: rabbitmq.com/v1beta1

@@ -5,7 +5,7 @@ metadata:
   name: heimdall-replies
 spec:
   name: heimdall.replies
-  pattern: ^(amq\.gen-|heimdall\.reply\.)
+  pattern: ^(amq\.(gen|dyn)-|heimdall\.reply\.)
   applyTo: queues
   priority: 0
   definition:

@@ -119,8 +119,7 @@ def timing_contract(plan: ModelPlan) -> dict[str, Any]:
 
 def timing_graph() -> onnx.ModelProto:
     """The solver of the demo."""
-    sites_m = NORTHWEST.site_positions_m - np.array([0.0, 0.0, NORTHWEST.ground_m])
-    return solver.build(sites_m / timing_model.KM_M, np.array(NORTHWEST.area.bounds) / timing_model.KM_M)
+    return solver.build(len(NORTHWEST.sites), solver.VOICE)
 
 
 def graph(plan: ModelPlan) -> onnx.ModelProto:

@@ -24,8 +24,9 @@ from heimdall.geo.geojson import FixIdentity, feature_collections
 from heimdall.model.admission import Admission
 from heimdall.model.contract.document import METADATA_KEY, ModelContract
 from heimdall.model.contract.inputs import LogMelInput, ReceiverFeaturesInput, ReceiverMaskInput
-from heimdall.model.contract.receivers import Slots
+from heimdall.model.contract.receivers import Slots, slot_receivers
 from heimdall.model.outputs import Estimate, read_outputs
+from heimdall.model.propagation import path_prior
 from heimdall.model.seating import TOGETHER_IQ, UNAMBIGUOUS_RECEIVERS
 from heimdall.wire.events import COMPLETE
 from heimdall.wire.job import DEFAULT_CONFIDENCE
@@ -87,6 +88,7 @@ class Recipe:
         self._timed = {n: i for n, i in self.contract.inputs.items() if isinstance(i, ReceiverFeaturesInput)}
         self._origin = _origin(self.contract)
         self._slots = _slots(self.contract)
+        self._sites = _site_columns(self.contract)
         self._admission = Admission(self.contract)
         tune_memory()
         digest = hashlib.sha256(model_path.read_bytes()).hexdigest()
@@ -188,9 +190,11 @@ class Recipe:
             tensors[name][:, seats] = mask.true_means == "present"
         for name, timed in self._timed.items():
             for row, one in zip(tensors[name], iq, strict=True):
-                row[seats] = self._arrivals(timed, one)
+                row[seats] = self._arrivals(timed, one, seats)
 
-    def _arrivals(self, timed: ReceiverFeaturesInput, iq: NDArray[np.complex64]) -> NDArray[np.float64]:
+    def _arrivals(
+        self, timed: ReceiverFeaturesInput, iq: NDArray[np.complex64], seats: Sequence[int]
+    ) -> NDArray[np.float64]:
         """Timing columns of one job whose receivers all have the contract's clock accuracy."""
         timing, rate = self.contract.timing, self.contract.sample_rate
         assert timing is not None
@@ -202,7 +206,7 @@ class Recipe:
             "arrival_tilt_ns": 1e9 * found.tilt_s,
             "arrival_heard": found.heard,
             "time_sigma_ns": np.full(len(iq), timing.time_sigma_ns),
-        }
+        } | {name: column[seats] for name, column in self._sites.items()}
         return np.stack([(values[column.name] - column.offset) / column.scale for column in timed.columns], axis=-1)
 
     def _about(self, index: int, job_id: str, captured: str | None, now_ns: int, outside: bool) -> dict[str, Any]:  # noqa: FBT001
@@ -239,6 +243,19 @@ def _origin(contract: ModelContract) -> tuple[float, float] | None:
     if isinstance(origin, str):
         raise TypeError("a recipe reads absolute positions, or those from a fixed origin; not from a centroid")
     return None if origin is None else (origin.latitude, origin.longitude)
+
+
+def _site_columns(contract: ModelContract) -> dict[str, NDArray[np.float64]]:
+    """The solver's columns that are the same in every job of a fixed network, by slot."""
+    origin, receivers = _origin(contract), tuple(slot_receivers(contract.receivers))
+    if origin is None or not contract.needs_path:
+        return {}
+    latitude, longitude, altitude = np.array(
+        [(one.geolocation.latitude, one.geolocation.longitude, one.geolocation.altitude_m) for one in receivers]
+    ).T
+    path = path_prior(receivers, tuple(range(len(receivers))), None, None, contract.transmitter)
+    places = {"lat": latitude, "delta_lat": latitude - origin[0], "delta_lon": longitude - origin[1], "alt": altitude}
+    return places | {name: np.full(len(receivers), value) for name, value in path.columns.items()}
 
 
 def _slots(contract: ModelContract) -> dict[str, int]:

@@ -31,9 +31,9 @@ def _described(network: Network) -> dict[str, str]:
     return {
         "input": f"times of arrival of {len(network.sites)} receivers, measured by the worker (contract, `timing`: "
         f"±{how['max_lag_s'] * 1e6:g} µs, offsets to {how['max_offset_hz']:g} Hz), and the accuracy of their clocks",
-        "output": f"east and north of {latitude} N, {longitude} E; Cholesky factor of the covariance; consistency",
-        "model": f"the best of 24 x 24 cells, then {solver.STEPS} Gauss-Newton steps with the time of transmission "
-        "eliminated; with six or more receivers and inconsistent arrivals, outliers are given less weight",
+        "output": f"degrees from {latitude} N, {longitude} E; Cholesky factor of the covariance; consistency",
+        "model": "the built-in model's solver; of five or more receivers, one that makes the arrivals inconsistent is "
+        "left out",
         "training": "none; two constants are fitted to simulated voice: "
         f"measured sigmas are multiplied by {solver.VOICE.sigma_scale:g}, "
         f"and {solver.VOICE.shared_echo:.0%} of each receiver's echo variance is the mean over all receivers",

@@ -7,38 +7,32 @@ The file is `examples/models/<network>-timing.onnx`; nothing is trained. Its che
 """
 
 import argparse
+import base64
 import math
 from pathlib import Path
 from typing import Any, Final
 
 import numpy as np
-import onnx
-import onnxruntime
 
 from examples.training.card import LICENCE
-from examples.training.features import FeaturePath
-from examples.training.golden import first_channels, golden
+from examples.training.golden import first_channels
 from examples.training.model_file import contract as power_contract
-from examples.training.model_file import read_contract, write_contract
-from heimdall.model.contract.document import ModelContract
+from examples.training.model_file import read_contract
 from heimdall.simulation.network import NETWORKS, Network
 from heimdall.simulation.propagation import SPEED_OF_LIGHT_M_S
 from heimdall.simulation.scenes import FreshScene, fresh_scenes
 from heimdall.simulation.simulator import RECEIVER_SIGMA_PPM
-from heimdall.solver.solver import COLUMNS, INPUT, NS_PER_KM, OUTPUTS, build
+from heimdall.solver.export import solver_contract, write_model
+from heimdall.solver.solver import VOICE, build
 
 MODELS: Final = Path(__file__).parent.parent / "models"
 # The band of an FM voice, with room for the error of the transmitter's oscillator.
 BANDS: Final = [[-8_000.0, 8_000.0]]
 WORST_CLOCK_S: Final = 1e-6
 MIN_SAMPLES: Final = 512
-CHECKS: Final = [
-    {"flag": "inconsistent", "output": OUTPUTS[2], "below": 0.01, "false_alarm": 0.01},
-    {"flag": "poor_geometry", "value": "dop", "above": 4.0},
-]
+HEIGHT_SIGMA_M: Final = 10.0
 GOLDEN_SAMPLES: Final = 1024
 GOLDEN_SEED: Final = 21
-KM_M: Final = 1e3
 _SIGMAS: Final = 4.0
 _OFFSETS: Final = 6.0
 
@@ -57,25 +51,17 @@ def timing(network: Network) -> dict[str, Any]:
     }
 
 
-def receivers_input() -> dict[str, Any]:
-    """The graph's only input. Unused rows are zeros, which means that the receiver hears nothing."""
-    kilometres = [{"name": name, "scale": NS_PER_KM} for name in COLUMNS if name != "arrival_heard"]
-    return {
-        "feature": "receiver_features",
-        "dtype": "float32",
-        "axes": ["batch", "receiver", "column"],
-        "fill": 0.0,
-        "columns": [*kilometres, {"name": "arrival_heard"}],
-    }
-
-
 def contract(network: Network) -> dict[str, Any]:
     """The model contract, without golden vectors."""
-    return power_contract(network, 1.0) | {
+    latitude, longitude = network.origin
+    solver = solver_contract({"latitude": latitude, "longitude": longitude})
+    return {
+        **power_contract(network, 1.0),
+        **solver,
         "min_samples": MIN_SAMPLES,
         "timing": timing(network),
-        "inputs": {INPUT: receivers_input()},
-        "checks": [*CHECKS, *familiarity(network)],
+        "transmitter": {"height_m": network.ground_m, "height_sigma_m": HEIGHT_SIGMA_M},
+        "checks": [*solver["checks"], *familiarity(network)],
         "card": {"data": "simulated", "licence": LICENCE, "title": f"Heimdall timing model, network {network.name}"},
     }
 
@@ -88,15 +74,8 @@ def familiarity(network: Network) -> list[dict[str, Any]]:
 
 def export(network: Network, path: Path) -> Path:
     """Write the solver, its contract and its golden vectors to one file."""
-    path.parent.mkdir(parents=True, exist_ok=True)
-    sites_m = network.site_positions_m - np.array([0.0, 0.0, network.ground_m])
-    onnx.save(build(sites_m / KM_M, np.array(network.area.bounds) / KM_M), path)
-    document = contract(network)
-    session = onnxruntime.InferenceSession(path, providers=["CPUExecutionProvider"])
-    features = FeaturePath(ModelContract.model_validate(document))
-    document["golden"] = [golden(session, features, scene, OUTPUTS) for scene in golden_scenes(network)]
-    write_contract(path, document)
-    return path
+    jobs = [{"sigmf": one.metadata, "body": base64.b64encode(one.body).decode()} for one in golden_scenes(network)]
+    return write_model(path, build(len(network.sites), VOICE), contract(network), jobs)
 
 
 def golden_scenes(network: Network) -> list[FreshScene]:

@@ -132,3 +132,14 @@ def error_ellipses(axes: PrincipalAxes, confidences: Sequence[float]) -> list[Er
 @lru_cache(maxsize=256)
 def _scale(confidence: float) -> float:
     return float(chi_square_scale(confidence))
+
+
+def ellipse_members(ellipse: ErrorEllipse) -> dict[str, float]:
+    """An ellipse as `heimdall.wire.result.Ellipse` describes it."""
+    return {
+        "semi_major_m": ellipse.semi_major_m,
+        "semi_minor_m": ellipse.semi_minor_m,
+        "azimuth_deg": ellipse.azimuth_deg,
+        "confidence": ellipse.confidence,
+        "area_m2": ellipse.area_m2,
+    }

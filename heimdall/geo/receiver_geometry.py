@@ -1,5 +1,7 @@
 """How well receivers determine a position: dilution of precision, azimuthal gap, a second position. Pure."""
 
+import math
+from collections.abc import Sequence
 from typing import Final
 
 import numpy as np
@@ -29,6 +31,14 @@ def directions(latitude_deg: float, longitude_deg: float, places_deg: Floats) ->
     vectors = np.column_stack([east, north])
     lengths = np.maximum(np.hypot(east, north), _SINGULAR)
     return np.asarray(vectors / lengths[:, np.newaxis])
+
+
+def longest_baseline_m(places_deg: Sequence[tuple[float, float]]) -> float:
+    """Greatest distance between two places, given as latitude and longitude; on a sphere, so good to 0.5 %."""
+    latitude, longitude = np.radians(places_deg).T
+    points = np.stack([np.cos(latitude) * np.cos(longitude), np.cos(latitude) * np.sin(longitude), np.sin(latitude)])
+    chord = float(np.linalg.norm(points[:, :, np.newaxis] - points[:, np.newaxis], axis=0).max())
+    return 2 * SEMI_MAJOR_AXIS_M * math.asin(min(chord / 2, 1.0))
 
 
 def dilution(units: Floats) -> float | None:
@@ -86,6 +96,23 @@ def second_position(
     if not fits or offset_m @ np.linalg.pinv(covariance_m2) @ offset_m < _UNLIKELY:
         return None
     return float(latitude), float(longitude)
+
+
+def covariance_at(
+    other_deg: tuple[float, float],
+    latitude_deg: float,
+    longitude_deg: float,
+    covariance_m2: Covariance,
+    places_deg: Floats,
+) -> Covariance | None:
+    """The covariance that a fix's arrivals would give at another position; None if they determine none there."""
+    units = directions(*other_deg, places_deg)
+    dop = dilution(directions(latitude_deg, longitude_deg, places_deg))
+    if dop is None or dilution(units) is None:
+        return None
+    centred = units - units.mean(axis=0)
+    (ee, en), (_, nn) = (np.linalg.inv(centred.T @ centred) * np.trace(covariance_m2) / dop**2).tolist()
+    return (ee, en), (en, nn)
 
 
 def _other_intersection_m(units: Floats, distances_m: Floats) -> Floats | None:

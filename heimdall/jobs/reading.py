@@ -13,9 +13,9 @@ from numpy.typing import NDArray
 from pydantic import ValidationError
 
 from heimdall.job_errors import MalformedIq, MalformedMetadata, NonFiniteIq, TooLarge, UnsupportedDatatype
-from heimdall.jobs.recording import Recording
-from heimdall.wire.geo import Receiver
-from heimdall.wire.job import MAX_JSON_BODY_BYTES, MAX_SIGMF_HEADER_BYTES, JsonJob
+from heimdall.jobs.recording import Recording, StatedArrivals
+from heimdall.wire.geo import Receiver, Receivers
+from heimdall.wire.job import MAX_JSON_BODY_BYTES, MAX_SIGMF_HEADER_BYTES, Arrivals, JsonJob
 from heimdall.wire.problems import ProblemError
 from heimdall.wire.sigmf import (
     MAX_CHANNELS,
@@ -33,8 +33,9 @@ MAX_KNOWN_BYTES: Final = 16 * 1024
 _TIME: Final = re.compile(r'datetime": ?"([^"]*)"')
 _ANY_TIME: Final = "1970-01-01T00:00:00Z"
 _PAIR: Final = 2  # [i, q]
+_RECEIVER_FIELDS: Final = tuple(Receiver.model_fields)
 
-Model = TypeVar("Model", SigmfMetadata, JsonJob)
+Model = TypeVar("Model", SigmfMetadata, JsonJob, Arrivals)
 
 
 def read_sigmf(header: str | bytes | None, body: bytes) -> Recording:
@@ -69,26 +70,32 @@ def read_sigmf(header: str | bytes | None, body: bytes) -> Recording:
         center_frequency_hz=metadata.center_frequency_hz,
         capture_time=capture_time,
         receivers=info.named,
+        transmitter=metadata.transmitter,
     )
 
 
-def read_json(body: bytes) -> Recording:
-    """Read a JSON job with its IQ.
+def read_json(body: bytes, limit: int = MAX_JSON_BODY_BYTES) -> Recording:
+    """Read a JSON job: its IQ, or its times of arrival.
 
     Raises:
-        TooLarge: the body exceeds 1 MiB, or the job has too many samples to locate.
+        TooLarge: the body has more than `limit` bytes, or the job has too many samples to locate.
         MalformedMetadata: it is not JSON, or a field is not valid.
         MalformedIq: `iq_data` or `iq_samples` is not a rectangular array of [i, q] pairs.
         NonFiniteIq: a number exceeds single precision.
     """
-    if len(body) > MAX_JSON_BODY_BYTES:
+    if len(body) > limit:
         raise TooLarge(
-            f"a JSON body has at most {MAX_JSON_BODY_BYTES} bytes, this one has {len(body)}: "
+            f"a JSON body has at most {limit} bytes, this one has {len(body)}: "
             "publish a SigMF Recording (application/octet-stream) instead"
         )
-    job = _validate(JsonJob, _parse_json(body, "the body"))
+    document = _parse_json(body, "the body")
+    if _has_arrivals(document):
+        return _read_arrivals(_validate(Arrivals, document), body)
+    job = _validate(JsonJob, document)
     if (job.iq_data is None) == (job.iq_samples is None):
-        raise MalformedMetadata("a JSON job must have exactly one of `iq_data` and `iq_samples`")
+        raise MalformedMetadata(
+            "a JSON job must have exactly one of `iq_data` and `iq_samples`, or receivers with `arrival_ns`"
+        )
     batch = job.iq_samples is not None
     lists = job.iq_samples if job.iq_samples is not None else [job.iq_data]
     if len(lists) > MAX_SAMPLES_PER_JOB:
@@ -110,7 +117,43 @@ def read_json(body: bytes) -> Recording:
         receivers=tuple(job.receivers or ()),
         session_id=job.session_id,
         cache_enabled=job.cache_enabled,
+        transmitter=job.transmitter,
     )
+
+
+def _has_arrivals(document: Any) -> bool:
+    receivers = document.get("receivers") if isinstance(document, dict) else None
+    return isinstance(receivers, list) and any(isinstance(one, dict) and "arrival_ns" in one for one in receivers)
+
+
+def _read_arrivals(job: Arrivals, body: bytes) -> Recording:
+    origin = int(job.receivers[0].arrival_ns)
+    # Whole nanoseconds are subtracted as integers: a float would round Unix time to 256 ns.
+    delays = [divmod(one.arrival_ns, 1) for one in job.receivers]
+    return Recording(
+        datatype=None,
+        body=body,
+        channels=len(job.receivers),
+        ranges=((0, 0),),
+        batch=False,
+        sample_rate=None,
+        center_frequency_hz=job.center_frequency,
+        capture_time=job.capture_time,
+        receivers=Receivers(_receiver(*[getattr(one, name) for name in _RECEIVER_FIELDS]) for one in job.receivers),
+        session_id=job.session_id,
+        cache_enabled=job.cache_enabled,
+        transmitter=job.transmitter,
+        arrivals=StatedArrivals(
+            tuple(int(whole) - origin + float(fraction) for whole, fraction in delays),
+            tuple(one.arrival_sigma_ns or 0.0 for one in job.receivers),
+        ),
+    )
+
+
+@lru_cache(maxsize=1024)
+def _receiver(*values: Any) -> Receiver:
+    """A receiver without its arrival, so that what depends only on receivers is computed once for a network."""
+    return Receiver(**dict(zip(_RECEIVER_FIELDS, values, strict=True)))
 
 
 def _read_metadata(header: str | bytes) -> tuple[SigmfMetadata, str | None]:

@@ -10,12 +10,25 @@ from pydantic import TypeAdapter
 from heimdall.dsp.datatypes import checked, decode
 from heimdall.wire.geo import Receiver
 from heimdall.wire.sigmf import Datatype
+from heimdall.wire.transmitter import Transmitter
 
 CLIPPED_FRACTION: Final = 0.01
 _RECEIVERS: Final = TypeAdapter(tuple[Receiver, ...])
 _JSON_DATATYPE: Final = Datatype.parse("cf32_le")  # JSON numbers are decoded to this.
 
 Level = Literal["dbfs", "dbm"]
+
+
+class StatedArrivals(NamedTuple):
+    """The time stamps of a job without IQ, one per receiver.
+
+    Attributes:
+        delay_ns: from the first receiver's stamp, so that a float holds them exactly. Clock errors are still in them.
+        sigma_ns: standard deviation of each, without the clock's.
+    """
+
+    delay_ns: tuple[float, ...]
+    sigma_ns: tuple[float, ...]
 
 
 class IqCapture(NamedTuple):
@@ -28,6 +41,8 @@ class IqCapture(NamedTuple):
         receivers: one per row of `samples`; empty if the job names none.
         clipped: whether more than 1 % of the samples are at full scale.
         level: reference of |x|².
+        transmitter: what the job states about it.
+        arrivals: of a job without IQ, whose `samples` have the length 0.
     """
 
     samples: NDArray[np.complex64]
@@ -36,6 +51,8 @@ class IqCapture(NamedTuple):
     receivers: tuple[Receiver, ...]
     clipped: bool
     level: Level = "dbfs"
+    transmitter: Transmitter | None = None
+    arrivals: StatedArrivals | None = None
 
 
 class Recording(NamedTuple):
@@ -46,6 +63,7 @@ class Recording(NamedTuple):
         body: the dataset's bytes, or one (R, N) complex64 array per sample.
         ranges: (start, count) per sample to locate, counted per channel.
         batch: whether the job lists its samples, so that its result is a list.
+        arrivals: of a job without IQ. Its body is the JSON, and its one range is empty.
     """
 
     datatype: Datatype | None
@@ -59,12 +77,15 @@ class Recording(NamedTuple):
     receivers: tuple[Receiver, ...]
     session_id: str | None = None
     cache_enabled: bool | None = None
+    transmitter: Transmitter | None = None
+    arrivals: StatedArrivals | None = None
 
     def describe(self) -> bytes:
         """Canonical bytes of everything except the body that determines the features."""
         datatype = self.datatype.name if self.datatype else "json"
         head = orjson.dumps([datatype, self.channels, self.sample_rate, self.center_frequency_hz])
-        return head + _RECEIVERS.dump_json(self.receivers)
+        stated = self.transmitter.model_dump_json().encode() if self.transmitter else b""
+        return head + _RECEIVERS.dump_json(self.receivers) + stated
 
 
 def decode_capture(recording: Recording, index: int, level: Level = "dbfs") -> IqCapture:
@@ -79,15 +100,29 @@ def decode_capture(recording: Recording, index: int, level: Level = "dbfs") -> I
     Raises:
         MalformedIq, NonFiniteIq: see `heimdall.dsp.datatypes.decode`.
     """
+    samples, at_full_scale = _decode(recording, index, level)
+    return IqCapture(
+        samples,
+        recording.sample_rate,
+        recording.center_frequency_hz,
+        recording.receivers,
+        at_full_scale > CLIPPED_FRACTION,
+        level,
+        recording.transmitter,
+        recording.arrivals,
+    )
+
+
+def _decode(recording: Recording, index: int, level: Level) -> tuple[NDArray[np.complex64], float]:
+    """The samples (R, N), and the share of them that is at full scale."""
+    if recording.arrivals is not None:
+        return np.empty((recording.channels, 0), np.complex64), 0.0
     calibrated = recording.receivers if level == "dbm" else ()  # Admission has checked that all state a full scale.
     full_scales_dbm = tuple([r.full_scale_dbm for r in calibrated if r.full_scale_dbm is not None])
-    if isinstance(recording.body, bytes):
-        datatype = recording.datatype or _JSON_DATATYPE
-        start, count = recording.ranges[index]
-        frame = datatype.sample_bytes * recording.channels
-        body = memoryview(recording.body)[start * frame : (start + count) * frame]
-        samples, at_full_scale = decode(body, datatype, recording.channels, full_scales_dbm)
-    else:
-        samples, at_full_scale = checked(recording.body[index], full_scales_dbm)
-    clipped = at_full_scale > CLIPPED_FRACTION
-    return IqCapture(samples, recording.sample_rate, recording.center_frequency_hz, recording.receivers, clipped, level)
+    if not isinstance(recording.body, bytes):
+        return checked(recording.body[index], full_scales_dbm)
+    datatype = recording.datatype or _JSON_DATATYPE
+    start, count = recording.ranges[index]
+    frame = datatype.sample_bytes * recording.channels
+    body = memoryview(recording.body)[start * frame : (start + count) * frame]
+    return decode(body, datatype, recording.channels, full_scales_dbm)

@@ -8,7 +8,7 @@ from typing import Any, Final, NamedTuple
 
 import orjson
 
-from heimdall.geo.ellipse import ErrorEllipse, PrincipalAxes, error_ellipses, principal_axes
+from heimdall.geo.ellipse import ErrorEllipse, PrincipalAxes, ellipse_members, error_ellipses, principal_axes
 from heimdall.geo.geojson import FixIdentity, feature_collections
 from heimdall.job_errors import JobError
 from heimdall.locating.confidence import default_confidence
@@ -98,17 +98,6 @@ def problem_members(error: JobError, job: JobIdentity, sample: int | None = None
     problem = error.problem(job.job_id)
     problem |= {"session_id": job.session_id, "publisher": job.publisher, "input_digest": job.input_digest}
     return problem if sample is None else problem | {"sample": sample}
-
-
-def ellipse_members(ellipse: ErrorEllipse) -> Members:
-    """An ellipse as `heimdall.wire.result.Ellipse` describes it."""
-    return {
-        "semi_major_m": ellipse.semi_major_m,
-        "semi_minor_m": ellipse.semi_minor_m,
-        "azimuth_deg": ellipse.azimuth_deg,
-        "confidence": ellipse.confidence,
-        "area_m2": ellipse.area_m2,
-    }
 
 
 def _about(job: LocatedJob, timestamp: str, age_ms: float | None) -> Members:

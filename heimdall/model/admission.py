@@ -12,8 +12,9 @@ from shapely.geometry import box, shape
 from shapely.geometry.base import BaseGeometry
 
 from heimdall.geo.wgs84 import distance_m
-from heimdall.job_errors import MalformedMetadata, ReceiverMismatch, SampleRateMismatch, TooFewSamples
+from heimdall.job_errors import MalformedMetadata, NeedsIq, ReceiverMismatch, SampleRateMismatch, TooFewSamples
 from heimdall.jobs.recording import Recording
+from heimdall.model.arrival_columns import required_samples
 from heimdall.model.contract.document import ModelContract
 from heimdall.model.contract.inputs import ReceiverIdsInput
 from heimdall.model.contract.receivers import Slots
@@ -42,7 +43,10 @@ class Admission:
     def __init__(self, contract: ModelContract) -> None:
         self._contract = contract
         self._needs_center_frequency = contract.needs_center_frequency
-        self._samples_at = lru_cache(maxsize=64)(contract.samples_at)
+        self._timing = contract.timing if contract.needs_arrivals else None
+        self._needs_iq_for = contract.needs_iq_for
+        self._needs_positions = contract.needs_positions
+        self._required = lru_cache(maxsize=_MAX_APPROVED)(self._required_samples)
         self._area = Area(contract.area)
         self._rows = slot_rows(contract)
         self._check_named = lru_cache(maxsize=_MAX_APPROVED)(self._check_each)
@@ -54,9 +58,13 @@ class Admission:
         Raises:
             SampleRateMismatch, TooFewSamples, MalformedMetadata, ReceiverMismatch: the message says what would be
                 right.
+            NeedsIq: the job has times of arrival, which are not enough for the model.
         """
-        self._check_rate(recording.sample_rate)
-        self._check_length(recording)
+        if recording.arrivals is None:
+            self._check_rate(recording.sample_rate)
+            self._check_samples(recording)
+        else:
+            self._check_arrivals(recording)
         self._check_frequency(recording)
         self._check_receivers(recording)
 
@@ -79,14 +87,34 @@ class Admission:
     def _check_timing(self, rate: float | None) -> None:
         """Check the rate against `timing`; a rate fixed by the contract was checked with the contract."""
         timing = self._contract.timing
-        refused = None if rate is None or timing is None else timing.spec.refuse_rate(rate)
+        refused = None if rate is None or timing is None else timing.refuse_rate(rate)
         if refused and self._contract.sample_rate is None:
             raise SampleRateMismatch(refused, [ProblemError(detail=refused, pointer="global/core:sample_rate")])
 
-    def _check_length(self, recording: Recording) -> None:
-        rate = recording.sample_rate or self._contract.sample_rate
+    def _check_arrivals(self, recording: Recording) -> None:
+        if self._needs_iq_for or self._timing is None:
+            why = f"needs IQ for {', '.join(self._needs_iq_for)}" if self._needs_iq_for else "does not use them"
+            raise NeedsIq(f"the job has times of arrival, but the model {why}: send IQ, or use the built-in model")
+        capacity = self._contract.capacity
+        if not self._rows and recording.channels > capacity:
+            raise NeedsIq(
+                f"the job has {recording.channels} receivers, but the model takes {capacity}, and needs IQ to choose "
+                f"the strongest: send at most {capacity} arrivals"
+            )
+
+    def _required_samples(self, rate: float, *job: Any) -> int:
+        timed = required_samples(self._timing, rate, *job) if self._timing else 0
+        return max(timed, self._contract.samples_at(rate))
+
+    def _check_samples(self, recording: Recording) -> None:
+        rate, transmitter = recording.sample_rate or self._contract.sample_rate, recording.transmitter
         assert rate is not None, "checked before"
-        wanted = self._samples_at(rate)
+        if self._timing is None:
+            wanted = self._required(rate)
+        else:
+            if transmitter and transmitter.band_hz and (refused := self._timing.refuse_band(transmitter.band_hz, rate)):
+                raise MalformedMetadata(f"transmitter/band_hz counts from the centre frequency: {refused}")
+            wanted = self._required(rate, recording.receivers, recording.center_frequency_hz, transmitter)
         for index, (_, count) in enumerate(recording.ranges):
             if count < wanted:
                 detail = f"sample {index} has {count} samples per receiver; the model needs at least {wanted}"
@@ -99,17 +127,39 @@ class Admission:
     def _check_receivers(self, recording: Recording) -> None:
         minimum = self._contract.receivers.min_present
         if recording.channels < minimum:
-            raise ReceiverMismatch(f"the model needs at least {minimum} receivers, the job has {recording.channels}")
+            is_json_iq = recording.datatype is None and recording.arrivals is None
+            example = f". A body for it has IQ and a position for each: {self._example()}" if is_json_iq else ""
+            raise ReceiverMismatch(
+                f"the model needs at least {minimum} receivers, the job has {recording.channels}{example}"
+            )
         if not recording.receivers:
-            if self._contract.needs_positions:
+            if self._needs_positions:
                 raise ReceiverMismatch("the model needs the receivers: list them in heimdall:receivers")
             if self._contract.level == "dbm":
                 raise ReceiverMismatch("the model works in dBm: state heimdall:receivers with their full_scale_dbm")
-        self._check_named(recording.receivers)
+        self._check_named(recording.receivers, with_iq=recording.arrivals is None)
 
-    def _check_each(self, receivers: tuple[Receiver, ...]) -> None:
+    def _example(self) -> str:
+        """Outline of a JSON job that the model accepts."""
+        fields = [
+            f'"id": "{next(iter(self._rows), "a")}"',
+            '"geolocation": {"type": "Point", "coordinates": [LON, LAT]}',
+        ]
+        if self._timing is not None and self._timing.time_sigma_ns is None:
+            fields.append('"time_sigma_ns": 100')
+        if self._contract.level == "dbm":
+            fields.append('"full_scale_dbm": -30')
+        return (
+            f'{{"iq_data": [[[i, q], …], [[i, q], …], …], "sample_rate": {self._contract.sample_rate or 48_000:.0f}, '
+            f'"receivers": [{{{", ".join(fields)}}}, …]}}'
+        )
+
+    def _check_each(self, receivers: tuple[Receiver, ...], *, with_iq: bool) -> None:
         for index, receiver in enumerate(receivers):
-            self._check_receiver(receiver, f"heimdall:receivers[{index}] ({receiver.id})")
+            where = f"{'heimdall:' if with_iq else ''}receivers[{index}] ({receiver.id})"
+            self._check_receiver(receiver, where)
+            if with_iq and self._contract.level == "dbm" and receiver.full_scale_dbm is None:
+                raise ReceiverMismatch(f"{where} states no full_scale_dbm; the model works in dBm")
 
     def _check_receiver(self, receiver: Receiver, where: str) -> None:
         place = receiver.geolocation
@@ -126,8 +176,6 @@ class Admission:
             raise ReceiverMismatch(
                 f"{where} states no time_sigma_ns; the model uses times of arrival, and needs each receiver's"
             )
-        if self._contract.level == "dbm" and receiver.full_scale_dbm is None:
-            raise ReceiverMismatch(f"{where} states no full_scale_dbm; the model works in dBm")
         for bound in self._contract.inputs.values():
             known = bound.known if isinstance(bound, ReceiverIdsInput) else None
             if known is not None and receiver.id not in known:

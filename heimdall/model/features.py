@@ -18,7 +18,6 @@ from heimdall.dsp.receiver_features import ReceiverFeatures, mean_power
 from heimdall.dsp.spectrogram.log_mel import LogMel
 from heimdall.job_errors import NonFiniteIq
 from heimdall.jobs.recording import IqCapture
-from heimdall.model.arrival_columns import Columns
 from heimdall.model.contract.document import ModelContract
 from heimdall.model.contract.inputs import (
     IqInput,
@@ -29,7 +28,7 @@ from heimdall.model.contract.inputs import (
     ReceiverPositionsInput,
 )
 from heimdall.model.measures import Measures
-from heimdall.model.receiver_columns import ReceiverColumns
+from heimdall.model.receiver_columns import ItemArrivals, ReceiverColumns
 from heimdall.model.seating import Item, ItemGroup, ReceiverRows, Seating
 
 Tensors = dict[str, NDArray[np.generic]]
@@ -50,7 +49,8 @@ class FeaturePlan:
 
     def __init__(self, contract: ModelContract) -> None:
         self._contract = contract
-        self._needs_arrivals = contract.needs_arrivals
+        self.uses_arrivals = contract.needs_arrivals
+        self.uses_path = contract.needs_path
         self.seating = Seating(contract)
         """Assigns receivers to rows."""
         self._measures = Measures(contract)
@@ -101,17 +101,16 @@ class FeaturePlan:
             NonFiniteIq: the features overflow because samples are far beyond full scale.
             ValueError: a capture has another level than the contract, or the items differ in layout.
         """
-        alike = ItemGroup.of(items, self._contract.level)
-        timed = self._columns.timed(alike) if self._needs_arrivals else None
+        group = ItemGroup.of(items, self._contract.level)
+        timed = self._columns.arrivals(group) if self.uses_arrivals else None
         for name, bound in self._contract.inputs.items():
             target = tensors[name][first : first + len(items)]
-            self._write(name, target, alike, timed)
+            self._write(name, target, group, timed)
             if isinstance(bound, LogMelInput) and bound.receiver_padding == "repeat":
-                _repeat(target, alike.rows)
+                _repeat(target, group.rows)
             if target.dtype.kind == "f" and not np.isfinite(target).all():
                 raise NonFiniteIq(f"the features of input {name} overflow: samples lie far beyond full scale (±1)")
-        heard = None if timed is None else [columns["arrival_heard"] for columns in timed]
-        self._measures.fill(tensors, first, alike, heard)
+        self._measures.fill(tensors, first, group, timed)
 
     def feed(self, tensors: Tensors) -> Tensors:
         """Return the graph's inputs in the graph's axis order."""
@@ -127,9 +126,9 @@ class FeaturePlan:
             return tensor
         return np.ascontiguousarray(tensor.transpose(ordered))
 
-    def _write(self, name: str, target: NDArray[Any], alike: ItemGroup, timed: list[Columns] | None) -> None:
+    def _write(self, name: str, target: NDArray[Any], group: ItemGroup, timed: list[ItemArrivals] | None) -> None:
         """Compute one input's features into the rows (B, seat, …) of the items."""
-        rows, samples = alike.rows, alike.samples
+        rows, samples = group.rows, group.samples
         match self._contract.inputs[name]:
             case LogMelInput() if len(rows) == target.shape[1]:
                 # The channels fill all rows: write directly, without a copy.
@@ -141,14 +140,14 @@ class FeaturePlan:
             case ReceiverMaskInput() as bound:
                 target[:, rows] = bound.true_means == "present"
                 if bound.of == "signals":
-                    for row, item in zip(target, alike.items, strict=True):
-                        row[alike.silent_rows(item)] = bound.true_means == "absent"
+                    for row, item in zip(target, group.items, strict=True):
+                        row[group.silent_rows(item)] = bound.true_means == "absent"
             case ReceiverIdsInput() as bound:
-                target[:, rows] = [_identities(bound, item, rows, alike.channels) for item in alike.items]
-            case ReceiverFeaturesInput() | ReceiverPositionsInput() as bound:
-                known = timed or [{} for _ in alike.items]
-                for row, item, iq, values in zip(target, alike.items, samples, known, strict=True):
-                    row[rows] = self._columns.compute(bound.columns, item, iq, alike.channels, values)
+                target[:, rows] = [_identities(bound, item, rows, group.channels) for item in group.items]
+            case ReceiverFeaturesInput() | ReceiverPositionsInput():
+                known = [one.columns for one in timed] if timed else [{} for _ in group.items]
+                for row, item, iq, values in zip(target, group.items, samples, known, strict=True):
+                    row[rows] = self._columns.compute(name, item, iq, values)
 
     def _layout_of(self, n_samples: int) -> list[tuple[str, tuple[int, ...], float | bool, str]]:
         """Name, item shape, fill value and dtype of each tensor."""

@@ -122,6 +122,9 @@ def _read(contract: ModelContract) -> Iterator[tuple[str, tuple[str, tuple[int, 
     yield contract.uncertainty.output, (f"uncertainty ({kind})", expected_components(contract))
     if contract.confidence:
         yield contract.confidence.output, ("confidence", (1,))
+    sizes = {"height": (_PAIR,), "second_position": tuple(_PAIR + size for size in expected_components(contract))}
+    for field, name in contract.details.outputs.items():
+        yield name, (f"details ({field})", sizes.get(field, (contract.capacity,)))
     for check in contract.checks:
         if check.output:
             yield check.output, (f"checks ({check.flag})", (1,))

@@ -4,7 +4,7 @@ They are tensors with a row per item, like the inputs. So they stay with an item
 in the cache, where the IQ is no longer available.
 """
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Final
 
 import numpy as np
@@ -13,6 +13,7 @@ from numpy.typing import NDArray
 from heimdall.dsp.signal_statistics import CURRENT, STATISTICS, job_statistics
 from heimdall.model.contract.checks import Check, Statistics
 from heimdall.model.contract.document import ModelContract
+from heimdall.model.receiver_columns import ItemArrivals
 from heimdall.model.seating import ItemGroup
 
 HEARD: Final = "heimdall.heard"
@@ -20,6 +21,13 @@ HEARD: Final = "heimdall.heard"
 have no signal."""
 UNFAMILIARITY: Final = "heimdall.unfamiliarity"
 """(B, 1): squared Mahalanobis distance of a job's statistics from the training data's."""
+ARRIVALS: Final = "heimdall.arrivals"
+"""(B, 3, R): the `ARRIVAL_FIGURES` of each receiver; NaN = not measured."""
+ARRIVAL_FIGURES: Final = ("arrival_coherence", "arrival_ns", "arrival_offset_hz")
+SIGNAL: Final = "heimdall.signal"
+"""(B, 6): edges of the band, start, duration, index into `SIGNAL_SOURCES`, and 1 if there seems to be a second
+transmitter; NaN for a job without IQ."""
+SIGNAL_SOURCES: Final = ("found", "stated", "contract")
 SHRINKAGE: Final = 0.02
 """Shrinkage of correlations towards 0, because those estimated from few jobs are mostly chance."""
 _DIGITS: Final = 6
@@ -28,53 +36,61 @@ Floats = NDArray[np.float64]
 
 
 class Measures:
-    """Measures what a contract's checks need.
+    """Measures what a contract's checks and the result need.
 
     Args:
         contract: the model's.
     """
 
     def __init__(self, contract: ModelContract) -> None:
-        self._contract = contract
         statistics = next((check.statistics for check in contract.checks if check.statistics), None)
         self._familiarity = None if statistics is None else Familiarity(statistics)
-
-    @property
-    def names(self) -> tuple[str, ...]:
+        self._layout: dict[str, tuple[tuple[int, ...], float, type]] = {}
+        if contract.checks or contract.needs_arrivals:
+            self._layout[HEARD] = (contract.capacity,), 0.0, np.float32
+        if statistics is not None:
+            self._layout[UNFAMILIARITY] = (1,), 0.0, np.float32
+        if contract.needs_arrivals:
+            self._layout[ARRIVALS] = (len(ARRIVAL_FIGURES), contract.capacity), np.nan, np.float64
+            self._layout[SIGNAL] = (6,), np.nan, np.float64
+        self.names = tuple(self._layout)
         """Names of the tensors."""
-        if not self._contract.checks:
-            return ()
-        return (HEARD,) if self._familiarity is None else (HEARD, UNFAMILIARITY)
 
     def allocate(self, n_items: int) -> dict[str, NDArray[np.generic]]:
         """Allocate the tensors for n items."""
-        shapes = {HEARD: (n_items, self._contract.capacity), UNFAMILIARITY: (n_items, 1)}
-        return {name: np.zeros(shapes[name], np.float32) for name in self.names}
+        return {name: np.full((n_items, *shape), fill, dtype) for name, (shape, fill, dtype) in self._layout.items()}
 
     def fill(
         self,
         tensors: Mapping[str, NDArray[np.generic]],
         first: int,
-        alike: ItemGroup,
-        heard: list[NDArray[np.float64]] | None,
+        group: ItemGroup,
+        arrivals: Sequence[ItemArrivals] | None,
     ) -> None:
-        """Measure items into the rows from `first` on.
-
-        Args:
-            tensors: of the run.
-            first: row of the first item.
-            alike: the items.
-            heard: per item, which of its seated receivers hear the transmission; None = not measured.
-        """
+        """Measure items into the rows from `first` on. `arrivals` has one per item, if the contract uses them."""
         if not self.names:
             return
-        for row, samples in enumerate(alike.samples, first):
-            tensors[HEARD][row, alike.rows] = 1.0 if heard is None else heard[row - first]
-            item = alike.items[row - first]
+        for index, (item, samples) in enumerate(zip(group.items, group.samples, strict=True)):
+            row = {name: tensors[name][first + index] for name in self.names}
+            if arrivals is None:
+                row[HEARD][group.rows] = 1.0
+            else:
+                _write_arrivals(row, group.rows, arrivals[index])
             if item.seats.silent:
-                tensors[HEARD][row, alike.silent_rows(item)] = 0.0
+                row[HEARD][group.silent_rows(item)] = 0.0
             if self._familiarity is not None:
-                tensors[UNFAMILIARITY][row] = self._familiarity(job_statistics(samples))
+                row[UNFAMILIARITY][:] = self._familiarity(job_statistics(samples))
+
+
+def _write_arrivals(row: Mapping[str, NDArray[np.generic]], rows: NDArray[np.intp], arrivals: ItemArrivals) -> None:
+    columns, found = arrivals
+    row[HEARD][rows] = columns["arrival_heard"]
+    for target, name in zip(row[ARRIVALS], ARRIVAL_FIGURES, strict=True):
+        target[rows] = columns.get(name, np.nan)
+    if found is not None:
+        signal = found.signal
+        where = (*signal.band_hz, signal.start_s, signal.duration_s, SIGNAL_SOURCES.index(signal.source))
+        row[SIGNAL][:] = (*where, found.second_transmitter)
 
 
 class Familiarity:

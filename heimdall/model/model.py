@@ -12,7 +12,7 @@ from numpy.typing import NDArray
 from shapely.errors import ShapelyError
 
 from heimdall.errors import ModelRejected
-from heimdall.jobs.reading import read_sigmf
+from heimdall.jobs.reading import read_json, read_sigmf
 from heimdall.jobs.recording import Recording, decode_capture
 from heimdall.model.admission import Admission
 from heimdall.model.contract.document import Golden, ModelContract
@@ -101,8 +101,8 @@ class Model:
         """Run a golden vector.
 
         Returns:
-            The outputs that the vector expects (without batch axis for a recording); the graph's inputs in its own axis
-            order; the item, if the vector is a recording.
+            The outputs that the vector expects (without batch axis for a job); the graph's inputs in its own axis
+            order; the item, if the vector is a job.
 
         Raises:
             JobError: the model does not accept its recording.
@@ -114,7 +114,10 @@ class Model:
             bound = self.contract.inputs  # Already in the graph's axis order.
             feed = {name: np.asarray(golden.tensors[name], dtype=bound[name].dtype) for name in bound}
             return self.session.run(names, feed), feed, None
-        recording = read_sigmf(orjson.dumps(golden.sigmf), _body(golden))
+        if golden.arrivals is not None:
+            recording = read_json(orjson.dumps(golden.arrivals))
+        else:
+            recording = read_sigmf(orjson.dumps(golden.sigmf), _body(golden))
         self.admission.check(recording)
         item = self.seat(recording)
         feed = self.plan.feed(self.features(item))

@@ -92,6 +92,18 @@ def read_outputs(contract: ModelContract, outputs: Outputs, origins: Sequence[tu
     return Estimates(fixes, tuple(map(_fault, places, fixes)))
 
 
+def read_second_position(contract: ModelContract, row: Outputs, origin: tuple[float, float] | None) -> Estimate | None:
+    """Read `details/second_position` of one item; None if there is none, or it is not valid."""
+    raw = np.asarray(row[contract.details.second_position or ""], np.float64).reshape(-1).tolist()
+    if not any(raw):
+        return None
+    latitude, longitude = _position(contract.position, raw[:2], origin or (0.0, 0.0))
+    second = Estimate(
+        latitude, longitude, _covariance(contract.position, contract.uncertainty, raw[2:], latitude), None
+    )
+    return None if _fault(raw[:2], second) else second
+
+
 def _position(position: Position, raw: Sequence[float], origin: tuple[float, float]) -> tuple[float, float]:
     """Latitude and longitude; not finite if there is no such place."""
     scale, offset = position.scale, position.offset

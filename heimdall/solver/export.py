@@ -5,6 +5,7 @@
 
 import base64
 import json
+import math
 from collections.abc import Sequence
 from pathlib import Path
 from tempfile import TemporaryDirectory
@@ -16,22 +17,24 @@ from numpy.typing import NDArray
 
 from heimdall.dsp.arrival.spec import Band, Weighting
 from heimdall.geo.wgs84 import enu_to_wgs84, geodesic_distance_m
+from heimdall.model.arrival_columns import required_samples
 from heimdall.model.contract.document import METADATA_KEY, Golden, ModelContract
+from heimdall.model.contract.timing import Timing
 from heimdall.model.model import Model
 from heimdall.model.session import OnnxSession, SessionOptions
 from heimdall.solver import BUILTIN
-from heimdall.solver.solver import COLUMNS, INPUT, NS_PER_KM, OUTPUTS, PLACES, Noise, build_anywhere
+from heimdall.solver.solver import COLUMNS, INCONSISTENT, INPUT, NS_PER_KM, Noise, build
+from heimdall.wire.geo import Receiver
 from heimdall.wire.sigmf import EXTENSION_NAME, EXTENSION_VERSION
 from heimdall.wire.transmitter import Transmitter
 
-RECEIVERS: Final = 16
-CHECKS: Final = [
-    {"flag": "inconsistent", "output": OUTPUTS[2], "below": 0.01, "false_alarm": 0.01},
-    {"flag": "poor_geometry", "value": "dop", "above": 4.0},
-]
-GOLDEN_RATE_HZ: Final = 12_000.0
-GOLDEN_PLACES: Final = {"rx0": (0.0, 0.0), "rx1": (300e3, 100e3), "rx2": (80e3, 350e3), "rx3": (-200e3, 150e3)}
-GOLDEN_ORIGIN: Final = (46.5, 8.8)
+RECEIVERS: Final = 32
+GOLDEN_OUTPUTS: Final = ("position", "cholesky", "height")
+_ORIGIN: Final = (46.5, 8.8)
+_PLACES: Final = ((0.0, 0.0), (1.0, 0.3), (0.3, 1.1), (-0.7, 0.5), (0.2, -0.8))
+"""East and north of the golden vectors' receivers, in units of their reach."""
+_TRANSMITTER: Final = (0.2, 0.4)
+_REACH_M: Final = 60e3
 _GUARD: Final = 64
 
 
@@ -44,99 +47,129 @@ def write_solver(  # noqa: PLR0913 - the options of `heimdall model solver`
     weighting: Weighting | None = None,
     time_sigma_ns: float | None = None,
     receivers: int = RECEIVERS,
-    transmitter: Transmitter | None = None,  # noqa: ARG001
+    transmitter: Transmitter | None = None,
 ) -> Path:
-    """Write the solver to one file. Without options, that is the built-in model.
+    """Write the solver to one file. Without options, that is the built-in model, which finds them for each job.
 
     Args:
         path: of the ONNX file; its folder is created.
         bands: [low, high] of the signal in hertz from the centre frequency, ascending.
         max_lag_s: largest difference between two times of arrival.
-        max_offset_hz: largest difference between two receivers' frequencies.
-        weighting: `phat` gives all frequencies of the bands the same weight.
+        max_offset_hz: largest difference between two receivers' frequencies. With `bands` and `max_lag_s`, the default
+            is 0.
+        weighting: `phat` gives all frequencies of the bands the same weight; needs `bands` and `max_lag_s`.
         time_sigma_ns: of a receiver's clock, if the job states none.
         receivers: largest number of receivers.
-        transmitter: propagation and height for jobs that state none.
+        transmitter: propagation and height for jobs that state neither.
 
     Raises:
         ValueError: the options contradict each other; nothing is written.
     """
+    fixed = bands is not None and max_lag_s is not None
+    if weighting == "phat" and not fixed:
+        raise ValueError("the weighting phat needs both the bands and the largest lag")
     timing = {
-        "bands": [list(band) for band in bands or ((-5000.0, -5.0), (5.0, 5000.0))],
-        "max_lag_s": max_lag_s or 3e-3,
-        "max_offset_hz": max_offset_hz or 0.0,
+        "bands": "auto" if bands is None else [list(band) for band in bands],
+        "max_lag_s": "auto" if max_lag_s is None else max_lag_s,
+        "max_offset_hz": (0.0 if fixed else "auto") if max_offset_hz is None else max_offset_hz,
         "weighting": weighting or "none",
         "time_sigma_ns": time_sigma_ns,
     }
-    document = _contract(timing, receivers)
+    document = {
+        "version": "1",
+        "min_samples": 64,
+        "receivers": {"set": {"max": receivers, "keep": "strongest"}, "min_present": 3},
+        "timing": timing,
+        **({"transmitter": transmitter.model_dump(exclude_none=True)} if transmitter else {}),
+        **solver_contract("centroid"),
+        "card": {"title": "Heimdall timing model for receivers anywhere", "data": "none", "licence": "Apache-2.0"},
+    }
     contract = ModelContract.model_validate(document)
-    graph = build_anywhere(receivers, Noise())
+    assert contract.timing is not None
+    jobs = [_golden_recording(contract.timing, receivers), *_golden_arrivals(receivers)]
+    return write_model(path, build(receivers, Noise()), document, jobs)
+
+
+def solver_contract(origin: str | dict[str, float]) -> dict[str, Any]:
+    """The parts of a contract that follow from the solver's graph, given the origin of positions."""
+    columns = [{"name": name, "scale": scale} for name, scale in COLUMNS.items()]
+    axes = ["batch", "receiver", "column"]
+    return {
+        # Unused rows are zeros, which means that the receiver hears nothing.
+        "inputs": {INPUT: {"feature": "receiver_features", "axes": axes, "fill": 0.0, "columns": columns}},
+        "position": {"output": "position", "frame": "delta_deg", "origin": origin, "axes": ["longitude", "latitude"]},
+        "uncertainty": {"output": "cholesky", "kind": "cholesky"},
+        "details": {name: name for name in ("height", "second_position", "residuals", "left_out")},
+        "checks": [
+            {"flag": "inconsistent", "output": "consistency", "below": INCONSISTENT, "false_alarm": INCONSISTENT},
+            {"flag": "poor_geometry", "value": "dop", "above": 4.0},
+        ],
+    }
+
+
+def write_model(path: Path, graph: onnx.ModelProto, document: dict[str, Any], jobs: Sequence[dict[str, Any]]) -> Path:
+    """Write a solver with its contract.
+
+    Args:
+        path: of the ONNX file; its folder is created.
+        graph: of `heimdall.solver.solver.build`.
+        document: the contract without golden vectors.
+        jobs: golden vectors without their expected outputs, which are computed here.
+    """
     with TemporaryDirectory() as folder:
         onnx.save(graph, bare := Path(folder, "graph.onnx"))
-        model = Model.of(contract, OnnxSession(bare, SessionOptions()))
-    document["golden"] = [_golden(model, golden_recording(contract))]
-    graph.metadata_props.add(key=METADATA_KEY, value=json.dumps(document, separators=(",", ":")))
+        model = Model.of(ModelContract.model_validate(document), OnnxSession(bare, SessionOptions()))
+    golden = []
+    for job in jobs:
+        outputs, _, _ = model.reproduce(Golden(**job, expected={name: [] for name in GOLDEN_OUTPUTS}))
+        expected = {name: [float(f"{value:.7g}") for value in row] for name, row in outputs.items()}
+        golden.append({"rtol": 1e-4, "atol": 1e-4} | job | {"expected": expected})
+    text = json.dumps(document | {"golden": golden}, ensure_ascii=False, separators=(",", ":"))
+    graph.metadata_props.add(key=METADATA_KEY, value=text)
     path.parent.mkdir(parents=True, exist_ok=True)
     onnx.save(graph, path)
     return path
 
 
-def receivers_input() -> dict[str, Any]:
-    """The graph's input of arrivals. Unused rows are zeros, which means that the receiver hears nothing."""
-    kilometres = [{"name": name, "scale": NS_PER_KM} for name in COLUMNS if name != "arrival_heard"]
-    return {
-        "feature": "receiver_features",
-        "dtype": "float32",
-        "axes": ["batch", "receiver", "column"],
-        "fill": 0.0,
-        "columns": [*kilometres, {"name": "arrival_heard"}],
-    }
-
-
-def _contract(timing: dict[str, Any], receivers: int) -> dict[str, Any]:
-    bound = receivers_input()
-    columns = [*bound["columns"], *({"name": name} for name in PLACES[:-1]), {"name": PLACES[-1], "scale": 1e3}]
-    return {
-        "version": "1",
-        "min_samples": 64,
-        "level": "dbfs",
-        "receivers": {"set": {"max": receivers, "keep": "strongest"}, "min_present": 3},
-        "timing": timing,
-        "inputs": {INPUT: bound | {"columns": columns}},
-        "position": {
-            "output": OUTPUTS[0],
-            "frame": "delta_deg",
-            "origin": "centroid",
-            "axes": ["longitude", "latitude"],
-        },
-        "uncertainty": {"output": OUTPUTS[1], "kind": "cholesky", "of": "axis"},
-        "checks": CHECKS,
-        "card": {"title": "Heimdall timing model for receivers anywhere", "data": "none", "licence": "Apache-2.0"},
-    }
-
-
-def _golden(model: Model, job: dict[str, Any]) -> dict[str, Any]:
-    outputs, _, _ = model.reproduce(Golden(**job, expected={name: [] for name in model.contract.outputs}))
-    return job | {"expected": {name: row.tolist() for name, row in outputs.items()}, "rtol": 1e-3, "atol": 1e-4}
-
-
-def golden_recording(contract: ModelContract) -> dict[str, Any]:
-    """Noise within the bands, received at places some hundred kilometres apart."""
-    assert contract.timing is not None
-    bands = contract.timing.bands
-    rate = max(GOLDEN_RATE_HZ, 2.5 * max(abs(edge) for band in bands for edge in band))
-    samples = int(np.ceil(4 * contract.timing.spec.required_s * rate))
-    places = [enu_to_wgs84(*GOLDEN_ORIGIN, east, north) for east, north in GOLDEN_PLACES.values()]
-    latitude, longitude = (float(axis) for axis in enu_to_wgs84(*GOLDEN_ORIGIN, 60e3, 140e3))
-    delay_s = np.array([float(geodesic_distance_m(latitude, longitude, *place)) for place in places]) * NS_PER_KM / 1e12
+def _network(count: int, reach_m: float) -> tuple[list[dict[str, Any]], NDArray[np.float64]]:
+    """Receivers for a golden vector, and their distances from its transmitter in nanoseconds."""
+    latitudes, longitudes = np.round(enu_to_wgs84(*_ORIGIN, *(reach_m * np.array(_PLACES[:count]).T)), 6)
+    transmitter = enu_to_wgs84(*_ORIGIN, *(reach_m * np.array(_TRANSMITTER)))
     receivers = [
-        {
-            "id": name,
-            "geolocation": {"type": "Point", "coordinates": [float(place[1]), float(place[0])]},
-            "time_sigma_ns": 100.0,
-        }
-        for name, place in zip(GOLDEN_PLACES, places, strict=True)
+        {"id": f"rx{index}", "geolocation": {"type": "Point", "coordinates": place}, "time_sigma_ns": 100.0}
+        for index, place in enumerate(np.column_stack([longitudes, latitudes]).tolist())
     ]
+    return receivers, geodesic_distance_m(*transmitter, latitudes, longitudes) * NS_PER_KM / 1e3
+
+
+def _golden_arrivals(count: int) -> list[dict[str, Any]]:
+    """A job of time stamps for each propagation. The stamps fit only roughly, so that the priors count."""
+    jobs = []
+    for transmitter, reach_m, height_km in (
+        ({"propagation": "ground"}, _REACH_M, 0.0),
+        ({"height_m": 10e3, "height_sigma_m": 3e3}, _REACH_M, 9.0),
+        ({"propagation": "sky"}, 8 * _REACH_M, 2 * 250.0),
+    ):
+        receivers, ground_ns = _network(count, reach_m)
+        stamps = np.hypot(ground_ns, height_km * NS_PER_KM).round().tolist()
+        stamped = [
+            one | {"arrival_ns": 1_700_000_000 * 10**9 + int(at)} for one, at in zip(receivers, stamps, strict=True)
+        ]
+        jobs.append({"arrivals": {"receivers": stamped, "transmitter": transmitter}, "atol": 1e-5})
+    return jobs
+
+
+def _golden_recording(timing: Timing, count: int) -> dict[str, Any]:
+    """Noise within the contract's bands, received at places that its range of lags allows."""
+    bands = [(-4000.0, 4000.0)] if timing.bands == "auto" else timing.bands
+    reach_m = _REACH_M if timing.max_lag_s == "auto" else min(_REACH_M, timing.max_lag_s * 1e12 / NS_PER_KM / 2)
+    receivers, delay_ns = _network(min(count, 4), reach_m)
+    offset_hz = 0.0 if timing.max_offset_hz == "auto" else timing.max_offset_hz
+    rate = max(12_000.0, 2.5 * max(abs(edge) for band in bands for edge in band), 80 * offset_hz)
+    if refused := timing.refuse_rate(rate):
+        raise ValueError(refused)
+    minimum = required_samples(timing, rate, [Receiver(**one) for one in receivers])
+    samples = max(2 * minimum, math.ceil(400 * rate / sum(high - low for low, high in bands)), 1024)
     described = {
         "core:datatype": "ci8",
         "core:sample_rate": rate,
@@ -145,10 +178,13 @@ def golden_recording(contract: ModelContract) -> dict[str, Any]:
         "core:description": "Simulated: noise in the bands of the contract.",
         "core:extensions": [{"name": EXTENSION_NAME, "version": EXTENSION_VERSION, "optional": False}],
         "heimdall:receivers": receivers,
+        "heimdall:transmitter": {"propagation": "ground"},
     }
     return {
         "sigmf": {"global": described, "captures": [{"core:sample_start": 0}], "annotations": []},
-        "body": base64.b64encode(_noise(bands, delay_s - delay_s.mean(), samples, rate)).decode(),
+        "body": base64.b64encode(_noise(bands, (delay_ns - delay_ns.mean()) / 1e9, samples, rate)).decode(),
+        # A model file outlives releases, whose measurements of a recording may differ within its noise.
+        "atol": 2e-3,
     }
 
 

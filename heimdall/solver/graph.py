@@ -1,11 +1,13 @@
-"""Build ONNX graphs from tensor operations, with generated names."""
+"""Build ONNX graphs: node by node with `Graph`, or as formulas in double precision with `Symbol`."""
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass
 from itertools import count
 from typing import Any, Final
 
 import numpy as np
 import onnx
+from numpy.typing import NDArray
 from onnx import TensorProto, helper, numpy_helper
 
 OPSET: Final = 17
@@ -30,9 +32,13 @@ class Graph:
             self.constants.append(numpy_helper.from_array(array, name))
         return self._known[key]
 
+    def name(self) -> str:
+        """An unused name for a tensor."""
+        return f"t{next(self._numbers)}"
+
     def __call__(self, kind: str, *inputs: str, into: str | None = None, **attributes: Any) -> str:
         """Add a node."""
-        name = into or f"t{next(self._numbers)}"
+        name = into or self.name()
         self.nodes.append(helper.make_node(kind, inputs, [name], **attributes))
         return name
 
@@ -67,3 +73,172 @@ class Graph:
         ]
         body = helper.make_graph(self.nodes, name, given, returned, self.constants)
         return helper.make_model(body, opset_imports=[helper.make_opsetid("", OPSET)], ir_version=IR_VERSION)
+
+
+@dataclass(frozen=True, slots=True, eq=False)
+class Symbol:
+    """A tensor of a graph. Operators add nodes, and broadcast like numpy's; numbers and arrays become float64."""
+
+    graph: Graph
+    name: str
+
+    __array_ufunc__ = None  # Makes numpy leave `array * symbol` to this class.
+
+    def op(self, kind: str, *others: "Operand", **attributes: Any) -> "Symbol":
+        """Add a node whose first input this is."""
+        return Symbol(self.graph, self.graph(kind, self.name, *(self.of(one).name for one in others), **attributes))
+
+    def of(self, value: "Operand", dtype: Any = np.float64) -> "Symbol":
+        """A value as a symbol of the same graph."""
+        return value if isinstance(value, Symbol) else Symbol(self.graph, self.graph.constant(value, dtype))
+
+    def integers(self, values: Any) -> "Symbol":
+        """An int64 constant of the same graph."""
+        return self.of(values, np.int64)
+
+    def __add__(self, other: "Operand") -> "Symbol":
+        return self.op("Add", other)
+
+    def __sub__(self, other: "Operand") -> "Symbol":
+        return self.op("Sub", other)
+
+    def __rsub__(self, other: "Operand") -> "Symbol":
+        return self.of(other) - self
+
+    def __mul__(self, other: "Operand") -> "Symbol":
+        return self.op("Mul", other)
+
+    def __truediv__(self, other: "Operand") -> "Symbol":
+        return self.op("Div", other)
+
+    def __rtruediv__(self, other: "Operand") -> "Symbol":
+        return self.of(other) / self
+
+    def __matmul__(self, other: "Operand") -> "Symbol":
+        return self.op("MatMul", other)
+
+    def __lt__(self, other: "Operand") -> "Symbol":
+        return self.op("Less", other)
+
+    def __gt__(self, other: "Operand") -> "Symbol":
+        return self.op("Greater", other)
+
+    def __and__(self, other: "Symbol") -> "Symbol":
+        return self.op("And", other)
+
+    def __invert__(self) -> "Symbol":
+        return self.op("Not")
+
+    def squared(self) -> "Symbol":
+        """The square."""
+        return self * self
+
+    def sqrt(self) -> "Symbol":
+        """The square root."""
+        return self.op("Sqrt")
+
+    def at_least(self, minimum: "Operand") -> "Symbol":
+        """Clamp from below."""
+        return self.op("Max", minimum)
+
+    def at_most(self, maximum: "Operand") -> "Symbol":
+        """Clamp from above."""
+        return self.op("Min", maximum)
+
+    def where(self, true: "Operand", false: "Operand") -> "Symbol":
+        """Choose by this condition."""
+        return self.op("Where", true, false)
+
+    def double(self) -> "Symbol":
+        """Convert to float64."""
+        return self.op("Cast", to=TensorProto.DOUBLE)
+
+    def single(self, kind: str) -> "Symbol":
+        """Apply a function that ONNX Runtime has only in single precision."""
+        return self.op("Cast", to=TensorProto.FLOAT).op(kind).double()
+
+    def any(self) -> "Symbol":
+        """Whether any element of a condition is true, as a scalar."""
+        return self.double().op("ReduceSum", keepdims=0) > 0.0
+
+    def sum(self, axis: int = -1) -> "Symbol":
+        """Sum over an axis, and keep the axis."""
+        return self.op("ReduceSum", self.integers([axis]))
+
+    def dot(self, other: "Operand") -> "Symbol":
+        """Scalar product of column vectors. Summing over both axes is ten times faster than `sum(-2)`."""
+        return (self * other).op("ReduceSum", self.integers([-2, -1]))
+
+    def norm2(self) -> "Symbol":
+        """Squared length of each column of a matrix with three rows."""
+        return self.of(np.ones((1, 3))) @ self.squared()
+
+    def transposed(self) -> "Symbol":
+        """Swap the last two of four axes."""
+        return self.op("Transpose", perm=[0, 1, 3, 2])
+
+    def reshape(self, *shape: int) -> "Symbol":
+        """Reshape; 0 keeps the size of that axis."""
+        return self.op("Reshape", self.integers(shape))
+
+    def take(self, indices: Sequence[int], axis: int = -2) -> "Symbol":
+        """Select along an axis."""
+        return self.op("Gather", self.integers(indices), axis=axis)
+
+    def split(self, *sizes: int, axis: int = -2) -> list["Symbol"]:
+        """Cut an axis into parts of these sizes."""
+        names = [self.graph.name() for _ in sizes]
+        self.graph.nodes.append(helper.make_node("Split", [self.name, self.integers(sizes).name], names, axis=axis))
+        return [Symbol(self.graph, name) for name in names]
+
+    def largest(self, count: "Symbol") -> "Symbol":
+        """Indices of the largest elements of the last axis."""
+        names = [self.graph.name(), self.graph.name()]
+        self.graph.nodes.append(helper.make_node("TopK", [self.name, count.name], names))
+        return Symbol(self.graph, names[1])
+
+    def output(self, name: str) -> None:
+        """Make this an output of the graph, as float32 with one row per item."""
+        self.op("Flatten").op("Cast", into=name, to=TensorProto.FLOAT)
+
+
+Operand = Symbol | float | NDArray[Any]
+
+
+def concat(first: Symbol, *others: Operand, axis: int = -2) -> Symbol:
+    """Join tensors along an axis."""
+    return first.op("Concat", *others, axis=axis)
+
+
+def loop(
+    body: Callable[..., tuple[Symbol, Sequence[Symbol]]],
+    state: Sequence[Symbol],
+    limit: int,
+    start: Symbol | None = None,
+) -> list[Symbol]:
+    """Repeat a function at most `limit` times, and return its last state.
+
+    Args:
+        body: from the number of the round and the state, to whether to go on and the next state.
+        state: tensors of float64.
+        limit: largest number of rounds.
+        start: whether to run the first round; None = yes.
+    """
+    graph = state[0].graph
+    outer, graph.nodes = graph.nodes, []
+    given = [Symbol(graph, graph.name()) for _ in range(len(state) + 2)]
+    going, following = body(given[0].double(), *given[2:])
+    returned = [one.op("Identity") for one in (going, *following)]
+    types = [TensorProto.INT64, TensorProto.BOOL, *[TensorProto.DOUBLE] * len(state)]
+    inputs, outputs = (
+        [
+            helper.make_tensor_value_info(one.name, kind, None if kind == TensorProto.DOUBLE else [])
+            for one, kind in zip(symbols, kinds, strict=True)
+        ]
+        for symbols, kinds in ((given, types), (returned, types[1:]))
+    )
+    inner, graph.nodes = helper.make_graph(graph.nodes, graph.name(), inputs, outputs), outer
+    arguments = [graph.constant(limit, np.int64), graph.constant(True, np.bool_) if start is None else start.name]
+    names = [graph.name() for _ in state]
+    graph.nodes.append(helper.make_node("Loop", [*arguments, *(one.name for one in state)], names, body=inner))
+    return [Symbol(graph, name) for name in names]

@@ -1,12 +1,14 @@
-"""The solver: computes a position from times of arrival at known places, as an ONNX graph.
+"""The solver: a position and a height from times of arrival at known places, as an ONNX graph.
 
-    variance  = (k·sigma)² + clock² + (1 - s)·e_r + s·mean(e),  e = max(tilt² - t·(k·sigma)², 0)
-    start     = the best cell of a grid over the area, the variance widened by half a cell
-    position  = six Gauss-Newton steps with the time of transmission eliminated
-    covariance = (JᵀWJ + prior)⁻¹, consistency = P(χ² with n - 3 degrees of freedom ≥ Σ w·residual²)
+    variance    = (k·sigma)² + clock² + (1 - s)·e_r + s·mean(e),  e = max(tilt² - t·(k·sigma)², 0)
+    starts      = both roots of the closed solution on a plane
+    position    = Gauss-Newton steps from each start, with the time of transmission eliminated; the best is the fix
+    covariance  = (JᵀWJ + priors)⁻¹, times χ²/(n - 3) if the fix is inconsistent
+    consistency = P(χ² with n - 3 degrees of freedom ≥ Σ w·residual² + (h - h₀)²/var(h₀))
 
-If the residuals are inconsistent and there are at least six receivers, six more steps weight each receiver by the
-probability that it is no outlier. All lengths are kilometres; an arrival 1 km later is 3,335.64 ns later.
+If a fix of five or more receivers is inconsistent, it is solved without each in turn, and replaced if that makes it
+consistent. All lengths are kilometres; an arrival 1 km later is 3,335.64 ns later. Inputs and outputs are float32;
+the graph computes in float64. An item that has converged stops moving, so its result does not depend on its batch.
 
 An echo of random phase shifts a lag about as much as it tilts the amplitude over frequency. But one tilt says little
 about one lag, so each receiver's echo variance is mixed with the mean over all receivers.
@@ -17,38 +19,70 @@ from typing import Final
 
 import numpy as np
 import onnx
+from scipy.constants import speed_of_light
 
-from heimdall.simulation.network import Array
-from heimdall.simulation.propagation import SPEED_OF_LIGHT_M_S
-from heimdall.solver.earth import Earth
-from heimdall.solver.graph import Graph
-from heimdall.solver.plane import Plane
-from heimdall.solver.ranges import Ranges
+from heimdall.solver.earth import (
+    MEAN_RADIUS_KM,
+    RADIAN,
+    Paths,
+    column,
+    horizontal,
+    moved,
+    normal_at,
+    surface,
+    to_degrees,
+    unit,
+)
+from heimdall.solver.graph import Graph, Symbol, concat, loop
 
-NS_PER_KM: Final = 1e12 / SPEED_OF_LIGHT_M_S
+NS_PER_KM: Final = 1e12 / speed_of_light
 INPUT: Final = "receivers"
-OUTPUTS: Final = ("position", "cholesky", "consistency")
-PLACES: Final = ("lat", "delta_lat", "delta_lon", "alt")
-"""Degrees, except the last, in kilometres."""
-_SHAPES: Final[dict[str, list[int | str]]] = {
-    "position": ["batch", 2],
-    "cholesky": ["batch", 3],
-    "consistency": ["batch", 1],
+COLUMNS: Final = {
+    "arrival_ns": NS_PER_KM,
+    "arrival_sigma_ns": NS_PER_KM,
+    "arrival_tilt_ns": NS_PER_KM,
+    "time_sigma_ns": NS_PER_KM,
+    "arrival_heard": 1.0,
+    "lat": 1.0,
+    "delta_lat": 1.0,
+    "delta_lon": 1.0,
+    "alt": 1e3,
+    "path_line_of_sight": 1.0,
+    "path_sky": 1.0,
+    "path_height_m": 1e3,
+    "path_height_sigma_m": 1e3,
 }
-COLUMNS: Final = ("arrival_ns", "arrival_sigma_ns", "arrival_tilt_ns", "time_sigma_ns", "arrival_heard")
+"""The input's columns, each with the scale that gives kilometres or degrees."""
+_SUMMARY: Final = {"position": 2, "cholesky": 3, "second_position": 5, "height": 2, "chi_square": 1, "consistency": 1}
+"""The outputs that do not depend on the number of receivers, with their sizes."""
+_SIGMAS: Final = [1, 2, 3]
+_HEARD: Final = 4
 
-STEPS: Final = 6
-MIN_VARIANCE_KM2: Final = 1e-7
 NOT_TESTED: Final = -1.0
 """Consistency with three receivers or fewer, where no redundancy is left to test."""
+INCONSISTENT: Final = 0.01
 UNKNOWNS: Final = 3
-
-OUTLIER_SHARE: Final = 0.02
-OUTLIER_KM: Final = 3.0
-SUSPICIOUS: Final = 0.01
-MIN_FOR_OUTLIERS: Final = 6.0
-_LARGEST_EXPONENT: Final = 60.0
-_TINY: Final = 1e-20
+MAX_STEPS: Final = 20
+_TRIAL_STEPS: Final = 6
+"""Without the receiver at fault, a start is close to the fix; the other trials are not worth more steps."""
+_SUSPECTS: Final = 6
+MAX_LEFT_OUT: Final = 3
+"""One receiver of five may be left out, two of eight, three of eleven."""
+FAULT_SIGMAS: Final = 4.5
+"""A receiver is left out only if χ² falls by the square of this. Less is more often due to optimistic sigmas."""
+PRIOR_RADII: Final = 10.0
+"""Standard deviation of transmitters about the receivers' middle, in distances from there to the farthest receiver."""
+MAX_PRIOR_KM: Final = 3000.0
+SKY_SIGMA_KM: Final = 17.0
+"""Of each path of a sky wave: reflection heights differ by about 10 km, and a path has both legs longer."""
+_MIN_SIGMA_KM: Final = 1e-5
+_RESOLUTION: Final = 2e-6
+"""Of a path's length, as a share of the network's radius: the inputs are float32."""
+_CONVERGED_SIGMAS: Final = 0.01
+_UNLIKELY: Final = -2 * float(np.log(0.05))
+"""Sum of squares at which a position is a twentieth as likely as the fix; also the limit of the 95 % ellipse."""
+_HUGE: Final = 1e300
+_TINY: Final = 1e-30
 
 
 @dataclass(frozen=True, slots=True)
@@ -70,198 +104,251 @@ VOICE: Final = Noise(sigma_scale=0.9, tilt_threshold=3.0)
 """Fitted to simulated voice (48 kHz, 85 ms), where lags are slightly more accurate than their sigmas say."""
 
 
-@dataclass(frozen=True, slots=True)
-class _State:
-    """Tensor names: a position and its normal matrix, (B, 1) each; residuals there and their slopes, (B, R) each."""
+def build(receivers: int, noise: Noise) -> onnx.ModelProto:
+    """Build the solver for up to this many receivers.
 
-    position: tuple[str, str]
-    normal: tuple[str, str, str]
-    residual: str
-    slopes: tuple[str, str]
+    Returns:
+        A model from `receivers` (B, R, `COLUMNS`) to `position` and `cholesky` (longitude and latitude, degrees from
+        the origin of the input), `consistency`, and the outputs that the contract's `details` describe.
+    """
+    graph = Graph()
+    given = Symbol(graph, INPUT).double().op("Transpose", perm=[0, 2, 1]).reshape(0, 1, len(COLUMNS), receivers)
+    before, heard, after = given.split(_HEARD, 1, len(COLUMNS) - _HEARD - 1)
+    given = concat(before, (heard > 0.5).double(), after)
+    # Rows after the last one that is heard in the batch would only cost time.
+    last = (given.take([_HEARD]) * np.arange(1.0, receivers + 1)).op("ReduceMax", keepdims=0).at_least(1.0)
+    used = last.op("Cast", to=onnx.TensorProto.INT64).reshape(1)
+    rows, identity = (
+        one.op("Slice", given.integers([0]), used, given.integers([-1])) for one in (given, given.of(np.eye(receivers)))
+    )
+    widen = identity.op("Transpose")
+    plain, residual = _Fit(rows, noise).solve(MAX_STEPS)
+    summary, residual, left_out = _leave_out(rows, plain, residual, widen @ identity, noise)
+    *parts, _ = summary.split(*_SUMMARY.values())
+    for name, part in zip(_SUMMARY, [*parts, plain.take([-1])], strict=True):
+        part.output(name)
+    (residual * rows.take([_HEARD]) @ widen * NS_PER_KM).output("residuals")
+    (left_out @ widen).output("left_out")
+    sizes = _SUMMARY | {"residuals": receivers, "left_out": receivers}
+    shapes: dict[str, list[int | str]] = {name: ["batch", size] for name, size in sizes.items()}
+    return graph.model("solver", {INPUT: ["batch", receivers, len(COLUMNS)]}, shapes)
 
 
-class Solver:
-    """Adds the solver's nodes to a graph.
+class _Fit:
+    """The least-squares problem of each item.
 
     Args:
-        graph: with the input `receivers` (B, R, columns).
-        ranges: distances from positions to receivers.
+        rows: the input as (item, 1, column, receiver).
         noise: how variances are computed.
     """
 
-    def __init__(self, graph: Graph, ranges: Ranges, noise: Noise) -> None:
-        self._graph = graph
-        self._ranges = ranges
-        self._noise = noise
-        self._arrival, sigma, tilt, clock, heard = (graph.column(INPUT, index) for index in range(len(COLUMNS)))
-        self._variance = self._variances(sigma, tilt, clock, heard)
-        self._heard = heard
-        self._count = graph.total(heard)
-
-    def solve(self) -> None:
-        """Add all nodes, from the input to the outputs."""
-        graph = self._graph
-        weight = graph("Div", self._heard, self._variance)
-        plain = self._iterate(self._ranges.start(self._arrival, self._heard, self._variance), weight)
-        square = graph.total(graph("Mul", weight, graph("Mul", plain.residual, plain.residual)))
-        consistency = self._consistency(square)
-        robust = self._robust(plain, weight, square)
-        suspicious = graph(
-            "And",
-            graph("And", graph("Less", consistency, graph.constant(SUSPICIOUS)), self._tested()),
-            graph("Greater", self._count, graph.constant(MIN_FOR_OUTLIERS - 0.5)),
+    def __init__(self, rows: Symbol, noise: Noise) -> None:
+        arrival, sigma, tilt, clock, heard, _, north, east, altitude, _ = rows.split(*[1] * 9, 4)
+        self._count = heard.sum()
+        self._share = heard / self._count.at_least(1.0)
+        # Unused rows are empty, so what all receivers have in common is read as a mean over those that hear.
+        means = rows @ self._share.transposed()
+        mean_arrival, _, latitude, mean_north, _, straight, sky, height, height_sigma = means.split(
+            1, 4, 1, 1, 2, *[1] * 4
         )
-        pairs = zip(robust.position, plain.position, strict=True)
-        first, second = (graph("Where", suspicious, *both) for both in pairs)
-        position = (first, second)
-        normal = [graph("Where", suspicious, *both) for both in zip(robust.normal, plain.normal, strict=True)]
-        self._ranges.write_position(OUTPUTS[0], position)
-        self._ranges.write_cholesky(OUTPUTS[1], position, self._cholesky(normal))
-        graph("Where", self._tested(), consistency, graph.constant(NOT_TESTED), into=OUTPUTS[2])
+        self._arrival, self._height = arrival - mean_arrival, height
+        self._origin = (latitude - mean_north) * RADIAN
+        normals = normal_at(self._origin + north * RADIAN, east * RADIAN)
+        # Along the ground, a receiver that states no altitude is as high as the transmitter.
+        unknown = (altitude.op("Abs") < _TINY) & (straight < 0.5)
+        self._paths = Paths.to(normals, unknown.where(height, altitude), straight.op("Round"), sky.op("Round"))
+        self._middle = unit(normals @ self._share.transposed() + column(_TINY**0.5, 0, 0))
+        self._centre = surface(self._middle)
+        self._offsets = self._paths.sites - self._centre
+        self._radius = (self._offsets.norm2() * heard).op("ReduceMax", axes=[-1]).at_least(1e-6).sqrt()
+        self._reach = (self._radius * PRIOR_RADII).at_most(MAX_PRIOR_KM)
+        self._priors = 1.0 / concat(self._reach, self._reach, height_sigma.at_least(_MIN_SIGMA_KM)).squared()
+        floor = (self._radius * _RESOLUTION).at_least(_MIN_SIGMA_KM).squared()
+        variance = self._variance(sigma, tilt, noise) + clock.squared() + sky * SKY_SIGMA_KM**2
+        self._weight = heard / variance.at_least(floor)
+        self._averaging = (self._weight / self._weight.sum().at_least(_TINY)).transposed()
 
-    def _variances(self, sigma: str, tilt: str, clock: str, heard: str) -> str:
-        """Variance of each arrival, km² (B, R)."""
-        graph = self._graph
-        noise = self._square(graph.scaled(sigma, self._noise.sigma_scale))
-        echo = graph.at_least(graph("Sub", self._square(tilt), graph.scaled(noise, self._noise.tilt_threshold)), 0.0)
-        count = graph.at_least(graph.total(heard), 1.0)
-        shared = graph("Div", graph.total(graph("Mul", echo, heard)), count)
-        share = self._noise.shared_echo
-        echoes = graph("Add", graph.scaled(echo, 1 - share), graph.scaled(shared, share))
-        return graph.at_least(graph("Sum", noise, self._square(clock), echoes), MIN_VARIANCE_KM2)
+    def solve(self, steps: int) -> tuple[Symbol, Symbol]:
+        """The `_SUMMARY` as a column, and each receiver's residual."""
+        starts = self._starts()
+        zero = starts.take([0]) * 0.0
+        state = concat(starts, zero + self._height, zero + _HUGE, zero * np.zeros((5, 1)))
+        state, _, residuals = loop(self._step, [state, zero * np.zeros((5, 1)), zero * self._arrival], steps)
+        normals, _, cost, _ = state.split(3, 1, 1, 5)
+        best = _lowest(cost)
+        normal, height, least, square, covariance, height_variance = _pick(state, best).split(3, 1, 1, 1, 3, 1)
+        freedom = (self._count - UNKNOWNS).at_least(1.0)
+        consistency = (self._count > UNKNOWNS + 0.5).where(_consistency(square, freedom), NOT_TESTED)
+        # An inconsistent fix has larger errors than its sigmas say, but none larger than the prior.
+        limit = self._reach.squared() * 2.0 / covariance.dot(column(1, 0, 1))
+        wider = _inconsistent(consistency).where((square / freedom).at_most(limit).at_least(1.0), 1.0)
+        covariance = covariance * wider
+        apart = _sigmas2(horizontal(normal) @ (surface(normals) - surface(normal)), covariance) > _UNLIKELY
+        rival = apart.where(cost, _HUGE)
+        other = _lowest(rival)
+        second, _, second_covariance, _ = _pick(state, other).split(3, 3, 3, 1)
+        fits = _pick(rival, other) < least + _UNLIKELY
+        summary = concat(
+            to_degrees(normal, covariance, self._origin),
+            fits.where(to_degrees(second, second_covariance * wider, self._origin), 0.0),
+            concat(height, height_variance.sqrt()) * 1e3,
+            square,
+            consistency,
+        )
+        return summary, _pick(residuals, best)
 
-    def _iterate(self, start: tuple[str, str], weight: str) -> _State:
-        position = start
-        for _ in range(STEPS):
-            position = self._step(position, weight)
-        return self._linearised(position, weight)
+    def _variance(self, sigma: Symbol, tilt: Symbol, noise: Noise) -> Symbol:
+        """Variance of each arrival from noise and echoes."""
+        measured = (sigma * noise.sigma_scale).squared()
+        echo = (tilt.squared() - measured * noise.tilt_threshold).at_least(0.0)
+        return measured + echo * (1 - noise.shared_echo) + (echo * self._share).sum() * noise.shared_echo
 
-    def _step(self, position: tuple[str, str], weight: str) -> tuple[str, str]:
-        """One Gauss-Newton step, of limited length."""
-        graph = self._graph
-        state = self._linearised(position, weight)
-        a, b, c = state.normal
-        determinant = self._determinant(state.normal)
-        u, v = self._gradient(state, weight)
-        east = graph("Div", graph("Sub", graph("Mul", c, u), graph("Mul", b, v)), determinant)
-        north = graph("Div", graph("Sub", graph("Mul", a, v), graph("Mul", b, u)), determinant)
-        length = graph("Sqrt", graph.at_least(graph("Add", self._square(east), self._square(north)), _TINY))
-        factor = graph("Min", graph("Div", self._ranges.longest_step(position), length), graph.constant(1.0))
-        return self._ranges.moved(position, graph("Mul", east, factor), graph("Mul", north, factor))
+    def _starts(self) -> Symbol:
+        """Two places to start from, as normals.
 
-    def _linearised(self, position: tuple[str, str], weight: str) -> _State:
-        """Normal matrix and residuals at a position, with the time of transmission eliminated."""
-        graph = self._graph
-        distance, east, north = self._ranges.at(position)
-        residual = self._centred(graph("Sub", self._arrival, distance), weight)
-        east, north = self._centred(east, weight), self._centred(north, weight)
-        prior = self._ranges.prior
-        a = graph("Add", graph.total(graph("Mul", weight, self._square(east))), prior)
-        b = graph.total(graph("Mul", weight, graph("Mul", east, north)))
-        c = graph("Add", graph.total(graph("Mul", weight, self._square(north))), prior)
-        return _State(position, (a, b, c), residual, (east, north))
-
-    def _gradient(self, state: _State, weight: str) -> list[str]:
-        graph = self._graph
-        prior = self._ranges.prior
-        weighted = graph("Mul", weight, state.residual)
-        back = self._ranges.to_centre(state.position)
-        return [
-            graph("Add", graph.total(graph("Mul", weighted, slope)), graph("Mul", prior, home))
-            for slope, home in zip(state.slopes, back, strict=True)
-        ]
-
-    def _robust(self, plain: _State, weight: str, square: str) -> _State:
-        """Take more steps, with each receiver weighted by the probability that it is no outlier.
-
-        The variances start as large as the residuals suggest; otherwise good receivers could be rejected for a bad one.
+        On a plane, (t - t₀)² = |x - s|² + rise² for each receiver at s. Differences of these equations are linear in
+        u = (x, t₀), and determine it except along their weakest direction. There, the mean equation is a quadratic.
+        Its roots are the two intersections of three receivers' hyperbolas, or the mirror images of receivers on a line.
         """
-        graph = self._graph
-        freedom = graph.at_least(graph.scaled(self._count, 1.0, -UNKNOWNS), 1.0)
-        heat = graph("Log", graph.at_least(graph("Div", square, freedom), 1.0))
-        position, state = plain.position, plain
-        for step in range(STEPS):
-            wider = graph("Exp", graph.scaled(heat, 1 - step / (STEPS - 1)))
-            trusted = graph("Mul", weight, self._trust(state.residual, graph("Mul", self._variance, wider)))
-            position = self._step(position, trusted)
-            state = self._linearised(position, trusted)
-        return state
+        axes, metric = horizontal(self._middle), column(1, 1, -1)
+        rows = concat(axes @ self._offsets, self._arrival * -1.0) / self._radius
+        right = (rows.of(metric.T) @ rows.squared() + (self._paths.rise(self._height) / self._radius).squared()) * 0.5
+        mean = (right * self._share).sum()
+        matrix = (rows * self._share) @ rows.transposed() + 1e-9 * np.eye(3)
+        adjugate = _adjugate(matrix)
+        weakest = unit(adjugate @ unit(adjugate @ column(0.8, 0.5, 0.3)))
+        inverse = _inverse(matrix + weakest @ weakest.transposed() + 1e-9 * np.eye(3))
+        base, along = inverse @ (rows @ ((right - mean) * self._share).transposed()), inverse @ weakest
+        a, b, c = (one.dot(other * metric) for one, other in ((along, along), (along, base), (base, base)))
+        root = (b.squared() - a * (c + mean * 2.0)).op("Abs").sqrt()
+        roots = (root * np.reshape([1.0, -1.0], (2, 1, 1)) - b) * a / (a.squared() + 1e-12)
+        offset = (base + along * roots).take([0, 1]) * self._radius
+        return moved(self._middle, axes, offset * _shortening(offset, self._reach * 2.0))
 
-    def _trust(self, residual: str, variance: str) -> str:
-        """Probability that each receiver is no outlier, by its residual (B, R)."""
-        graph = self._graph
-        odds = OUTLIER_SHARE / (1 - OUTLIER_SHARE) / OUTLIER_KM
-        exponent = graph("Div", self._square(residual), graph.scaled(variance, 2.0))
-        exponent = graph("Min", exponent, graph.constant(_LARGEST_EXPONENT))
-        against = graph("Mul", graph.scaled(graph("Sqrt", variance), odds), graph("Exp", exponent))
-        return graph("Reciprocal", graph.scaled(against, 1.0, 1.0))
+    def _step(self, number: Symbol, state: Symbol, step: Symbol, residual: Symbol) -> tuple[Symbol, list[Symbol]]:
+        """Try a step of each candidate. If it lowers the cost, take it and plan the next; otherwise shorten it.
 
-    def _consistency(self, square: str) -> str:
-        """P(χ² ≥ square), by the Wilson-Hilferty approximation (B, 1)."""
-        graph = self._graph
-        freedom = graph.at_least(graph.scaled(self._count, 1.0, -UNKNOWNS), 1.0)
-        spread = graph("Div", graph.constant(2.0 / 9.0), freedom)
-        root = graph("Pow", graph.at_least(graph("Div", square, freedom), _TINY), graph.constant(1.0 / 3.0))
-        z = graph("Div", graph("Add", graph.scaled(root, 1.0, -1.0), spread), graph("Sqrt", spread))
-        return graph.scaled(graph("Erf", graph.scaled(z, float(np.sqrt(0.5)))), -0.5, 0.5)
+        Args:
+            number: of the round, from 0.
+            state: normal (3), height, cost, χ², covariance (ee, en, nn), the height's variance.
+            step: change of the normal (3) and of the height, and the step's length in sigmas.
+            residual: of each receiver.
+        """
+        before, _ = step.split(4, 1)
+        place, cost, _ = state.split(4, 1, 5)
+        normal, height = (place + before).split(3, 1)
+        tried, planned, tried_residual = self._linearise(unit(normal), height)
+        better = tried.take([4]) < cost
+        state, step = better.where(tried, state), better.where(planned, step * 0.25)
+        cost = state.take([4])
+        least = cost.op("ReduceMin", axes=[1])
+        # A candidate that lags far behind a good fit would at best arrive at the same place.
+        beaten = (number > 1.5) & (least < self._count * 3.0 + 10.0) & (cost > least + 100.0)
+        moving = (step.take([4]) > _CONVERGED_SIGMAS) & ~beaten
+        return moving.any(), [state, step * moving.double(), better.where(tried_residual, residual)]
 
-    def _tested(self) -> str:
-        """Whether there are more receivers than unknowns (B, 1)."""
-        return self._graph("Greater", self._count, self._graph.constant(UNKNOWNS + 0.5))
-
-    def _cholesky(self, normal: list[str]) -> list[str]:
-        """Lower factor l11, l21, l22 of the inverse of the normal matrix."""
-        graph = self._graph
-        a, b, c = normal
-        determinant = self._determinant((a, b, c))
-        first = graph("Sqrt", graph("Div", c, determinant))
-        below = graph("Neg", graph("Div", b, graph("Sqrt", graph("Mul", c, determinant))))
-        second = graph("Reciprocal", graph("Sqrt", c))
-        return [first, below, second]
-
-    def _determinant(self, normal: tuple[str, str, str]) -> str:
-        graph = self._graph
-        a, b, c = normal
-        product = graph("Mul", a, c)
-        # Rounding must not make it negative. float32 cannot resolve a correlation above 0.9999995.
-        return graph("Max", graph("Sub", product, self._square(b)), graph.scaled(product, 1e-6))
-
-    def _centred(self, values: str, weight: str) -> str:
-        """Subtract the weighted mean over the receivers."""
-        graph = self._graph
-        mean = graph("Div", graph.total(graph("Mul", weight, values)), graph.at_least(graph.total(weight), 1e-9))
-        return graph("Sub", values, mean)
-
-    def _square(self, values: str) -> str:
-        return self._graph("Mul", values, values)
-
-
-def build(sites_km: Array, bounds_km: Array) -> onnx.ModelProto:
-    """Build the solver for a network with fixed receivers.
-
-    Args:
-        sites_km: east, north and height above the transmitter of each receiver (R, 3).
-        bounds_km: west, south, east and north edges of the transmitters' area (4,).
-
-    Returns:
-        A model from `receivers` (B, R, columns), in kilometres except the last column, to `position` (B, 2) and
-        `cholesky` (B, 3), east and north, and `consistency` (B, 1).
-    """
-    graph = Graph()
-    Solver(graph, Plane(graph, sites_km, bounds_km), VOICE).solve()
-    return graph.model("timing", {INPUT: ["batch", len(sites_km), len(COLUMNS)]}, _SHAPES)
+    def _linearise(self, normal: Symbol, height: Symbol) -> tuple[Symbol, Symbol, Symbol]:
+        """State, Gauss-Newton step and residuals at a place, as in `_step`."""
+        point, axes = surface(normal), horizontal(normal)
+        length, slopes = self._paths.lengths(normal, point, axes, height)
+        rows = concat(slopes, self._arrival - length)
+        rows = rows - rows @ self._averaging
+        products, last = ((rows * self._weight) @ rows.transposed()).split(3, 1, axis=-1)
+        gradient, square = last.split(3, 1)
+        inwards, lower = self._centre - point, self._height - height
+        gradient = gradient + concat(axes @ inwards, lower) * self._priors
+        # Rounding must not make the matrix singular if the receivers determine only one direction.
+        covariance = _inverse(products.take([0, 1, 2]) * (1 + 1e-12 * np.eye(3)) + self._priors * np.eye(3))
+        step = covariance @ gradient
+        level, up = step.split(2, 1)
+        distance2 = inwards.dot(inwards)
+        square = square + lower.squared() * self._priors.take([2])
+        cost = square + distance2 / self._reach.squared()
+        sigmas = step.dot(gradient).op("Abs").sqrt()
+        planned = concat(axes.transposed() @ level / MEAN_RADIUS_KM, up, sigmas)
+        state = concat(normal, height, cost, square, covariance.reshape(0, 0, 9, 1).take([0, 1, 4, 8]))
+        return state, planned * _shortening(level, self._radius + distance2.sqrt() * 0.5), rows.take([3])
 
 
-def build_anywhere(receivers: int, noise: Noise) -> onnx.ModelProto:
-    """Build the solver for receivers anywhere on Earth, with their positions as inputs.
+def _leave_out(rows: Symbol, summary: Symbol, residual: Symbol, identity: Symbol, noise: Noise) -> list[Symbol]:
+    """Leave out the receivers that make fixes inconsistent. Returns summary, residuals, and 1 for each left out."""
+    heard_column = np.eye(len(COLUMNS))[:, [_HEARD]]
+    heard = rows.take([_HEARD])
 
-    Returns:
-        A model from `receivers` (B, R, columns and `PLACES`) to `position` (B, 2) and `cholesky` (B, 3), longitude and
-        latitude in degrees from the receivers' centroid, and `consistency` (B, 1).
-    """
-    graph = Graph()
-    first = len(COLUMNS)
-    latitude, north, east, altitude = (graph.column(INPUT, first + index) for index in range(len(PLACES)))
-    heard = graph.column(INPUT, first - 1)
-    Solver(graph, Earth(graph, latitude, (north, east), altitude, heard), noise).solve()
-    return graph.model("anywhere", {INPUT: ["batch", receivers, first + len(PLACES)]}, _SHAPES)
+    def fall(number: Symbol | float) -> Symbol:
+        """How far χ² must fall for the receivers that a round leaves out."""
+        return (heard.of(number) + 1.0) * FAULT_SIGMAS**2
+
+    def pending(summary: Symbol, number: Symbol | float) -> Symbol:
+        enough = heard.sum() > heard.of(number) * 3.0 + 4.5
+        return _inconsistent(summary.take([-1])) & (summary.take([-2]) > fall(number)) & enough
+
+    def attempt(number: Symbol, suspects: Symbol, *known: Symbol) -> tuple[Symbol, list[Symbol]]:
+        items = pending(known[0], number).reshape(-1).op("NonZero").reshape(-1, 1)
+        some, absent, misfit = (one.op("GatherND", items) for one in (rows, suspects, known[1]))
+        # Only the receivers with the largest residuals are tried; those that are not in use come last.
+        present = some.take([_HEARD]) - absent
+        suspicion = (misfit.squared() / some.take(_SIGMAS).norm2().at_least(_TINY) + 1.0) * present
+        size = identity.op("Shape", end=1).op("Min", rows.integers([_SUSPECTS]))
+        tried = identity.op("Gather", suspicion.reshape(0, -1).largest(size)).op("Unsqueeze", rows.integers([2]))
+        without = (absent + tried).at_most(1.0)
+        trials = (some * (1.0 - without * heard_column)).op("Flatten", axis=2)
+        summaries, residuals = _Fit(trials.reshape(0, 1, len(COLUMNS), -1), noise).solve(_TRIAL_STEPS)
+        summaries = summaries.op("Reshape", concat(rows.integers([-1]), size, rows.integers([0, 1]), axis=0))
+        residuals = residuals.op("Reshape", without.op("Shape"))
+        best = _lowest(((tried * present).sum() > 0.5).where(summaries.take([-2]), _HUGE))
+        picked = [_pick(one, best) for one in (summaries, residuals, without)]
+        gain = (known[0].op("GatherND", items) - picked[0]).take([-2])
+        accepted = (picked[0].take([-1]) > INCONSISTENT) & (gain > fall(number))
+        known = tuple(
+            old.op("ScatterND", items, accepted.where(new, old.op("GatherND", items)))
+            for old, new in zip(known, picked, strict=True)
+        )
+        return pending(known[0], number + 1.0).any(), [suspects.op("ScatterND", items, picked[2]), *known]
+
+    nobody = heard * 0.0
+    return loop(attempt, [nobody, summary, residual, nobody], MAX_LEFT_OUT, pending(summary, 0.0).any())[1:]
+
+
+def _consistency(square: Symbol, freedom: Symbol) -> Symbol:
+    """P(χ² ≥ square), by the Wilson-Hilferty approximation."""
+    spread = (2 / 9) / freedom
+    z = ((square / freedom).at_least(_TINY).op("Pow", 1 / 3) - 1.0 + spread) / (spread * 2.0).sqrt()
+    return (0.5 - z.single("Erf") * 0.5).at_least(0.0)
+
+
+def _inconsistent(consistency: Symbol) -> Symbol:
+    return (consistency < INCONSISTENT) & (consistency > NOT_TESTED)
+
+
+def _sigmas2(offset: Symbol, covariance: Symbol) -> Symbol:
+    """Squared Mahalanobis length of east and north, for a covariance ee, en, nn."""
+    (east, north), (ee, en, nn) = offset.split(1, 1), covariance.split(1, 1, 1)
+    return east.squared() / ee + (north - east * en / ee).squared() / (nn - en.squared() / ee).at_least(_TINY)
+
+
+def _shortening(vector: Symbol, limit: Symbol) -> Symbol:
+    """The factor that keeps a vector within a length."""
+    return limit / vector.dot(vector).sqrt().at_least(limit)
+
+
+def _lowest(cost: Symbol) -> Symbol:
+    """Index of each item's candidate with the lowest cost, for `_pick`."""
+    return cost.op("ArgMin", axis=1).reshape(-1, 1, 1)
+
+
+def _pick(candidates: Symbol, index: Symbol) -> Symbol:
+    return candidates.op("GatherND", index, batch_dims=1)
+
+
+def _adjugate(matrix: Symbol) -> Symbol:
+    """Of symmetric 3 x 3 matrices."""
+    following, last = [1, 2, 0], [2, 0, 1]
+    upper, lower = matrix.take(following), matrix.take(last)
+    return upper.take(following, -1) * lower.take(last, -1) - upper.take(last, -1) * lower.take(following, -1)
+
+
+def _inverse(matrix: Symbol) -> Symbol:
+    """Of symmetric 3 x 3 matrices."""
+    adjugate = _adjugate(matrix)
+    return adjugate / (matrix * adjugate).take([0]).sum()

@@ -3,10 +3,11 @@
 SigMF Recordings, the other kind of body, are described in `heimdall.wire.sigmf`.
 """
 
+import math
 import re
 from typing import Annotated, Any, Final, Literal, Self
 
-from pydantic import BaseModel, ConfigDict, Field, Json, WithJsonSchema, model_validator
+from pydantic import BaseModel, ConfigDict, Field, Json, WithJsonSchema, field_validator, model_validator
 
 from heimdall.wire.claim import ClaimHeader
 from heimdall.wire.geo import Receiver
@@ -32,6 +33,7 @@ MAX_CONFIDENCE: Final = 0.999
 ConfidenceLevel = Annotated[float, Field(gt=0, le=MAX_CONFIDENCE, allow_inf_nan=False)]
 SessionId = Annotated[ShownText, Field(min_length=1, max_length=MAX_SESSION_ID)]
 
+_EXACT_FLOAT_NS: Final = 1e15
 _PAIR: Final = {"type": "array", "items": {"type": "number"}, "minItems": 2, "maxItems": 2}
 _CHANNEL: Final = {"type": "array", "items": _PAIR, "minItems": 1}
 _SAMPLE: Final = {"anyOf": [_CHANNEL, {"type": "array", "items": _CHANNEL, "minItems": 1}]}
@@ -92,13 +94,24 @@ class JsonJob(BaseModel):
 class Arrival(Receiver):
     """A receiver with its time stamp of one transmission."""
 
-    arrival_ns: Annotated[int, Field(gt=-(2**63), lt=2**63)] | Annotated[float, Field(gt=-1e15, lt=1e15)] = Field(
+    arrival_ns: (
+        Annotated[int, Field(gt=-(2**63), lt=2**63)] | Annotated[float, Field(gt=-_EXACT_FLOAT_NS, lt=_EXACT_FLOAT_NS)]
+    ) = Field(
         description="Nanoseconds from any origin that the job's receivers share. Unix time must be an integer, "
         "because a float would round it to 256 ns."
     )
     arrival_sigma_ns: Annotated[float, Field(ge=0, le=1e12)] | None = Field(
         None, description="Standard deviation of this stamp without the clock's, nanoseconds; default 0."
     )
+
+    @field_validator("arrival_ns", mode="before")
+    @classmethod
+    def _is_not_rounded(cls, value: Any) -> Any:
+        if isinstance(value, bool):
+            raise ValueError("must be a number")  # noqa: TRY004 - pydantic reports only this type
+        if isinstance(value, float) and _EXACT_FLOAT_NS <= abs(value) < math.inf:
+            raise ValueError(f"{value:g} has been rounded as a float: write a stamp this large as an integer")
+        return value
 
 
 class Arrivals(BaseModel):

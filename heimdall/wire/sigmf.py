@@ -20,7 +20,7 @@ from pydantic import (
 )
 
 from heimdall.wire.geo import Receiver, Receivers
-from heimdall.wire.time import DateTime
+from heimdall.wire.time import DateTime, parse_datetime_ns
 from heimdall.wire.transmitter import Transmitter
 
 _DATATYPE: Final = re.compile(r"^(?P<kind>[cr])(?P<number>f64|f32|i32|i16|u32|u16|i8|u8)(?:_(?P<endian>le|be))?$")
@@ -100,6 +100,7 @@ MAX_SAMPLES_PER_JOB: Final = 100
 # These fields describe files; a message contains only the dataset (SigMF, "Global Object", "Captures").
 _REFUSED_GLOBAL: Final = ("core:dataset", "core:metadata_only", "core:trailing_bytes")
 _REFUSED_CAPTURE: Final = ("core:header_bytes",)
+_SAME_TIME_S: Final = 1e-6
 
 
 class SampleRange(BaseModel):
@@ -197,6 +198,23 @@ class SigmfCapture(BaseModel):
         return self
 
 
+def _continues(first: SigmfCapture, later: SigmfCapture, sample_rate: float) -> bool:
+    """Whether a capture says nothing that does not follow from the first."""
+    samples = later.sample_start - first.sample_start
+    if samples <= 0 or later.frequency not in {None, first.frequency}:
+        return False
+    if later.datetime is not None:
+        if first.datetime is None:
+            return False
+        gap_s = (parse_datetime_ns(later.datetime) - parse_datetime_ns(first.datetime)) / 1e9 - samples / sample_rate
+        if abs(gap_s) > min(_SAME_TIME_S, 0.5 / sample_rate):
+            return False
+    known = dict(first.model_extra or {})
+    index = known.get("core:global_index", first.sample_start)
+    known["core:global_index"] = index + samples if isinstance(index, int) else None
+    return all(known.get(name) == value for name, value in (later.model_extra or {}).items())
+
+
 def _validate_once(value: Any, validate: ValidatorFunctionWrapHandler) -> Any:
     """Take a validated global object as it is: its own checks would run again."""
     return value if isinstance(value, SigmfGlobal) else validate(value)
@@ -213,7 +231,9 @@ class SigmfMetadata(BaseModel):
 
     @model_validator(mode="after")
     def _one_capture_is_one_sample(self) -> Self:
-        if len(self.captures) > 1 and self.global_.samples is None:
+        if all(_continues(self.captures[0], later, self.global_.sample_rate) for later in self.captures[1:]):
+            return self
+        if self.global_.samples is None:
             raise ValueError(
                 f"{len(self.captures)} captures are a retune or a gap within one recording: publish one job per "
                 "capture, or name the samples in heimdall:samples"
@@ -221,6 +241,29 @@ class SigmfMetadata(BaseModel):
         if len({capture.frequency for capture in self.captures}) > 1:
             raise ValueError("the captures differ in core:frequency: publish one job per frequency")
         return self
+
+    @cached_property
+    def transmitter(self) -> Transmitter | None:
+        """`heimdall:transmitter`, with the band of the annotations if it states none."""
+        stated = self.global_.transmitter
+        if (stated and stated.band_hz) or (band := self._annotated_band()) is None:
+            return stated
+        return (stated or Transmitter()).model_copy(update={"band_hz": band})
+
+    def _annotated_band(self) -> tuple[float, float] | None:
+        """The band that the annotations mark, from the centre frequency; None if they mark none, or separate ones."""
+        half, bands = self.global_.sample_rate / 2, []
+        for annotation in self.annotations:
+            low, high = annotation.get("core:freq_lower_edge"), annotation.get("core:freq_upper_edge")
+            if isinstance(low, int | float) and isinstance(high, int | float):
+                # The edges are radio frequencies if the centre is known, but some programs write baseband all the same.
+                centres = (self.center_frequency_hz or 0.0, 0.0)
+                shifted = [(max(low - centre, -half), min(high - centre, half)) for centre in centres]
+                bands += [band for band in shifted if band[0] < band[1]][:1]
+        if not bands:
+            return None
+        lows, highs = zip(*bands, strict=True)
+        return (min(lows), max(highs)) if max(lows) < min(highs) else None
 
     @property
     def center_frequency_hz(self) -> float | None:

@@ -4,7 +4,6 @@ It is read and validated once, when a version is loaded.
 """
 
 import codecs
-from math import ceil
 from typing import Any, Final, Literal, Self
 
 import orjson
@@ -15,6 +14,8 @@ from heimdall.model.contract.checks import Check
 from heimdall.model.contract.inputs import (
     ARRIVAL_COLUMNS,
     FEATURE_AXES,
+    IQ_COLUMNS,
+    PATH_COLUMNS,
     RELATIVE_COLUMNS,
     Document,
     Input,
@@ -27,6 +28,7 @@ from heimdall.model.contract.inputs import (
 from heimdall.model.contract.receivers import ReceiverSet, Slots
 from heimdall.model.contract.timing import Timing
 from heimdall.wire.geo import Latitude, Longitude
+from heimdall.wire.transmitter import Transmitter
 
 METADATA_KEY: Final = "heimdall.contract"
 """Key of the contract in the `metadata_props` of an ONNX file."""
@@ -97,22 +99,40 @@ class Confidence(Document):
     output: str
 
 
+class Details(Document):
+    """Further outputs of a model that uses times of arrival. The result reports them."""
+
+    height: str | None = Field(None, description="Height and its sigma, metres: the result's `path`.")
+    second_position: str | None = Field(
+        None, description="Another position, then its uncertainty, both like the fix's; all 0 = none."
+    )
+    residuals: str | None = Field(None, description="Per row of receivers: measured minus predicted arrival, ns.")
+    left_out: str | None = Field(None, description="Per row of receivers: 1 if the fix was computed without it.")
+
+    @property
+    def outputs(self) -> dict[str, str]:
+        """The name of the output of each field that is set."""
+        return {field: name for field, name in self if name is not None}
+
+
 class Golden(Document):
-    """An input that the model must reproduce before it may serve: IQ as in a job, or tensors."""
+    """An input that the model must reproduce before it may serve: IQ or arrivals as in a job, or tensors."""
 
     sigmf: dict[str, Any] | None = Field(None, description="Metadata of the recording, as in a job.")
     body: str | None = Field(None, description="The dataset, base64.")
+    arrivals: dict[str, Any] | None = Field(None, description="The JSON body of a job of arrival times.")
     tensors: dict[str, list[Any]] | None = Field(None, description="Graph inputs, if a recording is not possible.")
     expected: dict[str, list[Any]] = Field(
-        description="Raw outputs: of one item for a recording, with batch axis for tensors."
+        description="Raw outputs: of one item for a job, with batch axis for tensors."
     )
     rtol: float = Field(1e-3, ge=0)
     atol: float = Field(1e-4, ge=0)
 
     @model_validator(mode="after")
     def _one_source(self) -> Self:
-        if (self.tensors is None) == (self.body is None) or (self.body is None) != (self.sigmf is None):
-            raise ValueError("a golden vector has either sigmf and body, or tensors")
+        sources = sum(source is not None for source in (self.body, self.arrivals, self.tensors))
+        if sources != 1 or (self.body is None) != (self.sigmf is None):
+            raise ValueError("a golden vector has either sigmf and body, or arrivals, or tensors")
         return self
 
 
@@ -132,10 +152,12 @@ class ModelContract(Document):
     timing: Timing | None = Field(
         None, description="How times of arrival are measured; required by columns that hold them."
     )
+    transmitter: Transmitter | None = Field(None, description="Propagation and height for jobs that state neither.")
     inputs: dict[str, Input] = Field(min_length=1)
     position: Position
     uncertainty: Uncertainty
     confidence: Confidence | None = None
+    details: Details = Details()
     checks: list[Check] = Field(default_factory=list, description="When to flag a fix as doubtful.")
     golden: list[Golden] = Field(default_factory=list)
     card: dict[str, Any] = Field(default_factory=dict)
@@ -163,9 +185,19 @@ class ModelContract(Document):
         if self.timing is None and self.needs_arrivals:
             raise ValueError("columns of times of arrival need `timing`: bands, max_lag_s and how they are measured")
         if self.timing is not None and self.sample_rate is not None:
-            refused = self.timing.spec.refuse_rate(self.sample_rate)
+            refused = self.timing.refuse_rate(self.sample_rate)
             if refused:
                 raise ValueError(f"timing: {refused}")
+        return self
+
+    @model_validator(mode="after")
+    def _path_is_used(self) -> Self:
+        if self.transmitter is not None and self.transmitter.band_hz is not None:
+            raise ValueError("a contract states its band in timing/bands, not in transmitter")
+        if (self.transmitter is not None or self.details.height) and not self.needs_path:
+            raise ValueError("transmitter and details/height need a column path_*, which tells the model about them")
+        if self.details.outputs and not self.needs_arrivals:
+            raise ValueError("details apply to models with columns of times of arrival")
         return self
 
     @model_validator(mode="after")
@@ -201,7 +233,7 @@ class ModelContract(Document):
 
     def samples_at(self, sample_rate_hz: float) -> int:
         """Minimum number of samples per receiver at a rate, also for a chunk and for times of arrival."""
-        timed = ceil(self.timing.spec.required_s * sample_rate_hz) if self.timing and self.needs_arrivals else 0
+        timed = self.timing.min_samples(sample_rate_hz) if self.timing and self.needs_arrivals else 0
         return max(self.required_samples, timed, self.measurement.required_samples(sample_rate_hz))
 
     def limited(self, batch_size: int) -> int:
@@ -213,6 +245,7 @@ class ModelContract(Document):
         """Names of the graph outputs that the contract reads, each once."""
         names = [self.position.output, self.uncertainty.output]
         names += [self.confidence.output] if self.confidence else []
+        names += self.details.outputs.values()
         return tuple(dict.fromkeys([*names, *(check.output for check in self.checks if check.output)]))
 
     @property
@@ -224,6 +257,22 @@ class ModelContract(Document):
     def needs_arrivals(self) -> bool:
         """Whether a column holds times of arrival."""
         return bool(ARRIVAL_COLUMNS & self.column_names)
+
+    @property
+    def needs_path(self) -> bool:
+        """Whether a column says how the signal travelled."""
+        return bool(PATH_COLUMNS & self.column_names)
+
+    @property
+    def needs_iq_for(self) -> list[str]:
+        """What the model reads that times of arrival do not give, in words."""
+        features = {bound.feature for bound in self.inputs.values()} & {"log_mel", "iq"}
+        return [
+            *(f"the feature {feature}" for feature in sorted(features)),
+            *(f"the column {name}" for name in sorted(IQ_COLUMNS & self.column_names)),
+            *(f"the check {check.flag}" for check in self.checks if check.statistics),
+            *(["telling which receivers have a signal"] if self.needs_signals else []),
+        ]
 
     @property
     def needs_signals(self) -> bool:

@@ -120,6 +120,7 @@ _ArrivalColumn = Literal[
     "arrival_heard",
     "time_sigma_ns",
 ]
+_PathColumn = Literal["path_line_of_sight", "path_sky", "path_height_m", "path_height_sigma_m"]
 ColumnName = Literal[
     "snr_db",
     "psd_dbm_hz",
@@ -132,11 +133,18 @@ ColumnName = Literal[
     _RelativeColumn,
     "center_frequency",
     _ArrivalColumn,
+    _PathColumn,
 ]
 RELATIVE_COLUMNS: Final = frozenset(get_args(_RelativeColumn))
 """Columns that need an origin."""
 ARRIVAL_COLUMNS: Final = frozenset(get_args(_ArrivalColumn))
 """Columns that need `timing`."""
+PATH_COLUMNS: Final = frozenset(get_args(_PathColumn))
+"""Columns that say how the signal travelled."""
+IQ_COLUMNS: Final = frozenset(
+    {"snr_db", "psd_dbm_hz", "freq_offset_hz", "rssi_dbm", "signal_present", "arrival_coherence", "arrival_offset_hz"}
+)
+"""Columns that a job of time stamps cannot fill."""
 
 
 class Column(Document):

@@ -1,13 +1,11 @@
 """The quality of fixes, and the flags of a contract's checks."""
 
-import json
 from pathlib import Path
 from typing import Any
 
 import numpy as np
 import pytest
 
-from examples.timing import anywhere
 from heimdall.dsp.signal_statistics import STATISTICS, job_statistics
 from heimdall.locating.quality import NOTHING_TO_CHECK
 from heimdall.model.measures import HEARD, UNFAMILIARITY
@@ -15,9 +13,6 @@ from heimdall.wire.result import LocalizationResult
 from tests.support.graphs import Shape, load
 from tests.support.runs import located, result_of
 from tests.unit.jobs.messages import sigmf_message
-from worker.rollout.files import MODEL_NAME, file_digest
-from worker.rollout.loading import LoadOptions, load_version
-from worker.rollout.plan import VersionRecord
 from worker.store.cache import _read_row, _write_row
 
 CONSISTENT: dict[str, Any] = {"flag": "inconsistent", "output": "confidence", "below": 0.01}
@@ -84,23 +79,6 @@ def test_three_receivers_are_said_to_leave_nothing_to_check(tmp_path: Path) -> N
     assert result(tmp_path, CONSISTENT).quality.notes == [NOTHING_TO_CHECK]  # type: ignore[union-attr]
     assert result(tmp_path, CONSISTENT, channels=2).quality.dop is None  # type: ignore[union-attr]
     assert result(tmp_path, GEOMETRY | {"above": 1e6}).quality.notes == []  # type: ignore[union-attr]
-
-
-@pytest.mark.parametrize(("north_m", "mirrored"), [(0.0, True), (250e3, False)])
-def test_a_second_position_is_poor_geometry(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, north_m: float, *, mirrored: bool
-) -> None:
-    """Receivers on a line cannot tell its sides apart; one receiver off the line can."""
-    places = {"rx0": (-200e3, 0.0), "rx1": (0.0, north_m), "rx2": (80e3, 0.0), "rx3": (300e3, 0.0)}
-    monkeypatch.setattr(anywhere, "GOLDEN_PLACES", places)
-    use = anywhere.Use(((-5000.0, 5000.0),), max_lag_s=0.003)
-    digest = file_digest(anywhere.export(use, tmp_path / MODEL_NAME))
-    version = load_version(tmp_path, VersionRecord("heimdall", "1", "production", digest, "", None, 0), LoadOptions(2))
-    scene = anywhere.golden_scene(use)
-    found = result_of(version, sigmf_message(body=scene.body, headers={"sigmf": json.dumps(scene.metadata)}))
-    assert found.quality is not None
-    assert ("poor_geometry" in found.flags) == mirrored
-    assert any("also fit" in note for note in found.quality.notes) == mirrored
 
 
 def test_receivers_that_determine_no_position_are_poor_geometry(tmp_path: Path) -> None:

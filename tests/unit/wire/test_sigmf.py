@@ -212,9 +212,40 @@ def test_altitude_is_zero_where_not_given():
 
 def test_several_captures_without_samples_are_refused():
     """A recording with a retune is not a single sample; the error says what to do."""
-    assert "name the samples in heimdall:samples" in refusal(metadata(captures=[{}, {"core:sample_start": 9}]))
+    assert "name the samples in heimdall:samples" in refusal(
+        metadata(captures=[{}, {"core:sample_start": 9, "core:global_index": 10}])
+    )
 
 
 def test_a_capture_time_is_checked_as_an_instant():
     """An invalid capture time is refused with the metadata, not after the computation."""
     assert "ISO 8601" in refusal(metadata(captures=[{"core:datetime": "yesterday"}]))
+
+
+@pytest.mark.parametrize(
+    ("later", "continues"),
+    [
+        ({}, True),
+        (
+            {
+                "core:frequency": 1e8,
+                "core:datetime": "2026-01-02T03:04:05.5Z",
+                "core:global_index": 24_100,
+                "x:gain": 3,
+            },
+            True,
+        ),
+        ({"core:frequency": 2e8}, False),
+        ({"core:datetime": "2026-01-02T03:04:05.500002Z"}, False),
+        ({"core:global_index": 24_101}, False),
+        ({"x:gain": 4}, False),
+    ],
+)
+def test_captures_that_continue_each_other_are_one(later, continues):
+    """A retune, a gap or another change needs a job of its own."""
+    first = {"core:frequency": 1e8, "core:datetime": "2026-01-02T03:04:05Z", "core:global_index": 100, "x:gain": 3}
+    document = metadata(captures=[first, {"core:sample_start": 24_000} | later])
+    if continues:
+        assert SigmfMetadata.model_validate(document).capture_time == first["core:datetime"]
+    else:
+        assert "a retune or a gap" in refusal(document)

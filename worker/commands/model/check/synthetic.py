@@ -11,6 +11,7 @@ from shapely.geometry import box, shape
 
 from heimdall.job_errors import JobError
 from heimdall.jobs.recording import Recording
+from heimdall.model.arrival_columns import required_samples
 from heimdall.model.contract.document import ModelContract, Origin
 from heimdall.model.contract.inputs import LogMelInput, ReceiverIdsInput
 from heimdall.model.contract.receivers import slot_receivers
@@ -53,14 +54,22 @@ def synthetic_recordings(contract: ModelContract, count: int) -> list[SyntheticR
     others = cycle(KINDS[1:] if contract.timing is None else (TRANSMISSION,))
     while len(planned) < count:
         planned.append((next(others), int(rng.integers(fewest, len(network) + 1))))
-    return [_recording(contract, kind, _some(network, number, rng), rng) for kind, number in planned[:count]]
+    n_samples = _length(contract, network)
+    return [_recording(contract, kind, _some(network, number, rng), n_samples, rng) for kind, number in planned[:count]]
+
+
+def _length(contract: ModelContract, network: list[Receiver]) -> int:
+    """The fewest samples that the model accepts from any of these receivers, with the worst clocks."""
+    rate = _rate(contract)
+    worst = [receiver.model_copy(update={"time_sigma_ns": _CLOCKS_NS[1]}) for receiver in network]
+    timed = required_samples(contract.timing, rate, worst, _FREQUENCY_HZ) if contract.timing else 0
+    return max(contract.samples_at(rate), timed)
 
 
 def _recording(
-    contract: ModelContract, kind: str, receivers: list[Receiver], rng: np.random.Generator
+    contract: ModelContract, kind: str, receivers: list[Receiver], n_samples: int, rng: np.random.Generator
 ) -> SyntheticRecording:
     rate, n_channels = _rate(contract), len(receivers)
-    n_samples = contract.samples_at(rate)
     samples = _samples(kind, n_channels, n_samples, rng)
     recording = Recording(
         datatype=None,

@@ -1,0 +1,104 @@
+"""Decide how a job's signal travelled, from what job and contract state, its frequency and its receivers. Pure."""
+
+import math
+from collections.abc import Sequence
+from functools import lru_cache
+from typing import Final, NamedTuple
+
+from heimdall.geo.receiver_geometry import longest_baseline_m
+from heimdall.wire.geo import Receiver
+from heimdall.wire.transmitter import Propagation, Transmitter
+
+SHORT_WAVE_HZ: Final = (1.6e6, 30e6)
+REFLECTION_M: Final = 260e3
+"""Virtual height of the F layer."""
+REFLECTION_SIGMA_M: Final = 60e3
+_GROUND_WAVE_M: Final = 200e3
+"""Reach of the ground wave over land at 1 MHz. It falls about with the root of the frequency."""
+_STATED_SHARE, _STATED_MAX_M = 0.02, 200.0
+"""Default sigma of a stated height: a share of the longest baseline, at most that of an aircraft's altimeter."""
+_UNSTATED_SHARE, _UNSTATED_MAX_M = 0.1, 5000.0
+"""The same if no height is stated. The transmitter is then expected one sigma above the lowest receiver."""
+
+
+class PathPrior(NamedTuple):
+    """What the solver is told about the signal's path.
+
+    Attributes:
+        height_m: of the transmitter above the ellipsoid, or of the reflection of a sky wave.
+        height_sigma_m: its standard deviation.
+        stated: whether job or contract state the propagation.
+        baseline_m: the longest distance between two receivers.
+    """
+
+    propagation: Propagation
+    height_m: float
+    height_sigma_m: float
+    stated: bool
+    baseline_m: float
+
+    @property
+    def columns(self) -> dict[str, float]:
+        """The values of the contract's `path_*` columns."""
+        return {
+            "path_line_of_sight": float(self.propagation == "line_of_sight"),
+            "path_sky": float(self.propagation == "sky"),
+            "path_height_m": self.height_m,
+            "path_height_sigma_m": self.height_sigma_m,
+        }
+
+
+def is_short_wave(frequency_hz: float | None) -> bool:
+    """Whether a signal of this frequency may arrive by the ionosphere."""
+    return frequency_hz is not None and SHORT_WAVE_HZ[0] <= frequency_hz <= SHORT_WAVE_HZ[1]
+
+
+def stated_propagation(transmitter: Transmitter | None) -> Propagation | None:
+    """The propagation that is stated, or implied by a height."""
+    if transmitter is None:
+        return None
+    return transmitter.propagation or (None if transmitter.height_m is None else "line_of_sight")
+
+
+@lru_cache(maxsize=256)
+def path_prior(
+    receivers: tuple[Receiver, ...],
+    channels: tuple[int, ...],
+    frequency_hz: float | None,
+    job: Transmitter | None,
+    contract: Transmitter | None,
+) -> PathPrior:
+    """Choose the propagation and the prior of the height. What the job states replaces what the contract states.
+
+    Args:
+        receivers: of the job.
+        channels: those in use; negative ones are skipped.
+        frequency_hz: the job's centre frequency.
+        job: its statement.
+        contract: the model's default.
+    """
+    used = [receivers[channel] for channel in channels if channel >= 0]
+    baseline_m = longest_baseline_m([(one.geolocation.latitude, one.geolocation.longitude) for one in used])
+    stated = stated_propagation(job) or stated_propagation(contract)
+    if (stated or _likely(frequency_hz, baseline_m)) == "sky":
+        return PathPrior("sky", REFLECTION_M, REFLECTION_SIGMA_M, bool(stated), baseline_m)
+    if stated != "line_of_sight":
+        return PathPrior("ground", _lowest_m(used), 0.0, bool(stated), baseline_m)
+    for source in (job, contract):
+        if source is not None and source.height_m is not None:
+            sigma_m = source.height_sigma_m or min(_STATED_SHARE * baseline_m, _STATED_MAX_M)
+            return PathPrior(stated, source.height_m, sigma_m, True, baseline_m)
+    sigma_m = min(_UNSTATED_SHARE * baseline_m, _UNSTATED_MAX_M)
+    return PathPrior(stated, _lowest_m(used) + sigma_m, sigma_m, True, baseline_m)
+
+
+def _likely(frequency_hz: float | None, baseline_m: float) -> Propagation:
+    """A sky wave, if no transmitter's ground wave could reach both of the receivers that are farthest apart."""
+    if frequency_hz is None or not is_short_wave(frequency_hz):
+        return "ground"
+    return "sky" if baseline_m > 2 * _GROUND_WAVE_M / math.sqrt(frequency_hz / 1e6) else "ground"
+
+
+def _lowest_m(receivers: Sequence[Receiver]) -> float:
+    """Altitude of the lowest receiver. Files write 0 for an unknown one."""
+    return min((altitude for one in receivers if (altitude := one.geolocation.altitude_m)), default=0.0)

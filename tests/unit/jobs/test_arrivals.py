@@ -1,0 +1,120 @@
+"""Jobs of arrival times, and what a job states about its transmitter."""
+
+import json
+
+import numpy as np
+import pytest
+
+from examples.demo import MODELS
+from heimdall.errors import LocalizationError
+from heimdall.job_errors import MalformedMetadata
+from heimdall.jobs.reading import read_json, read_sigmf
+from heimdall.locating.local import Locator
+from heimdall.wire.job import Arrivals
+from heimdall.wire.transmitter import Transmitter
+from tests.support.networks import NS_PER_M, UNIX_NS, Layout, builtin
+
+LAYOUT = Layout.random(np.random.default_rng(1), 4, 20e3)
+EXTENSION = {"name": "heimdall", "version": "1.0.0", "optional": False}
+
+
+def document(*stamps, **fields):
+    """A job with these stamps."""
+    return {
+        "receivers": [one | {"arrival_ns": at} for one, at in zip(LAYOUT.receivers(), stamps, strict=False)]
+    } | fields
+
+
+def sigmf(*edges, frequency=145e6, transmitter=None):
+    """A recording at 48 kHz with an annotation for each pair of edges."""
+    described = {"core:datatype": "ci8", "core:sample_rate": 48_000, "core:extensions": [EXTENSION]}
+    metadata = {
+        "global": described | {"heimdall:transmitter": transmitter},
+        "captures": [{"core:frequency": frequency}],
+        "annotations": [{"core:freq_lower_edge": low, "core:freq_upper_edge": high} for low, high in edges],
+    }
+    return read_sigmf(json.dumps(metadata), bytes(8))
+
+
+@pytest.mark.parametrize(
+    ("stamps", "delays"),
+    [((UNIX_NS + 1, UNIX_NS + 4, UNIX_NS), (0, 3, -1)), ((10.5, 7, -0.25), (0.5, -3, -10.25))],
+)
+def test_stamps_are_not_rounded(stamps, delays):
+    """Unix time has more digits than a float."""
+    recording = read_json(json.dumps(document(*stamps, capture_time="2026-01-02T03:04:05Z")).encode())
+    assert recording.arrivals.delay_ns == delays
+    assert recording.capture_time == "2026-01-02T03:04:05Z"
+
+
+@pytest.mark.parametrize(
+    ("stamp", "cause"),
+    [(1.7e18, "rounded as a float"), (2**64, "rounded as a float"), (True, "must be a number"), (None, "arrival_ns")],
+)
+def test_a_stamp_that_is_not_exact_is_refused(stamp, cause):
+    """The error names its place."""
+    with pytest.raises(MalformedMetadata, match=cause) as refusal:
+        read_json(json.dumps(document(UNIX_NS, stamp, UNIX_NS)).encode())
+    assert refusal.value.errors[0].pointer.startswith("receivers/1/arrival_ns")
+
+
+def test_known_clock_errors_and_sigmas_apply():
+    """True time is the stamp minus the error; a stamp's sigma adds to the clock's."""
+    job = document(*(UNIX_NS + round(length * NS_PER_M) for length in LAYOUT.ground_m()))
+    job["receivers"][2]["arrival_ns"] += 5_000_000
+    job["receivers"][2]["time_error_ns"] = 5e6
+    fix = builtin().request(Arrivals(**job))
+    assert LAYOUT.error_m(fix) < 0.5
+    assert (fix.signal, fix.arrivals[0].coherence) == (None, None)
+    noisy = builtin().request(Arrivals(receivers=[one | {"arrival_sigma_ns": 100} for one in job["receivers"]]))
+    assert noisy.ellipse.semi_major_m == pytest.approx(fix.ellipse.semi_major_m * np.sqrt(2), rel=0.01)
+
+
+@pytest.mark.parametrize(
+    ("model", "count", "cause"),
+    [("powder.onnx", 4, "needs IQ for the feature log_mel"), (None, 33, "takes 32, and needs IQ to choose")],
+)
+def test_a_model_that_needs_iq_says_why(model, count, cause):
+    """It has a released code."""
+    layout = Layout.random(np.random.default_rng(1), count, 20e3)
+    with pytest.raises(LocalizationError, match=cause) as refusal:
+        (Locator(MODELS / model) if model else builtin()).request(layout.arrivals(layout.ground_m()))
+    assert (refusal.value.code, refusal.value.reason) == ("receiver_mismatch", "needs_iq")
+
+
+@pytest.mark.parametrize(
+    ("edges", "frequency", "band"),
+    [
+        ([(145.010e6, 145.015e6)], 145e6, (10e3, 15e3)),
+        ([(10e3, 15e3)], None, (10e3, 15e3)),
+        ([(10e3, 15e3)], 145e6, (10e3, 15e3)),
+        ([(145.010e6, 145.015e6), (145.012e6, 145.1e6)], 145e6, (10e3, 24e3)),
+        ([(145.010e6, 145.015e6), (144.990e6, 144.995e6)], 145e6, None),
+        ([(146e6, 147e6), ("low", None), (145.015e6, 145.010e6)], 145e6, None),
+    ],
+)
+def test_annotations_state_the_band(edges, frequency, band):
+    """Those of separate signals, and those that make no sense, leave it to the model."""
+    assert sigmf(*edges, frequency=frequency).transmitter == (band and Transmitter(band_hz=band))
+
+
+def test_a_stated_band_precedes_annotations():
+    """Without one, they complete the statement."""
+    assert sigmf((1, 2), transmitter={"band_hz": [3, 4]}).transmitter == Transmitter(band_hz=(3, 4))
+    assert sigmf((1, 2), transmitter={"height_m": 5}).transmitter == Transmitter(band_hz=(1, 2), height_m=5)
+
+
+def test_a_band_outside_the_recording_is_refused():
+    """A radio frequency instead of an offset is the likely cause."""
+    capture = LAYOUT.capture(LAYOUT.ground_m(), transmitter=Transmitter(band_hz=(145.001e6, 145.002e6)))
+    with pytest.raises(LocalizationError, match="counts from the centre frequency"):
+        builtin().request(capture)
+
+
+def test_the_transmitter_is_part_of_the_cache_key():
+    """The key of a job without one is that of eab9504."""
+    statements = [None, {"height_m": 5}, {"height_m": 6}, {"propagation": "sky"}, {"band_hz": [1, 2]}]
+    keys = [sigmf(transmitter=stated).describe() for stated in statements]
+    assert len(set(keys)) == len(keys)
+    assert keys[0] == b'["ci8",1,48000.0,145000000.0][]'
+    assert read_json(b'{"iq_data": [[0, 1]], "transmitter": {"height_m": 5}}').transmitter == Transmitter(height_m=5)

@@ -1,0 +1,156 @@
+"""What a fix from times of arrival says about its receivers and assumptions, and when there is none."""
+
+from dataclasses import replace
+from functools import cache
+from pathlib import Path
+
+import numpy as np
+import pytest
+
+from heimdall.errors import LocalizationError
+from heimdall.locating.local import Locator
+from heimdall.locating.quality import WARNING_FLAGS
+from heimdall.model import receiver_columns
+from heimdall.wire.transmitter import Transmitter
+from tests.support.networks import NS_PER_M, Layout, builtin
+
+LAYOUT = Layout.of([(50e3, 10e3), (0, 60e3), (-30e3, 45e3), (-20e3, -50e3)], (5e3, 0))
+WIDE = Layout.random(np.random.default_rng(1), 4, 400e3)
+
+
+@cache
+def released():
+    """A solver that eab9504 wrote, for a narrow band: ground wave only, and no details."""
+    return Locator(Path(__file__).parents[2] / "promises/released/eab9504/anywhere.onnx")
+
+
+def warnings(fix):
+    """The text of each code. Clients that know no warnings get a flag and a note instead."""
+    for warning in fix.warnings:
+        assert WARNING_FLAGS[warning.code] in fix.flags
+        assert warning.detail in fix.quality.notes
+    return {warning.code: warning.detail for warning in fix.warnings}
+
+
+@pytest.mark.parametrize("locator", [builtin, released])
+@pytest.mark.parametrize(
+    ("deaf", "named"),
+    [
+        ((0, 1, 2, 3), "no two of rx0, rx1, rx2, rx3"),
+        ((0, 2), "only rx1, rx3 .* not heard by rx0, rx2"),
+    ],
+)
+def test_fewer_than_three_that_hear_give_an_error(locator, deaf, named):
+    """It has a released code."""
+    with pytest.raises(LocalizationError, match=f"{named}.*try a longer recording") as refusal:
+        locator().request(LAYOUT.capture(LAYOUT.ground_m(), deaf))
+    assert (refusal.value.code, refusal.value.reason) == ("receiver_mismatch", "no_common_signal")
+
+
+@pytest.mark.parametrize("locator", [builtin, released])
+def test_a_fix_reports_what_each_receiver_measured(locator):
+    """The one that hears nothing is ignored, and has no delay."""
+    fix = locator().request(LAYOUT.capture(LAYOUT.ground_m(), deaf=[1]))
+    assert LAYOUT.covered(fix)
+    assert [one.id for one in fix.receivers_used] == ["rx0", "rx2", "rx3"]
+    assert [(one.id, one.reason) for one in fix.receivers_ignored] == [("rx1", "it does not hear the signal")]
+    deaf = fix.arrivals.pop(1)
+    assert (deaf.heard, deaf.delay_ns, deaf.offset_hz, deaf.residual_ns) == (False, None, None, None)
+    assert deaf.coherence < 0.3 < min(one.coherence for one in fix.arrivals)
+    true_ns = np.delete(LAYOUT.ground_m(), 1) * NS_PER_M
+    assert [one.delay_ns for one in fix.arrivals] == pytest.approx(
+        true_ns - true_ns.mean(), abs=4 * fix.ellipse.semi_major_m * NS_PER_M
+    )
+    assert fix.signal.band_hz[0] < 0 < fix.signal.band_hz[1]
+    assert 0 < fix.signal.duration_s <= 2048 / 12_000
+
+
+@pytest.mark.parametrize("locator", [builtin, released])
+@pytest.mark.parametrize(
+    ("receivers_m", "transmitter_m", "ambiguous"),
+    [
+        ([(-60e3, 0), (0, 0), (25e3, 0), (90e3, 0)], (20e3, 40e3), True),
+        ([(-60e3, 0), (0, 70e3), (25e3, 0), (90e3, 0)], (20e3, 30e3), False),
+        ([(-40e3, 0), (0, 20e3), (40e3, 0)], (5e3, 60e3), True),
+        ([(-40e3, 0), (0, 60e3), (40e3, 0)], (5e3, 20e3), False),
+    ],
+)
+def test_a_second_position_has_its_own_ellipses(locator, receivers_m, transmitter_m, ambiguous):
+    """Receivers on a line cannot tell its sides apart, and three receivers' hyperbolas may meet twice."""
+    layout = Layout.of(receivers_m, transmitter_m)
+    fix = locator().request(layout.capture(layout.ground_m()), confidence=[0.5, 0.99])
+    assert ("second_position" in warnings(fix)) == (fix.second_position is not None) == ambiguous
+    both = [fix, fix.second_position] if ambiguous else [fix]
+    assert [layout.error_m(one) < 2 * one.ellipses[1].semi_major_m for one in both].count(True) == 1
+    assert all([ellipse.confidence for ellipse in one.ellipses] == [0.5, 0.99] for one in both)
+
+
+@pytest.mark.parametrize(
+    ("count", "faults_ns"), [(5, {2: 5e3}), (6, {0: -1e6}), (16, {9: 2e3}), (16, {3: 4e3, 11: -20e3})]
+)
+def test_receivers_at_fault_are_left_out_and_named(count, faults_ns):
+    """The fix is as good as without them, and keeps its flag."""
+    layout = Layout.random(np.random.default_rng(2), count, 60e3)
+    late_m = np.array([faults_ns.get(index, 0) for index in range(count)]) / NS_PER_M
+    fix = builtin().request(layout.arrivals(layout.ground_m() + late_m))
+    names = [f"rx{index}" for index in faults_ns]
+    assert layout.error_m(fix) < 1
+    assert [one.id for one in fix.receivers_ignored] == names
+    assert len(fix.receivers_used) == count - len(names)
+    assert f"left out {', '.join(names)}," in warnings(fix)["receiver_left_out"]
+    assert [one.residual_ns for one in fix.arrivals] == pytest.approx(late_m * NS_PER_M, abs=5)
+
+
+@pytest.mark.parametrize(("count", "late_m"), [(4, [1500, 0, 0, 0]), (6, [900, -700, 400, 0, -1200, 300])])
+def test_without_a_culprit_the_ellipse_is_widened(count, late_m):
+    """Four receivers cannot tell who is at fault, and leaving out one of many wrong ones does not help."""
+    layout = Layout.random(np.random.default_rng(2), count, 60e3)
+    good, bad = (builtin().request(layout.arrivals(layout.ground_m() + late)) for late in (0, late_m))
+    assert (bad.flags, bad.warnings, bad.receivers_ignored) == (["inconsistent"], [], [])
+    assert bad.ellipse.semi_major_m > 5 * good.ellipse.semi_major_m
+
+
+@pytest.mark.parametrize(
+    ("layout", "frequency_hz", "stated", "propagation", "code"),
+    [
+        (WIDE, 7e6, None, "sky", "sky_wave"),
+        (WIDE, 7e6, "ground", "ground", None),
+        (WIDE, 77.5e3, None, "ground", None),
+        (WIDE, 1e6, "sky", "sky", "sky_wave"),
+        (WIDE, None, None, "ground", "ground_wave_assumed"),
+        (LAYOUT, 3.6e6, None, "ground", "ground_wave_assumed"),
+        (LAYOUT, 28e6, None, "sky", "sky_wave"),
+        (LAYOUT, 145e6, "line_of_sight", "line_of_sight", None),
+    ],
+)
+def test_the_propagation_follows_from_frequency_and_distance(layout, frequency_hz, stated, propagation, code):
+    """Unless the job states it. What may be wrong is a warning."""
+    lengths_m = layout.sky_m(250e3) if propagation == "sky" else layout.ground_m()
+    capture = layout.capture(lengths_m, center_frequency=frequency_hz, transmitter=Transmitter(propagation=stated))
+    fix = builtin().request(capture)
+    assert fix.path.propagation == propagation
+    assert (fix.path.height_m is None) == (propagation == "ground")
+    assert warnings(fix).keys() - {"second_position"} == ({code} if code else set())
+    assert layout.covered(fix)
+
+
+def test_a_model_without_paths_says_what_it_ignores():
+    """Neither a short wave nor a height gives a wrong fix in silence."""
+    short_wave = released().request(WIDE.capture(WIDE.ground_m(), center_frequency=7e6))
+    assert "use the built-in model" in warnings(short_wave)["ground_wave_assumed"]
+    aircraft = released().request(LAYOUT.arrivals(LAYOUT.ground_m(), transmitter={"height_m": 9e3}))
+    assert warnings(aircraft).keys() == {"transmitter_ignored"}
+    assert aircraft.path is None
+
+
+def test_evidence_of_a_second_transmitter_is_a_warning(monkeypatch):
+    """The measurement's own tests show when it finds one."""
+    measure = receiver_columns.measure_arrivals
+    capture = LAYOUT.capture(LAYOUT.ground_m())
+    assert not warnings(builtin().request(capture))
+    monkeypatch.setattr(
+        receiver_columns,
+        "measure_arrivals",
+        lambda *all_: [replace(one, second_transmitter=True) for one in measure(*all_)],
+    )
+    assert warnings(builtin().request(capture)).keys() == {"two_transmitters"}

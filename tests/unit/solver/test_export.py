@@ -1,0 +1,64 @@
+"""The solver's files: the built-in model, and variants."""
+
+import json
+
+import numpy as np
+import onnx
+import pytest
+
+from heimdall.locating.local import Locator
+from heimdall.solver import BUILTIN
+from heimdall.solver.export import write_solver
+from heimdall.wire.transmitter import Transmitter
+from tests.support.networks import Layout
+
+LAYOUT = Layout.random(np.random.default_rng(1), 5, 60e3)
+
+
+def contents(path):
+    """The graph's bytes, the contract without golden vectors, and those."""
+    model = onnx.load(path)
+    onnx.checker.check_model(model)
+    contract = json.loads(model.metadata_props[0].value)
+    return model.graph.SerializeToString(deterministic=True), contract, contract.pop("golden")
+
+
+def test_the_shipped_file_is_what_the_code_exports(tmp_path):
+    """If this fails: python -m heimdall.solver.export. The last digits of golden vectors depend on the processor."""
+    shipped, written = contents(BUILTIN), contents(write_solver(tmp_path / "new" / "solver.onnx"))
+    assert shipped[:2] == written[:2]
+    for old, new in zip(shipped[2], written[2], strict=True):
+        assert (old.keys(), old.get("sigmf")) == (new.keys(), new.get("sigmf"))
+        for name, values in old["expected"].items():
+            assert new["expected"][name] == pytest.approx(values, rel=old["rtol"], abs=old["atol"])
+    assert BUILTIN.stat().st_size < 100_000
+
+
+def test_a_variant_has_its_bands_clocks_and_height(tmp_path):
+    """A job's own statement replaces the contract's."""
+    drone = Transmitter(height_m=3000.0, height_sigma_m=10.0)
+    options = {"bands": [(-4000, -5), (5, 4000)], "max_lag_s": 1e-3, "weighting": "phat", "time_sigma_ns": 50.0}
+    locator = Locator(write_solver(tmp_path / "drone.onnx", receivers=5, transmitter=drone, **options))
+    fix = locator.request(LAYOUT.capture(LAYOUT.straight_m(3000.0)))
+    assert LAYOUT.error_m(fix) < 100
+    assert (fix.signal.band_hz, fix.signal.source) == ((-4000, 4000), "contract")
+    assert (fix.path.propagation, round(fix.path.height_m, -2)) == ("line_of_sight", 3000)
+    on_the_ground = locator.request(LAYOUT.arrivals(LAYOUT.ground_m(), None, transmitter={"propagation": "ground"}))
+    assert LAYOUT.error_m(on_the_ground) < 1
+
+
+@pytest.mark.parametrize(
+    ("options", "cause"),
+    [
+        ({"receivers": 2}, "min_present 3 is more than the 2 receivers"),
+        ({"bands": [(5, -5)]}, "must ascend"),
+        ({"weighting": "phat"}, "needs both the bands and the largest lag"),
+        ({"bands": [(-5e3, 5e3)], "max_lag_s": 3e-3, "max_offset_hz": 400.0}, "max_offset_hz 400 leaves segments"),
+        ({"transmitter": Transmitter(band_hz=(0, 1))}, "timing/bands"),
+    ],
+)
+def test_options_that_contradict_each_other_write_nothing(tmp_path, options, cause):
+    """The error says which."""
+    with pytest.raises(ValueError, match=cause):
+        write_solver(tmp_path / "solver.onnx", **options)
+    assert not list(tmp_path.iterdir())

@@ -1,0 +1,132 @@
+"""The built-in model's positions, heights and covariances, from exact or noisy times of arrival."""
+
+import numpy as np
+import pytest
+from scipy.optimize import least_squares
+
+from heimdall.geo.wgs84 import enu_to_wgs84, wgs84_to_enu
+from heimdall.jobs.reading import read_json
+from heimdall.locating.loading import load_model
+from heimdall.model.session import SessionOptions
+from heimdall.solver import BUILTIN
+from tests.support.networks import NS_PER_M, Layout, builtin
+
+AIRCRAFT = {"height_m": 10e3, "height_sigma_m": 3e3}
+
+
+def locate(layout, lengths_m, *arguments, **fields):
+    """The built-in model's fix."""
+    return builtin().request(layout.arrivals(lengths_m, *arguments, **fields))
+
+
+@pytest.mark.parametrize("origin", [(50.0, 9.0), (-34.0, 179.9), (89.0, -120.0)])
+@pytest.mark.parametrize(("radius_m", "within_m"), [(8.0, 0.002), (5e3, 0.05), (80e3, 0.5), (700e3, 2), (2500e3, 30)])
+def test_exact_arrivals_give_the_place_in_networks_of_any_size(origin, radius_m, within_m):
+    """From a room to a continent, across the antimeridian and the pole."""
+    layout = Layout.random(np.random.default_rng(1), 6, radius_m, origin=origin)
+    fix = locate(layout, layout.ground_m(), min(radius_m / 100, 100.0))
+    assert layout.error_m(fix) < within_m
+    assert fix.flags == []
+    assert fix.path.propagation == "ground"
+
+
+@pytest.mark.parametrize(
+    ("radius_m", "sigma_ns", "transmitter", "lengths", "true_height_m", "prior"),
+    [
+        (150e3, 100.0, AIRCRAFT, Layout.straight_m, 11.5e3, (10e3, 3e3)),
+        (1e3, 20.0, {"height_m": 450.0, "height_sigma_m": 150.0}, Layout.straight_m, 600.0, (450.0, 150.0)),
+        (10.0, 0.2, {"height_m": 301.0, "height_sigma_m": 0.5}, Layout.straight_m, 301.4, (301.0, 0.5)),
+        (500e3, 100.0, {"propagation": "sky"}, Layout.sky_m, 300e3, (260e3, 60e3)),
+    ],
+)
+def test_the_graph_agrees_with_scipy_in_double_precision(
+    radius_m, sigma_ns, transmitter, lengths, true_height_m, prior
+):
+    """Position, height and covariance of the same least-squares problem, to a few per cent of a sigma."""
+    rng = np.random.default_rng(2)
+    layout = Layout.random(rng, 6, radius_m, altitude_m=300 + rng.uniform(0, min(radius_m / 3, 900), 6))
+    job = layout.arrivals(lengths(layout, true_height_m), sigma_ns, rng, transmitter=transmitter)
+    measured_m = np.array([one.arrival_ns for one in job.receivers]) / NS_PER_M
+    sigma_m = 17e3 if lengths is Layout.sky_m else sigma_ns / NS_PER_M
+
+    def misfit(x):
+        errors = measured_m - lengths(layout, prior[0] + x[2] * sigma_m, enu_to_wgs84(*layout.truth, *x[:2] * sigma_m))
+        return np.append((errors - errors.mean()) / sigma_m, x[2] * sigma_m / prior[1])
+
+    solved = least_squares(misfit, np.ones(3), diff_step=1e-3, jac="3-point")
+    covariance = np.linalg.inv(solved.jac.T @ solved.jac) * sigma_m**2
+    fix = builtin().request(job)
+    found = np.ravel(wgs84_to_enu(*layout.truth, fix.position.latitude, fix.position.longitude))
+    assert found == pytest.approx(solved.x[:2] * sigma_m, abs=0.03 * sigma_m)
+    assert np.array(fix.covariance_m2) == pytest.approx(covariance[:2, :2], abs=0.03 * covariance[:2, :2].max())
+    assert fix.path.height_m == pytest.approx(prior[0] + solved.x[2] * sigma_m, abs=0.03 * covariance[2, 2] ** 0.5)
+    assert fix.path.height_sigma_m == pytest.approx(covariance[2, 2] ** 0.5, rel=0.03)
+    residuals_m = np.array([one.residual_ns for one in fix.arrivals]) / NS_PER_M
+    assert residuals_m == pytest.approx(solved.fun[:-1] * sigma_m, abs=0.03 * sigma_m)
+
+
+def test_errors_are_as_large_as_the_covariance_says():
+    """The mean squared Mahalanobis distance is 2, and few fixes are flagged."""
+    rng, squares, flagged = np.random.default_rng(3), [], 0
+    for _ in range(150):
+        layout = Layout.random(rng, 7, 60e3)
+        fix = locate(layout, layout.ground_m(), 100.0, rng)
+        squares.append(layout.offset_m(fix) @ np.linalg.solve(fix.covariance_m2, layout.offset_m(fix)))
+        flagged += bool(fix.flags)
+    assert np.mean(squares) == pytest.approx(2.0, abs=0.4)
+    assert flagged <= 6
+
+
+@pytest.mark.parametrize("count", [3, 4])
+def test_the_ellipse_of_a_sky_wave_allows_for_heights_that_differ(count):
+    """Reflections between 200 and 320 km, each path's with a sigma of 10 km. Frequency and distance decide."""
+    rng, covered = np.random.default_rng(4), []
+    for _ in range(50):
+        layout = Layout.random(rng, count, 430e3)
+        fix = locate(layout, layout.sky_m(rng.uniform(200e3, 320e3) + rng.normal(0, 10e3, count)), center_frequency=7e6)
+        covered.append(layout.covered(fix))
+    assert np.mean(covered) >= 0.85
+    assert fix.path.propagation == "sky"
+
+
+@pytest.mark.parametrize("count", [3, 4, 7])
+def test_a_transmitter_far_outside_is_flagged_or_covered(count):
+    """Up to fifteen radii away."""
+    rng = np.random.default_rng(5)
+    for _ in range(20):
+        layout = Layout.random(rng, count, 30e3, distance=(2, 15))
+        fix = locate(layout, layout.ground_m(), 100.0, rng)
+        assert "poor_geometry" in fix.flags or layout.covered(fix)
+
+
+@pytest.mark.parametrize("altitude_m", [[300.0, 2300.0, 400.0, 1500.0, 800.0, 300.0], [0.0, *[2000.0] * 5]])
+def test_a_transmitter_on_the_ground_is_as_high_as_the_lowest_receiver(altitude_m):
+    """Receivers on mountains are farther away; one without an altitude is not at sea level."""
+    layout = Layout.random(np.random.default_rng(6), 6, 10e3, altitude_m=altitude_m)
+    rise_m = np.maximum(np.subtract(altitude_m, min(filter(None, altitude_m))), 0)
+    assert layout.error_m(locate(layout, np.hypot(layout.ground_m(), rise_m))) < 1
+
+
+@pytest.mark.parametrize("receivers_m", [[(0, 0)] * 4, [(0, 0), (0, 0), (5e4, 0), (5e4, 0)]])
+def test_receivers_that_determine_no_position_give_a_flagged_fix(receivers_m):
+    """They share one place, or two."""
+    layout = Layout.of(receivers_m, (2e4, 3e4))
+    assert "poor_geometry" in locate(layout, layout.ground_m(), 0.0).flags
+
+
+def test_an_item_does_not_depend_on_its_batch():
+    """Items differ in their receivers, propagation and number of steps, and one has a receiver to leave out."""
+    model, _ = load_model(BUILTIN, SessionOptions())
+    rng, jobs = np.random.default_rng(7), []
+    for count, fault_m, transmitter in [(3, 0, None), (16, 3e3, None), (5, 0, AIRCRAFT), (6, 9e3, None), (32, 0, None)]:
+        layout = Layout.random(rng, count, 80e3, distance=(0, 2))
+        lengths_m = layout.straight_m(9e3 if transmitter else 0.0) + fault_m * (np.arange(count) == 1)
+        jobs.append(layout.arrivals(lengths_m, 100.0, rng, transmitter=transmitter))
+    each = [model.features(model.seat(read_json(job.model_dump_json().encode()))) for job in jobs]
+    each.append(model.plan.allocate(1, 0))
+    together = model.run({name: np.concatenate([one[name] for one in each]) for name in each[0]})
+    assert together["left_out"].sum(axis=1).tolist() == [0, 1, 0, 1, 0, 0]
+    for name, values in together.items():
+        alone = np.concatenate([model.run(one)[name] for one in each])
+        assert np.isfinite(values).all()
+        np.testing.assert_allclose(values, alone, rtol=0, atol=1e-5 if name == "residuals" else 0, err_msg=name)

@@ -70,6 +70,8 @@ def _coarse_ratio(rate: float, new_rate: float) -> Fraction:
 def _by_ratio(samples: NDArray[np.complex64], ratio: Fraction) -> NDArray[np.complex64]:
     if ratio == 1:
         return samples
+    if ratio.numerator == 1:
+        return _decimate(samples, ratio.denominator)
     # Takes a second to import, so do it only when resampling.
     from scipy.signal import resample_poly  # noqa: PLC0415
 
@@ -78,12 +80,25 @@ def _by_ratio(samples: NDArray[np.complex64], ratio: Fraction) -> NDArray[np.com
     return resampled.astype(np.complex64, copy=False)
 
 
+def _decimate(samples: NDArray[np.complex64], factor: int) -> NDArray[np.complex64]:
+    """What `resample_poly` gives for a whole factor, as one matrix product per channel, which is much faster."""
+    count, half = -(-samples.shape[1] // factor), _TAPS_PER_PHASE // 2
+    taps = np.pad(_low_pass(factor), (0, factor - 1)).reshape(-1, factor).astype(np.complex64)
+    decimated = np.zeros((len(samples), count), np.complex64)
+    for channel, out in zip(samples, decimated, strict=True):
+        blocks = np.pad(channel, (half * factor, (count + half) * factor - len(channel))).reshape(-1, factor)
+        for at in range(0, count, _CHUNK):
+            part = out[at : at + _CHUNK]
+            for delay, sums in enumerate(taps @ blocks[at : at + len(part) + _TAPS_PER_PHASE].T):
+                part += sums[delay : delay + len(part)]
+    return decimated
+
+
 @lru_cache(maxsize=8)
 def _low_pass(factor: int) -> NDArray[np.float32]:
-    from scipy.signal import firwin  # noqa: PLC0415 - see `_by_ratio`
-
-    taps: NDArray[np.float64] = firwin(_TAPS_PER_PHASE * factor + 1, 1 / factor, window=("kaiser", _KAISER_BETA))
-    return taps.astype(np.float32)
+    length = _TAPS_PER_PHASE * factor + 1
+    taps = np.sinc((np.arange(length) - length // 2) / factor) * np.kaiser(length, _KAISER_BETA)
+    return np.asarray(taps / taps.sum(), np.float32)
 
 
 def _at(samples: NDArray[np.complex64], positions: NDArray[np.float64]) -> NDArray[np.complex64]:

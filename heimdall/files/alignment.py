@@ -199,10 +199,16 @@ def overlap(one: StoredRecording, other: StoredRecording) -> bool:
     return min(_end_ns(one), _end_ns(other)) - max(one.start_ns, other.start_ns) > NANOSECONDS / one.sample_rate
 
 
+def has_exact_time(recording: StoredRecording) -> bool:
+    """Whether the start time looks measured. One from a file's name has whole seconds or milliseconds."""
+    finer = (recording.start_ns or 0) % MILLISECOND_NS != 0
+    return recording.clock_fault is None and (finer or recording.time_sigma_ns is not None)
+
+
 def _with_a_clock(streams: Sequence[Stream]) -> tuple[list[Stream], list[IgnoredReceiver]]:
     """Separate the streams that can be aligned from the others."""
     # If no receiver has GNSS time, the user relies on other clocks: on levels, or on a reference transmitter.
-    some_exact = any(one.time_sigma_ns is not None for stream in streams for one in stream)
+    some_exact = any(has_exact_time(one) for stream in streams for one in stream)
     faults = [_clock_fault(stream, some_exact=some_exact) for stream in streams]
     faulty = [(stream[0], fault) for stream, fault in zip(streams, faults, strict=True) if fault]
     if faulty and len(streams) - len(faulty) < ENOUGH_RECEIVERS:

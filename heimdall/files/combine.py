@@ -6,13 +6,14 @@ from itertools import pairwise
 from pathlib import Path
 
 from heimdall.errors import CaptureError
-from heimdall.files.alignment import ENOUGH_RECEIVERS, Aligned, align, overlap
+from heimdall.files.alignment import ENOUGH_RECEIVERS, Aligned, align, has_exact_time, overlap
 from heimdall.files.readers.kiwi import UnknownWeek
-from heimdall.files.reading import MILLISECOND_NS, ReadOptions, write_instant
+from heimdall.files.reading import ReadOptions, write_instant
 from heimdall.files.receivers import named_in, names_of
 from heimdall.files.recording import StoredRecording, joined
 from heimdall.files.sources import Source, open_sources, with_options
 from heimdall.wire.geo import Receiver
+from heimdall.wire.sigmf import MAX_CHANNELS
 
 _Captures = list[StoredRecording]
 """The captures of one file or of one receiver, each with one channel."""
@@ -41,18 +42,7 @@ def open_as_scene(paths: Sequence[Path], options: ReadOptions) -> list[Aligned]:
         return []
     if options.receivers:
         return _together(files, options) if _is_one_per_receiver(files, options) else []
-    if not all(one.receivers for captures in files for one in captures):
-        return []
-    receivers = _own_receivers(files)
-    if len({one.geolocation for one in receivers}) < ENOUGH_RECEIVERS:
-        return []
-    try:
-        return _aligned(files, receivers, options, "")
-    except CaptureError:
-        simultaneous = (sum(overlap(one[0], other[0]) for other in files) for one in files)
-        if max(simultaneous) >= ENOUGH_RECEIVERS:
-            raise
-        return []  # Such as the recordings of one receiver that moves.
+    return _by_own_positions(files, options)
 
 
 def is_one_scene(paths: Sequence[Path], options: ReadOptions) -> bool:
@@ -68,7 +58,7 @@ def open_together(paths: Sequence[Path], options: ReadOptions) -> list[Aligned]:
 
 
 def _single_channels(paths: Sequence[Path], options: ReadOptions) -> list[_Captures]:
-    """Open each recording once, as one channel; empty if one has more, or lists samples to locate."""
+    """Open each recording once, as one channel; empty if one cannot be a part of a scene."""
     alone = replace(options, receivers=(), capture=None, transmitter=None, band_hz=None)
     opened: dict[Path, _Captures] = {}
     undated: dict[Path, UnknownWeek] = {}
@@ -79,7 +69,7 @@ def _single_channels(paths: Sequence[Path], options: ReadOptions) -> list[_Captu
             undated[path] = error
             continue
         opened[path] = [one for one in sources if isinstance(one, StoredRecording)]
-        if len(opened[path]) < len(sources) or any(one.channels > 1 or one.windows for one in opened[path]):
+        if len(opened[path]) < len(sources) or not all(_may_be_a_stream(one, options) for one in opened[path]):
             return []
     dated = [captures[0] for captures in opened.values() if captures[0].start_ns is not None]
     for path, refusal in undated.items():
@@ -89,6 +79,10 @@ def _single_channels(paths: Sequence[Path], options: ReadOptions) -> list[_Captu
         opened[path] = [one for one in open_sources(path, about) if isinstance(one, StoredRecording)]
     # A shell's * names both files of a SigMF recording.
     return list({opened[path][0].files: opened[path] for path in paths}.values())
+
+
+def _may_be_a_stream(recording: StoredRecording, options: ReadOptions) -> bool:
+    return recording.channels == 1 and not recording.windows and bool(options.receivers or recording.receivers)
 
 
 def _is_one_per_receiver(files: Sequence[_Captures], options: ReadOptions) -> bool:
@@ -131,18 +125,39 @@ def _together(files: Sequence[_Captures], options: ReadOptions) -> list[Aligned]
     )
 
 
+def _by_own_positions(files: Sequence[_Captures], options: ReadOptions) -> list[Aligned]:
+    """Combine files that state their positions, unless they look like the recordings of receivers that move."""
+    if not all(captures[0].receivers for captures in files):
+        return []
+    positions = {captures[0].receivers[0].geolocation for captures in files}
+    if not ENOUGH_RECEIVERS <= len(positions) <= MAX_CHANNELS or _most_at_once(files) < ENOUGH_RECEIVERS:
+        return []
+    spans = _aligned(files, _own_receivers(files), options, "")
+    return spans if len(spans[0].ignored) < spans[0].channels else []
+
+
+def _most_at_once(files: Sequence[_Captures]) -> int:
+    """The largest number of captures that share an instant."""
+    running: _Captures = []
+    most = 0
+    for one in sorted((one for captures in files for one in captures), key=lambda one: one.start_ns or 0):
+        running = [one, *(other for other in running if overlap(one, other))]
+        most = max(most, len(running))
+    return most
+
+
 def _own_receivers(files: Sequence[_Captures]) -> list[Receiver]:
     """The receiver that each file states. Files from one position at different times have the same."""
-    receivers: list[Receiver] = []
-    for captures in files:
-        own = captures[0].receivers[0]
-        earlier = list(zip(receivers, files, strict=False))
-        busy = {one.id for one, others in earlier if any(overlap(captures[0], other) for other in others)}
-        same = [one for one in receivers if one.geolocation == own.geolocation and one.id not in busy]
-        if not same and any(one.id == own.id for one in receivers):  # Equal names in different folders.
-            own = own.model_copy(update={"id": f"{own.id[:56]}-{len(receivers) + 1}"})
-        receivers.append(own.model_copy(update={"id": same[0].id}) if same else own)
-    return receivers
+    latest: dict[str, StoredRecording] = {}
+    receivers: dict[int, Receiver] = {}
+    for index in sorted(range(len(files)), key=lambda index: files[index][0].start_ns or 0):
+        first = files[index][0]
+        own = first.receivers[0]
+        there = [name for name, last in latest.items() if last.receivers[0].geolocation == own.geolocation]
+        unique = f"{own.id[:56]}-{index + 1}" if own.id in latest else own.id  # Equal names in different folders.
+        name = next((name for name in there if not overlap(first, latest[name])), unique)
+        latest[name], receivers[index] = first, own.model_copy(update={"id": name})
+    return [receivers[index] for index in range(len(files))]
 
 
 def _aligned(
@@ -165,9 +180,11 @@ def _aligned(
         *(note for captures in files for one in captures for note in one.notes),
     ]
     title = f"{firsts[0].title} and {len(files) - 1} more"
-    paths = tuple(file for first in firsts for file in first.files)
-    spans = align(paths[0].stem, title, paths, [_timeline(one) for one in streams.values()], notes)
-    return [with_options(span, options) for span in spans]
+    spans = align(firsts[0].files[0].stem, title, (), [_timeline(one) for one in streams.values()], notes)
+    return [
+        with_options(replace(span, files=tuple(file for one in span.streams for file in one.files)), options)
+        for span in spans
+    ]
 
 
 def _timeline(captures: _Captures) -> _Captures:
@@ -183,12 +200,8 @@ def _timeline(captures: _Captures) -> _Captures:
 
 def _doubts(firsts: Sequence[StoredRecording], common_hz: float | None) -> Iterator[str]:
     """Notes about what had to be assumed."""
-    # Such times come from file names; only receivers started by GPS begin exactly then.
-    coarse = [
-        one.title
-        for one in firsts
-        if one.start_ns is not None and one.start_ns % MILLISECOND_NS == 0 and one.time_sigma_ns is None
-    ]
+    # Only receivers started by GPS begin exactly at such a time.
+    coarse = [one.title for one in firsts if one.start_ns is not None and not has_exact_time(one)]
     if coarse:
         what = (
             "the start time is a whole millisecond; to locate by time of arrival, it must be right to the microsecond"

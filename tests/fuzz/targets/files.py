@@ -28,6 +28,7 @@ from heimdall.files.windows import Stretch
 from heimdall.iq import sample_bytes
 from tests.fuzz.mutations import as_json, spoil_bytes, spoil_json
 from tests.fuzz.target import REFUSED, TAKEN, Target
+from tests.support.gnuradio import gr_header
 
 _RATE: Final = 48_000.0
 _SAMPLES: Final = (0.5 * np.exp(0.7j * np.arange(64))).astype(np.complex64)
@@ -50,10 +51,11 @@ def _sigmf(rng: Random) -> dict[str, Any]:
     times = ("2024-01-01T00:00:00Z", "2024-01-01 00:00:60.5", "2024-01-01T00:00:00.123456789+0130")
     captures = [
         {"core:sample_start": start, "core:datetime": rng.choice(times), "core:frequency": 1e8}
-        | rng.choice(({}, {"core:header_bytes": 8}, {"core:geolocation": _PLACE}))
+        | rng.choice(({}, {"core:header_bytes": 8}, {"core:geolocation": _PLACE}, {"core:global_index": 2 * start}))
         for start in range(0, rng.choice((0, 1, 64)), 16)
     ]
-    return {"global": info, "captures": captures, "annotations": rng.choice(([], [{"core:sample_start": 0}]))}
+    marked = {"core:sample_start": 0, "core:freq_lower_edge": 1e8 - 1e3, "core:freq_upper_edge": 1e8 + 1e3}
+    return {"global": info, "captures": captures, "annotations": rng.choice(([], [{"core:sample_start": 0}], [marked]))}
 
 
 def _collection(rng: Random) -> dict[str, Any]:
@@ -140,7 +142,10 @@ def _portapack(rng: Random) -> bytes:
 
 
 def _raw(rng: Random) -> bytes:
-    return rng.choice((_SAMPLES.tobytes(), bytes(12), (_SAMPLES.view(np.float32) * 2000).astype("<i2").tobytes()))
+    segments = 2 * (gr_header(_SAMPLES.nbytes // 2, kind=(1, 4)) + _SAMPLES[:32].tobytes())
+    return rng.choice(
+        (segments, _SAMPLES.tobytes(), bytes(12), (_SAMPLES.view(np.float32) * 2000).astype("<i2").tobytes())
+    )
 
 
 _JSON: Final = {"x.sigmf-meta": _sigmf, "all.sigmf-collection": _collection, "rx.geojson": _receivers}

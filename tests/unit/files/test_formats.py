@@ -22,6 +22,7 @@ from heimdall.files.readers.hints import hints_in_name
 from heimdall.files.readers.raw_iq import BY_SUFFIX
 from heimdall.files.readers.wav import open_wav
 from heimdall.files.sources import FORMATS
+from tests.support.gnuradio import gr_header
 
 RATE, LENGTH, TONE_HZ, FREQUENCY = 48_000.0, 4096, 9000.0, 145_500_000.0
 SAMPLES = (0.5 * np.exp(2j * np.pi * TONE_HZ / RATE * np.arange(LENGTH))).astype(np.complex64)
@@ -151,28 +152,6 @@ def hdf5(folder: Path) -> Path:
         file["iq"] = SAMPLES
         file.attrs["sample_rate"], file["iq"].attrs["center_freq"] = RATE, FREQUENCY
     return folder / "iq.h5"
-
-
-def gr_header(size: int, after_s: float = 0.0, frequency: float = FREQUENCY, kind: tuple[int, int] = (5, 8)) -> bytes:
-    """A header of GNU Radio's File Meta Sink, as its serialiser writes it, with the tag `rx_freq`."""
-
-    def pairs(**values: bytes) -> bytes:
-        each = (b"\x09\x07\x02" + struct.pack(">H", len(key)) + key.encode() + value for key, value in values.items())
-        return b"".join(each) + b"\x06"
-
-    tags = pairs(rx_freq=struct.pack(">Bd", 4, frequency))
-    header = pairs(
-        strt=struct.pack(">BQ", 11, 149 + len(tags)),
-        bytes=struct.pack(">BQ", 11, size),
-        cplx=b"\0",
-        type=struct.pack(">Bi", 3, kind[0]),
-        size=struct.pack(">Bi", 3, kind[1]),
-        rx_time=struct.pack(">BIBQBd", 12, 2, 11, 1_704_110_400, 4, after_s),
-        rx_rate=struct.pack(">Bd", 4, RATE),
-        version=struct.pack(">Bi", 3, 0),
-    )
-    assert len(header) == 149
-    return header + tags
 
 
 def digital_rf(path: Path, data: np.ndarray, blocks: tuple[tuple[int, int], ...] = ((0, 0),)) -> Path:

@@ -16,8 +16,9 @@ from heimdall import Capture, CaptureError, ReadOptions, load, receiver
 from heimdall.files.folders import files_in
 from heimdall.files.sources import open_sources
 from heimdall.wire.transmitter import Transmitter
+from tests.support.gnuradio import gr_header
 from tests.unit.files import test_formats as made
-from tests.unit.files.test_formats import FREQUENCY, LENGTH, RATE, SAMPLES, TIME, gr_header, written
+from tests.unit.files.test_formats import FREQUENCY, LENGTH, RATE, SAMPLES, TIME, written
 from tests.unit.files.test_recordings_in_the_wild import write
 
 NOON_NS = 1_704_110_400 * 10**9

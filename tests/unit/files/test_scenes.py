@@ -172,6 +172,7 @@ def test_a_kiwi_without_gnss_is_left_out(tmp_path):
     assert [(one.id, "no GNSS fix" in one.reason) for one in loaded.ignored] == [("Aosta", True)]
     with pytest.raises(CaptureError, match=r"Aosta_iq\.wav: the receiver had no GNSS fix"):
         scene(files[1:])
+    assert ids(scene([files[3], *(sigmf(tmp_path, name) for name in NAMES[:3])])) == [*NAMES[:3]]
 
 
 @pytest.mark.parametrize(

@@ -30,6 +30,8 @@ _CHANNEL_RESOLUTION_HZ: Final = 1500.0
 _MIN_FRAMES: Final = 32
 _MAX_ROWS: Final = 256
 _CHUNK_SAMPLES: Final = 1 << 19
+_MAX_POWER: Final = 1e22
+"""Leaves room for the sums of the later steps in single precision."""
 _FLOOR_QUANTILE: Final = 0.15
 _MEDIAN_BINS: Final = 7
 """A median over this many bins removes a line, which is up to three bins wide."""
@@ -92,7 +94,7 @@ class Survey:
         self._power = _spectrograms(recordings, self._n_fft, self._pooled)
         self._rows: int = self._power.shape[1]
         mean = self._power.sum(axis=1) / self._rows
-        if not math.isfinite(mean.sum()):
+        if not mean.sum() < _MAX_POWER:
             raise OverflowError("the power of the samples overflows")
         floor = np.maximum(_quantile(mean, _FLOOR_QUANTILE), 1e-12 * mean.max(axis=-1))
         self._gain = (1 / np.maximum(floor, TINY))[:, None]

@@ -159,7 +159,7 @@ def _paths_m(ground_m: Array, sky_wave_m: float | None, rng: np.random.Generator
 
 
 def _station(time_s: Array, rate_hz: float, frequency_hz: float, rng: np.random.Generator) -> _Samples:
-    return fm_voice(1, len(time_s), rate_hz, rng)[0].astype(np.complex64) * _phasor(frequency_hz * time_s)
+    return np.asarray(fm_voice(1, len(time_s), rate_hz, rng)[0] * _phasor(frequency_hz * time_s), np.complex64)
 
 
 def _propagated(

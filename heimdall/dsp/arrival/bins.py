@@ -210,7 +210,8 @@ def tukey(n_samples: int, share: float) -> npt.NDArray[np.float32]:
 
 def _tukey(n_samples: int, share: float) -> npt.NDArray[np.float32]:
     place = (np.arange(n_samples, dtype=np.float32) + 0.5) / n_samples
-    return np.square(np.sin(np.pi * np.minimum(np.minimum(place, 1 - place) / share, 0.5)))
+    window: npt.NDArray[np.float32] = np.square(np.sin(np.pi * np.minimum(np.minimum(place, 1 - place) / share, 0.5)))
+    return window
 
 
 _cached_tukey = lru_cache(maxsize=32)(_tukey)

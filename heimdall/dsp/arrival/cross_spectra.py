@@ -103,7 +103,7 @@ class _CrossSpectra:
 
 
 @dataclass(frozen=True, eq=False, slots=True)
-class _Line:
+class _LineFit:
     """Weighted least squares of lines over frequency, along the first axis.
 
     Attributes:
@@ -117,7 +117,7 @@ class _Line:
     variance: Floats
 
     @classmethod
-    def of(cls, weight: Floats, frequency_hz: Floats) -> "_Line":
+    def of(cls, weight: Floats, frequency_hz: Floats) -> "_LineFit":
         omega = (2 * np.pi * (frequency_hz - frequency_hz[0])).reshape(-1, *[1] * (weight.ndim - 1))
         lever = omega - (weight * omega).sum(axis=0) / weight.sum(axis=0)
         return cls(weight, lever, 1 / ((weight * lever * lever).sum(axis=0) + TINY))
@@ -145,9 +145,9 @@ def measure_delays(recordings: Recordings, span: Span, bands: tuple[Band, ...], 
     direction = spectra.coherence / (magnitude + TINY)
     weight = _weights(magnitude, spectra.values)
     # A group that is far off in phase holds another signal.
-    pairs = _Line.of(weight * np.maximum(direction.real, 0.03) ** 2, spectra.frequency_hz)
+    pairs = _LineFit.of(weight * np.maximum(direction.real, 0.03) ** 2, spectra.frequency_hz)
     slope = pairs.slope(direction.imag)
-    misfit = _Line(weight, pairs.lever, pairs.variance).misfit(direction.imag, slope)
+    misfit = _LineFit(weight, pairs.lever, pairs.variance).misfit(direction.imag, slope)
     variance = pairs.variance * np.maximum(misfit - 0.5, 1.0)
     precision = 1 / variance
     np.fill_diagonal(precision, 0.0)
@@ -290,7 +290,7 @@ def _own_variances(variance: Floats, best: list[int]) -> Floats:
 
 def _own_variances_from(relative: Floats, noise_s2: Floats, hub: int) -> Floats:
     """Each receiver's part of variances (H,) relative to the hub."""
-    own = np.maximum(relative - noise_s2[hub], noise_s2)
+    own: Floats = np.maximum(relative - noise_s2[hub], noise_s2)
     own[hub] = noise_s2[hub]
     return own
 
@@ -304,7 +304,7 @@ def _tilts(spectra: _CrossSpectra, magnitude: Floats, weight: Floats, best: list
     level = np.log(magnitude[:, a] + TINY)
     level[:, a] = level[:, b] + level[:, c] - np.log(magnitude[:, b, c] + TINY)
     level += spectra.log_amplitude
-    line = _Line.of(np.minimum(weight[:, a], 4 * weight[:, b, c, None]), spectra.frequency_hz)
+    line = _LineFit.of(np.minimum(weight[:, a], 4 * weight[:, b, c, None]), spectra.frequency_hz)
     return line.slope(level - level[:, a, None]), line.variance
 
 
@@ -325,7 +325,7 @@ def _echo_variances(tilt_s: Floats, noise_s2: Floats) -> tuple[float, Floats]:
     return shared, widening * (0.7 * shared + 0.3 * np.maximum(square - 2 * noise_s2, 0.0))
 
 
-def _drift(spectra: _CrossSpectra, pairs: _Line, variance: Floats) -> Floats:
+def _drift(spectra: _CrossSpectra, pairs: _LineFit, variance: Floats) -> Floats:
     """Variance of each lag between the quarters of the span, beyond its noise (H,)."""
     count, blocks, _ = spectra.by_block.shape
     if blocks < _QUARTERS:

@@ -1,16 +1,16 @@
-"""Measure when each receiver hears a transmission, from cross-spectra of recordings that start at the same time.
+"""Measure when each receiver hears a transmission in the bands that a contract fixes; `search` finds them itself.
 
 x_r(t) = a_r·e^{jφ_r}·e^{j2π·f_r·t}·s(t - τ_r) + n_r(t); X_r is the DFT of w·x_r at the bins within the bands:
 
-| figure     | formula                                                                                            |
-|------------|----------------------------------------------------------------------------------------------------|
-| reference  | receiver with the highest signal-to-noise ratio; the next one if no other is coherent with it       |
-| offset     | `heimdall.dsp.arrival.frequency_offset`; removed from x_r, and its remainder from G'                  |
-| lag        | τ of the greatest |Σ G·e^{j2πfτ}|, G = X_r·conj(X_ref); PHAT: G/|G|. Positive = heard later         |
-| sigma      | of a difference: sqrt(c·Σ(w·Im G')²)/Σ(w²·Re G'), G' = G aligned in lag and phase, w = 2π(f - f̄);   |
-|            | and `heimdall.dsp.arrival.peaks`; of a receiver: `heimdall.dsp.arrival.reference.own_sigma`        |
-| tilt       | Σ(w·(Re G' - a·P))/Σ(w²·Re G'), P = |X_ref|², a = ΣRe G'/ΣP: slope of ln|X_r/X_ref| over 2π·f       |
-| coherence  | |Σ G·e^{j2πfτ}|/sqrt(Σ|X_r|²·Σ|X_ref|²)                                                             |
+| figure    | formula                                                                                          |
+|-----------|--------------------------------------------------------------------------------------------------|
+| reference | receiver with the highest signal-to-noise ratio; the next one if no other is coherent with it    |
+| offset    | see `frequency_offset`; removed from x_r, and its remainder from G'                              |
+| lag       | τ of the greatest |Σ G·e^{j2πfτ}|, G = X_r·conj(X_ref); PHAT: G/|G|. Positive = heard later      |
+| sigma     | of a difference: sqrt(c·Σ(w·Im G')²)/Σ(w²·Re G'), G' = G aligned in lag and phase, w = 2π(f - f̄), |
+|           | plus the ambiguity of its peaks; of a receiver: see `reference.own_sigma`                        |
+| tilt      | Σ(w·(Re G' - a·P))/Σ(w²·Re G'), P = |X_ref|², a = ΣRe G'/ΣP: slope of ln|X_r/X_ref| over 2π·f    |
+| coherence | |Σ G·e^{j2πfτ}|/sqrt(Σ|X_r|²·Σ|X_ref|²)                                                          |
 
 Sigma is White's heteroscedasticity-consistent standard error. After alignment, G' is real except for noise. Its
 imaginary part is therefore the noise, whatever its spectrum.
@@ -34,7 +34,6 @@ import scipy.fft
 
 from heimdall.dsp.arrival.bins import TINY, TUKEY_SHARE, BandBins, Floats, arrival_window, columns_of
 from heimdall.dsp.arrival.frequency_offset import OffsetSearch, take_out_rest
-from heimdall.dsp.arrival.peaks import Peaks
 from heimdall.dsp.arrival.recordings import PART_SAMPLES, Recordings
 from heimdall.dsp.arrival.reference import REFERENCES, SignalToNoise, own_sigma
 from heimdall.dsp.arrival.spec import ArrivalSpec, ArrivalWindow
@@ -44,6 +43,8 @@ Spectra = npt.NDArray[np.complex64]
 Indices = npt.NDArray[np.intp]
 Reals = npt.NDArray[np.float32]
 
+_RIVAL: Final = 0.5
+"""Least height of a peak that is refined, relative to the highest value found."""
 WINDOW_CORRELATION: Final[dict[ArrivalWindow, float]] = {
     "hann": 35 / 18,
     "tukey": (1 - TUKEY_SHARE * 93 / 128) / (1 - TUKEY_SHARE * 5 / 8) ** 2,
@@ -114,10 +115,10 @@ def arrivals_together(
 ) -> list[ArrivalEstimates]:
     """`arrivals` of B jobs of one shape, with clock errors (B, R). Faster than one by one, with the same results."""
     jobs = [iq if iq.strides[-1] == iq.itemsize else np.ascontiguousarray(iq) for iq in jobs]
-    bench = _bench(spec, jobs[0].shape[-1], float(sample_rate_hz))
+    correlator = _correlator(spec, jobs[0].shape[-1], float(sample_rate_hz))
     figures, left = np.empty((6, *time_error_s.shape)), np.arange(len(jobs))
-    for references in bench.snr.clearest(np.array([iq[:, bench.snr.part] for iq in jobs])).T:
-        found = bench.compare([jobs[index] for index in left], references[left])
+    for references in correlator.snr.clearest(np.array([iq[:, correlator.snr.part] for iq in jobs])).T:
+        found = correlator.compare([jobs[index] for index in left], references[left])
         figures[:, left] = found.figures()
         left = left[found.heard.sum(axis=-1) <= 1]
         if not left.size:
@@ -152,7 +153,7 @@ def arrivals_in_parts(recordings: Recordings, spec: ArrivalSpec) -> ArrivalEstim
 
 
 @dataclass(frozen=True, eq=False, slots=True)
-class _Bench:
+class _Correlator:
     """Precomputed values for recordings of one length and sample rate.
 
     Attributes:
@@ -217,7 +218,7 @@ class _Bench:
             cross /= np.maximum(np.abs(cross), np.float32(TINY))
         sums, step_s = self.bins.sums(cross), 1 / self.spec.span_hz
         heights = np.abs(sums @ self.to_lags).reshape(-1, len(self.lags_s))
-        peaks = Peaks.of(self.bins, sums.reshape(len(heights), -1), heights, self.lags_s, step_s)
+        peaks = _Peaks.of(self.bins, sums.reshape(len(heights), -1), heights, self.lags_s, step_s)
         lag_s = peaks.lag_s[peaks.highest].reshape(shape)
         self.bins.turn(cross, lag_s)
         # After this rotation, the bins of each sum have equal phase, wherever in the sum the signal lies.
@@ -255,8 +256,66 @@ class _Bench:
         )
 
 
+@dataclass(frozen=True, eq=False, slots=True)
+class _Peaks:
+    """The highest peaks of R correlations, P in total.
+
+    If a signal has two parts whose frequencies differ by D, its correlation has peaks at intervals of 1/D, which are
+    almost equally high. Their heights can only be compared after each has been refined, and with enough noise, the
+    highest one may not be the right one.
+
+    Attributes:
+        row: the correlation that each belongs to (P,).
+        lag_s: its lag (P,).
+        power: its squared magnitude (P,).
+        highest: index of the highest peak of each correlation (R,).
+    """
+
+    row: npt.NDArray[np.intp]
+    lag_s: Floats
+    power: Floats
+    highest: npt.NDArray[np.intp]
+
+    @classmethod
+    def of(cls, bins: BandBins, sums: npt.NDArray[np.complex64], found: Floats, lags_s: Floats, step_s: float) -> Self:
+        """Refine the local maxima of a search.
+
+        Args:
+            bins: what the sums are made of.
+            sums: cross-spectra, complex64 (R, J).
+            found: magnitude at the lags searched (R, L).
+            lags_s: these lags (L,).
+            step_s: limit of a refining step.
+        """
+        local = found >= _RIVAL * found.max(axis=-1, keepdims=True)
+        local[:, 1:] &= found[:, 1:] >= found[:, :-1]
+        local[:, :-1] &= found[:, :-1] >= found[:, 1:]
+        local[:, 0] |= ~local.any(axis=-1)  # A correlation that has overflowed has no maximum.
+        row, column = np.nonzero(local)
+        # As matrices of one row each, so that the last bits do not depend on the number of peaks.
+        refined_s, total = bins.peak(sums[row, None], lags_s[column, None], step_s)
+        lag_s, power = refined_s[:, 0], np.square(np.abs(total[:, 0]))
+        order, highest = np.argsort(power, kind="stable"), np.empty(len(sums), np.intp)
+        highest[row[order]] = order  # Of several values for one row, the last remains.
+        return cls(row, lag_s, power, highest)
+
+    def ambiguity_s2(self, noise: Floats) -> Floats:
+        """Variance of each correlation's lag (R,) because another of its peaks may be the right one.
+
+        The likelihood of a lag is exp(|sum|²/2v), where v is the variance of the sum's real part.
+
+        Args:
+            noise: v of each correlation (R,).
+        """
+        first = self.highest[self.row]
+        likelihood = np.exp((self.power - self.power[first]) / (2 * np.maximum(noise, TINY))[self.row])
+        squares = likelihood * np.square(self.lag_s - self.lag_s[first])
+        count = len(self.highest)
+        return np.bincount(self.row, squares, count) / np.bincount(self.row, likelihood, count)
+
+
 @lru_cache(maxsize=16)
-def _bench(spec: ArrivalSpec, n_samples: int, sample_rate_hz: float) -> _Bench:
+def _correlator(spec: ArrivalSpec, n_samples: int, sample_rate_hz: float) -> _Correlator:
     bins = BandBins.of(spec.bands, n_samples, sample_rate_hz, spec.max_lag_s)
     low, high = spec.bands[0][0], spec.bands[-1][1]
     centre_hz, half_width_hz = (low + high) / 2, (high - low) / 2
@@ -274,7 +333,7 @@ def _bench(spec: ArrivalSpec, n_samples: int, sample_rate_hz: float) -> _Bench:
     window = arrival_window(spec.window, n_samples).astype(np.float32).repeat(2)
     snr = SignalToNoise.of(spec, n_samples, sample_rate_hz)
     times = np.linspace(-0.5, 0.5, n_samples, dtype=np.float32).repeat(2)
-    return _Bench(spec, window, times, bins, moments, half_width_hz, lags_s, to_lags, threshold, snr, search)
+    return _Correlator(spec, window, times, bins, moments, half_width_hz, lags_s, to_lags, threshold, snr, search)
 
 
 def _group_delay(late: Spectra, plain: Spectra) -> Reals:

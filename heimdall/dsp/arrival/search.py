@@ -21,7 +21,7 @@ from heimdall.dsp.arrival.cross_spectra import Delays, measure_delays
 from heimdall.dsp.arrival.estimate import ArrivalEstimates
 from heimdall.dsp.arrival.recordings import Recordings, Span, around
 from heimdall.dsp.arrival.spec import Band
-from heimdall.dsp.arrival.survey import SHARE_OF_WORK, Candidate, Survey
+from heimdall.dsp.arrival.survey import SHARE_OF_WORK, Proposal, SignalSurvey
 from heimdall.dsp.progress import report_progress
 
 _NEEDED: Final = 3
@@ -83,10 +83,10 @@ def find_signal(recordings: Recordings, spec: SearchSpec) -> FoundSignal:
     if recordings.length < _MIN_SAMPLES or len(recordings) < 2:  # noqa: PLR2004 -- a pair
         return best
     with np.errstate(over="ignore", invalid="ignore"):
-        survey = Survey(recordings, spec.max_lag_s, spec.max_offset_hz)
+        survey = SignalSurvey(recordings, spec.max_lag_s, spec.max_offset_hz)
     search = _Search(recordings, spec)
-    for candidate in survey.within(spec.bands) if spec.bands else survey.candidates():
-        found = search.measure(candidate)
+    for proposal in survey.within(spec.bands) if spec.bands else survey.proposals():
+        found = search.measure(proposal)
         if found.arrivals.heard.sum() >= _NEEDED:
             return found
         if found.arrivals.heard.sum() > best.arrivals.heard.sum():
@@ -101,20 +101,20 @@ class _Search:
         self._max_lag_s = spec.max_lag_s + 1 / recordings.rate_hz  # Clocks are aligned to the nearest sample.
         self._min_piece = math.ceil(_LAGS_IN_PIECE * self._max_lag_s * recordings.rate_hz)
 
-    def measure(self, candidate: Candidate) -> FoundSignal:
+    def measure(self, proposal: Proposal) -> FoundSignal:
         """Test a proposal where it is strongest, and measure all of it if three receivers hear it."""
-        parts = self._recordings.parts(candidate.span, self._min_piece)
-        anchor = next((part for part in parts if candidate.strongest < part[1]), parts[-1])
-        detection = self._detect(candidate, anchor)
-        delays = self._delays(candidate, anchor, detection)
+        parts = self._recordings.parts(proposal.span, self._min_piece)
+        anchor = next((part for part in parts if proposal.strongest < part[1]), parts[-1])
+        detection = self._detect(proposal, anchor)
+        delays = self._delays(proposal, anchor, detection)
         if delays is None:
-            return FoundSignal(self._without_delays(detection), _edges(candidate), candidate.span)
+            return FoundSignal(self._without_delays(detection), _edges(proposal), proposal.span)
         if self._spec.bands is None:
-            candidate, delays = self._zoomed(candidate, anchor, delays)
+            proposal, delays = self._zoomed(proposal, anchor, delays)
         measured, others = {anchor: delays}, False
         for index, part in enumerate(parts):
-            if part != anchor and (more := self._follow(candidate, part, delays)):
-                if _agree(delays, more, candidate.width_hz):
+            if part != anchor and (more := self._follow(proposal, part, delays)):
+                if _agree(delays, more, proposal.width_hz):
                     measured[part] = more
                 else:
                     others = True
@@ -122,30 +122,30 @@ class _Search:
         delays = _combined(list(measured.values()))
         span = (min(measured)[0], max(measured)[1])
         second = others or delays.second_transmitter
-        return FoundSignal(self._estimates(delays, detection), _edges(candidate), span, delays.echo_s, second)
+        return FoundSignal(self._estimates(delays, detection), _edges(proposal), span, delays.echo_s, second)
 
-    def _detect(self, candidate: Candidate, part: Span) -> Detection:
+    def _detect(self, proposal: Proposal, part: Span) -> Detection:
         """The detection that most receivers share.
 
         The receiver with the most power is not the first reference, because it may have an interferer of its own.
         """
         false_alarm = self._spec.false_alarm / _TESTS
-        short, long = (self._piece(candidate, part, bins) for bins in (_SHORT_BINS, _LONG_BINS))
-        ambiguity = self._ambiguity(candidate, short)
-        best = ambiguity.detect(candidate.receivers[1], false_alarm)
+        short, long = (self._piece(proposal, part, bins) for bins in (_SHORT_BINS, _LONG_BINS))
+        ambiguity = self._ambiguity(proposal, short)
+        best = ambiguity.detect(proposal.receivers[1], false_alarm)
         if best.count == len(self._recordings):
             return best
-        medium = self._piece(candidate, part, _MEDIUM_BINS)
+        medium = self._piece(proposal, part, _MEDIUM_BINS)
         if best.count >= _NEEDED and medium not in {short, long}:
             # Most often only the farthest receivers are missing.
             missing = np.flatnonzero(~best.heard).tolist()
-            few = self._ambiguity(candidate, medium, [best.reference, *missing])
+            few = self._ambiguity(proposal, medium, [best.reference, *missing])
             best = best.with_rows(missing, few.detect(0, false_alarm))
             if best.count == len(self._recordings):
                 return best
         if long != short:
-            ambiguity = self._ambiguity(candidate, long)
-        for reference in candidate.receivers[: min(_NEEDED, len(self._recordings) - 1)]:
+            ambiguity = self._ambiguity(proposal, long)
+        for reference in proposal.receivers[: min(_NEEDED, len(self._recordings) - 1)]:
             found = ambiguity.detect(reference, false_alarm)
             if found.count >= best.count:
                 best = found
@@ -153,38 +153,38 @@ class _Search:
                     break
         return best
 
-    def _piece(self, candidate: Candidate, part: Span, bins: int) -> Span:
-        wanted = max(math.ceil(bins * self._recordings.rate_hz / candidate.width_hz), self._min_piece)
+    def _piece(self, proposal: Proposal, part: Span, bins: int) -> Span:
+        wanted = max(math.ceil(bins * self._recordings.rate_hz / proposal.width_hz), self._min_piece)
         length = part[1] - part[0]
-        return around(candidate.strongest, scipy.fft.prev_fast_len(length if 1.5 * wanted > length else wanted), part)
+        return around(proposal.strongest, scipy.fft.prev_fast_len(length if 1.5 * wanted > length else wanted), part)
 
-    def _ambiguity(self, candidate: Candidate, piece: Span, rows: list[int] | None = None) -> Ambiguity:
+    def _ambiguity(self, proposal: Proposal, piece: Span, rows: list[int] | None = None) -> Ambiguity:
         iq, rate_hz = self._recordings.cut(*piece), self._recordings.rate_hz
         iq = iq if rows is None else iq[rows]
-        return Ambiguity(iq, rate_hz, candidate.bands, self._max_lag_s, self._spec.max_offset_hz)
+        return Ambiguity(iq, rate_hz, proposal.bands, self._max_lag_s, self._spec.max_offset_hz)
 
-    def _delays(self, candidate: Candidate, part: Span, detection: Detection) -> Delays | None:
+    def _delays(self, proposal: Proposal, part: Span, detection: Detection) -> Delays | None:
         if detection.count < _NEEDED:
             return None
-        return measure_delays(self._recordings, part, candidate.bands, detection)
+        return measure_delays(self._recordings, part, proposal.bands, detection)
 
-    def _zoomed(self, candidate: Candidate, part: Span, delays: Delays) -> tuple[Candidate, Delays]:
+    def _zoomed(self, proposal: Proposal, part: Span, delays: Delays) -> tuple[Proposal, Delays]:
         """Narrow a band that is mostly noise, as the pass band of the receivers' filters may be."""
         for _ in range(2):
             low, high = delays.band
-            if _ZOOM * (high - low) > candidate.width_hz:
+            if _ZOOM * (high - low) > proposal.width_hz:
                 break
-            margin_hz, (lowest, highest) = candidate.width_hz / 32, _edges(candidate)
-            narrow = replace(candidate, bands=((max(low - margin_hz, lowest), min(high + margin_hz, highest)),))
+            margin_hz, (lowest, highest) = proposal.width_hz / 32, _edges(proposal)
+            narrow = replace(proposal, bands=((max(low - margin_hz, lowest), min(high + margin_hz, highest)),))
             again = self._delays(narrow, part, self._detect(narrow, part))
             if again is None or len(again.rows) < len(delays.rows):
                 break
-            candidate, delays = narrow, again
-        return candidate, delays
+            proposal, delays = narrow, again
+        return proposal, delays
 
-    def _follow(self, candidate: Candidate, part: Span, first: Delays) -> Delays | None:
+    def _follow(self, proposal: Proposal, part: Span, first: Delays) -> Delays | None:
         """Measure another part with the receivers of the first, if they all hear it."""
-        moved = replace(candidate, strongest=sum(part) // 2)
+        moved = replace(proposal, strongest=sum(part) // 2)
         for bins in (_SHORT_BINS, _LONG_BINS):
             ambiguity = self._ambiguity(moved, self._piece(moved, part, bins))
             found = ambiguity.detect(first.rows[0], self._spec.false_alarm)
@@ -213,8 +213,8 @@ class _Search:
         return ArrivalEstimates(lag_s, sigma_s, tilt_s, coherence, offset_hz, heard).from_mean(limit_s)
 
 
-def _edges(candidate: Candidate) -> Band:
-    return candidate.bands[0][0], candidate.bands[-1][1]
+def _edges(proposal: Proposal) -> Band:
+    return proposal.bands[0][0], proposal.bands[-1][1]
 
 
 def _agree(first: Delays, other: Delays, width_hz: float) -> bool:

@@ -14,7 +14,7 @@ import numpy as np
 import numpy.typing as npt
 import scipy.fft
 
-from heimdall.dsp.arrival.bins import TINY, Floats, tapered, tukey
+from heimdall.dsp.arrival.bins import TINY, tapered, tukey
 from heimdall.dsp.arrival.recordings import Recordings, Span
 from heimdall.dsp.arrival.spec import Band
 from heimdall.dsp.progress import report_progress
@@ -51,7 +51,7 @@ _PAUSE_COST: Final = 0.25
 
 
 @dataclass(frozen=True, slots=True)
-class Candidate:
+class Proposal:
     """Where a common signal may be.
 
     Attributes:
@@ -72,7 +72,7 @@ class Candidate:
         return self.bands[-1][1] - self.bands[0][0]
 
 
-class Survey:
+class SignalSurvey:
     """The spectrograms of recordings, with at most 256 rows however long they are.
 
     Args:
@@ -100,16 +100,16 @@ class Survey:
         self._gain = (1 / np.maximum(floor, TINY))[:, None]
         self._mean = mean * self._gain
 
-    def candidates(self) -> Iterator[Candidate]:
+    def proposals(self) -> Iterator[Proposal]:
         """Proposals, the most promising first; computed as they are asked for. The whole band is the last."""
         frames, seen = self._rows * self._pooled, {(0, self._n_fft)}
         for bins, rows in self._regions(_Spectrum(_common(self._mean), frames)):
             if bins not in seen:
                 seen.add(bins)
-                yield self._candidate(bins, rows)
+                yield self._proposal(bins, rows)
         yield from self.within(((-self._rate_hz / 2, self._rate_hz / 2),))
 
-    def within(self, bands: tuple[Band, ...]) -> Iterator[Candidate]:
+    def within(self, bands: tuple[Band, ...]) -> Iterator[Proposal]:
         """Proposals for given bands: the strongest burst, then all of the recording, which may hold more of them."""
         low, high = (round(edge / self._rate_hz * self._n_fft) + self._n_fft // 2 for edge in _edges(bands))
         low = min(max(low, 0), self._n_fft - 1)
@@ -146,7 +146,7 @@ class Survey:
         bins = _Spectrum(_common(relative[:, row]), self._pooled).take_band()
         return (bins, self._active_rows(bins)[0]) if bins else None
 
-    def _candidate(self, bins: Span, known_rows: Span | None) -> Candidate:
+    def _proposal(self, bins: Span, known_rows: Span | None) -> Proposal:
         rows, strongest = self._active_rows(bins)
         if known_rows is None and 2 * (rows[1] - rows[0]) < self._rows:
             # The mean over all rows shows only the top of a burst's spectrum.
@@ -157,14 +157,14 @@ class Survey:
         band = (max(low - self._margin_hz, -self._rate_hz / 2), min(high + self._margin_hz, self._rate_hz / 2))
         return self._described((band,), bins, rows, strongest)
 
-    def _described(self, bands: tuple[Band, ...], bins: Span, rows: Span, strongest: int) -> Candidate:
+    def _described(self, bands: tuple[Band, ...], bins: Span, rows: Span, strongest: int) -> Proposal:
         step = self._n_fft * self._pooled
         margin = self._margin + step // 2
         start = max(rows[0] * step - margin, 0)
         stop = self._length if rows[1] == self._rows else min(rows[1] * step + margin, self._length)
         # The logarithm keeps one strong line from deciding.
         level = np.log1p(self._mean[:, bins[0] : bins[1]]).sum(axis=-1)
-        return Candidate(bands, (start, stop), strongest * step + step // 2, (-level).argsort(kind="stable").tolist())
+        return Proposal(bands, (start, stop), strongest * step + step // 2, (-level).argsort(kind="stable").tolist())
 
     def _active_rows(self, bins: Span) -> tuple[Span, int]:
         """The rows in which there is power in these bins, and the row where it is strongest."""
@@ -289,9 +289,9 @@ def _common(levels: Levels, receivers: int = _NEEDED) -> Levels:
     return found
 
 
-def _quantile(values: Levels, share: float) -> Floats:
+def _quantile(values: Levels, share: float) -> Levels:
     """A quantile along the last axis, without the overhead of `np.quantile`."""
-    found: Floats = np.sort(values, axis=-1)[..., int(share * values.shape[-1])]
+    found: Levels = np.sort(values, axis=-1)[..., int(share * values.shape[-1])]
     return found
 
 

@@ -11,9 +11,8 @@ import numpy as np
 import numpy.typing as npt
 
 from heimdall.dsp.crop_pad import crop_or_pad, kept
-from heimdall.dsp.spectrogram.filterbank import Filterbank
 from heimdall.dsp.spectrogram.log_mel_spec import LogMelSpec
-from heimdall.dsp.spectrogram.mel import mel_filterbank
+from heimdall.dsp.spectrogram.mel import Filterbank, mel_filterbank
 from heimdall.dsp.spectrogram.stft import extension, frame_power, frames_of, n_bins, periodic_window, transform_window
 
 _TOGETHER: Final = 1 << 18

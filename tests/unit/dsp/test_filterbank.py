@@ -1,8 +1,7 @@
 import numpy as np
 import pytest
 
-from heimdall.dsp.spectrogram.filterbank import Filterbank
-from heimdall.dsp.spectrogram.mel import mel_filterbank
+from heimdall.dsp.spectrogram.mel import Filterbank, mel_filterbank
 
 RNG = np.random.default_rng(3)
 

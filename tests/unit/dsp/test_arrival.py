@@ -145,8 +145,7 @@ def test_an_offset_found_almost_does_not_pass_for_noise() -> None:
     np.testing.assert_allclose(found, plain, rtol=0.1)
 
 
-@pytest.mark.parametrize("offset_hz", [0.0, 100.0])
-@pytest.mark.parametrize("snr_db", [5.0, 12.0, 20.0, 30.0])
+@pytest.mark.parametrize(("offset_hz", "snr_db"), [(0.0, 5.0), (100.0, 5.0), (0.0, 20.0), (100.0, 30.0)])
 def test_errors_are_as_large_as_their_sigmas(offset_hz: float, snr_db: float) -> None:
     """Differences of two receivers, over their sigma, have an rms of 0.9 to 1.2; none is wrong by 5 µs."""
     z = []

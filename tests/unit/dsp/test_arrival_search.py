@@ -264,8 +264,8 @@ def test_uncertain_clocks_widen_the_range_of_lags():
 
 def test_a_result_depends_neither_on_other_jobs_nor_on_the_level():
     """Levels in milliwatts are a millionth of full scale."""
-    jobs = [scene(seed, duration_s=0.1)[0] for seed in range(3)]
-    for timing in (AUTO, FIXED):
+    jobs = [scene(seed, duration_s=0.1, hearing=(3, 0, 2)[seed % 3], oscillator_hz=40)[0] for seed in range(5)]
+    for timing in (AUTO, FIXED, FIXED.model_copy(update={"max_offset_hz": 100, "weighting": "phat"})):
         for job, together in zip(jobs, measure_arrivals(jobs, timing), strict=True):
             np.testing.assert_equal(together.columns, measure(job, timing).columns)
     faint = measure(jobs[0], samples=jobs[0].samples * np.float32(2**-24))

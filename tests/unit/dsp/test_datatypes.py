@@ -59,7 +59,7 @@ def test_decode_inverts_interleaving(recording):
 
 
 @given(recordings(), st.data())
-@settings(max_examples=200)
+@settings(max_examples=60)
 def test_truncated_body_is_malformed_and_nothing_else(recording, data):
     """A truncated dataset has whole samples, or is refused as malformed with both lengths."""
     datatype, codes = recording

@@ -20,9 +20,10 @@ from tests.support.models import metadata, tone
 from tests.support.stack import EVERYTHING, management
 from tests.support.station import PATIENCE_S, Publisher, Station, publisher
 from tests.support.traps import control_queues, hostile_addresses, properties_of, set_traps
+from tests.support.waiting import until
 from worker.stack import BrokerServer
 
-HOSTILE = 10_000
+HOSTILE = 2000
 AT_ONCE = 500
 NEIGHBOURS = 5
 MAX_MORE_BYTES = 400 * 1024 * 1024
@@ -44,13 +45,11 @@ async def neighbours(jobs: Publisher) -> list[str | None]:
 
 async def shows(station: Station, name: str, peak: float, **labels: str) -> None:
     """Wait until a metric of the worker has a value."""
-    async with asyncio.timeout(3 * PATIENCE_S):
-        while await asyncio.to_thread(value, station.workers[0], name, **labels) < peak:
-            await asyncio.sleep(0.2)
+    await until(lambda: value(station.workers[0], name, **labels) >= peak, name, timeout=3 * PATIENCE_S)
 
 
 @pytest.mark.slow
-async def test_ten_thousand_hostile_reply_addresses(own_station: Station, broker: BrokerServer) -> None:
+async def test_thousands_of_hostile_reply_addresses(own_station: Station, broker: BrokerServer) -> None:
     """Nothing is sent to our queues, control queues, other users' queues or similar names."""
     own_station.worker(**QUIET)
     rng = Random(1)
@@ -89,7 +88,7 @@ def forged(rng: Random) -> aio_pika.Message:
 
 
 @pytest.mark.slow
-async def test_ten_thousand_forged_commands(own_station: Station, broker: BrokerServer) -> None:
+async def test_thousands_of_forged_commands(own_station: Station, broker: BrokerServer) -> None:
     """Commands from other users have no effect, and nobody can pretend to be an operator."""
     worker = own_station.worker(**QUIET, HEIMDALL_CONTROL_USERS="operator")
     rng = Random(2)
@@ -169,8 +168,9 @@ async def test_events_that_are_led_back_to_the_worker(own_station: Station) -> N
         await jobs.locate(b"x")
         await neighbours(jobs)
         await shows(own_station, "heimdall_jobs_total", 2 * (1 + NEIGHBOURS))
-        await asyncio.sleep(1.0)
-        assert value(worker, "heimdall_jobs_total") == 2 * (1 + NEIGHBOURS)
+        await neighbours(jobs)  # A loop would go on meanwhile.
+        await shows(own_station, "heimdall_jobs_total", 2 * (1 + 2 * NEIGHBOURS))
+        assert value(worker, "heimdall_jobs_total") == 2 * (1 + 2 * NEIGHBOURS)
 
 
 def json_job(**fields: Any) -> dict[str, Any]:

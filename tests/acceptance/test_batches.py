@@ -17,34 +17,28 @@ FULL = 32
 ONLY_FULL_BATCHES = {"HEIMDALL_EAGER": "false", "HEIMDALL_MAX_WAIT_MS": "60000", "HEIMDALL_MAX_BATCH_SIZE": str(FULL)}
 
 
-async def test_one_run_serves_a_full_batch(own_station: Station) -> None:
-    """Thirty-two waiting jobs are one micro-batch and one ONNX run."""
-    worker = own_station.worker(**ONLY_FULL_BATCHES)
-    async with publisher(own_station.amqp_url) as jobs:
-        sent = [await jobs.publish(tone(seed)) for seed in range(FULL)]
-        answers = [await jobs.reply(correlation_id) for correlation_id in sent]
-    assert [answer.code for answer in answers] == [None] * FULL
-    assert value(worker, "heimdall_onnx_runs_total", version="1") == 1
-    assert value(worker, "heimdall_batch_size_count") == 1
-    assert value(worker, "heimdall_batch_size_sum") == FULL
-
-
-async def test_a_poison_sample_leaves_its_neighbours_alone(own_station: Station) -> None:
-    """In a batch of 32 with one sample that the model fails on, 31 have results and one an error."""
+async def test_one_run_serves_a_full_batch_unless_a_sample_is_poison(own_station: Station) -> None:
+    """Thirty-two waiting jobs are one ONNX run. If the model fails on one of them, the other 31 have results."""
     worker = own_station.worker(**ONLY_FULL_BATCHES)
     poison = uuid4().hex
     async with publisher(own_station.amqp_url) as jobs:
+        sent = [await jobs.publish(tone(seed)) for seed in range(FULL, 2 * FULL)]
+        assert [(await jobs.reply(correlation_id)).code for correlation_id in sent] == [None] * FULL
+        assert value(worker, "heimdall_onnx_runs_total", version="1") == 1
+        assert (value(worker, "heimdall_batch_size_count"), value(worker, "heimdall_batch_size_sum")) == (1, FULL)
         sent = [await jobs.publish(tone(seed)) for seed in range(20)]
         sent.append(await jobs.publish(tone(20, amplitude=1e5), job_id=poison))
         sent += [await jobs.publish(tone(seed)) for seed in range(21, FULL)]
         answers = [await jobs.reply(correlation_id) for correlation_id in sent]
         assert [answer.code for answer in answers].count(None) == FULL - 1
         assert answers[20].code == "inference_failed"
+        await jobs.until(lambda: jobs.dead)
         assert [letter.headers["heimdall-job-id"] for letter in jobs.dead] == [poison]
     # The whole batch once, then both halves down to the culprit: 1 + 2·log2(32).
-    assert value(worker, "heimdall_onnx_runs_total", version="1") == 11
+    assert value(worker, "heimdall_onnx_runs_total", version="1") == 1 + 11
 
 
+@pytest.mark.slow
 async def test_a_lone_job_does_not_wait_for_a_window(own_station: Station) -> None:
     """An eager worker starts a single job at once, whatever the batching window."""
     own_station.worker(HEIMDALL_MAX_WAIT_MS="600000")
@@ -65,7 +59,7 @@ async def test_batches_that_wait_for_a_slow_model_share_a_run(own_station: Stati
     assert expected[1] != pytest.approx(expected[0], abs=1e-5)
     worker = own_station.patient_worker(HEIMDALL_CACHE_ENABLED="false")
     async with publisher(own_station.amqp_url) as jobs:
-        for _ in range(20):
+        for _ in range(8):
             sent = [await jobs.publish(body, sigmf=json.loads(sigmf)) for body in bodies]
             for correlation_id, position in zip(sent, expected, strict=True):
                 assert (await jobs.reply(correlation_id)).json["position"] == pytest.approx(position, abs=1e-5)

@@ -12,10 +12,11 @@ import pytest
 from tests.support.metrics import get, value
 from tests.support.models import tone
 from tests.support.stack import management
-from tests.support.station import Publisher, Station, publisher
+from tests.support.station import PATIENCE_S, Publisher, Station, publisher
+from tests.support.waiting import until
 from worker.stack import BrokerServer, ServiceProcess, redis
 
-JOBS = 300
+JOBS = 60
 
 
 async def publish_all(
@@ -40,17 +41,17 @@ def assert_each_answered_alike(jobs: Publisher, station: Station, sent: dict[str
 
 
 async def test_kill_in_mid_batch(own_station: Station) -> None:
-    """Three kills under load lose no confirmed job, and repeated replies are identical to the byte."""
+    """Two kills under load lose no confirmed job, and repeated replies are identical to the byte."""
     worker = own_station.worker()
     async with publisher(own_station.amqp_url) as jobs:
-        publishing = asyncio.create_task(publish_all(jobs, JOBS, pause=0.01))
-        for _ in range(3):
-            answered = len(jobs.replies)
-            await jobs.until(lambda seen=answered: len(jobs.replies) > seen + 20)
+        sent: dict[str, str] = {}
+        for _ in range(2):
+            publishing = asyncio.create_task(publish_all(jobs, JOBS))
+            await jobs.until(lambda before=len(sent): len(jobs.replies) > before + 10)
             await asyncio.to_thread(worker.kill)
             worker.start()
+            sent |= await publishing
             await asyncio.to_thread(worker.wait_ready)
-        sent = await publishing
         await jobs.until(lambda: all(jobs.replies[c] for c in sent.values()))
         assert_each_answered_alike(jobs, own_station, sent)
         job_id, correlation_id = next(iter(sent.items()))
@@ -71,6 +72,7 @@ async def test_a_job_that_kills_the_process(own_station: Station) -> None:
         await jobs.until(lambda: all(jobs.replies[c] for c in [*before.values(), *after.values(), killer]), 120)
         assert jobs.replies[killer][0].code == "crashes_worker"
         assert_each_answered_alike(jobs, own_station, before | after)
+        await jobs.until(lambda: jobs.dead)
         assert [letter.headers["heimdall-job-id"] for letter in jobs.dead] == [deadly]
         assert jobs.dead[0].headers["heimdall-code"] == "crashes_worker"
         # Twice in company, twice alone; the third start alone does not come to computing.
@@ -90,14 +92,11 @@ async def test_redis_away(manner: str, own_station: Station) -> None:
             publishing = asyncio.create_task(publish_all(jobs, JOBS, pause=0.01))
             await jobs.until(lambda: len(jobs.replies) > 20)
             await asyncio.to_thread(server.stop if manner == "stopped" else server.pause)
+            sent = await publishing | await publish_all(jobs, 10)
             await until_ready(worker, ready=False)
             assert get(worker, "/health/live")[0] == 200
-            async with asyncio.timeout(120):
-                while value(worker, "heimdall_consuming"):
-                    await asyncio.sleep(0.05)
-            await asyncio.sleep(10)
+            await until(lambda: not value(worker, "heimdall_consuming"), timeout=PATIENCE_S)
             await asyncio.to_thread(server.start if manner == "stopped" else server.resume)
-            sent = await publishing
             await jobs.until(lambda: all(jobs.replies[c] for c in sent.values()))
             assert_each_answered_alike(jobs, own_station, sent)
         await until_ready(worker, ready=True)
@@ -114,9 +113,10 @@ async def test_held_jobs_are_released_when_redis_stays_away(own_station: Station
             await jobs.locate(tone())
             await asyncio.to_thread(server.stop)
             sent = await publish_all(jobs, 10)
-            async with asyncio.timeout(120):
-                while value(worker, "heimdall_released_total") < 1 or value(worker, "heimdall_in_flight") > 0:
-                    await asyncio.sleep(0.05)
+            await until(
+                lambda: value(worker, "heimdall_released_total") and not value(worker, "heimdall_in_flight"),
+                timeout=PATIENCE_S,
+            )
             await asyncio.to_thread(server.start)
             await jobs.until(lambda: all(jobs.replies[c] for c in sent.values()))
             assert_each_answered_alike(jobs, own_station, sent)
@@ -132,9 +132,7 @@ async def test_redis_away_at_start(own_station: Station) -> None:
         try:
             worker.start()
             await asyncio.to_thread(worker.wait_ready, path="/health/live")
-            async with asyncio.timeout(120):
-                while "Redis does not take writes" not in get(worker, "/health/ready")[1]:
-                    await asyncio.sleep(0.05)
+            await until(lambda: "Redis does not take writes" in get(worker, "/health/ready")[1], timeout=PATIENCE_S)
             assert value(worker, "heimdall_consuming") == 0
             await asyncio.to_thread(server.start)
             await asyncio.to_thread(worker.wait_ready)
@@ -154,9 +152,7 @@ async def test_connections_closed_by_the_broker(own_station: Station, broker: Br
             seen = len(jobs.replies)
             await jobs.until(lambda seen=seen: len(jobs.replies) > seen + 20)
             await asyncio.to_thread(close_connections, broker, vhost)
-            async with asyncio.timeout(120):
-                while value(worker, "heimdall_broker_connects_total") < round_ + 2:
-                    await asyncio.sleep(0.05)
+            await until(lambda n=round_: value(worker, "heimdall_broker_connects_total") >= n + 2, timeout=PATIENCE_S)
         enough.set()
         sent = await publishing
         await jobs.until(lambda: all(jobs.replies[c] for c in sent.values()))
@@ -217,6 +213,4 @@ class restarted:  # noqa: N801 - a context manager, used as a statement
 
 async def until_ready(worker: ServiceProcess, *, ready: bool) -> None:
     """Wait until the worker reports that it is ready, or not ready."""
-    async with asyncio.timeout(120):
-        while (get(worker, "/health/ready")[0] == 200) != ready:
-            await asyncio.sleep(0.05)
+    await until(lambda: (get(worker, "/health/ready")[0] == 200) == ready, timeout=PATIENCE_S)

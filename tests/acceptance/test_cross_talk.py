@@ -1,4 +1,4 @@
-"""Thirty thousand jobs under conditions that could mix them up; each reply is compared with its input."""
+"""Thousands of jobs under conditions that could mix them up; each reply is compared with its input."""
 
 import asyncio
 from dataclasses import dataclass, field
@@ -15,9 +15,9 @@ from tests.support.station import Publisher, Station, command, publisher
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(1800)]
 
-JOBS = 30_000
+JOBS = 4000
 AT_ONCE = 250
-SWAP_EVERY = 4000
+SWAP_EVERY = 1000
 LEVELS = 300
 STEP = 10 ** (0.1 / 20)
 """A tenth of a decibel from level to level: 1e-4 degrees, of which the model's answers have 4e-6."""

@@ -16,7 +16,7 @@ from tests.support.stack import fresh_database, fresh_vhost
 from tests.support.station import Publisher, publisher, station
 from worker.stack import BrokerServer, RedisServer, ServiceProcess
 
-pytestmark = [pytest.mark.slow, pytest.mark.xdist_group("families")]
+pytestmark = pytest.mark.slow
 
 POSITION_TOLERANCE_M, ELLIPSE_TOLERANCE = 1.0, 1e-3
 # In a run of several items a graph's single precision may round otherwise than in a run of one.

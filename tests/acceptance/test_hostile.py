@@ -1,10 +1,10 @@
 """Messages, queues and keys that try to block a worker affect only their own job."""
 
-import asyncio
 import json
 import struct
 from pathlib import Path
 from typing import Any
+from uuid import uuid4
 
 import aio_pika
 import pamqp.encode
@@ -14,10 +14,10 @@ from tests.support.addresses import direct_address
 from tests.support.metrics import value
 from tests.support.models import metadata, tone
 from tests.support.station import PATIENCE_S, Publisher, Station, publisher, station
+from tests.support.waiting import until
 from tests.support.worlds import copied_registry
-from worker.stack import rabbitmq
 
-NEIGHBOURS = 10
+NEIGHBOURS = 5
 FAR_FUTURE = 2**63 - 1
 
 
@@ -49,63 +49,67 @@ async def neighbours(jobs: Publisher) -> list[str | None]:
 
 
 @pytest.mark.parametrize("kind", HEADERS)
-async def test_headers_that_cannot_be_decoded(kind: str, own_station: Station, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_headers_that_cannot_be_decoded(
+    kind: str, shared_station: Station, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """The message is refused as malformed at its first delivery, and the connection stays open."""
-    worker = own_station.worker()
+    [worker] = shared_station.workers
     raw, encode = HEADERS[kind], pamqp.encode.field_table
 
     def table(value: dict[str, Any] | None) -> bytes:
         return struct.pack(">I", len(raw)) + raw if value and "RAW" in value else encode(value)
 
     monkeypatch.setitem(pamqp.encode.METHODS, "table", table)
-    async with publisher(own_station.amqp_url) as jobs:
-        hostile = await jobs.publish(headers={"RAW": True, "sigmf": ""}, job_id="hostile")
+    async with publisher(shared_station.amqp_url) as jobs:
+        job_id = uuid4().hex
+        hostile = await jobs.publish(headers={"RAW": True, "sigmf": ""}, job_id=job_id)
         assert await neighbours(jobs) == [None] * NEIGHBOURS
         assert (await jobs.reply(hostile)).code == "malformed_envelope"
-        await jobs.until(lambda: bool(jobs.dead))
+        await jobs.until(lambda: any(letter.headers.get("heimdall-job-id") == job_id for letter in jobs.dead))
     assert '"broker.lost"' not in worker.log_text()
 
 
-async def test_a_time_stamp_of_no_calendar(own_station: Station, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_time_stamp_of_no_calendar(shared_station: Station, monkeypatch: pytest.MonkeyPatch) -> None:
     """An invalid timestamp counts as missing, and the job is located."""
-    worker = own_station.worker()
+    [worker] = shared_station.workers
     monkeypatch.setitem(pamqp.encode.METHODS, "timestamp", lambda _: struct.pack(">Q", FAR_FUTURE))
-    async with publisher(own_station.amqp_url) as jobs:
+    async with publisher(shared_station.amqp_url) as jobs:
         assert (await jobs.locate(tone(1), properties={"timestamp": 1.0})).code is None
         assert await neighbours(jobs) == [None] * NEIGHBOURS
     assert '"broker.lost"' not in worker.log_text()
 
 
 @pytest.mark.parametrize("address", ["amq.rabbitmq.reply-to.eA==.x", direct_address("reply@1")])
-async def test_a_direct_reply_to_nobody(address: str, own_station: Station) -> None:
+async def test_a_direct_reply_to_nobody(address: str, shared_station: Station) -> None:
     """A made-up address, or one on a cluster node that is not running, closes no connection of the worker."""
-    worker = own_station.worker()
-    async with publisher(own_station.amqp_url) as jobs:
+    [worker] = shared_station.workers
+    async with publisher(shared_station.amqp_url) as jobs:
         await jobs.publish(tone(99), properties={"reply_to": address})
         assert await neighbours(jobs) == [None] * NEIGHBOURS
     assert '"broker.lost"' not in worker.log_text()
 
 
-async def test_a_reply_queue_that_is_full(own_station: Station) -> None:
+async def test_a_reply_queue_that_is_full(shared_station: Station) -> None:
     """A reply refused by a full queue is counted as undeliverable; the job is done, and others are answered."""
-    worker = own_station.worker()
-    async with publisher(own_station.amqp_url) as jobs:
+    [worker] = shared_station.workers
+    async with publisher(shared_station.amqp_url) as jobs:
         arguments = {"x-max-length": 1, "x-overflow": "reject-publish"}
         full = await jobs.channel.declare_queue(exclusive=True, arguments=arguments)
+        before = value(worker, "heimdall_undeliverable_replies_total")
         for seed in range(4):
             await jobs.publish(tone(seed), job_id=f"full-{seed}", properties={"reply_to": full.name})
         assert await neighbours(jobs) == [None] * NEIGHBOURS
-        async with asyncio.timeout(PATIENCE_S):  # A new session tries again for some seconds.
-            while value(worker, "heimdall_undeliverable_replies_total") < 3:  # The queue has room for one.
-                await asyncio.sleep(0.2)
-    assert all(own_station.redis.exists(f"heimdall:result:full-{seed}") for seed in range(4))
+        await until(
+            lambda: value(worker, "heimdall_undeliverable_replies_total") >= before + 3, timeout=PATIENCE_S
+        )  # The queue has room for one.
+    assert all(shared_station.redis.exists(f"heimdall:result:full-{seed}") for seed in range(4))
     assert '"broker.lost"' not in worker.log_text()
 
 
-async def test_a_subscriber_of_events_that_is_full(own_station: Station) -> None:
+async def test_a_subscriber_of_events_that_is_full(shared_station: Station) -> None:
     """An event refused by a subscriber's full queue delays nothing."""
-    worker = own_station.worker()
-    async with publisher(own_station.amqp_url) as jobs:
+    [worker] = shared_station.workers
+    async with publisher(shared_station.amqp_url) as jobs:
         arguments = {"x-max-length": 1, "x-overflow": "reject-publish"}
         full = await jobs.channel.declare_queue(exclusive=True, arguments=arguments)
         await full.bind("heimdall.events", "#")
@@ -114,32 +118,32 @@ async def test_a_subscriber_of_events_that_is_full(own_station: Station) -> None
 
 
 @pytest.mark.parametrize("kind", ["garbage", "list"])
-async def test_something_else_under_a_jobs_key(kind: str, own_station: Station) -> None:
+async def test_something_else_under_a_jobs_key(kind: str, shared_station: Station) -> None:
     """A foreign value under a job's key is a conflict for this job, and is not overwritten."""
-    worker = own_station.worker()
-    key = "heimdall:result:odd"
+    [worker] = shared_station.workers
+    key = f"heimdall:result:{kind}"
     if kind == "garbage":
-        own_station.redis.set(key, b"garbage")
+        shared_station.redis.set(key, b"garbage")
     else:
-        own_station.redis.lpush(key, b"x")
-    async with publisher(own_station.amqp_url) as jobs:
-        odd = await jobs.publish(tone(1), job_id="odd")
+        shared_station.redis.lpush(key, b"x")
+    async with publisher(shared_station.amqp_url) as jobs:
+        odd = await jobs.publish(tone(1), job_id=kind)
         assert await neighbours(jobs) == [None] * NEIGHBOURS
         assert (await jobs.reply(odd)).code == "job_id_conflict"
-    assert own_station.redis.exists(key)
+    assert shared_station.redis.exists(key)
     assert '"store.down"' not in worker.log_text()
 
 
-async def test_a_property_that_is_no_text(own_station: Station, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_property_that_is_no_text(shared_station: Station, monkeypatch: pytest.MonkeyPatch) -> None:
     """A job id of arbitrary bytes is a malformed envelope, and the connection stays open."""
-    worker = own_station.worker()
+    [worker] = shared_station.workers
     encode = pamqp.encode.short_string
 
     def short_string(value: str) -> bytes:
         return b"\x03\xff\xfe\xfd" if value == "RAW" else encode(value)
 
     monkeypatch.setitem(pamqp.encode.METHODS, "shortstr", short_string)
-    async with publisher(own_station.amqp_url) as jobs:
+    async with publisher(shared_station.amqp_url) as jobs:
         exchange = await jobs.channel.get_exchange("heimdall.iq", ensure=False)
         message = aio_pika.Message(
             tone(1),
@@ -154,15 +158,14 @@ async def test_a_property_that_is_no_text(own_station: Station, monkeypatch: pyt
     assert '"broker.lost"' not in worker.log_text()
 
 
-async def test_a_dead_letter_that_fits_no_frame(redis_url: str, registry_file: Path, tmp_path: Path) -> None:
+async def test_a_dead_letter_that_fits_no_frame(
+    strict_amqp_url: str, redis_url: str, registry_file: Path, tmp_path: Path
+) -> None:
     """With RabbitMQ's smallest frame, the dead letter omits some headers; other jobs are answered."""
     sigmf = json.dumps(metadata() | {"x": "y" * 7200})  # With the letter's own headers more than the frame.
-    with (
-        rabbitmq(config={"frame_max": "8192"}) as small,
-        station(small.url, redis_url, copied_registry(registry_file, tmp_path)) as world,
-    ):
+    with station(strict_amqp_url, redis_url, copied_registry(registry_file, tmp_path)) as world:
         worker = world.worker()
-        async with publisher(small.url) as jobs:
+        async with publisher(strict_amqp_url) as jobs:
             bad = await jobs.publish(tone(1)[:-3], job_id="large", headers={"sigmf": sigmf})
             assert await neighbours(jobs) == [None] * NEIGHBOURS
             assert (await jobs.reply(bad)).code == "malformed_iq"

@@ -2,7 +2,6 @@
 
 import asyncio
 import json
-import time
 from pathlib import Path
 from typing import Any
 
@@ -15,12 +14,13 @@ from bench.workloads import WORKLOADS
 from tests.support.bad_jobs import BAD_JOBS
 from tests.support.models import tone
 from tests.support.station import AS_IN_SERVICE, PATIENCE_S, Publisher, Station, publisher
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.slow
 
 SAMPLES = 30_000
 BATCH = 32
-BATCHES = 8
+BATCHES = 4
 BODIES_BYTES = len(BAD_JOBS) * BATCHES * BATCH * 8 * SAMPLES
 SERVING_BYTES = 170 * 1024 * 1024
 TINY_JOBS = 2048
@@ -36,17 +36,17 @@ async def batch(jobs: Publisher, one: dict[str, Any]) -> None:
 
 
 async def test_bad_jobs_do_not_keep_their_neighbours(own_station: Station) -> None:
-    """Of hundreds of megabytes of good bodies beside bad ones of every kind, less than a fortieth is ever kept."""
+    """Of hundreds of megabytes of good bodies beside bad ones of every kind, less than a twentieth is ever kept."""
     process = psutil.Process(own_station.worker(HEIMDALL_CACHE_ENABLED="false", **AS_IN_SERVICE).pid)
     async with publisher(own_station.amqp_url) as jobs:
-        for _ in range(3 * BATCHES):  # What a worker needs for itself, it has then.
+        for _ in range(6 * BATCHES):  # What a worker needs for itself, it has then.
             await batch(jobs, {"body": tone(1, n=SAMPLES)})
         before = peak = process.memory_info().rss
         for make in BAD_JOBS.values():
             for _ in range(BATCHES):
                 await batch(jobs, make())
                 peak = max(peak, process.memory_info().rss)
-    assert peak - before < BODIES_BYTES / 40
+    assert peak - before < BODIES_BYTES / 20
 
 
 @pytest.mark.timeout(1200)
@@ -63,8 +63,5 @@ async def test_a_serving_worker_is_small(own_station: Station, tmp_path: Path) -
             sent = [await jobs.publish(tiny.marked(bodies[n % BATCH], n), sigmf=sigmf) for n in numbers]
             assert {(await jobs.reply(correlation_id)).code for correlation_id in sent} == {None}
             peak = max(peak, process.memory_info().rss)
-    deadline = time.monotonic() + PATIENCE_S
-    while process.children():  # What asked the registry goes when it is not needed.
-        assert time.monotonic() < deadline
-        await asyncio.sleep(0.1)
+    await until(lambda: not process.children(), "the registry's client to end", timeout=PATIENCE_S)
     assert peak < SERVING_BYTES

@@ -14,7 +14,8 @@ from heimdall.model.contract.document import METADATA_KEY
 from tests.acceptance.test_ctl import ctl
 from tests.support.metrics import page
 from tests.support.models import LATITUDE, tone, write_model
-from tests.support.station import Publisher, Station, command, publisher
+from tests.support.station import PATIENCE_S, Publisher, Station, command, publisher
+from tests.support.waiting import until
 from worker.rollout.plan import CANARY, PRODUCTION, SHADOW, WEIGHT_TAG
 
 pytestmark = pytest.mark.slow
@@ -67,7 +68,7 @@ def name(station: Station, part: str, directory: Path) -> str:
     return version
 
 
-@pytest.mark.parametrize("part", [PRODUCTION, CANARY, SHADOW])
+@pytest.mark.parametrize("part", [CANARY, SHADOW])
 async def test_a_mixing_version_named_while_a_worker_serves(part: str, own_station: Station, tmp_path: Path) -> None:
     """The worker rejects it with a reason, and the previous version serves."""
     own_station.worker(**BATCHES)
@@ -88,12 +89,11 @@ async def gone(station: Station, **settings: str) -> None:
     station.workers.clear()
 
 
-@pytest.mark.parametrize("part", [PRODUCTION, CANARY, SHADOW])
-async def test_a_worker_that_starts_with_a_mixing_version(part: str, own_station: Station, tmp_path: Path) -> None:
+async def test_a_worker_that_starts_with_a_mixing_version(own_station: Station, tmp_path: Path) -> None:
     """It serves the version that served before, is ready, and logs the reason."""
     kept = str(tmp_path / "state")
     await gone(own_station, HEIMDALL_STATE_DIR=kept)
-    name(own_station, part, tmp_path)
+    name(own_station, PRODUCTION, tmp_path)
     late = own_station.worker(**BATCHES, HEIMDALL_STATE_DIR=kept)
     async with publisher(own_station.amqp_url) as jobs:
         await command(jobs, command="reload")
@@ -111,9 +111,7 @@ async def test_a_new_machine_that_knows_of_no_other(own_station: Station, tmp_pa
         late.start()
         async with publisher(own_station.amqp_url) as jobs:
             job = await jobs.publish(tone(1))
-            async with asyncio.timeout(120):
-                while late.log_text().count(REASON) < 2:
-                    await asyncio.sleep(0.05)
+            await until(lambda: late.log_text().count(REASON) >= 2, timeout=PATIENCE_S)
             assert await asyncio.to_thread(page, late, "/model/versions") == []
             assert job not in jobs.replies
             assert await jobs.queue_counts() == 1

@@ -1,6 +1,5 @@
 """A thousand jobs of mixed kinds, one in twenty of them bad."""
 
-import asyncio
 import json
 from itertools import cycle
 from pathlib import Path
@@ -17,6 +16,7 @@ from tests.support.models import metadata, tone
 from tests.support.rfc7946 import assert_rfc7946
 from tests.support.stack import management
 from tests.support.station import Answer, Station, publisher
+from tests.support.waiting import until
 from worker.stack import BrokerServer
 
 pytestmark = pytest.mark.slow
@@ -73,7 +73,7 @@ async def test_a_thousand_jobs(own_station: Station, broker: BrokerServer) -> No
         assert len(jobs.dead) == dead
         assert all(letter.headers["heimdall-code"] and letter.headers["heimdall-reason"] for letter in jobs.dead)
     vhost = urlsplit(own_station.amqp_url).path
-    assert await _settled(broker, vhost)
+    await until(lambda: _settled(broker, vhost), "an empty queue")
 
 
 def assert_published_form(answer: Answer) -> None:
@@ -87,11 +87,6 @@ def assert_published_form(answer: Answer) -> None:
         assert_rfc7946(fix["geojson"])
 
 
-async def _settled(broker: BrokerServer, vhost: str) -> bool:
-    # The broker's own figures lag behind by its collection interval.
-    for _ in range(100):
-        queue = management(broker, "GET", f"/queues{vhost}/heimdall.inference")
-        if queue.get("messages_ready") == 0 and queue.get("messages_unacknowledged") == 0:
-            return True
-        await asyncio.sleep(0.2)
-    return False
+def _settled(broker: BrokerServer, vhost: str) -> bool:
+    queue = management(broker, "GET", f"/queues{vhost}/heimdall.inference")
+    return queue.get("messages_ready") == 0 and queue.get("messages_unacknowledged") == 0

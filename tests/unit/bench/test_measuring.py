@@ -2,7 +2,6 @@
 
 import subprocess
 import sys
-import time
 
 import numpy as np
 import pytest
@@ -63,9 +62,8 @@ def test_rest_is_when_the_work_is_done() -> None:
     with subprocess.Popen([sys.executable, "-c", begun + "while True: pass"], stdout=subprocess.PIPE) as child:
         assert child.stdout is not None
         child.stdout.readline()
-        began = time.monotonic()
         await_rest([child.pid], 0.6)
-        assert time.monotonic() - began >= 0.6
+        assert child.poll() is None  # It gave up, and did not wait for the end.
         child.kill()
     await_rest([], 30.0)
 

@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
-from threading import Barrier
+from threading import Barrier, Event
 from weakref import ref
 
 import pytest
@@ -62,6 +62,7 @@ class SlowStore:
 
     body: bytes = BODY
     delay_s: float = 0.0
+    gate: Event | None = None
     requested: list[str] = field(default_factory=list)
 
     @contextmanager
@@ -69,6 +70,8 @@ class SlowStore:
         """The body, after a while."""
         self.requested.append(url)
         time.sleep(self.delay_s)
+        if self.gate is not None:
+            self.gate.wait(60)
         yield len(self.body), iter([self.body])
 
 
@@ -78,7 +81,7 @@ def referring(url: str = "s3://jobs/iq/x", body: bytes = BODY, **changes: object
     return with_headers({"claim": stated.model_dump_json()})
 
 
-def claims(store: object, *, memory_bytes: int = 10_000, timeout_s: float = 5.0) -> Claims:
+def claims(store: object, *, memory_bytes: int = 10_000, timeout_s: float = 60.0) -> Claims:
     """Claims whose `s3://jobs/iq/` is the given store."""
     stores = ClaimStores(("s3://jobs/iq/",), {"s3://": store})  # type: ignore[dict-item]
     return Claims(stores, max_bytes=memory_bytes, memory_bytes=memory_bytes, timeout_s=timeout_s)
@@ -117,7 +120,7 @@ def test_files_that_are_not_read(url: str, error: type[JobError], folder: Path) 
     stores = ClaimStores.of([f"file://{folder}/iq"])
     claim = Claim(url="file://" + url.format(folder), size=len(BODY), sha256=hashlib.sha256(BODY).hexdigest())
     with pytest.raises(error):
-        stores.read(claim, None, time.monotonic() + 5)
+        stores.read(claim, None, time.monotonic() + 60)
 
 
 def test_a_file_below_a_linked_folder_is_read(folder: Path) -> None:
@@ -126,14 +129,14 @@ def test_a_file_below_a_linked_folder_is_read(folder: Path) -> None:
     stores = ClaimStores.of([f"file://{folder}/data%20store"])
     url = f"file://{folder}/data%20store/deep/x"
     claim = Claim(url=url, size=len(BODY), sha256=hashlib.sha256(BODY).hexdigest())
-    assert stores.read(claim, None, time.monotonic() + 5) == BODY
+    assert stores.read(claim, None, time.monotonic() + 60) == BODY
 
 
 @pytest.mark.parametrize(("source", "code"), [("iq/deep", None), ("iq/other", ErrorCode.CLAIM_REFUSED)])
 async def test_a_claim_without_a_digest(source: str, code: ErrorCode | None, folder: Path) -> None:
     """Where the operator says that nothing changes, the URL is enough; elsewhere size and digest are asked for."""
     stores = ClaimStores.of([f"file://{folder}/iq"], [f"file://{folder}/{source}"])
-    under_test = Claims(stores, max_bytes=10_000, memory_bytes=10_000, timeout_s=5.0)
+    under_test = Claims(stores, max_bytes=10_000, memory_bytes=10_000, timeout_s=60.0)
     stated = json.dumps({"url": f"file://{folder}/iq/deep/x"})
     delivery = with_headers({"claim": stated})
     delivery = await redeemed(under_test, delivery)
@@ -144,7 +147,7 @@ async def test_a_claim_without_a_digest(source: str, code: ErrorCode | None, fol
 async def test_a_claim_without_a_size_keeps_to_the_limit(folder: Path) -> None:
     """What the store says of the size counts as if it were claimed."""
     where = f"file://{folder}/iq"
-    under_test = Claims(ClaimStores.of([where], [where]), max_bytes=len(BODY) - 1, memory_bytes=10_000, timeout_s=5.0)
+    under_test = Claims(ClaimStores.of([where], [where]), max_bytes=len(BODY) - 1, memory_bytes=10_000, timeout_s=60.0)
     delivery = with_headers({"claim": json.dumps({"url": f"{where}/deep/x"})})
     delivery = await redeemed(under_test, delivery)
     assert delivery.error is not None
@@ -159,7 +162,7 @@ def test_half_a_claim_is_none() -> None:
 
 async def test_files_of_a_job_are_fetched_together() -> None:
     """Each of seven files is asked for before the first has come."""
-    everybody = Barrier(7, timeout=10)
+    everybody = Barrier(7, timeout=60)
 
     class Meeting(SlowStore):
         @contextmanager
@@ -186,7 +189,7 @@ def test_a_disk_that_fails_while_it_is_read_is_unavailable(folder: Path, monkeyp
     claim = Claim(url=f"file://{folder}/iq/deep/x", size=len(BODY), sha256=hashlib.sha256(BODY).hexdigest())
     monkeypatch.setattr(os, "read", read)
     with pytest.raises(ClaimUnavailable, match="Input/output error"):
-        stores.read(claim, None, time.monotonic() + 5)
+        stores.read(claim, None, time.monotonic() + 60)
 
 
 @pytest.mark.parametrize(
@@ -258,10 +261,10 @@ def test_each_publisher_has_a_prefix(url: str, publisher: str | None, followed: 
     stores = ClaimStores.of([f"file://{tmp_path}/iq/{{user}}", f"file://{tmp_path}/shared"])
     claim = Claim(url="file://" + url.format(tmp_path), size=len(BODY), sha256=hashlib.sha256(BODY).hexdigest())
     if followed:
-        assert stores.read(claim, publisher, time.monotonic() + 5) == BODY
+        assert stores.read(claim, publisher, time.monotonic() + 60) == BODY
     else:
         with pytest.raises(ClaimRefused):
-            stores.read(claim, publisher, time.monotonic() + 5)
+            stores.read(claim, publisher, time.monotonic() + 60)
 
 
 async def test_without_an_allow_list_nothing_is_followed() -> None:
@@ -277,7 +280,7 @@ async def test_a_slow_fetch_delays_nobody_else() -> None:
     """What has its body is handed on at once, while a fetch before it is still under way."""
     order: list[Delivery] = []
     slow, plain = referring(), with_headers({})
-    under_test = claims(SlowStore(delay_s=0.3))
+    under_test = claims(SlowStore())
     under_test.take(slow, order.append)
     under_test.take(plain, order.append)
     assert order == [plain]
@@ -285,11 +288,14 @@ async def test_a_slow_fetch_delays_nobody_else() -> None:
     assert order == [plain, slow._replace(fetched=BODY)]
 
 
-async def test_a_store_that_hangs_ends_as_unavailable() -> None:
+async def test_a_store_that_hangs_ends_as_unavailable(monkeypatch: pytest.MonkeyPatch) -> None:
     """The job is answered when its time is over, not when the store's is; and that is progress."""
-    under_test = claims(SlowStore(delay_s=1.5), timeout_s=0.01)
+    monkeypatch.setattr("worker.jobs.claims._MARGIN_S", 0.0)
+    gate = Event()
+    under_test = claims(SlowStore(gate=gate), timeout_s=0.01)
     before, delivery = under_test.progress_at, referring()
     delivery = await redeemed(under_test, delivery)
+    gate.set()
     assert isinstance(delivery.error, ClaimUnavailable)
     assert under_test.progress_at > before
 
@@ -311,7 +317,7 @@ async def test_a_size_that_was_requested_is_progress() -> None:
     """A claim without its size asks the store twice, and each time may take as long as one fetch."""
     store, place = SlowStore(delay_s=0.1), ("s3://jobs/iq/",)
     stores = ClaimStores(place, {"s3://": store}, immutable=place)  # type: ignore[dict-item]
-    under_test = Claims(stores, max_bytes=10_000, memory_bytes=10_000, timeout_s=5.0)
+    under_test = Claims(stores, max_bytes=10_000, memory_bytes=10_000, timeout_s=60.0)
     before, delivery = under_test.progress_at, referring(size=None, sha256=None)
     fetching = asyncio.create_task(redeemed(under_test, delivery))
     await until(lambda: len(store.requested) == 2)
@@ -348,7 +354,7 @@ async def test_a_delivery_goes_with_who_held_it(body: bytes) -> None:
 
 async def test_what_was_lost_is_not_fetched() -> None:
     """Deliveries of a lost connection come again by another one; what they refer to is not asked for twice."""
-    store = SlowStore(delay_s=0.3)
+    store = SlowStore(gate=Event())
     under_test, done = claims(store, memory_bytes=40 * len(BODY)), []
     deliveries = [referring() for _ in range(3 * FETCHES_AT_ONCE)]
     for delivery in deliveries:
@@ -356,23 +362,30 @@ async def test_what_was_lost_is_not_fetched() -> None:
     await until(lambda: len(store.requested) == FETCHES_AT_ONCE)
     for delivery in deliveries:
         delivery.session.lost.set()
+    store.gate.set()
     await under_test.drain()
     assert len(store.requested) == FETCHES_AT_ONCE
     assert sum(isinstance(delivery.error, ClaimUnavailable) for delivery in done) == 2 * FETCHES_AT_ONCE
 
 
-async def test_waiting_for_a_thread_is_not_the_stores_fault() -> None:
-    """Many claims at once, which together take longer than one may: all are fetched."""
-    under_test, done = claims(SlowStore(delay_s=0.3), memory_bytes=40 * len(BODY), timeout_s=1.0), []
-    for _ in range(5 * FETCHES_AT_ONCE):
+async def test_waiting_for_a_thread_is_not_the_stores_fault(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The time limit of a fetch starts when it gets a thread."""
+    store, limits, read = SlowStore(gate=Event()), [], ClaimStores.read
+    monkeypatch.setattr(ClaimStores, "read", lambda *arguments: limits.append(arguments[-1]) or read(*arguments))
+    under_test, done = claims(store, timeout_s=60.0), []
+    for _ in range(2 * FETCHES_AT_ONCE):
         under_test.take(referring(), done.append)
+    await until(lambda: len(store.requested) == FETCHES_AT_ONCE)
+    freed = time.monotonic()
+    store.gate.set()
     await under_test.drain()
-    assert [delivery.error for delivery in done] == [None] * 5 * FETCHES_AT_ONCE
+    assert [delivery.error for delivery in done] == [None] * 2 * FETCHES_AT_ONCE
+    assert min(limits[FETCHES_AT_ONCE:]) >= freed + 60.0
 
 
 async def test_a_drain_ends_when_all_is_handed_on() -> None:
     """Not before: what is being fetched counts as held."""
-    under_test, done = claims(SlowStore(delay_s=0.2)), []
+    under_test, done = claims(SlowStore()), []
     under_test.take(referring(), done.append)
     await under_test.drain()
     assert len(done) == 1
@@ -382,10 +395,12 @@ async def test_what_is_withdrawn_is_not_handed_on() -> None:
     """At the end of a drain, deliveries that still wait come back to be released."""
     order: list[Delivery] = []
     slow = referring()
-    under_test = claims(SlowStore(delay_s=0.2))
+    gate = Event()
+    under_test = claims(SlowStore(gate=gate))
     under_test.take(slow, order.append)
     await until(lambda: under_test._budget.used)
     assert under_test.withdraw() == [slow]
+    gate.set()
     await under_test.drain()
     assert under_test._budget.used == 0
     assert not order

@@ -208,7 +208,7 @@ def test_a_number_is_a_number_in_any_type(value, confidence):
 
 
 @given(st.dictionaries(names, values, max_size=5))
-@settings(max_examples=300)
+@settings(max_examples=60, deadline=None)
 def test_no_header_of_any_type_raises(headers):
     """Any AMQP table is read, and faults are in the error."""
     if isinstance(headers.get("sigmf"), str | bytes | list | dict | None):

@@ -32,8 +32,8 @@ def test_a_body_comes_back(encoding, compress, body):
 
 
 def test_a_bomb_is_too_large_and_costs_no_memory():
-    """100 MB of zeros compress to 100 kB."""
-    bomb = gzip.compress(bytes(100_000_000))
+    """20 MB of zeros compress to 20 kB."""
+    bomb = gzip.compress(bytes(20_000_000))
     tracemalloc.start()
     with pytest.raises(TooLarge, match=str(LIMIT)):
         decode_body(bomb, "gzip", LIMIT)

@@ -1,25 +1,27 @@
 """The `confidence` of a fix whose model states none: the probability of lying within a fixed radius."""
 
-import math
 from typing import Final
 
+import numpy as np
 from numpy.polynomial.legendre import leggauss
+from numpy.typing import ArrayLike, NDArray
 
 CONFIDENCE_RADIUS_M: Final = 1000.0
-_QUADRATURE: Final = [
-    (math.cos((node + 1) * math.pi / 4) ** 2, float(weight) / 2) for node, weight in zip(*leggauss(12), strict=True)
-]
-"""cos² of angles in a quadrant, with their weights. Gauss's nodes crowd at the ends, as a thin ellipse needs."""
+_NODES, _WEIGHTS = leggauss(12)  # They crowd at the ends of the quadrant, as a thin ellipse needs.
+_ANGLES: Final = (_NODES + 1) * np.pi / 4
+_MIX: Final = np.array([np.cos(_ANGLES), np.sin(_ANGLES)]) ** 2 * (-2 / CONFIDENCE_RADIUS_M**2)
+_SMALLEST_M: Final = 1e-3
 
 
-def default_confidence(sigma_major_m: float, sigma_minor_m: float) -> float:
-    """The probability that a normal error with these principal axes is at most `CONFIDENCE_RADIUS_M`, ± 0.005.
+def default_confidences(sigmas_m: ArrayLike) -> NDArray[np.float64]:
+    """The probability that a normal error is at most `CONFIDENCE_RADIUS_M`, ± 0.005, for principal axes (…, 2).
 
     In polar coordinates of the whitened error, it is 1 minus the mean over φ of exp(-R² / 2(a² cos² φ + b² sin² φ)).
     """
-    minor = sigma_minor_m * sigma_minor_m
-    excess, exponent = sigma_major_m * sigma_major_m - minor, -CONFIDENCE_RADIUS_M * CONFIDENCE_RADIUS_M / 2
-    outside = 0.0
-    for cos2, weight in _QUADRATURE:
-        outside += weight * math.exp(exponent / (minor + excess * cos2))
-    return round(1e4 * (1 - outside)) / 1e4
+    outside = np.exp(1 / (np.square(np.maximum(sigmas_m, _SMALLEST_M)) @ _MIX)) @ _WEIGHTS / 2
+    return np.asarray(np.rint(1e4 * (1 - outside)) / 1e4)
+
+
+def default_confidence(sigma_major_m: float, sigma_minor_m: float) -> float:
+    """The same for one fix."""
+    return float(default_confidences((sigma_major_m, sigma_minor_m)))

@@ -79,26 +79,27 @@ def read_fixes(model: Model, samples: Sequence[tuple[JobSpec, RawOutput]]) -> li
         return []
     outputs = {name: np.array([output.row[name] for _, output in samples]) for name in model.contract.outputs}
     estimates = model.read(outputs, [output.rows.origin for _, output in samples])
-    found: list[LocatedSample | JobError] = []
-    for (job, output), estimate, fault in zip(samples, estimates.items, estimates.faults, strict=True):
-        found.append(InferenceFailed(fault) if fault else _assessed(model, job, output, estimate))
-    return _with_flags(model, found)
+    places = [(0.0, 0.0) if fault else one[:2] for one, fault in zip(estimates.items, estimates.faults, strict=True)]
+    outside = model.admission.outside_area(*np.array(places).T).tolist()
+    return [
+        InferenceFailed(fault) if fault else _assessed(model, job, output, estimate, outside=is_outside)
+        for (job, output), estimate, fault, is_outside in zip(
+            samples, estimates.items, estimates.faults, outside, strict=True
+        )
+    ]
 
 
-def _assessed(model: Model, job: JobSpec, output: RawOutput, estimate: Estimate) -> LocatedSample | JobError:
+def _assessed(
+    model: Model, job: JobSpec, output: RawOutput, estimate: Estimate, *, outside: bool
+) -> LocatedSample | JobError:
     try:
         assessment = assess(model, job.recording, output.rows, output.row, estimate, job.headers.confidences)
     except JobError as error:
         return error.detach_traceback()
-    return LocatedSample(output, assessment.estimate or estimate, (), assessment)
-
-
-def _with_flags(model: Model, found: list[LocatedSample | JobError]) -> list[LocatedSample | JobError]:
-    located = {index: one for index, one in enumerate(found) if not isinstance(one, JobError)}
-    if not located:
-        return found
-    outside = model.admission.outside_area(*np.array([one.estimate[:2] for one in located.values()]).T).tolist()
-    for (index, (output, estimate, _, assessment)), is_outside in zip(located.items(), outside, strict=True):
-        raised = compress(("few_receivers", "outside_area", "clipped"), (output.rows.few, is_outside, output.clipped))
-        found[index] = LocatedSample(output, estimate, tuple(dict.fromkeys((*raised, *assessment.flags))), assessment)
-    return found
+    if assessment.estimate is not None:
+        estimate = assessment.estimate
+        outside = bool(model.admission.outside_area(*np.array([estimate[:2]]).T)[0])
+    flags = tuple(compress(("few_receivers", "outside_area", "clipped"), (output.rows.few, outside, output.clipped)))
+    if assessment.flags:
+        flags = tuple(dict.fromkeys((*flags, *assessment.flags)))
+    return LocatedSample(output, estimate, flags, assessment)

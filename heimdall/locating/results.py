@@ -3,6 +3,7 @@
 import math
 import time
 from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
 from functools import lru_cache
 from typing import Any, Final, NamedTuple
 
@@ -11,7 +12,7 @@ import orjson
 from heimdall.geo.ellipse import ErrorEllipse, PrincipalAxes, ellipse_members, error_ellipses, principal_axes
 from heimdall.geo.geojson import FixIdentity, feature_collections
 from heimdall.job_errors import JobError
-from heimdall.locating.confidence import default_confidence
+from heimdall.locating.confidence import default_confidences
 from heimdall.locating.fixes import JobIdentity, JobSpec, LocatedSample
 from heimdall.wire.geo import Receiver
 from heimdall.wire.job import JobHeaders
@@ -39,15 +40,27 @@ class LocatedJob(NamedTuple):
     samples: Sequence[LocatedSample | JobError]
 
 
-class _Drawing(NamedTuple):
-    """A fix whose GeoJSON is still to be put into its members."""
+_Drawing = tuple[Members, FixIdentity, float, float, list[ErrorEllipse], int]
+"""The members of a fix that need GeoJSON, followed by its arguments for `feature_collections`."""
 
-    members: Members
-    identity: FixIdentity
-    latitude_deg: float
-    longitude_deg: float
-    ellipses: list[ErrorEllipse]
-    every: int
+
+@dataclass(slots=True)
+class _Deferred:
+    """Members that are computed for all fixes of a batch at once, which takes numpy hardly longer than for one."""
+
+    drawings: list[_Drawing] = field(default_factory=list)
+    unrated: list[tuple[Members, tuple[float, float]]] = field(default_factory=list)
+
+    def write(self) -> None:
+        """Put GeoJSON and default confidences into their fixes."""
+        if self.drawings:
+            fixes, *arguments = zip(*self.drawings, strict=True)
+            for fix, collection in zip(fixes, feature_collections(*arguments), strict=True):
+                fix["geojson"] = collection
+        if self.unrated:
+            fixes, sigmas_m = zip(*self.unrated, strict=True)
+            for fix, confidence in zip(fixes, default_confidences(sigmas_m).tolist(), strict=True):
+                fix["confidence"] = confidence
 
 
 def fatal_error(samples: Sequence[LocatedSample | JobError], headers: JobHeaders) -> JobError | None:
@@ -62,18 +75,17 @@ def result_members(jobs: Sequence[LocatedJob], stale_after_s: float) -> list[Mem
     """The result of each job without its timings. No job may have a `fatal_error`."""
     now_ns = time.time_ns()
     timestamp = format_datetime_ns(now_ns)
-    drawings: list[_Drawing] = []
-    results = []
+    deferred, results = _Deferred(), []
     for job in jobs:
         captured = job.spec.capture_time
         age_ms = (now_ns - parse_datetime_ns(captured)) / _NS_PER_MS if captured else None
         result = _about(job, timestamp, age_ms)
         answers = [{} for _ in job.samples] if job.spec.recording.batch else [result]
-        drawings += _write_samples(job, answers, stale=age_ms is not None and age_ms > stale_after_s * 1000)
+        _write_samples(job, answers, deferred, stale=age_ms is not None and age_ms > stale_after_s * 1000)
         if job.spec.recording.batch:
             result["predictions"] = answers
         results.append(result)
-    _draw(drawings)
+    deferred.write()
     return results
 
 
@@ -116,12 +128,11 @@ def _about(job: LocatedJob, timestamp: str, age_ms: float | None) -> Members:
     }
 
 
-def _write_samples(job: LocatedJob, answers: Sequence[Members], *, stale: bool) -> list[_Drawing]:
-    """Add each sample's fix or problem to its answer. Returns the fixes that need GeoJSON."""
+def _write_samples(job: LocatedJob, answers: Sequence[Members], deferred: _Deferred, *, stale: bool) -> None:
+    """Add each sample's fix or problem to its answer."""
     spec, confidences = job.spec, job.spec.headers.confidences
     rings = len(job.samples) * len(confidences)
     every = 1 if rings <= _WHOLE_RINGS else 2 if rings <= 2 * _WHOLE_RINGS else 4
-    drawings = []
     for index, (sample, answer) in enumerate(zip(job.samples, answers, strict=True)):
         if isinstance(sample, JobError):
             answer.update(sample.problem(spec.job_id))
@@ -130,19 +141,13 @@ def _write_samples(job: LocatedJob, answers: Sequence[Members], *, stale: bool) 
             axes = principal_axes(covariance)
             ellipses = error_ellipses(axes, confidences)
             answer.update(_fix(spec, sample, axes, ellipses, stale=stale))
+            if answer["confidence"] is None:
+                deferred.unrated.append((answer, axes[:2]))
             if spec.headers.answer == "full":
                 identity = FixIdentity(spec.job_id, index, spec.session_id, spec.capture_time, job.model["version"])
-                drawings.append(_Drawing(answer, identity, latitude, longitude, ellipses, every))
+                deferred.drawings.append((answer, identity, latitude, longitude, ellipses, every))
         if spec.recording.batch:
             answer["sample"] = index
-    return drawings
-
-
-def _draw(drawings: Sequence[_Drawing]) -> None:
-    if drawings:
-        fixes, *arguments = zip(*drawings, strict=True)
-        for fix, collection in zip(fixes, feature_collections(*arguments), strict=True):
-            fix["geojson"] = collection
 
 
 def _fix(
@@ -161,7 +166,7 @@ def _fix(
         },
         "ellipse": written[0],
         "ellipses": written,
-        "confidence": default_confidence(axes.sigma_major_m, axes.sigma_minor_m) if confidence is None else confidence,
+        "confidence": confidence,
         "geojson": _NO_FEATURES,
         "receivers_used": _receivers(job.recording.receivers, output.rows.hearing),
         "receivers_ignored": [{"id": receiver_id, "reason": reason} for receiver_id, reason in output.rows.ignored],

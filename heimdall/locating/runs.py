@@ -4,7 +4,7 @@ import time
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from itertools import groupby
-from typing import NamedTuple, Self
+from typing import Final, Self
 
 import numpy as np
 
@@ -13,6 +13,12 @@ from heimdall.locating.fixes import JobSpec, RawOutput
 from heimdall.model.features import Tensors
 from heimdall.model.model import Model
 from heimdall.model.seating import TOGETHER_IQ, Item, ReceiverRows
+
+TIMED_TOGETHER_IQ: Final = 1 << 19
+"""Replaces `TOGETHER_IQ` for models that use times of arrival, whose measurement has a larger fixed cost."""
+
+Decoded = tuple[ReceiverRows, bool]
+"""What remains of a sample's IQ apart from its features: its receivers' rows, and whether it is clipped."""
 
 
 @dataclass(eq=False, slots=True)
@@ -67,13 +73,6 @@ def split(weights: Iterable[int], limit: int) -> Iterator[range]:
         yield range(start, end)
 
 
-class Decoded(NamedTuple):
-    """What remains of a sample's IQ, apart from its features."""
-
-    rows: ReceiverRows
-    clipped: bool
-
-
 @dataclass(eq=False, slots=True)
 class Run:
     """Samples of one feature shape, with their input tensors.
@@ -101,7 +100,8 @@ class Run:
         Short samples are computed together, because numpy's calls take longer than the work on one of them. Long ones
         are computed one by one, while their decoded IQ is still in the processor's cache.
         """
-        for part in split([self.samples[row].iq_count for row in rows], TOGETHER_IQ):
+        limit = TIMED_TOGETHER_IQ if self.model.contract.needs_arrivals else TOGETHER_IQ
+        for part in split([self.samples[row].iq_count for row in rows], limit):
             items = [(row, self._decode(self.samples[row])) for row in rows[part.start : part.stop]]
             for layout, alike in groupby(items, key=lambda entry: entry[1] and entry[1].layout):
                 if layout is not None:
@@ -170,7 +170,7 @@ class Run:
         for row, item in items:
             sample = self.samples[row]
             sample.times.features += took
-            self.decoded[sample] = Decoded(item.seats, item.capture.clipped)
+            self.decoded[sample] = item.seats, item.capture.clipped
 
     def _fail(self, sample: Sample, error: Exception) -> None:
         self.errors[sample] = error.detach_traceback() if isinstance(error, JobError) else error

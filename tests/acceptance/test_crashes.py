@@ -46,8 +46,8 @@ async def test_kill_in_mid_batch(own_station: Station) -> None:
     async with publisher(own_station.amqp_url) as jobs:
         sent: dict[str, str] = {}
         for _ in range(2):
-            publishing = asyncio.create_task(publish_all(jobs, JOBS))
-            await jobs.until(lambda before=len(sent): len(jobs.replies) > before + 10)
+            publishing, enough = asyncio.create_task(publish_all(jobs, JOBS)), len(sent) + 10
+            await jobs.until(lambda n=enough: len(jobs.replies) > n)
             await asyncio.to_thread(worker.kill)
             worker.start()
             sent |= await publishing

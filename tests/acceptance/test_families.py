@@ -48,7 +48,7 @@ class Served:
     amqp_url: str
 
 
-@pytest.fixture(scope="module")
+@pytest.fixture(scope="module", params=FAMILIES)
 def served(
     request: pytest.FixtureRequest,
     broker: BrokerServer,
@@ -72,7 +72,6 @@ async def jobs(served: Served) -> AsyncIterator[Publisher]:
         yield it
 
 
-@pytest.mark.parametrize("served", FAMILIES, indirect=True)
 async def test_mixed_jobs_in_one_run_are_answered_as_alone(served: Served, jobs: Publisher) -> None:
     """Jobs of one to seven receivers and several lengths share a run, and each gets the fix computed by hand."""
     alone = {name: (await jobs.locate(heard.body(), **job_of(heard))).json for name, heard in MIXED.items()}
@@ -85,9 +84,13 @@ async def test_mixed_jobs_in_one_run_are_answered_as_alone(served: Served, jobs:
         assert_same(name, together[name], alone[name])
 
 
-@pytest.mark.parametrize("served", SET_FAMILIES, indirect=True)
 async def test_of_too_many_receivers_the_strongest_count(served: Served, jobs: Publisher) -> None:
-    """With fourteen receivers the strongest are used, and the reply names the others with the reason."""
+    """Of fourteen receivers the strongest are used, and the reply names the others. Slots refuse a stranger."""
+    if served.family.name not in SET_FAMILIES:
+        heard = scene(41, EVERYBODY[6:8])
+        answer = await jobs.locate(heard.body(), **job_of(heard))
+        assert (answer.code, "field-0" in answer.json["detail"]) == ("receiver_mismatch", True)
+        return
     heard = scene(21, EVERYBODY)
     reply = (await jobs.locate(heard.body(), **job_of(heard))).json
     assert_fix("fourteen receivers", reply, served.family.expected(heard))
@@ -99,7 +102,6 @@ async def test_of_too_many_receivers_the_strongest_count(served: Served, jobs: P
     assert {receiver["reason"] for receiver in reply["receivers_ignored"]} == {reason}
 
 
-@pytest.mark.parametrize("served", FAMILIES, indirect=True)
 async def test_the_samples_of_a_batch_job_are_fixes_of_their_own(served: Served, jobs: Publisher) -> None:
     """Each sample has the same fix as a recording of only this part."""
     heard = scene(31, NETWORK, 24_000)
@@ -110,15 +112,6 @@ async def test_the_samples_of_a_batch_job_are_fixes_of_their_own(served: Served,
     for prediction, (start, count) in zip(reply["predictions"], parts, strict=True):
         part = Scene(heard.iq[:, start : start + count], heard.places)
         assert_fix(f"{count} samples from {start}", prediction, served.family.expected(part))
-
-
-@pytest.mark.parametrize("served", ["slot_net"], indirect=True)
-async def test_a_stranger_has_no_slot(served: Served, jobs: Publisher) -> None:
-    """A fixed network refuses an unknown receiver by its name."""
-    heard = scene(41, EVERYBODY[6:8])
-    answer = await jobs.locate(heard.body(), **job_of(heard))
-    assert answer.code == "receiver_mismatch"
-    assert "field-0" in answer.json["detail"]
 
 
 def job_of(heard: Scene) -> dict[str, Any]:

@@ -101,7 +101,10 @@ class Executor:
             with tracing.stage("features"):
                 run = Run.allocate(planned.version.model, planned.samples)
                 sizes = [sample.iq_count for sample in run.samples]
-                await self._features.run_each(partial(self._fill, planned, run, outputs), sizes, SMALL_IQ)
+                # Times of arrival are measured fastest for many samples at once, which is too long for the event loop.
+                together = sum(sizes) > SMALL_IQ and run.model.contract.needs_arrivals
+                fill = partial(self._fill, planned, run, outputs)
+                await self._features.run_each(fill, sizes, 0 if together else SMALL_IQ)
             self.progress_at = time.monotonic()
             outputs.samples.update(run.errors)
             if run.decoded:
@@ -141,7 +144,7 @@ class Executor:
         for row in rows:
             sample = run.samples[row]
             if sample.job.cache_enabled and sample in run.decoded:
-                digest = row_digest(run.tensors, row, run.decoded[sample].rows)
+                digest = row_digest(run.tensors, row, run.decoded[sample][0])
                 outputs.row_keys[sample] = row_key(planned.version.cache_scope, digest)
 
     async def _infer(self, filled: FilledRun, outputs: BatchOutputs) -> None:

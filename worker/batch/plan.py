@@ -3,6 +3,7 @@
 from collections import deque
 from collections.abc import Callable, Container, Iterable, Iterator, Sequence
 from dataclasses import dataclass
+from operator import attrgetter
 from typing import Final, NamedTuple, TypeVar
 
 from heimdall.job_errors import TooLarge
@@ -22,6 +23,7 @@ _DECODED_BYTES: Final = 16
 _TENSOR_COPIES: Final = 2
 """The second copy is in the graph's own axis order."""
 _RUNS_AT_ONCE: Final = 4
+_IQ_COUNT: Final = attrgetter("iq_count")
 
 RunKind = tuple[ModelVersion, tuple[int, ...]]
 """What the samples of one run have in common: model version and shape of the features."""
@@ -141,7 +143,7 @@ def _packed(jobs: Iterable[AdmittedJob], max_samples: int) -> Iterator[list[Admi
     group: list[AdmittedJob] = []
     samples = iq = 0
     for job in jobs:
-        job_iq = sum([sample.iq_count for sample in job.samples])
+        job_iq = sum(map(_IQ_COUNT, job.samples))
         if group and (samples + len(job.samples) > max_samples or iq + job_iq > TURN_IQ):
             yield group
             group, samples, iq = [], 0, 0
@@ -177,7 +179,7 @@ def _group(jobs: Sequence[AdmittedJob], cached: Container[Sample], limits: Compu
 def _runs(kind: RunKind, samples: Sequence[Sample], limits: ComputeLimits) -> Iterator[PlannedRun]:
     """Cut samples of one kind into runs of at most a turn, small enough that other runs fit into memory as well."""
     version, shape = kind
-    iq_counts = [sample.iq_count for sample in samples]
+    iq_counts = list(map(_IQ_COUNT, samples))
     decoded = _DECODED_BYTES * max(iq_counts)
     tensors = _TENSOR_COPIES * version.model.plan.item_bytes(samples[0].length)
     fitting = (limits.memory_bytes // _RUNS_AT_ONCE - decoded) // max(1, tensors)

@@ -132,11 +132,12 @@ class Delivery(NamedTuple):
 
 def read_delivery(session: AmqpSession, message: Message, max_body_bytes: int) -> Delivery:
     """Check a message without reading its body. Never raises: what is wrong becomes the delivery's `error`."""
-    headers, error = _read_envelope(message, max_body_bytes)
+    job_id = _job_id(message)
+    headers, error = _read_envelope(message, job_id, max_body_bytes)
     refused = refuse_reply_to(message.reply_to, message.user_id)
     reply_to, kind = None if refused else message.reply_to, media_type(message.content_type)
     return Delivery(
-        session, message, _job_id(message), reply_to, kind, headers, refused or error, max_body_bytes, time.monotonic()
+        session, message, job_id, reply_to, kind, headers, refused or error, max_body_bytes, time.monotonic()
     )
 
 
@@ -153,11 +154,11 @@ def _why_late(published: datetime | None, deadline_ms: int, delivered_ms: float)
     )
 
 
-def _read_envelope(message: Message, max_body_bytes: int) -> tuple[JobHeaders, JobError | None]:
+def _read_envelope(message: Message, job_id: str | None, max_body_bytes: int) -> tuple[JobHeaders, JobError | None]:
     """The headers (defaults if they are not valid), and what is wrong with them, the properties or the body's size."""
     headers = _DEFAULTS
     try:
-        _check_properties(message)
+        _check_properties(message, job_id)
         if len(message.body) > max_body_bytes:
             detail = f"the body has {len(message.body)} bytes; the limit is {max_body_bytes}"
             raise TooLarge(detail, [ProblemError(detail=detail, pointer="body", expected=max_body_bytes)])
@@ -186,12 +187,12 @@ def earlier_deliveries(message: Message) -> int:
     return count if isinstance(count, int) else 0
 
 
-def _check_properties(message: Message) -> None:
+def _check_properties(message: Message, job_id: str | None) -> None:
     if message.message_type == _AMQP_1_0:
         raise MalformedEnvelope("the body is an AMQP 1.0 value or sequence; it must be one data section: bytes")
     if message.message_id is None and _BINARY_MESSAGE_ID in message.headers:
         raise MalformedEnvelope("message-id is binary (AMQP 1.0); it must be a string, a ulong or a uuid")
-    if _job_id(message) is None:
+    if job_id is None:
         raise MalformedEnvelope(
             f"message_id is {message.message_id!r:.140}; it must be the job id, 1-128 of A-Z a-z 0-9 . _ -"
         )

@@ -8,7 +8,7 @@ or `--timeout` passed before `--count` was reached.
 import asyncio
 from contextlib import aclosing
 from dataclasses import dataclass, field
-from typing import Final
+from typing import Annotated, Final
 
 import typer
 from rich.console import Console
@@ -21,11 +21,33 @@ from heimdall.commands.common.exits import ExitCode, command_app, reporting_erro
 from heimdall.commands.common.messages import showing_log, stderr, stdout
 from heimdall.errors import CaptureError
 from heimdall.options import DEFAULT_TIMEOUT_S
-from heimdall.output.cot import DEFAULT_STALE_S, cot_event
-from heimdall.output.streams import failure_row, fix_row, geojson_seq, header
+from heimdall.output.cot import DEFAULT_STALE_S, cot_event, cot_track
+from heimdall.output.event_data import Located
+from heimdall.output.streams import failure_row, fix_row, geojson_seq, header, track_geojson_seq, track_json, track_row
+from heimdall.tracking.tracks import Tracks
 from heimdall.wire.events import CompleteEvent
 
 ROWS_PER_HEADER: Final = 40
+
+WithTracks = Annotated[
+    bool,
+    typer.Option(
+        "--tracks",
+        help="After each fix of a session, print its track: a steady position, speed and course.",
+        rich_help_panel="Output",
+    ),
+]
+SharedError = Annotated[
+    float,
+    typer.Option(
+        "--shared-error",
+        min=0,
+        max=1,
+        metavar="SHARE",
+        help="For --tracks: the share of a fix's variance that averaging cannot remove.",
+        rich_help_panel="Output",
+    ),
+]
 
 
 @dataclass(slots=True)
@@ -35,7 +57,9 @@ class _Writer:
     messages: Console
     form: str
     stale_s: float
+    tracks: Tracks | None = None
     fixes: int = 0
+    untracked: int = 0
     failures: int = 0
     results: Console = field(default_factory=stdout)
 
@@ -49,6 +73,7 @@ class _Writer:
             typer.echo(event.model_dump_json())
         if isinstance(event, CompleteEvent):
             self._write_fix(event)
+            self._write_track(event.data)
             self.fixes += 1
         else:
             self.messages.print(failure_row(event), style="red", soft_wrap=True)
@@ -63,6 +88,23 @@ class _Writer:
             if self.fixes % ROWS_PER_HEADER == 0:
                 self.results.print(header(self._width), style="bold", soft_wrap=True)
             self.results.print(fix_row(event.data, self._width), soft_wrap=True)
+
+    def _write_track(self, fix: Located) -> None:
+        if self.tracks is None:
+            return
+        point = self.tracks.update(fix)
+        if point is None:
+            if not self.untracked and fix.session_id is None:
+                self.messages.print("fixes without a session have no track: publish them with --session")
+            self.untracked += 1
+        elif self.form == "geojson-seq":
+            typer.echo(track_geojson_seq(fix, point), nl=False)
+        elif self.form == "cot":
+            typer.echo(cot_track(fix, point, stale_s=self.stale_s))
+        elif self.form == "json":
+            typer.echo(track_json(fix, point))
+        else:
+            self.results.print(track_row(fix, point, self._width), style="cyan", soft_wrap=True)
 
 
 app = command_app()
@@ -82,6 +124,8 @@ def follow_command(  # noqa: PLR0913 - a command's options
     cot: p.AsCot = False,
     stale: p.Stale = DEFAULT_STALE_S,
     json: p.AsJson = False,
+    tracks: WithTracks = False,
+    shared_error: SharedError = 0.5,
 ) -> None:
     """Print live results."""
     messages = stderr()
@@ -89,7 +133,9 @@ def follow_command(  # noqa: PLR0913 - a command's options
         forms = [name for name, chosen in (("geojson-seq", geojson_seq), ("cot", cot), ("json", json)) if chosen]
         if len(forms) > 1:
             raise CaptureError(f"--{' and --'.join(forms)}: choose one")
-        writer = _Writer(messages, forms[0] if forms else "rows", stale)
+        writer = _Writer(
+            messages, forms[0] if forms else "rows", stale, Tracks(shared_error=shared_error) if tracks else None
+        )
         try:
             asyncio.run(_follow(url, session, count, timeout, writer))
         except KeyboardInterrupt:

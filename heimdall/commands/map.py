@@ -16,7 +16,7 @@ from heimdall.commands.common import parameters as p
 from heimdall.commands.common.exits import ExitCode, command_app, reporting_errors
 from heimdall.commands.common.messages import showing_log, stderr
 from heimdall.errors import CaptureError
-from heimdall.map.feeds import Heard
+from heimdall.map.feeds import Feeds
 from heimdall.map.state import LiveState, MapLimits
 
 _EXTRA: Final = "heimdall-worker[map]"
@@ -72,13 +72,13 @@ def map_command(  # noqa: PLR0913 - a command's options
         from heimdall.map.page import Tiles  # noqa: PLC0415 - needs the extra
         from heimdall.map.server import Listen, serve  # noqa: PLC0415
 
-        heard = Heard(url, LiveState(MapLimits(fixes_per_session=keep, forget_s=forget)))
+        feeds = Feeds(url, LiveState(MapLimits(fixes_per_session=keep, forget_s=forget)))
 
         def ready(page: str) -> None:
             typer.echo(f"map: {page}")
-            messages.print(f"showing results at {heard.broker}; Ctrl-C ends", style="dim", soft_wrap=True)
+            messages.print(f"showing results at {feeds.broker}; Ctrl-C ends", style="dim", soft_wrap=True)
 
-        asyncio.run(serve(heard, Listen(host, port, names), Tiles(tiles, attribution), ready))
+        asyncio.run(serve(feeds, Listen(host, port, names), Tiles(tiles, attribution), ready))
     raise typer.Exit(ExitCode.DONE)
 
 

@@ -5,10 +5,21 @@ from typing import Any
 
 import orjson
 
+from heimdall.geo.ellipse import ErrorEllipse
 from heimdall.output.cot import DEFAULT_STALE_S, cot_event
-from heimdall.output.event_data import Located, fix_id, fix_rows
-from heimdall.output.terminal import is_doubtful, warnings
+from heimdall.output.event_data import (
+    Located,
+    ellipse_ring,
+    fix_id,
+    fix_rows,
+    format_motion,
+    largest_ellipse,
+    track_ellipse,
+)
+from heimdall.output.terminal import format_ellipse, is_doubtful, warnings
+from heimdall.tracking.track import TrackPoint
 from heimdall.wire.events import SampleResult
+from heimdall.wire.result import Coordinates, Ellipse
 from heimdall.wire.text import printable
 from heimdall.wire.time import NANOSECONDS, parse_datetime_ns
 
@@ -31,23 +42,27 @@ class Drawn:
         return orjson.dumps({"number": number, "session": session, **self._fields})
 
 
-def drawn_fix(fix: Located) -> Drawn:
-    """Prepare a fix, its ellipses and the text of its popup."""
+def drawn_fix(fix: Located, track: TrackPoint | None) -> Drawn:
+    """Prepare a fix, its ellipses and the text of its popup, with the latest point of its track."""
     sample = fix.sample if isinstance(fix, SampleResult) else 0
     key = f"{fix.job_id}/{sample}"
-    when = fix.capture_time or fix.timestamp
+    time_s, second = parse_datetime_ns(fix.capture_time or fix.timestamp) / NANOSECONDS, fix.second_position
+    if track is not None and track.time_s > time_s:  # A late fix is drawn among the earlier ones.
+        track = None
     fields = {
         "job_id": fix.job_id,
         "sample": sample,
         "model_version": printable(fix.model_version),
         "heard_at": [place["at"] for place in drawn_receivers(fix).values()],
         "at": [fix.position.latitude, fix.position.longitude],
-        "time_s": parse_datetime_ns(when) / NANOSECONDS,
+        "time_s": time_s,
         "captured": fix.capture_time,
         "age_ms": fix.age_ms,
         "doubtful": is_doubtful(fix),
         "rings": _rings(fix.geojson),
-        "rows": [(label, printable(text)) for label, text in _rows(fix)],
+        "rows": [(label, printable(text)) for label, text in _rows(fix, track)],
+        "second": second and _place(second.position, largest_ellipse(second)),
+        "track": track and _place(track, track_ellipse(fix, track)),
     }
     return Drawn(key, cot_event(fix, stale_s=DEFAULT_STALE_S), fields)
 
@@ -67,6 +82,11 @@ def drawn_receivers(fix: Located) -> dict[str, dict[str, Any]]:
     return places
 
 
+def _place(centre: Coordinates | TrackPoint, ellipse: Ellipse | ErrorEllipse) -> dict[str, Any]:
+    ring = [(round(latitude, 6), round(longitude, 6)) for latitude, longitude in ellipse_ring(centre, ellipse)[::2]]
+    return {"at": [centre.latitude, centre.longitude], "ring": ring}
+
+
 def _rings(geojson: dict[str, Any]) -> list[dict[str, Any]]:
     """The error ellipses as GeoJSON geometries, largest first."""
     rings = []
@@ -77,7 +97,8 @@ def _rings(geojson: dict[str, Any]) -> list[dict[str, Any]]:
     return rings
 
 
-def _rows(fix: Located) -> list[tuple[str, str]]:
+def _rows(fix: Located, track: TrackPoint | None) -> list[tuple[str, str]]:
     """The popup's rows, except capture time and age, which the page keeps up to date."""
-    rows = [*fix_rows(fix, fix), ("Warnings", "; ".join(warnings(fix))), ("Job", fix_id(fix))]
+    motion = f"{format_motion(track)}; {format_ellipse(track_ellipse(fix, track))}" if track else ""
+    rows = [*fix_rows(fix, fix), ("Warnings", "; ".join(warnings(fix))), ("Track", motion), ("Job", fix_id(fix))]
     return [(label, text) for label, text in rows if text]

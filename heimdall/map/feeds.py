@@ -29,7 +29,7 @@ _PROBE_S: Final = 4.0
 
 
 @dataclass(slots=True)
-class Heard:
+class Feeds:
     """Everything that the page shows.
 
     Attributes:
@@ -37,6 +37,7 @@ class Heard:
         lost: why no events arrive; None while connected.
         silence: why the broker seems unresponsive; None while it answers.
         ready_s: time since when events are received.
+        gap: why events before that time may be missing; None if they were never interrupted.
     """
 
     url: str
@@ -45,6 +46,7 @@ class Heard:
     lost: str | None = "connecting to the broker"
     silence: str | None = None
     ready_s: float = -math.inf
+    gap: str | None = None
 
     @property
     def trouble(self) -> str | None:
@@ -62,11 +64,11 @@ class Heard:
 
 
 @asynccontextmanager
-async def hearing(heard: Heard) -> AsyncIterator[None]:
+async def receiving(feeds: Feeds) -> AsyncIterator[None]:
     """Receive events and replies while the block runs."""
     tasks = [
         asyncio.create_task(task)
-        for task in (_hear_events(heard), _probe(heard), ask_workers(heard.url, heard.workers), _forget(heard))
+        for task in (_receive_events(feeds), _probe(feeds), ask_workers(feeds.url, feeds.workers), _forget(feeds))
     ]
     try:
         yield
@@ -76,62 +78,62 @@ async def hearing(heard: Heard) -> AsyncIterator[None]:
         await asyncio.gather(*tasks, return_exceptions=True)
 
 
-async def _hear_events(heard: Heard) -> None:
+async def _receive_events(feeds: Feeds) -> None:
     def ready() -> None:
-        heard.lost, heard.ready_s = None, heard.now_s()
+        feeds.lost, feeds.ready_s = None, feeds.now_s()
 
     def lost(reason: str) -> None:
-        heard.lost = f"the connection to {heard.broker} was lost: {reason}"
+        feeds.lost, feeds.gap = f"no results are received from {feeds.broker}: {reason}", reason
 
     while not was_cancelled():  # The library may swallow it while it closes a connection.
         try:
-            async with aclosing(follow(heard.url, patience_s=_PATIENCE_S, on_ready=ready, on_lost=lost)) as events:
+            async with aclosing(follow(feeds.url, patience_s=_PATIENCE_S, on_ready=ready, on_lost=lost)) as events:
                 async for event in events:
-                    heard.state.add(event, heard.now_s())
+                    feeds.state.add(event, feeds.now_s())
         except BrokerUnreachable as error:
-            heard.lost = str(error)
+            feeds.lost = str(error)
         except Exception as error:  # Whatever it is, the page must not wait for events in vain.
-            heard.lost = f"no events are received: {reason_of(error)}"
-            logger.exception(heard.lost)
+            feeds.lost = f"no events are received: {reason_of(error)}"
+            logger.exception(feeds.lost)
         await asyncio.sleep(_RETRY_S)
 
 
-async def _probe(heard: Heard) -> None:
+async def _probe(feeds: Feeds) -> None:
     """Probe the broker regularly, on a separate connection."""
     while not was_cancelled():
         try:
-            connection = await connect(check_url(heard.url), as_it_is, timeout=_PROBE_S)
+            connection = await connect(check_url(feeds.url), as_it_is, timeout=_PROBE_S)
         except Exception as error:  # Mostly `BrokerUnreachable`.
-            heard.silence = reason_of(error)
+            feeds.silence = reason_of(error)
         else:
             try:
-                heard.silence = await _until_silent(connection, heard)
+                feeds.silence = await _until_silent(connection, feeds)
             finally:
                 await disconnect(connection)
         await asyncio.sleep(_PROBE_EVERY_S)
 
 
-async def _until_silent(connection: AbstractConnection, heard: Heard) -> str:
+async def _until_silent(connection: AbstractConnection, feeds: Feeds) -> str:
     """Probe until the broker stops answering; returns the reason."""
     try:
         channel = await connection.channel()
         while True:
             async with asyncio.timeout(_PROBE_S):
                 await channel.set_qos(prefetch_count=1)  # Every login may do this.
-            heard.silence = None
+            feeds.silence = None
             await asyncio.sleep(_PROBE_EVERY_S)
     except TimeoutError:
-        return f"{heard.broker} does not respond: the data shown is old"
+        return f"{feeds.broker} does not respond: the data shown is old"
     except Exception as error:
-        return f"{heard.broker}: {reason_of(error)}"
+        return f"{feeds.broker}: {reason_of(error)}"
     except asyncio.CancelledError:  # aio-pika cancels pending calls itself when the connection breaks.
         if was_cancelled():
             raise
-        return f"{heard.broker} does not respond: the data shown is old"
+        return f"{feeds.broker} does not respond: the data shown is old"
 
 
-async def _forget(heard: Heard) -> None:
+async def _forget(feeds: Feeds) -> None:
     while True:
         await asyncio.sleep(_FORGET_EVERY_S)
-        heard.state.forget(heard.now_s())
-        heard.workers.forget(heard.now_s() - heard.state.limits.forget_s)
+        feeds.state.forget(feeds.now_s())
+        feeds.workers.forget(feeds.now_s() - feeds.state.limits.forget_s)

@@ -29,6 +29,7 @@ export default {
           <button :aria-pressed="dark ? 'true' : 'false'" @click="paint(!dark, true)">{{ dark ? "☀ Light" : "☾ Dark" }}</button>
         </header>
         <p class="map-link" :class="panel.well ? 'well' : 'ill'">{{ panel.status }}</p>
+        <p v-if="panel.gap" class="map-gap" role="status">{{ panel.gap }}</p>
         <p class="map-counts">{{ counts }}</p>
         <div class="map-row" role="group" aria-label="Ellipses to draw">
           <span>Ellipses</span>
@@ -346,6 +347,8 @@ export default {
       const group = L.featureGroup();
       const style = { renderer: this.own.paint, color: fix.owner.colour, fillColor: fix.owner.colour, smoothFactor: 0, dashArray: fix.doubtful ? "4 4" : null, ...look };
       for (const { geometry } of fix.rings) L.geoJSON(geometry, { style: () => style, ...style }).addTo(group);
+      if (fix.second) L.polygon(fix.second.ring, { ...style, dashArray: "4 4" }).addTo(group);
+      if (fix.track && look !== FAINT) L.polygon(fix.track.ring, { ...style, dashArray: "1 5", weight: 2, fillOpacity: 0 }).addTo(group);
       group.on("click", (event) => {
         L.DomEvent.stopPropagation(event);
         this.select(this.own.layer.nearest(event.containerPoint) ?? fix);
@@ -388,7 +391,7 @@ export default {
 
     linesTo(fix) {
       const lines = L.layerGroup().addTo(this.own.map);
-      for (const at of fix.heard_at ?? []) {
+      for (const at of [...(fix.heard_at ?? []), ...(fix.second ? [fix.second.at] : [])]) {
         L.polyline([fix.at, at], { renderer: this.own.paint, color: fix.owner.colour, weight: 1, dashArray: "4 4", interactive: false }).addTo(lines);
       }
       return lines;
@@ -618,7 +621,7 @@ export default {
       const { receivers, rings } = this.own;
       const shown = [...this.drawn().values()].map((session) => session.shown().length);
       let ellipses = 0;
-      for (const ring of rings.values()) ellipses += ring.getLayers().length;
+      for (const fix of rings.keys()) ellipses += fix.rings.length + (fix.second ? 1 : 0);
       const all = { receivers: receivers.length, sessions: shown.filter(Boolean).length, fixes: shown.reduce((sum, one) => sum + one, 0), ellipses };
       this.counts = Object.entries(all).map(([name, count]) => `${count} ${name}`).join(" · ");
     },
@@ -676,7 +679,9 @@ function legend() {
     ["○", "a doubtful fix, its ellipse dashed: the receivers disagree, their places suit it badly, or the signals are unlike those of the training; a click says which"],
     ["◉", "the newest fix of a session, with a rim"],
     ["⬭", "an error ellipse: the transmitter lies within it with the stated probability, such as 95 %, if the model's uncertainty is right. Its half axes are the semi-axes that a click shows"],
-    ["—", "the track: a session's fixes in the order of their capture times"],
+    ["◇", "a second position, which fits the same measurements"],
+    ["—", "the track: the position of a session, filtered from its fixes. In a replayed file, the line joins the fixes"],
+    ["■", "the end of the track, with a dotted ellipse; a click on a fix shows speed and course"],
   ]) {
     list.append(Object.assign(document.createElement("dt"), { textContent: sign }), Object.assign(document.createElement("dd"), { textContent: meaning }));
   }

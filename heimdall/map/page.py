@@ -15,7 +15,7 @@ import orjson
 from nicegui import app, events, ui
 from nicegui.element import Element
 
-from heimdall.map.feeds import Heard
+from heimdall.map.feeds import Feeds
 from heimdall.map.panels import panel
 
 _HERE: Final = Path(__file__).parent
@@ -58,7 +58,7 @@ class LiveMap(Element, component="live_map.js"):
         self._props["attribution"] = tiles.attribution
 
 
-def serve_page(heard: Heard, tiles: Tiles) -> None:
+def serve_page(feeds: Feeds, tiles: Tiles) -> None:
     """Register the page at `/`."""
     app.add_static_files(_STATIC, _HERE / "static", max_cache_age=0)  # So that a new release takes effect.
 
@@ -71,11 +71,11 @@ def serve_page(heard: Heard, tiles: Tiles) -> None:
             leaflet.clear_layers()  # NiceGUI adds a public tile server by default.
             leaflet.classes("map-canvas").props('aria-label="Map"')
             drawing = LiveMap(leaflet, tiles)
-            drawing.on("cot", lambda event: _give_cot(event, heard))
-        ui.timer(0.0, lambda: _keep_drawing(leaflet, drawing, heard), once=True)
+            drawing.on("cot", lambda event: _give_cot(event, feeds))
+        ui.timer(0.0, lambda: _keep_drawing(leaflet, drawing, feeds), once=True)
 
 
-async def _keep_drawing(leaflet: ui.leaflet, drawing: LiveMap, heard: Heard) -> None:
+async def _keep_drawing(leaflet: ui.leaflet, drawing: LiveMap, feeds: Feeds) -> None:
     """Send updates until the page is closed."""
     await leaflet.initialized()
     while not drawing.is_deleted:
@@ -86,24 +86,24 @@ async def _keep_drawing(leaflet: ui.leaflet, drawing: LiveMap, heard: Heard) -> 
 
     async def draw() -> None:
         nonlocal seen, panel_s
-        news, now_s = heard.state.since(seen), heard.now_s()
-        beside = orjson.dumps(panel(heard, now_s)).decode() if now_s - panel_s >= _PANEL_EVERY_S else None
-        if news is None and beside is None:
+        news, now_s = feeds.state.since(seen), feeds.now_s()
+        panels = orjson.dumps(panel(feeds, now_s)).decode() if now_s - panel_s >= _PANEL_EVERY_S else None
+        if news is None and panels is None:
             return
         try:
             answer = await drawing.run_method(
-                "update", news.decode() if news else None, beside, timeout=_ANSWER_WITHIN_S
+                "update", news.decode() if news else None, panels, timeout=_ANSWER_WITHIN_S
             )
         except TimeoutError:
             return  # The page may be asleep. It gets the same update again later, and ignores what it already has.
         seen = answer if isinstance(answer, int) else seen
-        panel_s = now_s if beside is not None else panel_s
+        panel_s = now_s if panels is not None else panel_s
 
     with drawing.parent_slot.parent if drawing.parent_slot else drawing:
         ui.timer(_MAP_EVERY_S, draw)
 
 
-def _give_cot(event: events.GenericEventArguments, heard: Heard) -> None:
+def _give_cot(event: events.GenericEventArguments, feeds: Feeds) -> None:
     numbers: Sequence[int] = event.args if isinstance(event.args, list) else ()
-    text = heard.state.as_cot(frozenset(number for number in numbers if isinstance(number, int)))
+    text = feeds.state.as_cot(frozenset(number for number in numbers if isinstance(number, int)))
     ui.download.content(text, "heimdall.cot.xml", "application/xml")

@@ -3,7 +3,7 @@
 from typing import Any, Final
 
 from heimdall.map.entries import Failure
-from heimdall.map.feeds import Heard
+from heimdall.map.feeds import Feeds
 from heimdall.map.state import LiveState
 from heimdall.map.workers import ASK_EVERY_S, Workers
 from heimdall.output.event_data import problem_id, problem_lines
@@ -16,24 +16,25 @@ _MS_PER_S: Final = 1000.0
 Row = dict[str, Any]
 
 
-def panel(heard: Heard, now_s: float) -> dict[str, Any]:
+def panel(feeds: Feeds, now_s: float) -> dict[str, Any]:
     """Everything for the panels beside the map.
 
     Returns:
         `status`, `well`, `trouble`, `quiet_s` (seconds since the last news from the workers; None while disconnected),
-        `note`, and the rows `workers`, `models` and `errors`.
+        `gap`, `note`, and the rows `workers`, `models` and `errors`.
     """
-    text, well = status(heard, now_s)
+    text, well = status(feeds, now_s)
     content: dict[str, Any] = _escaped(
         {
             "status": text,
             "well": well,
-            "trouble": heard.trouble,
-            "quiet_s": None if heard.trouble else now_s - max(heard.ready_s, heard.state.heard_s),
-            "note": worker_note(heard.workers),
-            "workers": worker_rows(heard.workers, now_s),
-            "models": model_rows(heard.state, now_s),
-            "errors": error_rows(heard.state, now_s),
+            "trouble": feeds.trouble,
+            "quiet_s": None if feeds.trouble else now_s - max(feeds.ready_s, feeds.state.heard_s),
+            "gap": gap_note(feeds, now_s),
+            "note": worker_note(feeds.workers),
+            "workers": worker_rows(feeds.workers, now_s),
+            "models": model_rows(feeds.state, now_s),
+            "errors": error_rows(feeds.state, now_s),
         }
     )
     return content
@@ -48,13 +49,22 @@ def _escaped(value: Any) -> Any:
     return printable(value) if isinstance(value, str) else value
 
 
-def status(heard: Heard, now_s: float) -> tuple[str, bool]:
+def status(feeds: Feeds, now_s: float) -> tuple[str, bool]:
     """The connection's status and traffic in one line, and whether all is well."""
-    if heard.trouble is not None:
-        return heard.trouble, False
-    state = heard.state
+    if feeds.trouble is not None:
+        return feeds.trouble, False
+    state = feeds.state
     figures = f"results {state.results} ({state.per_second(now_s):.1f} per second), errors {state.failed}"
-    return f"{heard.broker}: {figures}", True
+    return f"{feeds.broker}: {figures}", True
+
+
+def gap_note(feeds: Feeds, now_s: float) -> str:
+    """Says that results may be missing, for as long as they would have been shown; otherwise empty."""
+    ago_s = now_s - feeds.ready_s
+    if feeds.gap is None or feeds.trouble or ago_s > feeds.state.limits.forget_s:
+        return ""
+    ago = _ago(ago_s)
+    return f"Gap: results may be missing until {ago if ago == 'now' else ago + ' ago'} ({feeds.gap})"
 
 
 def worker_note(workers: Workers) -> str:

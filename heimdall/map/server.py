@@ -16,7 +16,7 @@ from starlette.types import ASGIApp
 from heimdall.amqp.channel import check_url
 from heimdall.amqp.connect import as_it_is, connect, disconnect
 from heimdall.http_server import Guard, HttpServer, listening, on_end, url_of
-from heimdall.map.feeds import Heard, hearing
+from heimdall.map.feeds import Feeds, receiving
 from heimdall.map.page import Tiles, serve_page
 from heimdall.options import DEFAULT_TIMEOUT_S
 
@@ -52,11 +52,11 @@ class Listen:
     names: Sequence[str]
 
 
-async def serve(heard: Heard, listen: Listen, tiles: Tiles, on_ready: Callable[[str], None]) -> None:
+async def serve(feeds: Feeds, listen: Listen, tiles: Tiles, on_ready: Callable[[str], None]) -> None:
     """Serve the page until SIGINT or SIGTERM.
 
     Args:
-        heard: the data to show; updated while the page is served.
+        feeds: the data to show; updated while the page is served.
         listen: the address and the allowed host names.
         tiles: the map's background.
         on_ready: called with the page's URL when it can be opened.
@@ -67,9 +67,12 @@ async def serve(heard: Heard, listen: Listen, tiles: Tiles, on_ready: Callable[[
         BrokerUnreachable: the broker is unreachable at startup, or refuses the login.
     """
     with listening(listen.host, listen.port) as listener:
-        await _check_broker(heard.url)
-        serve_page(heard, tiles)
+        await _check_broker(feeds.url)
+        serve_page(feeds, tiles)
         web = FastAPI(openapi_url=None)
+        web.add_route(
+            "/health/ready", lambda _: PlainTextResponse(feeds.trouble or "ok", 503 if feeds.trouble else 200)
+        )
         ui.run_with(
             web,
             title="Heimdall: live map",
@@ -83,7 +86,7 @@ async def serve(heard: Heard, listen: Listen, tiles: Tiles, on_ready: Callable[[
         server = HttpServer(config)
         on_end(partial(setattr, server, "should_exit", True))
         on_ready(url_of(listener))
-        async with hearing(heard):
+        async with receiving(feeds):
             await server.serve(sockets=[listener])
 
 

@@ -18,6 +18,7 @@ import orjson
 
 from heimdall.map.drawing import Drawn, drawn_fix, drawn_receivers
 from heimdall.map.entries import Failure, KeptFix, ModelSeen, Named, PlacedReceiver, Session, forget, refresh
+from heimdall.tracking.tracks import Tracks
 from heimdall.wire.events import CompleteEvent, FailedEvent
 from heimdall.wire.result import ModelReference
 from heimdall.wire.text import printable
@@ -67,6 +68,7 @@ class LiveState:
         self.failed = 0
         self.heard_s = -math.inf
         self._receivers: OrderedDict[Named, PlacedReceiver] = OrderedDict()
+        self._tracks = Tracks()
         self._changes = 0
         self._receivers_changed = 0
         self._begun = 0
@@ -86,7 +88,8 @@ class LiveState:
         self._see_model(event.data.model, now_s)
         for identity, place in drawn_receivers(event.data).items():
             self._see_receiver((event.data.publisher, identity), place, now_s)
-        self._see_fix(drawn_fix(event.data), (event.data.publisher, event.data.session_id), now_s)
+        drawn = drawn_fix(event.data, self._tracks.update(event.data))
+        self._see_fix(drawn, (event.data.publisher, event.data.session_id), now_s)
 
     def forget(self, now_s: float) -> None:
         """Drop entries that were not updated for `limits.forget_s`."""

@@ -1,21 +1,25 @@
-"""Fixes as Cursor on Target events (version 2.0), for TAK clients and servers.
+"""Fixes and tracks as Cursor on Target events (version 2.0), for TAK clients and servers.
 
 | CoT | from |
 |---|---|
-| `uid` | the session, so that a source moves on the map; without one, the job |
+| `uid` | the session, so that a source moves on the map; without one, the job. A track has a uid of its own |
 | `type` | `a-u-G`: an atom of unknown affiliation on the ground |
 | `how` | `m-f`: made by machine, fused from several sensors |
 | `time`, `start` | time of the fix; time of the capture |
 | `point` | the position; `ce` = 1 sigma of a circle with the same mean variance, metres; unknown height |
 | `detail/shape/ellipse` | the largest ellipse: whole axes (not semi-axes) in metres, degrees clockwise from north |
+| `detail/track` | of a track: course in degrees clockwise from north, speed in metres per second |
 """
 
 import math
 from typing import Final
 from xml.etree import ElementTree as ET
 
-from heimdall.output.event_data import Located, fix_id, largest_ellipse
+from heimdall.geo.ellipse import ErrorEllipse
+from heimdall.output.event_data import Located, fix_id, format_motion, largest_ellipse, track_ellipse, track_time
 from heimdall.output.terminal import format_age, format_decimal
+from heimdall.tracking.track import TrackPoint
+from heimdall.wire.result import Ellipse
 from heimdall.wire.text import printable
 from heimdall.wire.time import NANOSECONDS, format_datetime_ns, parse_datetime_ns
 
@@ -25,51 +29,62 @@ UNKNOWN: Final = "9999999.0"
 
 
 def cot_event(fix: Located, *, stale_s: float) -> str:
-    """Format a fix as an event: XML on one line.
-
-    Args:
-        fix: a located sample.
-        stale_s: time after which clients may grey it out, seconds.
-    """
-    made_ns = parse_datetime_ns(fix.timestamp)
-    event = ET.Element(
-        "event",
-        version="2.0",
-        uid=f"heimdall.{printable(fix.session_id or fix_id(fix))}",
-        type="a-u-G",
-        how="m-f",
-        time=_zulu(made_ns),
-        start=_zulu(parse_datetime_ns(fix.capture_time or fix.timestamp)),
-        stale=_zulu(made_ns + round(stale_s * NANOSECONDS)),
-    )
-    ET.SubElement(
-        event,
-        "point",
-        lat=f"{fix.position.latitude:.7f}",
-        lon=f"{fix.position.longitude:.7f}",
-        hae=UNKNOWN,
-        ce=f"{_circular_sigma_m(fix):.1f}",
-        le=UNKNOWN,
-    )
-    _detail(event, fix)
+    """Format a fix as an event: XML on one line. Clients may grey it out after `stale_s` seconds."""
+    event = _event(f"heimdall.{fix.session_id or fix_id(fix)}", fix.timestamp, fix.capture_time, stale_s)
+    _add_point(event, fix)
+    largest = largest_ellipse(fix)
+    remarks = [f"job {fix_id(fix)}", f"ellipse {largest.confidence:.0%}", f"model {fix.model_version}", *_remarks(fix)]
+    _add_detail(event, fix.session_id or fix.job_id, largest, remarks)
     return ET.tostring(event, encoding="unicode")
 
 
-def _detail(event: ET.Element, fix: Located) -> None:
-    detail = ET.SubElement(event, "detail")
-    ET.SubElement(detail, "contact", callsign=printable(fix.session_id or fix.job_id))
-    largest = largest_ellipse(fix)
-    shape = ET.SubElement(detail, "shape")
-    ET.SubElement(
-        shape,
-        "ellipse",
-        major=f"{2 * largest.semi_major_m:.1f}",
-        minor=f"{2 * largest.semi_minor_m:.1f}",
-        angle=f"{largest.azimuth_deg:.1f}",
+def cot_track(fix: Located, point: TrackPoint, *, stale_s: float) -> str:
+    """Like `cot_event`, for the track after a fix."""
+    uid = f"heimdall-track.{fix.publisher or ''}/{fix.session_id}"
+    event = _event(uid, fix.timestamp, track_time(point), stale_s)
+    _add_point(event, point)
+    ellipse = track_ellipse(fix, point)
+    remarks = [f"track of {format_motion(point)}", f"ellipse {ellipse.confidence:.0%}"]
+    detail = _add_detail(event, f"{fix.session_id} track", ellipse, remarks)
+    ET.SubElement(detail, "track", course=f"{round(point.course_deg, 1) % 360:.1f}", speed=f"{point.speed_m_s:.2f}")
+    return ET.tostring(event, encoding="unicode")
+
+
+def _event(uid: str, made: str, captured: str | None, stale_s: float) -> ET.Element:
+    made_ns = parse_datetime_ns(made)
+    return ET.Element(
+        "event",
+        version="2.0",
+        uid=printable(uid),
+        type="a-u-G",
+        how="m-f",
+        time=_zulu(made_ns),
+        start=_zulu(parse_datetime_ns(captured or made)),
+        stale=_zulu(made_ns + round(stale_s * NANOSECONDS)),
     )
-    remarks = ET.SubElement(detail, "remarks")
-    flags = "".join(f"; {remark}" for remark in _remarks(fix))
-    remarks.text = printable(f"job {fix_id(fix)}; ellipse {largest.confidence:.0%}; model {fix.model_version}{flags}")
+
+
+def _add_point(event: ET.Element, place: Located | TrackPoint) -> None:
+    at = place if isinstance(place, TrackPoint) else place.position
+    (east, _), (_, north) = place.covariance_m2
+    sigma_m = f"{math.sqrt((east + north) / 2):.1f}"
+    ET.SubElement(
+        event, "point", lat=f"{at.latitude:.7f}", lon=f"{at.longitude:.7f}", hae=UNKNOWN, ce=sigma_m, le=UNKNOWN
+    )
+
+
+def _add_detail(event: ET.Element, callsign: str, ellipse: Ellipse | ErrorEllipse, remarks: list[str]) -> ET.Element:
+    detail = ET.SubElement(event, "detail")
+    ET.SubElement(detail, "contact", callsign=printable(callsign))
+    ET.SubElement(
+        ET.SubElement(detail, "shape"),
+        "ellipse",
+        major=f"{2 * ellipse.semi_major_m:.1f}",
+        minor=f"{2 * ellipse.semi_minor_m:.1f}",
+        angle=f"{ellipse.azimuth_deg:.1f}",
+    )
+    ET.SubElement(detail, "remarks").text = printable("; ".join(remarks))
+    return detail
 
 
 def _remarks(fix: Located) -> list[str]:
@@ -81,11 +96,6 @@ def _remarks(fix: Located) -> list[str]:
     if "stale" in fix.flags and fix.age_ms is not None:
         remarks.append(f"captured {format_age(fix.age_ms)} before it was located")
     return list(dict.fromkeys(remarks))
-
-
-def _circular_sigma_m(fix: Located) -> float:
-    (east, _), (_, north) = fix.covariance_m2
-    return math.sqrt((east + north) / 2)
 
 
 def _zulu(instant_ns: int) -> str:

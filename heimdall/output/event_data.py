@@ -4,11 +4,13 @@ from typing import Final
 
 import numpy as np
 
-from heimdall.geo.ellipse import ErrorEllipse
+from heimdall.geo.ellipse import ErrorEllipse, chi_square_scale, principal_axes
 from heimdall.output.terminal import details, format_cause, format_decimal, format_length
+from heimdall.tracking.track import TrackPoint
 from heimdall.wire.events import SampleResult
 from heimdall.wire.problems import Problem
 from heimdall.wire.result import Coordinates, Ellipse, Fix, JobFields, LocalizationResult, SecondPosition
+from heimdall.wire.time import format_datetime_ns
 
 EARTH_RADIUS_M: Final = 6_371_008.8
 Located = LocalizationResult | SampleResult
@@ -31,7 +33,26 @@ def largest_ellipse(fix: Fix | SecondPosition) -> Ellipse:
     return max(fix.ellipses, key=lambda ellipse: ellipse.confidence)
 
 
-def ellipse_ring(centre: Coordinates, ellipse: Ellipse | ErrorEllipse) -> list[tuple[float, float]]:
+def track_ellipse(fix: Fix, point: TrackPoint) -> ErrorEllipse:
+    """A track's error ellipse, at the highest confidence of its latest fix."""
+    confidence, axes = largest_ellipse(fix).confidence, principal_axes(point.covariance_m2)
+    scale = float(chi_square_scale(confidence))
+    return ErrorEllipse(scale * axes.sigma_major_m, scale * axes.sigma_minor_m, axes.azimuth_deg, confidence)
+
+
+def format_motion(point: TrackPoint) -> str:
+    """A track's number of fixes, speed and course."""
+    fixes = "1 fix" if point.fixes == 1 else f"{point.fixes} fixes"
+    speed = f"{point.speed_m_s:.1f}"
+    return f"{fixes}, {speed} m/s, course {point.course_deg:.0f}°" if float(speed) else f"{fixes}, at rest"
+
+
+def track_time(point: TrackPoint) -> str:
+    """The time of a track's latest fix, RFC 3339. A float holds only microseconds of it."""
+    return format_datetime_ns(round(point.time_s * 1e6) * 1000)
+
+
+def ellipse_ring(centre: Coordinates | TrackPoint, ellipse: Ellipse | ErrorEllipse) -> list[tuple[float, float]]:
     """Latitudes and longitudes of a closed outline, on a sphere: for drawing only. Longitudes may exceed ±180°."""
     turn = np.linspace(0, 2 * np.pi, 65)
     along, across = ellipse.semi_major_m * np.cos(turn), ellipse.semi_minor_m * np.sin(turn)

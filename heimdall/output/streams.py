@@ -1,12 +1,21 @@
-"""Format live results: table rows, GeoJSON text sequences, Cursor on Target, JSON lines."""
+"""Format live fixes and tracks: table rows, GeoJSON text sequences and JSON lines."""
 
-from typing import Final
+from typing import Any, Final
 
 import orjson
 from rich.cells import cell_len
 
-from heimdall.output.event_data import Located, fix_id, largest_ellipse, problem_id
+from heimdall.output.event_data import (
+    Located,
+    fix_id,
+    format_motion,
+    largest_ellipse,
+    problem_id,
+    track_ellipse,
+    track_time,
+)
 from heimdall.output.terminal import format_age, format_cause, format_ellipse, warnings
+from heimdall.tracking.track import TrackPoint
 from heimdall.wire.events import CompleteEvent, FailedEvent
 from heimdall.wire.text import printable
 
@@ -61,6 +70,21 @@ def fix_row(fix: Located, width: int | None) -> str:
     return _row(cells, flags, width)
 
 
+def track_row(fix: Located, point: TrackPoint, width: int | None) -> str:
+    """Like `fix_row`, for the track after a fix. Its speed and course take the place of the job."""
+    cells = [
+        track_time(point)[:_DATE_TIME],
+        fix.session_id or "-",
+        f"{point.latitude:.6f}",
+        f"{point.longitude:.6f}",
+        format_ellipse(track_ellipse(fix, point)),
+        "-",
+        "track",
+        format_motion(point),
+    ]
+    return _row(cells, "", width)
+
+
 def failure_row(event: FailedEvent) -> str:
     """Format a failure as a row."""
     problem = event.data
@@ -71,6 +95,34 @@ def geojson_seq(event: CompleteEvent) -> bytes:
     """Format a fix's features as an RFC 8142 sequence: its ellipses, largest first, then the position."""
     features = event.data.geojson["features"]
     return b"".join(RECORD_SEPARATOR + orjson.dumps(feature) + b"\n" for feature in features)
+
+
+def track_geojson_seq(fix: Located, point: TrackPoint) -> bytes:
+    """Format a track as one point of such a sequence. It has no `job_id`, so that no reader takes it for a fix."""
+    geometry = {"type": "Point", "coordinates": [round(point.longitude, 7), round(point.latitude, 7)]}
+    properties = {"kind": "track", **_track_fields(fix, point), **track_ellipse(fix, point)._asdict()}
+    return RECORD_SEPARATOR + orjson.dumps({"type": "Feature", "geometry": geometry, "properties": properties}) + b"\n"
+
+
+def track_json(fix: Located, point: TrackPoint) -> bytes:
+    """Format a track in the envelope of an event, named `track`."""
+    data = {
+        "position": {"latitude": point.latitude, "longitude": point.longitude},
+        "covariance_m2": point.covariance_m2,
+        "ellipse": track_ellipse(fix, point)._asdict(),
+    }
+    return orjson.dumps({"event": "track", "timestamp": fix.timestamp, "data": data | _track_fields(fix, point)})
+
+
+def _track_fields(fix: Located, point: TrackPoint) -> dict[str, Any]:
+    return {
+        "session_id": fix.session_id,
+        "publisher": fix.publisher,
+        "capture_time": track_time(point),
+        "speed_m_s": point.speed_m_s,
+        "course_deg": point.course_deg,
+        "fixes": point.fixes,
+    }
 
 
 def _row(cells: list[str], flags: str, width: int | None) -> str:

@@ -123,7 +123,7 @@ class SvgMap:
 
     def _position(self, x: Any, y: Any) -> tuple[Any, Any]:
         east, north = self._centre[0] + (x - WIDTH / 2) / self._scale, self._centre[1] - (y - HEIGHT / 2) / self._scale
-        return np.degrees(np.arctan(np.sinh(north))), np.degrees(east) + self._longitude
+        return np.degrees(2 * np.arctan(np.tanh(north / 2))), np.degrees(east) + self._longitude
 
     def _write(self, x: float, y: float, words: str, kind: str, anchor: str = "start") -> None:
         self._labels.append(f'<text class="{kind}" x="{x:.0f}" y="{y:.0f}" text-anchor="{anchor}">{text(words)}</text>')

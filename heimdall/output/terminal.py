@@ -1,5 +1,6 @@
 """Format results and errors for the terminal."""
 
+import math
 from collections.abc import Sequence
 from typing import Any, Final
 
@@ -9,7 +10,8 @@ from rich.text import Text
 
 from heimdall.amqp.replies import JobResult
 from heimdall.errors import HeimdallError, LocalizationError
-from heimdall.geo.ellipse import ErrorEllipse
+from heimdall.geo.ellipse import ErrorEllipse, is_positive_definite, principal_axes
+from heimdall.locating.confidence import CONFIDENCE_RADIUS_M, default_confidence
 from heimdall.wire.problems import Problem, ProblemError
 from heimdall.wire.result import (
     BatchResult,
@@ -105,7 +107,7 @@ def details(fix: Fix) -> list[tuple[str, str]]:
     if fix.quality:
         rows.append(("quality", _quality(fix.quality)))
     if fix.confidence is not None:
-        rows.append(("confidence", f"{fix.confidence:.0%}"))
+        rows.append(("confidence", _confidence(fix, fix.confidence)))
     if fix.receivers_used:
         rows.append(("receivers", ", ".join(receiver.id for receiver in fix.receivers_used)))
     if fix.receivers_ignored:
@@ -180,6 +182,15 @@ def _fix_lines(name: str, fix: Fix) -> list[RenderableType]:
         *(Text(f"  ! {printable(warning)}", style="yellow") for warning in warnings(fix)),
         *(_line(label, value) for label, value in details(fix)),
     ]
+
+
+def _confidence(fix: Fix, confidence: float) -> str:
+    """Say what the figure means: a fix does not tell whether it is the model's own, but the default can be computed."""
+    derived = is_positive_definite(fix.covariance_m2) and math.isclose(
+        confidence, default_confidence(*principal_axes(fix.covariance_m2)[:2]), abs_tol=1e-4
+    )
+    meaning = f"that it is within {CONFIDENCE_RADIUS_M / _KILOMETRE_M:g} km" if derived else "as the model states"
+    return f"{confidence:.0%} {meaning}"
 
 
 def _path(path: SignalPath) -> str:

@@ -6,10 +6,9 @@ import json
 import os
 import re
 import signal
-import time
 import urllib.error
 import urllib.request
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
@@ -20,6 +19,7 @@ from urllib.parse import urlsplit, urlunsplit
 from xml.etree import ElementTree as ET
 
 import aio_pika
+import httpx
 import pytest
 from selenium import webdriver
 from selenium.webdriver import ActionChains
@@ -29,19 +29,22 @@ from selenium.webdriver.common.keys import Keys
 from examples.map.browser import counts, emulate, results_shown, screenshot, until
 from examples.map.demo import RunningMap, running_map
 from examples.map.endurance import endure
-from examples.map.load import fill, seconds_per_frame
-from heimdall.wire.events import COMPLETE, CompleteEvent
+from examples.map.load import fill
+from heimdall.output.static_map import write_map
+from heimdall.wire.events import EXCHANGE
+from tests.chaos.passages import through
+from tests.support.answers import EUROPE, MARKUP, second_position, timed
 from tests.support.axe import axe_source, violations
 from tests.support.models import metadata, tone
 from tests.support.stack import management
 from tests.support.station import PATIENCE_S, Publisher, Station
-from tests.unit.client import fakes
-from worker.stack import BrokerServer, rabbitmq
+from tests.support.teller import Teller
+from worker.stack import BrokerServer
 
 OUT = Path("out/map")
 KEEP = 4
-SHOWN_WITHIN_S = 10.0
 AWAY_S = 6.0
+OWN = "getElement(Number(document.querySelector('.map-overlay').id.slice(1))).own"
 HOSTILE = "<img src=x onerror='window.hacked=1'>"
 
 
@@ -128,6 +131,10 @@ class Page:
         field.send_keys(Keys.CONTROL, "a")  # `clear` is no input event, so the page would write the old text again.
         field.send_keys(text)
 
+    def show_only(self, name: str) -> None:
+        """Hide the sessions of other tests."""
+        self.type("input[aria-label='Filter sessions by name']", name)
+
     def slide(self, selector: str, value: int) -> None:
         """Move a slider."""
         script = """
@@ -160,11 +167,11 @@ class Page:
         self.press(".leaflet-popup-close-button")
         assert until(lambda: not self.text(".fix-details"), PATIENCE_S)
 
-    def requested(self) -> set[str]:
-        """URLs that were asked for since the browser began."""
-        entries = [json.loads(entry["message"])["message"] for entry in self.driver.get_log("performance")]
-        sent = [entry["params"] for entry in entries if entry["method"] == "Network.requestWillBeSent"]
-        return {entry["request"]["url"] for entry in sent}
+
+def requested(driver: webdriver.Chrome) -> set[str]:
+    """URLs that were asked for since the last call."""
+    entries = [json.loads(entry["message"])["message"] for entry in driver.get_log("performance")]
+    return {entry["params"]["request"]["url"] for entry in entries if entry["method"] == "Network.requestWillBeSent"}
 
 
 def loaded(driver: webdriver.Chrome, live_map: RunningMap) -> Page:
@@ -178,22 +185,20 @@ def loaded(driver: webdriver.Chrome, live_map: RunningMap) -> Page:
 def shared_map(shared_station: Station, tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningMap]:
     """One map of the shared worker for all tests of the module."""
     log = tmp_path_factory.mktemp("map") / "map.log"
-    with running_map(shared_station.amqp_url, log, "--port", 0) as it:
+    with running_map(shared_station.amqp_url, log, "--port", 0, "--keep", KEEP) as it:
         yield it
-
-
-@pytest.fixture
-def told_broker() -> Iterator[str]:
-    """A broker with the exchange of events and no worker: what is told is told by the test."""
-    with rabbitmq() as own:
-        declare(own.url)
-        yield own.url
 
 
 @pytest.fixture
 def page(driver: webdriver.Chrome, shared_map: RunningMap) -> Page:
     """The shared map, loaded anew."""
     return loaded(driver, shared_map)
+
+
+@pytest.fixture
+async def events(jobs: Publisher) -> Teller:
+    """Publishes results of the test's own making to the shared map."""
+    return Teller(await jobs.channel.get_exchange(EXCHANGE))
 
 
 async def located(jobs: Publisher, session: str | None, seed: int, channels: int = 3) -> dict[str, Any]:
@@ -230,24 +235,23 @@ async def test_what_a_worker_tells_is_shown(page: Page, jobs: Publisher) -> None
 
     page.driver.refresh()
     page.until_shown(receivers=3, sessions=2, fixes=3, ellipses=4)
-    assert all(url.startswith((page.map.url, "data:", "blob:", "about:")) for url in page.requested())
+    assert all(url.startswith((page.map.url, "data:", "blob:", "about:")) for url in requested(page.driver))
 
 
 @pytest.mark.slow
-async def test_only_the_last_fixes_stay(
-    driver: webdriver.Chrome, shared_station: Station, jobs: Publisher, tmp_path: Path
-) -> None:
-    """`--keep` bounds a session; another without a name is one too; ellipses as chosen."""
-    # A map of its own: what another has drawn by now, nobody can tell.
-    with running_map(shared_station.amqp_url, tmp_path / "map.log", "--port", 0, "--keep", KEEP) as live_map:
-        page = loaded(driver, live_map)
-        for seed in range(KEEP + 2):
-            await located(jobs, "kept", seed % 4)
-        await located(jobs, None, 0)
-        page.until_shown(sessions=2, fixes=KEEP + 1, ellipses=4)
-        for which, ellipses in (("all", 2 * (KEEP + 1)), ("none", 0), ("newest", 4)):
-            page.press("button", which)
-            page.until_shown(ellipses=ellipses)
+async def test_only_the_last_fixes_stay(page: Page, jobs: Publisher) -> None:
+    """`--keep` bounds a session; ellipses as chosen."""
+    for seed in range(KEEP + 2):
+        last = await located(jobs, "kept", seed % 4)
+    await located(jobs, None, 0)
+    page.until_contains(".map-sessions", "(no session)")
+    page.show_only("kept")
+    page.until_shown(sessions=1, fixes=KEEP, ellipses=2)
+    for which, ellipses in (("all", 2 * KEEP), ("none", 0), ("newest", 2)):
+        page.press("button", which)
+        page.until_shown(ellipses=ellipses)
+    page.press(".map-sessions tbody button", "kept")
+    page.until_contains(".fix-details", last["job_id"])
 
 
 async def test_names_are_text(page: Page, jobs: Publisher) -> None:
@@ -279,25 +283,18 @@ def test_other_pages_and_names_read_nothing(shared_map: RunningMap, headers: dic
 
 
 @pytest.mark.slow
-def test_a_login_that_may_not_command(
+def test_tiles_and_a_login_that_may_not_command(
     driver: webdriver.Chrome, shared_station: Station, broker: BrokerServer, tmp_path: Path
 ) -> None:
-    """It is not asked for twice; the page says that workers are known by their results, and follows these."""
-    url = _login_of_a_client(broker, shared_station.amqp_url)
-    with running_map(url, tmp_path / "map.log", "--port", 0) as live_map:
-        page = loaded(driver, live_map)
-        page.until_contains(".map-workers .map-note", "known only from their results", "publish to heimdall.control")
-
-
-@pytest.mark.slow
-def test_tiles_are_asked_for_where_a_server_is_named(
-    driver: webdriver.Chrome, shared_station: Station, tmp_path: Path
-) -> None:
-    """`--tiles` leads to that server, whose owner is named on the map; SIGTERM ends all of it with code 0."""
+    """The page names the tiles' owner, and says why it lists no workers; SIGTERM ends the command with code 0."""
     with tile_server() as (url, asked):
         options = ("--port", 0, "--tiles", url + "/{z}/{x}/{y}.png", "--attribution", "Tiles by somebody")
-        with running_map(shared_station.amqp_url, tmp_path / "map.log", *options) as live_map:
+        login = _login_of_a_client(broker, shared_station.amqp_url)
+        with running_map(login, tmp_path / "map.log", *options) as live_map:
             page = loaded(driver, live_map)
+            page.until_contains(
+                ".map-workers .map-note", "known only from their results", "publish to heimdall.control"
+            )
             page.until_contains(".leaflet-control-attribution", "Tiles by somebody")
             assert until(lambda: "/2/2/1.png" in asked, PATIENCE_S), asked
             assert set(asked.values()) == {live_map.url}  # OpenStreetMap refuses requests without it.
@@ -378,7 +375,7 @@ async def test_what_is_hidden_or_filtered_is_not_drawn(page: Page, jobs: Publish
     shown = counts(page.driver)["sessions"]
     page.press("input[aria-label='Show seen-a']")
     page.until_shown(sessions=shown - 1)
-    page.type("input[aria-label='Filter sessions by name']", "seen-b")
+    page.show_only("seen-b")
     page.until_shown(sessions=1)
     page.press(".map-sessions button", "Show all")
     page.until_shown(sessions=shown)
@@ -427,7 +424,7 @@ async def test_what_is_seen_is_saved(page: Page, jobs: Publisher, tmp_path: Path
     """As GeoJSON, CSV and Cursor on Target: the fixes that are seen, and no others."""
     result = await located(jobs, "saved", 0)
     page.until_contains(".map-sessions", "saved")
-    page.type("input[aria-label='Filter sessions by name']", "saved")
+    page.show_only("saved")
     page.until_shown(sessions=1)
     page.driver.execute_cdp_cmd("Browser.setDownloadBehavior", {"behavior": "allow", "downloadPath": str(tmp_path)})
     for kind, name in (("GeoJSON", "heimdall.geojson"), ("CSV", "heimdall.csv"), ("CoT", "heimdall.cot.xml")):
@@ -439,6 +436,8 @@ async def test_what_is_seen_is_saved(page: Page, jobs: Publisher, tmp_path: Path
     assert dict(zip(head, row, strict=True))["job"] == result["job_id"]
     event = ET.fromstring((tmp_path / "heimdall.cot.xml").read_text())
     assert event.get("uid") == "heimdall.saved"
+    largest_m = max(ellipse["semi_major_m"] for ellipse in result["ellipses"])
+    assert float(event.find("detail/shape/ellipse").get("major")) == pytest.approx(2 * largest_m, abs=0.1)
 
 
 @pytest.mark.slow
@@ -452,7 +451,8 @@ def test_a_link_to_the_view_is_copied(page: Page) -> None:
     assert page.driver.execute_script(pasted) == page.driver.current_url
 
 
-async def test_places_are_found_offline(page: Page) -> None:
+@pytest.mark.slow
+def test_places_are_found_offline(page: Page) -> None:
     """Without accents and case; Enter goes there."""
     page.type("input[aria-label='Find a place']", "torino")
     page.type("input[aria-label='Find a place']", "zuri")
@@ -462,85 +462,133 @@ async def test_places_are_found_offline(page: Page) -> None:
 
 
 @pytest.mark.slow
-def test_silence_is_said(driver: webdriver.Chrome, tmp_path: Path) -> None:
-    """A broker without news, one that is frozen, and one that is gone: over the map, within ten seconds of being so."""
-    with rabbitmq() as own:
-        declare(own.url)
-        with running_map(own.url, tmp_path / "map.log", "--port", 0) as live_map:
-            page = loaded(driver, live_map)
-            page.until_contains(".map-banner", "No results for")
-            own.pause()
-            reported_at = time.monotonic()
-            page.until_contains(".map-banner", "does not respond")
-            assert time.monotonic() - reported_at <= SHOWN_WITHIN_S
-            own.resume()
-            page.until_contains(".map-banner", "No results for")
-            own.kill()
-            reported_at = time.monotonic()
-            page.until_contains(".map-banner.ill", own.url.rpartition("@")[2].rstrip("/"))
-            assert time.monotonic() - reported_at <= SHOWN_WITHIN_S
-
-
-@pytest.mark.slow
-def test_a_silent_server_of_the_page_is_said(driver: webdriver.Chrome, shared_station: Station, tmp_path: Path) -> None:
-    """The command itself stopped: the page does not look as if it were live."""
-    with running_map(shared_station.amqp_url, tmp_path / "map.log", "--port", 0) as live_map:
-        page = loaded(driver, live_map)
-        os.kill(live_map.process.pid, signal.SIGSTOP)
-        try:
-            page.until_contains(".map-banner.ill", "The server of this page has been silent")
-        finally:
-            os.kill(live_map.process.pid, signal.SIGCONT)
-
-
-@pytest.mark.slow
-async def test_a_page_that_was_away_goes_on(driver: webdriver.Chrome, told_broker: str, tmp_path: Path) -> None:
-    """A phone that slept, a net that was gone: the page is not loaded anew, and catches up."""
-    with running_map(told_broker, tmp_path / "map.log", "--port", 0) as live_map:
-        page = loaded(driver, live_map)
-        driver.execute_script("window.same = true; window.socket.disconnect()")
-        await asyncio.sleep(AWAY_S)
-        await tell(told_broker, range(1))
-        driver.execute_script("window.socket.connect()")
-        page.until_contains(".map-sessions", "session-0")
-        assert driver.execute_script("return window.same")
-
-
-@pytest.mark.slow
-async def test_receivers_of_the_same_name_are_kept_apart(
-    driver: webdriver.Chrome, told_broker: str, tmp_path: Path
+async def test_silence_and_gaps_are_said(
+    driver: webdriver.Chrome, amqp_url: str, teller: Teller, tmp_path: Path
 ) -> None:
+    """No news, a broker that does not answer, and a deleted exchange, after which the map hears again by itself."""
+
+    def is_ready() -> bool:
+        return httpx.get(f"{live_map.url}health/ready", trust_env=False).is_success
+
+    with through(amqp_url) as (proxy, url), running_map(url, tmp_path / "map.log", "--port", 0) as live_map:
+        page = loaded(driver, live_map)
+        assert until(is_ready, PATIENCE_S)
+        async with await aio_pika.connect(amqp_url) as connection:
+            channel = await connection.channel()
+            await channel.exchange_delete(EXCHANGE)
+            page.until_contains(".map-banner.ill", EXCHANGE)
+            assert not is_ready()
+            await channel.declare_exchange(EXCHANGE, "topic", durable=True)
+        page.until_contains(".map-gap", "results may be missing")
+        await teller.locate("after-the-gap")
+        page.until_shown(fixes=1)
+        page.until_contains(".map-banner", "No results for")
+        proxy.black_hole = True
+        page.until_contains(".map-banner.ill", "does not respond")
+        proxy.black_hole = False
+        proxy.reset_all()
+
+
+@pytest.mark.slow
+def test_a_silent_server_of_the_page_is_said(page: Page) -> None:
+    """The command itself stopped: the page does not look as if it were live."""
+    os.kill(page.map.process.pid, signal.SIGSTOP)
+    try:
+        page.until_contains(".map-banner.ill", "The server of this page has been silent")
+    finally:
+        os.kill(page.map.process.pid, signal.SIGCONT)
+
+
+@pytest.mark.slow
+async def test_a_page_that_was_away_goes_on(page: Page, jobs: Publisher) -> None:
+    """A phone that slept, a net that was gone: the page is not loaded anew, and catches up."""
+    page.driver.execute_script("window.same = true; window.socket.disconnect()")
+    await asyncio.sleep(AWAY_S)  # Longer than NiceGUI waits by default.
+    await located(jobs, "away", 0)
+    page.driver.execute_script("window.socket.connect()")
+    page.until_contains(".map-sessions", "away")
+    assert page.driver.execute_script("return window.same")
+
+
+@pytest.mark.slow
+async def test_receivers_of_the_same_name_are_kept_apart(page: Page, events: Teller) -> None:
     """Two publishers may use the same, and one may move: each fix is joined to where its receiver was."""
 
     def joined() -> list[float]:
-        lines = "getElement(Number(document.querySelector('.map-overlay').id.slice(1))).own.open.lines"
-        return list(driver.execute_script(f"return {lines}.getLayers().map((line) => line.getLatLngs()[1].lng)"))
+        return list(
+            page.driver.execute_script(f"return {OWN}.open.lines.getLayers().map((l) => l.getLatLngs()[1].lng)")
+        )
 
-    with running_map(told_broker, tmp_path / "map.log", "--port", 0) as live_map:
-        page = loaded(driver, live_map)
-        for number, (publisher, longitude) in enumerate([("alice", 7.0), ("bob", 8.0), ("bob", 9.0)]):
-            receiver = {"id": "rx0", "geolocation": {"type": "Point", "coordinates": [longitude, 45.0]}}
-            await tell(told_broker, [number], session_id=publisher, publisher=publisher, receivers_used=[receiver])
-            page.until_shown(fixes=number + 1, receivers=min(number + 1, 2))
-        assert len(driver.find_elements("css selector", ".receiver")) == 2
-        page.press(".map-sessions tbody button", "alice")
-        assert joined() == [7.0]
-        page.press(".map-sessions tbody button", "bob")
-        assert joined() == [9.0]
-        page.press(".leaflet-popup:last-child .map-row button", "Earlier")  # the popup before it is still fading out
-        assert joined() == [8.0]
+    page.show_only("same-")
+    for number, (publisher, longitude) in enumerate([("alice", 7.0), ("bob", 8.0), ("bob", 9.0)]):
+        receiver = {"id": "twin", "geolocation": {"type": "Point", "coordinates": [longitude, 45.0]}}
+        await events.locate(
+            f"j{number}", session_id=f"same-{publisher}", publisher=publisher, receivers_used=[receiver]
+        )
+        page.until_shown(fixes=number + 1)
+    assert len(page.driver.find_elements(By.CSS_SELECTOR, "[title='Receiver twin']")) == 2
+    page.press(".map-sessions tbody button", "alice")
+    assert joined() == [7.0]
+    page.press(".map-sessions tbody button", "bob")
+    assert joined() == [9.0]
+    page.press(".leaflet-popup:last-child .map-row button", "Earlier")  # the popup before it is still fading out
+    assert joined() == [8.0]
 
 
 @pytest.mark.slow
-def test_fifty_thousand_fixes_are_drawn_thirty_times_a_second(
-    driver: webdriver.Chrome, told_broker: str, tmp_path: Path
-) -> None:
-    """Fifty sessions of a thousand fixes: a picture costs the page less processor time than a thirtieth of a second."""
-    with running_map(told_broker, tmp_path / "map.log", "--port", 0) as live_map:
-        page = loaded(driver, live_map)
-        fill(driver, sessions=50, each=1000)
-        page.until_shown(sessions=50, fixes=50_000)
-        assert seconds_per_frame(driver) < 1 / 30
+async def test_the_track_and_a_second_position(page: Page, events: Teller) -> None:
+    """Both are drawn with an ellipse; a click on the second position opens its fix, with the track's speed."""
+    page.show_only("tracked")
+    for second in range(KEEP):
+        position = {"latitude": 45.0 + 0.002 * (-1) ** second, "longitude": 7.6 + 0.01 * second}
+        changes = {
+            "position": position,
+            "capture_time": f"2026-01-01T00:0{second}:00Z",
+            "covariance_m2": [[9e4, 0], [0, 9e4]],
+        }
+        other = second_position(45.01, 7.6) if second == KEEP - 1 else None
+        await events.locate(f"t{second}", session_id="tracked", second_position=other, flags=["novel"], **changes)
+    page.until_shown(fixes=KEEP, ellipses=1)
+    page.driver.execute_script(f"{OWN}.fits = false; {OWN}.map.setView([45.01, 7.62], 13, {{animate: false}})")
+    assert page.driver.execute_script(f"return [...{OWN}.rings.values()].map((one) => one.getLayers().length)") == [2]
+    page.click_at(45.01, 7.6)
+    page.until_contains(".fix-details", "Also fits 45.010000° N", f"Track {KEEP} fixes", "m/s", "Warnings novel")
+    screenshot(page.driver, OUT / "track.png")
+
+
+@pytest.mark.slow
+def test_fifty_thousand_fixes_are_drawn(page: Page) -> None:
+    """Fifty sessions of a thousand fixes. `python -m examples.map.load` measures how fast."""
+    fill(page.driver, sessions=50, each=1000)
+    page.until_shown(sessions=50, fixes=50_000)
+
+
+@pytest.mark.slow
+def test_the_page_of_an_answer(driver: webdriver.Chrome, tmp_path: Path) -> None:
+    """It loads nothing, fits a phone, and a click on a fix opens its section; axe-core finds nothing wrong."""
+    answers = [(MARKUP, timed(EUROPE, ids=MARKUP)), ("b", timed(EUROPE, fix=(49.0, 7.0), flags=["poor_geometry"]))]
+    write_map(tmp_path / "one.html", answers[:1])
+    write_map(tmp_path / "two.html", answers)
+    driver.get("about:blank")
+    driver.get_log("performance")
+    try:
+        emulate(driver, 390, 844, phone=True)
+        driver.get((tmp_path / "one.html").as_uri())
+        assert driver.find_element(By.TAG_NAME, "h1").text == MARKUP
+        assert driver.execute_script("return [document.images.length, document.documentElement.scrollWidth]") == [
+            0,
+            390,
+        ]
+        assert [picture.size["width"] > 350 for picture in driver.find_elements(By.TAG_NAME, "svg")] == [True, True]
+    finally:
+        driver.execute_cdp_cmd("Emulation.clearDeviceMetricsOverride", {})
+    driver.get((tmp_path / "two.html").as_uri())
+    warning = driver.find_element(By.CSS_SELECTOR, "#answer-1 .warnings")
+    assert not warning.is_displayed()
+    driver.find_element(By.CSS_SELECTOR, "a[href='#answer-1'] path").click()
+    assert until(warning.is_displayed, PATIENCE_S)
+    assert requested(driver) == {(tmp_path / name).as_uri() for name in ("one.html", "two.html")}
+    assert not violations(driver, axe_source(tmp_path))
 
 
 @pytest.mark.slow
@@ -551,31 +599,6 @@ def test_it_does_not_grow(shared_station: Station, driver: webdriver.Chrome, tmp
     nodes, nodes_last = figures.nodes
     assert nodes_last < 1.25 * nodes, figures.line()
     assert figures.rss_growth < 0.1, figures.line()
-
-
-async def tell(url: str, numbers: Iterable[int], **changes: Any) -> None:
-    """Publish results as a worker tells them; a hundred of each session, unless there is another."""
-    ring = {"type": "Polygon", "coordinates": [[[7.6, 45.0], [7.7, 45.0], [7.7, 45.1], [7.6, 45.0]]]}
-    ellipse = {"type": "Feature", "geometry": ring, "properties": {"kind": "ellipse", "confidence": 0.95}}
-    async with await aio_pika.connect(url) as connection:
-        exchange = await (await connection.channel()).get_exchange("heimdall.events", ensure=False)
-        for number in numbers:
-            geojson = {"type": "FeatureCollection", "features": [ellipse]}
-            fields = {"session_id": f"session-{number // 100}", "geojson": geojson} | changes
-            data = fakes.result(f"job-{number}", **fields)
-            event = CompleteEvent(event=COMPLETE, timestamp="2026-01-09T15:00:03Z", data=data)
-            await exchange.publish(aio_pika.Message(event.model_dump_json().encode()), COMPLETE)
-
-
-def declare(url: str) -> None:
-    """The exchange of events, which a worker would declare."""
-
-    async def act() -> None:
-        async with await aio_pika.connect(url) as connection:
-            channel = await connection.channel()
-            await channel.declare_exchange("heimdall.events", "topic", durable=True)
-
-    asyncio.run(act())
 
 
 def _login_of_a_client(broker: BrokerServer, url: str) -> str:

@@ -81,7 +81,8 @@ export function makeFixLayer(look) {
     drawSession(context, session, at, now_s) {
       const shown = session.shown();
       context.strokeStyle = context.fillStyle = session.colour;
-      if (session.name) drawTrack(context, shown, at);
+      const track = shown.map((fix) => fix.track).filter(Boolean);
+      if (session.name) drawTrack(context, track.length ? track : shown, at);
       // Few shades, so that the style rarely changes. Doubtful fixes are drawn as circles below.
       let shade = -1;
       for (const fix of shown) {
@@ -99,8 +100,10 @@ export function makeFixLayer(look) {
       }
       if (shade >= 0) context.fill();
       drawHollow(context, shown.filter((fix) => fix.doubtful), at);
+      drawSecond(context, shown.map((fix) => fix.second).filter(Boolean), at);
       context.globalAlpha = 1;
       if (shown.length) drawNewest(context, shown.at(-1), at, look.ink());
+      if (track.length) drawTrackEnd(context, track.at(-1), at, look.ink());
     },
     // The fix nearest to a point of the map's container, or undefined.
     nearest(point) {
@@ -109,9 +112,11 @@ export function makeFixLayer(look) {
       let [found, best] = [undefined, REACH_PX ** 2];
       for (const session of look.sessions()) {
         for (const fix of session.shown()) {
-          const [x, y] = place(fix, at);
-          const distance = (x - point.x) ** 2 + (y - point.y) ** 2;
-          if (distance <= best) [found, best] = [fix, distance];
+          for (const mark of fix.second ? [fix, fix.second] : [fix]) {
+            const [x, y] = place(mark, at);
+            const distance = (x - point.x) ** 2 + (y - point.y) ** 2;
+            if (distance <= best) [found, best] = [fix, distance];
+          }
         }
       }
       return found;
@@ -131,8 +136,10 @@ export class Session {
 
   add(map, fix) {
     if (this.numbers.has(fix.number)) return;
-    const { x, y } = map.project(fix.at, 0);
-    Object.assign(fix, { x, y });
+    for (const mark of [fix, fix.second, fix.track].filter(Boolean)) {
+      const { x, y } = map.project(mark.at, 0);
+      Object.assign(mark, { x, y });
+    }
     this.numbers.set(fix.number, fix);
     let place = this.fixes.length; // Most fixes arrive in order.
     while (place && later(this.fixes[place - 1], fix)) place--;
@@ -196,6 +203,22 @@ function drawHollow(context, fixes, at) {
     context.arc(x, y, 3.5, 0, TURN);
   }
   context.stroke();
+}
+
+function drawSecond(context, positions, at) {
+  context.beginPath();
+  for (const position of positions) {
+    const [x, y] = place(position, at);
+    context.moveTo(x, y - 6);
+    for (const [right, down] of [[6, 0], [0, 6], [-6, 0], [0, -6]]) context.lineTo(x + right, y + down);
+  }
+  context.stroke();
+}
+
+function drawTrackEnd(context, end, at, ink) {
+  const [x, y] = place(end, at);
+  context.fillStyle = ink;
+  context.fillRect(x - 3.5, y - 3.5, 7, 7);
 }
 
 function drawNewest(context, fix, at, ink) {

@@ -5,11 +5,11 @@ from typing import Any
 
 import pytest
 
-from heimdall.map import feeds
-from heimdall.map.feeds import Heard
+from heimdall.map.feeds import Feeds, receiving
 from heimdall.map.state import LiveState, MapLimits
 from heimdall.wire.events import COMPLETE, CompleteEvent
-from tests.unit.client.fakes import eventually, result
+from tests.support.waiting import until
+from tests.unit.client.fakes import result
 
 
 async def test_an_unexpected_error_is_shown_and_passes(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -17,14 +17,14 @@ async def test_an_unexpected_error_is_shown_and_passes(monkeypatch: pytest.Monke
     attempts: list[str | None] = []
 
     async def follow(*_: Any, **__: Any) -> AsyncIterator[CompleteEvent]:
-        attempts.append(heard.lost)
+        attempts.append(feeds.lost)
         if len(attempts) == 1:
             raise KeyError("it")
         yield CompleteEvent(event=COMPLETE, timestamp="2026-01-09T15:00:03Z", data=result("job-1"))
 
-    monkeypatch.setattr(feeds, "follow", follow)
-    monkeypatch.setattr(feeds, "_RETRY_S", 0.01)
-    heard = Heard("amqp://127.0.0.1:1/", LiveState(MapLimits()))
-    async with feeds.hearing(heard):
-        await eventually(lambda: heard.state.results > 0)
+    monkeypatch.setattr("heimdall.map.feeds.follow", follow)
+    monkeypatch.setattr("heimdall.map.feeds._RETRY_S", 0.01)
+    feeds = Feeds("amqp://127.0.0.1:1/", LiveState(MapLimits()))
+    async with receiving(feeds):
+        await until(lambda: feeds.state.results > 0)
     assert attempts[1] == "no events are received: 'it'"

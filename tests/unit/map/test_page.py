@@ -7,7 +7,7 @@ from unittest.mock import AsyncMock
 import pytest
 
 from heimdall.map import page
-from heimdall.map.feeds import Heard
+from heimdall.map.feeds import Feeds
 from heimdall.map.state import LiveState, MapLimits
 
 
@@ -17,7 +17,7 @@ async def test_a_page_that_loads_slowly_is_asked_again(monkeypatch: pytest.Monke
     timers: list[Any] = []
     leaflet = SimpleNamespace(initialized=AsyncMock())
     drawing: Any = _Drawing()
-    await page._keep_drawing(leaflet, drawing, Heard("amqp://localhost/", LiveState(MapLimits())))  # type: ignore[arg-type]
+    await page._keep_drawing(leaflet, drawing, Feeds("amqp://localhost/", LiveState(MapLimits())))  # type: ignore[arg-type]
     assert (drawing.requested, len(timers)) == (["start", "start", "start"], 1)
 
 

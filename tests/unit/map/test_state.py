@@ -6,13 +6,15 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from heimdall.map.feeds import Heard
-from heimdall.map.panels import error_rows, model_rows, panel, problem_lines, status, worker_note, worker_rows
+from heimdall.map.feeds import Feeds
+from heimdall.map.panels import error_rows, model_rows, panel, status, worker_note, worker_rows
 from heimdall.map.state import LiveState, MapLimits
 from heimdall.map.workers import ASK_EVERY_S, Workers
+from heimdall.output.event_data import problem_lines
 from heimdall.wire.control import CommandReply, ServedVersion
 from heimdall.wire.events import COMPLETE, FAILED, CompleteEvent, FailedEvent
 from heimdall.wire.problems import ErrorCode
+from tests.support.answers import second_position
 from tests.unit.client.fakes import ELLIPSE, problem, result
 
 RING = {"type": "Polygon", "coordinates": [[[7.6, 45.0], [7.7, 45.0], [7.7, 45.1], [7.6, 45.0]]]}
@@ -279,44 +281,44 @@ def test_a_fix_without_times_and_places() -> None:
 
 
 @pytest.fixture
-def heard() -> Heard:
+def heard() -> Feeds:
     """What a page shows after one fix and one failure."""
-    it = Heard("amqp://me:s3cret@broker/", LiveState(MapLimits()))
+    it = Feeds("amqp://me:s3cret@broker/", LiveState(MapLimits()))
     it.state.add(fix("one"), now_s=100.0)
     it.state.add(failure("two"), now_s=100.0)
     return it
 
 
-def test_the_side_tells_of_results(heard: Heard) -> None:
+def test_the_side_tells_of_results(feeds: Feeds) -> None:
     """A row per model and error, with the time since, in steps."""
-    (model,), (error,) = (rows(heard.state, 112.0) for rows in (model_rows, error_rows))
+    (model,), (error,) = (rows(feeds.state, 112.0) for rows in (model_rows, error_rows))
     assert (model["last"], error["last"]) == ("10 s", "10 s")
     assert (model["model"], model["results"]) == ("demo version 3 (production)", 1)
     assert (error["job"], error["error"]) == ("two", "too_few_samples: what was wrong with it")
 
 
-def test_the_status_is_the_connection(heard: Heard) -> None:
+def test_the_status_is_the_connection(feeds: Feeds) -> None:
     """Trouble is told instead of figures; the password never."""
-    assert status(heard, 100.0) == ("connecting to the broker", False)
-    heard.lost = None
-    assert status(heard, 101.0) == ("amqp://me@broker/: results 1 (0.1 per second), errors 1", True)
+    assert status(feeds, 100.0) == ("connecting to the broker", False)
+    feeds.lost = None
+    assert status(feeds, 101.0) == ("amqp://me@broker/: results 1 (0.1 per second), errors 1", True)
 
 
-def test_quiet_is_counted_while_something_could_be_heard(heard: Heard) -> None:
+def test_quiet_is_counted_while_something_could_be_heard(feeds: Feeds) -> None:
     """From the last event, or from when events are heard; not while there is trouble, which is told instead."""
-    assert (panel(heard, 130.0)["trouble"], panel(heard, 130.0)["quiet_s"]) == ("connecting to the broker", None)
-    heard.lost, heard.ready_s = None, 95.0
-    assert (panel(heard, 130.0)["trouble"], panel(heard, 130.0)["quiet_s"]) == (None, 30.0)
-    heard.ready_s = 120.0
-    assert panel(heard, 130.0)["quiet_s"] == 10.0
-    heard.silence = "it does not answer"
-    assert (panel(heard, 130.0)["trouble"], panel(heard, 130.0)["quiet_s"]) == ("it does not answer", None)
+    assert (panel(feeds, 130.0)["trouble"], panel(feeds, 130.0)["quiet_s"]) == ("connecting to the broker", None)
+    feeds.lost, feeds.ready_s = None, 95.0
+    assert (panel(feeds, 130.0)["trouble"], panel(feeds, 130.0)["quiet_s"]) == (None, 30.0)
+    feeds.ready_s = 120.0
+    assert panel(feeds, 130.0)["quiet_s"] == 10.0
+    feeds.silence = "it does not answer"
+    assert (panel(feeds, 130.0)["trouble"], panel(feeds, 130.0)["quiet_s"]) == ("it does not answer", None)
 
 
 def test_what_a_publisher_says_is_shown_escaped() -> None:
     """Whatever gets to the page from a worker of an older release: no character moves a cursor or turns the writing."""
     hostile = "a\x1b[2J\u202eb\nc"
-    it = Heard("amqp://broker/", LiveState(MapLimits()))
+    it = Feeds("amqp://broker/", LiveState(MapLimits()))
     it.state.add(fix("one", model={"name": hostile, "version": "3", "digest": "sha256:0", "alias": "production"}), 0.0)
     it.state.add(FailedEvent(event=FAILED, timestamp=STAMP, data=problem(hostile, ErrorCode.INTERNAL)), 0.0)
     it.workers.add(reply(hostile), 0.0)
@@ -370,3 +372,18 @@ def test_workers_are_bounded() -> None:
     for number in range(1000):
         workers.add(reply(str(number)), now_s=number)
     assert len(workers.seen) == 200
+
+
+def test_track_and_second_position_are_drawn_beside_the_fix() -> None:
+    """The track is not led astray by an outlier; a late fix and one without a session have no point of it."""
+    state = LiveState(MapLimits())
+    for second in (1, 2, 3, 4, 0):
+        position = {"latitude": 45.044 + (second == 4) / 5, "longitude": 7.672}
+        state.add(fix(f"job-{second}", capture_time=f"2026-01-01T00:00:0{second}Z", position=position), 0.0)
+    state.add(fix("lone", None, second_position=second_position(-17.0, 179.99)), 0.0)
+    *_, outlier, late, lone = orjson.loads(state.since(0) or b"")["fixes"]
+    assert outlier["track"]["at"] == pytest.approx([45.044, 7.672], abs=0.01)
+    assert dict(outlier["rows"])["Track"].startswith("4 fixes, ")
+    assert (late["track"], lone["track"], late["second"]) == (None, None, None)
+    assert lone["second"]["at"] == [-17.0, 179.99]
+    assert all(179.9 < longitude < 180.1 for _, longitude in lone["second"]["ring"])

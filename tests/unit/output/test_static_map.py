@@ -1,4 +1,4 @@
-"""The page that `--map` writes. tests/acceptance/test_static_map.py opens it in a browser."""
+"""The page that `--map` writes. tests/acceptance/test_map.py opens it in a browser."""
 
 import re
 import subprocess

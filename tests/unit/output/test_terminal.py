@@ -103,7 +103,8 @@ def test_full_answer_of_a_batch() -> None:
     console.print(describe_result("bare", result("k", session_id=None, capture_time=None, confidence=0.8, flags=[])))
     shown = console.file.getvalue()
     assert "iq[1]: The IQ contains NaN" in shown
-    assert "confidence 80%\n" in shown
+    assert "confidence 80% as the model states" in shown
+    assert "confidence 39% that it is within 1 km" in printed(describe_result("a", result("j", confidence=0.3935)))
     assert shown.count("captured") == 1
 
 

@@ -1,0 +1,76 @@
+"""`heimdall follow --tracks` in each format."""
+
+import json
+from xml.etree import ElementTree as ET
+
+import pytest
+from geographiclib.geodesic import Geodesic
+from typer.testing import CliRunner
+
+from heimdall.cli import app
+from heimdall.wire.events import COMPLETE, CompleteEvent
+from tests.unit.client.fakes import result
+
+FIXES = 20
+
+
+@pytest.fixture(autouse=True)
+def flight(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A source that flies east at 100 m/s, and then a fix without a session."""
+
+    async def follow(*_, **__):
+        for second in range(FIXES + 1):
+            at = Geodesic.WGS84.Direct(45, 7, 90, 100 * second)
+            fix = result(
+                f"job-{second}",
+                position={"latitude": at["lat2"], "longitude": at["lon2"]},
+                covariance_m2=[[400, 0], [0, 100]],
+                capture_time=f"2026-01-01T00:00:{second:02}.123Z",
+                session_id="a<b" if second < FIXES else None,
+            )
+            yield CompleteEvent(event=COMPLETE, timestamp=fix.timestamp, data=fix)
+
+    monkeypatch.setattr("heimdall.commands.follow.follow", follow)
+
+
+def lines(*options: str) -> list[str]:
+    """What the command prints."""
+    ran = CliRunner().invoke(app, ["follow", *options])
+    assert ran.exit_code == 0, ran.output
+    assert ran.stderr.count("without a session") == ("--tracks" in options)
+    return ran.stdout.removesuffix("\n").split("\n")
+
+
+@pytest.mark.parametrize("form", [[], ["--json"], ["--cot"], ["--geojson-seq"]])
+def test_tracks_are_added_to_the_same_fixes(form: list[str]) -> None:
+    """One line for each fix of a session."""
+    plain, tracked = lines(*form), lines(*form, "--tracks")
+    assert [line for line in tracked if "track" not in line] == plain
+    assert len(tracked) == len(plain) + FIXES
+
+
+def test_json_geojson_and_cot_agree() -> None:
+    """Speed and course are the source's; Cursor on Target has whole axes, and another uid than the fixes."""
+    track = json.loads(lines("--tracks", "--json")[-2])["data"]
+    assert (track["speed_m_s"], track["course_deg"]) == pytest.approx((100, 90), abs=2)
+    assert (track["fixes"], track["session_id"]) == (FIXES, "a<b")
+    assert track["capture_time"].startswith("2026-01-01T00:00:19.123")
+    assert track["ellipse"]["semi_major_m"] == pytest.approx(2.4477 * track["covariance_m2"][0][0] ** 0.5, rel=1e-3)
+
+    feature = json.loads(lines("--tracks", "--geojson-seq")[-2].removeprefix("\x1e"))
+    assert feature["geometry"]["coordinates"][::-1] == pytest.approx(list(track["position"].values()))
+    assert (feature["properties"]["kind"], feature["properties"]["speed_m_s"]) == ("track", track["speed_m_s"])
+    assert "job_id" not in feature["properties"]
+
+    fix, event = map(ET.fromstring, lines("--tracks", "--cot")[-3:-1])
+    assert event.get("uid") != fix.get("uid")
+    motion = {name: float(value) for name, value in event.find("detail/track").items()}
+    assert motion == pytest.approx({"course": track["course_deg"], "speed": track["speed_m_s"]}, abs=0.1)
+    major_m = float(event.find("detail/shape/ellipse").get("major"))
+    assert major_m == pytest.approx(2 * track["ellipse"]["semi_major_m"], abs=0.1)
+
+
+def test_shared_errors_widen_the_ellipse() -> None:
+    """They are not averaged away."""
+    none, whole = (json.loads(lines("--tracks", "--json", "--shared-error", share)[-2])["data"] for share in "01")
+    assert whole["covariance_m2"][0][0] - none["covariance_m2"][0][0] == pytest.approx(400, rel=1e-3)

@@ -16,7 +16,7 @@ from heimdall.errors import CaptureError
 from heimdall.files.combine import is_one_scene
 from heimdall.files.load import load, load_together
 from heimdall.files.reading import Loaded, ReadOptions
-from heimdall.files.sigmf.suffixes import COLLECTION_SUFFIX, DATA_SUFFIX, META_SUFFIX
+from heimdall.files.sigmf.metadata import COLLECTION_SUFFIX, DATA_SUFFIX, META_SUFFIX
 from heimdall.gateway.problems import GatewayProblem
 from heimdall.gateway.query import JobQuery
 

@@ -281,7 +281,7 @@ def test_a_fix_without_times_and_places() -> None:
 
 
 @pytest.fixture
-def heard() -> Feeds:
+def feeds() -> Feeds:
     """What a page shows after one fix and one failure."""
     it = Feeds("amqp://me:s3cret@broker/", LiveState(MapLimits()))
     it.state.add(fix("one"), now_s=100.0)

@@ -3,6 +3,7 @@
 import asyncio
 import time
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 from pathlib import Path
 from typing import Final
@@ -38,6 +39,8 @@ class VersionSource:
         self.registry = registry
         self.cache = cache
         self._load = load
+        # Always the same thread: glibc keeps freed memory for each one, and `malloc_trim` does not return all of it.
+        self._loader = ThreadPoolExecutor(1, "loader")
         self._refused: dict[tuple[str, str | None], str] = {}  # Version → reason; retried only on command.
         self._prepared: ModelVersion | None = None
         self._prepared_at = 0.0
@@ -77,7 +80,7 @@ class VersionSource:
             raise ModelRejected(self._refused[key])
         started = time.monotonic()
         try:
-            version = await asyncio.to_thread(self._fetch_and_load, record)
+            version = await asyncio.get_running_loop().run_in_executor(self._loader, self._fetch_and_load, record)
         except ModelRejected as error:
             self._refused[key] = error.reason
             raise

@@ -1,6 +1,7 @@
 import asyncio
 import threading
 import time
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
 from pathlib import Path
@@ -703,3 +704,15 @@ async def test_a_version_that_fails_during_a_change_does_not_return_with_it(part
     loaded.set()
     await asyncio.gather(changing, failing, return_exceptions=True)
     assert not [versions for versions in served if at_fault in versions]
+
+
+async def test_all_versions_are_loaded_in_one_thread():
+    """The allocator keeps freed memory per thread, so memory would grow with each thread that has loaded one."""
+    world = World(production=V1)
+    threads = []
+    world.load = lambda _, wanted: threads.append(threading.current_thread()) or Version(wanted)
+    for version in (V1, V2):
+        asyncio.get_running_loop().set_default_executor(ThreadPoolExecutor())
+        world.registry.point(production=version)
+        await world.swapper.sync()
+    assert threads == [threads[0]] * 2

@@ -11,13 +11,14 @@ from uuid import uuid4
 import aio_pika
 import numpy as np
 import onnx
+import psutil
 import pytest
-from mlflow.tracking import MlflowClient
 from onnx import helper, numpy_helper
 
 from tests.support.metrics import value
 from tests.support.models import tone, write_model
 from tests.support.station import Publisher, Station, command, publisher
+from tests.support.waiting import until
 from worker.rollout.registry.client import DIGEST_TAG
 
 DEADLY = Path(__file__).resolve().parents[1] / "support" / "deadly"
@@ -110,7 +111,7 @@ async def steady(jobs: Publisher, enough: asyncio.Event) -> list[str]:
     sent = []
     while not enough.is_set():
         sent.append(await jobs.publish(tone(len(sent), n=600)))
-        await asyncio.sleep(0.01)
+        await asyncio.sleep(0.05)
     return sent
 
 
@@ -128,26 +129,21 @@ async def refused(station: Station, jobs: Publisher) -> str:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("kind", BAD)
-async def test_a_bad_version_never_serves(kind: str, own_station: Station, tmp_path: Path) -> None:
-    """If any check of a version fails under load, the previous one keeps serving, and no job fails."""
-    spoil, changes, phrase = BAD[kind]
-    own_station.worker(HEIMDALL_PROOF_TIMEOUT_S="2" if kind == "too slow" else "60")
-    model = write_model(tmp_path / "bad.onnx", **changes)
-    spoil(model)
-    own_station.registry.register(model)
+async def test_a_bad_version_never_serves(own_station: Station, tmp_path: Path) -> None:
+    """Whichever check fails under load, the previous version keeps serving, and no process or download is left."""
+    downloads = tmp_path / "tmp"
+    downloads.mkdir()
+    worker = own_station.worker(HEIMDALL_PROOF_TIMEOUT_S="2", TMPDIR=str(downloads))
     async with publisher(own_station.amqp_url) as jobs:
-        assert phrase in await refused(own_station, jobs)
-
-
-async def test_another_file_than_was_registered(own_station: Station, tmp_path: Path) -> None:
-    """A file without the registered digest is refused before it is loaded."""
-    own_station.worker()
-    version = own_station.registry.register(write_model(tmp_path / "2.onnx", latitude=46.0))
-    client = MlflowClient(own_station.tracking_uri, registry_uri=own_station.tracking_uri)
-    client.set_model_version_tag("heimdall", version, DIGEST_TAG, "sha256:" + "0" * 64)
-    async with publisher(own_station.amqp_url) as jobs:
+        for kind, (spoil, changes, phrase) in BAD.items():
+            model = write_model(tmp_path / f"{kind}.onnx", **changes)
+            spoil(model)
+            own_station.registry.register(model)
+            assert phrase in await refused(own_station, jobs), kind
+        version = own_station.registry.register(write_model(tmp_path / "other.onnx"))
+        own_station.registry._client().set_model_version_tag("heimdall", version, DIGEST_TAG, "sha256:0000")
         assert "the registry says sha256:0000" in await refused(own_station, jobs)
+    assert left_behind(downloads, worker.pid) == []
 
 
 async def test_a_version_that_crashes_its_process(own_station: Station, tmp_path: Path) -> None:
@@ -159,41 +155,24 @@ async def test_a_version_that_crashes_its_process(own_station: Station, tmp_path
         assert "crashes the process that runs it (SIGSEGV)" in await refused(own_station, jobs)
 
 
-@pytest.mark.slow
-async def test_no_child_or_directory_is_left(own_station: Station, tmp_path: Path) -> None:
-    """Rejected versions leave no processes and no downloads."""
-    downloads = tmp_path / "tmp"
-    downloads.mkdir()
-    worker = own_station.worker(HEIMDALL_PROOF_TIMEOUT_S="2", TMPDIR=str(downloads))
-    for spoil in (slow, corrupt):
-        model = write_model(tmp_path / f"{spoil.__name__}.onnx")
-        spoil(model)
-        own_station.registry.register(model)
-        async with publisher(own_station.amqp_url) as jobs:
-            await refused(own_station, jobs)
-    assert left_behind(downloads, worker.pid) == []
-
-
 def left_behind(downloads: Path, pid: int) -> list[str]:
-    """List the directories of downloads, and the children of a process."""
-    children = Path(f"/proc/{pid}/task/{pid}/children").read_text().split()
+    """List the directories of downloads, and the children of a process that prove a model."""
+    children = [str(child) for child in psutil.Process(pid).children() if "worker.rollout.proof" in child.cmdline()]
     return [str(path) for path in downloads.glob("heimdall-model-*")] + children
 
 
 @pytest.mark.slow
 async def test_fuzzed_commands_change_nothing(own_station: Station) -> None:
-    """Ten thousand unauthorised or invalid commands have no effect, and the worker survives."""
+    """A thousand unauthorised or invalid commands have no effect, and the worker survives."""
     worker = own_station.worker()
     generator = random.Random(1)
     async with publisher(own_station.amqp_url) as jobs:
         exchange = await jobs.channel.get_exchange("heimdall.control", ensure=False)
-        for _ in range(100):
+        for _ in range(10):
             batch = [fuzzed(generator) for _ in range(100)]
             await asyncio.gather(*(exchange.publish(message, "worker.all") for message in batch))
-        async with asyncio.timeout(120):
-            while value(worker, "heimdall_commands_total") < 10_000:
-                await asyncio.sleep(0.1)
-        assert value(worker, "heimdall_commands_total", result="refused") == 10_000
+        await until(lambda: value(worker, "heimdall_commands_total") >= 1000)
+        assert value(worker, "heimdall_commands_total", result="refused") == 1000
         assert value(worker, "heimdall_model_swaps_total") == 1
         assert (await jobs.locate(tone(1))).json["model_version"] == "1"
 

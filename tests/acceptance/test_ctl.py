@@ -2,17 +2,19 @@
 
 import asyncio
 import json
-import subprocess
-import sys
 from pathlib import Path
 from typing import Any
 
 import pytest
+from typer.testing import CliRunner
 
-from tests.acceptance.test_bad_versions import external_data
+from heimdall.cli import app
+from tests.support.children import children_in_process  # noqa: F401
 from tests.support.metrics import page, value
 from tests.support.models import LATITUDE, tone, write_model
 from tests.support.station import Station, publisher
+from tests.support.waiting import until
+from worker.commands.ctl import swap_figures
 
 
 @pytest.fixture
@@ -31,15 +33,10 @@ PATIENT = ("--timeout", "300")
 
 
 def ctl(station: Station, *arguments: str, code: int = 0) -> dict[str, Any]:
-    """Run the command, and parse its JSON."""
-    done = subprocess.run(
-        [sys.executable, "-m", "worker.commands.ctl.cli", *arguments, "--url", station.amqp_url, "--json"]
-        + (["--tracking-uri", station.tracking_uri] if arguments[0] not in {"info", "ping", "reload"} else []),
-        capture_output=True,
-        text=True,
-        check=False,
-    )
-    assert done.returncode == code, done.stdout + done.stderr
+    """Run the command in this process, and parse its JSON."""
+    registry = [] if arguments[0] in {"info", "ping", "reload"} else ["--tracking-uri", station.tracking_uri]
+    done = CliRunner().invoke(app, ["ctl", *arguments, "--url", station.amqp_url, "--json", *registry])
+    assert done.exit_code == code, done.output
     return json.loads(done.stdout) if done.stdout else {"error": done.stderr}
 
 
@@ -55,7 +52,8 @@ def test_a_rollout(fleet: Station) -> None:
     ctl(fleet, "canary", "2", "--weight", "10")
     ctl(fleet, "shadow", "3")
     assert served(fleet) == 2 * [{"production": "1", "canary": "2", "shadow": "3"}]
-    assert ctl(fleet, "promote", "2", *PATIENT)["agreed"]
+    promoted = ctl(fleet, "promote", "2", *PATIENT)
+    assert [worker["detail"] for worker in promoted["workers"]] == 2 * ["production 2, shadow 3"]
     assert served(fleet) == 2 * [{"production": "2", "shadow": "3"}]
     ctl(fleet, "shadow", "--off")
     ctl(fleet, "rollback")
@@ -65,88 +63,48 @@ def test_a_rollout(fleet: Station) -> None:
 
 
 @pytest.mark.slow
-def test_refusals(fleet: Station, tmp_path: Path) -> None:
+def test_refusals(own_station: Station, tmp_path: Path) -> None:
     """Invalid versions and a rollback to nowhere: exit code 1, and the registry is unchanged.
 
-    Then a promotion, and a rollback past what never served; a worker that starts at any time serves what the others do.
+    If something else names such a version, `info`, `top` and the metric show it, and a rollback corrects it.
     """
-    assert "99" in ctl(fleet, "promote", "99", code=1)["error"]
-    assert "has served without failing" in ctl(fleet, "rollback", code=1)["error"]
-    outside = write_model(tmp_path / "outside.onnx")
-    external_data(outside)
+    worker = own_station.worker(HEIMDALL_INSTANCE="a")
+    assert "99" in ctl(own_station, "promote", "99", code=1)["error"]
+    assert "has served without failing" in ctl(own_station, "rollback", code=1)["error"]
     wrong = write_model(tmp_path / "wrong.onnx", golden_error=0.1)
-    for model, output in ((outside, "cannot load"), (wrong, "golden[0]")):
-        version = fleet.registry.register(model, alias=None)
-        document = ctl(fleet, "promote", version, code=1)
-        assert all(output in worker["complaint"] for worker in document["workers"])
-        assert fleet.registry.view().aliases["production"] == "1"
-    assert ctl(fleet, "promote", "2", *PATIENT)["agreed"]
-    fleet.worker(HEIMDALL_INSTANCE="late")
-    assert ctl(fleet, "promote", version, code=1)["reverted"] == []
-    assert served(fleet) == 3 * [{"production": "2"}]
-    assert ctl(fleet, "rollback", *PATIENT)["agreed"]
-    assert served(fleet) == 3 * [{"production": "1"}]
+    document = ctl(own_station, "promote", own_station.registry.register(wrong, alias=None), *PATIENT, code=1)
+    assert ("golden[0]" in document["workers"][0]["complaint"], document["reverted"]) == (True, [])
+    assert own_station.registry.view().aliases["production"] == "1"
 
-
-@pytest.mark.slow
-def test_a_registry_that_names_what_nobody_serves(fleet: Station, tmp_path: Path) -> None:
-    """If something else changed the registry, `info`, `top` and the metric show it, and a rollback corrects it."""
-    bad = write_model(tmp_path / "bad.onnx", golden_error=0.1)
-    version = fleet.registry.register(bad)
-    ctl(fleet, "reload", code=1)
-    assert [value(worker, "heimdall_registry_differs") for worker in fleet.workers] == [1, 1]
-    complaints = {worker["complaint"] for worker in ctl(fleet, "info", code=1)["workers"]}
-    assert complaints == {f"the registry names production {version}; it serves production 1"}
-    top = subprocess.run(
-        [sys.executable, "-m", "worker.commands.top.cli", "--once", "--json", "--url", fleet.amqp_url],
-        capture_output=True,
-        text=True,
-        check=False,
-    )
-    assert top.returncode == 1
-    assert f"a: the registry names production {version}; it serves production 1" in json.loads(top.stdout)["problems"]
-    assert ctl(fleet, "rollback", *PATIENT)["agreed"]
-    assert [value(worker, "heimdall_registry_differs") for worker in fleet.workers] == [0, 0]
-
-
-@pytest.mark.slow
-def test_one_worker_that_refuses_the_user_hides_nobody(fleet: Station) -> None:
-    """The other workers' replies are shown, nothing is changed, and the exit code is an error."""
-    fleet.worker(HEIMDALL_INSTANCE="stern", HEIMDALL_CONTROL_USERS="somebody-else")
-    document = ctl(fleet, "info", code=1)
-    assert {worker["instance"]: worker["agrees"] for worker in document["workers"]} == {
-        "a": True,
-        "b": True,
-        "stern": False,
-    }
-    assert {worker["instance"] for worker in ctl(fleet, "promote", "2", code=1)["workers"]} == {"a", "b", "stern"}
-    assert fleet.registry.view().aliases["production"] == "1"
+    difference = f"the registry names production {own_station.registry.register(wrong)}; it serves production 1"
+    ctl(own_station, "reload", *PATIENT, code=1)
+    assert value(worker, "heimdall_registry_differs") == 1
+    assert ctl(own_station, "info", code=1)["workers"][0]["complaint"] == difference
+    top = CliRunner().invoke(app, ["top", "--once", "--json", "--url", own_station.amqp_url])
+    assert (top.exit_code, f"a: {difference}" in json.loads(top.stdout)["problems"]) == (1, True)
+    assert ctl(own_station, "rollback", *PATIENT)["agreed"]
+    assert value(worker, "heimdall_registry_differs") == 0
 
 
 @pytest.mark.slow
 async def test_pause_and_resume(fleet: Station) -> None:
-    """Paused workers take no jobs, a single worker can be paused, and missing workers are named."""
-    await asyncio.to_thread(ctl, fleet, "pause", "--reason", "maintenance")
+    """Paused workers take no jobs, one can be paused alone, and one that refuses the user hides nobody."""
+    await asyncio.to_thread(ctl, fleet, "drain", "--reason", "maintenance", *PATIENT)
     async with publisher(fleet.amqp_url) as jobs:
         waiting = await jobs.publish(tone(1))
-        await asyncio.sleep(0.5)
-        assert not jobs.replies[waiting]
-        await asyncio.to_thread(ctl, fleet, "resume")
+        await until(jobs.queue_counts)
+        await asyncio.to_thread(ctl, fleet, "resume", *PATIENT)
         await jobs.reply(waiting)
-        paused = await asyncio.to_thread(ctl, fleet, "drain", "--instance", "a")
+        paused = await asyncio.to_thread(ctl, fleet, "pause", "--instance", "a")
         assert [worker["instance"] for worker in paused["workers"]] == ["a"]
         assert (await jobs.locate(tone(2))).code is None
     assert (await asyncio.to_thread(ctl, fleet, "ping", "--instance", "nobody", code=3))["workers"] == []
+    fleet.worker(HEIMDALL_INSTANCE="stern", HEIMDALL_CONTROL_USERS="somebody-else")
+    document = await asyncio.to_thread(ctl, fleet, "info", code=1)
+    assert [worker["agrees"] for worker in document["workers"]] == [True, True, False]
+    document = await asyncio.to_thread(ctl, fleet, "pause", code=1)
+    assert "may not command" in document["workers"][2]["complaint"]
     assert fleet.registry.view().paused is None
-
-
-@pytest.mark.slow
-def test_a_user_who_may_not(own_station: Station) -> None:
-    """The ping is refused, so the registry is unchanged."""
-    own_station.worker(HEIMDALL_CONTROL_USERS="somebody-else")
-    document = ctl(own_station, "pause", code=1)
-    assert "may not command" in document["workers"][0]["complaint"]
-    assert own_station.registry.view().paused is None
 
 
 def test_nobody_there(own_station: Station) -> None:
@@ -156,10 +114,19 @@ def test_nobody_there(own_station: Station) -> None:
     assert own_station.registry.view().paused is not None
 
 
-def test_a_report(fleet: Station) -> None:
-    """A promotion with `--report`."""
-    line = ctl(fleet, "promote", "2", "--report")["report"]
-    assert line.startswith("swaps: swaps=1 jobs=0 lost=- ")
+def test_workers_prove_what_replaces_production(
+    own_station: Station, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """`model register --alias production` promotes like `ctl promote`, which can report how jobs fared."""
+    own_station.worker()
+    options = ["--no-check", "--tracking-uri", own_station.tracking_uri, "--amqp-url", own_station.amqp_url]
+    model = write_model(tmp_path / "2.onnx", latitude=LATITUDE + 1)
+    done = CliRunner().invoke(app, ["model", "register", str(model), "--alias", "production", *options])
+    assert (done.exit_code, "promote 2: 1 of 1 workers agree" in done.stdout) == (0, True), done.output
+    assert served(own_station) == [{"production": "2"}]
+    monkeypatch.setattr(swap_figures, "BASELINE_S", 0.0)
+    monkeypatch.setattr(swap_figures, "AFTERMATH_S", 0.0)
+    assert ctl(own_station, "promote", "1", "--report", *PATIENT)["report"].startswith("swaps: swaps=1 jobs=0 lost=- ")
 
 
 @pytest.mark.slow

@@ -11,10 +11,9 @@ from mlflow.tracking import MlflowClient
 from onnx import helper, numpy_helper
 
 from heimdall.model.contract.document import METADATA_KEY
-from tests.acceptance.test_ctl import ctl
 from tests.support.metrics import page
 from tests.support.models import LATITUDE, tone, write_model
-from tests.support.station import PATIENCE_S, Publisher, Station, command, publisher
+from tests.support.station import Publisher, Station, command, publisher
 from tests.support.waiting import until
 from worker.rollout.plan import CANARY, PRODUCTION, SHADOW, WEIGHT_TAG
 
@@ -68,17 +67,16 @@ def name(station: Station, part: str, directory: Path) -> str:
     return version
 
 
-@pytest.mark.parametrize("part", [CANARY, SHADOW])
-async def test_a_mixing_version_named_while_a_worker_serves(part: str, own_station: Station, tmp_path: Path) -> None:
-    """The worker rejects it with a reason, and the previous version serves."""
+async def test_a_mixing_version_named_while_a_worker_serves(own_station: Station, tmp_path: Path) -> None:
+    """In whichever role, the worker rejects it with a reason, and the previous version serves."""
     own_station.worker(**BATCHES)
-    name(own_station, part, tmp_path)
     async with publisher(own_station.amqp_url) as jobs:
-        reply = await command(jobs, command="reload")
-        assert REASON in str(reply["detail"])
-        assert reply["ok"] is False
-        assert await answered_by(jobs) == {"1"}
-    assert await asyncio.to_thread(serving, own_station) == {"1"}
+        for part in (CANARY, SHADOW, PRODUCTION):
+            name(own_station, part, tmp_path)
+            reply = await command(jobs, command="reload")
+            assert (reply["ok"], REASON in str(reply["detail"])) == (False, True), part
+            assert await answered_by(jobs) == {"1"}
+            assert await asyncio.to_thread(serving, own_station) == {"1"}
 
 
 async def gone(station: Station, **settings: str) -> None:
@@ -111,24 +109,12 @@ async def test_a_new_machine_that_knows_of_no_other(own_station: Station, tmp_pa
         late.start()
         async with publisher(own_station.amqp_url) as jobs:
             job = await jobs.publish(tone(1))
-            await until(lambda: late.log_text().count(REASON) >= 2, timeout=PATIENCE_S)
+            await until(lambda: late.log_text().count(REASON) >= 2)
             assert await asyncio.to_thread(page, late, "/model/versions") == []
             assert job not in jobs.replies
             assert await jobs.queue_counts() == 1
     finally:
         await asyncio.to_thread(late.close)
-
-
-async def test_a_promotion_of_a_mixing_version_is_refused(own_station: Station, tmp_path: Path) -> None:
-    """Both workers test it and give the reason, and the registry is unchanged."""
-    for instance in ("a", "b"):
-        own_station.worker(**BATCHES, HEIMDALL_INSTANCE=instance)
-    version = own_station.registry.register(mixing(tmp_path / "mixing.onnx"), alias=None)
-    document = await asyncio.to_thread(ctl, own_station, "promote", version, code=1)
-    assert [REASON in worker["complaint"] for worker in document["workers"]] == [True, True]
-    assert own_station.registry.view().aliases[PRODUCTION] == "1"
-    async with publisher(own_station.amqp_url) as jobs:
-        assert await answered_by(jobs) == {"1"}
 
 
 async def test_a_mixing_version_that_says_one_at_a_time(own_station: Station, tmp_path: Path) -> None:

@@ -114,6 +114,7 @@ async def refused(jobs: Publisher, station: Station, source: str, digest: str) -
     return str(reply["detail"])
 
 
+@pytest.mark.slow
 async def test_sources_that_lead_elsewhere(own_station: Station, visited: list[str], tmp_path: Path) -> None:
     """Other web servers are not contacted, directories without a model are refused, and paths cannot climb."""
     own_station.worker()
@@ -135,6 +136,7 @@ async def test_sources_that_lead_elsewhere(own_station: Station, visited: list[s
     assert visited[1:] == []
 
 
+@pytest.mark.slow
 async def test_files_that_are_not_what_they_seem(own_station: Station, tmp_path: Path) -> None:
     """Links, second graphs, external data and pickles are refused despite a right digest; nothing is read or run."""
     worker = own_station.worker()

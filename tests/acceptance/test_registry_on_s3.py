@@ -5,7 +5,6 @@ from pathlib import Path
 
 import pytest
 
-from heimdall.errors import HeimdallError
 from tests.chaos.passages import through
 from tests.support.mlflow_server import ROOT, mlflow_server
 from tests.support.object_store import ObjectStore, object_store
@@ -15,7 +14,7 @@ from worker.rollout.registry.client import Registry
 MODEL = ROOT / "examples/models/torino-timing.onnx"
 SLOW_S = 8.0
 """Time for the model between the server and its store: longer than a worker waits for other responses."""
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(1800), pytest.mark.xdist_group("compose")]
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(1800)]
 
 
 @pytest.fixture
@@ -36,14 +35,3 @@ def test_a_large_model_on_a_slow_store(store: ObjectStore, tmp_path: Path) -> No
             with registry.download(registry.find(version=version)) as files:
                 assert file_digest(files / "model.onnx") == file_digest(MODEL)
     assert "presigned" not in (tmp_path / "mlflow.log").read_text(), "S3 was reached without the server"
-
-
-def test_files_that_the_store_refuses(store: ObjectStore, tmp_path: Path) -> None:
-    """The reason is given, the run is closed as failed, and no version is registered."""
-    with mlflow_server(tmp_path, "s3://no-such-bucket", store.env) as url:
-        registry = Registry(url, "heimdall")
-        with pytest.raises(HeimdallError, match="the model's files cannot be stored"):
-            registry.register(MODEL)
-        assert registry.view().aliases == {}
-        (run,) = registry._client().search_runs([registry._client().get_experiment_by_name("heimdall").experiment_id])
-        assert run.info.status == "FAILED"

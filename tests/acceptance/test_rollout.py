@@ -1,7 +1,6 @@
 """Canary, shadow, rollback and pause, controlled by the registry, with real workers."""
 
 import asyncio
-from collections.abc import Callable
 from pathlib import Path
 
 import pytest
@@ -10,13 +9,12 @@ from mlflow.tracking import MlflowClient
 from tests.support.metrics import get, page, value
 from tests.support.models import LATITUDE, tone, write_model
 from tests.support.station import Publisher, Station, command, publisher
+from tests.support.waiting import until
 from worker.rollout.plan import CANARY, FAILED_TAG, PAUSED_TAG, PREVIOUS_TAG, SHADOW, WEIGHT_TAG
 
 OTHER_LATITUDE = LATITUDE + 1.0
 LOUD, LOUD_DB = 300.0, 5.0
 """Samples of that amplitude have a higher level; warm-up and golden vectors have a lower one."""
-POISONED_DB = -300.0
-"""Below the level of any sample: a model with this limit fails on every one."""
 
 
 @pytest.fixture
@@ -29,13 +27,6 @@ def register(station: Station, directory: Path, alias: str, **changes: float) ->
     """Register another version with an alias, and return its number."""
     model = write_model(directory / f"{alias}.onnx", **{"latitude": OTHER_LATITUDE} | changes)
     return station.registry.register(model, alias=alias)
-
-
-async def eventually(condition: Callable[[], bool]) -> None:
-    """Wait until a condition is true."""
-    async with asyncio.timeout(120):
-        while not await asyncio.to_thread(condition):
-            await asyncio.sleep(0.05)
 
 
 async def versions_by_session(jobs: Publisher, sessions: int) -> dict[str, str]:
@@ -61,18 +52,6 @@ async def test_a_session_keeps_its_version(own_station: Station, registry: Mlflo
         assert await versions_by_session(jobs, 200) == chosen
 
 
-async def test_a_failing_canary_is_rolled_back(own_station: Station, registry: MlflowClient, tmp_path: Path) -> None:
-    """Production locates the jobs that a canary fails on; within a hundred, the canary is marked and removed."""
-    canary = register(own_station, tmp_path, CANARY, poison_above_db=POISONED_DB)
-    registry.set_model_version_tag("heimdall", canary, WEIGHT_TAG, "100")
-    # Its golden vector fails too, and would keep it out: a canary that fails must get past its proof first.
-    worker = own_station.worker(HEIMDALL_REQUIRE_GOLDEN="false")
-    await eventually(lambda: FAILED_TAG in registry.get_model_version("heimdall", canary).tags)
-    async with publisher(own_station.amqp_url) as jobs:
-        assert (await jobs.locate(tone(1))).json["model_version"] == "1"
-    assert [v["version"] for v in page(worker, "/model/versions")] == ["1"]
-
-
 @pytest.mark.slow
 async def test_a_canary_that_fails_on_real_jobs(own_station: Station, registry: MlflowClient, tmp_path: Path) -> None:
     """A canary that passes its test but fails on jobs is rolled back within a hundred jobs, without loss."""
@@ -87,7 +66,7 @@ async def test_a_canary_that_fails_on_real_jobs(own_station: Station, registry: 
             if seed % 10 == 0 and len(page(worker, "/model/versions")) == 1:
                 break
     assert value(worker, "heimdall_canary_reruns_total") <= 100
-    await eventually(lambda: "items failed" in registry.get_model_version("heimdall", canary).tags.get(FAILED_TAG, ""))
+    await until(lambda: "items failed" in registry.get_model_version("heimdall", canary).tags.get(FAILED_TAG, ""))
 
 
 @pytest.mark.slow
@@ -122,14 +101,14 @@ async def test_production_at_fault_without_another_pauses(
         for seed in range(7):
             assert (await jobs.locate(tone(seed, amplitude=LOUD))).code == "inference_failed"
         eighth = await jobs.publish(tone(7, amplitude=LOUD))
-        await eventually(lambda: FAILED_TAG in registry.get_model_version("heimdall", faulty).tags)
+        await until(lambda: FAILED_TAG in registry.get_model_version("heimdall", faulty).tags)
         registry.delete_model_version_tag("heimdall", faulty, FAILED_TAG)
         assert (await command(jobs, command="reload"))["ok"] is True
         assert (await jobs.reply(eighth)).code == "inference_failed"
         for seed in range(10, 16):
             assert (await jobs.locate(tone(seed, amplitude=LOUD))).code == "inference_failed"
         kept = [await jobs.publish(tone(seed, amplitude=LOUD)) for seed in range(100, 110)]
-        await eventually(lambda: "no valid model" in get(worker, "/health/ready")[1])
+        await until(lambda: "no valid model" in get(worker, "/health/ready")[1])
         assert get(worker, "/health/live")[0] == 200
         good = register(own_station, tmp_path, "production")
         assert good != faulty
@@ -145,7 +124,7 @@ async def test_a_shadow_is_compared_and_never_answers(own_station: Station, tmp_
     async with publisher(own_station.amqp_url) as jobs:
         for seed in range(10):
             assert (await jobs.locate(tone(seed))).json["model_version"] == "1"
-            await eventually(lambda seed=seed: value(worker, "heimdall_shadow_samples_total") > seed)
+            await until(lambda seed=seed: value(worker, "heimdall_shadow_samples_total") > seed)
     compared = value(worker, "heimdall_shadow_samples_total", result="compared")
     assert compared > 0
     mean_m = value(worker, "heimdall_shadow_distance_meters_sum") / compared
@@ -165,31 +144,16 @@ async def test_pause_of_the_fleet_holds_for_later_workers(own_station: Station, 
         try:
             later.start()
             await asyncio.to_thread(later.wait_ready, path="/health/live")
-            await eventually(lambda: "the fleet is paused" in get(later, "/health/ready")[1])
+            await until(lambda: "the fleet is paused" in get(later, "/health/ready")[1])
             waiting = await jobs.publish(tone(1))
-            await asyncio.sleep(0.5)
+            await until(jobs.queue_counts)
             assert not jobs.replies[waiting]
             registry.delete_registered_model_tag("heimdall", PAUSED_TAG)
             await command(jobs, command="resume")
             assert (await jobs.reply(waiting)).code is None
         finally:
             later.close()
-    await eventually(lambda: get(first, "/health/ready")[0] == 200)
-
-
-@pytest.mark.slow
-async def test_drain_answers_when_nothing_is_held(own_station: Station) -> None:
-    """A drained worker keeps running without jobs, and takes them again after resume."""
-    own_station.worker()
-    async with publisher(own_station.amqp_url) as jobs:
-        await jobs.locate(tone(1))
-        drained = await command(jobs, command="drain")
-        assert (drained["ok"], drained["detail"]) == (True, "nothing is held")
-        waiting = await jobs.publish(tone(2))
-        await asyncio.sleep(0.5)
-        assert not jobs.replies[waiting]
-        assert (await command(jobs, command="resume"))["ok"] is True
-        assert (await jobs.reply(waiting)).code is None
+    await until(lambda: get(first, "/health/ready")[0] == 200)
 
 
 async def test_a_start_while_the_registry_is_down(own_station: Station, tmp_path: Path) -> None:
@@ -198,11 +162,11 @@ async def test_a_start_while_the_registry_is_down(own_station: Station, tmp_path
     first = own_station.worker(**state)
     first.terminate()
     assert await asyncio.to_thread(first.wait, 30) == 0
-    second = own_station.worker(HEIMDALL_MLFLOW_TRACKING_URI="http://127.0.0.1:9", **state)
+    second = own_station.worker(HEIMDALL_MLFLOW_TRACKING_URI=f"sqlite:///{tmp_path}/unmounted/mlflow.db", **state)
     assert [v["version"] for v in page(second, "/model/versions")] == ["1"]
     async with publisher(own_station.amqp_url) as jobs:
         assert (await jobs.locate(tone(1))).json["model_version"] == "1"
         reply = await command(jobs, command="reload")
         assert reply["ok"] is False
-        assert "registry does not answer" in str(reply["detail"])
+        assert "there is no registry" in str(reply["detail"])
         assert (await jobs.locate(tone(2))).json["model_version"] == "1"

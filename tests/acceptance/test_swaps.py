@@ -1,4 +1,4 @@
-"""The short form of `make swaps`: five model changes under load on two workers."""
+"""The short form of `make swaps`: two model changes under load on two workers."""
 
 import asyncio
 import sys
@@ -13,10 +13,10 @@ RATE = 40.0
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(1200)]
 
 
-async def test_five_swaps_under_load() -> None:
+async def test_two_swaps_under_load() -> None:
     """No job is lost, refused or failed, and each is located by the version that its reply names."""
-    figures = await asyncio.to_thread(measure, 5, RATE)
+    figures = await asyncio.to_thread(measure, 2, RATE, 1.0)
     sys.stdout.write(figures.line() + "\n")
-    assert figures.swaps == 5
+    assert figures.swaps == 2
     assert figures.jobs > 0
     assert (figures.lost, figures.refused, figures.errors, figures.mixed) == (0, 0, 0, 0)

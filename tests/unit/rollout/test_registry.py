@@ -449,3 +449,12 @@ def test_a_registry_in_a_folder(model, tmp_path):
     registry.register(model)
     with registry.download(production(registry)) as directory:
         assert file_digest(directory / "model.onnx") == file_digest(model)
+
+
+def test_files_that_the_store_refuses(registry, model):
+    """The reason is given, the run is closed as failed, and no version is registered."""
+    experiment = registry._client().create_experiment(registry._name, artifact_location=model.as_uri())
+    with pytest.raises(Unavailable, match="the model's files cannot be stored"):
+        registry.register(model)
+    assert [run.info.status for run in registry._client().search_runs([experiment])] == ["FAILED"]
+    assert registry._versions() == []

@@ -12,7 +12,7 @@ import orjson
 from pydantic import ValidationError
 
 from heimdall.errors import ModelRejected
-from heimdall.files.sigmf.suffixes import DATA_SUFFIX, META_SUFFIX
+from heimdall.files.sigmf.metadata import DATA_SUFFIX, META_SUFFIX
 from heimdall.job_errors import JobError
 from heimdall.jobs.reading import read_sigmf
 from heimdall.jobs.recording import Recording

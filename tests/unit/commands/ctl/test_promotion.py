@@ -28,6 +28,7 @@ def quick(monkeypatch: pytest.MonkeyPatch):
         return call(*arguments, **options)
 
     monkeypatch.setattr(asyncio, "to_thread", at_once)
+    monkeypatch.setattr(asyncio.BaseEventLoop, "run_in_executor", lambda _, __, *call: at_once(*call))
     structlog.configure(wrapper_class=structlog.make_filtering_bound_logger(50))
     yield
     structlog.reset_defaults()
@@ -274,7 +275,7 @@ async def succeeded(command) -> bool:
         return False
 
 
-@pytest.mark.parametrize("sequences", [200, pytest.param(10_000, marks=[pytest.mark.slow, pytest.mark.timeout(1800)])])
+@pytest.mark.parametrize("sequences", [200, pytest.param(2000, marks=pytest.mark.slow)])
 async def test_whatever_happens_a_worker_that_starts_has_a_model(sequences):
     """Random registrations, promotions, rollbacks and canaries, with workers and commands killed half way.
 

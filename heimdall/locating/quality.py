@@ -238,9 +238,10 @@ class _Evidence:
         raised = [check for check in checks if check.raised(found[check.flag])]
         notes = [*(f"{_REASONS[check.flag]}: {found[check.flag]:.3g}, {check.limit}" for check in raised), *warnings]
         heard = int(self._heard.sum())
-        if "inconsistent" in found and heard <= UNAMBIGUOUS_RECEIVERS:
+        flags = [check.flag for check in raised]
+        if "inconsistent" in found.keys() - flags and heard <= UNAMBIGUOUS_RECEIVERS:
             notes.append(NOTHING_TO_CHECK)
-        return [check.flag for check in raised], figures | {
+        return flags, figures | {
             "consistency": found.get("inconsistent"),
             "unfamiliarity": found.get("unfamiliar"),
             "receivers_heard": heard,

@@ -6,9 +6,9 @@
     covariance  = (JᵀWJ + priors)⁻¹, times χ²/(n - 3) if the fix is inconsistent
     consistency = P(χ² with n - 3 degrees of freedom ≥ Σ w·residual² + (h - h₀)²/var(h₀))
 
-If a fix of five or more receivers is inconsistent, it is solved without each in turn, and replaced if that makes it
-consistent. All lengths are kilometres; an arrival 1 km later is 3,335.64 ns later. Inputs and outputs are float32;
-the graph computes in float64. An item that has converged stops moving, so its result does not depend on its batch.
+If a fix of five or more receivers is inconsistent, it is solved without each suspect in turn, and replaced if that
+makes it consistent. All lengths are kilometres; an arrival 1 km later is 3,335.64 ns later. Inputs and outputs are
+float32; the graph computes in float64. An item that has converged stops, so its result does not depend on its batch.
 
 An echo of random phase shifts a lag about as much as it tilts the amplitude over frequency. But one tilt says little
 about one lag, so each receiver's echo variance is mixed with the mean over all receivers.
@@ -59,7 +59,7 @@ _SIGMAS: Final = [1, 2, 3]
 _HEARD: Final = 4
 
 NOT_TESTED: Final = -1.0
-"""Consistency with three receivers or fewer, where no redundancy is left to test."""
+"""Consistency with three receivers or fewer, which can disagree only if no position fits them at all."""
 INCONSISTENT: Final = 0.01
 UNKNOWNS: Final = 3
 MAX_STEPS: Final = 20
@@ -178,7 +178,9 @@ class _Fit:
         best = _lowest(cost)
         normal, height, least, square, covariance, height_variance = _pick(state, best).split(3, 1, 1, 1, 3, 1)
         freedom = (self._count - UNKNOWNS).at_least(1.0)
-        consistency = (self._count > UNKNOWNS + 0.5).where(_consistency(square, freedom), NOT_TESTED)
+        probability = _consistency(square, freedom)
+        untested = (self._count < UNKNOWNS + 0.5) & ~(probability < INCONSISTENT)
+        consistency = untested.where(NOT_TESTED, probability)
         # An inconsistent fix has larger errors than its sigmas say, but none larger than the prior.
         limit = self._reach.squared() * 2.0 / covariance.dot(column(1, 0, 1))
         wider = _inconsistent(consistency).where((square / freedom).at_most(limit).at_least(1.0), 1.0)

@@ -114,6 +114,13 @@ def test_receivers_that_determine_no_position_give_a_flagged_fix(receivers_m):
     assert "poor_geometry" in locate(layout, layout.ground_m(), 0.0).flags
 
 
+def test_three_arrivals_that_no_position_fits_are_inconsistent():
+    """One is later than the distance between the receivers allows. Otherwise three cannot be tested."""
+    layout = Layout.random(np.random.default_rng(1), 3, 20e3)
+    assert locate(layout, layout.ground_m()).quality.consistency is None
+    assert "inconsistent" in locate(layout, layout.ground_m() + np.array([100e3, 0, 0])).flags
+
+
 def test_an_item_does_not_depend_on_its_batch():
     """Items differ in their receivers, propagation and number of steps, and one has a receiver to leave out."""
     model, _ = load_model(BUILTIN, SessionOptions())

@@ -27,7 +27,7 @@ from heimdall.model.contract.inputs import LogMelInput, ReceiverFeaturesInput, R
 from heimdall.model.contract.receivers import Slots, slot_receivers
 from heimdall.model.outputs import Estimate, read_outputs
 from heimdall.model.propagation import path_prior
-from heimdall.model.seating import TOGETHER_IQ, UNAMBIGUOUS_RECEIVERS
+from heimdall.model.receiver_rows import TOGETHER_IQ, UNAMBIGUOUS_RECEIVERS
 from heimdall.wire.events import COMPLETE
 from heimdall.wire.job import DEFAULT_CONFIDENCE
 from heimdall.wire.sigmf import Datatype

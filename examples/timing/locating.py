@@ -79,13 +79,13 @@ def locate(model: Model, scenes: Iterable[FreshScene]) -> Answers:
 def _locate(model: Model, scene: FreshScene) -> ScoredFix:
     recording = read_sigmf(json.dumps(scene.metadata), scene.body)
     model.admission.check(recording)
-    item = model.seat(recording)
+    item = model.item(recording)
     tensors = model.features(item)
     outputs = model.run(tensors)
-    fix = model.read(outputs, [item.seats.origin]).items[0]
+    fix = model.read(outputs, [item.rows.origin]).items[0]
     offset = np.array(wgs84_to_enu(fix.latitude_deg, fix.longitude_deg, scene.latitude_deg, scene.longitude_deg))
     squared = float(offset.reshape(2) @ np.linalg.solve(fix.covariance_m2, offset.reshape(2)))
-    rows, channels = item.seats.occupied
+    rows, channels = item.rows.occupied
     hearing = channels[tensors[HEARD][0, rows] > 0]
     places = np.array([recording.receivers[one].geolocation.coordinates[1::-1] for one in hearing.tolist()])
     dop = dilution(directions(fix.latitude_deg, fix.longitude_deg, places))

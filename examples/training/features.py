@@ -16,7 +16,7 @@ from heimdall.model.admission import Admission
 from heimdall.model.contract.document import ModelContract
 from heimdall.model.contract.inputs import LogMelInput
 from heimdall.model.features import FeaturePlan, Tensors
-from heimdall.model.seating import Item
+from heimdall.model.receiver_rows import Item
 from heimdall.simulation.scenes import FreshScene
 from heimdall.simulation.simulator import SAMPLE_RATE_HZ
 
@@ -85,4 +85,4 @@ class FeaturePath:
     def _item(self, scene: FreshScene) -> Item:
         recording = read_sigmf(json.dumps(scene.metadata), scene.body)
         self._admission.check(recording)
-        return self._plan.seat(decode_capture(recording, 0, self._level))
+        return self._plan.item(decode_capture(recording, 0, self._level))

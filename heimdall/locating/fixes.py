@@ -11,7 +11,7 @@ from heimdall.jobs.recording import Recording
 from heimdall.locating.quality import Assessment, Row, assess
 from heimdall.model.model import Model
 from heimdall.model.outputs import Estimate
-from heimdall.model.seating import ReceiverRows
+from heimdall.model.receiver_rows import ReceiverRows
 from heimdall.wire.job import JobHeaders
 
 

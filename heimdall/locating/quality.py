@@ -18,7 +18,7 @@ from heimdall.model.measures import ARRIVALS, HEARD, SIGNAL, SIGNAL_SOURCES, UNF
 from heimdall.model.model import Model
 from heimdall.model.outputs import Estimate, read_second_position
 from heimdall.model.propagation import PathPrior, is_short_wave, path_prior, stated_propagation
-from heimdall.model.seating import UNAMBIGUOUS_RECEIVERS, ReceiverRows
+from heimdall.model.receiver_rows import UNAMBIGUOUS_RECEIVERS, ReceiverRows
 from heimdall.wire.geo import Receiver
 
 Row = Mapping[str, NDArray[np.generic]]
@@ -128,9 +128,9 @@ class _Evidence:
         """Raise `NoCommonSignal` unless enough receivers hear the transmission."""
         if self._heard.sum() >= min(UNAMBIGUOUS_RECEIVERS, len(self._heard)):
             return
-        hearing, deaf = self._names(self._heard), self._names(~self._heard)
+        heard_by, deaf = self._names(self._heard), self._names(~self._heard)
         if self._heard.sum() > 1:
-            found = f"only {hearing} hear a common signal; it is not heard by {deaf}"
+            found = f"only {heard_by} hear a common signal; it is not heard by {deaf}"
         else:
             found = f"no two of {self._names(np.ones_like(self._heard))} hear the same signal"
         band = self.signal_members().get("signal", {}).get("band_hz")

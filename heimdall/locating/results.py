@@ -168,7 +168,7 @@ def _fix(
         "ellipses": written,
         "confidence": confidence,
         "geojson": _NO_FEATURES,
-        "receivers_used": _receivers(job.recording.receivers, output.rows.hearing),
+        "receivers_used": _receivers(job.recording.receivers, output.rows.used),
         "receivers_ignored": [{"id": receiver_id, "reason": reason} for receiver_id, reason in output.rows.ignored],
         "flags": (*flags, "stale") if stale else flags,
         "quality": None,

@@ -12,7 +12,7 @@ from heimdall.job_errors import JobError
 from heimdall.locating.fixes import JobSpec, RawOutput
 from heimdall.model.features import Tensors
 from heimdall.model.model import Model
-from heimdall.model.seating import TOGETHER_IQ, Item, ReceiverRows
+from heimdall.model.receiver_rows import TOGETHER_IQ, Item, ReceiverRows
 
 TIMED_TOGETHER_IQ: Final = 1 << 19
 """Replaces `TOGETHER_IQ` for models that use times of arrival, whose measurement has a larger fixed cost."""
@@ -147,7 +147,7 @@ class Run:
     def _decode(self, sample: Sample) -> Item | None:
         started = time.perf_counter()
         try:
-            item = self.model.seat(sample.job.recording, sample.index)
+            item = self.model.item(sample.job.recording, sample.index)
         except Exception as error:
             self._fail(sample, error)
             return None
@@ -170,7 +170,7 @@ class Run:
         for row, item in items:
             sample = self.samples[row]
             sample.times.features += took
-            self.decoded[sample] = item.seats, item.capture.clipped
+            self.decoded[sample] = item.rows, item.capture.clipped
 
     def _fail(self, sample: Sample, error: Exception) -> None:
         self.errors[sample] = error.detach_traceback() if isinstance(error, JobError) else error

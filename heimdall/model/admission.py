@@ -18,7 +18,7 @@ from heimdall.model.arrival_columns import required_samples
 from heimdall.model.contract.document import ModelContract
 from heimdall.model.contract.inputs import ReceiverIdsInput
 from heimdall.model.contract.receivers import Slots
-from heimdall.model.seating import slot_rows
+from heimdall.model.receiver_rows import slot_rows
 from heimdall.wire.geo import Receiver
 from heimdall.wire.problems import ProblemError
 

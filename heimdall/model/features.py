@@ -29,7 +29,7 @@ from heimdall.model.contract.inputs import (
 )
 from heimdall.model.measures import Measures
 from heimdall.model.receiver_columns import ItemArrivals, ReceiverColumns
-from heimdall.model.seating import Item, ItemGroup, ReceiverRows, Seating
+from heimdall.model.receiver_rows import Item, ItemGroup, ReceiverRows, RowAssigner
 
 Tensors = dict[str, NDArray[np.generic]]
 
@@ -51,7 +51,7 @@ class FeaturePlan:
         self._contract = contract
         self.uses_arrivals = contract.needs_arrivals
         self.uses_path = contract.needs_path
-        self.seating = Seating(contract)
+        self.assigner = RowAssigner(contract)
         """Assigns receivers to rows."""
         self._measures = Measures(contract)
         self._columns = ReceiverColumns(contract)
@@ -67,7 +67,7 @@ class FeaturePlan:
         """Names of the additional tensors that only the checks of a fix use."""
         return self._measures.names
 
-    def seat(self, capture: IqCapture) -> Item:
+    def item(self, capture: IqCapture) -> Item:
         """Assign the receivers of a capture to rows; measure them first if the contract depends on their signals."""
         measured: dict[str, ReceiverFeatures] = {}
 
@@ -78,8 +78,8 @@ class FeaturePlan:
             return tuple(channel for channel in channels if not found.snr_db[channel] > limit)
 
         n_channels = len(capture.samples)
-        seats = self.seating.seat(capture.receivers, n_channels, lambda: mean_power(capture.samples), silent)
-        return Item(capture, seats, measured["all"].of(seats.occupied[1]) if measured else None)
+        assigned = self.assigner.assign(capture.receivers, n_channels, lambda: mean_power(capture.samples), silent)
+        return Item(capture, assigned, measured["all"].of(assigned.occupied[1]) if measured else None)
 
     def _shape_key(self, n_samples: int) -> tuple[int, ...]:
         """The number of frames of each spectrogram."""
@@ -127,7 +127,7 @@ class FeaturePlan:
         return np.ascontiguousarray(tensor.transpose(ordered))
 
     def _write(self, name: str, target: NDArray[Any], group: ItemGroup, timed: list[ItemArrivals] | None) -> None:
-        """Compute one input's features into the rows (B, seat, …) of the items."""
+        """Compute one input's features into the rows (B, receiver, …) of the items."""
         rows, samples = group.rows, group.samples
         match self._contract.inputs[name]:
             case LogMelInput() if len(rows) == target.shape[1]:
@@ -151,9 +151,9 @@ class FeaturePlan:
 
     def _layout_of(self, n_samples: int) -> list[tuple[str, tuple[int, ...], float | bool, str]]:
         """Name, item shape, fill value and dtype of each tensor."""
-        seats = self._contract.capacity
+        capacity = self._contract.capacity
         return [
-            (name, (seats, *self._item_shape(name, n_samples)), self._fill_value(name), bound.dtype)
+            (name, (capacity, *self._item_shape(name, n_samples)), self._fill_value(name), bound.dtype)
             for name, bound in self._contract.inputs.items()
         ]
 
@@ -173,9 +173,9 @@ class FeaturePlan:
         return bound.true_means == "absent" if isinstance(bound, ReceiverMaskInput) else bound.fill
 
 
-def row_digest(tensors: Mapping[str, NDArray[np.generic]], index: int, seats: ReceiverRows) -> bytes:
+def row_digest(tensors: Mapping[str, NDArray[np.generic]], index: int, assigned: ReceiverRows) -> bytes:
     """Digest of an item's row in every tensor and of the origin that decoding uses; 32 bytes."""
-    digest = blake3(repr(seats.origin).encode())
+    digest = blake3(repr(assigned.origin).encode())
     for name in sorted(tensors):
         row = tensors[name][index]
         digest.update(f"{name}{row.dtype}{row.shape}".encode())

@@ -14,7 +14,7 @@ from heimdall.dsp.signal_statistics import CURRENT, STATISTICS, job_statistics
 from heimdall.model.contract.checks import Check, Statistics
 from heimdall.model.contract.document import ModelContract
 from heimdall.model.receiver_columns import ItemArrivals
-from heimdall.model.seating import ItemGroup
+from heimdall.model.receiver_rows import ItemGroup
 
 HEARD: Final = "heimdall.heard"
 """(B, R): 1 if a receiver hears the transmission. Without times of arrival, 1 for every receiver that is not known to
@@ -76,7 +76,7 @@ class Measures:
                 row[HEARD][group.rows] = 1.0
             else:
                 _write_arrivals(row, group.rows, arrivals[index])
-            if item.seats.silent:
+            if item.rows.silent:
                 row[HEARD][group.silent_rows(item)] = 0.0
             if self._familiarity is not None:
                 row[UNFAMILIARITY][:] = self._familiarity(job_statistics(samples))

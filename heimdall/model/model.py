@@ -1,4 +1,4 @@
-"""A loaded model: from a recording to seats, features, raw outputs and fixes."""
+"""A loaded model: from a recording to rows, features, raw outputs and fixes."""
 
 import base64
 import binascii
@@ -18,7 +18,7 @@ from heimdall.model.admission import Admission
 from heimdall.model.contract.document import Golden, ModelContract
 from heimdall.model.features import FeaturePlan, Tensors
 from heimdall.model.outputs import Estimates, read_outputs
-from heimdall.model.seating import Item
+from heimdall.model.receiver_rows import Item
 from heimdall.model.session import OnnxSession
 
 Outputs = dict[str, NDArray[np.generic]]
@@ -31,7 +31,7 @@ class Model:
     Attributes:
         contract: how to feed the graph and how to read it.
         session: runs the graph.
-        plan: seats receivers, and computes the graph's input tensors.
+        plan: assigns receivers to rows, and computes the graph's input tensors.
         admission: checks recordings and fixes.
     """
 
@@ -54,14 +54,14 @@ class Model:
         except ValueError as error:
             raise ModelRejected(f"the contract's features cannot be computed: {error}") from error
 
-    def seat(self, recording: Recording, index: int = 0) -> Item:
-        """Decode one sample of a recording, and seat its receivers.
+    def item(self, recording: Recording, index: int = 0) -> Item:
+        """Decode one sample of a recording, and assign its receivers to rows.
 
         Raises:
             JobError: its samples are not valid, or the model does not accept its receivers.
         """
         capture = decode_capture(recording, index, self.contract.level)
-        return self.plan.seat(capture)
+        return self.plan.item(capture)
 
     def features(self, item: Item) -> Tensors:
         """Compute the input tensors of one item, in canonical axis order.
@@ -119,7 +119,7 @@ class Model:
         else:
             recording = read_sigmf(orjson.dumps(golden.sigmf), _body(golden))
         self.admission.check(recording)
-        item = self.seat(recording)
+        item = self.item(recording)
         feed = self.plan.feed(self.features(item))
         outputs = self.session.run(names, feed)
         return {name: values[0] for name, values in outputs.items()}, feed, item

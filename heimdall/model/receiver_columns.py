@@ -16,7 +16,7 @@ from heimdall.model.contract.document import ModelContract
 from heimdall.model.contract.inputs import Column
 from heimdall.model.contract.timing import Timing
 from heimdall.model.propagation import path_prior
-from heimdall.model.seating import Item, ItemGroup, ReceiverRows
+from heimdall.model.receiver_rows import Item, ItemGroup, ReceiverRows
 from heimdall.wire.geo import Receiver
 from heimdall.wire.transmitter import Transmitter
 
@@ -80,7 +80,7 @@ class ReceiverColumns:
             timed: the item's columns from `arrivals`, if the contract needs them.
         """
         capture, scaling = item.capture, self._inputs[name]
-        known = self._from_metadata(capture.receivers, item.seats, capture.center_frequency_hz, capture.transmitter)
+        known = self._from_metadata(capture.receivers, item.rows, capture.center_frequency_hz, capture.transmitter)
         values = timed | known
         if not scaling.names <= values.keys():
             measured = item.measured or receiver_features(samples, self._rate(capture), self._spec)

@@ -21,7 +21,7 @@ from onnx import TensorProto, helper, numpy_helper
 
 from heimdall.model.contract.document import METADATA_KEY, ModelContract
 from heimdall.model.features import FeaturePlan
-from heimdall.model.seating import Item, ReceiverRows
+from heimdall.model.receiver_rows import Item, ReceiverRows
 from tests.support import models
 from worker.rollout.loading import LoadOptions, load_version
 from worker.rollout.versions import ModelVersion, VersionRecord
@@ -219,9 +219,9 @@ def iq_golden(document: dict[str, Any], shape: Shape = LINEAR) -> dict[str, Any]
     iq = np.frombuffer(body, "<c8").reshape(-1, channels).T.copy()
     plan = FeaturePlan(ModelContract.model_validate(document))
     tensors = plan.allocate(1, iq.shape[1])
-    seats = ReceiverRows((*range(channels), *[-1] * (RECEIVERS - channels)), (), None)
+    assigned = ReceiverRows((*range(channels), *[-1] * (RECEIVERS - channels)), (), None)
     capture = _Capture(iq)
-    plan.fill(tensors, 0, Item(capture, seats))  # type: ignore[arg-type]
+    plan.fill(tensors, 0, Item(capture, assigned))  # type: ignore[arg-type]
     mean = float(tensors[shape.mel].astype(np.float64).mean())
     return {
         "sigmf": metadata(channels),

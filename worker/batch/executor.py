@@ -84,14 +84,14 @@ class Executor:
         fronts = await self._cache.fronts(keys)
         rows = await self._cache.rows([entry.row_key for entry in fronts.values()])
         for job in jobs:
-            recording, seating = job.spec.recording, job.version.model.plan.seating
+            recording, assigner = job.spec.recording, job.version.model.plan.assigner
             for sample, key in zip(job.samples, job.front_keys, strict=False):
                 entry = fronts.get(key)
                 row = rows.get(entry.row_key) if entry else None
                 self._metrics.cache.labels("front", "hit" if row else "miss").inc()
                 if entry is not None and row is not None:
-                    seated = seating.reseat(recording.receivers, recording.channels, entry.channels, entry.silent)
-                    outputs.samples[sample] = RawOutput(seated, row, entry.clipped, cache_hit=True)
+                    assigned = assigner.restore(recording.receivers, recording.channels, entry.channels, entry.silent)
+                    outputs.samples[sample] = RawOutput(assigned, row, entry.clipped, cache_hit=True)
                     outputs.row_keys[sample] = entry.row_key
 
     async def fill(self, runs: Sequence[PlannedRun], outputs: BatchOutputs) -> list[FilledRun]:
@@ -124,8 +124,8 @@ class Executor:
         for job, results, _ in jobs:
             for sample, key, result in zip(job.samples, job.front_keys, results, strict=False):
                 if isinstance(result, LocatedSample):
-                    seated, row, clipped, cache_hit = result.output
-                    fronts[key] = FrontEntry(outputs.row_keys[sample], seated.channels, clipped, seated.silent)
+                    assigned, row, clipped, cache_hit = result.output
+                    fronts[key] = FrontEntry(outputs.row_keys[sample], assigned.channels, clipped, assigned.silent)
                     if not cache_hit:
                         rows[outputs.row_keys[sample]] = dict(row)
         await self._cache.store(fronts, rows)
@@ -170,8 +170,8 @@ class Executor:
         for sample, key in keys.items():
             self._metrics.cache.labels("row", "hit" if key in rows else "miss").inc()
             if key in rows:
-                seated, clipped = run.decoded[sample]
-                outputs.samples[sample] = RawOutput(seated, rows[key], clipped, cache_hit=True)
+                assigned, clipped = run.decoded[sample]
+                outputs.samples[sample] = RawOutput(assigned, rows[key], clipped, cache_hit=True)
         return filled.part(row for row, sample in enumerate(run.samples) if sample not in outputs.samples)
 
     async def _isolating(self, filled: FilledRun, outputs: BatchOutputs) -> None:

@@ -1,6 +1,6 @@
 """Cache raw model outputs in two levels. A failure of the cache counts as a miss.
 
-The front level maps body and canonical metadata to a row key, and to what else the features would yield (seats,
+The front level maps body and canonical metadata to a row key, and to what else the features would yield (rows,
 clipping). A hit skips the features. The row level maps model, contract, input tensors and all that decoding reads to
 one row of each output. Results are decoded again from the row.
 """

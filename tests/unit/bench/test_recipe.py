@@ -87,7 +87,7 @@ def test_the_tensors_are_the_workers(workload: Workload, tmp_path: Path) -> None
     path = build(workload.plan, tmp_path, job)
     session = OnnxSession(path, SessionOptions())
     model = Model.of(Recipe(path).contract, session)
-    fed = model.plan.feed(model.features(model.seat(read_sigmf(job.sigmf, job.body))))
+    fed = model.plan.feed(model.features(model.item(read_sigmf(job.sigmf, job.body))))
     for name, tensor in Recipe(path).features([job]).items():
         np.testing.assert_allclose(tensor, fed[name], rtol=1e-6, atol=1e-6)
 

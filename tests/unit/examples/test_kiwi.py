@@ -31,8 +31,8 @@ def test_dcf77_is_located_by_three_receivers(tmp_path: Path, name: str, limit_m:
     capture = with_time_sigma(loaded.capture, 100.0)
     recording = read_sigmf(json.dumps(capture.metadata()), capture.body())
     model.admission.check(recording)
-    item = model.seat(recording)
-    fix = model.read(model.run(model.features(item)), [item.seats.origin]).items[0]
+    item = model.item(recording)
+    fix = model.read(model.run(model.features(item)), [item.rows.origin]).items[0]
     offset = np.array(wgs84_to_enu(fix.latitude_deg, fix.longitude_deg, *TRANSMITTER)).reshape(2)
     assert np.hypot(*offset) < limit_m
     assert offset @ np.linalg.solve(fix.covariance_m2, offset) < chi_square_scale(0.9) ** 2
@@ -48,4 +48,4 @@ def test_a_model_for_receivers_anywhere_reproduces_itself(tmp_path: Path) -> Non
     assert item is not None
     for name, values in contract.golden[0].expected.items():
         assert np.abs(outputs[name] - np.array(values)).max() < 1e-4
-    assert item.seats.origin is not None
+    assert item.rows.origin is not None

@@ -79,8 +79,8 @@ def test_fresh_scenes_are_located_to_some_tens_of_metres(model: tuple[Network, M
     network, loaded = model
     errors, covered = [], []
     for scene in fresh_scenes(network, 40, 5, conditions=Conditions(echo_s=0.3e-6)):
-        item = loaded.seat(read_sigmf(json.dumps(scene.metadata), scene.body))
-        fixes = loaded.read(loaded.run(loaded.features(item)), [item.seats.origin])
+        item = loaded.item(read_sigmf(json.dumps(scene.metadata), scene.body))
+        fixes = loaded.read(loaded.run(loaded.features(item)), [item.rows.origin])
         assert fixes.faults == (None,)
         fix = fixes.items[0]
         errors.append(geodesic_distance_m(fix.latitude_deg, fix.longitude_deg, scene.latitude_deg, scene.longitude_deg))
@@ -99,5 +99,5 @@ def test_every_fault_makes_a_job_that_the_model_takes(fault: Any) -> None:
     read = Model.of(ModelContract.model_validate_json(loaded.metadata[METADATA_KEY]), loaded)
     recording = read_sigmf(json.dumps(tampered.metadata), tampered.body)
     read.admission.check(recording)
-    item = read.seat(recording)
-    assert read.read(read.run(read.features(item)), [item.seats.origin]).faults == (None,)
+    item = read.item(recording)
+    assert read.read(read.run(read.features(item)), [item.rows.origin]).faults == (None,)

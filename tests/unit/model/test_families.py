@@ -53,23 +53,23 @@ def contract_of(model):
 
 
 def tensors_of(model, heard):
-    """Compute the inputs of the graph, and the seats of the receivers."""
+    """Compute the inputs of the graph, and the rows of the receivers."""
     contract = contract_of(model)
     plan = FeaturePlan(contract)
     recording = read_sigmf(orjson.dumps(heard.sigmf()), heard.body())
     Admission(contract).check(recording)
-    item = plan.seat(decode_capture(recording, 0, contract.level))
+    item = plan.item(decode_capture(recording, 0, contract.level))
     tensors = plan.allocate(1, item.capture.samples.shape[1])
     plan.fill(tensors, 0, item)
-    return plan.feed(tensors), item.seats
+    return plan.feed(tensors), item.rows
 
 
 def answers_of(model, heard, directory):
-    """Compute the raw outputs of the graph, and the seats of the receivers."""
+    """Compute the raw outputs of the graph, and the rows of the receivers."""
     onnx.save(model.graph, directory / "model.onnx")
-    feed, seats = tensors_of(model, heard)
+    feed, assigned = tensors_of(model, heard)
     outputs = OnnxSession(directory / "model.onnx", SessionOptions()).run(contract_of(model).outputs, feed)
-    return outputs, seats
+    return outputs, assigned
 
 
 def loaded(model, directory):
@@ -94,8 +94,8 @@ def test_a_family_proves_itself_by_its_contract(name, tmp_path):
 def test_fixes_are_those_computed_by_hand(name, count, samples, tmp_path):
     """From IQ to position and covariance, the worker agrees with the formulas."""
     model, heard = family(name), scene(count, NETWORK[:count], samples)
-    outputs, seats = answers_of(model, heard, tmp_path)
-    fix, expected = read_outputs(contract_of(model), outputs, [seats.origin]), model.expected(heard)
+    outputs, assigned = answers_of(model, heard, tmp_path)
+    fix, expected = read_outputs(contract_of(model), outputs, [assigned.origin]), model.expected(heard)
     places = (fix.longitude_deg[0], fix.latitude_deg[0], expected.longitude, expected.latitude)
     assert Geod(ellps="WGS84").inv(*places)[2] < 1.0
     spread = 1e-3 * np.trace(expected.covariance)
@@ -253,10 +253,10 @@ def test_the_strongest_are_chosen_by_their_level_at_the_antenna():
     """With levels in dBm, a loud recording of a receiver with a low full scale is a weak signal."""
     heard = scene(63, EVERYBODY)
     model = family("triangulation_model")
-    feed, seats = tensors_of(model, heard)
-    assert list(seats.channels) == model.kept(heard)
-    assert seats.channels != tensors_of(family("heimdall_net"), heard)[1].channels
-    assert seats.origin == pytest.approx(centroid(heard.of(model.kept(heard))))
+    feed, assigned = tensors_of(model, heard)
+    assert list(assigned.channels) == model.kept(heard)
+    assert assigned.channels != tensors_of(family("heimdall_net"), heard)[1].channels
+    assert assigned.origin == pytest.approx(centroid(heard.of(model.kept(heard))))
     expected = triangulation_columns(heard.of(model.kept(heard)))
     np.testing.assert_allclose(feed["receiver_features"][0], expected, atol=1e-5)
 
@@ -264,8 +264,8 @@ def test_the_strongest_are_chosen_by_their_level_at_the_antenna():
 def test_the_altitude_can_be_held_at_zero():
     """A model trained without altitudes gets 0 for any receiver, and positions relative to the centroid."""
     heard = scene(64, NETWORK)
-    feed, seats = tensors_of(family("heimdall_net"), heard)
-    places = np.array([[p.latitude - seats.origin[0], p.longitude - seats.origin[1], 0] for p in NETWORK])
+    feed, assigned = tensors_of(family("heimdall_net"), heard)
+    places = np.array([[p.latitude - assigned.origin[0], p.longitude - assigned.origin[1], 0] for p in NETWORK])
     np.testing.assert_allclose(feed["positions"][0, :7], places, atol=1e-6)
     np.testing.assert_allclose(feed["features"][0, :7, 3:], places, atol=1e-6)
     assert not feed["positions"][0, 7:].any()

@@ -10,7 +10,7 @@ from heimdall.job_errors import NonFiniteIq
 from heimdall.jobs.recording import IqCapture
 from heimdall.model.contract.document import ModelContract
 from heimdall.model.features import FeaturePlan, row_digest
-from heimdall.model.seating import Item, ReceiverRows
+from heimdall.model.receiver_rows import Item, ReceiverRows
 from heimdall.wire.geo import Point, Receiver
 from tests.support.graphs import contract, mask_input, mel_input
 
@@ -36,7 +36,7 @@ def iq_of(seed, channels, n=512):
 
 
 def item_of(samples, channels=(0, 1, -1), *, origin=None, receivers=None, frequency=None, rate=RATE, level="dbfs"):
-    """Build an item with these seats."""
+    """Build an item with these rows."""
     named = receivers_of(len(samples)) if receivers is None else receivers
     return Item(IqCapture(samples, rate, frequency, named, False, level), ReceiverRows(channels, (), origin))
 
@@ -234,7 +234,7 @@ def test_the_features_of_an_item_are_the_same_bits_in_any_batch(seeds, row):
     batch, alone = filled(plan, *items), filled(plan, items[row])
     for name, tensor in batch.items():
         assert tensor[row].tobytes() == alone[name][0].tobytes()
-    assert row_digest(batch, row, items[row].seats) == row_digest(alone, 0, items[row].seats)
+    assert row_digest(batch, row, items[row].rows) == row_digest(alone, 0, items[row].rows)
 
 
 @pytest.mark.parametrize("channels", [(0, 1, -1), (-1, 1, 0), (2, 0, 1)])
@@ -250,7 +250,7 @@ def test_the_features_of_an_item_are_the_same_bits_in_any_batch(seeds, row):
     ],
 )
 def test_items_filled_in_at_once_have_the_bits_of_each_alone(bound, channels):
-    """Tested for every kind of feature and any seats."""
+    """Tested for every kind of feature and any rows."""
     plan = plan_of({"x": bound})
     items = [item_of(iq_of(seed, max(channels) + 1), channels) for seed in range(4)]
     one_by_one, at_once = filled(plan, *items), plan.allocate(5, 512)
@@ -346,19 +346,19 @@ def test_an_impossible_spectrogram_is_found_at_once():
 
 def test_the_digest_of_a_row_tells_inputs_apart():
     """Names, dtypes, shapes, values and the origin make a difference."""
-    seats = ReceiverRows((0,), (), None)
+    assigned = ReceiverRows((0,), (), None)
     tensors = {"a": np.zeros((1, 2), np.float32), "b": np.ones((1, 2), np.float32)}
     variants = [
-        (tensors, seats),
-        ({"a": tensors["b"], "b": tensors["a"]}, seats),
-        ({"a": tensors["a"].astype(np.int32), "b": tensors["b"]}, seats),
-        ({"a": tensors["a"].astype(np.float16), "b": tensors["b"]}, seats),
-        ({"a": tensors["a"].reshape(1, 2, 1), "b": tensors["b"]}, seats),
-        ({"a": tensors["a"], "c": tensors["b"]}, seats),
+        (tensors, assigned),
+        ({"a": tensors["b"], "b": tensors["a"]}, assigned),
+        ({"a": tensors["a"].astype(np.int32), "b": tensors["b"]}, assigned),
+        ({"a": tensors["a"].astype(np.float16), "b": tensors["b"]}, assigned),
+        ({"a": tensors["a"].reshape(1, 2, 1), "b": tensors["b"]}, assigned),
+        ({"a": tensors["a"], "c": tensors["b"]}, assigned),
         (tensors, ReceiverRows((0,), (), (45.0, 7.0))),
-        ({"a": np.zeros((1, 0), np.float32)}, seats),
+        ({"a": np.zeros((1, 0), np.float32)}, assigned),
     ]
     digests = [row_digest(t, 0, s) for t, s in variants]
     assert len(set(digests)) == len(digests)
     assert {len(d) for d in digests} == {32}
-    assert row_digest(dict(reversed(tensors.items())), 0, seats) == digests[0]
+    assert row_digest(dict(reversed(tensors.items())), 0, assigned) == digests[0]

@@ -12,7 +12,7 @@ from heimdall.jobs.recording import IqCapture, Recording
 from heimdall.model.admission import Admission
 from heimdall.model.contract.document import ModelContract
 from heimdall.model.features import FeaturePlan
-from heimdall.model.seating import Item, ReceiverRows
+from heimdall.model.receiver_rows import Item, ReceiverRows
 from heimdall.wire.geo import Point, Receiver
 from tests.unit.dsp.test_arrival import RATE_HZ, SAMPLES, scene
 
@@ -68,16 +68,18 @@ def recording(count: int = 4, samples: int = SAMPLES, rate: float = RATE_HZ, **s
     )
 
 
-def columns(contract: ModelContract, iq: np.ndarray, seats: tuple[int, ...], *named: Receiver) -> dict[str, np.ndarray]:
+def columns(
+    contract: ModelContract, iq: np.ndarray, assigned: tuple[int, ...], *named: Receiver
+) -> dict[str, np.ndarray]:
     """Compute each column over the receiver axis."""
     plan = FeaturePlan(contract)
-    item = Item(IqCapture(iq, RATE_HZ, None, named, clipped=False), ReceiverRows(seats, (), (45.0, 7.0)))
+    item = Item(IqCapture(iq, RATE_HZ, None, named, clipped=False), ReceiverRows(assigned, (), (45.0, 7.0)))
     tensors = plan.allocate(1, iq.shape[1])
     plan.fill(tensors, 0, item)
     return dict(zip(COLUMNS, tensors["x"][0].T, strict=True))
 
 
-def test_columns_hold_what_is_measured_of_the_receivers_that_are_seated() -> None:
+def test_columns_hold_what_is_measured_of_the_receivers_that_have_a_row() -> None:
     """Nanoseconds, corrected by the clock offset, each in its row; empty rows have the fill."""
     truth = scene(1, receivers=3)
     named = tuple(

@@ -39,12 +39,12 @@ def loaded(model, directory):
 
 
 def located(version, heard):
-    """Compute the fix of a recording, and the seats of its receivers."""
+    """Compute the fix of a recording, and the rows of its receivers."""
     model = version.model
     read = read_sigmf(orjson.dumps(heard.sigmf()), heard.body())
     model.admission.check(read)
-    item = model.seat(read)
-    return model.read(model.run(model.features(item)), [item.seats.origin]), item.seats
+    item = model.item(read)
+    return model.read(model.run(model.features(item)), [item.rows.origin]), item.rows
 
 
 @pytest.mark.parametrize("level", LEVELS)
@@ -84,33 +84,36 @@ def test_fixes_are_those_of_upstream(name, level, silent, tmp_path):
     """Within 1 m and 0.1 % of float64, whichever receivers have no signal; these are reported as ignored."""
     model = UPSTREAM[name]()
     heard = recording(len(silent), NETWORK[:3] if name == "localization_net" else NETWORK, level, silent)
-    fix, seats = located(loaded(model, tmp_path), heard)
+    fix, assigned = located(loaded(model, tmp_path), heard)
     expected = model.expected(heard)
     places = (fix.longitude_deg[0], fix.latitude_deg[0], expected.longitude, expected.latitude)
     assert Geod(ellps="WGS84").inv(*places)[2] < 1.0
     spread = 1e-3 * np.trace(expected.covariance)
     np.testing.assert_allclose(fix.covariance_m2[0], expected.covariance, rtol=0, atol=spread)
     if name != "localization_net":
-        assert (list(silent), 7 - len(silent)) == (list(seats.silent), sum(hearing(heard)))
-        assert [name for name, _ in seats.ignored] == [NETWORK[row].name for row in silent]
-        assert seats.origin == pytest.approx(centroid(heard))
+        assert (list(silent), 7 - len(silent)) == (list(assigned.silent), sum(hearing(heard)))
+        assert [name for name, _ in assigned.ignored] == [NETWORK[row].name for row in silent]
+        assert assigned.origin == pytest.approx(centroid(heard))
 
 
 def test_where_nobody_has_a_signal_the_origin_is_everybodys_centroid(tmp_path):
     """This is upstream's behaviour; the mask shows that no receiver has a signal."""
     heard = recording(5, NETWORK, "full scale", silent=range(7))
-    _, seats = located(loaded(heimdall_net(), tmp_path), heard)
-    assert seats.origin == pytest.approx(np.mean([(p.latitude, p.longitude) for p in NETWORK], axis=0))
-    assert seats.hearing == ()
-    assert seats.few
+    _, assigned = located(loaded(heimdall_net(), tmp_path), heard)
+    assert assigned.origin == pytest.approx(np.mean([(p.latitude, p.longitude) for p in NETWORK], axis=0))
+    assert assigned.used == ()
+    assert assigned.few
 
 
-def test_seats_are_the_same_from_the_cache(tmp_path):
+def test_rows_are_the_same_from_the_cache(tmp_path):
     """The cache keeps the result of the samples, which are not needed again."""
     version, heard = loaded(triangulation_model(), tmp_path), recording(6, NETWORK, "full scale", (1, 4))
-    _, seats = located(version, heard)
+    _, assigned = located(version, heard)
     read = read_sigmf(orjson.dumps(heard.sigmf()), heard.body())
-    assert version.model.plan.seating.reseat(read.receivers, read.channels, seats.channels, seats.silent) == seats
+    assert (
+        version.model.plan.assigner.restore(read.receivers, read.channels, assigned.channels, assigned.silent)
+        == assigned
+    )
 
 
 def test_together_as_alone(tmp_path):
@@ -119,7 +122,7 @@ def test_together_as_alone(tmp_path):
     items = []
     for seed, silent in enumerate([(1,), (), (2, 6)]):
         heard = recording(seed, NETWORK, "full scale", silent, seconds=0.2)
-        items.append(model.seat(read_sigmf(orjson.dumps(heard.sigmf()), heard.body())))
+        items.append(model.item(read_sigmf(orjson.dumps(heard.sigmf()), heard.body())))
     together = model.plan.allocate(3, 10_000)
     model.plan.fill(together, 0, *items)
     for row, item in enumerate(items):

@@ -129,7 +129,7 @@ def test_an_item_does_not_depend_on_its_batch():
         layout = Layout.random(rng, count, 80e3, distance=(0, 2))
         lengths_m = layout.straight_m(9e3 if transmitter else 0.0) + fault_m * (np.arange(count) == 1)
         jobs.append(layout.arrivals(lengths_m, 100.0, rng, transmitter=transmitter))
-    each = [model.features(model.seat(read_json(job.model_dump_json().encode()))) for job in jobs]
+    each = [model.features(model.item(read_json(job.model_dump_json().encode()))) for job in jobs]
     each.append(model.plan.allocate(1, 0))
     together = model.run({name: np.concatenate([one[name] for one in each]) for name in each[0]})
     assert together["left_out"].sum(axis=1).tolist() == [0, 1, 0, 1, 0, 0]

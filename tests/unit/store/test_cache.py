@@ -43,7 +43,7 @@ def test_a_row_may_be_a_view():
 
 @given(st.binary(max_size=40), st.lists(st.integers(-1, 63), max_size=64), st.booleans())
 def test_a_front_entry_reads_back(key, channels, clipped):
-    """Row key, seats and the flag."""
+    """Row key, rows and the flag."""
     entry = FrontEntry(key, tuple(channels), clipped)
     assert _read_front(_write_front(entry)) == entry
 

@@ -20,7 +20,7 @@ from heimdall.jobs.recording import Recording
 from heimdall.model.features import Tensors
 from heimdall.model.model import Model, Outputs
 from heimdall.model.outputs import Estimate
-from heimdall.model.seating import Item
+from heimdall.model.receiver_rows import Item
 from heimdall.wire.job import JOB_ID, JSON_CONTENT_TYPE, JobHeaders
 from heimdall.wire.validation import explain
 from worker.child import Line, Tell
@@ -73,7 +73,7 @@ class Rerun:
             self._locate(version.model, recording, index)
 
     def _locate(self, model: Model, recording: Recording, index: int) -> None:
-        item = self._step("decode", lambda: model.seat(recording, index), _describe_item)
+        item = self._step("decode", lambda: model.item(recording, index), _describe_item)
         tensors = self._step("features", lambda: model.features(item), _describe_tensors)
         outputs = self._step("inference", lambda: _infer(model, tensors), _describe_outputs)
         self._step("fix", lambda: _read_fix(model, outputs, item), _describe_fix)
@@ -142,7 +142,7 @@ def _infer(model: Model, tensors: Tensors) -> Outputs:
 
 
 def _read_fix(model: Model, outputs: Outputs, item: Item) -> Estimate:
-    fixes = model.read(outputs, [item.seats.origin])
+    fixes = model.read(outputs, [item.rows.origin])
     if fixes.faults[0] is not None:
         raise InferenceFailed(fixes.faults[0])
     return fixes.items[0]
@@ -160,7 +160,7 @@ def _describe_recording(recording: Recording) -> str:
 def _describe_item(item: Item) -> str:
     samples, greatest = item.capture.samples, abs(item.capture.samples).max()
     peak = f"{greatest:.3g} of full scale" if item.capture.level == "dbfs" else f"{greatest**2:.3g} mW"
-    ignored = "".join(f"; {receiver} ignored: {why}" for receiver, why in item.seats.ignored)
+    ignored = "".join(f"; {receiver} ignored: {why}" for receiver, why in item.rows.ignored)
     return f"{samples.shape[0]} x {samples.shape[1]} samples, peak {peak}{ignored}"
 
 

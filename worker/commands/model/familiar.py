@@ -13,7 +13,7 @@ from heimdall.model.admission import Admission
 from heimdall.model.contract.document import ModelContract
 from heimdall.model.features import FeaturePlan
 from heimdall.model.measures import Floats, fit
-from heimdall.model.seating import ItemGroup
+from heimdall.model.receiver_rows import ItemGroup
 from worker.commands.model.inputs import (
     Document,
     NoSuchModel,
@@ -99,4 +99,4 @@ def statistics_of(contract: ModelContract, recordings: Iterable[Recording]) -> I
         admission.check(recording)
         for index in range(len(recording.ranges)):
             capture = decode_capture(recording, index, contract.level)
-            yield job_statistics(ItemGroup.of([plan.seat(capture)], contract.level).samples[0])
+            yield job_statistics(ItemGroup.of([plan.item(capture)], contract.level).samples[0])

@@ -12,7 +12,7 @@ from heimdall.job_errors import JobError
 from heimdall.model.contract.document import Golden
 from heimdall.model.model import Model, Outputs
 from heimdall.model.outputs import Estimates
-from heimdall.model.seating import Item
+from heimdall.model.receiver_rows import Item
 from worker.commands.model.check.report import Report
 from worker.commands.model.check.synthetic import Batch, metres, run_batch
 
@@ -46,7 +46,7 @@ def golden_answers(model: Model) -> Iterator[tuple[Outputs, Estimates]]:
 
 
 def _alone(model: Model, item: Item) -> Batch:
-    return Batch(("golden",), model.features(item), (item.seats.origin,))
+    return Batch(("golden",), model.features(item), (item.rows.origin,))
 
 
 def _check(model: Model, golden: Golden, where: str, report: Report) -> None:

@@ -188,7 +188,7 @@ def batch_of(model: Model, recordings: Sequence[SyntheticRecording]) -> tuple[Ba
     for made in recordings:
         try:
             model.admission.check(made.recording)
-            items.append((made.label, model.seat(made.recording)))
+            items.append((made.label, model.item(made.recording)))
         except JobError as error:
             refused.append((made.label, error))
     longest = max((item.capture.samples.shape[1] for _, item in items), default=model.contract.required_samples)
@@ -200,8 +200,8 @@ def batch_of(model: Model, recordings: Sequence[SyntheticRecording]) -> tuple[Ba
             computed.append(row)
         except JobError as error:
             refused.append((label, error))
-    labels, origins = tuple(label for label, _ in items), tuple(item.seats.origin for _, item in items)
-    unheard = frozenset(label for label, item in items if not item.seats.hearing)
+    labels, origins = tuple(label for label, _ in items), tuple(item.rows.origin for _, item in items)
+    unheard = frozenset(label for label, item in items if not item.rows.used)
     return Batch(labels, tensors, origins, unheard).part(computed), refused
 
 

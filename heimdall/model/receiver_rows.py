@@ -30,7 +30,7 @@ class ReceiverRows:
         channels: channel in each row of the receiver axis; -1 = empty.
         ignored: receivers that are not used: (id, reason).
         origin: (latitude, longitude) of the origin of relative positions, degrees; None for absolute ones.
-        silent: seated channels without a signal, if the contract distinguishes them.
+        silent: channels with a row but without a signal, if the contract distinguishes them.
     """
 
     channels: tuple[int, ...]
@@ -44,18 +44,18 @@ class ReceiverRows:
         return _occupied(self.channels)
 
     @property
-    def hearing(self) -> tuple[int, ...]:
-        """Seated channels that are not known to have no signal."""
-        return _hearing(self.channels, self.silent)
+    def used(self) -> tuple[int, ...]:
+        """Channels with a row that are not known to have no signal."""
+        return _used(self.channels, self.silent)
 
     @property
     def few(self) -> bool:
         """Whether too few receivers were used for an unambiguous position, although the model accepts more."""
-        return len(self.hearing) < UNAMBIGUOUS_RECEIVERS <= len(self.channels)
+        return len(self.used) < UNAMBIGUOUS_RECEIVERS <= len(self.channels)
 
 
-class Seating:
-    """Seats receivers by the contract: in their slots, or the strongest in the order of their channels.
+class RowAssigner:
+    """Assigns receivers to rows by the contract: to their slots, or the strongest in the order of their channels.
 
     Args:
         contract: the model's.
@@ -65,10 +65,10 @@ class Seating:
         self._contract = contract
         self._needs_signals = contract.needs_signals
         self._rows = slot_rows(contract)
-        self._seat_all = lru_cache(maxsize=256)(partial(self._seat, powers=_never_needed, silent=None))
-        """Cached seats of jobs whose receivers all have a row: in a fixed network, every job has the same."""
+        self._assign_all = lru_cache(maxsize=256)(partial(self._assign, powers=_never_needed, silent=None))
+        """Cached rows of jobs whose receivers all have a row: in a fixed network, every job has the same."""
 
-    def seat(
+    def assign(
         self,
         receivers: tuple[Receiver, ...],
         n_channels: int,
@@ -84,10 +84,10 @@ class Seating:
             silent: returns the channels without a signal; called only if the contract depends on it.
         """
         if self._needs_signals or n_channels > self._contract.capacity:
-            return self._seat(receivers, n_channels, powers, silent)
-        return self._seat_all(receivers, n_channels)
+            return self._assign(receivers, n_channels, powers, silent)
+        return self._assign_all(receivers, n_channels)
 
-    def _seat(
+    def _assign(
         self,
         receivers: Sequence[Receiver],
         n_channels: int,
@@ -99,24 +99,24 @@ class Seating:
             channels = [-1] * capacity
             for channel, receiver in enumerate(receivers):
                 channels[self._rows[receiver.id]] = channel
-            return self._seats(channels, (), receivers, range(n_channels), silent)
+            return self._with_signals(channels, (), receivers, range(n_channels), silent)
         kept = list(range(n_channels))
         if n_channels > capacity:
             kept = sorted(np.argsort(-powers(), kind="stable")[:capacity].tolist())
         dropped = sorted(set(range(n_channels)) - set(kept))
         reason = f"the model takes {capacity} receivers: the strongest were kept"
         ignored = tuple((receivers[c].id if receivers else f"channel {c}", reason) for c in dropped)
-        return self._seats(kept + [-1] * (capacity - len(kept)), ignored, receivers, kept, silent)
+        return self._with_signals(kept + [-1] * (capacity - len(kept)), ignored, receivers, kept, silent)
 
-    def reseat(
+    def restore(
         self, receivers: tuple[Receiver, ...], n_channels: int, channels: Sequence[int], silent: tuple[int, ...] = ()
     ) -> ReceiverRows:
-        """Restore the seats of an identical earlier job without its samples."""
+        """Restore the rows of an identical earlier job without its samples."""
         kept = set(channels)
         powers = np.array([1.0 if channel in kept else 0.0 for channel in range(n_channels)])
-        return self.seat(receivers, n_channels, lambda: powers, lambda _: silent)
+        return self.assign(receivers, n_channels, lambda: powers, lambda _: silent)
 
-    def _seats(
+    def _with_signals(
         self,
         channels: Sequence[int],
         ignored: tuple[tuple[str, str], ...],
@@ -126,7 +126,7 @@ class Seating:
     ) -> ReceiverRows:
         if not self._needs_signals:
             return ReceiverRows(tuple(channels), ignored, self._origin(receivers, kept, ()))
-        assert silent is not None, "who seats for such a contract has the samples"
+        assert silent is not None, "callers for such a contract have the samples"
         without = silent(kept)
         limit = self._contract.measurement.signal_above_db
         names = ((receivers[c].id if receivers else f"channel {c}") for c in without)
@@ -142,8 +142,8 @@ class Seating:
             case "centroid":
                 return centroid([receivers[channel].geolocation for channel in kept])
             case "signal_centroid":
-                hearing = [channel for channel in kept if channel not in silent] or kept
-                return centroid([receivers[channel].geolocation for channel in hearing])
+                with_signal = [channel for channel in kept if channel not in silent] or kept
+                return centroid([receivers[channel].geolocation for channel in with_signal])
             case None:
                 return None
 
@@ -163,40 +163,40 @@ def centroid(places: Sequence[Point]) -> tuple[float, float]:
 
 
 def _never_needed() -> NDArray[np.float64]:
-    raise AssertionError("powers decide only where there are more receivers than seats")
+    raise AssertionError("powers decide only where there are more receivers than rows")
 
 
 @lru_cache(maxsize=1024)
 def _occupied(channels: tuple[int, ...]) -> tuple[NDArray[np.intp], NDArray[np.intp]]:
-    # Most jobs of a network have the same seats.
-    sitting = np.asarray(channels, dtype=np.intp)
-    rows = np.flatnonzero(sitting >= 0)
-    taken = sitting[rows]
+    # Most jobs of a network have the same rows.
+    by_row = np.asarray(channels, dtype=np.intp)
+    rows = np.flatnonzero(by_row >= 0)
+    taken = by_row[rows]
     for shared in (rows, taken):
         shared.flags.writeable = False
     return rows, taken
 
 
 @lru_cache(maxsize=1024)
-def _hearing(channels: tuple[int, ...], silent: tuple[int, ...]) -> tuple[int, ...]:
+def _used(channels: tuple[int, ...], silent: tuple[int, ...]) -> tuple[int, ...]:
     return tuple(channel for channel in channels if channel >= 0 and channel not in silent)
 
 
 class Item(NamedTuple):
-    """A capture and the seats of its receivers.
+    """A capture and the rows of its receivers.
 
     Attributes:
-        measured: figures of the receivers in the order of their rows, if seating needed them.
+        measured: figures of the receivers in the order of their rows, if assigning the rows needed them.
     """
 
     capture: IqCapture
-    seats: ReceiverRows
+    rows: ReceiverRows
     measured: ReceiverFeatures | None = None
 
     @property
     def layout(self) -> tuple[tuple[int, ...], tuple[int, ...]]:
         """Key that must be equal for items computed together: shape of the samples, and channel per row."""
-        return self.capture.samples.shape, self.seats.channels
+        return self.capture.samples.shape, self.rows.channels
 
 
 @dataclass(frozen=True, slots=True)
@@ -210,7 +210,7 @@ class ItemGroup:
 
     def silent_rows(self, item: Item) -> NDArray[np.intp]:
         """Rows of an item's receivers that have no signal."""
-        return self.rows[np.isin(self.channels, item.seats.silent)]
+        return self.rows[np.isin(self.channels, item.rows.silent)]
 
     @classmethod
     def of(cls, items: Sequence[Item], level: Level) -> "ItemGroup":
@@ -229,7 +229,7 @@ class ItemGroup:
                 raise ValueError(f"the capture is in {item.capture.level}, the contract in {level}")
             if item.layout != layout:
                 raise ValueError(f"items of the layouts {layout} and {item.layout} are not alike")
-        rows, channels = items[0].seats.occupied
+        rows, channels = items[0].rows.occupied
         recorded = [item.capture.samples for item in items]
         samples = recorded[0][np.newaxis] if len(recorded) == 1 else np.array(recorded)
         in_order = channels.tolist() == list(range(samples.shape[1]))

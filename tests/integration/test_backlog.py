@@ -9,7 +9,8 @@ from heimdall.amqp.subscriber import RawEvent
 from heimdall.gateway.events import EventHub
 from heimdall.gateway.tokens import Caller, Role
 from tests.support.teller import Teller
-from tests.unit.client.fakes import Proxy, eventually
+from tests.support.waiting import until
+from tests.unit.client.fakes import Proxy
 
 
 async def test_the_broker_keeps_the_latest_events_until_they_are_read(amqp_url: str, teller: Teller) -> None:
@@ -26,7 +27,7 @@ async def test_the_broker_keeps_the_latest_events_until_they_are_read(amqp_url: 
         await backlog.read()
         assert ids() == ["job-2", "job-3", "job-4"]
         await teller.locate("live")
-        await eventually(lambda: ids()[3:] == ["live"], timeout=20)
+        await until(lambda: ids()[3:] == ["live"])
         await backlog.pause()
         await teller.locate("later")
         assert ids()[4:] == []
@@ -40,12 +41,12 @@ async def test_a_stream_resumed_after_a_lost_connection_has_a_gap(amqp_url: str,
     async with proxy.running() as url:
         hub = EventHub(url, 10)
         running = asyncio.create_task(hub.run())
-        await eventually(lambda: hub.trouble is None, timeout=20)
+        await until(lambda: hub.trouble is None)
         await teller.locate("before", times=2)
         hub.close(await hub.open(everybody, None, None))
         proxy.cut()
-        await eventually(lambda: hub.trouble is not None, timeout=20)
-        await eventually(lambda: hub.trouble is None, timeout=20)
+        await until(lambda: hub.trouble is not None)
+        await until(lambda: hub.trouble is None)
         await teller.locate("after")
         frames = (await hub.open(everybody, None, "before/0")).frames()
         reported = [await anext(frames) for _ in range(3)]

@@ -52,21 +52,20 @@ class Cell(NamedTuple):
                 act()
 
 
-def table(heading: str) -> list[Cell]:
-    """The cells of the first table under a heading of the page."""
-    section = PAGE.split(f"\n## {heading}\n")[1].split("\n## ")[0]
-    head, _, *rows = [
-        [cell.strip() for cell in line.strip("|").split(" | ")] for line in section.splitlines() if line[:1] == "|"
-    ]
-    users = [name.strip("` |") for name in head[1:]]
+def table(heading: str, users: list[str]) -> list[Cell]:
+    """Every action in the table under a heading of the page, for every user."""
+    section = PAGE.split(f"\n## {heading}\n")[1].split("\n## ")[0].replace("`", "")
+    _, *rows = re.findall(r"^\| (.+) \| (.+) \|$", section, re.MULTILINE)
     return [
-        Cell(row[0].strip("| ").replace("`", ""), user, {"yes": True, "no": False}[may.strip("| ")])
-        for row in rows
-        for user, may in zip(users, row[1:], strict=True)
+        Cell(action, user, who == "everybody" or user in who.split(", "))
+        for who, actions in rows
+        for action in actions.split("; ")
+        for user in users
     ]
 
 
-AMQP_CELLS, REDIS_CELLS = table("RabbitMQ"), table("Redis")
+AMQP_CELLS = table("RabbitMQ", ["acquisition", "client", "worker", "operator", "replay", "monitor"])
+REDIS_CELLS = table("Redis", ["worker", "client", "operator", "no login"])
 Amqp = Callable[[BlockingChannel, str], object]
 
 
@@ -247,7 +246,7 @@ REDIS_ACTIONS: dict[str, Callable[[redis_client.Redis], object]] = {
     "store a result": lambda client: client.set("heimdall:result:a", b"{}", nx=True, get=True, ex=10),
     "delete a result": lambda client: client.delete("heimdall:result:a"),
     "count the starts of a suspect job": count_suspect,
-    "delete that count": lambda client: client.delete("heimdall:suspect:a"),
+    "delete a suspect job's count": lambda client: client.delete("heimdall:suspect:a"),
     "read the cache": lambda client: client.mget(["heimdall:cache:f:a", "heimdall:cache:r:a"]),
     "write the cache": lambda client: client.set("heimdall:cache:r:a", b"x", ex=10),
     "probe with a write": lambda client: client.set("heimdall:probe:a", b"1", ex=10),
@@ -293,7 +292,7 @@ def test_every_action_of_the_code_is_a_row_of_the_page() -> None:
     assert {action for action, _, _ in REDIS_CELLS} == REDIS_ACTIONS.keys()
 
 
-def test_every_user_of_the_files_is_a_column_of_the_page() -> None:
+def test_every_user_of_the_files_is_tried() -> None:
     """Nobody but the administrator is left out."""
     deploy = Path(__file__).parents[2] / "deploy"
     definitions = json.loads((deploy / "rabbitmq/definitions.json").read_text(encoding="utf-8"))

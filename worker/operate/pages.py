@@ -11,7 +11,6 @@ from heimdall.wire.time import format_datetime_ns
 from heimdall.wire.urls import MODEL_PAGES_KEY
 from worker.operate.http import Pages
 from worker.rollout.versions import Models, ModelVersion
-from worker.store.client import FAILURES
 from worker.store.connection import StoreConnection
 from worker.telemetry.metrics import Metrics
 from worker.telemetry.performance import Performance
@@ -120,10 +119,10 @@ class SharedPages:
         while True:
             self._due.clear()
             if self._store.up and self._pages.versions():
-                document = orjson.dumps({path: page() for path, page in self._pages.by_path().items()})
                 try:
+                    document = orjson.dumps({path: page() for path, page in self._pages.by_path().items()})
                     await self._store.commands.execute("SET", MODEL_PAGES_KEY, document, "EX", _SHARED_TTL_S)
-                except FAILURES as error:
+                except Exception as error:  # Also a model's card that cannot be written: it must not end the worker.
                     if not warned:
                         log.warning("store.pages_unshared", error=self._store.explain(error))
                     warned = True

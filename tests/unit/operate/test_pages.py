@@ -1,9 +1,14 @@
+import asyncio
+from types import SimpleNamespace
+
 import orjson
 import pytest
+from structlog.testing import capture_logs
 
 from heimdall.wire.time import parse_datetime_ns
 from tests.support.graphs import load
-from worker.operate.pages import ServedModelPages
+from tests.support.waiting import until
+from worker.operate.pages import ServedModelPages, SharedPages
 from worker.rollout.plan import Rollout
 from worker.rollout.versions import Models
 from worker.telemetry.metrics import Metrics
@@ -63,3 +68,13 @@ def test_the_pages_show_what_serves(pages, models, performance, tmp_path):
     figures = orjson.loads(orjson.dumps(pages.performance()))
     assert [(f["inference_count"], f["latency_p50_ms"]) for f in figures] == [(3, 250.0), (0, None)]
     assert all(f["cache_hit_rate"] == 0 for f in figures)
+
+
+async def test_pages_that_cannot_be_shared_end_nothing():
+    """A model's card may hold what the encoder refuses, such as an integer of 70 bits."""
+    pages = SimpleNamespace(versions=lambda: ["7"], by_path=lambda: {"/model/info": lambda: {"card": 2**70}})
+    store = SimpleNamespace(up=True, explain=str)
+    with capture_logs() as log:
+        sharing = asyncio.create_task(SharedPages(pages, store).run())
+        await until(lambda: log or sharing.done())
+    assert ([line["event"] for line in log], sharing.cancel()) == (["store.pages_unshared"], True)

@@ -1,0 +1,68 @@
+"""The lowest versions that pyproject.toml allows do the demo's work, and survive a pause of Redis."""
+
+import json
+import os
+import re
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from tests.support.station import publisher, station
+from tests.support.waiting import until
+
+ROOT = Path(__file__).parents[2]
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(1200)]
+
+
+def run(*argv, **variables):
+    """Run a program that must succeed, and return its output."""
+    environment = {name: value for name, value in os.environ.items() if not name.startswith("COVERAGE")} | variables
+    done = subprocess.run(list(map(str, argv)), env=environment, capture_output=True, text=True, check=False)
+    assert done.returncode == 0, done.stdout + done.stderr
+    return done.stdout
+
+
+@pytest.fixture(scope="module")
+def lowest(tmp_path_factory):
+    """The `bin` folder of an environment with the lowest direct dependencies, from pip's index."""
+    folder, uv = tmp_path_factory.mktemp("lowest"), Path(sys.executable).with_name("uv")
+    configured = [line.partition("=") for line in run(sys.executable, "-m", "pip", "config", "list").splitlines()]
+    index = next((value.strip("'") for key, _, value in configured if key.endswith(".index-url")), None)
+    variables = {"UV_SYSTEM_CERTS": "1"} | ({"UV_DEFAULT_INDEX": index} if index else {})
+    run(uv, "venv", "--python", sys.executable, folder)
+    install = (uv, "pip", "install", "--python", folder / "bin/python", "--resolution", "lowest-direct")
+    run(*install, "--editable", f"{ROOT}[worker,gateway]", **variables)
+    (bound,) = re.findall(r'"tenacity>=([\d.]+)', (ROOT / "pyproject.toml").read_text(encoding="utf-8"))
+    assert list(folder.glob(f"lib/*/site-packages/tenacity-{bound}*")), "uv has not chosen the lowest versions"
+    return folder / "bin"
+
+
+@pytest.mark.skipif(sys.version_info >= (3, 12), reason="the lowest versions have no wheels for later Pythons")
+async def test_the_demo_and_a_pause_of_redis(lowest, amqp_url, start_redis, tmp_path):
+    """A model is registered and serves, the command line locates, and a job waits for Redis instead of failing."""
+    store, registry = start_redis(), f"sqlite:///{tmp_path}/mlflow.db"
+    variables = {
+        "HEIMDALL_AMQP_URL": amqp_url,
+        "HEIMDALL_REDIS_URL": store.url,
+        "HEIMDALL_MLFLOW_TRACKING_URI": registry,
+    }
+    heimdall, scene = lowest / "heimdall", ROOT / "examples/scene.sigmf-meta"
+    run(heimdall, "model", "register", ROOT / "examples/models/torino.onnx", "--alias", "production", **variables)
+    assert "--port" in run(heimdall, "gateway", "--help", COLUMNS="200")
+    with station(amqp_url, store.url, registry) as it:
+        worker = it.patient_worker(argv=[str(lowest / "heimdall-worker")], HEIMDALL_REDIS_TIMEOUT_S="0.5")
+        located = json.loads(run(heimdall, "locate", scene, "--json", "--timeout", "120", **variables))
+        assert 44 < located["position"]["latitude"] < 46
+        async with publisher(amqp_url) as jobs:
+            store.pause()
+            try:
+                sent = await jobs.publish(
+                    scene.with_suffix(".sigmf-data").read_bytes(), sigmf=json.loads(scene.read_text())
+                )
+                await until(lambda: '"store.still_away"' in worker.log_text())
+            finally:
+                store.resume()
+            assert (await jobs.reply(sent)).code is None
+            assert jobs.dead == []

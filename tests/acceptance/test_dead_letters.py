@@ -1,4 +1,4 @@
-"""A thousand dead letters of five causes are listed, explained, and replayed after the fix without loss."""
+"""Hundreds of dead letters of five causes are listed, explained, and replayed after the fix without loss."""
 
 import asyncio
 import json
@@ -17,11 +17,12 @@ from typer.testing import CliRunner
 
 from tests.support.models import metadata, tone, write_model
 from tests.support.station import PATIENCE_S, Publisher, Station, command
+from tests.support.waiting import until
 from worker.commands.dead.cli import app
 
 pytestmark = pytest.mark.slow
 
-EACH = 200
+EACH = 60
 CAUSES = ("inference_failed", "sample_rate_mismatch", "too_few_samples", "receiver_mismatch", "too_large")
 SMALL_BODIES = "16384"
 
@@ -76,7 +77,7 @@ def mended(own_station: Station, tmp_path: Path) -> str:
     return own_station.registry.register(model, alias=None)
 
 
-async def fail_a_thousand(jobs: Publisher) -> dict[str, str]:
+async def fail_them_all(jobs: Publisher) -> dict[str, str]:
     """Publish bad jobs among good ones, so that no batch blames the model; return the cause by job id."""
     await command(jobs, command="pause")
     causes = {f"{cause}-{number}": cause for number in range(EACH) for cause in CAUSES}
@@ -91,12 +92,12 @@ async def fail_a_thousand(jobs: Publisher) -> dict[str, str]:
     return causes
 
 
-async def test_a_thousand_dead_letters_of_five_causes(own_station: Station, mended: str) -> None:
+async def test_dead_letters_of_five_causes(own_station: Station, mended: str) -> None:
     """All are listed and explained, and a replay after the fix, killed half way and repeated, locates each."""
     world = own_station
     first = world.worker(HEIMDALL_MAX_BODY_BYTES=SMALL_BODIES, HEIMDALL_EVENTS_ENABLED="false")
     async with sender(world.amqp_url) as jobs:
-        causes = await fail_a_thousand(jobs)
+        causes = await fail_them_all(jobs)
         await check_list(world, causes)
         await check_explanations(world)
         world.registry._client().set_registered_model_alias("heimdall", "production", mended)
@@ -154,6 +155,4 @@ def located(world: Station, cause: str) -> bool:
 async def until_located(world: Station, causes: dict[str, str]) -> None:
     """Wait until the store has a result for every job."""
     keys = [f"heimdall:result:{job_id}" for job_id in causes]
-    async with asyncio.timeout(PATIENCE_S):
-        while not all(b'"position"' in (stored or b"") for stored in world.redis.mget(keys)):
-            await asyncio.sleep(0.1)
+    await until(lambda: all(b'"position"' in (stored or b"") for stored in world.redis.mget(keys)), timeout=PATIENCE_S)

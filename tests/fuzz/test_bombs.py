@@ -1,5 +1,4 @@
 import json
-import time
 import tracemalloc
 
 import pytest
@@ -11,10 +10,6 @@ from tests.fuzz import field_tables
 from worker.amqp.tables import read_table
 
 PEAK_PER_BYTE = 100
-GROWTH = 4
-"""Ratio between the sizes of the two inputs."""
-TOLERATED = 2.5
-"""Factor on `GROWTH`. Quadratic time, as from copying the remaining data at each step, is far above it."""
 
 
 def wide_text(n):
@@ -89,10 +84,19 @@ def test_metadata_take_memory_in_proportion():
         lambda n: field_tables.table([(b"k", field_tables.array([field_tables.array([])] * (n // 5)))]),
     ],
 )
-def test_headers_take_time_in_proportion(make):
-    """Four times as many entries take about four times as long; a broker accepts 128 KiB of them."""
-    small, large = make(30_000), make(30_000 * GROWTH)
-    assert quickest(read_table, large) < TOLERATED * GROWTH * quickest(read_table, small)
+def test_headers_are_not_copied_for_each_entry(make):
+    """A broker accepts 128 KiB of them, and copying the rest for each entry would take quadratic time."""
+    copied = []
+
+    class Counted(bytes):
+        def __getitem__(self, index):
+            found = super().__getitem__(index)
+            copied.append(len(found) if isinstance(index, slice) else 1)
+            return Counted(found) if isinstance(index, slice) else found
+
+    table = make(10_000)
+    read_table(Counted(table))
+    assert 0 < sum(copied) <= 2 * len(table)
 
 
 def refused_at_peak(read):
@@ -104,13 +108,3 @@ def refused_at_peak(read):
         return tracemalloc.get_traced_memory()[1]
     finally:
         tracemalloc.stop()
-
-
-def quickest(read, data):
-    """Processor time of the fastest of five calls, seconds."""
-    times = []
-    for _ in range(5):
-        started = time.process_time()
-        read(data)
-        times.append(time.process_time() - started)
-    return min(times)

@@ -13,6 +13,7 @@ from tests.acceptance.test_dead_letters import sender
 from tests.support.models import tone, write_model
 from tests.support.secured import Secured
 from tests.support.station import station
+from tests.support.waiting import until
 from tests.support.worlds import copied_registry
 from worker.commands.ctl.cli import app as ctl
 from worker.commands.dead.cli import app as dead
@@ -55,7 +56,5 @@ async def test_each_login_does_its_part(secured: Secured, registry_file: Path, t
         logins = ("--url", secured.amqp("replay"), "--redis-url", secured.redis("operator"))
         replayed = await asyncio.to_thread(run, dead, "replay", BAD, *logins)
         assert replayed["counts"]["replayed"] == 1
-        async with asyncio.timeout(120):
-            while (stored := world.redis.get(f"heimdall:result:{BAD}")) is None:
-                await asyncio.sleep(0.1)
+        stored = await until(lambda: world.redis.get(f"heimdall:result:{BAD}"))
         assert json.loads(stored)["model_version"] == fix

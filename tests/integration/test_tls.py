@@ -114,8 +114,9 @@ async def test_a_worker_that_cannot_trust_a_server_says_why(secured: Secured, tr
     world = Station(*urls(secured, case), tracking_uri)
     async with running_service(world, ready=False, redis_timeout_s=2, declare_topology=False) as worker:
         for server, event in (("RabbitMQ", "broker.unavailable"), ("Redis", "store.down")):
-            await worker.until_reported(EXPECTED[server, case])
-            assert any(EXPECTED[server, case] in line["error"] for line in worker.logged(event))
+            text = EXPECTED[server, case]
+            await until(lambda event=event, text=text: any(text in line["error"] for line in worker.logged(event)))
+            await worker.until_reported(text)
         assert await worker.problems("live") == ""
         assert "starting" in await worker.problems("startup")
     assert not {line["event"] for line in worker.log} & {"broker.connected", "store.up", "consumer.started"}

@@ -4,6 +4,7 @@ import asyncio
 
 import pytest
 
+from tests.support.waiting import until
 from worker.amqp import broker as reconnecting
 from worker.amqp.broker import Broker
 from worker.amqp.flow import Flow
@@ -60,8 +61,6 @@ async def test_a_session_lost_while_the_broker_replies_is_replaced(steps, monkey
         await asyncio.sleep(0)
     sessions[0].replied.set()
     try:
-        async with asyncio.timeout(60):
-            while len(sessions) == 1:
-                await asyncio.sleep(0.01)
+        await until(lambda: len(sessions) > 1)
     finally:
         await cancel_all({running}, 0.1)

@@ -4,13 +4,15 @@ import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from types import SimpleNamespace
+from unittest.mock import AsyncMock
 from uuid import uuid4
 
 import aio_pika
 import pytest
 from pamqp import commands, frame
 
-from tests.unit.client.fakes import Proxy, eventually
+from tests.support.waiting import until
+from tests.unit.client.fakes import Proxy
 from worker.amqp import connect as connecting
 from worker.amqp import publishing, session
 from worker.amqp.direct_reply import ReplyNodes
@@ -101,10 +103,10 @@ async def test_a_pause_does_not_let_more_in_than_the_prefetch(broker):
         for number in range(3 * PREFETCH):
             await channel.default_exchange.publish(aio_pika.Message(b"%d" % number), it._topology.queue)
         consuming = asyncio.ensure_future(it.consume(flow, got.append))
-        await eventually(lambda: len(got) == PREFETCH)
+        await until(lambda: len(got) == PREFETCH)
         for _ in range(2):
             flow.stop("store")
-            await eventually(it.idle.is_set)
+            await until(it.idle.is_set)
             flow.clear("store")
             await asyncio.sleep(0.2)
         assert (it.held, len(got)) == (PREFETCH, PREFETCH)
@@ -112,9 +114,9 @@ async def test_a_pause_does_not_let_more_in_than_the_prefetch(broker):
         await asyncio.sleep(0.2)
         assert len(got) == PREFETCH
         it.ack(got[1:])
-        await eventually(lambda: len(got) == 2 * PREFETCH)
+        await until(lambda: len(got) == 2 * PREFETCH)
         it.release(got[PREFETCH:])
-        await eventually(lambda: len(got) == 3 * PREFETCH)
+        await until(lambda: len(got) == 3 * PREFETCH)
         consuming.cancel()
 
 
@@ -127,8 +129,7 @@ async def test_a_blocked_broker_does_not_keep_a_session_from_closing(broker, mon
             proxy.thawed.clear()
             publications = [Publication("", it._topology.queue, bytes(4 * 2**20), "application/json") for _ in range(8)]
             publishing = asyncio.ensure_future(it.publish(publications))
-            await asyncio.sleep(0.3)
-            assert it.publisher.writer.transport.get_write_buffer_size() > 0
+            await until(it.publisher.writer.transport.get_write_buffer_size)
         with pytest.raises(Unavailable):
             await publishing
 
@@ -144,12 +145,21 @@ async def full_queue(url: str) -> AsyncIterator[aio_pika.abc.AbstractQueue]:
         yield queue
 
 
-async def test_what_a_new_session_is_refused_is_published_on_another_channel(broker):
+@pytest.fixture
+def retried(monkeypatch):
+    """Records attempts on another channel, for which a session stays new however busy the machine is."""
+    attempts = AsyncMock(wraps=publishing._accepts)
+    monkeypatch.setattr(publishing, "PATIENCE_S", 60.0)
+    monkeypatch.setattr(publishing, "_accepts", attempts)
+    return attempts
+
+
+async def test_what_a_new_session_is_refused_is_published_on_another_channel(broker, retried):
     """A channel opened during an election of RabbitMQ 3.10 refuses everything; the message arrives unchanged."""
     async with opened(broker.url) as it, full_queue(broker.url) as queue:
         letter = Publication("", queue.name, b"x", "application/json", persistent=True, headers={"code": "expired"})
         publishing = asyncio.ensure_future(it.publish([letter]))
-        await asyncio.sleep(0.3)
+        await until(lambda: retried.called)
         await queue.purge()
         assert await publishing == [True]
         again = await queue.get(no_ack=True)
@@ -157,13 +167,13 @@ async def test_what_a_new_session_is_refused_is_published_on_another_channel(bro
         assert not it.lost.is_set()
 
 
-async def test_headers_too_large_for_a_frame_do_not_end_a_new_session(broker):
+async def test_headers_too_large_for_a_frame_do_not_end_a_new_session(broker, retried):
     """Also on another channel, a message is published without the optional headers that do not fit."""
     async with opened(broker.url) as it, full_queue(broker.url) as queue:
         headers = {"code": "expired", "diagnosis": "d" * 131_072}
         letter = Publication("", queue.name, b"x", "application/json", headers=headers, sheds=("diagnosis",))
         publishing = asyncio.ensure_future(it.publish([letter]))
-        await asyncio.sleep(0.3)
+        await until(lambda: retried.called)
         await queue.purge()
         assert await publishing == [True]
         assert (await queue.get(no_ack=True)).headers == {"code": "expired"}
@@ -190,7 +200,7 @@ async def test_jobs_are_taken_one_by_one_until_enough_were_settled(broker):
             await channel.default_exchange.publish(aio_pika.Message(b"%d" % number), it._topology.queue)
         consuming = asyncio.ensure_future(it.consume(flow, got.append, one_by_one=2))
         for number in range(3):
-            await eventually(lambda count=number + 1: len(got) == count)
+            await until(lambda count=number + 1: len(got) == count)
             await asyncio.sleep(0.1)
             assert it.held == 1
             settle = it.release if number == 0 else it.ack
@@ -201,7 +211,7 @@ async def test_jobs_are_taken_one_by_one_until_enough_were_settled(broker):
                 it.ack(got[-1:])
             return it.held == PREFETCH
 
-        await eventually(full)
+        await until(full)
         consuming.cancel()
 
 

@@ -5,6 +5,7 @@ import aiohttp
 import pytest
 import uvloop
 
+from tests.support.waiting import until
 from worker.errors import SettingRefused
 from worker.operate import http
 from worker.operate.health import Probes
@@ -100,8 +101,9 @@ async def test_a_page_that_fails_is_a_500_and_the_server_goes_on(problems):
             assert answer.status == 200
 
 
-async def test_a_taken_port_is_an_error(problems):
+async def test_a_taken_port_is_an_error(problems, monkeypatch):
     """The second worker with the same port reports the conflict."""
+    monkeypatch.setattr(http, "_RELEASED_S", 0.1)
     first, second = (HttpServer(Metrics(), _probes(), {}) for _ in range(2))
     port = await first.start("127.0.0.1", 0)
     try:
@@ -153,9 +155,7 @@ async def test_probes_get_in_however_many_connections_somebody_holds(problems):
         held = [await half_open(client) for _ in range(3 * http.MAX_CONNECTIONS)]
         async with client.get("/health/live") as answer:
             assert answer.status == 200
-        async with asyncio.timeout(60):
-            while sum(has_ended(reader) for reader, _ in held) < 2 * http.MAX_CONNECTIONS:
-                await asyncio.sleep(0.01)
+        await until(lambda: sum(has_ended(reader) for reader, _ in held) >= 2 * http.MAX_CONNECTIONS)
         assert not has_ended(held[-1][0])
         for _, writer in held:
             writer.close()

@@ -12,6 +12,7 @@ from dataclasses import dataclass
 import psutil
 import pytest
 
+from tests.support.waiting import wait_until
 from worker.processes.supervisor import MAX_PAUSE_S, STEADY_S, Supervisor
 
 PATIENCE_S = 60.0
@@ -89,10 +90,7 @@ def running(*workers: str) -> Iterator[Running]:
 
 def until_gone(pids: list[int]) -> None:
     """Wait for the end of processes."""
-    deadline = time.monotonic() + PATIENCE_S
-    while any(map(lives, pids)):
-        assert time.monotonic() < deadline
-        time.sleep(0.01)
+    wait_until(lambda: not any(map(lives, pids)))
 
 
 def lives(pid: int) -> bool:

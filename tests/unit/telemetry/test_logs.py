@@ -193,3 +193,20 @@ def test_a_pipe_that_nobody_reads_drops_lines_and_counts_them(monkeypatch, size)
         *floods, notice, last = map(json.loads, (written + reader.read()).splitlines())
     assert (notice["event"], notice["lines"], last["event"]) == ("log.dropped", len(dropped), "again")
     assert len(floods) + len(dropped) == sent
+
+
+@pytest.mark.parametrize("log_format", ["json", "console"])
+def test_tracebacks_show_no_variables(capsys, log_format):
+    """A traceback has files and lines, but no values, which may be passwords or recordings."""
+
+    def connect(_url):
+        raise ConnectionError("the server refuses")
+
+    configure("DEBUG", log_format, "w")
+    try:
+        connect("amqp://worker:c4nary" + "-password@localhost")
+    except ConnectionError:
+        structlog.get_logger().exception("broker.lost")
+    written = capsys.readouterr().err
+    assert "in connect" in written
+    assert "c4nary-password" not in written

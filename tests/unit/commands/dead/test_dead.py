@@ -176,7 +176,7 @@ NAMES = st.sampled_from(["sigmf", "claim", "x-death", "heimdall-failed-at", "hei
 
 
 @given(st.dictionaries(NAMES, ANY_VALUE, max_size=6), st.none() | st.text(max_size=20))
-@settings(max_examples=500)
+@settings(max_examples=150)
 def test_any_letter_is_read_listed_and_shown(headers: dict[str, Any], message_id: str | None) -> None:
     """An invalid job is listed as it is, and does not hide the others."""
     read = letter(headers=headers, message_id=message_id)

@@ -70,7 +70,10 @@ _ANYTHING = {"type": "object"}
 _TEXTS = {"type": "object", "additionalProperties": _TEXT}
 _CLUSTER = {"rabbitmqClusterReference": _NAMED}
 _TAG = {"enum": ["management", "policymaker", "monitoring", "administrator"]}
-_TRIGGER = _object(("type", "metadata"), type=_TEXT, name=_TEXT, metadata=_TEXTS, authenticationRef=_NAMED)
+_METRIC_TYPE = {"enum": ["AverageValue", "Value", "Utilization"]}
+_TRIGGER = _object(
+    ("type", "metadata"), type=_TEXT, name=_TEXT, metricType=_METRIC_TYPE, metadata=_TEXTS, authenticationRef=_NAMED
+)
 _SECRET_KEY = _object(("parameter", "name", "key"), parameter=_TEXT, name=_TEXT, key=_TEXT)
 
 OPERATED: dict[tuple[str, str], dict[str, Any]] = {

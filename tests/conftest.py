@@ -17,6 +17,8 @@ from tests.support.real_data import real_data
 os.environ.setdefault("OPENBLAS_NUM_THREADS", "1")
 # Commands would otherwise find a `heimdall up` that the user is running. Nothing can be created below a device.
 os.environ["HEIMDALL_UP_DIR"] = str(Path(os.devnull, "heimdall-up"))
+# jsonschema would import this for the format "iri", which no schema here has. It takes two seconds in each process.
+sys.modules.setdefault("rfc3987_syntax", None)
 # With every library and thousands of tests in one process, garbage collection is a large part of the work.
 gc.set_threshold(20_000)
 

@@ -57,7 +57,7 @@ def ended(process):
 
 
 def test_it_serves_ends_cleanly_and_keeps_its_data(tmp_path):
-    """One run is ended by Ctrl-C and the next by SIGKILL; the second has the first's model, result and addresses."""
+    """One run is ended by Ctrl-C and the next by SIGKILL; the second has the first's model, data and addresses."""
     interrupted = tmp_path / "up/data"  # What an earlier Ctrl-C left of a new registry.
     interrupted.mkdir(parents=True)
     (interrupted / "registry.unfinished").touch()
@@ -65,6 +65,7 @@ def test_it_serves_ends_cleanly_and_keeps_its_data(tmp_path):
     with heimdall_up(tmp_path, "--model", str(TORINO_MODEL)) as up:
         located = heimdall(tmp_path, "locate", SCENE, "--job-id", "kept", "--json")
         assert located.returncode == 0, located.stderr
+        assert heimdall(tmp_path, "locate", SCENE, "--job-id", "too-short", "--samples", "16").returncode == 1
         second = heimdall(tmp_path, "up")
         assert second.returncode == 2
         assert f"already running, as process {up.pid}, with its map at {pages(up)['map']}" in second.stderr
@@ -81,6 +82,7 @@ def test_it_serves_ends_cleanly_and_keeps_its_data(tmp_path):
     with heimdall_up(tmp_path) as up:
         assert pages(up) == first_pages
         assert "version 1 " in up.log.read_text()
+        assert "1 of 1 dead letters" in heimdall(tmp_path, "dead", "list").stdout
         kept = heimdall(tmp_path, "result", "kept", "--json")
         assert json.loads(kept.stdout)["position"] == json.loads(located.stdout)["position"]
         assert json.loads(located.stdout)["model"]["digest"] in read_page(f"{first_pages['gateway']}/model/info")[1]

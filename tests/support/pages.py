@@ -5,12 +5,12 @@ import re
 import signal
 import subprocess
 import sys
-import time
 from collections.abc import Callable
 from pathlib import Path
 from typing import NamedTuple
 
 from tests.support.station import Station
+from tests.support.waiting import wait_until
 
 ROOT = Path(__file__).resolve().parents[2]
 _BLOCK = re.compile(r"<!-- run: ([^,>]+?)(, until Ctrl-C)? -->\n```(sh|python|js)\n(.*?)```", re.DOTALL)
@@ -68,10 +68,9 @@ class Terminal:
             process = subprocess.Popen(line, cwd=self.folder, env=self.environment, stdout=out, stderr=out)
         try:
             if block.endless:
-                ends = time.monotonic() + _PATIENCE_S
-                while not served(log.read_text()):
-                    assert time.monotonic() < ends, log.read_text()
-                    time.sleep(0.2)
+                wait_until(
+                    lambda: process.poll() is not None or served(log.read_text()), block.name, timeout=_PATIENCE_S
+                )
                 process.send_signal(signal.SIGINT)
             return process.wait(_PATIENCE_S), log.read_text()
         finally:

@@ -17,9 +17,9 @@ from heimdall.errors import ModelRejected
 from heimdall.job_errors import InferenceFailed, JobError, MalformedEnvelope
 from heimdall.jobs.reading import read_json, read_sigmf
 from heimdall.jobs.recording import Recording
+from heimdall.locating.fixes import JobSpec, LocatedSample, RawOutput, read_fixes
 from heimdall.model.features import Tensors
 from heimdall.model.model import Model, Outputs
-from heimdall.model.outputs import Estimate
 from heimdall.model.receiver_rows import Item
 from heimdall.wire.job import JOB_ID, JSON_CONTENT_TYPE, JobHeaders
 from heimdall.wire.validation import explain
@@ -29,13 +29,12 @@ from worker.rollout.loading import LoadOptions, load_version
 from worker.rollout.plan import VersionRecord
 from worker.rollout.versions import ModelVersion
 
-STEPS: Final = ("envelope", "metadata", "model", "admission", "decode", "features", "inference", "fix")
 _BROKEN: Final = "broken"
 
 ResultT = TypeVar("ResultT")
 
 
-class Failed(Exception):
+class StepFailed(Exception):
     """A step failed and was reported."""
 
 
@@ -60,23 +59,26 @@ class Rerun:
         """Run all steps, or up to the one that fails.
 
         Raises:
-            Failed: a step failed.
+            StepFailed: a step failed.
         """
-        self._step("envelope", self._check_envelope, lambda _: f"{self.order['content_type']}, {len(self.body)} bytes")
+        headers = self._step(
+            "envelope", self._check_envelope, lambda _: f"{self.order['content_type']}, {len(self.body)} bytes"
+        )
         recording = self._step("metadata", self._read, _describe_recording)
         version = self._step("model", self._load, lambda v: f"version {v.label}, {v.digest}, proven")
         self._step(
             "admission", lambda: version.model.admission.check(recording), lambda _: "the model takes such a recording"
         )
+        job = JobSpec(self.order["job_id"], recording, headers, input_digest="", publisher=None)
         for index in range(len(recording.ranges)):
             self.sample = index if recording.batch else None
-            self._locate(version.model, recording, index)
+            self._locate(version.model, job, index)
 
-    def _locate(self, model: Model, recording: Recording, index: int) -> None:
-        item = self._step("decode", lambda: model.item(recording, index), _describe_item)
+    def _locate(self, model: Model, job: JobSpec, index: int) -> None:
+        item = self._step("decode", lambda: model.item(job.recording, index), _describe_item)
         tensors = self._step("features", lambda: model.features(item), _describe_tensors)
         outputs = self._step("inference", lambda: _infer(model, tensors), _describe_outputs)
-        self._step("fix", lambda: _read_fix(model, outputs, item), _describe_fix)
+        self._step("fix", lambda: _read_fix(model, job, item, tensors | outputs), _describe_fix)
 
     def _step(self, name: str, work: Callable[[], ResultT], describe: Callable[[ResultT], str]) -> ResultT:
         where = {"step": name} | ({} if self.sample is None else {"sample": self.sample})
@@ -103,7 +105,7 @@ class Rerun:
         else:
             return
         self.tell(where | {"ok": False, "code": code, "found": detail, "took_ms": _since(started)})
-        raise Failed
+        raise StepFailed
 
     def _check_envelope(self) -> JobHeaders:
         job_id, content_type = self.order["job_id"], media_type(self.order["content_type"])
@@ -141,14 +143,17 @@ def _infer(model: Model, tensors: Tensors) -> Outputs:
         raise InferenceFailed(str(error)) from error
 
 
-def _read_fix(model: Model, outputs: Outputs, item: Item) -> Estimate:
-    fixes = model.read(outputs, [item.rows.origin])
-    if fixes.faults[0] is not None:
-        raise InferenceFailed(fixes.faults[0])
-    return fixes.items[0]
+def _read_fix(model: Model, job: JobSpec, item: Item, values: Outputs) -> LocatedSample:
+    row = {name: values[name][0] for name in (*model.contract.outputs, *model.plan.measures)}
+    (located,) = read_fixes(model, [(job, RawOutput(item.rows, row, item.capture.clipped))])
+    if isinstance(located, JobError):
+        raise located
+    return located
 
 
 def _describe_recording(recording: Recording) -> str:
+    if recording.arrivals is not None:
+        return f"times of arrival at {recording.channels} receivers"
     rate = "the model's rate" if recording.sample_rate is None else f"{recording.sample_rate:g} Hz"
     datatype = recording.datatype.name if recording.datatype else "numbers as JSON"
     count = len(recording.ranges)
@@ -158,9 +163,12 @@ def _describe_recording(recording: Recording) -> str:
 
 
 def _describe_item(item: Item) -> str:
-    samples, greatest = item.capture.samples, abs(item.capture.samples).max()
-    peak = f"{greatest:.3g} of full scale" if item.capture.level == "dbfs" else f"{greatest**2:.3g} mW"
+    samples = item.capture.samples
     ignored = "".join(f"; {receiver} ignored: {why}" for receiver, why in item.rows.ignored)
+    if not samples.size:
+        return f"{len(samples)} times of arrival{ignored}"
+    greatest = abs(samples).max()
+    peak = f"{greatest:.3g} of full scale" if item.capture.level == "dbfs" else f"{greatest**2:.3g} mW"
     return f"{samples.shape[0]} x {samples.shape[1]} samples, peak {peak}{ignored}"
 
 
@@ -172,7 +180,8 @@ def _describe_outputs(outputs: Outputs) -> str:
     return ", ".join(f"{name} {values[0].tolist()}" for name, values in outputs.items())
 
 
-def _describe_fix(fix: Estimate) -> str:
+def _describe_fix(located: LocatedSample) -> str:
+    fix = located.estimate
     sigma = [fix.covariance_m2[axis][axis] ** 0.5 for axis in (0, 1)]
     return f"{fix.latitude_deg:.5f}, {fix.longitude_deg:.5f}; 1 sigma {sigma[0]:.0f} m east, {sigma[1]:.0f} m north"
 
@@ -183,5 +192,5 @@ def _since(started: float) -> float:
 
 def work(order: Line, tell: Tell) -> None:
     """Run in the child process."""
-    with suppress(Failed):
+    with suppress(StepFailed):
         Rerun(order, tell).run()

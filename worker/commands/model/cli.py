@@ -180,7 +180,7 @@ def solver(
     variant: SolverOptions,
     force: Annotated[bool, typer.Option("--force", help="Replace the file if it exists.")] = False,
 ) -> None:
-    """Write a variant of the built-in model. What no option sets stays as in that model."""
+    """Write a variant of the built-in model. Bands, delay and frequency offset that you omit are found per job."""
     with _errors():
         if file.exists() and not force:
             raise NoSuchModel(f"{file}: exists; --force replaces it")

@@ -50,9 +50,10 @@ class SolverOptions:
         float | None, _option("--max-offset-hz", "Largest frequency difference between receivers; 0 with GPS.")
     ] = None
     weighting: Annotated[
-        WeightingChoice | None, _option("--weighting", "phat: all frequencies count equally, however strong.")
+        WeightingChoice | None,
+        _option("--weighting", "phat: all frequencies count equally; needs both --bands and --max-lag-ms."),
     ] = None
-    receivers: Annotated[int, _option("--receivers", "Largest number of receivers.", None, min=3, max=64)] = 16
+    receivers: Annotated[int | None, _option("--receivers", "Largest number of receivers.", None, min=3, max=64)] = None
     time_sigma_ns: Annotated[
         float | None, _option("--time-sigma-ns", "Clock error (1 sigma) of receivers that state none.", None)
     ] = None
@@ -68,7 +69,7 @@ class SolverOptions:
         Raises:
             NoSuchModel: the options are not valid; nothing is written.
         """
-        from heimdall.solver.export import write_solver  # noqa: PLC0415 - its imports take a second
+        from heimdall.solver.export import RECEIVERS, write_solver  # noqa: PLC0415 - its imports take a second
 
         if self.max_lag_ms is not None and not self.max_lag_ms > 0:
             raise NoSuchModel("--max-lag-ms must be above 0")
@@ -81,7 +82,7 @@ class SolverOptions:
                 max_offset_hz=self.max_offset_hz,
                 weighting=None if self.weighting is None else self.weighting.value,
                 time_sigma_ns=self.time_sigma_ns,
-                receivers=self.receivers,
+                receivers=self.receivers or RECEIVERS,
                 transmitter=Transmitter.model_validate(stated) if set(stated.values()) != {None} else None,
             )
         except ValidationError as error:

@@ -118,7 +118,7 @@ def _check_faults(batch: Batch, fixes: Estimates, infinite: list[str], report: R
         )
     if not faults:
         kinds = ", ".join(dict.fromkeys(label.partition(",")[0] for label in batch.labels))
-        report.ok(ANSWERS, f"{len(batch)} recordings ({kinds}; fewest to most receivers) each end in a fix")
+        report.ok(ANSWERS, f"{len(batch)} recordings ({kinds}; fewest to most receivers) each give valid outputs")
 
 
 _ELSE: Final = "jobs like these would end as inference_failed"

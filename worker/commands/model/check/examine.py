@@ -166,10 +166,10 @@ def _time(model: Model, max_batch: int, report: Report, begin: Callable[[str], N
                 "timing", f"a batch of {size} fails: {error}", "lower HEIMDALL_MAX_BATCH_SIZE, or export it again"
             )
             return
-    shown = ", ".join(f"{size}: {ms:.2g} ms" for size, ms in runs.items())
+    shown = ", ".join(f"{size}: {ms:.3g} ms" for size, ms in runs.items())
     report.ok(
         "timing",
-        f"features {features_ms:.2g} ms per item; a run of {shown} (one thread)",
+        f"features {features_ms:.3g} ms per item; a run of {shown} (one thread)",
         features_ms=features_ms,
         run_ms={str(size): ms for size, ms in runs.items()},
     )

@@ -1,0 +1,50 @@
+"""`heimdall dead explain` takes the steps of a worker, also for jobs without IQ."""
+
+import json
+import shutil
+from dataclasses import asdict
+
+import pytest
+
+from heimdall.job_errors import NoCommonSignal
+from heimdall.model.contract.document import METADATA_KEY
+from heimdall.solver import BUILTIN
+from tests.support.graphs import record
+from worker.commands.dead.rerun import work
+from worker.commands.model.onnx_file import read_onnx
+from worker.rollout.files import file_digest
+
+
+@pytest.fixture
+def steps(tmp_path):
+    """Run a job of times of arrival with the built-in model, and return the result of each step."""
+    shutil.copy(BUILTIN, tmp_path / "model.onnx")
+    vectors = json.loads(read_onnx(BUILTIN).metadata[METADATA_KEY])["golden"]
+    (tmp_path / "body").write_text(json.dumps(next(one["arrivals"] for one in vectors if "arrivals" in one)))
+    order = {"body": tmp_path / "body", "job_id": "a", "content_type": "application/json", "content_encoding": None}
+    order |= {"headers": {}, "record": asdict(record(file_digest(BUILTIN))), "directory": tmp_path}
+
+    def run():
+        lines = []
+        work(order, lines.append)
+        return {line["step"]: line for line in lines if "ok" in line}
+
+    return run
+
+
+def test_times_of_arrival_are_located(steps):
+    """The steps speak of arrivals, not of samples."""
+    found = steps()
+    assert [step for step in found.values() if not step["ok"]] == []
+    assert "times of arrival" in found["metadata"]["found"]
+    assert "1 sigma" in found["fix"]["found"]
+
+
+def test_a_refusal_after_the_run_is_reproduced(steps, monkeypatch):
+    """A worker also assesses the fix."""
+
+    def refuse(*_):
+        raise NoCommonSignal("nothing in common")
+
+    monkeypatch.setattr("heimdall.locating.fixes.assess", refuse)
+    assert steps()["fix"]["code"] == "receiver_mismatch"

@@ -13,7 +13,7 @@ from heimdall.amqp.job_message import check_job_id
 from heimdall.errors import BadReply, CaptureError, HeimdallError, InvalidUrl, reason_of
 from heimdall.wire.problems import Problem
 from heimdall.wire.result import RESULT_KEY_PREFIX, BatchResult, LocalizationResult
-from heimdall.wire.urls import parse_redis_url, parse_url
+from heimdall.wire.urls import MODEL_PAGES_KEY, parse_redis_url, parse_url
 from heimdall.wire.validation import explain
 
 if TYPE_CHECKING:
@@ -79,11 +79,21 @@ class Outcomes:
             CaptureError: the job id is not valid.
             StoreUnreachable: Redis does not answer, or refuses.
         """
+        return await self._get(RESULT_KEY_PREFIX + check_job_id(job_id))
+
+    async def model_pages(self) -> bytes | None:
+        """Return a worker's pages about its model, as JSON by path; None if no worker has reported lately.
+
+        Raises:
+            StoreUnreachable: Redis does not answer, or refuses.
+        """
+        return await self._get(MODEL_PAGES_KEY)
+
+    async def _get(self, key: str) -> bytes | None:
         import redis  # noqa: PLC0415 - an extra
 
-        check_job_id(job_id)
         try:
-            body = await self._redis.get(RESULT_KEY_PREFIX + job_id)
+            body = await self._redis.get(key)
         except (redis.RedisError, OSError, TimeoutError) as error:
             raise StoreUnreachable(f"Redis at {self._shown}: {reason_of(error)}") from error
         return body.encode() if isinstance(body, str) else body

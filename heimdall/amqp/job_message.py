@@ -192,7 +192,11 @@ def _level(confidence: float) -> Decimal:
 
 
 def _metadata(capture: Capture) -> str:
-    text = orjson.dumps(capture.metadata(), option=orjson.OPT_SERIALIZE_NUMPY)
+    document = capture.metadata()
+    try:
+        text = orjson.dumps(document, option=orjson.OPT_SERIALIZE_NUMPY)
+    except orjson.JSONEncodeError as error:  # Such as nesting deeper than orjson writes.
+        raise CaptureError(f"the metadata cannot be written as JSON: {error}") from None
     if len(text) > MAX_SIGMF_HEADER_BYTES:
         raise CaptureError(f"the metadata has {len(text)} bytes; the limit is {MAX_SIGMF_HEADER_BYTES}")
     return text.decode()

@@ -20,6 +20,7 @@ from heimdall.errors import CaptureError
 from heimdall.files.documents import decode_text, read_bytes
 from heimdall.gateway.options import DEFAULT_TIMEOUT_S, GatewayLimits, GatewayOptions
 from heimdall.gateway.tokens import read_tokens
+from heimdall.wire.urls import parse_url
 
 _EXTRA: Final = "heimdall-worker[gateway]"
 _PORT: Final = 8090
@@ -52,7 +53,9 @@ TokensFile = Annotated[
 TokensText = Annotated[str | None, typer.Option(envvar="HEIMDALL_GATEWAY_TOKENS", hidden=True, show_default=False)]
 WorkerUrl = Annotated[
     str | None,
-    typer.Option("--worker-url", envvar="HEIMDALL_GATEWAY_WORKER_URL", help="HTTP address of a worker, for /model/*."),
+    typer.Option(
+        "--worker-url", envvar="HEIMDALL_GATEWAY_WORKER_URL", help="Ask this worker for /model/*, instead of Redis."
+    ),
 ]
 Origins = Annotated[
     list[str] | None,
@@ -103,6 +106,17 @@ ReceiveTimeout = Annotated[
         rich_help_panel=_LIMITS,
     ),
 ]
+KeepAlive = Annotated[
+    int,
+    typer.Option(
+        "--keep-alive",
+        envvar="HEIMDALL_GATEWAY_KEEP_ALIVE_S",
+        min=1,
+        metavar="SECONDS",
+        help="How long an idle connection stays open; set it above your load balancer's.",
+        rich_help_panel=_LIMITS,
+    ),
+]
 app = command_app()
 
 
@@ -124,6 +138,7 @@ def gateway(  # noqa: PLR0913 - a command's options
     max_body_bytes: MaxBody = _DEFAULTS.body_bytes,
     max_connections: MaxConnections = _DEFAULTS.connections,
     receive_timeout: ReceiveTimeout = _DEFAULTS.receive_s,
+    keep_alive: KeepAlive = _DEFAULTS.idle_s,
 ) -> None:
     """Serve jobs, results and events over HTTP."""
     messages = stderr()
@@ -141,7 +156,9 @@ def gateway(  # noqa: PLR0913 - a command's options
             tokens=None if text is None else read_tokens(text, url),
             origins=tuple(_origin(one.strip()) for given in cors_origin or () for one in given.split(",")),
             timeout_s=timeout,
-            limits=GatewayLimits(body_bytes=max_body_bytes, connections=max_connections, receive_s=receive_timeout),
+            limits=GatewayLimits(
+                body_bytes=max_body_bytes, connections=max_connections, receive_s=receive_timeout, idle_s=keep_alive
+            ),
         )
 
         def ready(address: str) -> None:
@@ -162,7 +179,7 @@ def _origin(url: str) -> str:
 
 def _worker_url(url: str | None) -> str | None:
     try:
-        valid = url is None or (URL(url).scheme in ("http", "https") and URL(url).host)
+        valid = url is None or (parse_url(url).scheme in ("http", "https") and URL(url).host)
     except ValueError:
         valid = False
     if not valid:  # The message omits the URL, because it may contain a password.

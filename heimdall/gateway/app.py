@@ -1,5 +1,6 @@
-"""The routes."""
+"""The gateway's routes and middlewares."""
 
+import time
 from collections.abc import AsyncIterator, Callable, Coroutine
 from contextlib import asynccontextmanager
 from importlib.metadata import PackageNotFoundError, version
@@ -16,10 +17,17 @@ from heimdall.gateway import openapi
 from heimdall.gateway.metrics import CONTENT_TYPE, CountResponses
 from heimdall.gateway.problems import GatewayProblem, add_handlers
 from heimdall.gateway.service import Gateway
+from heimdall.gateway.submission import TRACE_HEADERS
 from heimdall.gateway.tokens import Role
 from heimdall.http_server import Guard
 from heimdall.wire.job import JSON_CONTENT_TYPE, SessionId
+from heimdall.wire.time import format_datetime_ns
 
+_DESCRIPTION: Final = (
+    "Locates radio transmitters. Send the IQ recordings of several receivers, or the times at which they heard a "
+    "transmission, and get a position with its error ellipses. Errors are problem details (RFC 9457) with a stable "
+    "`code`. `predict`, `predict/batch` and `health` are served both at the root and below `/api/v1/inference/`."
+)
 _EVENT_STREAM: Final = "text/event-stream"
 _UNBUFFERED: Final = {"Cache-Control": "no-store", "X-Accel-Buffering": "no"}
 """`X-Accel-Buffering` keeps nginx from buffering the event stream."""
@@ -58,7 +66,7 @@ def make_app(gateway: Gateway) -> ASGIApp:
     app = FastAPI(
         title="Heimdall gateway",
         version=_version(),
-        description=__doc__,
+        description=_DESCRIPTION,
         lifespan=lifespan,
         docs_url=None,
         redoc_url=None,
@@ -76,7 +84,7 @@ def make_app(gateway: Gateway) -> ASGIApp:
             served,
             allow_origins=options.origins,
             allow_methods=["GET", "POST"],
-            allow_headers=["Authorization", "Content-Type", "Idempotency-Key", "Last-Event-ID"],
+            allow_headers=["Authorization", "Content-Type", "Idempotency-Key", "Last-Event-ID", *TRACE_HEADERS],
             expose_headers=["Retry-After"],
         )
         shared.allow_private_network = True  # Not an argument, which Starlette before 0.51 does not know.
@@ -127,6 +135,7 @@ def _for(gateway: Gateway, role: Role) -> APIRouter:
 
 
 def _add_jobs(app: FastAPI, gateway: Gateway) -> None:
+    @app.post("/predict", include_in_schema=False)
     @app.post(
         "/api/v1/inference/predict",
         response_class=Response,
@@ -137,6 +146,7 @@ def _add_jobs(app: FastAPI, gateway: Gateway) -> None:
         """Locate a transmitter, and wait for the worker's answer."""
         return await gateway.predict(request, batch=False)
 
+    @app.post("/predict/batch", include_in_schema=False)
     @app.post(
         "/api/v1/inference/predict/batch",
         response_class=Response,
@@ -209,24 +219,33 @@ def _add_model(app: FastAPI, gateway: Gateway) -> None:
 
 
 def _add_operation(app: FastAPI, gateway: Gateway) -> None:
-    def health(problems: list[str]) -> Response:
+    def health(*troubles: str | None, **more: Any) -> Response:
+        problems = [trouble for trouble in troubles if trouble]
         document = {"status": "unavailable" if problems else "ok", "problems": problems}
-        return _json(document, 503 if problems else 200)
+        return _json(document | more, 503 if problems else 200)
+
+    @app.get("/api/v1/inference/health", include_in_schema=False)
+    @app.get("/health", response_class=Response, responses=openapi.health_answers())
+    async def service() -> Response:
+        """Whether jobs can be answered: the gateway is ready, and a worker serves a model."""
+        no_model = await gateway.pages.trouble()
+        about = {"service": "heimdall", "version": app.version, "timestamp": format_datetime_ns(time.time_ns())}
+        return health(gateway.hub.trouble, no_model, model_ready=no_model is None, **about)
 
     @app.get("/health/live", response_class=Response, responses=openapi.health_answers())
     async def live() -> Response:
         """Liveness: whether this process responds."""
-        return health([])
+        return health()
 
     @app.get("/health/ready", response_class=Response, responses=openapi.health_answers())
     async def ready() -> Response:
-        """Readiness: whether it is connected to the broker."""
-        return health([gateway.hub.trouble] if gateway.hub.trouble else [])
+        """Readiness: whether it is connected to the broker, and receives events."""
+        return health(gateway.hub.trouble)
 
     @app.get("/health/startup", response_class=Response, responses=openapi.health_answers())
     async def startup() -> Response:
         """Whether startup has completed."""
-        return health([])
+        return health()
 
     read = _for(gateway, Role.READ)
 

@@ -16,10 +16,18 @@ from uvicorn.protocols.http.httptools_impl import HttpToolsProtocol
 
 from heimdall.gateway.metrics import GatewayMetrics
 from heimdall.gateway.options import GatewayLimits
+from heimdall.gateway.problems import GatewayProblem
+from heimdall.wire.job import PROBLEM_CONTENT_TYPE
 
 _SECURE_S: Final = 1.0
 """A connection cannot be replaced for this long; an honest client has sent its request by then."""
 _EVICT_EVERY_S: Final = 0.1
+_DISCARDED_BYTES: Final = 4 * 1024 * 1024
+"""Read after a refusal. Closing with unread data would reset the connection, and the client would lose the response."""
+_HEAD_TOO_LARGE: Final = (
+    b"HTTP/1.1 431 Request Header Fields Too Large\r\n"
+    b"content-type: %s\r\ncontent-length: %d\r\nconnection: close\r\n\r\n%s"
+)
 
 
 class Connections:
@@ -104,6 +112,7 @@ class _Connection(HttpToolsProtocol):
 
     def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]
         self._head = 0  # Bytes received since the last head, or the last part of a body.
+        self._in_head = self._refused = False
         self._deadline: asyncio.TimerHandle | None = None  # None between two requests.
         self._stalled: asyncio.TimerHandle | None = None
         super().connection_made(transport)
@@ -122,12 +131,29 @@ class _Connection(HttpToolsProtocol):
         self._await_request()
 
     def data_received(self, data: bytes) -> None:
+        if self._refused:
+            self._head += len(data)
+            if self._head > _DISCARDED_BYTES:
+                self.transport.abort()
+            return
         super().data_received(b"")  # Stops uvicorn's keep-alive timer. Parsing is done here, to see upgrades.
         while data and not self.transport.is_closing():
             self._head += len(data)
             data = self._parse(data)
-            if self._head > self.all.limits.head_bytes:
-                self.cut("head")
+            if self._head > self.all.limits.head_bytes and not self._refused:
+                self._refuse_head()
+
+    def _refuse_head(self) -> None:
+        """Answer 431; or abort, if that would be taken for the response to another request."""
+        self._refused = True
+        if not self._in_head or self.transport.is_closing() or not (self.cycle is None or self.cycle.response_complete):
+            self.cut("head")
+            return
+        detail = f"the request line and headers have at most {self.all.limits.head_bytes} bytes"
+        body = GatewayProblem("too_large", detail).body()
+        self.transport.write(_HEAD_TOO_LARGE % (PROBLEM_CONTENT_TYPE.encode(), len(body), body))
+        self.transport.write_eof()
+        self.all.count_cut("head")
 
     def _parse(self, data: bytes) -> bytes:
         """Feed the parser; returns what has to be parsed again.
@@ -138,7 +164,8 @@ class _Connection(HttpToolsProtocol):
         try:
             self.parser.feed_data(data)
         except HttpParserError:
-            self.send_400_response("Invalid HTTP request received.")
+            if not self._refused:
+                self.send_400_response("Invalid HTTP request received.")
         except HttpParserUpgrade as upgrade:
             head = [b"%s %s HTTP/%s" % (self.parser.get_method(), self.url, self.parser.get_http_version().encode())]
             head += [b"%s: %s" % field for field in self.headers if field[0] != b"upgrade"]
@@ -148,10 +175,14 @@ class _Connection(HttpToolsProtocol):
 
     def on_message_begin(self) -> None:
         super().on_message_begin()
+        self._in_head = True
         self._await_request()
 
     def on_headers_complete(self) -> None:
-        self._head = 0
+        if len(self.url) + sum(len(b"%s: %s\r\n" % field) for field in self.headers) > self.all.limits.head_bytes:
+            self._refuse_head()
+            raise HttpParserError("the head is too large")
+        self._head, self._in_head = 0, False
         if self.parser.get_method() == b"CONNECT":  # An upgrade without the header; it would be parsed again for ever.
             raise HttpParserError("the gateway is no proxy")
         if not self.parser.should_upgrade():

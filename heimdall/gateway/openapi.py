@@ -12,14 +12,21 @@ from heimdall.gateway.problems import TABLE
 from heimdall.gateway.query import JobQuery
 from heimdall.gateway.workers import ReloadOrder
 from heimdall.wire.control import CommandReply
-from heimdall.wire.job import JOB_ID, JSON_CONTENT_TYPE, PROBLEM_CONTENT_TYPE, JsonJob
+from heimdall.wire.job import JOB_ID, JSON_CONTENT_TYPE, PROBLEM_CONTENT_TYPE, Arrivals, JsonJob
 from heimdall.wire.problems import ErrorCode
 from heimdall.wire.result import BatchResult, LocalizationResult
 
 SECURED: Final[dict[str, Any]] = {"security": [{"bearer": []}]}
 """For routes that require a token."""
 _REF: Final = "#/components/schemas/"
-_WIRE: Final[tuple[type[BaseModel], ...]] = (BatchResult, CommandReply, JsonJob, LocalizationResult, ReloadOrder)
+_WIRE: Final[tuple[type[BaseModel], ...]] = (
+    BatchResult,
+    CommandReply,
+    JsonJob,
+    LocalizationResult,
+    ReloadOrder,
+    Arrivals,
+)
 
 _HEALTH: Final = {
     "type": "object",
@@ -27,6 +34,8 @@ _HEALTH: Final = {
     "properties": {
         "status": {"enum": ["ok", "unavailable"]},
         "problems": {"type": "array", "items": {"type": "string"}},
+        "model_ready": {"type": "boolean"},
+        **{name: {"type": "string"} for name in ("service", "version", "timestamp")},
     },
 }
 _FORM: Final = {
@@ -66,7 +75,7 @@ _KEY: Final = {
     "name": "Idempotency-Key",
     "in": "header",
     "description": "The job id; default: a new one. The same key with the same body is answered with the same bytes.",
-    "schema": {"type": "string", "pattern": ID_PATTERN},
+    "schema": {"type": "string", "pattern": f'^({JOB_ID.pattern}|"{JOB_ID.pattern}")$'},
 }
 _IQ: Final = [[0.51, 0.02], [0.43, 0.29], [0.2, 0.47], [-0.09, 0.5]]
 _EXAMPLES: Final = {"JsonJob": {"iq_data": _IQ, "sample_rate": 48000}, "JsonBatch": {"iq_samples": [_IQ, _IQ]}}
@@ -93,6 +102,7 @@ h2 {{ font-family: ui-monospace, monospace; font-size: 1rem; margin: 2rem 0 0.5r
 td {{ padding-right: 1.5rem; vertical-align: top }} pre {{ background: #f4f6f8; padding: 0.5rem; overflow: auto }}
 </style>
 <h1>{title} {version}</h1>
+<p>{description}</p>
 <p>For programs: <a href="openapi.json">openapi.json</a>.</p>
 {operations}
 </html>
@@ -132,7 +142,8 @@ def health_answers() -> dict[int | str, Any]:
 
 def job(schema: str) -> dict[str, Any]:
     """The parameters and the request body for submitting a job."""
-    json = {"schema": ref(schema), "example": _EXAMPLES[schema]}
+    either = {"anyOf": [ref(schema), ref("Arrivals")]} if schema == "JsonJob" else ref(schema)
+    json = {"schema": either, "example": _EXAMPLES[schema]}
     content = {JSON_CONTENT_TYPE: json, "multipart/form-data": {"schema": _FORM}}
     return {"parameters": [*_query(), _KEY], "requestBody": {"required": True, "content": content}} | SECURED
 
@@ -154,6 +165,7 @@ def optional_body(schema: str) -> dict[str, Any]:
 def describe(app: FastAPI, *, secured: bool) -> dict[str, Any]:
     """Build the OpenAPI document."""
     document = get_openapi(title=app.title, version=app.version, description=app.description, routes=app.routes)
+    document["servers"] = [{"url": ".", "description": "This gateway, also behind a proxy that adds a prefix."}]
     components = document.setdefault("components", {})
     components["schemas"] = components.get("schemas", {}) | _schemas()
     for path in document["paths"].values():
@@ -182,7 +194,7 @@ def _schemas() -> dict[str, Any]:
     _, wire = models_json_schema([(model, "validation") for model in _WIRE], ref_template=_REF + "{model}")
     schemas: dict[str, Any] = wire["$defs"]
     schemas["WireProblem"] = problem = schemas.pop("Problem")
-    codes = {"type": "string", "enum": sorted({*ErrorCode, *TABLE})}
+    codes = {"type": "string", "examples": sorted({*ErrorCode, *TABLE}), "description": "Accept unknown ones."}
     both = {"description": "RFC 9457 problem details, of a worker or of the gateway."}
     either = problem | both | {"properties": problem["properties"] | {"code": codes}}
     predictions = schemas["BatchResult"]["properties"]["predictions"]["items"]["anyOf"]
@@ -203,7 +215,9 @@ def reference_page(document: dict[str, Any]) -> str:
         for method, operation in methods.items()
     )
     info = document["info"]
-    return _PAGE.format(title=escape(info["title"]), version=escape(info["version"]), operations=operations)
+    return _PAGE.format(
+        **{name: escape(info[name]) for name in ("title", "version", "description")}, operations=operations
+    )
 
 
 def _operation(method: str, path: str, operation: dict[str, Any]) -> str:
@@ -220,4 +234,5 @@ def _row(cells: tuple[str, ...]) -> str:
 
 
 def _kind(content: dict[str, Any]) -> str:
-    return str(content["schema"].get("$ref", "parts")).rpartition("/")[2]
+    schemas = content["schema"].get("anyOf", [content["schema"]])
+    return " or ".join(one.get("$ref", "parts").rpartition("/")[2] for one in schemas)

@@ -33,7 +33,7 @@ class GatewayLimits:
     streams: int = 500
     head_bytes: int = 32 * 1024
     receive_s: float = 20.0
-    idle_s: float = 15.0
+    idle_s: int = 15
     stall_s: float = 20.0
 
 
@@ -44,7 +44,7 @@ class GatewayOptions:
     Attributes:
         url: the broker's URL, with the gateway's own login, which must be allowed to follow events.
         redis_url: the Redis with the stored outcomes.
-        worker_url: HTTP address of a worker, or of a load balancer in front of several; None = no model pages.
+        worker_url: HTTP address of a worker or their load balancer; None = the model pages come from Redis.
         tokens: the callers and their roles; None = no token is required, which is only allowed on loopback.
         origins: foreign web origins that may call the gateway.
         timeout_s: default time to wait for a reply.

@@ -13,6 +13,7 @@ from heimdall.quantities import given_receivers, parse_quantity
 from heimdall.wire.job import MAX_CONFIDENCES, ConfidenceLevel, SessionId
 from heimdall.wire.sigmf import MAX_CHANNELS
 from heimdall.wire.time import parse_datetime_ns
+from heimdall.wire.transmitter import Propagation, Transmitter
 from heimdall.wire.validation import explain
 
 MAX_TIMEOUT_S: Final = 60.0
@@ -49,6 +50,15 @@ class JobQuery(BaseModel):
     )
     cache_enabled: bool = Field(True, description="Whether a cached model output may be used.")
     continue_on_error: bool = Field(True, description="Batch jobs: false = the first error fails the whole job.")
+    band_hz: Annotated[str, Field(max_length=64)] | None = Field(
+        None, description="The signal's band as LOW:HIGH, hertz from the centre frequency, such as -2k:2k."
+    )
+    propagation: Propagation | None = Field(None, description="How the signal travels.")
+    height_m: float | None = Field(None, description="Expected height of the transmitter above the ellipsoid, metres.")
+    height_sigma_m: float | None = Field(None, description="Standard deviation of `height_m`, metres.")
+    time_sigma_ns: Annotated[float, Field(ge=0, le=1e12)] | None = Field(
+        None, description="Standard deviation of the clocks of a `file`'s receivers that state none, nanoseconds."
+    )
     sample_rate: Annotated[float, Quantity, Field(gt=0, le=1e12)] | None = Field(
         None, description="Sample rate of a `file`, hertz, such as 2400000 or 2.4M."
     )
@@ -87,6 +97,24 @@ class JobQuery(BaseModel):
         given = {name: params.getlist(name) if name in _SEVERAL else params[name] for name in params}
         try:
             return cls.model_validate(given)
+        except ValidationError as error:
+            raise GatewayProblem("malformed_request", f"query/{explain(error)}") from None
+
+    @property
+    def transmitter(self) -> Transmitter | None:
+        """What the query says of the transmitter; it replaces what the body says.
+
+        Raises:
+            GatewayProblem, CaptureError: that is not valid.
+        """
+        stated = self.model_dump(include=set(Transmitter.model_fields), exclude_none=True)
+        if self.band_hz is not None:
+            low, colon, high = self.band_hz.partition(":")
+            if not colon:
+                raise GatewayProblem("malformed_request", "query/band_hz: it must be LOW:HIGH, such as -2k:2k")
+            stated["band_hz"] = [parse_quantity(edge, "query/band_hz") for edge in (low, high)]
+        try:
+            return Transmitter.model_validate(stated) if stated else None
         except ValidationError as error:
             raise GatewayProblem("malformed_request", f"query/{explain(error)}") from None
 

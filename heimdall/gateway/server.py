@@ -51,7 +51,7 @@ async def serve(options: GatewayOptions, host: str, port: int, on_ready: Callabl
                 access_log=False,
                 server_header=False,
                 proxy_headers=False,
-                timeout_keep_alive=int(options.limits.idle_s),
+                timeout_keep_alive=options.limits.idle_s,
                 timeout_graceful_shutdown=_GRACE_S,
             )
         )

@@ -22,9 +22,10 @@ from heimdall.gateway.metrics import GatewayMetrics
 from heimdall.gateway.options import GatewayOptions
 from heimdall.gateway.problems import GatewayProblem, of_client, outcome_response
 from heimdall.gateway.query import JobQuery
-from heimdall.gateway.submission import read_job
+from heimdall.gateway.submission import Submission
 from heimdall.gateway.tokens import Caller, Role, everybody
 from heimdall.gateway.workers import ReloadOrder, WorkerPages, reload
+from heimdall.job_errors import JobError
 from heimdall.outcomes import Outcomes
 from heimdall.wire.job import JSON_CONTENT_TYPE, PROBLEM_CONTENT_TYPE
 from heimdall.wire.validation import explain
@@ -44,12 +45,12 @@ class Gateway:
         self.options = options
         self.metrics = GatewayMetrics()
         self.hub = EventHub(options.url, options.limits.streams)
-        self.pages = WorkerPages(options.worker_url)
         self._everybody = everybody(options.url)
         self._bodies = Bodies(options.limits)
         self._rpc = RpcClient()
         self._connections: dict[str, Connection] = {}  # By URL: one for each login in use.
         self._outcomes = Outcomes(options.redis_url)
+        self.pages = WorkerPages(options.worker_url, self._outcomes)
         self._in_flight: Counter[str] = Counter()
         self.metrics.held.set_function(lambda: self._bodies.held)
         self.metrics.streams.set_function(lambda: self.hub.listening)
@@ -96,7 +97,9 @@ class Gateway:
         caller, query = self.caller(request, Role.SUBMIT), JobQuery.of(request.scope["query_string"])
         with self._admitted(caller), self._bodies.reading(request, caller.name) as body:
             try:
-                job = await read_job(request, body, query, caller, batch=batch)
+                job = await Submission(request, query, caller, batch, self.pages.sample_rate).job(body)
+            except JobError as error:
+                return outcome_response(orjson.dumps(error.problem(None)), PROBLEM_CONTENT_TYPE, error.code)
             except HeimdallError as error:
                 raise of_client(error) from None
             reply = await unless_gone(request, self._ask(caller, job, query.timeout_s or self.options.timeout_s))

@@ -1,124 +1,185 @@
 """Convert a request to a job: JSON as on the wire, a SigMF recording as form parts, or other files of IQ."""
 
 import asyncio
+from collections.abc import Awaitable, Callable
 from concurrent.futures import ThreadPoolExecutor
-from functools import partial
-from typing import Any, Final
+from dataclasses import dataclass, replace
+from itertools import accumulate
+from typing import Any, Final, TypeVar
 
+import numpy as np
 import orjson
 from fastapi import Request
 
 from heimdall.amqp.job_message import JobMessage, confidence_header, make_job, make_raw_job
+from heimdall.capture import Capture, with_time_sigma
 from heimdall.gateway.bodies import Body
 from heimdall.gateway.problems import GatewayProblem
 from heimdall.gateway.query import JobQuery
 from heimdall.gateway.tokens import Caller
 from heimdall.gateway.uploads import MULTIPART, Form, read_files, read_form
+from heimdall.jobs.reading import read_json
 from heimdall.wire.job import JSON_CONTENT_TYPE, MAX_JSON_BODY_BYTES, MAX_SIGMF_HEADER_BYTES, SIGMF_CONTENT_TYPE
+from heimdall.wire.sigmf import SampleRange
 
+Value = TypeVar("Value")
+TRACE_HEADERS: Final = ("traceparent", "tracestate")
+"""W3C Trace Context, which the worker continues."""
+_LONGEST_TRACE_HEADER: Final = 512
 _READING: Final = ThreadPoolExecutor(2, "files")
-"""Reads uploaded files, two at a time: each may take 400 MiB of memory, if it is compressed."""
+"""Reads uploaded files and long JSON, two at a time: each may take 400 MiB of memory."""
 
 
-async def read_job(request: Request, body: Body, query: JobQuery, caller: Caller, *, batch: bool) -> JobMessage:
-    """Parse the job in a request.
+@dataclass(frozen=True, slots=True)
+class Submission:
+    """A request for a job.
 
-    Args:
+    Attributes:
         request: the POST request.
-        body: its unread body.
         query: its parsed query.
         caller: the job is published with this caller's login.
-        batch: whether it is a batch job.
-
-    Raises:
-        GatewayProblem, CaptureError: the request is not valid.
-        ClientDisconnect: the client disconnected.
+        batch: whether it must be a batch job.
+        model_rate: looks up the sample rate of the model that serves; None if it takes any.
     """
-    kind = request.headers.get("content-type", "").partition(";")[0].strip().lower()
-    job_id = request.headers.get("idempotency-key")
-    options: dict[str, Any] = {"user_id": caller.user, "job_id": job_id, "session_id": query.session_id}
-    if kind == JSON_CONTENT_TYPE:
-        return _json_job(await body.read(), query, options, batch=batch)
-    if kind == MULTIPART:
-        form = read_form(request.headers["content-type"], await body.read())
-        return await _form_job(form, query, options, batch=batch)
-    given = kind[:100] or "without a Content-Type"
-    raise GatewayProblem(
-        "unsupported_media_type", f"the body is {given}; it must be {JSON_CONTENT_TYPE} or {MULTIPART}"
-    )
 
+    request: Request
+    query: JobQuery
+    caller: Caller
+    batch: bool
+    model_rate: Callable[[], Awaitable[float | None]]
 
-def _json_job(body: bytes, query: JobQuery, options: dict[str, Any], *, batch: bool) -> JobMessage:
-    if len(body) > MAX_JSON_BODY_BYTES:
+    async def job(self, body: Body) -> JobMessage:
+        """Read the body, and make the job.
+
+        Raises:
+            GatewayProblem, CaptureError, JobError: the request is not valid.
+            ClientDisconnect: the client disconnected.
+        """
+        content_type = self.request.headers.get("content-type", "")
+        kind = content_type.partition(";")[0].strip().lower()
+        if kind == JSON_CONTENT_TYPE:
+            return await self._from_json(await body.read())
+        if kind == MULTIPART:
+            return await self._from_form(read_form(content_type, await body.read()))
+        given = kind[:100] or "without a Content-Type"
         raise GatewayProblem(
-            "too_large", f"a JSON body has at most {MAX_JSON_BODY_BYTES} bytes: send the recording as {MULTIPART}"
+            "unsupported_media_type", f"the body is {given}; it must be {JSON_CONTENT_TYPE} or {MULTIPART}"
         )
-    headers = _headers(query)
-    if batch:
-        body, continues = _batch_body(body)
-        headers |= {} if continues is None else {"continue_on_error": continues}
-    return make_raw_job(body, JSON_CONTENT_TYPE, **options, **headers)
+
+    async def _from_json(self, body: bytes) -> JobMessage:
+        long = len(body) > MAX_JSON_BODY_BYTES
+        body, headers = await _in_thread(self._completed, body) if long else self._completed(body)
+        if len(body) <= MAX_JSON_BODY_BYTES:
+            return self._message(body, JSON_CONTENT_TYPE, **headers)
+        # Workers refuse long JSON, because it is slow to parse. As SigMF it is also a fifth of the size.
+        recording = await _in_thread(read_json, body, len(body))
+        rate = recording.sample_rate or await self.model_rate()
+        if rate is None:
+            raise GatewayProblem("malformed_request", "the body must state its sample_rate")
+        counts = [count for _, count in recording.ranges]
+        windows = [
+            SampleRange(sample_start=a, sample_count=n) for a, n in zip(accumulate([0, *counts]), counts, strict=False)
+        ]
+        capture = Capture(
+            samples=np.concatenate(recording.body, axis=1),
+            sample_rate=rate,
+            center_frequency=recording.center_frequency_hz,
+            receivers=recording.receivers,
+            windows=windows if recording.batch else (),
+            transmitter=recording.transmitter,
+        )
+        if recording.cache_enabled is False:
+            headers["cache_enabled"] = False
+        return self._from_capture(capture, session_id=self.query.session_id or recording.session_id, **headers)
+
+    def _completed(self, body: bytes) -> tuple[bytes, dict[str, Any]]:
+        """Add the query's transmitter to a JSON body, and turn a batch's `continue_on_error` into a header."""
+        transmitter, headers = self.query.transmitter, {}
+        if not (self.batch or transmitter):
+            return body, {}
+        document = _json_object(body, "the body")
+        if self.batch and not isinstance(document.get("iq_samples"), list):
+            raise GatewayProblem("malformed_request", "the body of a batch must be an object with a list `iq_samples`")
+        if self.batch and "continue_on_error" in document:
+            headers["continue_on_error"] = document.pop("continue_on_error")
+            if not isinstance(headers["continue_on_error"], bool):
+                raise GatewayProblem("malformed_request", "continue_on_error must be true or false")
+        if transmitter:
+            document["transmitter"] = transmitter.model_dump(exclude_none=True)
+        return _json_text(document, "the body") if headers or transmitter else body, headers
+
+    async def _from_form(self, form: Form) -> JobMessage:
+        if set(form) == {"metadata", "dataset"}:
+            return self._from_sigmf(form["metadata"][-1].content, form["dataset"][-1].content)
+        if set(form) in ({"file"}, {"file", "receivers"}):
+            return await _in_thread(self._from_files, form)
+        raise GatewayProblem(
+            "malformed_request",
+            "the parts must be `metadata` and `dataset`, or one or several named `file` with an optional `receivers`",
+        )
+
+    def _from_sigmf(self, metadata: bytes, dataset: bytes) -> JobMessage:
+        if len(metadata) > MAX_SIGMF_HEADER_BYTES:
+            raise GatewayProblem("too_large", f"the metadata has at most {MAX_SIGMF_HEADER_BYTES} bytes")
+        if self.batch and b'"heimdall:samples"' not in metadata:
+            raise GatewayProblem(
+                "malformed_request", "the metadata of a batch must list its samples in heimdall:samples"
+            )
+        if transmitter := self.query.transmitter:
+            document = _json_object(metadata, "the metadata")
+            if isinstance(document.get("global"), dict):  # Otherwise the worker says what is wrong.
+                document["global"]["heimdall:transmitter"] = transmitter.model_dump(exclude_none=True)
+            metadata = _json_text(document, "the metadata")
+        try:
+            sigmf = metadata.decode()
+        except UnicodeDecodeError:
+            raise GatewayProblem("malformed_request", "the part `metadata` is not valid UTF-8") from None
+        return self._message(dataset, SIGMF_CONTENT_TYPE, sigmf=sigmf)
+
+    def _from_files(self, form: Form) -> JobMessage:
+        capture = with_time_sigma(read_files(form, self.query), self.query.time_sigma_ns)
+        if self.batch and not capture.windows:
+            raise GatewayProblem(
+                "malformed_request", "the recording of a batch must list its samples in heimdall:samples"
+            )
+        return self._from_capture(replace(capture, transmitter=self.query.transmitter or capture.transmitter))
+
+    def _from_capture(self, capture: Capture, **headers: Any) -> JobMessage:
+        job = make_job(capture, user_id=None)
+        return self._message(job.body, job.content_type, **job.headers, **headers)
+
+    def _message(self, body: bytes, content_type: str, **headers: Any) -> JobMessage:
+        """Make the message, with the headers that the request's query and headers ask for."""
+        query, given = self.query, self.request.headers
+        key = given.get("idempotency-key")
+        if key and key[0] == key[-1] == '"':  # The IETF's draft of this header prescribes the quotes.
+            key = key[1:-1]
+        trace = {name: given[name] for name in TRACE_HEADERS if 0 < len(given.get(name, "")) <= _LONGEST_TRACE_HEADER}
+        asked = {
+            "session_id": query.session_id,
+            "confidence": confidence_header(query.confidence or None),
+            "cache_enabled": None if query.cache_enabled else False,
+            "continue_on_error": None if query.continue_on_error else False,
+        }
+        return make_raw_job(body, content_type, user_id=self.caller.user, job_id=key, **(trace | asked | headers))
 
 
-def _batch_body(body: bytes) -> tuple[bytes, bool | None]:
-    """Split a batch into the document for the wire and `continue_on_error`, which the wire has as a header."""
+async def _in_thread(function: Callable[..., Value], *arguments: Any) -> Value:
+    return await asyncio.get_running_loop().run_in_executor(_READING, function, *arguments)
+
+
+def _json_object(text: bytes, what: str) -> dict[str, Any]:
     try:
-        document = orjson.loads(body)
+        document = orjson.loads(text)
     except orjson.JSONDecodeError as error:
-        raise GatewayProblem("malformed_request", f"the body is not valid JSON: {error}") from None
-    if not isinstance(document, dict) or not isinstance(document.get("iq_samples"), list):
-        raise GatewayProblem("malformed_request", "the body of a batch must be an object with a list `iq_samples`")
-    if "continue_on_error" not in document:
-        return body, None
-    continues = document.pop("continue_on_error")
-    if not isinstance(continues, bool):
-        raise GatewayProblem("malformed_request", "continue_on_error must be true or false")
-    return orjson.dumps(document), continues
+        raise GatewayProblem("malformed_request", f"{what} is not valid JSON: {error}") from None
+    if not isinstance(document, dict):
+        raise GatewayProblem("malformed_request", f"{what} must be a JSON object")
+    return document
 
 
-async def _form_job(form: Form, query: JobQuery, options: dict[str, Any], *, batch: bool) -> JobMessage:
-    names = set(form)
-    if names == {"metadata", "dataset"}:
-        return _recording_job(form["metadata"][-1].content, form["dataset"][-1].content, query, options, batch=batch)
-    if names in ({"file"}, {"file", "receivers"}):
-        reading = partial(_file_job, form, query, options, batch=batch)
-        return await asyncio.get_running_loop().run_in_executor(_READING, reading)
-    raise GatewayProblem(
-        "malformed_request",
-        "the parts must be `metadata` and `dataset`, or one or several named `file` with an optional `receivers`",
-    )
-
-
-def _recording_job(
-    metadata: bytes, dataset: bytes, query: JobQuery, options: dict[str, Any], *, batch: bool
-) -> JobMessage:
-    if len(metadata) > MAX_SIGMF_HEADER_BYTES:
-        raise GatewayProblem("too_large", f"the metadata has at most {MAX_SIGMF_HEADER_BYTES} bytes")
-    if batch and b'"heimdall:samples"' not in metadata:
-        raise GatewayProblem("malformed_request", "the metadata of a batch must list its samples in heimdall:samples")
+def _json_text(document: dict[str, Any], what: str) -> bytes:
     try:
-        sigmf = metadata.decode()
-    except UnicodeDecodeError:
-        raise GatewayProblem("malformed_request", "the part `metadata` is not valid UTF-8") from None
-    return make_raw_job(dataset, SIGMF_CONTENT_TYPE, sigmf=sigmf, **options, **_headers(query))
-
-
-def _file_job(form: Form, query: JobQuery, options: dict[str, Any], *, batch: bool) -> JobMessage:
-    capture = read_files(form, query)
-    if batch and not capture.windows:
-        raise GatewayProblem("malformed_request", "the recording of a batch must list its samples in heimdall:samples")
-    return make_job(
-        capture,
-        **options,
-        confidence=query.confidence or None,
-        cache_enabled=query.cache_enabled,
-        continue_on_error=query.continue_on_error,
-    )
-
-
-def _headers(query: JobQuery) -> dict[str, Any]:
-    return {
-        "confidence": confidence_header(query.confidence) if query.confidence else None,
-        "cache_enabled": None if query.cache_enabled else False,
-        "continue_on_error": None if query.continue_on_error else False,
-    }
+        return orjson.dumps(document)
+    except orjson.JSONEncodeError:  # orjson reads deeper documents than it writes.
+        raise GatewayProblem("malformed_request", f"{what} is nested too deeply") from None

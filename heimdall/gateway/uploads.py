@@ -33,6 +33,7 @@ _PARAMETERS: Final = {
     "time": "capture_time",
     "start": "start_s",
     "duration": "duration_s",
+    "time-sigma": "time_sigma_ns",
 }
 """Option of `heimdall locate` → query parameter, where the names differ."""
 
@@ -97,9 +98,9 @@ def read_files(form: Form, query: JobQuery) -> Capture:
     with tempfile.TemporaryDirectory(prefix="heimdall-") as folder:
         paths = [_written(Path(folder, name), content) for name, content in contents.items()]
         places = _written(Path(folder, _RECEIVERS), form["receivers"][-1].content) if "receivers" in form else None
-        reading = query.reading(places)
-        each = replace(reading, unpacked_bytes=reading.unpacked_bytes // len(paths))
         try:
+            reading = query.reading(places)
+            each = replace(reading, unpacked_bytes=reading.unpacked_bytes // len(paths))
             return _recording(paths, each).capture
         except (ValueError, OSError) as error:  # Also if a file refers to another by an invalid name.
             raise CaptureError(_of_query(str(error).replace(f"{folder}/", ""))) from None
@@ -112,7 +113,7 @@ def _written(path: Path, content: bytes) -> Path:
 
 def _of_query(text: str) -> str:
     """Replace the command's options in a message by the query parameters."""
-    return re.sub(r"--([a-z]+)", lambda option: _PARAMETERS.get(option[1], option[1]), text)
+    return re.sub(r"--([a-z-]+)", lambda option: _PARAMETERS.get(option[1], option[1]), text)
 
 
 def _recording(paths: Sequence[Path], reading: ReadOptions) -> Loaded:

@@ -3,16 +3,20 @@
 from typing import Annotated, Any, Final
 
 import httpx
+import orjson
 from pydantic import BaseModel, ConfigDict, Field
 
 from heimdall.amqp.control import Replies, all_of, open_fleet
 from heimdall.errors import HeimdallError, reason_of
 from heimdall.gateway.problems import GatewayProblem, lacks_permission, of_client
 from heimdall.gateway.tokens import Caller
+from heimdall.outcomes import Outcomes
+from heimdall.wire.urls import MODEL_PAGES_KEY
 
 _PAGE_S: Final = 5.0
 RELOAD_S: Final = 60.0
 _OK: Final = 200
+_ADVICE: Final = f"Redis must let workers write {MODEL_PAGES_KEY} and the gateway read it, or else give --worker-url"
 
 
 class ReloadOrder(BaseModel):
@@ -26,13 +30,15 @@ class ReloadOrder(BaseModel):
 
 
 class WorkerPages:
-    """Fetches a worker's HTTP pages and returns them unchanged.
+    """A worker's pages about its model. They come through Redis, because clients may not command workers.
 
     Args:
-        url: a worker's address, or that of a load balancer in front of several; None = not configured.
+        url: a worker's HTTP address, to ask it directly instead.
+        store: where the workers put their pages every few seconds.
     """
 
-    def __init__(self, url: str | None) -> None:
+    def __init__(self, url: str | None, store: Outcomes) -> None:
+        self._store = store
         self._client = None if url is None else httpx.AsyncClient(base_url=url, timeout=_PAGE_S, trust_env=False)
 
     async def get(self, path: str) -> bytes:
@@ -42,7 +48,7 @@ class WorkerPages:
             GatewayProblem: no worker answers.
         """
         if self._client is None:
-            raise GatewayProblem("unavailable", "the gateway has no worker's address: start it with --worker-url")
+            return await self._stored(path)
         try:
             answer = await self._client.get(path)
         except (httpx.HTTPError, httpx.InvalidURL) as error:
@@ -51,10 +57,38 @@ class WorkerPages:
             raise GatewayProblem("unavailable", f"the worker answers {path} with {answer.status_code}")
         return answer.content
 
+    async def sample_rate(self) -> float | None:
+        """The sample rate of the model in production; None if it takes any. Raises what `get` raises."""
+        rate: float | None = (await self._info()).get("sample_rate")
+        return rate
+
+    async def trouble(self) -> str | None:
+        """Why no model is known to serve; None if one does."""
+        try:
+            await self._info()
+        except GatewayProblem as problem:
+            return problem.detail
+        return None
+
     async def close(self) -> None:
         """Close the HTTP client."""
         if self._client is not None:
             await self._client.aclose()
+
+    async def _info(self) -> dict[str, Any]:
+        info: dict[str, Any] = orjson.loads(await self.get("/model/info"))
+        if info.get("model") is None:
+            raise GatewayProblem("unavailable", "the worker serves no model")
+        return info
+
+    async def _stored(self, path: str) -> bytes:
+        try:
+            pages = await self._store.model_pages()
+        except HeimdallError as error:
+            raise GatewayProblem("unavailable", f"{error}; {_ADVICE}") from error
+        if pages is None:
+            raise GatewayProblem("unavailable", f"no worker reports a model: start one. If one runs, {_ADVICE}")
+        return orjson.dumps(orjson.loads(pages)[path])
 
 
 async def reload(caller: Caller, order: ReloadOrder) -> list[dict[str, Any]]:

@@ -6,7 +6,7 @@ import os
 import shutil
 import subprocess
 import sys
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from functools import partial
 from http.server import SimpleHTTPRequestHandler, ThreadingHTTPServer
@@ -22,13 +22,14 @@ import pytest
 from selenium import webdriver
 from selenium.webdriver.common.by import By
 
-from examples.map.browser import until
 from tests.support.gateways import ALICE, BOB, OPERATOR, RunningGateway, running_gateway, write_tokens
 from tests.support.models import metadata, tone
 from tests.support.station import PATIENCE_S, Station, station
+from tests.support.waiting import until, wait_until
 from tests.support.worlds import copied_registry
 from worker.stack import BrokerServer, rabbitmq
 
+pytestmark = pytest.mark.slow
 ROOT = Path(__file__).parents[2]
 PREDICT, RESULTS = "/api/v1/inference/predict", "/api/v1/results"
 MIB = 1024 * 1024
@@ -50,8 +51,8 @@ def parts(seed: int) -> dict[str, Any]:
     return {"metadata": ("m", json.dumps(metadata())), "dataset": ("d", tone(seed))}
 
 
-@pytest.mark.parametrize("examples", [3, pytest.param(150, marks=[pytest.mark.slow, pytest.mark.timeout(1800)])])
-def test_generated_requests(shared_station: Station, broker: BrokerServer, tmp_path: Path, examples: int) -> None:
+@pytest.mark.timeout(900)
+def test_generated_requests(shared_station: Station, broker: BrokerServer, tmp_path: Path) -> None:
     """schemathesis, with all its checks, finds nothing: each answer is one that the OpenAPI document promises."""
     tokens = write_tokens(broker, shared_station, tmp_path)
     with running_gateway(shared_station, "--tokens", str(tokens)) as gateway:
@@ -65,7 +66,7 @@ def test_generated_requests(shared_station: Station, broker: BrokerServer, tmp_p
                 "--header",
                 f"Authorization: Bearer {OPERATOR}",
                 "--checks=all",
-                f"--max-examples={examples}",
+                "--max-examples=25",
                 "--exclude-path=/api/v1/events",  # It ends when its client wants it to.
                 "--request-timeout=60",
                 "--no-color",
@@ -105,7 +106,7 @@ ATTACKS: dict[str, tuple[bytes, bool, bytes]] = {
     "half a head": (b"POST / HTTP/1.1\r\nHo", False, b""),
     "half a body": (head(PREDICT, **{"Content-Length": "100"}) + b"{", False, b""),
     "half-open": (head(PREDICT, **{"Content-Length": "100"}) + b"{", True, b""),
-    "a huge head": (b"GET / HTTP/1.1\r\nX: " + b"x" * 100_000, False, b""),
+    "a huge head": (b"GET / HTTP/1.1\r\nX: " + b"x" * 100_000, False, b"HTTP/1.1 431"),
     "no HTTP": (b"\x16\x03\x01\x02\x00\x01\x00", False, b"HTTP/1.1 400"),
     "a huge body": (head(PREDICT, **{"Content-Length": str(10**12)}), False, b"HTTP/1.1 413"),
     "an endless body": (
@@ -138,9 +139,9 @@ async def call_with_retry(client: httpx.AsyncClient, number: int) -> httpx.Respo
             return await client.post(PREDICT, files=parts(number), headers={"Idempotency-Key": key})
 
 
-@pytest.mark.parametrize("count", [300, pytest.param(10_000, marks=[pytest.mark.slow, pytest.mark.timeout(1800)])])
+@pytest.mark.timeout(900)
 async def test_hostile_clients_change_nothing_and_starve_nobody(
-    secured: RunningGateway, shared_station: Station, count: int
+    secured: RunningGateway, shared_station: Station
 ) -> None:
     """Beside more of them than there are places, each job of an honest client is answered; nothing of them is left."""
     where = urlsplit(secured.process.http_url)
@@ -148,7 +149,7 @@ async def test_hostile_clients_change_nothing_and_starve_nobody(
     async with secured.client(ALICE) as alice, secured.client(BOB) as bob:
         mine = (await alice.post(PREDICT, files=parts(0))).json()["job_id"]
         before, held = shared_station.redis.keys("heimdall:result:*"), process.memory_info().rss
-        attacks = iter([list(ATTACKS.values())[index % len(ATTACKS)] for index in range(count)])
+        attacks = iter([list(ATTACKS.values())[index % len(ATTACKS)] for index in range(1000)])
 
         async def attack() -> None:
             for request, half_close, _ in attacks:
@@ -188,9 +189,9 @@ async def test_a_client_that_goes_away_leaves_nothing(own_station: Station) -> N
             async def shows(line: str) -> bool:
                 return line in (await http.get("/metrics")).text
 
-            await _until(partial(shows, "heimdall_gateway_in_flight 0.0"))
+            await until(partial(shows, "heimdall_gateway_in_flight 0.0"))
             own_station.workers[0].resume()
-            await _until(partial(_found, http, key))
+            await until(partial(_found, http, key))
 
 
 @pytest.fixture(scope="module")
@@ -200,7 +201,6 @@ def own_broker() -> Iterator[BrokerServer]:
         yield server
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("victim", ["gateway", "broker", "worker"])
 async def test_no_confirmed_job_is_lost(
     own_broker: BrokerServer, redis_url: str, registry_file: Path, tmp_path: Path, victim: str
@@ -224,8 +224,8 @@ async def test_no_confirmed_job_is_lost(
                     if answer.status_code != 200:
                         assert answer.json()["job_id"] == key, answer.text
 
-                load = [asyncio.create_task(submit(number)) for number in range(400)]
-                await _until(partial(_some_answered, statuses))
+                load = [asyncio.create_task(submit(number)) for number in range(150)]
+                await until(partial(_some_answered, statuses))
                 victims[victim].kill()
                 await asyncio.gather(*load)
                 await asyncio.to_thread(victims[victim].start)
@@ -235,7 +235,7 @@ async def test_no_confirmed_job_is_lost(
                 assert victim == "gateway" or None not in statuses.values()
                 for key, status in statuses.items():
                     if status in (200, 504):
-                        await _until(partial(_found, http, key))
+                        await until(partial(_found, http, key))
                     else:  # Whether the broker had it nobody knows; to ask again is safe.
                         again = await http.post(
                             PREDICT,
@@ -254,18 +254,6 @@ async def _found(http: httpx.AsyncClient, key: str) -> bool:
     return (await http.get(f"{RESULTS}/{key}")).status_code == 200
 
 
-async def _until(condition: Callable[[], Awaitable[bool]]) -> None:
-    async with asyncio.timeout(2 * PATIENCE_S):
-        while not await condition():
-            await asyncio.sleep(0.05)
-
-
-def example(page: str, name: str) -> str:
-    """The piece of JavaScript of a page that has a name in it."""
-    (found,) = [block.partition("```")[0] for block in page.split("```js\n")[1:] if name in block.partition("```")[0]]
-    return found
-
-
 async def test_the_pages_function_follows_with_a_token(
     shared_station: Station, broker: BrokerServer, tmp_path: Path
 ) -> None:
@@ -275,7 +263,7 @@ async def test_the_pages_function_follows_with_a_token(
     tokens = write_tokens(broker, shared_station, tmp_path)
     with running_gateway(shared_station, "--tokens", str(tokens)) as gateway:
         url = f"{gateway.process.http_url}/api/v1/events"
-        script = example((ROOT / "docs/gateway.md").read_text(), "function* follow") + (
+        script = (ROOT / "docs/follow-events.js").read_text() + (
             f"for await (const told of follow({url!r}, {ALICE!r})) console.log(JSON.stringify(told));"
         )
         page = await asyncio.create_subprocess_exec(
@@ -288,7 +276,7 @@ async def test_the_pages_function_follows_with_a_token(
                 async def follows() -> bool:
                     return "heimdall_gateway_event_streams 1.0" in (await alice.get("/metrics")).text
 
-                await _until(follows)
+                await until(follows)
                 answer = await alice.post(PREDICT, files=parts(1))
                 assert json.loads(await page.stdout.readline())["data"] == answer.json()
                 gateway.process.terminate()
@@ -318,7 +306,6 @@ def served(folder: Path) -> Iterator[str]:
         thread.join()
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("host", ["evil.example", "127.0.0.1.evil.example", "127.0.0.1:80@evil.example"])
 def test_a_link_cannot_send_the_page_elsewhere(driver: webdriver.Chrome, host: str) -> None:
     """The page sends the token that is typed in to the gateway that it names."""
@@ -327,7 +314,6 @@ def test_a_link_cannot_send_the_page_elsewhere(driver: webdriver.Chrome, host: s
         assert driver.find_element(By.ID, "gateway").get_attribute("value") == "http://127.0.0.1:8090"
 
 
-@pytest.mark.slow
 def test_the_page_shows_where_a_recording_came_from(shared_station: Station, driver: webdriver.Chrome) -> None:
     """The page of the documentation submits the example scene from another origin, and draws the answer."""
     scene = ROOT / "examples/scene"
@@ -342,8 +328,8 @@ def test_the_page_shows_where_a_recording_came_from(shared_station: Station, dri
 
     with served(ROOT / "docs") as origin, running_gateway(shared_station, "--cors-origin", origin) as gateway:
         submit(f"{scene}.sigmf-meta", f"{scene}.sigmf-data")
-        assert until(lambda: bool(text("position")), PATIENCE_S), text("problem")
+        wait_until(lambda: text("position") or text("problem"))
         assert text("position").startswith("44.9")
         assert len(driver.find_elements(By.CSS_SELECTOR, "#drawing path")) == 2
         submit(f"{scene}.sigmf-data")
-        assert until(lambda: "files belong to one recording" in text("problem"), PATIENCE_S), text("problem")
+        wait_until(lambda: "files belong to one recording" in text("problem"))

@@ -1,6 +1,5 @@
 """`heimdall map` in a real Chromium, on a real broker with a real worker."""
 
-import asyncio
 import csv
 import json
 import os
@@ -44,6 +43,7 @@ from worker.stack import BrokerServer
 OUT = Path("out/map")
 KEEP = 4
 AWAY_S = 6.0
+"""Longer than NiceGUI waits by default."""
 OWN = "getElement(Number(document.querySelector('.map-overlay').id.slice(1))).own"
 HOSTILE = "<img src=x onerror='window.hacked=1'>"
 
@@ -502,10 +502,13 @@ def test_a_silent_server_of_the_page_is_said(page: Page) -> None:
 @pytest.mark.slow
 async def test_a_page_that_was_away_goes_on(page: Page, jobs: Publisher) -> None:
     """A phone that slept, a net that was gone: the page is not loaded anew, and catches up."""
-    page.driver.execute_script("window.same = true; window.socket.disconnect()")
-    await asyncio.sleep(AWAY_S)  # Longer than NiceGUI waits by default.
+    script = """
+        window.same = true;
+        socket.io.reconnectionDelay(arguments[0]).reconnectionDelayMax(arguments[0]).randomizationFactor(0);
+        socket.io.engine.close();
+    """
+    page.driver.execute_script(script, 1000 * AWAY_S)
     await located(jobs, "away", 0)
-    page.driver.execute_script("window.socket.connect()")
     page.until_contains(".map-sessions", "away")
     assert page.driver.execute_script("return window.same")
 

@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import Any
 from uuid import uuid4
 
+import aio_pika
 import httpx
 import numpy as np
 import pytest
@@ -15,10 +16,17 @@ import pytest
 from heimdall.gateway.app import make_app
 from heimdall.gateway.options import GatewayOptions
 from heimdall.gateway.service import Gateway
-from tests.support.gateways import ALICE, BOB, OPERATOR, READER, RunningGateway, running_gateway, write_tokens
+from heimdall.gateway.tokens import everybody
+from heimdall.solver import BUILTIN
+from heimdall.wire.events import EXCHANGE
+from tests.support.answers import EUROPE, timed
+from tests.support.gateways import ALICE, BOB, OPERATOR, READER, STRANGER, RunningGateway, running_gateway, write_tokens
 from tests.support.models import SAMPLE_RATE, metadata, tone
+from tests.support.stack import management
 from tests.support.station import Station
-from worker.stack import BrokerServer, rabbitmq
+from tests.support.teller import Teller
+from tests.support.waiting import until
+from worker.stack import BrokerServer
 
 PREDICT, BATCH, RESULTS = "/api/v1/inference/predict", "/api/v1/inference/predict/batch", "/api/v1/results"
 
@@ -41,9 +49,11 @@ async def http(gateway: RunningGateway) -> AsyncIterator[httpx.AsyncClient]:
 def secured(
     shared_station: Station, broker: BrokerServer, tmp_path_factory: pytest.TempPathFactory
 ) -> Iterator[RunningGateway]:
-    """A gateway with tokens."""
+    """A gateway with tokens, which asks the worker itself for its pages."""
     tokens = write_tokens(broker, shared_station, tmp_path_factory.mktemp("tokens"))
-    with running_gateway(shared_station, "--tokens", str(tokens)) as it:
+    with running_gateway(
+        shared_station, "--tokens", str(tokens), "--worker-url", shared_station.workers[0].http_url
+    ) as it:
         yield it
 
 
@@ -70,7 +80,7 @@ def parts(seed: int = 0, **changes: Any) -> dict[str, Any]:
 
 
 async def test_json_is_answered_with_the_workers_bytes(http: httpx.AsyncClient, shared_station: Station) -> None:
-    """The answer to JSON is what the store holds, to the byte, under the id that the key gives."""
+    """The answer to JSON is what the store holds, to the byte, under the id that the key gives, quoted or not."""
     key = uuid4().hex
     answer = await http.post(PREDICT, json={"iq_data": iq(1)}, headers={"Idempotency-Key": key})
     assert answer.status_code == 200, answer.text
@@ -78,7 +88,7 @@ async def test_json_is_answered_with_the_workers_bytes(http: httpx.AsyncClient, 
     assert answer.json()["job_id"] == key
     with shared_station.redis as store:
         assert answer.content == store.get(f"heimdall:result:{key}")
-    again = await http.post(PREDICT, json={"iq_data": iq(1)}, headers={"Idempotency-Key": key})
+    again = await http.post(PREDICT, json={"iq_data": iq(1)}, headers={"Idempotency-Key": f'"{key}"'})
     assert again.content == answer.content
     assert (await http.get(f"{RESULTS}/{key}")).content == answer.content
 
@@ -167,7 +177,7 @@ async def test_a_batch(http: httpx.AsyncClient) -> None:
         (b'{"iq_data": 3}', 400, "malformed_metadata"),
         (json.dumps({"iq_data": [[0.1, 0.1]]}).encode(), 422, "too_few_samples"),
         (json.dumps({"iq_data": [[0.1, 0.1]] * 1024, "sample_rate": 1e6}).encode(), 422, "sample_rate_mismatch"),
-        (b" " * (1024 * 1024 + 1), 413, "too_large"),
+        pytest.param(b'{"iq_data": [[0]]}' + b" " * 1024 * 1024, 400, "malformed_iq", id="long"),
     ],
 )
 async def test_a_problem_has_its_status(http: httpx.AsyncClient, body: bytes, status: int, code: str) -> None:
@@ -177,24 +187,21 @@ async def test_a_problem_has_its_status(http: httpx.AsyncClient, body: bytes, st
     assert answer.headers["content-type"] == "application/problem+json"
 
 
-@pytest.fixture(scope="module")
-def strict_broker() -> Iterator[BrokerServer]:
-    """A broker that takes only small messages, and a login that may publish nothing."""
-    with rabbitmq(config={"max_message_size": "65536"}) as broker:
-        broker.ctl("add_user", "reader", "reader")
-        broker.ctl("set_permissions", "reader", "", "", ".*")
-        yield broker
-
-
 @pytest.mark.parametrize(
     ("login", "length", "status", "code"),
     [("guest", 10_000, 413, "too_large"), ("reader", 1, 403, "forbidden"), ("guest", 1, 503, "unavailable")],
 )
 async def test_what_the_broker_refuses(
-    strict_broker: BrokerServer, login: str, length: int, status: int, code: str
+    strict_broker: BrokerServer, strict_amqp_url: str, login: str, length: int, status: int, code: str
 ) -> None:
     """Only a missing queue is a reason to try again: a worker that starts declares it."""
-    url = strict_broker.url.replace("guest:guest", f"{login}:{login}")
+    url, vhost = strict_amqp_url, strict_amqp_url.rpartition("/")[2]
+    async with await aio_pika.connect(url) as connection:
+        await (await connection.channel()).declare_exchange("heimdall.iq", durable=True)
+    if login == "reader":
+        management(strict_broker, "PUT", f"/users/{vhost}", {"password": login, "tags": ""})
+        management(strict_broker, "PUT", f"/permissions/{vhost}/{vhost}", {"configure": "", "write": "", "read": ".*"})
+        url = url.replace("guest:guest", f"{vhost}:{login}")
     gateway = Gateway(GatewayOptions(url, "redis://127.0.0.1:1/"))
     transport = httpx.ASGITransport(make_app(gateway))
     async with gateway.running(), httpx.AsyncClient(transport=transport, base_url="http://localhost") as http:
@@ -272,18 +279,95 @@ async def test_old_and_curious_clients(http: httpx.AsyncClient) -> None:
     assert (root.status_code, root.headers["location"]) == (307, "docs")
 
 
-async def test_the_model(http: httpx.AsyncClient, shared_station: Station) -> None:
-    """The worker's own pages; a reload is answered by each worker; one that expects another version is refused."""
-    for name in ("info", "versions", "performance"):
-        page = await http.get(f"/model/{name}")
-        assert page.status_code == 200
-        assert page.content
+async def test_reload(http: httpx.AsyncClient) -> None:
+    """A reload is answered by each worker; one that expects another version is refused."""
     done = await http.post("/model/reload")
     assert done.status_code == 200, done.text
     assert [worker["ok"] for worker in done.json()["workers"]] == [True]
     refused = await http.post("/model/reload", json={"expect": "77"})
     assert (refused.status_code, refused.json()["code"]) == (409, "reload_refused")
     assert (await http.post("/model/reload", content=b"[]")).status_code == 400
+
+
+async def test_the_specifications_client(http: httpx.AsyncClient) -> None:
+    """Its calls, with a model of one receiver, and a gateway that was given no option."""
+    for root in ("", "/api/v1/inference"):
+        health = (await http.get(f"{root}/health")).raise_for_status().json()
+        assert (health["status"], health["model_ready"]) == ("ok", True)
+        assert {"service", "version", "timestamp"} <= set(health)
+        body = {"iq_data": iq(20), "cache_enabled": True, "session_id": "specified"}
+        fix = (await http.post(f"{root}/predict", json=body)).raise_for_status().json()
+        assert 0 <= fix["confidence"] <= 1
+        assert {"sigma_x", "sigma_y", "theta", "confidence_interval"} <= set(fix["uncertainty"])
+        assert {"position", "model_version", "inference_time_ms", "timestamp", "cache_hit"} <= set(fix)
+        batch = await http.post(f"{root}/predict/batch", json={"iq_samples": [iq(20)], "cache_enabled": True})
+        assert batch.raise_for_status().json()["predictions"][0]["position"] == fix["position"]
+    info, versions, performance = [
+        (await http.get(f"/model/{name}")).raise_for_status().json() for name in ("info", "versions", "performance")
+    ]
+    assert info["model"]["version"] == versions[0]["version"] == performance[0]["version"] == fix["model_version"]
+
+
+async def test_a_batch_of_a_hundred_is_not_too_large(http: httpx.AsyncClient) -> None:
+    """As JSON it exceeds what workers take, so it travels as SigMF; the answer is the same."""
+    samples = [iq(seed, n=1024 + seed % 2) for seed in range(100)]
+    body = json.dumps({"iq_samples": samples, "session_id": "hundred", "cache_enabled": False})
+    assert len(body) > 4 * 1024 * 1024
+    answer = await http.post("/predict/batch", content=body, headers={"Content-Type": "application/json"})
+    assert answer.status_code == 200, answer.text
+    few = await http.post("/predict/batch", json={"iq_samples": samples[-3:]})
+    many, few = ([one["position"] for one in it.json()["predictions"]] for it in (answer, few))
+    assert (len(many), many[-3:], answer.json()["session_id"]) == (100, few, "hundred")
+    assert few[0] != few[1]
+
+
+@pytest.mark.parametrize("depth", [254, 1000])
+async def test_deeply_nested_json(http: httpx.AsyncClient, depth: int) -> None:
+    """It is the request's fault wherever it stands: in a job, a batch, metadata or an uploaded file."""
+    deep = "[" * depth + "]" * depth
+    meta = json.dumps(metadata(deep="DEEP")).replace('"DEEP"', deep)
+    as_json = {"headers": {"Content-Type": "application/json"}}
+    raw = {
+        "file": ("a.cf32", tone()),
+        "receivers": ("r.geojson", '{"type":"FeatureCollection","features":' + deep + "}"),
+    }
+    for path, request in (
+        (PREDICT, {"content": '{"iq_data":' + deep + "}", **as_json}),
+        (BATCH, {"content": '{"continue_on_error":true,"iq_samples":[' + deep + "]}", **as_json}),
+        ("/model/reload", {"content": '{"expect":' + deep + "}"}),
+        (PREDICT, {"files": parts() | {"metadata": ("m", meta)}, "params": {"height_m": 1}}),
+        (PREDICT, {"files": [("file", ("a.sigmf-meta", meta)), ("file", ("a.sigmf-data", tone()))]}),
+        (PREDICT, {"files": raw, "params": {"sample_rate": SAMPLE_RATE}}),
+    ):
+        answer = await http.post(path, **request)
+        assert answer.status_code == 400, (path, str(request)[:80], answer.text)
+
+
+async def test_a_deleted_exchange(
+    amqp_url: str, redis_url: str, teller: Teller, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The gateway is not ready while it hears nothing; then its streams have a gap, and go on."""
+    monkeypatch.setattr("heimdall.amqp.subscriber.BINDING_CHECK_S", 0.05)
+    monkeypatch.setattr("heimdall.gateway.events._RETRY_S", 0.05)
+    gateway = Gateway(GatewayOptions(amqp_url, redis_url))
+    http = httpx.AsyncClient(transport=httpx.ASGITransport(make_app(gateway)), base_url="http://localhost")
+
+    async def is_ready(status: int = 200) -> bool:
+        return (await http.get("/health/ready")).status_code == status
+
+    async with gateway.running(), http, await aio_pika.connect(amqp_url) as connection:
+        await until(is_ready)
+        no_worker = await http.get("/health")
+        assert (no_worker.status_code, no_worker.json()["model_ready"]) == (503, False)
+        stream = await gateway.events(everybody(amqp_url), None, None)
+        await anext(stream)
+        channel = await connection.channel()
+        await channel.exchange_delete(EXCHANGE)
+        await until(lambda: is_ready(503))
+        await channel.declare_exchange(EXCHANGE, "topic", durable=True)
+        await until(is_ready)
+        await teller.locate("later")
+        assert [(await anext(stream)).splitlines()[0] for _ in range(2)] == [b"event: gap", b"id: later/0"]
 
 
 async def test_metrics_and_health(http: httpx.AsyncClient) -> None:
@@ -349,15 +433,10 @@ async def test_tokens_say_who_may_do_what(secured: RunningGateway) -> None:
         assert (await operator.post("/model/reload")).status_code == 200
 
 
-async def test_an_operator_whom_the_workers_do_not_know(
-    shared_station: Station, broker: BrokerServer, tmp_path: Path
-) -> None:
-    """A login that is on no worker's list is refused with their words; the file has an editor's byte order mark."""
-    tokens = write_tokens(broker, shared_station, tmp_path)
-    tokens.write_text(tokens.read_text().replace('role = "submit"', 'role = "operate"'), encoding="utf-8-sig")
-    with running_gateway(shared_station, "--tokens", str(tokens)) as gateway:
-        async with gateway.client(ALICE) as alice:
-            refused = await alice.post("/model/reload")
+async def test_an_operator_whom_the_workers_do_not_know(secured: RunningGateway) -> None:
+    """A login that is on no worker's list is refused with their words."""
+    async with secured.client(STRANGER) as stranger:
+        refused = await stranger.post("/model/reload")
     assert (refused.status_code, refused.json()["code"]) == (403, "forbidden")
     assert "may not command" in refused.json()["detail"]
 
@@ -386,3 +465,30 @@ async def test_a_result_is_shown_to_who_submitted_it(secured: RunningGateway) ->
         conflict, fix = [json.loads(one["data"])["data"] for one in await frames(bobs, 2)]
         assert conflict["code"] == "job_id_conflict"
         assert fix == own.json()
+
+
+@pytest.mark.slow
+async def test_times_of_arrival(own_station: Station) -> None:
+    """The built-in model locates them at the query's height; to IQ of one receiver it names a body that works."""
+    own_station.registry.register(BUILTIN)
+    own_station.worker()
+    network = (*EUROPE, (48.0, 2.0))
+    receivers = [
+        {
+            "id": one.id,
+            "geolocation": one.geolocation.model_dump(mode="json"),
+            "time_sigma_ns": 100,
+            "arrival_ns": 1_700_000_000 * 10**9 + round(one.delay_ns),
+        }
+        for one in timed(network, propagation="line_of_sight", height_m=1e4).arrivals
+    ]
+    gateway = Gateway(GatewayOptions(own_station.amqp_url, own_station.redis_url))
+    transport = httpx.ASGITransport(make_app(gateway))
+    async with gateway.running(), httpx.AsyncClient(transport=transport, base_url="http://localhost") as http:
+        fix = await http.post("/predict", json={"receivers": receivers}, params={"height_m": 1e4})
+        lone = await http.post("/predict", json={"iq_data": iq(n=8192), "sample_rate": SAMPLE_RATE})
+    assert fix.status_code == 200, fix.text
+    assert tuple(fix.json()["position"].values()) == pytest.approx(network[0], abs=0.002)
+    assert fix.json()["path"]["height_m"] == pytest.approx(1e4, abs=200)
+    assert lone.status_code == 422
+    assert all(f'"{field}"' in lone.json()["detail"] for field in ("iq_data", "receivers"))

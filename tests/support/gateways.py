@@ -14,8 +14,16 @@ from tests.support.station import Station
 from worker.stack import BrokerServer, ServiceProcess
 
 GATEWAY = (sys.executable, "-m", "heimdall.cli", "gateway")
-ALICE, BOB, READER, OPERATOR = (f"{name}-token-0123456789" for name in ("alice", "bob", "reader", "operator"))
-LOGINS = {ALICE: ("submit", "alice"), BOB: ("submit", "bob"), READER: ("read", "alice"), OPERATOR: ("operate", "guest")}
+ALICE, BOB, READER, OPERATOR, STRANGER = (
+    f"{name}-token-0123456789" for name in ("alice", "bob", "reader", "operator", "stranger")
+)
+LOGINS = {
+    ALICE: ("submit", "alice"),
+    BOB: ("submit", "bob"),
+    READER: ("read", "alice"),
+    OPERATOR: ("operate", "guest"),
+    STRANGER: ("operate", "bob"),
+}
 
 
 @dataclass
@@ -36,8 +44,6 @@ class RunningGateway:
 def running_gateway(station: Station, *options: str, **settings: str) -> Iterator[RunningGateway]:
     """Run a gateway for a station until the end of the block."""
     env = {"HEIMDALL_AMQP_URL": station.amqp_url, "HEIMDALL_REDIS_URL": station.redis_url}
-    if station.workers:
-        env["HEIMDALL_GATEWAY_WORKER_URL"] = station.workers[0].http_url
     with ServiceProcess(
         (*GATEWAY, *options), env | settings, port_variable="HEIMDALL_GATEWAY_PORT", name="gateway"
     ) as process:
@@ -58,5 +64,5 @@ def write_tokens(broker: BrokerServer, station: Station, directory: Path) -> Pat
         for token, (role, user) in LOGINS.items()
     ]
     file = directory / "tokens.toml"
-    file.write_text("\n".join(tables))
+    file.write_text("\n".join(tables), "utf-8-sig")  # With the byte order mark of some editors.
     return file

@@ -1,6 +1,7 @@
 """Connections of clients that ask for more than one answer at once, or never finish a request."""
 
 import asyncio
+import json
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
 
@@ -85,3 +86,15 @@ async def test_connect_is_refused() -> None:
     async with connected() as (reader, writer):
         writer.write(b"CONNECT / HTTP/1.1\r\nHost: a\r\n\r\n")
         assert (await reader.read()).startswith(b"HTTP/1.1 400")
+
+
+@pytest.mark.parametrize("end", [b"\r\n\r\n", b""])
+@pytest.mark.parametrize("size", [33_000, 1_000_000])
+async def test_a_head_over_the_limit_gets_431(size: int, end: bytes) -> None:
+    """Whether it comes in one read or in many, and is complete or not; the client may finish sending first."""
+    async with connected() as (reader, writer):
+        writer.write(b"GET / HTTP/1.1\r\nHost: a\r\nX: " + b"x" * size + end)
+        await writer.drain()
+        head, _, body = (await reader.read()).partition(b"\r\n\r\n")
+    assert head.startswith(b"HTTP/1.1 431 ")
+    assert json.loads(body)["code"] == "too_large"

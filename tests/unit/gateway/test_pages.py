@@ -3,6 +3,7 @@
 import asyncio
 from typing import Any
 from unittest.mock import AsyncMock
+from urllib.parse import urljoin
 
 import httpx
 import pytest
@@ -92,7 +93,7 @@ async def test_a_timeout_without_a_message_is_named(monkeypatch: pytest.MonkeyPa
     """The text of most timeouts is empty."""
     monkeypatch.setattr(httpx.AsyncClient, "get", AsyncMock(side_effect=httpx.ReadTimeout("")))
     with pytest.raises(GatewayProblem, match="no worker answers: ReadTimeout"):
-        await WorkerPages("http://localhost:1/").get("/model/info")
+        await WorkerPages("http://localhost:1/", AsyncMock()).get("/model/info")
 
 
 async def test_an_unexpected_error_is_answered_and_passed_on(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -104,3 +105,20 @@ async def test_an_unexpected_error_is_answered_and_passed_on(monkeypatch: pytest
     async with served() as http:
         with pytest.raises(ZeroDivisionError):
             await http.post("/api/v1/inference/predict", json={})
+
+
+def test_keep_alive_is_a_setting(given: list[GatewayOptions]) -> None:
+    """It must exceed that of a load balancer, which would otherwise send requests on closed connections."""
+    CliRunner().invoke(app, ["gateway"], env={"HEIMDALL_GATEWAY_KEEP_ALIVE_S": "75"})
+    assert given[0].limits.idle_s == 75
+
+
+async def test_the_reference_names_its_server_and_purpose() -> None:
+    """The server is relative, so that generated clients work behind a proxy's prefix."""
+    async with served() as http:
+        document, page = (await http.get("/openapi.json")).json(), (await http.get("/docs")).text
+    assert (
+        urljoin("https://a.example/prefix/openapi.json", document["servers"][0]["url"]) == "https://a.example/prefix/"
+    )
+    assert "radio transmitters" in document["info"]["description"]
+    assert "JsonJob or Arrivals" in page

@@ -1,0 +1,99 @@
+"""The jobs that the gateway publishes for requests."""
+
+import json
+from unittest.mock import AsyncMock
+
+import httpx
+import pytest
+
+from heimdall.amqp.replies import RawReply
+from heimdall.gateway.service import Gateway
+from heimdall.gateway.workers import WorkerPages
+from heimdall.wire.job import PROBLEM_CONTENT_TYPE
+from tests.support.models import metadata, tone
+from tests.unit.gateway.test_pages import served
+
+TRACE = "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01"
+POINT = {"type": "Point", "coordinates": [7.5, 45.0]}
+ARRIVALS = {"receivers": [{"id": "a", "geolocation": POINT, "arrival_ns": 1_700_000_000_123_456_789}]}
+TRANSMITTER = {"band_hz": [-2000.0, 500.0], "height_m": 1e4, "height_sigma_m": 3e3}
+
+
+@pytest.fixture
+def ask(monkeypatch: pytest.MonkeyPatch) -> AsyncMock:
+    """Stands for broker and worker."""
+    mock = AsyncMock(return_value=RawReply(body=b"{}", content_type="application/json"))
+    monkeypatch.setattr(Gateway, "_ask", mock)
+    return mock
+
+
+async def post(**request) -> httpx.Response:
+    """Submit a job."""
+    async with served() as http:
+        return await http.post("/predict", **request)
+
+
+async def test_the_query_describes_the_transmitter_of_every_kind_of_body(ask: AsyncMock) -> None:
+    """Time stamps keep all their digits."""
+    query = {"band_hz": "-2k:500", "height_m": 10000, "height_sigma_m": 3000}
+    await post(json=ARRIVALS, params=query)
+    assert json.loads(ask.call_args.args[1].body) == ARRIVALS | {"transmitter": TRANSMITTER}
+    await post(files={"metadata": json.dumps(metadata()), "dataset": tone()}, params=query)
+    await post(
+        files={"file": ("a.cf32", tone())}, params=query | {"sample_rate": "48k", "rx": "a=45,7", "time_sigma_ns": 50}
+    )
+    sigmf, file = (json.loads(call.args[1].headers["sigmf"])["global"] for call in ask.call_args_list[1:])
+    assert sigmf["heimdall:transmitter"] == file["heimdall:transmitter"] == TRANSMITTER
+    assert file["heimdall:receivers"][0]["time_sigma_ns"] == 50
+
+
+@pytest.mark.parametrize(
+    ("query", "why"),
+    [
+        ("band_hz=5k", "LOW:HIGH"),
+        ("band_hz=2:1", "low below high"),
+        ("band_hz=a:b", "not a number"),
+        ("height_sigma_m=1", "needs height_m"),
+        ("height_m=nan", "height_m"),
+        ("propagation=wire", "'sky'"),
+    ],
+)
+async def test_a_transmitter_that_is_not_valid(ask: AsyncMock, query: str, why: str) -> None:
+    """Nothing is published."""
+    answer = await post(json=ARRIVALS, params=query)
+    assert (answer.status_code, ask.called) == (400, False)
+    assert why in answer.json()["detail"]
+
+
+async def test_a_part_without_a_file_name_keeps_its_bytes(ask: AsyncMock) -> None:
+    """As `curl -F 'dataset=<file'` sends it."""
+    await post(files={"metadata": (None, json.dumps(metadata())), "dataset": (None, tone())})
+    assert ask.call_args.args[1].body == tone()
+
+
+async def test_the_trace_is_passed_on(ask: AsyncMock) -> None:
+    """Also from a web page; a header that could overflow the message's frame is dropped."""
+    await post(json=ARRIVALS, headers={"traceparent": TRACE, "tracestate": "a=" + "b" * 600})
+    assert ask.call_args.args[1].headers == {"traceparent": TRACE}
+    asked = {"Origin": "https://a.example", "Access-Control-Request-Method": "POST"}
+    async with served("https://a.example") as http:
+        answer = await http.options("/predict", headers=asked | {"Access-Control-Request-Headers": "traceparent"})
+    assert answer.status_code == 200
+
+
+async def test_long_json_needs_a_sample_rate_from_somewhere(ask: AsyncMock, monkeypatch: pytest.MonkeyPatch) -> None:
+    """SigMF must state one, and this model has none."""
+    monkeypatch.setattr(WorkerPages, "get", AsyncMock(return_value=b'{"model": {}, "sample_rate": null}'))
+    answer = await post(content='{"iq_data": [[0, 0]]}' + " " * 2**20, headers={"Content-Type": "application/json"})
+    assert (answer.status_code, answer.json()["detail"]) == (400, "the body must state its sample_rate")
+
+
+@pytest.mark.parametrize(
+    ("problem", "status"),
+    [({"code": "receiver_mismatch", "reason": "no_common_signal"}, 422), ({"code": "of_a_later_worker"}, 500)],
+)
+async def test_reasons_and_unknown_codes_reach_the_caller(ask: AsyncMock, problem: dict[str, str], status: int) -> None:
+    """A recording without a common signal is valid, but cannot be processed."""
+    ask.return_value = RawReply(body=json.dumps(problem).encode(), content_type=PROBLEM_CONTENT_TYPE)
+    answer = await post(json=ARRIVALS)
+    assert (answer.status_code, answer.json()) == (status, problem)

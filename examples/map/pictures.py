@@ -80,7 +80,7 @@ def main(argv: Sequence[str] | None = None) -> int:
 def _make(folder: Path) -> int:
     with Stack.running() as stack, tempfile.TemporaryDirectory() as logs:
         register_demo_model(stack.tracking_uri, kind=MODEL)
-        env = {**stack.worker_env(), "HEIMDALL_CONTROL_USERS": USER}
+        env = {**stack.worker_env(), "HEIMDALL_CONTROL_USERS": USER, "HEIMDALL_INSTANCE": "worker-1"}
         with (
             ServiceProcess([sys.executable, "-m", "worker"], env),
             running_map(stack.broker.url, Path(logs) / "map.log", "--port", 0) as live_map,

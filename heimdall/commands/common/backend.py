@@ -67,7 +67,7 @@ class Backend:
             if self.url != DEFAULT_URL:
                 raise
             raise BrokerUnreachable(
-                f"{error}\nNo broker is configured. Add --local to locate in this process, start the servers with "
+                f"{error}. No broker is configured: add --local to locate in this process, start the servers with "
                 "`heimdall up`, or name a broker with --amqp-url."
             ) from None
 

@@ -1,0 +1,125 @@
+"""`heimdall locate` and `evaluate` without a broker: recordings, tables of arrivals, and the page."""
+
+import json
+import shutil
+import socket
+from pathlib import Path
+
+import pytest
+from geographiclib.geodesic import Geodesic
+from typer.testing import CliRunner
+
+from examples import aircraft
+from heimdall.cli import app
+from heimdall.commands.common import backend
+from tests.support.real_data import real_data
+
+EXAMPLES = Path(__file__).parents[3] / "examples"
+TABLE = "locate --local --json --time-sigma 100ns --receivers receivers.csv --arrivals arrivals.csv"
+POWER = "--model torino.onnx"
+
+
+@pytest.fixture(autouse=True)
+def folder(tmp_path, monkeypatch):
+    """A working directory with the example files."""
+    monkeypatch.chdir(tmp_path)
+    for file in (*EXAMPLES.glob("tables/*.csv"), *EXAMPLES.glob("scene.sigmf-*"), EXAMPLES / "models/torino.onnx"):
+        shutil.copy(file, tmp_path)
+
+
+def heimdall(line):
+    """Run a command."""
+    return CliRunner().invoke(app, line.split(), env={"COLUMNS": "300"})
+
+
+def error_m(result, *truth):
+    """Distance of a printed fix."""
+    return Geodesic.WGS84.Inverse(*result["position"].values(), *truth)["s12"]
+
+
+def test_a_faulty_transmission_keeps_its_line_and_harms_no_other():
+    """There is one result or error for each, in the table's order."""
+    table = Path("arrivals.csv")
+    table.write_text(table.read_text().replace("squitter-2,Cuneo", "squitter-2,Nowhere") + "lone,Torino,5,\n")
+    ran = heimdall(TABLE)
+    first, second, third, lone = map(json.loads, ran.stdout.splitlines())
+    assert ran.exit_code == 1
+    assert [one["transmission"] for one in (first, second, third, lone)] == [*(f"squitter-{n}" for n in "123"), "lone"]
+    assert max(error_m(first, 45.0, 8.2), error_m(third, 44.8, 8.0)) < 60
+    assert (second["code"], lone["code"]) == ("malformed_metadata", "receiver_mismatch")
+    assert "line 10: the receiver 'Nowhere'" in second["detail"]
+
+
+def test_a_height_is_estimated_from_a_prior():
+    """Without the column, `--height` gives it."""
+    table = Path("arrivals.csv")
+    table.write_text("".join(line.rpartition(",")[0] + "\n" for line in table.read_text().splitlines()))
+    first = json.loads(heimdall(f"{TABLE} --height 8km --height-sigma 3km").stdout.splitlines()[0])
+    assert error_m(first, 45.0, 8.2) < 100
+    assert abs(first["path"]["height_m"] - 10_000) < 3 * first["path"]["height_sigma_m"] < 9000
+
+
+def test_a_model_of_ones_own_and_the_page():
+    """`--model` needs no `--local`. Such a model refuses time stamps, and says why."""
+    ran = heimdall(f"locate {POWER} --json --map fix.html --session walk --confidence 0.5 scene.sigmf-meta")
+    result = json.loads(ran.stdout)
+    assert (ran.exit_code, result["model"]["name"], result["session_id"]) == (0, "torino", "walk")
+    assert [one["confidence"] for one in result["ellipses"]] == [0.5]
+    assert f"{result['position']['latitude']:.6f}" in Path("fix.html").read_text("utf-8")
+    assert json.loads(heimdall(f"{TABLE} {POWER}").stdout.splitlines()[0])["reason"] == "needs_iq"
+
+
+def test_evaluate_without_a_broker():
+    """The scene's transmitter is in its description."""
+    meta = json.loads(Path("scene.sigmf-meta").read_text())
+    truth = {"type": "Point", "coordinates": [7.52951, 45.11094]}
+    Path("scene.sigmf-meta").write_text(
+        json.dumps(meta | {"annotations": [{"core:sample_start": 0, "heimdall:truth": truth}]})
+    )
+    fix = json.loads(heimdall(f"locate {POWER} --json scene.sigmf-meta").stdout)
+    ran = heimdall(f"evaluate {POWER} --json .")
+    assert ran.exit_code == 0, ran.output
+    assert json.loads(ran.stdout)["figures"]["median_m"]["value"] == pytest.approx(error_m(fix, 45.11094, 7.52951))
+
+
+@pytest.mark.parametrize(
+    ("line", "cause"),
+    [
+        ("locate --local", "give recordings"),
+        (f"{TABLE} scene.sigmf-meta", "give recordings"),
+        (f"{TABLE} --job-id one", "has 3 transmissions"),
+        ("locate --model scene.sigmf-data scene.sigmf-meta", "--model scene.sigmf-data: "),
+        ("locate --local --map scene.sigmf-data scene.sigmf-meta", "must end in .html"),
+        ("locate --local --map nowhere/fix.html scene.sigmf-meta", "no folder nowhere"),
+    ],
+)
+def test_wrong_input_names_its_cause(line, cause):
+    """In particular, `--map` never overwrites a recording whose name follows it."""
+    ran = heimdall(line)
+    assert (ran.exit_code, cause in ran.stderr) == (2, True), ran.output
+
+
+def test_without_a_broker_the_other_ways_are_named(monkeypatch):
+    """Only if none is configured."""
+    with socket.socket() as closed:
+        closed.bind(("127.0.0.1", 0))
+        url = f"amqp://127.0.0.1:{closed.getsockname()[1]}/"
+        line = f"locate --timeout 0.1 --amqp-url {url} scene.sigmf-meta"
+        assert "--local" not in heimdall(line).stderr
+        monkeypatch.setattr(backend, "DEFAULT_URL", url)
+        ran = heimdall(line)
+    assert (ran.exit_code, "--local" in ran.stderr, "heimdall up" in ran.stderr) == (3, True, True)
+
+
+def test_real_aircraft_with_calibrated_clocks(tmp_path):
+    """In these two hours, some receivers' GNSS clocks are hundreds of nanoseconds off."""
+
+    def run(arguments):
+        return CliRunner().invoke(app, [*arguments, *(["--local"] if arguments[0] == "locate" else [])]).stdout
+
+    survey = aircraft.Survey(real_data("arrivals/locards"), tmp_path, run)
+    median_m, _, inconsistent = aircraft.figures(
+        [one for hour in survey.hours(5, 6) for one in survey.locate_calibrated(hour)]
+    )
+    assert median_m <= 55
+    assert inconsistent <= 0.12

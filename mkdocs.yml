@@ -56,6 +56,10 @@ nav:
       - Operate a worker: docs/tutorial-operator.md
       - The demo network and its model: examples/README.md
   - How-to:
+      - Publish and read results: docs/publishing.md
+      - Time stamps instead of IQ: docs/arrivals.md
+      - Receivers without GPS: docs/clocks.md
+      - Tracks: docs/tracks.md
       - Deploy: docs/deployment.md
       - Operate: docs/operations.md
       - Roll out a model: docs/rollout.md
@@ -64,7 +68,7 @@ nav:
       - Logins and permissions: docs/permissions.md
       - Watch the map: docs/map.md
       - Evaluate a model: docs/evaluation.md
-      - docs/data.md
+      - Real data: docs/data.md
       - Contribute: CONTRIBUTING.md
       - Report a vulnerability: SECURITY.md
   - Reference:

@@ -1,4 +1,4 @@
-"""Run every command of the quickstart and the operator's tutorial, and the program in README.md, with a real worker."""
+"""Run every command of the page on publishing and of the operator's tutorial, with a real worker."""
 
 import json
 import re
@@ -11,19 +11,14 @@ from examples.demo import register_demo_model
 from tests.support.pages import Block, Terminal, blocks
 from tests.support.station import Station, station
 
-BLOCKS = blocks("README.md", "docs/quickstart.md", "docs/tutorial-operator.md")
+BLOCKS = blocks("docs/publishing.md", "docs/tutorial-operator.md")
 EXPECTED = {
-    "readme": r"latitude=.*semi_major_m=",
-    "publish": r"published: jobs=\d+ in",
     "collection": r"published: jobs=5 in .* session drive",
-    "raw": r"jobs=3 in .* session door\n(.*\n)*published: jobs=2 in .* session pair",
-    "journal": r"jobs=5 in(.*\n)*published: jobs=0, 5 confirmed before",
+    "raw": r"published: jobs=2 in .* session pair",
     "watch": r"published: jobs=5 in .* session late",
     "claims": r"published: jobs=1 in",
-    "program": r"\w+ 5\n",
+    "program": r"latitude=.* 1\n",
     "follow": r"captured +session(.*\n)*.*followed: fixes=\d+",
-    "pipes": r"(followed: fixes=\d+ failures=0\n?){1}",
-    "follow in python": r"latitude=",
     "locate": r"job +scene-1(.*\n)*.*job +scene-1",
     "plain": r"68% within \d+ m x \d+ m",
     "roll out": r"can serve: (.*\n)*canary 2 at 10 %: 1 of 1 workers agree\n(.*\n)*promote 2: 1 of 1 workers agree",
@@ -32,7 +27,7 @@ EXPECTED = {
     "mend": r"too_few_samples\)(.*\n)*1 of \d+ dead letters\n(.*\n)*reproduced: .*\n(.*\n)*1 dropped",
 }
 """What each must print."""
-OWN_FILES = {"collection", "raw", "journal", "watch", "claims"}
+OWN_FILES = {"collection", "raw", "watch", "claims"}
 """Blocks with the reader's own files, which need a model that accepts them."""
 
 
@@ -43,7 +38,6 @@ def folder(tmp_path_factory: pytest.TempPathFactory) -> Path:
     (folder / "large").mkdir()
     (folder / "incoming").mkdir()
     rng = np.random.default_rng(1)
-    (folder / "door.cu8").write_bytes(rng.integers(0, 256, 2 * 48 * 170, dtype=np.uint8).tobytes())
     noise = rng.normal(0, 0.1, (2, 48 * 100)) + 1j * rng.normal(0, 0.1, (2, 48 * 100))
     np.save(folder / "pair.npy", noise.astype(np.complex64))
     for number, name in enumerate(("roof", "hill")):

@@ -7,16 +7,25 @@ import pytest
 import typer.main
 
 from deploy.local.matrix import roots
+from heimdall.commands.common.up_state import DIRECTORY_VARIABLE
 from heimdall.commands.gateway import app as gateway
 from heimdall.wire.control import COMMAND
 from tests.contract.examples import PAGES, ROOT
 from worker.config import ENV_PREFIX, Settings
 from worker.operate.health import OBSTACLES
-from worker.stack import broker, store
+from worker.stack import broker, source, store
 
 OPERATIONS = (ROOT / "docs/operations.md").read_text(encoding="utf-8")
 OWN_PAGES = (*PAGES, ROOT / "CONTRIBUTING.md", ROOT / "CHANGELOG.md")
-LOCAL = {broker.URL_VARIABLE, store.URL_VARIABLE, store.PROGRAM_VARIABLE, roots.FOLDER_VARIABLE}
+LOCAL = {
+    broker.URL_VARIABLE,
+    store.URL_VARIABLE,
+    store.PROGRAM_VARIABLE,
+    roots.FOLDER_VARIABLE,
+    source.SOURCE_VARIABLE,
+    DIRECTORY_VARIABLE,
+    "HEIMDALL_DATA",
+}
 """Variables of the local servers and of the matrix."""
 LOG_EVENT = re.compile(r'log\.(debug|info|warning|error|exception|critical)\(\s*"([a-z_]+\.[a-z_]+)"')
 

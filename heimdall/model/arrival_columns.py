@@ -15,6 +15,7 @@ from heimdall.dsp.arrival.recordings import Recordings
 from heimdall.dsp.arrival.search import FoundSignal, SearchSpec, find_signal
 from heimdall.dsp.arrival.spec import ArrivalSpec, Band
 from heimdall.dsp.progress import report_progress
+from heimdall.geo.receiver_geometry import longest_baseline_m
 from heimdall.job_errors import NonFiniteIq
 from heimdall.model.contract.timing import Timing
 from heimdall.wire.geo import Receiver
@@ -23,8 +24,8 @@ from heimdall.wire.transmitter import Transmitter
 
 _NS: Final = 1e9
 _LIGHT_M_S: Final = 299_792_458.0
-_EARTH_RADIUS_M: Final = 6_400_000.0
-"""The greatest radius of curvature, so that no distance is underestimated."""
+_SPHERE_ERROR: Final = 1.005
+"""Distances on the ellipsoid exceed those on a sphere by up to this factor."""
 _CLOCK_SIGMAS: Final = 4.0
 _ECHO_S: Final = 30e-6
 """Allowance for a receiver that hears only a reflection, and for the receivers' heights."""
@@ -97,13 +98,6 @@ def measure_arrivals(jobs: Sequence[TimingJob], timing: Timing) -> list[ArrivalM
     measured = [_measurement(job, timing, found[index], chosen[index][1]) for index, job in enumerate(jobs)]
     report_progress(1.0)
     return measured
-
-
-def arrival_columns(
-    samples: NDArray[np.complex64], sample_rate_hz: float, receivers: Sequence[Receiver], timing: Timing
-) -> Columns:
-    """The columns of a single job that states nothing but its receivers."""
-    return measure_arrivals([TimingJob(samples, sample_rate_hz, receivers)], timing)[0].columns
 
 
 def required_samples(
@@ -217,12 +211,7 @@ def _max_offset_hz(timing: Timing, center_frequency_hz: float | None) -> float:
 def _crossing_s(receivers: Sequence[Receiver]) -> float:
     """Time that a signal takes between the two receivers that are farthest apart."""
     places = tuple((receiver.geolocation.latitude, receiver.geolocation.longitude) for receiver in receivers)
-    return _longest_baseline_m(places) / _LIGHT_M_S if places else 0.0
+    return _SPHERE_ERROR * _longest_baseline_m(places) / _LIGHT_M_S if places else 0.0
 
 
-@lru_cache(maxsize=256)
-def _longest_baseline_m(places: tuple[tuple[float, float], ...]) -> float:
-    latitude, longitude = np.radians(places).T
-    points = np.stack([np.cos(latitude) * np.cos(longitude), np.cos(latitude) * np.sin(longitude), np.sin(latitude)])
-    chord = np.linalg.norm(points[:, :, None] - points[:, None, :], axis=0).max()
-    return 2 * _EARTH_RADIUS_M * math.asin(min(float(chord) / 2, 1.0))
+_longest_baseline_m = lru_cache(maxsize=256)(longest_baseline_m)

@@ -23,12 +23,13 @@ from typing import Final
 import numpy as np
 import numpy.typing as npt
 import scipy.fft
-from numpy.lib.stride_tricks import as_strided
 
 from heimdall.dsp.arrival.ambiguity import Detection
 from heimdall.dsp.arrival.bins import TINY, Floats, bins_within, phasor, phasors, take_bins, tukey
 from heimdall.dsp.arrival.recordings import Recordings, Samples, Span
 from heimdall.dsp.arrival.spec import Band
+
+Reals = npt.NDArray[np.float32]
 
 _BLOCK_BINS: Final = 256
 _BLOCK_SCORE: Final = 40.0
@@ -41,12 +42,16 @@ _GROUP_SCORE: Final = 15.0
 _MIN_BINS: Final = 24
 _LINE: Final = 12.0
 """A bin with this multiple of its group's median power at any receiver is cut out at all, with its neighbours."""
+_EVEN: Final = 2.0
+"""Mean square of the powers of an even spectrum's bins in a single block, over their squared mean."""
 _MAX_SNR: Final = 1e5
 """Of a group; single precision does not resolve more."""
 _STEP_ERROR: Final = 0.02
 """Relative error of the step from the rough lag, which is taken only once."""
 _QUARTERS: Final = 4
-_MAX_WIDENING: Final = 3.0
+_MAX_WIDENING: Final = 3.5
+_ECHO_FREEDOM: Final = 0.6
+"""Degrees of freedom that a tilt is worth: echoes differ in strength, and the strongest dominate the estimate."""
 _MIN_CLOSURE_RAD: Final = 0.03
 """Closure phases of this size come from a second transmitter that is about 15 dB weaker."""
 _MIN_RIPPLE_RAD: Final = 0.1
@@ -100,6 +105,45 @@ class _CrossSpectra:
     frequency_hz: Floats
     edges_hz: Floats
     offset_hz: Floats
+
+
+@dataclass(frozen=True, slots=True)
+class _Blocks:
+    """How a span is cut: `count` blocks of `size` samples, `hop` apart, whose bins form so many `groups`."""
+
+    count: int
+    size: int
+    hop: int
+    groups: int
+
+    @classmethod
+    def of(cls, length: int, bandwidth: float, weakest: float, coherent_bins: int) -> "_Blocks":
+        """Choose longer blocks and fewer groups for a weak signal.
+
+        Args:
+            length: of the span, samples.
+            bandwidth: as a share of the sample rate.
+            weakest: lowest squared coherence of a receiver.
+            coherent_bins: number of bins over which the phase is known to be steady.
+        """
+        bins = max(_BLOCK_BINS, min(_BLOCK_SCORE / weakest, coherent_bins))
+        size = scipy.fft.prev_fast_len(min(math.ceil(bins / bandwidth), length))
+        count = 1 + math.ceil((length - size) / (_HOP * size) - 0.1)
+        groups = int(bandwidth * min(size / _GROUP_BINS, weakest * length / _GROUP_SCORE))
+        return cls(count, size, (length - size) // max(count - 1, 1), min(max(groups, _GROUPS[0]), _GROUPS[1]))
+
+    @property
+    def independent(self) -> float:
+        """Number of independent values in each bin."""
+        return self.hop * (self.count - 1) / self.size + _HOP
+
+    def transform(self, recordings: Recordings, rows: list[int], starts: npt.NDArray[np.intp], step: Floats) -> Samples:
+        """DFTs (H, count, size) of tapered blocks; each recording has its own start, and turns by its `step`."""
+        windows = phasors(np.zeros(len(rows)), step, self.size) * tukey(self.size, _TAPER)
+        found = np.empty((len(rows), self.count, self.size), np.complex64)
+        for target, row, start, window in zip(found, rows, starts.tolist(), windows, strict=True):
+            np.multiply(recordings.frames(row, start, (self.count, self.size), self.hop), window, out=target)
+        return np.asarray(scipy.fft.fft(found, overwrite_x=True))
 
 
 @dataclass(frozen=True, eq=False, slots=True)
@@ -184,70 +228,66 @@ def _cross_spectra(
     length = min(span[1], recordings.length - int(shift.max())) - start
     if length * width_hz / rate_hz < _MIN_BINS:
         return None
-    weakest = float(found.coherence[rows].min()) ** 2
-    block_bins = max(_BLOCK_BINS, min(_BLOCK_SCORE / weakest, found.bins))
-    block = scipy.fft.prev_fast_len(min(math.ceil(block_bins * rate_hz / width_hz), length))
-    blocks = 1 + math.ceil((length - block) / (_HOP * block) - 0.1)
-    hop = (length - block) // max(blocks - 1, 1)
-
-    iq = recordings.shifted(rows, (start + shift).tolist(), length)
-    frames = as_strided(iq, (len(rows), blocks, block), (iq.strides[0], hop * iq.itemsize, iq.itemsize))
+    blocks = _Blocks.of(length, width_hz / rate_hz, float(found.coherence[rows].min()) ** 2, found.bins)
     step = -found.offset_hz[rows] / rate_hz
-    spectra = frames * (phasors(np.zeros(len(rows)), step, block) * tukey(block, _TAPER))[:, None]
-    del iq, frames
-    bins = width_hz * block / rate_hz
-    wanted = min(bins / _GROUP_BINS, weakest * length * width_hz / rate_hz / _GROUP_SCORE)
-    groups = min(max(int(wanted), _GROUPS[0]), _GROUPS[1])
-    numbers, inside = bins_within(bands, block, rate_hz, multiple=groups)
-    spectra = take_bins(scipy.fft.fft(spectra, overwrite_x=True), numbers)
+    numbers, inside = bins_within(bands, blocks.size, rate_hz, multiple=blocks.groups)
+    spectra = take_bins(blocks.transform(recordings, rows, start + shift, step), numbers)
 
-    parts = spectra.view(np.float32)
-    squares = np.einsum("rbk,rbk->rk", parts, parts)
-    power = (squares[:, ::2] + squares[:, 1::2]).reshape(len(rows), groups, -1)
-    kept = _without_lines(power, inside)
-    power *= kept
+    spacing_hz = rate_hz / blocks.size
+    frequency_hz = numbers * spacing_hz
+    power, kept = _power_without_lines(spectra, inside, blocks.groups)
     total = power.sum(axis=-1) + np.float32(TINY)
-    frequency_hz = numbers * (rate_hz / block)
     turn = phasor((found.lag_s[rows] - shift / rate_hz)[:, None] * frequency_hz)
     spectra *= (turn * (kept / np.sqrt(total)[:, :, None]).reshape(turn.shape))[:, None]
 
-    grouped = spectra.reshape(len(rows), blocks, groups, -1)
+    grouped = spectra.reshape(len(rows), blocks.count, blocks.groups, -1)
     by_block = np.vecdot(grouped[0], grouped)
     sums = by_block.sum(axis=-1)
-    weight = _block_weights(np.abs(sums), np.vecdot(parts, parts))
+    weight = _block_weights(np.abs(sums), np.vecdot(spectra.view(np.float32), spectra.view(np.float32)))
     rotation = sums.conj() / (np.abs(sums) + np.float32(TINY))
-    stacked = np.empty((groups, len(rows), blocks, grouped.shape[-1]), np.complex64)
-    np.multiply(grouped, (rotation * np.sqrt(weight))[:, :, None, None], out=stacked.transpose(1, 2, 0, 3))
-    del spectra, parts, grouped
-    flat = stacked.reshape(groups, len(rows), -1)
-    covariance = np.vecdot(flat[:, None], flat[:, :, None]).astype(np.complex128)
+    spectra *= (rotation * np.sqrt(weight))[:, :, None]
+    by_group = grouped.transpose(2, 0, 1, 3).reshape(blocks.groups, len(rows), -1)
+    covariance = np.vecdot(by_group[:, None], by_group[:, :, None]).astype(np.complex128)
     amplitude = np.sqrt(covariance.diagonal(axis1=1, axis2=2).real + TINY)
 
-    covered = (hop * (blocks - 1) / block + _HOP) * float(weight.mean())
     share = power[0] + np.float32(TINY)
-    turned = np.vecdot(sums[:, :-1], sums[:, 1:] * (weight[:-1] * weight[1:])) * phasor(step * hop)
+    turned = np.vecdot(sums[:, :-1], sums[:, 1:] * (weight[:-1] * weight[1:])) * phasor(step * blocks.hop)
     return _CrossSpectra(
         coherence=covariance / (amplitude[:, :, None] * amplitude[:, None, :]),
         log_amplitude=np.log(amplitude) + 0.5 * np.log(total.T),
         by_block=by_block * (rotation * weight)[:, :, None],
-        values=kept.sum(axis=-1, dtype=np.float64) * covered,
-        frequency_hz=(share * frequency_hz.reshape(groups, -1)).sum(axis=-1) / share.sum(axis=-1),
-        edges_hz=(numbers[0] - 0.5 + np.arange(groups + 1) * (len(numbers) // groups)) * (rate_hz / block),
-        offset_hz=np.angle(turned) * (rate_hz / (2 * np.pi * max(hop, 1))) if blocks > 1 else np.zeros(len(rows)),
+        values=_effective_bins(power, total, kept) * (blocks.independent * float(weight.mean())),
+        frequency_hz=np.vecdot(share, frequency_hz.reshape(share.shape)) / share.sum(axis=-1),
+        edges_hz=(numbers[0] - 0.5 + np.arange(blocks.groups + 1) * kept.shape[-1]) * spacing_hz,
+        offset_hz=np.angle(turned) * (rate_hz / (2 * np.pi * blocks.hop) if blocks.count > 1 else 0.0),
     )
 
 
-def _without_lines(power: npt.NDArray[np.float32], inside: npt.NDArray[np.float32]) -> npt.NDArray[np.float32]:
-    """1 for the bins (J, size) that are in the bands and not at a line in any of the spectra (H, J, size), else 0."""
+def _power_without_lines(spectra: Samples, inside: Reals, groups: int) -> tuple[Reals, Reals]:
+    """Power (H, J, size) of spectra (H, blocks, K) at the bins to keep; and 1 for these bins (J, size), else 0.
+
+    They are `inside` the bands (K,), and not at a line in any of the spectra.
+    """
+    parts = spectra.view(np.float32)
+    squares = np.einsum("rbk,rbk->rk", parts, parts)
+    power = (squares[:, ::2] + squares[:, 1::2]).reshape(len(spectra), groups, -1)
     median = np.sort(power, axis=-1)[:, :, power.shape[-1] // 2, None]
     lines = (power > _LINE * median).any(axis=0).ravel()
     near = lines.copy()
     near[1:] |= lines[:-1]
     near[:-1] |= lines[1:]
-    return (inside * ~near).reshape(power.shape[1:])
+    kept = (inside * ~near).reshape(groups, -1)
+    return power * kept, kept
 
 
-def _block_weights(cross: npt.NDArray[np.float32], power: npt.NDArray[np.float32]) -> npt.NDArray[np.float32]:
+def _effective_bins(power: Reals, total: Reals, kept: Reals) -> Floats:
+    """Number of bins that count in each group (J,): at the edge of a filter, signal and noise are in only a few."""
+    share = (power / total[:, :, None]).mean(axis=0, dtype=np.float64)
+    found: Floats = np.minimum(kept.sum(axis=-1), _EVEN / (np.vecdot(share, share) + TINY))
+    return found
+
+
+def _block_weights(cross: Reals, power: Reals) -> Reals:
     """Weight of each block: none without the signal, and little if a crash of noise or another signal is in it.
 
     Args:
@@ -259,7 +299,7 @@ def _block_weights(cross: npt.NDArray[np.float32], power: npt.NDArray[np.float32
     present = coherence >= 0.25 * coherence.max()
     rest = np.maximum((power[1:] - explained).sum(axis=0), np.float32(TINY))
     usual = np.sort(rest[present])[np.count_nonzero(present) // 2]
-    weight: npt.NDArray[np.float32] = np.minimum(2 * usual / rest, 1) * present
+    weight: Reals = np.minimum(2 * usual / rest, 1) * present
     return weight
 
 
@@ -282,7 +322,9 @@ def _least_squares(difference: Floats, precision: Floats) -> Floats:
 def _own_variances(variance: Floats, best: list[int]) -> Floats:
     """Each receiver's part (H,) of the pairs' variances (H, H), by the three-cornered hat of the best three."""
     a, b, c = best
-    hub = min(max((variance[a, b] + variance[a, c] - variance[b, c]) / 2, 0.1 * variance[a, b]), 0.6 * variance[a, b])
+    trust = min(variance[a, b] / variance[a, c], 1.0) ** 2  # A noisy third receiver cannot tell the others apart.
+    share = 0.5 + trust * (variance[a, c] - variance[b, c]) / (2 * variance[a, b])
+    hub = min(max(share, 0.1), 0.6) * variance[a, b]
     own: Floats = np.maximum(variance[a] - hub, 0.3 * variance[a])
     own[a] = hub
     return own
@@ -298,13 +340,15 @@ def _own_variances_from(relative: Floats, noise_s2: Floats, hub: int) -> Floats:
 def _tilts(spectra: _CrossSpectra, magnitude: Floats, weight: Floats, best: list[int]) -> tuple[Floats, Floats]:
     """Slope of each receiver's log amplitude relative to the best one's, and its variance.
 
-    The best receiver's own power would include its noise; its cross-spectra with two others do not.
+    The best receiver's own power would include its noise; its cross-spectra with two others do not, but their
+    noise lowers the weights.
     """
     a, b, c = best
     level = np.log(magnitude[:, a] + TINY)
     level[:, a] = level[:, b] + level[:, c] - np.log(magnitude[:, b, c] + TINY)
     level += spectra.log_amplitude
-    line = _LineFit.of(np.minimum(weight[:, a], 4 * weight[:, b, c, None]), spectra.frequency_hz)
+    helper = np.where(np.arange(level.shape[1]) == c, magnitude[:, a, b, None], magnitude[:, b, c, None])
+    line = _LineFit.of(weight[:, a] * np.square(helper) + TINY, spectra.frequency_hz)
     return line.slope(level - level[:, a, None]), line.variance
 
 
@@ -321,7 +365,8 @@ def _echo_variances(tilt_s: Floats, noise_s2: Floats) -> tuple[float, Floats]:
     if excess <= 0:
         return 0.0, np.zeros_like(tilt_s)
     shared = excess / max(total - float(weight @ weight) / total, TINY)
-    widening = min(freedom * (20 ** (2 / freedom) - 1) / 6, _MAX_WIDENING)
+    effective = _ECHO_FREEDOM * freedom
+    widening = min(effective * (20 ** (2 / effective) - 1) / 6, _MAX_WIDENING)
     return shared, widening * (0.7 * shared + 0.3 * np.maximum(square - 2 * noise_s2, 0.0))
 
 

@@ -21,7 +21,7 @@ class Recordings:
     """A view of R recordings in which equal indices are equal true times, to the nearest sample.
 
     Attributes:
-        iq: complex64 (R, N); never copied as a whole, and never written to.
+        iq: complex64 (R, N) with contiguous rows; never copied as a whole, and never written to.
         rate_hz: sample rate.
         skipped: samples left out at the start of each row.
         length: samples that all rows have after that.
@@ -39,6 +39,7 @@ class Recordings:
         """Align recordings with equal time stamps, where true time = time stamp - error."""
         skipped = np.rint(np.minimum((time_error_s - time_error_s.min()) * rate_hz, iq.shape[-1]))
         length = iq.shape[-1] - int(skipped.max())
+        iq = iq if iq.strides[-1] == iq.itemsize else np.ascontiguousarray(iq)
         return cls(iq, rate_hz, tuple(map(int, skipped)), length, time_error_s - skipped / rate_hz)
 
     @classmethod
@@ -54,14 +55,14 @@ class Recordings:
         """Samples (R, stop - start) of all receivers, which may be a view."""
         if not any(self.skipped):
             return self.iq[:, start:stop]
-        return self.shifted(list(range(len(self))), [start] * len(self), stop - start)
+        return np.array(
+            [row[skipped + start : skipped + stop] for row, skipped in zip(self.iq, self.skipped, strict=True)]
+        )
 
-    def shifted(self, rows: list[int], starts: list[int], length: int) -> Samples:
-        """A copy of some rows, each from its own start."""
-        found = np.empty((len(rows), length), np.complex64)
-        for target, row, start in zip(found, rows, starts, strict=True):
-            target[:] = self.iq[row, self.skipped[row] + start :][:length]
-        return found
+    def frames(self, row: int, start: int, shape: tuple[int, int], hop: int) -> Samples:
+        """A view of one recording as (frames, samples), with `hop` samples from one frame to the next."""
+        size = self.iq.itemsize
+        return np.ndarray(shape, np.complex64, self.iq[row], (self.skipped[row] + start) * size, (hop * size, size))
 
     def parts(self, span: Span, at_least: int = 1) -> list[Span]:
         """Divide a span into equal parts that fit into memory, unless they would be shorter than `at_least`."""

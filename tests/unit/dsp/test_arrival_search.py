@@ -119,6 +119,17 @@ def test_sigmas_are_honest(snr_db):
     assert 0.7 < np.sqrt(np.mean(in_sigmas**2) * 5 / 4) < 1.3
 
 
+def test_equal_windows_have_similar_sigmas():
+    """Signal and noise fall off at a filter's edges, and one receiver is much noisier: no tilt passes for an echo."""
+    job, _ = scene()
+    shape = (3, 8 * 6_000)
+    edges = 10 ** (-np.clip(np.abs(np.fft.fftfreq(shape[1], 1 / RATE_HZ)) - 3_800, 0, 700) / 250)
+    iq = noise(1, (1, shape[1])) + noise(2, shape) * np.array([[0.05], [0.1], [2.0]])
+    iq = (0.05 * np.fft.ifft(np.fft.fft(iq) * edges) + 1e-6 * noise(3, shape)).astype("c8")
+    sigmas_ns = np.array([measure(job, samples=part).columns["arrival_sigma_ns"] for part in np.split(iq, 8, axis=1)])
+    assert (sigmas_ns.max(axis=0) < 2 * sigmas_ns.min(axis=0)).all()
+
+
 def test_echoes_widen_the_sigmas():
     """Echoes move the lags by many times their noise."""
     found = [(measure(job), truth) for job, truth in (scene(s, receivers=5, echo_s=(2e-6, 2e-5)) for s in range(8))]

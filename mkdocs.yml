@@ -76,6 +76,7 @@ nav:
       - The wire: docs/wire.md
       - The gateway: docs/gateway.md
       - SigMF extension: schemas/heimdall.sigmf-ext.md
+      - The built-in model: docs/builtin-model.md
       - The model contract: docs/model-contract.md
       - Commands: docs/commands.md
       - Python API: docs/api.md

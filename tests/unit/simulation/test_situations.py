@@ -1,0 +1,47 @@
+"""A small version of the table in the built-in model's card."""
+
+from dataclasses import replace
+
+import numpy as np
+import pytest
+
+from examples.timing import situations
+from examples.timing.situations import ROWS, SituationFigures, SituationTargets, main, measure
+from heimdall.geo.wgs84 import geodesic_distance_m
+from heimdall.simulation.situations import Situation, simulate
+
+SCENES = 10
+
+
+@pytest.mark.parametrize("row", ROWS, ids=lambda row: f"{row.name}, {row.situation.receivers}")
+def test_the_built_in_model_meets_its_targets(row):
+    """Medians and refusals as in the card. Ten scenes cannot resolve the other shares: one more scene may miss."""
+    figures = measure(row, SCENES)
+    assert not {"median", "refused"} & set(figures.missed(row))
+    if figures.refused < 1:
+        assert figures.flagged <= row.max_flagged + 1 / SCENES
+        assert figures.covered >= row.min_covered - 1 / SCENES
+        assert figures.misleading <= situations.MAX_MISLEADING + 1 / SCENES
+
+
+def test_receivers_are_spaced_as_stated():
+    """Each is 50 to 150 km from its nearest neighbour."""
+    scene = simulate(Situation(duration_s=0.01), np.random.default_rng(0))
+    places = np.array([(one.geolocation.latitude, one.geolocation.longitude) for one in scene.capture.receivers])
+    nearest_m = [np.sort(geodesic_distance_m(*place, *places.T))[1] for place in places]
+    assert 49e3 < min(nearest_m) <= max(nearest_m) < 151e3
+
+
+def test_the_command_writes_the_table_and_reports_a_miss(tmp_path, monkeypatch, capsys):
+    """The text around the table stays."""
+    row = SituationTargets("clean", Situation(receivers=3, duration_s=0.05))
+    monkeypatch.setattr(situations, "SCENES", 2)
+    monkeypatch.setattr(situations, "ROWS", [row, replace(row, name="too hard", max_median_m=0.1)])
+    card = tmp_path / "card.md"
+    card.write_text("before\n<!-- situations -->\nold\n<!-- /situations -->\nafter\n")
+    assert main(["--card", str(card)]) == 1
+    assert "MISSED: median" in capsys.readouterr().out
+    lines = card.read_text().splitlines()
+    assert (lines[0], lines[-1], "old" in lines) == ("before", "after", False)
+    assert sum(line.startswith(("|clean|3|0.0%|", "|too hard|3|")) for line in lines) == 2
+    assert SituationFigures(refused=1.0).missed(row) == ["refused"]

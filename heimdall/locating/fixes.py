@@ -96,7 +96,7 @@ def _assessed(
         assessment = assess(model, job.recording, output.rows, output.row, estimate, job.headers.confidences)
     except JobError as error:
         return error.detach_traceback()
-    if assessment.estimate is not None:
+    if assessment.estimate is not None and assessment.estimate is not estimate:
         estimate = assessment.estimate
         outside = bool(model.admission.outside_area(*np.array([estimate[:2]]).T)[0])
     flags = tuple(compress(("few_receivers", "outside_area", "clipped"), (output.rows.few, outside, output.clipped)))

@@ -10,7 +10,9 @@ from heimdall.client import HeimdallClient
 from heimdall.errors import LocalizationError
 from heimdall.locating.local import Locator
 from heimdall.solver import BUILTIN
+from heimdall.wire.problems import Problem
 from tests.support.captures import simulated, windows
+from tests.support.networks import Layout
 from tests.support.station import command
 
 EXAMPLES = Path(__file__).parents[2] / "examples" / "models"
@@ -29,7 +31,7 @@ def comparable(value):
 
 
 def captures():
-    """Jobs with their options: bytes, an array, clipped, a batch with a bad window (twice), too short."""
+    """Jobs with options: bytes, an array, clipped, a batch with a bad window (twice), too short, noise, stamps."""
     array = simulated(2, array=True)
     broken = np.tile(array.array(), 2)
     broken[1, -1] = np.nan
@@ -40,27 +42,40 @@ def captures():
     yield replace(array, samples=broken, windows=halves), {}
     yield replace(array, samples=broken, windows=halves), {"continue_on_error": False}
     yield replace(array, samples=array.array()[:, :8]), {}
+    noise = np.random.default_rng(0).standard_normal((*array.samples.shape, 2)) @ [1e-3, 1e-3j]
+    yield replace(array, samples=noise), {}
+    layout = Layout.random(np.random.default_rng(0), 5, 10e3, origin=(45.07, 7.68))
+    yield layout.arrivals(layout.ground_m()), {}
 
 
 @pytest.mark.parametrize(
-    "model", [BUILTIN, EXAMPLES / "torino.onnx", EXAMPLES / "torino-timing.onnx"], ids=lambda m: m.stem
+    ("model", "last"),
+    [
+        pytest.param(BUILTIN, ["no_common_signal", None], id="builtin"),
+        pytest.param(EXAMPLES / "torino.onnx", [None, "needs_iq"], id="learnt"),
+        pytest.param(EXAMPLES / "torino-timing.onnx", ["no_common_signal", None], id="timing", marks=pytest.mark.slow),
+    ],
 )
-async def test_results_and_problems_are_equal(shared_station, jobs, model):
-    """Every other member is equal to the last bit."""
+async def test_results_and_problems_are_equal(shared_station, jobs, model, last):
+    """Every other member is equal to the last bit. Silence is the one error here that leaves no dead letter."""
     shared_station.registry.register(model)
     await command(jobs, command="reload")
-    locator, located = Locator(model), 0
+    locator, ended = Locator(model), []
     async with HeimdallClient(shared_station.amqp_url) as client:
         for number, (capture, given) in enumerate(captures()):
-            options = {"job_id": f"{model.stem}-{number}", "timeout": 120, **given}
+            options = {"job_id": f"{model.stem}-{number}", "timeout": 120, "cache_enabled": False, **given}
             try:
                 queued = await client.request(capture, **options)
-                located += 1
             except LocalizationError as error:
                 queued = error.problem
             try:
                 local = locator.request(capture, **options)
             except LocalizationError as error:
                 local = error.problem
-            assert comparable(local.model_dump()) == comparable(queued.model_dump())
-    assert located == 4
+            ended.append((queued.reason or queued.code) if isinstance(queued, Problem) else None)
+            assert comparable(local.model_dump()) == comparable(queued.model_dump()), number
+    assert ended == [None] * 4 + ["non_finite_iq", "too_few_samples", *last]
+    dead = {f"{model.stem}-{number}" for number, end in enumerate(ended) if end not in {None, "no_common_signal"}}
+    await jobs.locate(b"x", job_id=f"last-{model.stem}")
+    await jobs.until(lambda: jobs.dead and jobs.dead[-1].headers["heimdall-job-id"].startswith("last-"))
+    assert {letter.headers["heimdall-job-id"] for letter in jobs.dead[:-1]} == dead

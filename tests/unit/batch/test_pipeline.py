@@ -5,15 +5,20 @@ from collections import Counter
 from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime
 
+import numpy as np
 import pytest
 
 from heimdall.job_errors import NoCommonSignal
+from heimdall.locating.loading import load_model
+from heimdall.model.session import SessionOptions
+from heimdall.solver import BUILTIN
 from heimdall.wire.problems import Problem
 from heimdall.wire.result import LocalizationResult
 from tests.support.graphs import Shape, load, tone
+from tests.support.networks import Layout
 from tests.support.runs import delivered
 from tests.support.waiting import until
-from tests.unit.jobs.messages import sigmf_message
+from tests.unit.jobs.messages import Message, sigmf_message
 from worker.batch import settle as settling
 from worker.batch.batcher import BatchSlot
 from worker.batch.pipeline import Pipeline
@@ -121,10 +126,10 @@ class Line:
         self.settler = Settler(self.outcomes, self.metrics)
         self.limit()
 
-    def limit(self, **limits):
+    def limit(self, cache=None, **limits):
         """Restart the pipeline with these limits."""
         self.pipeline = Pipeline(
-            self.models, self.settler, self.monitor, self.metrics, ComputeLimits(MAX_BATCH, **limits)
+            self.models, self.settler, self.monitor, self.metrics, ComputeLimits(MAX_BATCH, **limits), cache=cache
         )
 
     async def fail(self, version, reason):
@@ -472,3 +477,37 @@ async def test_an_expired_job_is_told_whether_a_clock_may_be_the_cause(line, goo
     assert "clock" in problem.remedy
     assert problem.errors[0].pointer == "deadline_ms"
     assert int(1000 * now) <= problem.errors[0].expected <= 1000 * time.time()
+
+
+class Cache(dict):
+    """Both levels of the cache, in memory."""
+
+    async def fronts(self, keys):
+        """The entries that exist."""
+        return {key: self[key] for key in keys if key in self}
+
+    rows = fronts
+
+    async def store(self, fronts, rows):
+        """Add entries."""
+        self.update(fronts | rows)
+
+
+async def test_times_of_arrival_share_a_run_and_are_cached(line, good):
+    """A repeat is found by its input; the same stamps in other words, by their tensors; other stamps are not."""
+    line.limit(Cache())
+    line.models.replace(Rollout(replace(good, model=load_model(BUILTIN, SessionOptions())[0])))
+    layouts = [Layout.random(np.random.default_rng(seed), 4 + seed, 20e3) for seed in range(4)]
+    bodies = [layout.arrivals(layout.ground_m()).model_dump_json().encode() for layout in layouts]
+
+    async def run(**named):
+        messages = [Message(body, name, "application/json") for name, body in named.items()]
+        await line.pipeline.run([delivered(message, line.session) for message in messages], NOWHERE)
+        return [line.result(name) for name in named]
+
+    first = await run(a=bodies[0], b=bodies[1], c=bodies[2])
+    assert line.runs == (1, 3)
+    second = await run(same=bodies[0], spaced=bodies[1] + b" ", other=bodies[3])
+    assert (line.runs, [result.cache_hit for result in second]) == ((2, 4), [True, True, False])
+    assert [(one.position, one.arrivals) for one in second[:2]] == [(one.position, one.arrivals) for one in first[:2]]
+    assert max(layout.error_m(fix) for layout, fix in zip(layouts, [*first, second[2]], strict=True)) < 1

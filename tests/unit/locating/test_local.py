@@ -3,6 +3,8 @@
 import json
 import subprocess
 import sys
+import tracemalloc
+from dataclasses import replace
 
 import numpy as np
 import onnx
@@ -17,6 +19,7 @@ from heimdall.locating import local
 from heimdall.locating.local import Locator, locate
 from tests.support.captures import simulated, windows
 from tests.support.models import SAMPLE_RATE, contract, expected_position, tone, write_model
+from tests.support.networks import Layout
 
 
 @pytest.fixture(scope="module")
@@ -116,3 +119,19 @@ def test_nothing_of_the_service_is_imported():
     imported = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True).stdout
     unwanted = {"worker", "mlflow", "redis", "aio_pika", "aiormq", "structlog", "prometheus_client", "onnx"}
     assert unwanted.isdisjoint(imported.split())
+
+
+@pytest.mark.slow
+def test_a_long_recording_is_not_copied_and_reports_progress():
+    """It is ten times what a message takes."""
+    layout = Layout.random(np.random.default_rng(0), 4, 50e3)
+    short, done = layout.capture(layout.ground_m(), samples=1 << 16), []
+    long = replace(short, samples=np.tile(short.array(), 80))
+    locate(short)
+    tracemalloc.start()
+    result = locate(long, progress=done.append)
+    _, peak = tracemalloc.get_traced_memory()
+    tracemalloc.stop()
+    assert layout.error_m(result) < 100
+    assert peak < long.samples.nbytes * 0.75
+    assert (len(done) > 2, sorted(done), done[-1]) == (True, done, 1.0)

@@ -83,7 +83,6 @@ nav:
       - Settings: docs/configuration.md
       - Errors: docs/errors.md
       - Metrics: docs/metrics.md
-      - Glossary: docs/glossary.md
       - Compatibility: docs/compatibility.md
       - Changes: CHANGELOG.md
   - Explanation:

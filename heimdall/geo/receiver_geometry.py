@@ -63,7 +63,7 @@ def azimuthal_gap_deg(units: Floats) -> float | None:
     if not len(units):
         return None
     azimuth = np.sort(np.degrees(np.arctan2(units[:, 0], units[:, 1])))
-    return float(np.diff(azimuth, append=azimuth[0] + _TURN_DEG).max())
+    return min(float(np.diff(azimuth, append=azimuth[0] + _TURN_DEG).max()), _TURN_DEG)
 
 
 def second_position(

@@ -78,6 +78,10 @@ def to_degrees(normal: Symbol, covariance_km2: Symbol, origin_latitude: Symbol) 
     sine0, cosine0 = origin_latitude.op("Sin"), (origin_latitude + np.pi / 2).op("Sin")
     sines = concat(y / cosine, z * cosine0 - cosine * sine0)
     angles = _angle(sines, concat(x / cosine, cosine * cosine0 + z * sine0)) / RADIAN
+    # Rounding must not lead beyond a pole.
+    limit = column(np.inf, 90 - 1e-4)
+    start = origin_latitude * column(0, 1 / RADIAN)
+    angles = angles.at_most(limit - start).at_least(-limit - start)
     rest = 1.0 - z.squared() * ECCENTRICITY2
     prime_km = A_KM * RADIAN / rest.sqrt()
     north_km = prime_km * (1 - ECCENTRICITY2) / rest

@@ -217,9 +217,9 @@ class _Fit:
         right = (rows.of(metric.T) @ rows.squared() + (self._paths.rise(self._height) / self._radius).squared()) * 0.5
         mean = (right * self._share).sum()
         matrix = (rows * self._share) @ rows.transposed() + 1e-9 * np.eye(3)
-        adjugate = _adjugate(matrix)
-        weakest = unit(adjugate @ unit(adjugate @ column(0.8, 0.5, 0.3)))
-        inverse = _inverse(matrix + weakest @ weakest.transposed() + 1e-9 * np.eye(3))
+        inverse = _inverse(matrix)
+        weakest = unit(inverse @ (inverse @ column(0.8, 0.5, 0.3)))
+        inverse = _inverse(matrix + weakest @ weakest.transposed())
         base, along = inverse @ (rows @ ((right - mean) * self._share).transposed()), inverse @ weakest
         a, b, c = (one.dot(other * metric) for one, other in ((along, along), (along, base), (base, base)))
         root = (b.squared() - a * (c + mean * 2.0)).op("Abs").sqrt()
@@ -343,14 +343,11 @@ def _pick(candidates: Symbol, index: Symbol) -> Symbol:
     return candidates.op("GatherND", index, batch_dims=1)
 
 
-def _adjugate(matrix: Symbol) -> Symbol:
-    """Of symmetric 3 x 3 matrices."""
-    following, last = [1, 2, 0], [2, 0, 1]
-    upper, lower = matrix.take(following), matrix.take(last)
-    return upper.take(following, -1) * lower.take(last, -1) - upper.take(last, -1) * lower.take(following, -1)
-
-
 def _inverse(matrix: Symbol) -> Symbol:
-    """Of symmetric 3 x 3 matrices."""
-    adjugate = _adjugate(matrix)
-    return adjugate / (matrix * adjugate).take([0]).sum()
+    """Of positive definite 3 x 3 matrices, by eliminating the last unknown: cofactors would lose twice the digits."""
+    upper, pivot = matrix.take([2], -1).split(2, 1)
+    eliminate = np.eye(2, 3) - upper / pivot * np.array([0.0, 0.0, 1.0])
+    rest = eliminate @ matrix @ eliminate.transposed()
+    adjugate = rest.reshape(0, 0, 4).take([3, 1, 2, 0], -1).reshape(0, 0, 2, 2) * np.array([[1.0, -1.0], [-1.0, 1.0]])
+    inverse = adjugate * (2.0 / adjugate.dot(rest))
+    return eliminate.transposed() @ inverse @ eliminate + np.diag([0.0, 0.0, 1.0]) / pivot

@@ -113,6 +113,13 @@ class Arrival(Receiver):
             raise ValueError(f"{value:g} has been rounded as a float: write a stamp this large as an integer")
         return value
 
+    @field_validator("time_error_ns")
+    @classmethod
+    def _is_exact(cls, value: float | None) -> float | None:
+        if value is not None and abs(value) >= _EXACT_FLOAT_NS:
+            raise ValueError(f"{value:g} is too large for a float to hold exactly: subtract it from arrival_ns instead")
+        return value
+
 
 class Arrivals(BaseModel):
     """Body of an `application/json` job without IQ: the times at which receivers heard one transmission."""

@@ -58,6 +58,14 @@ def test_a_stamp_that_is_not_exact_is_refused(stamp, cause):
     assert refusal.value.errors[0].pointer.startswith("receivers/1/arrival_ns")
 
 
+def test_a_clock_error_that_is_not_exact_is_refused():
+    """A counter's offset from Unix time would be rounded to 256 ns."""
+    job = document(UNIX_NS, 5, UNIX_NS)
+    job["receivers"][1]["time_error_ns"] = -UNIX_NS
+    with pytest.raises(MalformedMetadata, match="subtract it from arrival_ns"):
+        read_json(json.dumps(job).encode())
+
+
 def test_known_clock_errors_and_sigmas_apply():
     """True time is the stamp minus the error; a stamp's sigma adds to the clock's."""
     job = document(*(UNIX_NS + round(length * NS_PER_M) for length in LAYOUT.ground_m()))

@@ -9,6 +9,7 @@ from heimdall.jobs.reading import read_json
 from heimdall.locating.loading import load_model
 from heimdall.model.session import SessionOptions
 from heimdall.solver import BUILTIN
+from heimdall.wire.job import Arrivals
 from tests.support.networks import NS_PER_M, Layout, builtin
 
 AIRCRAFT = {"height_m": 10e3, "height_sigma_m": 3e3}
@@ -112,6 +113,23 @@ def test_receivers_that_determine_no_position_give_a_flagged_fix(receivers_m):
     """They share one place, or two."""
     layout = Layout.of(receivers_m, (2e4, 3e4))
     assert "poor_geometry" in locate(layout, layout.ground_m(), 0.0).flags
+
+
+def test_absurd_jobs_do_not_make_the_model_fail():
+    """That would count against its version. Poles, satellites, clocks that are perfect or useless, stamps years off."""
+    rng = np.random.default_rng(8)
+    transmitters = [None, {"propagation": "sky"}, {"propagation": "line_of_sight"}, {"height_m": 1e5}]
+    for _ in range(120):
+        count, origin = rng.choice([3, 4, 9]), (rng.choice([0, 45, 90, -89.999]), 180.0)
+        altitude_m = rng.choice([0, -500, 5e7], count, p=[0.8, 0.1, 0.1])
+        layout = Layout.random(rng, count, 10 ** rng.uniform(-2, 7), (0, 3), origin=origin, altitude_m=altitude_m)
+        stamps = layout.ground_m() * NS_PER_M + (rng.random(count) < 0.15) * 10 ** rng.uniform(0, 18.9, count)
+        receivers = [
+            one | {"arrival_ns": int(stamp), "time_sigma_ns": rng.choice([0, 100, 1e12])}
+            for one, stamp in zip(layout.receivers(), stamps, strict=True)
+        ]
+        fix = builtin().request(Arrivals(receivers=receivers, transmitter=rng.choice(transmitters)))
+        assert fix.ellipse.semi_minor_m > 0
 
 
 def test_three_arrivals_that_no_position_fits_are_inconsistent():

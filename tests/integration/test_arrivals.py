@@ -1,0 +1,30 @@
+"""Jobs of arrival times, and jobs that state their transmitter, through a real worker and its cache."""
+
+import asyncio
+from dataclasses import replace
+
+import numpy as np
+
+from heimdall.client import HeimdallClient
+from heimdall.solver import BUILTIN
+from heimdall.wire.transmitter import Transmitter
+from tests.integration.test_local_and_queued import comparable
+from tests.support.networks import Layout, builtin
+from tests.support.station import command
+
+
+async def test_arrivals_are_batched_and_cached_like_iq(shared_station, jobs):
+    """A repeated job is a cache hit with the same answer; the same IQ with another transmitter is not."""
+    shared_station.registry.register(BUILTIN)
+    await command(jobs, command="reload")
+    layout = Layout.random(np.random.default_rng(1), 6, 60e3)
+    faulty = layout.arrivals(layout.straight_m(9e3) + np.array([0, 0, 3e3, 0, 0, 0]), transmitter={"height_m": 9e3})
+    deaf = layout.capture(layout.ground_m(), deaf=[4])
+    sky = replace(deaf, transmitter=Transmitter(propagation="sky"))
+    first = [layout.arrivals(layout.ground_m()), faulty, deaf]
+    async with HeimdallClient(shared_station.amqp_url) as client:
+        for given, hits in ((first, [False] * 3), ([*first, sky], [True, True, True, False])):
+            answers = await asyncio.gather(*(client.request(job, timeout=120) for job in given))
+            for job, queued, hit in zip(given, answers, hits, strict=True):
+                local = builtin().request(job, job_id=queued.job_id).model_dump() | {"cache_hit": hit}
+                assert comparable(queued.model_dump()) == comparable(local)

@@ -84,6 +84,8 @@ def read_arrivals(
     where = f"--arrivals {path}"
     if not receivers:
         raise CaptureError(f"{where}: the receivers' positions are missing: give --receivers or --rx")
+    if twice := [name for name, count in Counter(one.id for one in set(receivers)).items() if count > 1]:
+        raise CaptureError(f"{where}: the receiver {twice[0]!r} is listed twice, with different values")
     transmissions: dict[str, list[TableRow]] = {}
     for row in read_table(read_text(path, where), where, _COLUMNS, _NEEDED):
         row.require(["transmission"])

@@ -73,11 +73,6 @@ def read_receivers(path: Path) -> tuple[Receiver, ...]:
         found = tuple(map(_row, read_table(text, where, RECEIVER_COLUMNS, _NEEDED)))
     if not found:
         raise CaptureError(f"{where}: it contains no receivers")
-    seen = set()
-    for one in found:
-        if one.id in seen:
-            raise CaptureError(f"{where}: the receiver {one.id!r} is listed twice")
-        seen.add(one.id)
     return found
 
 
@@ -91,6 +86,9 @@ def named_in(files: Sequence[str], receivers: Sequence[Receiver]) -> list[Receiv
 
     The first rule that names every file applies. Whole words go before parts of words, and names before numbers, which
     also occur as counters. A number is never found within another, such as a date.
+
+    Raises:
+        CaptureError: a file's receiver is listed twice.
     """
     attempts = [
         [_named(file, receivers, numbers=numbers, whole=whole) for file in files]
@@ -105,7 +103,11 @@ def _named(file: str, receivers: Sequence[Receiver], *, numbers: bool, whole: bo
     found = [(name, one) for name, one in names if name.strip() and _contains(text, name, whole=whole)]
     # Not North in North_East.
     longest = [one for name, one in found if not any(name.strip() in other and name != other for other, _ in found)]
-    return longest[0] if len({one.id for one in longest}) == 1 else None
+    if len({one.id for one in longest}) != 1:
+        return None
+    if len(set(longest)) > 1:
+        raise CaptureError(f"{file}: the receiver {longest[0].id!r} is listed twice, with different values")
+    return longest[0]
 
 
 def _contains(text: str, name: str, *, whole: bool) -> bool:

@@ -57,6 +57,12 @@ def test_rounded_stamps_are_refused(read, rounded, message):
         read(f"{HEADER}\n" + "".join(f"t,{name},{rounded(one)}\n" for name, one in zip("abc", STAMPS, strict=True)))
 
 
+def test_a_receiver_that_is_listed_twice_is_not_guessed(read):
+    """Either position could be meant."""
+    with pytest.raises(CaptureError, match="'a' is listed twice"):
+        read(TABLE, [*STATIONS, receiver("a", latitude=0, longitude=0)])
+
+
 def test_transmissions_keep_their_order_and_their_columns(read, tmp_path):
     """Rows may be mixed, and name a receiver by its id or its name."""
     (tmp_path / "rx.csv").write_text("id,name,lat,lon\n1,Torino,45,7\n2,Genova,44,9\n")

@@ -94,7 +94,6 @@ def test_names_of_columns_as_words(tmp_path: Path, caplog: pytest.LogCaptureFixt
         ("name,lat,lon,,\na,45,04,7,67\n", "line 2: the row has 5 cells for 3 columns"),
         ('name,lat,lon,alt\na,45,7,"1,234"\n', "the comma in 1,234 may separate thousands"),
         ("name;lat;lon;alt\na;45;7;1.234\n", "the point in 1.234 may separate thousands"),
-        ("name,lat,lon\na,45,7\na,46,7\n", "the receiver 'a' is listed twice"),
         ("name,lat,lon\n", "it contains no receivers"),
         ("name,lat,lon\na,45.0\n", "line 2: no longitude"),
         ("name,lat,lon\n\na,45°02'38\"N,7.6\n", "line 3: latitude: .* is not a decimal number such as 45.044"),

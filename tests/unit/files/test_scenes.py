@@ -114,6 +114,15 @@ def test_names_as_people_write_them(listed, files):
     assert named_in(files, receivers) == receivers
 
 
+def test_a_receiver_that_is_listed_twice_is_not_guessed(tmp_path):
+    """That matters only if a file is named after it."""
+    options = ReadOptions(receivers=(*STATIONS, receiver("Aosta", latitude=0, longitude=0)))
+    files = [sigmf(tmp_path, name) for name in NAMES]
+    assert ids(scene(files[:3], options)) == [*NAMES[:3]]
+    with pytest.raises(CaptureError, match="'Aosta' is listed twice"):
+        scene(files, options)
+
+
 def test_folders_may_name_the_receivers(tmp_path):
     """Recorders give every file the same name."""
     assert ids(scene([sigmf(tmp_path / name, "rec") for name in NAMES[::-1]])) == [*NAMES[::-1]]

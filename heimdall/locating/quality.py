@@ -238,7 +238,7 @@ class _Evidence:
         raised = [check for check in checks if check.raised(found[check.flag])]
         notes = [*(f"{_REASONS[check.flag]}: {found[check.flag]:.3g}, {check.limit}" for check in raised), *warnings]
         heard = int(self._heard.sum())
-        flags = [check.flag for check in raised]
+        flags: list[str] = [check.flag for check in raised]
         if "inconsistent" in found.keys() - flags and heard <= UNAMBIGUOUS_RECEIVERS:
             notes.append(NOTHING_TO_CHECK)
         return flags, figures | {

@@ -174,7 +174,8 @@ class Admission:
         timing = self._contract.timing
         if timing is not None and timing.time_sigma_ns is None and receiver.time_sigma_ns is None:
             raise ReceiverMismatch(
-                f"{where} states no time_sigma_ns; the model uses times of arrival, and needs each receiver's"
+                f"{where} states no time_sigma_ns; the model uses times of arrival, and needs each receiver's "
+                "(the option `--time-sigma 100ns` suits clocks that GNSS sets)"
             )
         for bound in self._contract.inputs.values():
             known = bound.known if isinstance(bound, ReceiverIdsInput) else None

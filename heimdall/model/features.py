@@ -64,7 +64,7 @@ class FeaturePlan:
 
     @property
     def measures(self) -> tuple[str, ...]:
-        """Names of the additional tensors that only the checks of a fix use."""
+        """Names of the additional tensors that only the checks and the result use."""
         return self._measures.names
 
     def item(self, capture: IqCapture) -> Item:

@@ -196,7 +196,7 @@ def _noise(bands: Sequence[Band], delay_s: NDArray[np.float64], samples: int, ra
     sent = np.fft.fft(rng.standard_normal((whole, 2)) @ [1, 1j]) * inside
     heard = np.fft.ifft(sent * np.exp(-2j * np.pi * frequency_hz * delay_s[:, np.newaxis]))[:, _GUARD:-_GUARD]
     heard = heard / np.abs(heard).max() * 90 + rng.standard_normal((*heard.shape, 2)) @ [0.5, 0.5j]
-    return np.rint(np.stack([heard.T.real, heard.T.imag], axis=-1)).astype(np.int8).tobytes()
+    return bytes(np.rint(np.stack([heard.T.real, heard.T.imag], axis=-1)).astype(np.int8).tobytes())
 
 
 if __name__ == "__main__":

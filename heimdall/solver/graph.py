@@ -117,10 +117,10 @@ class Symbol:
     def __matmul__(self, other: "Operand") -> "Symbol":
         return self.op("MatMul", other)
 
-    def __lt__(self, other: "Operand") -> "Symbol":
+    def __lt__(self, other: "Symbol | float") -> "Symbol":
         return self.op("Less", other)
 
-    def __gt__(self, other: "Operand") -> "Symbol":
+    def __gt__(self, other: "Symbol | float") -> "Symbol":
         return self.op("Greater", other)
 
     def __and__(self, other: "Symbol") -> "Symbol":

@@ -346,8 +346,8 @@ def _pick(candidates: Symbol, index: Symbol) -> Symbol:
 def _inverse(matrix: Symbol) -> Symbol:
     """Of positive definite 3 x 3 matrices, by eliminating the last unknown: cofactors would lose twice the digits."""
     upper, pivot = matrix.take([2], -1).split(2, 1)
-    eliminate = np.eye(2, 3) - upper / pivot * np.array([0.0, 0.0, 1.0])
+    eliminate = matrix.of(np.eye(2, 3)) - upper / pivot * np.array([0.0, 0.0, 1.0])
     rest = eliminate @ matrix @ eliminate.transposed()
     adjugate = rest.reshape(0, 0, 4).take([3, 1, 2, 0], -1).reshape(0, 0, 2, 2) * np.array([[1.0, -1.0], [-1.0, 1.0]])
     inverse = adjugate * (2.0 / adjugate.dot(rest))
-    return eliminate.transposed() @ inverse @ eliminate + np.diag([0.0, 0.0, 1.0]) / pivot
+    return eliminate.transposed() @ inverse @ eliminate + matrix.of(np.diag([0.0, 0.0, 1.0])) / pivot

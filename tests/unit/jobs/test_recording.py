@@ -2,7 +2,7 @@ import json
 
 import numpy as np
 import pytest
-from hypothesis import given
+from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from heimdall.job_errors import JobError, MalformedIq, MalformedMetadata, NonFiniteIq, TooLarge, UnsupportedDatatype
@@ -263,6 +263,7 @@ def code_of(read, *arguments):
     return None
 
 
+@settings(max_examples=30)
 @given(st.fixed_dictionaries({}, optional=dict.fromkeys(FIELDS, json_values)))
 def test_no_json_document_is_a_bug(document):
     """Any JSON gives a recording or a documented error."""

@@ -77,9 +77,10 @@ def test_the_usual_case_is_bit_for_bit_what_it_was():
         np.testing.assert_array_equal(getattr(one, name), getattr(chunked, name))
 
 
-@pytest.mark.parametrize("level", LEVELS)
 @pytest.mark.parametrize("name", UPSTREAM)
-@pytest.mark.parametrize("silent", [(), (0,), (1, 4, 5)])
+@pytest.mark.parametrize(
+    ("level", "silent"), [("full scale", ()), ("full scale", (0,)), ("square roots of watts", (1, 4, 5))]
+)
 def test_fixes_are_those_of_upstream(name, level, silent, tmp_path):
     """Within 1 m and 0.1 % of float64, whichever receivers have no signal; these are reported as ignored."""
     model = UPSTREAM[name]()

@@ -2,12 +2,12 @@
 
 from collections.abc import Sequence
 from itertools import compress
-from typing import NamedTuple
 
 import numpy as np
 
 from heimdall.job_errors import InferenceFailed, JobError
 from heimdall.jobs.recording import Recording
+from heimdall.jobs.records import record
 from heimdall.locating.quality import Assessment, Row, assess
 from heimdall.model.model import Model
 from heimdall.model.outputs import Estimate
@@ -15,7 +15,8 @@ from heimdall.model.receiver_rows import ReceiverRows
 from heimdall.wire.job import JobHeaders
 
 
-class JobIdentity(NamedTuple):
+@record
+class JobIdentity:
     """What a problem says about its job. `job_id` is None if the message has no valid one."""
 
     job_id: str | None
@@ -24,7 +25,8 @@ class JobIdentity(NamedTuple):
     input_digest: str
 
 
-class JobSpec(NamedTuple):
+@record
+class JobSpec:
     """A job that has been read: what to locate, and how to answer."""
 
     job_id: str
@@ -55,7 +57,8 @@ class JobSpec(NamedTuple):
         return JobIdentity(self.job_id, self.session_id, self.publisher, self.input_digest)
 
 
-class RawOutput(NamedTuple):
+@record
+class RawOutput:
     """What an ONNX run, or the cache, gives for one sample."""
 
     rows: ReceiverRows
@@ -64,7 +67,8 @@ class RawOutput(NamedTuple):
     cache_hit: bool = False
 
 
-class LocatedSample(NamedTuple):
+@record
+class LocatedSample:
     """A sample with a valid position. `flags` lacks `stale`, which depends on when the result is written."""
 
     output: RawOutput

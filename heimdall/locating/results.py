@@ -5,13 +5,14 @@ import time
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import lru_cache
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
 
 import orjson
 
 from heimdall.geo.ellipse import ErrorEllipse, PrincipalAxes, ellipse_members, error_ellipses, principal_axes
 from heimdall.geo.geojson import FixIdentity, feature_collections
 from heimdall.job_errors import JobError
+from heimdall.jobs.records import record
 from heimdall.locating.confidence import default_confidences
 from heimdall.locating.fixes import JobIdentity, JobSpec, LocatedSample
 from heimdall.wire.geo import Receiver
@@ -32,7 +33,8 @@ _WHOLE_RINGS: Final = 200
 _NO_FEATURES: Final = {"type": "FeatureCollection", "features": []}
 
 
-class LocatedJob(NamedTuple):
+@record
+class LocatedJob:
     """A job with the fix or the error of each sample. `model` is the result's member of that name."""
 
     spec: JobSpec
@@ -153,7 +155,8 @@ def _write_samples(job: LocatedJob, answers: Sequence[Members], deferred: _Defer
 def _fix(
     job: JobSpec, sample: LocatedSample, axes: PrincipalAxes, ellipses: Sequence[ErrorEllipse], *, stale: bool
 ) -> Members:
-    output, (latitude, longitude, covariance, confidence), flags, assessment = sample
+    output, flags, assessment = sample.output, sample.flags, sample.assessment
+    latitude, longitude, covariance, confidence = sample.estimate
     written = list(map(ellipse_members, ellipses))
     members: Members = {
         "position": {"latitude": latitude, "longitude": longitude},

@@ -2,7 +2,6 @@
 
 import math
 from collections.abc import Sequence
-from typing import NamedTuple
 
 import structlog
 from blake3 import blake3
@@ -11,6 +10,7 @@ from heimdall.job_errors import InternalError, JobError, TooLarge
 from heimdall.jobs.digests import input_digest
 from heimdall.jobs.reading import read_json, read_sigmf
 from heimdall.jobs.recording import Recording
+from heimdall.jobs.records import record
 from heimdall.locating.fixes import JobIdentity, JobSpec
 from heimdall.locating.runs import Sample, StepTimes, samples_of
 from heimdall.wire.claim import claimed_digest
@@ -23,7 +23,8 @@ from worker.store.cache import front_key
 log = structlog.get_logger(__name__)
 
 
-class AdmittedJob(NamedTuple):
+@record
+class AdmittedJob:
     """A job that its model version accepts.
 
     Attributes:
@@ -44,7 +45,8 @@ class AdmittedJob(NamedTuple):
         return self.spec.identity
 
 
-class RefusedJob(NamedTuple):
+@record
+class RefusedJob:
     """A job that is not computed. It has a version only if that version refused it."""
 
     delivery: Delivery
@@ -53,7 +55,8 @@ class RefusedJob(NamedTuple):
     error: JobError
 
 
-class AdmissionRules(NamedTuple):
+@record
+class AdmissionRules:
     """How jobs are admitted.
 
     Attributes:

@@ -2,11 +2,11 @@
 
 import time
 from collections.abc import Mapping, Sequence
-from typing import NamedTuple
 
 import orjson
 
 from heimdall.job_errors import InferenceFailed, JobError, JobIdConflict
+from heimdall.jobs.records import record
 from heimdall.locating.fixes import JobIdentity, LocatedSample, RawOutput, read_fixes
 from heimdall.locating.results import (
     LocatedJob,
@@ -23,7 +23,8 @@ from worker.jobs.delivery import Delivery
 from worker.rollout.versions import ModelVersion
 
 
-class ComputedJob(NamedTuple):
+@record
+class ComputedJob:
     """A job with the fix or the error of each sample, and the error that fails it as a whole, if any."""
 
     job: AdmittedJob
@@ -36,7 +37,8 @@ class ComputedJob(NamedTuple):
         return sum([isinstance(result, InferenceFailed) for result in self.results])
 
 
-class Outcome(NamedTuple):
+@record
+class Outcome:
     """The final result or error of a job.
 
     Attributes:
@@ -62,7 +64,8 @@ class Outcome(NamedTuple):
         return PROBLEM_CONTENT_TYPE if self.error else JSON_CONTENT_TYPE
 
 
-class Answer(NamedTuple):
+@record
+class Answer:
     """A delivery with its outcome, ready to be settled.
 
     Attributes:
@@ -105,13 +108,13 @@ def read_outputs(jobs: Sequence[AdmittedJob], outputs: Mapping[Sample, RawOutput
 def encode_answers(jobs: Sequence[ComputedJob], stale_after_s: float) -> list[Answer]:
     """The answer to each job: its result, or the error that fails it as a whole."""
     started = time.perf_counter()
-    located = [LocatedJob(job.spec, job.version.reference(), results) for job, results, error in jobs if error is None]
+    located = [LocatedJob(c.job.spec, c.job.version.reference(), c.results) for c in jobs if c.error is None]
     documents = iter(result_members(located, stale_after_s))
     took, now, answers = time.perf_counter() - started, time.monotonic(), []
     for computed in jobs:
-        job, results, error = computed
+        job, error = computed.job, computed.error
         if error is not None:
-            answers.append(error_answer(job, error, sample_at_fault(job.spec, results, error)))
+            answers.append(error_answer(job, error, sample_at_fault(job.spec, computed.results, error)))
             continue
         job.times.geometry += took
         members, batch = next(documents), job.spec.recording.batch

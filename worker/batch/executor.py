@@ -121,13 +121,13 @@ class Executor:
         if self._cache is None:
             return
         fronts, rows = {}, {}
-        for job, results, _ in jobs:
-            for sample, key, result in zip(job.samples, job.front_keys, results, strict=False):
+        for one in jobs:
+            for sample, key, result in zip(one.job.samples, one.job.front_keys, one.results, strict=False):
                 if isinstance(result, LocatedSample):
-                    assigned, row, clipped, cache_hit = result.output
-                    fronts[key] = FrontEntry(outputs.row_keys[sample], assigned.channels, clipped, assigned.silent)
-                    if not cache_hit:
-                        rows[outputs.row_keys[sample]] = dict(row)
+                    output, kept_as = result.output, outputs.row_keys[sample]
+                    fronts[key] = FrontEntry(kept_as, output.rows.channels, output.clipped, output.rows.silent)
+                    if not output.cache_hit:
+                        rows[kept_as] = dict(output.row)
         await self._cache.store(fronts, rows)
 
     def count_hits(self, jobs: Sequence[AdmittedJob], outputs: BatchOutputs) -> None:

@@ -8,7 +8,7 @@
 import asyncio
 import time
 from collections.abc import Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import Final
 
@@ -237,7 +237,7 @@ class Pipeline:
         groups = plan(admitted, batch.outputs.samples, self._limits)
         computed = iter([one for group in groups for one in await self._compute(batch, group)])
         return [
-            ComputedJob(old._replace(version=primary), (), new.error) if isinstance(new, RefusedJob) else next(computed)
+            ComputedJob(replace(old, version=primary), (), new.error) if isinstance(new, RefusedJob) else next(computed)
             for old, new in zip(jobs, again, strict=True)
         ]
 

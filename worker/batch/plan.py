@@ -4,9 +4,10 @@ from collections import deque
 from collections.abc import Callable, Container, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from operator import attrgetter
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, TypeVar
 
 from heimdall.job_errors import TooLarge
+from heimdall.jobs.records import record
 from heimdall.locating.runs import Sample, split
 from worker.batch.admission import AdmittedJob
 from worker.rollout.versions import ModelVersion
@@ -105,7 +106,8 @@ class ComputeLimits:
     max_overlap: float = 4.0
 
 
-class PlannedRun(NamedTuple):
+@record
+class PlannedRun:
     """Samples for one ONNX run.
 
     Attributes:
@@ -119,7 +121,8 @@ class PlannedRun(NamedTuple):
     memory_bytes: int
 
 
-class JobGroup(NamedTuple):
+@record
+class JobGroup:
     """Jobs that are computed and answered together.
 
     Attributes:

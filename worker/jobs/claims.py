@@ -8,6 +8,7 @@ import asyncio
 import time
 from collections.abc import Callable, Iterable, Sequence
 from concurrent.futures import ThreadPoolExecutor
+from dataclasses import replace
 from functools import partial
 from typing import Any, Final, TypeVar
 
@@ -99,13 +100,13 @@ class Claims:
 
     async def _redeem(self, delivery: Delivery, header: ClaimHeader, put: Callable[[Delivery], None]) -> None:
         try:
-            delivery = delivery._replace(fetched=await self._fetch(delivery, header))
+            delivery = replace(delivery, fetched=await self._fetch(delivery, header))
         except JobError as error:
-            delivery = delivery._replace(error=error.detach_traceback())
+            delivery = replace(delivery, error=error.detach_traceback())
         except Exception as error:
             log.exception("job.internal_error", job_id=delivery.job_id)
             bug = InternalError(f"fetching the body failed unexpectedly ({type(error).__name__})")
-            delivery = delivery._replace(error=bug)
+            delivery = replace(delivery, error=bug)
         self.progress_at = time.monotonic()
         put(delivery)
 

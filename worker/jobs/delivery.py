@@ -5,11 +5,12 @@ import re
 import struct
 import time
 from datetime import datetime
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
 
 from pydantic import ValidationError
 
 from heimdall.job_errors import Expired, JobError, MalformedEnvelope, TooLarge
+from heimdall.jobs.records import record
 from heimdall.wire.claim import MAX_CLAIM_HEADER_BYTES
 from heimdall.wire.job import JOB_ID, JSON_CONTENT_TYPE, MAX_CORRELATION_ID, MAX_SIGMF_HEADER_BYTES, JobHeaders
 from heimdall.wire.problems import ProblemError
@@ -36,7 +37,8 @@ _READ: Final = frozenset(JobHeaders.model_fields)
 _METADATA: Final = frozenset({"sigmf"})
 
 
-class Delivery(NamedTuple):
+@record
+class Delivery:
     """A job as the broker delivered it.
 
     Attributes:

@@ -1,5 +1,6 @@
 import gzip
 import json
+from dataclasses import replace
 
 import pamqp.commands
 import pytest
@@ -30,7 +31,7 @@ def job_of(error=None, outcome=None, **message):
     """Build an answer with an error, or with a given outcome."""
     error = error or Expired("")
     answer = error_answer(refuse(delivered(Message(**message)), error), error)
-    return answer._replace(outcome=outcome or answer.outcome)
+    return replace(answer, outcome=outcome or answer.outcome)
 
 
 def dead_letter(answer, instance):
@@ -40,7 +41,7 @@ def dead_letter(answer, instance):
 
 def stored(outcome):
     """Build the same outcome as read from the store."""
-    return outcome._replace(fresh=False)
+    return replace(outcome, fresh=False)
 
 
 def header_bytes(publication):
@@ -97,7 +98,7 @@ def test_errors_die_once_unless_the_broker_is_not_sure(error, fresh, redelivered
     """A stored error is dead-lettered again only after a redelivery, because the first letter may be missing."""
     job = job_of(error, None if error else RESULT, redelivered=redelivered)
     if not fresh:
-        job = stored_answer(job, job.outcome.body) if error else job._replace(outcome=stored(RESULT))
+        job = stored_answer(job, job.outcome.body) if error else replace(job, outcome=stored(RESULT))
     assert is_dead(job) is dead
 
 

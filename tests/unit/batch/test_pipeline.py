@@ -471,7 +471,7 @@ async def test_an_expired_job_is_told_whether_a_clock_may_be_the_cause(line, goo
     now = time.time()
     stamp = None if published_s is None else datetime.fromtimestamp(int(now + published_s), UTC)
     job = delivered(sigmf_message(headers={"deadline_ms": int(1000 * (now - 5))}, timestamp=stamp), line.session)
-    await line.pipeline.run([job._replace(received=job.received + delivered_s)], NOWHERE)
+    await line.pipeline.run([replace(job, received=job.received + delivered_s)], NOWHERE)
     problem = Problem.model_validate_json(line.settler.answered["job-1"].outcome.body)
     assert re.search(said, problem.detail)
     assert "clock" in problem.remedy

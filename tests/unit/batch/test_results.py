@@ -1,6 +1,7 @@
 import json
 import math
 import time
+from dataclasses import replace
 from datetime import timedelta
 from weakref import ref
 
@@ -284,7 +285,7 @@ def test_a_stored_outcome_is_what_it_was(version):
     """Read back, result and error keep their bytes; the digest says what they answer."""
     for message in (sigmf_message(1), Message(message_id="b")):
         job = located(version, message)[0]
-        assert stored_answer(job, job.outcome.body).outcome == job.outcome._replace(fresh=False)
+        assert stored_answer(job, job.outcome.body).outcome == replace(job.outcome, fresh=False)
     for foreign in (b'{"code": "expired"}', b"[1]", b"no JSON"):
         assert stored_answer(job, foreign).outcome.error == "job_id_conflict"
 

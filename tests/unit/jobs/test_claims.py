@@ -9,7 +9,7 @@ import socket
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from threading import Barrier, Event
 from weakref import ref
@@ -285,7 +285,7 @@ async def test_a_slow_fetch_delays_nobody_else() -> None:
     under_test.take(plain, order.append)
     assert order == [plain]
     await under_test.drain()
-    assert order == [plain, slow._replace(fetched=BODY)]
+    assert order == [plain, replace(slow, fetched=BODY)]
 
 
 async def test_a_store_that_hangs_ends_as_unavailable(monkeypatch: pytest.MonkeyPatch) -> None:

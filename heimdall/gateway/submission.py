@@ -155,7 +155,7 @@ class Submission:
         if key and key[0] == key[-1] == '"':  # The IETF's draft of this header prescribes the quotes.
             key = key[1:-1]
         trace = {name: given[name] for name in TRACE_HEADERS if 0 < len(given.get(name, "")) <= _LONGEST_TRACE_HEADER}
-        asked = {
+        asked: dict[str, Any] = {
             "session_id": query.session_id,
             "confidence": confidence_header(query.confidence or None),
             "cache_enabled": None if query.cache_enabled else False,

@@ -100,5 +100,5 @@ def _rings(geojson: dict[str, Any]) -> list[dict[str, Any]]:
 def _rows(fix: Located, track: TrackPoint | None) -> list[tuple[str, str]]:
     """The popup's rows, except capture time and age, which the page keeps up to date."""
     motion = f"{format_motion(track)}; {format_ellipse(track_ellipse(fix, track))}" if track else ""
-    rows = [*fix_rows(fix, fix), ("Warnings", "; ".join(warnings(fix))), ("Track", motion), ("Job", fix_id(fix))]
+    rows = [("Warnings", "; ".join(warnings(fix))), ("Track", motion), *fix_rows(fix, fix), ("Job", fix_id(fix))]
     return [(label, text) for label, text in rows if text]

@@ -316,7 +316,7 @@ export default {
       if (!shown.length) return;
       this.own.fits = false;
       this.open = false;
-      this.own.map.fitBounds(L.latLngBounds(shown.map((fix) => fix.at)), { padding: PADDING, maxZoom: CLOSEST_FIT });
+      this.own.map.fitBounds(L.latLngBounds(shown.map((fix) => fix.at)), { padding: PADDING, maxZoom: CLOSEST_FIT, animate: false });
       this.select(shown.at(-1));
     },
 
@@ -369,8 +369,9 @@ export default {
       addRow(table, "Age", age);
       for (const [label, text] of fix.rows) addRow(table, label, text);
       const content = document.createElement("div");
-      content.append(table, this.stepButtons(fix));
-      L.popup({ maxWidth: 420, autoPan: true }).setLatLng(fix.at).setContent(content).openOn(this.own.map);
+      content.append(this.stepButtons(fix), table);
+      const { x, y } = this.own.map.getSize();
+      L.popup({ maxWidth: Math.min(420, x - 60), maxHeight: Math.max(200, 0.45 * y), autoPan: true }).setLatLng(fix.at).setContent(content).openOn(this.own.map);
       this.own.open = { fix, age, rings: this.ringsOf(fix, SELECTED), lines: this.linesTo(fix) };
       this.tellAge();
     },

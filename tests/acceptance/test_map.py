@@ -462,31 +462,30 @@ def test_places_are_found_offline(page: Page) -> None:
 
 
 @pytest.mark.slow
-async def test_silence_and_gaps_are_said(
-    driver: webdriver.Chrome, amqp_url: str, teller: Teller, tmp_path: Path
-) -> None:
+async def test_silence_and_gaps_are_said(driver: webdriver.Chrome, amqp_url: str, tmp_path: Path) -> None:
     """No news, a broker that does not answer, and a deleted exchange, after which the map hears again by itself."""
 
     def is_ready() -> bool:
         return httpx.get(f"{live_map.url}health/ready", trust_env=False).is_success
 
-    with through(amqp_url) as (proxy, url), running_map(url, tmp_path / "map.log", "--port", 0) as live_map:
-        page = loaded(driver, live_map)
-        assert until(is_ready, PATIENCE_S)
-        async with await aio_pika.connect(amqp_url) as connection:
-            channel = await connection.channel()
+    async with await aio_pika.connect(amqp_url) as connection:
+        channel = await connection.channel()
+        teller = Teller(await channel.declare_exchange(EXCHANGE, "topic", durable=True))
+        with through(amqp_url) as (proxy, url), running_map(url, tmp_path / "map.log", "--port", 0) as live_map:
+            page = loaded(driver, live_map)
+            assert until(is_ready, PATIENCE_S)
             await channel.exchange_delete(EXCHANGE)
             page.until_contains(".map-banner.ill", EXCHANGE)
             assert not is_ready()
             await channel.declare_exchange(EXCHANGE, "topic", durable=True)
-        page.until_contains(".map-gap", "results may be missing")
-        await teller.locate("after-the-gap")
-        page.until_shown(fixes=1)
-        page.until_contains(".map-banner", "No results for")
-        proxy.black_hole = True
-        page.until_contains(".map-banner.ill", "does not respond")
-        proxy.black_hole = False
-        proxy.reset_all()
+            page.until_contains(".map-gap", "results may be missing")
+            await teller.locate("after-the-gap")
+            page.until_shown(fixes=1)
+            page.until_contains(".map-banner", "No results for")
+            proxy.black_hole = True
+            page.until_contains(".map-banner.ill", "does not respond")
+            proxy.black_hole = False
+            proxy.reset_all()
 
 
 @pytest.mark.slow

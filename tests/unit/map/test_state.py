@@ -261,7 +261,7 @@ def test_a_fix_says_what_a_click_shows() -> None:
     assert drawn["at"] == [45.044, 7.672]
     assert (drawn["captured"], drawn["age_ms"]) == ("2026-01-09T15:00:02.123456789Z", 877.0)
     assert drawn["rings"] == [{"confidence": 0.95, "geometry": RING}]
-    assert list(rows)[1:3] == ["95 % ellipse", "50 % ellipse"]
+    assert [label for label in rows if label.endswith("ellipse")] == ["95 % ellipse", "50 % ellipse"]
     assert rows["95 % ellipse"] == "semi-axes 2.41 km x 850 m, azimuth 31°"
     assert rows["Model"] == "demo version 3 (production)"
     assert rows["Ignored"] == "Genova (too weak)"

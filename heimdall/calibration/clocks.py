@@ -72,7 +72,7 @@ class Calibration:
         if "offset" not in text.lower() or text.lstrip().startswith(("{", "[")):
             return cls()
         rows = read_table(text, where, RECEIVER_COLUMNS, ["name"])
-        clocks = {}
+        clocks: dict[str, Clock] = {}
         for row in rows:
             if row.cells.keys() & {*_NUMBERS, *_TIMES}:
                 names = [cell for column, cell in row.cells.items() if column.startswith("name")]

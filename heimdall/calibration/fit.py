@@ -158,7 +158,7 @@ def _free_running(seen: _Observations, count: int) -> NDArray[np.bool_]:
     groups = np.split(seen.sent_ns, np.flatnonzero(np.diff(seen.reference)) + 1)
     apart_ns = np.abs(np.concatenate([group - np.median(group) for group in groups]))
     free = np.array([np.median(apart_ns[seen.receiver == index]) > _GNSS_WITHIN_NS for index in range(count)])
-    return free | (2 * free.sum() >= count)
+    return np.ones(count, bool) if 2 * free.sum() >= count else free
 
 
 def _solve(seen: _Observations, free: NDArray[np.bool_]) -> tuple[Floats, Floats, Floats, Floats]:

@@ -93,6 +93,7 @@ def calibrate(  # noqa: PLR0913 - a command's options
         if described.propagation == "sky":
             raise CaptureError("a sky wave's path is not known well enough: choose a nearer reference")
         place = None if at is None else parse_place(at, "--at")
+        receivers: Sequence[Receiver]
         if arrivals is not None:
             receivers = given_receivers(described.rx or [], described.receivers)
             references = list(_of_table(arrivals, receivers, place))

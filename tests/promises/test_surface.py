@@ -104,7 +104,7 @@ def test_released_module_names_give_the_same_objects(old, new):
 
 
 def test_the_library_imports_beside_a_users_modules(tmp_path):
-    """Most web projects have a `schemas.py`."""
+    """Most web projects have a module `schemas`."""
     for name in ("client", "schemas", "worker"):
         (tmp_path / f"{name}.py").write_text("raise RuntimeError('the user\\'s own module')")
     subprocess.run([sys.executable, "-c", "from heimdall import *"], cwd=tmp_path, check=True)

@@ -1,80 +1,85 @@
-"""`make bench`: compare the worker with its floors, a plain script and its peers, in one run."""
+"""`make bench`: compare the worker with a plain script, its peers, and the worker of another commit."""
 
 import argparse
+import json
+import os
+import platform
+import re
 import sys
+import time
+from collections import Counter
 from collections.abc import Sequence
-from dataclasses import replace
+from pathlib import Path
+from typing import Any, Final
 
-from bench.options import FULL, PARTS, QUICK, Options
-from bench.ratios import last_line
-from bench.run import OUT, run
-from bench.tables import show
+from bench.peers import PEERS
+from bench.place import place
+from bench.report import table, target_table, targets
+from bench.run import Contest
+from bench.subjects import HEIMDALL, PLAIN_SCRIPT, commit_subject, peer_subject
+from bench.traffic.control import traffic
 from bench.workloads import WORKLOADS
 from deploy.local.command import run_command
+from docs.markers import replaced
+
+OUT: Final = Path("out/bench")
+PAGE: Final = Path("docs/benchmarks.md")
+USUAL_WORKLOADS: Final = ("timing", "builtin", "arrivals", "network", "resnet", "tiny")
+USUAL_PEERS: Final = ("celery_batches", "mosec")
+UNDER_LOAD: Final = ("timing", "network")
 
 
 def main(argv: Sequence[str] | None = None) -> int:
-    """Run the command line. Returns 0 if everything requested was measured, whatever the results."""
-    options = _options(_parser().parse_args(argv))
-    return run_command(lambda: _measure(options))
-
-
-def _measure(options: Options) -> int:
-    report = run(options, [*sys.argv])
-    show(report)
-    print(f"report: {OUT}/report.json, {OUT}/report.md and plots beside them")
-    print(last_line(report["targets"]))
-    return 0
-
-
-def _parser() -> argparse.ArgumentParser:
+    """Run the command line. Returns 0 if everything was measured, whatever the figures."""
+    names = [peer.name for peer in PEERS]
     parser = argparse.ArgumentParser(prog="python -m bench", description=__doc__)
-    parser.add_argument("--quick", action="store_true", help="short runs without peers, under five minutes")
-    parser.add_argument("--workloads", type=_names(WORKLOADS), metavar="NAMES", help=", ".join(WORKLOADS))
-    parser.add_argument(
-        "--subjects", type=_names(None), metavar="NAMES", default=(), help="measure only these, and the floors"
-    )
-    parser.add_argument("--parts", type=_names(PARTS), metavar="NAMES", help=", ".join(PARTS))
-    parser.add_argument("--repeats", type=int, help="number of measurements of each figure")
-    parser.add_argument("--with-peers", action="store_true", help="include the peers with --quick")
-    parser.add_argument("--without-peers", action="store_true", help="exclude the peers from a full run")
-    return parser
+    parser.add_argument("--quick", action="store_true", help="three rounds, without peers and without load")
+    parser.add_argument("--workloads", nargs="+", choices=WORKLOADS, default=USUAL_WORKLOADS)
+    parser.add_argument("--peers", nargs="*", choices=names, help=f"default: {' '.join(USUAL_PEERS)}")
+    parser.add_argument("--against", metavar="COMMIT", help="also measure the worker of this commit")
+    parser.add_argument("--rounds", type=int, help="turns of each subject; default 10")
+    parser.add_argument("--turn-s", type=float, default=1.0, help="approximate length of a turn")
+    parser.add_argument("--processes", type=int, default=len(os.sched_getaffinity(0)), help="of each subject")
+    parser.add_argument("--publish", action="store_true", help=f"write the tables into {PAGE}")
+    options = parser.parse_args(argv)
+    return run_command(lambda: _run(options))
 
 
-def _names(known: object) -> "Names":
-    return Names(tuple(known) if isinstance(known, dict | tuple) else None)
-
-
-class Names:
-    """Parses names separated by commas.
-
-    Args:
-        known: allowed names; None = any.
-    """
-
-    def __init__(self, known: tuple[str, ...] | None) -> None:
-        self._known = known
-
-    def __call__(self, text: str) -> tuple[str, ...]:
-        """Parse the names. The error for an unknown name lists the known ones."""
-        names = tuple(name.strip() for name in text.split(",") if name.strip())
-        unknown = [name for name in names if self._known is not None and name not in self._known]
-        if unknown or not names:
-            raise argparse.ArgumentTypeError(
-                f"{', '.join(unknown) or 'nothing'}: known are {', '.join(self._known or ())}"
-            )
-        return names
-
-
-def _options(arguments: argparse.Namespace) -> Options:
-    options = QUICK if arguments.quick else FULL
-    chosen = {
-        name: getattr(arguments, name)
-        for name in ("workloads", "subjects", "parts", "repeats")
-        if getattr(arguments, name)
+def _run(options: argparse.Namespace) -> int:
+    chosen = options.peers if options.peers is not None else () if options.quick else USUAL_PEERS
+    subjects = [HEIMDALL, PLAIN_SCRIPT, *(peer_subject(peer) for peer in PEERS if peer.name in chosen)]
+    subjects += [commit_subject(options.against)] if options.against else []
+    began, rounds = time.monotonic(), options.rounds or (3 if options.quick else 10)
+    report: dict[str, Any] = {
+        "machine": f"{_processor()}, {len(os.sched_getaffinity(0))} cores, Python {platform.python_version()}",
+        "settings": {subject.name: subject.settings for subject in subjects},
+        "turns": {},
+        "failures": [],
     }
-    peers = (options.peers or arguments.with_peers) and not arguments.without_peers
-    return replace(options, peers=peers, **chosen)
+    OUT.mkdir(parents=True, exist_ok=True)
+    with place() as where, traffic(where.amqp_url) as source:
+        contest = Contest(where, source, options.processes, rounds, options.turn_s)
+        for name in options.workloads:
+            under_load = name in UNDER_LOAD and not options.quick
+            report["turns"][name], failures = contest.measure(WORKLOADS[name], subjects, under_load=under_load)
+            report["failures"] += failures
+            (OUT / "report.json").write_text(json.dumps(report, indent=1))  # An interrupted run keeps what it has.
+            print(table({name: report["turns"][name]}), *failures, sep="\n", flush=True)
+    minutes = (time.monotonic() - began) / 60
+    about = f"{report['machine']}; {options.processes} processes each; {rounds} rounds; {minutes:.0f} minutes."
+    text = "\n".join([table(report["turns"]), target_table(report["turns"]), about])
+    (OUT / "report.md").write_text(text + "\n")
+    if options.publish and not report["failures"]:
+        PAGE.write_text(replaced(PAGE.read_text(), "<!-- bench:begin -->", "<!-- bench:end -->", text + "\n"))
+    verdicts = Counter(verdict for *_, verdict in targets(report["turns"]))
+    counts = " ".join(f"{verdict}={verdicts[verdict]}" for verdict in ("met", "undecided", "missed"))
+    print(f"{text}\n\nbench: {counts} failed={len(report['failures'])}; report in {OUT}")
+    return int(bool(report["failures"]))
+
+
+def _processor() -> str:
+    found = re.search(r"^model name\s*: (.*)", Path("/proc/cpuinfo").read_text(), re.MULTILINE)
+    return found[1] if found else platform.machine()
 
 
 if __name__ == "__main__":

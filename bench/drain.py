@@ -11,19 +11,17 @@ import numpy as np
 from numpy.typing import NDArray
 
 from bench.processes import Meter, await_rest, paused
-from bench.requests import Drained
 from bench.subjects import Running
-from bench.traffic import Traffic
+from bench.traffic.control import Traffic
+from bench.traffic.requests import STEADY_FROM, Drained
 
 FIRST, LAST = 0.15, 0.95
 """The range of a drain's jobs that counts, as fractions."""
-KEPT_FIRST: Final = 0.25
-"""Fraction of the time that is skipped when a queue is kept full."""
-MIN_JOBS: Final = 96
+MIN_JOBS: Final = 384
+"""More than all processes of a subject prefetch, so that they share the work."""
 MIN_KEPT: Final = 32
 _POLL_S: Final = 0.02
-_TRIAL_JOBS: Final = 96
-_TRIAL_S: Final = 0.4
+_WARM_UP_JOBS: Final = 256
 _TIMEOUT_S: Final = 60.0
 _REST_S: Final = 10.0
 
@@ -40,7 +38,6 @@ class Drain:
         jobs: number of jobs that count.
         cpu_us: CPU time of the subject's processes per job.
         broker_cpu_us, store_cpu_us: CPU time of RabbitMQ and Redis per job.
-        hit_rate: fraction of answers that came from a cache.
     """
 
     jobs: int
@@ -49,18 +46,15 @@ class Drain:
     cpu_us: float
     broker_cpu_us: float
     store_cpu_us: float
-    hit_rate: float
 
 
-def drain(it: Running, traffic: Traffic, count: int, *, bodies: int = 0, keep_store: bool = False) -> Drain:
+def drain(it: Running, traffic: Traffic, count: int) -> Drain:
     """Fill the subject's queue while it is paused, then resume it and measure.
 
     Args:
         it: the subject.
         traffic: publishes the jobs and receives the answers.
         count: number of jobs.
-        bodies: number of different bodies; 0 = a new one for each job.
-        keep_store: whether to keep the results in Redis.
 
     Raises:
         MeasurementFailed: an answer is missing, or is not a result.
@@ -68,7 +62,7 @@ def drain(it: Running, traffic: Traffic, count: int, *, bodies: int = 0, keep_st
     """
     place = it.conditions.place
     with paused(it.pids, place.amqp_port):
-        traffic.fill(it.address, count, bodies=bodies)
+        traffic.fill(it.address, count)
         await_rest(place.broker_pids, _REST_S)  # It still writes the messages to disk, on the same cores.
         traffic.expect(count, _TIMEOUT_S)
     answers, samples = _watched(it, traffic)
@@ -78,8 +72,7 @@ def drain(it: Running, traffic: Traffic, count: int, *, bodies: int = 0, keep_st
         raise MeasurementFailed(
             f"{it.subject.name}: of {count} jobs {missing} unanswered, {answers.errors} failed\n{it.log_tails()}"
         )
-    if not keep_store:
-        place.forget_results()
+    place.forget_results()
     return _steady(answers, samples, int(FIRST * count), int(LAST * count) - 1)
 
 
@@ -94,7 +87,7 @@ def kept_full(it: Running, traffic: Traffic, seconds: float) -> Drain:
     answers, samples = _watched(it, traffic)
     it.check()
     at = np.array(answers.at)
-    first = int(np.searchsorted(at, began + KEPT_FIRST * seconds))
+    first = int(np.searchsorted(at, began + STEADY_FROM * seconds))
     if answers.errors or len(at) - first < MIN_KEPT:
         raise MeasurementFailed(f"{it.subject.name}: {len(at)} answers in {seconds:g} s, {answers.errors} failed")
     return _steady(answers, samples, first, len(at) - 1)
@@ -103,9 +96,9 @@ def kept_full(it: Running, traffic: Traffic, seconds: float) -> Drain:
 def fitting_count(it: Running, traffic: Traffic, seconds: float) -> int:
     """Number of jobs that keep the subject busy for about this long, limited by the workload."""
     limit = it.conditions.workload.drained
-    trial = drain(it, traffic, _TRIAL_JOBS)
-    again = drain(it, traffic, min(limit, max(MIN_JOBS, int(trial.jobs_per_s * _TRIAL_S))))
-    return min(limit, max(MIN_JOBS, int(again.jobs_per_s * seconds / (LAST - FIRST))))
+    drain(it, traffic, _WARM_UP_JOBS)
+    trial = drain(it, traffic, MIN_JOBS)
+    return min(limit, max(MIN_JOBS, int(trial.jobs_per_s * seconds / (LAST - FIRST))))
 
 
 def _watched(it: Running, traffic: Traffic) -> tuple[Drained, NDArray[np.float64]]:
@@ -129,4 +122,4 @@ def _steady(answers: Drained, samples: NDArray[np.float64], first: int, last: in
         for column in samples[:, 1:].T
     ]
     subject, broker, store = (1e6 * value / jobs for value in used)
-    return Drain(jobs, seconds, jobs / seconds, subject, broker, store, answers.hits / len(at))
+    return Drain(jobs, seconds, jobs / seconds, subject, broker, store)

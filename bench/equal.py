@@ -1,4 +1,4 @@
-"""Check that a subject does the same work as the others: store, reply with the stored bytes, publish, acknowledge."""
+"""Check that a subject does the same work as the others: store, reply with the stored bytes, and publish."""
 
 import asyncio
 from collections.abc import Sequence
@@ -14,8 +14,8 @@ from bench.drain import MeasurementFailed
 from bench.peers import PEERS
 from bench.peers.peer import as_published
 from bench.recipe import RawJob
-from bench.requests import REPLY_TO
-from bench.subjects import Conditions, Running
+from bench.subjects import Running
+from bench.traffic.requests import REPLY_TO
 from heimdall.wire.events import COMPLETE, EXCHANGE
 from heimdall.wire.result import RESULT_KEY_PREFIX
 
@@ -72,16 +72,6 @@ def _compare(name: str, job_id: str, heard: _Heard, stored: Any) -> None:
         raise MeasurementFailed(f"{name}: the reply is not a complete result: {reply[:200]!r}")
     if heard.events[job_id]["event"] != COMPLETE or heard.events[job_id]["data"] != result:
         raise MeasurementFailed(f"{name}: the event does not tell the result")
-
-
-def require_acknowledged(conditions: Conditions) -> None:
-    """Check that the queue of a stopped subject is empty. Jobs that it did not acknowledge would be back in the queue.
-
-    Raises:
-        MeasurementFailed: there are such jobs.
-    """
-    if waiting := conditions.place.waiting(conditions.queue):
-        raise MeasurementFailed(f"{waiting} jobs were not acknowledged")
 
 
 async def _done(it: Running, jobs: Sequence[RawJob]) -> _Heard:

@@ -1,4 +1,4 @@
-"""The models of the workloads: small graphs, and one with too many weights for the CPU cache.
+"""The spectrogram models of the workloads: small graphs, a ResNet-18, and one with too many weights for the CPU cache.
 
 Each returns positions within 30 km of the middle of its network, and a positive definite covariance. The values have no
 meaning. The same seed creates the same file.
@@ -17,17 +17,15 @@ from numpy.typing import NDArray
 from onnx import TensorProto, helper, numpy_helper
 
 from bench.recipe import RawJob, Recipe
-from examples.timing import model_file as timing_model
 from examples.training.features import LOG_MEL_INPUT, MASK_INPUT
 from heimdall.model.contract.document import METADATA_KEY
 from heimdall.simulation.network import NORTHWEST
-from heimdall.solver import solver
 
 SAMPLE_RATE_HZ: Final = 48_000.0
 OPSET: Final = 17
 SEED: Final = 4
-CLOCK_SIGMA_NS: Final = 100.0
 HIDDEN: Final = 64
+_RESNET_CHANNELS: Final = (64, 64, 128, 128, 256, 256, 512, 512)
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,7 +38,7 @@ class ModelPlan:
         n_fft, hop, n_mels: parameters of the spectrogram.
         layers: number of square layers of `width`, which make the model slow; 0 = a fast model.
         width: width of these layers.
-        timing: whether it computes the position from times of arrival instead.
+        convolutional: whether the layers of ResNet-18 come first.
     """
 
     name: str
@@ -51,7 +49,7 @@ class ModelPlan:
     n_mels: int = 31
     layers: int = 0
     width: int = HIDDEN
-    timing: bool = False
+    convolutional: bool = False
 
     @property
     def frames(self) -> int:
@@ -69,8 +67,8 @@ def build(plan: ModelPlan, directory: Path, golden_job: RawJob) -> Path:
     """
     directory.mkdir(parents=True, exist_ok=True)
     path = directory / f"{plan.name}.onnx"
-    document = timing_contract(plan) if plan.timing else contract(plan)
-    model = timing_graph() if plan.timing else graph(plan)
+    document = contract(plan)
+    model = graph(plan)
     _write(model, document, path)
     document["golden"] = [_golden(Recipe(path), golden_job)]
     _write(model, document, path)
@@ -107,32 +105,19 @@ def contract(plan: ModelPlan) -> dict[str, Any]:
     }
 
 
-def timing_contract(plan: ModelPlan) -> dict[str, Any]:
-    """Contract of the demo's timing model, for receivers with a common clock.
-
-    It has no checks, because no peer computes them.
-    """
-    document = timing_model.contract(NORTHWEST)
-    timing = document["timing"] | {"time_sigma_ns": CLOCK_SIGMA_NS}
-    return document | {"min_samples": plan.n_samples, "timing": timing, "checks": []}
-
-
-def timing_graph() -> onnx.ModelProto:
-    """The solver of the demo."""
-    return solver.build(len(NORTHWEST.sites), solver.VOICE)
-
-
 def graph(plan: ModelPlan) -> onnx.ModelProto:
     """Mean over frames → dense layers → 30·tanh for the position, positive diagonal for the Cholesky factor."""
     rng = np.random.default_rng(SEED)
     constants: dict[str, NDArray[np.generic]] = {"last": np.array([2], np.int64)}
+    channels = _RESNET_CHANNELS[-1] if plan.convolutional else plan.n_mels
     nodes = [
-        helper.make_node("ReduceMean", ["log_mel"], ["bands"], axes=[3], keepdims=0),
+        *(_resnet(constants, rng) if plan.convolutional else []),
+        helper.make_node("ReduceMean", ["maps" if plan.convolutional else "log_mel"], ["bands"], axes=[3], keepdims=0),
         helper.make_node("Unsqueeze", ["receiver_mask", "last"], ["column"]),
         helper.make_node("Mul", ["bands", "column"], ["heard"]),
         helper.make_node("Flatten", ["heard"], ["layer0"]),
     ]
-    sizes = [plan.receivers * plan.n_mels, plan.width, *[plan.width] * plan.layers]
+    sizes = [plan.receivers * channels, plan.width, *[plan.width] * plan.layers]
     for index, (before, after) in enumerate(pairwise(sizes)):
         nodes += _dense(constants, rng, index, (before, after))
     nodes += _heads(constants, rng, f"layer{len(sizes) - 1}", sizes[-1])
@@ -156,6 +141,28 @@ def graph(plan: ModelPlan) -> onnx.ModelProto:
     )
     onnx.checker.check_model(model)
     return model
+
+
+def _resnet(constants: dict[str, NDArray[np.generic]], rng: np.random.Generator) -> list[onnx.NodeProto]:
+    """ResNet-18 on one receiver's spectrogram, with its normalisation folded in: `log_mel` → `maps` (B, 1, 512, n)."""
+    nodes: list[onnx.NodeProto] = []
+
+    def node(operator: str, *inputs: str, **attributes: Any) -> str:
+        nodes.append(helper.make_node(operator, inputs, [f"step{len(nodes)}"], **attributes))
+        return f"step{len(nodes) - 1}"
+
+    def convolved(source: str, before: int, after: int, size: int, stride: int = 1) -> str:
+        name = f"kernel{len(nodes)}"
+        constants[name] = rng.standard_normal((after, before, size, size), np.float32) / np.float32(before**0.5 * size)
+        return node("Conv", source, name, strides=[stride] * 2, pads=[size // 2] * 4)
+
+    stem = node("Relu", convolved("log_mel", 1, _RESNET_CHANNELS[0], 7, 2))
+    maps = node("MaxPool", stem, kernel_shape=[3, 3], strides=[2, 2], pads=[1] * 4)
+    for before, after in pairwise((_RESNET_CHANNELS[0], *_RESNET_CHANNELS)):
+        inner = convolved(node("Relu", convolved(maps, before, after, 3, after // before)), after, after, 3)
+        maps = node("Relu", node("Add", inner, maps if before == after else convolved(maps, before, after, 1, 2)))
+    constants["per_channel"] = np.array([0, 1, _RESNET_CHANNELS[-1], -1], np.int64)
+    return [*nodes, helper.make_node("Reshape", [maps, "per_channel"], ["maps"])]
 
 
 def _dense(

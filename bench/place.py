@@ -62,11 +62,7 @@ class Place:
 
     def consumers(self, queue: str) -> int:
         """Number of consumers of a queue."""
-        return asyncio.run(_counts(self.amqp_url, queue))[1]
-
-    def waiting(self, queue: str) -> int:
-        """Number of messages waiting in a queue."""
-        return asyncio.run(_counts(self.amqp_url, queue))[0]
+        return asyncio.run(_consumers(self.amqp_url, queue))
 
     def purge(self, queue: str) -> None:
         """Delete the waiting messages of a queue."""
@@ -98,11 +94,11 @@ async def _declare(url: str, queue: str) -> None:
         await topology.establish(connection.channel, _STEP_S)
 
 
-async def _counts(url: str, queue: str) -> tuple[int, int]:
+async def _consumers(url: str, queue: str) -> int:
     async with await aio_pika.connect(url) as connection:
         channel = await connection.channel()
         declared = (await channel.declare_queue(queue, passive=True)).declaration_result
-        return declared.message_count or 0, declared.consumer_count or 0
+        return declared.consumer_count or 0
 
 
 async def _purge(url: str, queue: str) -> None:

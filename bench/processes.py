@@ -84,15 +84,6 @@ def await_rest(roots: Iterable[int], timeout_s: float) -> None:
         before = now
 
 
-def memory_bytes(roots: Iterable[int]) -> int:
-    """Resident memory of these processes and their descendants. Shared memory counts once per process."""
-    total = 0
-    for pid in tree(roots):
-        with suppress(psutil.NoSuchProcess):
-            total += psutil.Process(pid).memory_info().rss
-    return total
-
-
 @contextmanager
 def paused(roots: Iterable[int], port: int) -> Iterator[None]:
     """Pause those processes that are connected to a port, until the end of the block.

@@ -16,20 +16,26 @@ import onnxruntime as ort
 import orjson
 from numpy.typing import NDArray
 
-from heimdall.dsp.arrival.estimate import arrivals
 from heimdall.dsp.datatypes import decode
 from heimdall.dsp.spectrogram.log_mel import LogMel
 from heimdall.geo.ellipse import ErrorEllipse, PrincipalAxes, error_ellipses, principal_axes
 from heimdall.geo.geojson import FixIdentity, feature_collections
+from heimdall.jobs.reading import read_json, read_sigmf
+from heimdall.jobs.recording import Recording
+from heimdall.locating.fixes import JobSpec, read_fixes
+from heimdall.locating.loading import load_model
+from heimdall.locating.results import LocatedJob, result_members
+from heimdall.locating.runs import Run, StepTimes, samples_of
 from heimdall.model.admission import Admission
 from heimdall.model.contract.document import METADATA_KEY, ModelContract
-from heimdall.model.contract.inputs import LogMelInput, ReceiverFeaturesInput, ReceiverMaskInput
-from heimdall.model.contract.receivers import Slots, slot_receivers
+from heimdall.model.contract.inputs import LogMelInput, ReceiverMaskInput
+from heimdall.model.contract.receivers import Slots
+from heimdall.model.model import Model
 from heimdall.model.outputs import Estimate, read_outputs
-from heimdall.model.propagation import path_prior
 from heimdall.model.receiver_rows import TOGETHER_IQ, UNAMBIGUOUS_RECEIVERS
+from heimdall.model.session import SessionOptions
 from heimdall.wire.events import COMPLETE
-from heimdall.wire.job import DEFAULT_CONFIDENCE
+from heimdall.wire.job import DEFAULT_CONFIDENCE, JobHeaders
 from heimdall.wire.sigmf import Datatype
 from heimdall.wire.time import format_datetime_ns, parse_datetime_ns
 from worker.memory import tune_memory
@@ -40,6 +46,7 @@ Rows = dict[str, NDArray[np.generic]]
 _CLIPPED: Final = 0.01
 _STALE_MS: Final = 10_000.0
 _NS_PER_MS: Final = 1e6
+_HEADERS: Final = JobHeaders.model_validate({})
 
 
 class RawJob(NamedTuple):
@@ -47,8 +54,8 @@ class RawJob(NamedTuple):
 
     Attributes:
         job_id: message id.
-        sigmf: metadata of the recording, JSON.
-        body: the dataset.
+        sigmf: metadata of the recording, JSON; empty for times of arrival.
+        body: the dataset, or the JSON of the times of arrival.
     """
 
     job_id: str
@@ -85,10 +92,9 @@ class Recipe:
         self.contract = ModelContract.model_validate_json(text)
         self._log_mels = {n: LogMel(i.spec) for n, i in self.contract.inputs.items() if isinstance(i, LogMelInput)}
         self._masks = {n: i for n, i in self.contract.inputs.items() if isinstance(i, ReceiverMaskInput)}
-        self._timed = {n: i for n, i in self.contract.inputs.items() if isinstance(i, ReceiverFeaturesInput)}
-        self._origin = _origin(self.contract)
+        self._timing = load_model(model_path, SessionOptions())[0] if self.contract.needs_arrivals else None
+        self._origin = None if self._timing else _origin(self.contract)
         self._slots = _slots(self.contract)
-        self._sites = _site_columns(self.contract)
         self._admission = Admission(self.contract)
         tune_memory()
         digest = hashlib.sha256(model_path.read_bytes()).hexdigest()
@@ -99,7 +105,20 @@ class Recipe:
 
     def locate(self, jobs: Sequence[RawJob]) -> list[Answer]:
         """Compute the answers to a batch of jobs."""
+        if self._timing is not None:
+            return self._locate_by_timing(self._timing, jobs)
         return self.answers(jobs, self.infer(self.features(jobs)))
+
+    def _locate_by_timing(self, model: Model, jobs: Sequence[RawJob]) -> list[Answer]:
+        """With the library's own steps for a batch, since the features and checks are nearly all of the work."""
+        recordings = list(map(_recording, jobs))
+        specs = [JobSpec(job.job_id, one, _HEADERS, "", None) for job, one in zip(jobs, recordings, strict=True)]
+        times = StepTimes()
+        run = Run.allocate(model, [samples_of(spec, times)[0] for spec in specs])
+        run.fill(range(len(jobs)))
+        fixes = read_fixes(model, list(zip(specs, run.compute(), strict=True)))
+        located = [LocatedJob(spec, self._model, [fix]) for spec, fix in zip(specs, fixes, strict=True)]
+        return [_encode(members, members["timestamp"]) for members in result_members(located, _STALE_MS / 1000)]
 
     def features(self, jobs: Sequence[RawJob]) -> Tensors:
         """Compute the input tensors of a batch, one row per job. All jobs must have the same number of samples."""
@@ -154,8 +173,6 @@ class Recipe:
             tensors[name] = np.full(shape, bound.fill, np.float32)
         for name, mask in self._masks.items():
             tensors[name] = np.full((count, self.contract.capacity), mask.true_means == "absent", mask.dtype)
-        for name, timed in self._timed.items():
-            tensors[name] = np.full((count, self.contract.capacity, len(timed.columns)), timed.fill, np.float32)
         return tensors
 
     def _groups(self, jobs: Sequence[RawJob]) -> Iterator[tuple[NDArray[np.complex64], list[int]]]:
@@ -188,26 +205,6 @@ class Recipe:
                 target[:, seats] = log_mel(iq)
         for name, mask in self._masks.items():
             tensors[name][:, seats] = mask.true_means == "present"
-        for name, timed in self._timed.items():
-            for row, one in zip(tensors[name], iq, strict=True):
-                row[seats] = self._arrivals(timed, one, seats)
-
-    def _arrivals(
-        self, timed: ReceiverFeaturesInput, iq: NDArray[np.complex64], seats: Sequence[int]
-    ) -> NDArray[np.float64]:
-        """Timing columns of one job whose receivers all have the contract's clock accuracy."""
-        timing, rate = self.contract.timing, self.contract.sample_rate
-        assert timing is not None
-        assert rate is not None
-        found = arrivals(iq, rate, timing.spec)
-        values = {
-            "arrival_ns": 1e9 * found.lag_s,
-            "arrival_sigma_ns": 1e9 * found.sigma_s,
-            "arrival_tilt_ns": 1e9 * found.tilt_s,
-            "arrival_heard": found.heard,
-            "time_sigma_ns": np.full(len(iq), timing.time_sigma_ns),
-        } | {name: column[seats] for name, column in self._sites.items()}
-        return np.stack([(values[column.name] - column.offset) / column.scale for column in timed.columns], axis=-1)
 
     def _about(self, index: int, job_id: str, captured: str | None, now_ns: int, outside: bool) -> dict[str, Any]:  # noqa: FBT001
         metadata = self._metadata[index]
@@ -234,6 +231,13 @@ class Recipe:
         }
 
 
+def _recording(job: RawJob) -> Recording:
+    body = bytes(job.body)  # Some servers pass a bytearray.
+    if not job.sigmf:
+        return read_json(body)
+    return read_sigmf(job.sigmf if isinstance(job.sigmf, str) else job.sigmf.decode(), body)
+
+
 def _stacked(group: Sequence[NDArray[np.complex64]]) -> NDArray[np.complex64]:
     return group[0][np.newaxis] if len(group) == 1 else np.array(group)  # Avoids copying a single job.
 
@@ -243,19 +247,6 @@ def _origin(contract: ModelContract) -> tuple[float, float] | None:
     if isinstance(origin, str):
         raise TypeError("a recipe reads absolute positions, or those from a fixed origin; not from a centroid")
     return None if origin is None else (origin.latitude, origin.longitude)
-
-
-def _site_columns(contract: ModelContract) -> dict[str, NDArray[np.float64]]:
-    """The solver's columns that are the same in every job of a fixed network, by slot."""
-    origin, receivers = _origin(contract), tuple(slot_receivers(contract.receivers))
-    if origin is None or not contract.needs_path:
-        return {}
-    latitude, longitude, altitude = np.array(
-        [(one.geolocation.latitude, one.geolocation.longitude, one.geolocation.altitude_m) for one in receivers]
-    ).T
-    path = path_prior(receivers, tuple(range(len(receivers))), None, None, contract.transmitter)
-    places = {"lat": latitude, "delta_lat": latitude - origin[0], "delta_lon": longitude - origin[1], "alt": altitude}
-    return places | {name: np.full(len(receivers), value) for name, value in path.columns.items()}
 
 
 def _slots(contract: ModelContract) -> dict[str, int]:

@@ -1,7 +1,12 @@
 """The subjects of the benchmark: programs that process jobs from a queue, all started and stopped in the same way."""
 
+import io
 import os
+import re
+import shutil
+import subprocess
 import sys
+import tarfile
 import tempfile
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -14,7 +19,8 @@ from typing import Final, Literal
 from bench.peers import Peer, PeerUnavailable, RunSettings
 from bench.peers.outcomes import READY
 from bench.place import Place, routing_key
-from bench.requests import Address
+from bench.report import COMMIT_PREFIX, WORKER
+from bench.traffic.requests import Address
 from bench.workloads import Workload
 from heimdall.wire.events import EXCHANGE as EVENTS
 from worker.config import Settings
@@ -27,7 +33,7 @@ READY_TIMEOUT_S: Final = 120.0
 STOP_TIMEOUT_S: Final = 15.0
 _POLL_S: Final = 0.2
 
-Kind = Literal["worker", "script", "floor", "queue", "serving"]
+Kind = Literal["worker", "commit", "script", "queue", "serving"]
 
 
 @dataclass(frozen=True, slots=True)
@@ -46,7 +52,7 @@ class Program:
 
 
 @dataclass(frozen=True, slots=True)
-class Conditions:
+class RunConditions:
     """Conditions under which a subject runs.
 
     Attributes:
@@ -54,15 +60,13 @@ class Conditions:
         workload: the workload.
         queue: queue to consume from.
         max_batch: maximum number of jobs per batch.
-        cache: whether it may cache outputs.
-        processes: number of processes.
+        processes: number of processes that compute.
     """
 
     place: Place
     workload: Workload
     queue: str
     max_batch: int = MAX_BATCH
-    cache: bool = False
     processes: int = 1
 
     def settings(self) -> RunSettings:
@@ -75,6 +79,7 @@ class Conditions:
             model=self.place.model(self.workload),
             max_batch=self.max_batch,
             window_ms=WINDOW_MS,
+            processes=self.processes,
         )
 
 
@@ -84,7 +89,7 @@ class Subject:
 
     Attributes:
         name: name in the report.
-        kind: worker, script, floor, or kind of peer.
+        kind: worker, worker of another commit, script, or kind of peer.
         settings: its settings and why they are fair, for the report.
         programs: its processes under given conditions.
     """
@@ -92,13 +97,13 @@ class Subject:
     name: str
     kind: Kind
     settings: Mapping[str, str]
-    programs: Callable[[Conditions], Sequence[Program]]
+    programs: Callable[[RunConditions], Sequence[Program]]
 
 
 class Running:
     """A running subject, created by `running`."""
 
-    def __init__(self, subject: Subject, conditions: Conditions, processes: Sequence[OwnedProcess]) -> None:
+    def __init__(self, subject: Subject, conditions: RunConditions, processes: Sequence[OwnedProcess]) -> None:
         self.subject = subject
         self.conditions = conditions
         self._processes = processes
@@ -130,7 +135,7 @@ class Running:
 
 
 @contextmanager
-def running(subject: Subject, conditions: Conditions) -> Iterator[Running]:
+def running(subject: Subject, conditions: RunConditions) -> Iterator[Running]:
     """Run a subject until the end of the block. Waits until it consumes.
 
     Raises:
@@ -165,14 +170,15 @@ def _logged(log: Path, line: str) -> bool:
 
 def _await_consumers(it: Running) -> None:
     deadline = time.monotonic() + READY_TIMEOUT_S
-    while it.conditions.place.consumers(it.address.queue) < it.conditions.processes:
+    wanted = 1 if it.subject.kind == "serving" else it.conditions.processes
+    while it.conditions.place.consumers(it.address.queue) < wanted:
         it.check()
         if time.monotonic() > deadline:
             raise StartFailed(f"{it.subject.name} does not consume from {it.address.queue} after {READY_TIMEOUT_S:g} s")
         time.sleep(_POLL_S)
 
 
-def _worker(conditions: Conditions) -> list[Program]:
+def _worker(conditions: RunConditions) -> list[Program]:
     place = conditions.place
     place.model(conditions.workload)
     settings = {
@@ -180,7 +186,7 @@ def _worker(conditions: Conditions) -> list[Program]:
         "HEIMDALL_QUEUE": conditions.queue,
         "HEIMDALL_ROUTING_KEY": routing_key(conditions.queue),
         "HEIMDALL_MAX_BATCH_SIZE": str(conditions.max_batch),
-        "HEIMDALL_CACHE_ENABLED": str(conditions.cache).lower(),
+        "HEIMDALL_CACHE_ENABLED": "false",
         "HEIMDALL_HTTP_PORT": "0",
         "HEIMDALL_INSTANCE": routing_key(conditions.queue),
     }
@@ -188,18 +194,18 @@ def _worker(conditions: Conditions) -> list[Program]:
     return [Program(command, place.stack.worker_env() | settings)]
 
 
-def _module(name: str) -> Callable[[Conditions], list[Program]]:
+def _module(name: str) -> Callable[[RunConditions], list[Program]]:
     return lambda conditions: (
         [Program([sys.executable, "-m", name], conditions.settings().environment())] * conditions.processes
     )
 
 
 HEIMDALL: Final = Subject(
-    "heimdall",
+    WORKER,
     "worker",
     {
-        "as": "python -m worker, its usual settings, one process",
-        "cache": "off, but where hits are measured",
+        "as": "python -m worker, its usual settings",
+        "cache": "off",
         **{name: str(Settings.model_fields[name].default) for name in ("max_batch_size", "prefetch_count", "eager")},
     },
     _worker,
@@ -213,37 +219,40 @@ PLAIN_SCRIPT: Final = Subject(
         "loop": "uvloop",
         "compute": "on the event loop: measured, a thread for it costs 10 % more processor time per job",
     },
-    _module("bench.plain_script"),
-)
-BARE_WORKER: Final = Subject(
-    "bare_worker",
-    "script",
-    {**PLAIN_SCRIPT.settings, "transport": "the worker's AMQP session and Redis commands"},
-    _module("bench.bare_worker"),
+    _module("bench.peers.plain_script"),
 )
 
 
-def floor_amqp(reply: Path) -> Subject:
-    """The AMQP floor. `reply` is the file with the bytes that it sends as every reply."""
+def commit_subject(commit: str) -> Subject:
+    """The worker of another commit, with this environment's libraries.
 
-    def programs(conditions: Conditions) -> list[Program]:
-        return [
-            Program(
-                [sys.executable, "-m", "bench.floor_amqp"], conditions.settings().environment() | {"REPLY": str(reply)}
-            )
-        ]
+    Raises:
+        StartFailed: git does not know the commit.
+    """
+    folder = Path("out/bench/commits").resolve() / re.sub(r"\W", "-", commit)
+    archive = subprocess.run(["git", "archive", commit], capture_output=True, check=False)  # noqa: S607 - on the path
+    if archive.returncode:
+        raise StartFailed(f"--against {commit}: {archive.stderr.decode(errors='replace').strip()}")
+    shutil.rmtree(folder, ignore_errors=True)
+    with tarfile.open(fileobj=io.BytesIO(archive.stdout)) as files:
+        files.extractall(folder, filter="data")
 
-    return Subject("floor_amqp", "floor", {"max_batch": str(MAX_BATCH), "prefetch": str(4 * MAX_BATCH)}, programs)
+    def programs(conditions: RunConditions) -> list[Program]:
+        (own,) = _worker(conditions)
+        return [Program(["env", "-C", str(folder), *own.argv], {**own.env, "PYTHONPATH": str(folder)})]
+
+    return Subject(COMMIT_PREFIX + folder.name, "commit", HEIMDALL.settings, programs)
 
 
 def peer_subject(peer: Peer) -> Subject:
     """A peer as a subject. Its environment is installed before the first start."""
 
-    def programs(conditions: Conditions) -> list[Program]:
+    def programs(conditions: RunConditions) -> list[Program]:
         try:
             peer.install()
         except PeerUnavailable as error:
             raise StartFailed(f"{peer.name} cannot be installed: {error}") from error
-        return [Program(command.argv, command.env, READY) for command in peer.commands(conditions.settings())]
+        one = [Program(command.argv, command.env, READY) for command in peer.commands(conditions.settings())]
+        return one * conditions.processes if peer.kind == "queue" else one
 
     return Subject(peer.name, peer.kind, peer.settings, programs)

@@ -13,11 +13,17 @@ from numpy.typing import NDArray
 
 from bench.models import SAMPLE_RATE_HZ, ModelPlan, build
 from bench.recipe import RawJob
+from heimdall.geo.wgs84 import geodesic_distance_m
 from heimdall.simulation.network import NORTHWEST
+from heimdall.simulation.propagation import SPEED_OF_LIGHT_M_S
 from heimdall.simulation.scenes import EXTENSION
+from heimdall.solver import BUILTIN
 from heimdall.wire.time import format_datetime_ns
 
 MODELS: Final = Path("out/bench/models")
+TIMING_MODEL: Final = Path(__file__).with_name("timing.onnx")
+"""The solver and contract of release eab9504, without checks. It never changes, so that commits can be compared."""
+CLOCK_SIGMA_NS: Final = 100.0
 FULL_SCALE_DBM: Final = -40.0
 _NOW: Final = "(now)"
 _MOVED_EVERY: Final = 8
@@ -37,6 +43,8 @@ class Workload:
         plan: description of the model, including the number of receivers and samples per job.
         drained: maximum number of jobs in the queue when throughput is measured.
         title: description for reports.
+        file: its model, if that locates by times of arrival; the others are built from `plan`.
+        yardstick: the workload that another commit's worker runs beside this one; None = it does not take part.
     """
 
     name: str
@@ -44,6 +52,8 @@ class Workload:
     plan: ModelPlan
     drained: int
     title: str
+    file: Path | None = None
+    yardstick: str | None = None
 
     @property
     def body_bytes(self) -> int:
@@ -52,7 +62,7 @@ class Workload:
 
     def model(self) -> Path:
         """The model file, created if necessary."""
-        return build(self.plan, MODELS, RawJob("golden", self.sigmf(), self.make_bodies(1, seed=99)[0]))
+        return self.file or build(self.plan, MODELS, RawJob("golden", self.sigmf(), self.make_bodies(1, seed=99)[0]))
 
     def sigmf(self, number: int = 0) -> str:
         """Metadata of a recording that is captured now, as in the message header.
@@ -61,6 +71,8 @@ class Workload:
             number: number of the job. In every eighth job, the first receiver is at another place, so that nothing
                 remembered from earlier jobs applies.
         """
+        if not self.plan.n_samples:
+            return ""
         text = _template(self).replace(_NOW, format_datetime_ns(time.time_ns()))
         if number % _MOVED_EVERY == 0 and number:
             moved_deg = _FIRST_DEG + number // _MOVED_EVERY % _PLACES * _STEP_DEG
@@ -75,12 +87,16 @@ class Workload:
             seed: the same seed creates the same bytes.
         """
         rng = np.random.default_rng(seed)
+        if not self.plan.n_samples:
+            return [_arrivals(_delays_s(rng, self.plan.receivers), rng) for _ in range(count)]
         # All share one sequence of noise with different offsets, because generating noise is slower than the benchmark.
         noise = rng.standard_normal((self.plan.n_samples + count, self.plan.receivers, 2), np.float32) * 0.05
         return [self._body(rng, noise[i : i + self.plan.n_samples]) for i in range(count)]
 
     def marked(self, body: bytes, number: int) -> bytes:
         """Make a body unique by storing a number in its first sample, at up to a quarter of full scale."""
+        if not self.plan.n_samples:
+            return body.replace(b'"arrival_ns": 1000000', b'"arrival_ns": %d' % (1_000_000 + number))
         low, high = number & 0x1FFF, (number >> 13) & 0x1FFF
         if self.datatype == "cf32_le":
             first = struct.pack("<2f", low / 32_768, high / 32_768)
@@ -93,8 +109,8 @@ class Workload:
         level = rng.uniform(0.05, 0.6, self.plan.receivers)
         phase = rng.uniform(0, 2 * np.pi, self.plan.receivers)
         at = np.arange(self.plan.n_samples)[:, np.newaxis]
-        if self.plan.timing:
-            return self._encoded(_transmission(rng, self.plan.n_samples, level / 4) + noise)
+        if self.file:
+            return self._encoded(_transmission(rng, self.plan.n_samples, level / 4 + 0.1) + noise / 4)
         tone = level * np.exp(1j * (2 * np.pi * frequency * at + phase))
         return self._encoded(np.stack([tone.real, tone.imag], axis=-1).astype(np.float32) + noise)
 
@@ -104,10 +120,42 @@ class Workload:
         return bytes(np.rint(np.clip(iq, -0.99, 0.99) * 32_768).astype("<i2").tobytes())
 
 
+def _delays_s(rng: np.random.Generator, receivers: int) -> NDArray[np.float64]:
+    """Times of flight from a random place among the receivers."""
+    places = np.array([(site.latitude_deg, site.longitude_deg) for site in NORTHWEST.sites[:receivers]])
+    source = rng.dirichlet(np.ones(receivers)) @ places
+    return np.array([geodesic_distance_m(*source, *place) for place in places]) / SPEED_OF_LIGHT_M_S
+
+
 def _transmission(rng: np.random.Generator, n_samples: int, level: NDArray[np.float64]) -> NDArray[np.float32]:
-    """Noise that all receivers hear with different delays (N, R, 2)."""
-    sent = rng.standard_normal((n_samples, 2), np.float32)
-    return np.stack([np.roll(sent, receiver, axis=0) * np.float32(one) for receiver, one in enumerate(level)], axis=1)
+    """A noise-like signal of 12.5 kHz as the receivers hear it (N, R, 2), each mistuned by up to 40 Hz."""
+    frequency_hz = np.fft.fftfreq(n_samples, 1 / SAMPLE_RATE_HZ)
+    sent = rng.standard_normal((n_samples, 2)) @ [1, 1j] * (np.abs(frequency_hz) < 6250)
+    heard = np.fft.ifft(
+        sent[:, None] * np.exp(-2j * np.pi * np.outer(frequency_hz, _delays_s(rng, len(level)))), axis=0
+    )
+    heard *= np.exp(2j * np.pi * np.outer(np.arange(n_samples) / SAMPLE_RATE_HZ, rng.uniform(-40, 40, len(level))))
+    heard *= level / heard.std()
+    return np.stack([heard.real, heard.imag], axis=-1).astype(np.float32)
+
+
+def _arrivals(delays_s: NDArray[np.float64], rng: np.random.Generator) -> bytes:
+    stamps_ns = 10**15 + np.rint(1e8 + 1e9 * delays_s + rng.normal(0, CLOCK_SIGMA_NS, len(delays_s))).astype(int)
+    receivers = zip(_receivers(len(delays_s)), stamps_ns.tolist(), strict=True)
+    return json.dumps(
+        {"receivers": [one | {"time_sigma_ns": CLOCK_SIGMA_NS, "arrival_ns": stamp} for one, stamp in receivers]}
+    ).encode()
+
+
+def _receivers(count: int) -> list[dict[str, Any]]:
+    return [
+        {
+            "id": site.id,
+            "geolocation": {"type": "Point", "coordinates": [site.longitude_deg, site.latitude_deg, site.altitude_m]},
+            "full_scale_dbm": FULL_SCALE_DBM,
+        }
+        for site in NORTHWEST.sites[:count]
+    ]
 
 
 @cache
@@ -116,14 +164,8 @@ def _template(workload: Workload) -> str:
 
 
 def _metadata(workload: Workload) -> dict[str, Any]:
-    receivers = [
-        {
-            "id": site.id,
-            "geolocation": {"type": "Point", "coordinates": [site.longitude_deg, site.latitude_deg, site.altitude_m]},
-            "full_scale_dbm": FULL_SCALE_DBM,
-        }
-        for site in NORTHWEST.sites[: workload.plan.receivers]
-    ]
+    clock = {"time_sigma_ns": CLOCK_SIGMA_NS} if workload.file else {}
+    receivers = [one | clock for one in _receivers(workload.plan.receivers)]
     return {
         "global": {
             "core:datatype": workload.datatype,
@@ -138,6 +180,7 @@ def _metadata(workload: Workload) -> dict[str, Any]:
     }
 
 
+_TIMED: Final = ModelPlan("timing", 7, 10_000)
 WORKLOADS: Final[dict[str, Workload]] = {
     workload.name: workload
     for workload in (
@@ -150,12 +193,15 @@ WORKLOADS: Final[dict[str, Workload]] = {
             "1 receiver of 8,192 samples, cf32",
         ),
         Workload("network", "ci16_le", ModelPlan("network", 7, 10_000), 1_600, "7 receivers of 10,000 samples, ci16"),
+        Workload("timing", "ci16_le", _TIMED, 1_600, "as network, by times of arrival", TIMING_MODEL, "timing"),
+        Workload("builtin", "ci16_le", _TIMED, 1_600, "as timing, with the built-in model", BUILTIN, "timing"),
+        Workload("arrivals", "cf32_le", ModelPlan("arrivals", 5, 0), 4_000, "5 time stamps", BUILTIN),
         Workload(
-            "timing",
-            "ci16_le",
-            ModelPlan("timing", 7, 10_000, timing=True),
-            1_600,
-            "times of arrival of 7 receivers of 10,000 samples, ci16",
+            "resnet",
+            "cf32_le",
+            ModelPlan("resnet", 1, 8_192, n_fft=512, hop=128, n_mels=128, convolutional=True),
+            1_000,
+            "as narrow, through a ResNet-18",
         ),
         Workload(
             "heavy",

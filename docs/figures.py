@@ -31,7 +31,7 @@ class Part:
 
 
 PARTS: Final = {
-    "benchmarks": Part("docs/benchmarks.md", ("bench --workloads tiny,narrow,network,heavy", "bench.publish")),
+    "benchmarks": Part("docs/benchmarks.md", ("bench --against eab9504 --publish", "bench.local")),
     "reliability": Part("docs/reliability.md", ("tests.chaos", "tests.chaos.publish")),
     "evaluation": Part(
         "examples/models/torino.card.md",
@@ -41,6 +41,7 @@ PARTS: Final = {
             "examples.timing.evaluate",
         ),
     ),
+    "situations": Part("docs/builtin-model.md", ("examples.timing.situations",)),
     "powder": Part("examples/models/powder.card.md", ("examples.powder", "examples.powder.card")),
     "map": Part("docs/map.md", ("examples.map.pictures",)),
     "fuzz": Part(None, ("tests.fuzz",)),

@@ -11,7 +11,7 @@ and event with confirms, then acknowledge.
 | `outcomes`, `bridge`, `dialects`, `launch` | code shared by the peers' processes |
 | one directory per peer | its requirements and program |
 
-`python -m bench.check NAME` checks a peer.
+`python -m bench --quick --workloads tiny --peers NAME` tries a peer.
 """
 
 from collections.abc import Sequence

@@ -114,13 +114,13 @@ async def main() -> None:
     settings, server = RunSettings.from_environment(), os.environ["SERVER_URL"]
     dialect = DIALECTS[os.environ["DIALECT"]]
     async with (
-        _http(settings.prefetch) as http,
+        _http(settings.prefetch * settings.processes) as http,
         redis.asyncio.Redis.from_url(settings.redis_url) as client,
         await aio_pika.connect(settings.amqp_url) as connection,
     ):
         await _await_server(http, server + os.environ["HEALTH_PATH"])
         channel = await connection.channel()
-        await channel.set_qos(prefetch_count=settings.prefetch)
+        await channel.set_qos(prefetch_count=settings.prefetch * settings.processes)
         events = await channel.get_exchange(settings.events_exchange)
         bridge = Bridge(Server(server + dialect.path, dialect, http), client, channel, events)
         await (await channel.get_queue(settings.queue)).consume(bridge.take)

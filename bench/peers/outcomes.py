@@ -30,7 +30,7 @@ def say_ready() -> None:
 
 def job_of(message: AbstractIncomingMessage) -> RawJob:
     """The job in a delivery."""
-    return RawJob(message.message_id or "", str(message.headers["sigmf"]), message.body)
+    return RawJob(message.message_id or "", str(message.headers.get("sigmf", "")), message.body)
 
 
 async def store(client: redis.asyncio.Redis, results: Sequence[tuple[str, bytes]]) -> list[bytes]:

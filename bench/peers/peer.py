@@ -8,7 +8,7 @@ from typing import Any, Final, Literal, NamedTuple, Self
 
 from bench.peers.environment import VENVS, PeerUnavailable, install
 from bench.recipe import RawJob
-from heimdall.wire.job import SIGMF_CONTENT_TYPE
+from heimdall.wire.job import JSON_CONTENT_TYPE, SIGMF_CONTENT_TYPE
 
 __all__ = ["Command", "Peer", "PeerUnavailable", "RunSettings", "Wire"]
 
@@ -39,6 +39,7 @@ class RunSettings:
         max_batch: maximum number of jobs in one ONNX run.
         window_ms: maximum time for a batch to fill.
         threads: threads of one ONNX run.
+        processes: that a server may compute in; a queue peer is started that many times.
     """
 
     amqp_url: str
@@ -49,6 +50,7 @@ class RunSettings:
     max_batch: int = 32
     window_ms: float = 5.0
     threads: int = 1
+    processes: int = 1
 
     @classmethod
     def from_environment(cls) -> Self:
@@ -63,6 +65,7 @@ class RunSettings:
             max_batch=int(env["MAX_BATCH"]),
             window_ms=float(env["WINDOW_MS"]),
             threads=int(env["THREADS"]),
+            processes=int(env["PROCESSES"]),
         )
 
     @property
@@ -86,6 +89,7 @@ class RunSettings:
             "MAX_BATCH": str(self.max_batch),
             "WINDOW_MS": f"{self.window_ms:g}",
             "THREADS": str(self.threads),
+            "PROCESSES": str(self.processes),
             "PYTHONPATH": str(ROOT),
             "PYTHONUNBUFFERED": "1",
             # Numerical libraries must not start their own threads: every subject computes features in one thread.
@@ -109,6 +113,8 @@ class Command:
 
 def as_published(job: RawJob) -> Wire:
     """A job in the project's own format: the recording is the body, its metadata a header."""
+    if not job.sigmf:
+        return Wire(job.body, {}, {"message_id": job.job_id, "content_type": JSON_CONTENT_TYPE})
     sigmf = job.sigmf.decode() if isinstance(job.sigmf, bytes) else job.sigmf
     return Wire(job.body, {"sigmf": sigmf}, {"message_id": job.job_id, "content_type": SIGMF_CONTENT_TYPE})
 

@@ -1,6 +1,6 @@
 """The plain script: a worker in its simplest form, on public interfaces of the libraries.
 
-    AMQP_URL=… REDIS_URL=… QUEUE=… EVENTS_EXCHANGE=… MODEL=model.onnx python -m bench.plain_script
+    AMQP_URL=… REDIS_URL=… QUEUE=… EVENTS_EXCHANGE=… MODEL=model.onnx python -m bench.peers.plain_script
 
 It completes jobs like the worker does (store the result unless there is one, confirm reply and event, then
 acknowledge), and uses batches as well as it can. It lacks everything else: validation, limits, metrics, cache, model
@@ -46,7 +46,7 @@ async def main() -> None:
         batch = [await inbox.get()]
         while len(batch) < MAX_BATCH and not inbox.empty():
             batch.append(inbox.get_nowait())
-        jobs = [RawJob(m.message_id or "", str(m.headers["sigmf"]), m.body) for m in batch]
+        jobs = [RawJob(m.message_id or "", str(m.headers.get("sigmf", "")), m.body) for m in batch]
         answers = recipe.locate(jobs)  # On the event loop, because a thread costs 10 % more CPU time.
         async with store.pipeline(transaction=False) as pipeline:
             for job, answer in zip(jobs, answers, strict=True):

@@ -122,7 +122,8 @@ SERVING_PEERS: Final[Sequence[Peer]] = (
         kind="serving",
         start=_server(_mosec, "/"),
         settings={
-            "max_batch_size, max_wait_time": "the batch size and the window, on the one worker",
+            "max_batch_size, max_wait_time": "the batch size and the window",
+            "num": "as many workers as every subject has processes",
             "body": "raw bytes both ways; deserialize and serialize pass them on",
             "capacity": "1,024 requests, its default: more than the bridge has in flight",
             "socket": "incomplete reads of its worker are completed; otherwise it stalls on large batches",

@@ -22,8 +22,8 @@ from urllib.parse import urlsplit
 import numpy as np
 import psutil
 
-from bench.load import Body, Sent, running
-from bench.versions import STEP_M, origin_of, write_shifted
+from bench.swaps.load import Body, Sent, running
+from bench.swaps.versions import STEP_M, origin_of, write_shifted
 from deploy.local.command import run_command
 from heimdall.amqp.control import open_fleet
 from heimdall.geo.wgs84 import wgs84_to_enu
@@ -260,7 +260,3 @@ def _report(swaps: int, rate: float) -> int:
     found = measure(swaps, rate)
     print(found.line())
     return 0 if found.clean else 1
-
-
-if __name__ == "__main__":
-    sys.exit(main())

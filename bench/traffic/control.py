@@ -1,7 +1,6 @@
 """Control the load generator, which publishes jobs and receives answers in a separate process.
 
-It has four modes: drain a filled queue; keep a queue full; publish at a constant rate that does not depend on the
-answers (an open loop); or send one job at a time to an idle system.
+It drains a filled queue, keeps a queue full, or publishes at a constant rate whatever the answers (an open loop).
 """
 
 import asyncio
@@ -14,8 +13,8 @@ from typing import Any
 
 import uvloop
 
-from bench.requests import Address, Drained, OpenLoop
-from bench.source import JobSource
+from bench.traffic.generator import JobSource
+from bench.traffic.requests import Address, Drained, OpenLoop
 
 
 class Traffic:
@@ -24,15 +23,9 @@ class Traffic:
     def __init__(self, pipe: "Connection[Any, Any]") -> None:
         self._pipe = pipe
 
-    def fill(self, to: "Address", count: int, *, bodies: int = 0) -> None:
-        """Publish jobs, and wait for their confirms.
-
-        Args:
-            to: destination.
-            count: number of jobs.
-            bodies: number of different bodies; 0 = a new one for each job.
-        """
-        self._ask("fill", to, count, bodies)
+    def fill(self, to: Address, count: int) -> None:
+        """Publish jobs, and wait for their confirms."""
+        self._ask("fill", to, count)
 
     def keep(self, seconds: float) -> None:
         """Start to publish a job for each answer, for this long. `answers` returns the results."""
@@ -49,10 +42,6 @@ class Traffic:
     def open_loop(self, to: "Address", rate: float, seconds: float, connections: int) -> OpenLoop:
         """Publish at a constant rate over many connections, each with its own phase, then wait for the last answers."""
         return self._ask("open_loop", to, rate, seconds, connections)  # type: ignore[no-any-return]
-
-    def lone(self, to: "Address", count: int) -> list[float]:
-        """Latencies of single jobs on an idle system, seconds. The list ends at the first job that is not answered."""
-        return self._ask("lone", to, count)  # type: ignore[no-any-return]
 
     def _ask(self, *words: Any) -> Any:
         self._pipe.send(words)

@@ -1,10 +1,11 @@
-"""The load generator behind `bench.traffic`: publishes jobs and receives answers with a minimal client."""
+"""The load generator behind `bench.traffic.control`: publishes jobs and receives answers with a minimal client."""
 
 import asyncio
 import gc
 import time
 from collections.abc import Callable
 from contextlib import suppress
+from functools import cache
 from typing import Any, Final
 from uuid import uuid4
 
@@ -15,11 +16,10 @@ from numpy.typing import NDArray
 from pamqp.commands import Basic
 from yarl import URL
 
-from bench.latency import LONE_PAUSES_S, LONE_TIMEOUT_S, encoded, recorded
 from bench.peers import PEERS, Wire
 from bench.peers.peer import as_published
 from bench.recipe import RawJob
-from bench.requests import REPLY_TO, Address, Drained, OpenLoop
+from bench.traffic.requests import REPLY_TO, STEADY_FROM, Address, Drained, OpenLoop
 from bench.workloads import WORKLOADS
 
 PUBLISHED_AT_ONCE: Final = 64
@@ -56,14 +56,14 @@ class JobSource:
         self._latencies: list[float] = []
         self._news = asyncio.Event()
 
-    async def fill(self, to: Address, count: int, bodies: int) -> None:
+    async def fill(self, to: Address, count: int) -> None:
         """Publish jobs, and wait for their confirms."""
         if not self._confirmed:
             self._confirmed.append(await self._line(confirms=True))
         self._begin(to)
         for start in range(0, count, PUBLISHED_AT_ONCE):
             numbers = range(start, min(start + PUBLISHED_AT_ONCE, count))
-            await asyncio.gather(*(self._publish(self._confirmed[0], n, n % bodies if bodies else n) for n in numbers))
+            await asyncio.gather(*(self._publish(self._confirmed[0], n) for n in numbers))
 
     async def drain(self, count: int, timeout_s: float) -> Drained:
         """Wait for the answers to the jobs of `fill`."""
@@ -82,26 +82,11 @@ class JobSource:
                 await asyncio.wait_for(self._news.wait(), left)
             while replaced < len(self._drained.at):
                 replaced, number = replaced + 1, number + 1
-                task = asyncio.create_task(self._publish(self._confirmed[0], number, number))
+                task = asyncio.create_task(self._publish(self._confirmed[0], number))
                 publishing.add(task)
                 task.add_done_callback(publishing.discard)
         await asyncio.gather(*publishing)
         return self._drained
-
-    async def lone(self, to: Address, count: int) -> list[float]:
-        """Send one job at a time. Returns their latencies in seconds, up to the first job that is not answered."""
-        await self._open(1)
-        self._begin(to)
-        rng = np.random.default_rng(_SEED)
-        for number in range(count):
-            await asyncio.sleep(rng.uniform(*LONE_PAUSES_S))
-            await self._publish(self._lines[0], number, number)
-            try:
-                async with asyncio.timeout(LONE_TIMEOUT_S):
-                    await self._until(lambda: not self._due)
-            except TimeoutError:
-                break
-        return self._latencies
 
     async def open_loop(self, to: Address, rate: float, seconds: float, connections: int) -> OpenLoop:
         """Publish at a constant rate over many connections, then wait for the last answers."""
@@ -111,38 +96,28 @@ class JobSource:
         gc.collect()
         gc.freeze()
         began = time.monotonic() + 0.1
-        late = await self._publish_when_due(began, due, line)
+        await self._publish_when_due(began, due, line)
         await self._last_answers()
-        errors = self._drained.errors
-        return OpenLoop(
-            sent=len(due),
-            answered=len(self._latencies) - errors,
-            on_time=sum(at <= began + seconds for at in self._drained.at),
-            errors=errors,
-            histogram=encoded(recorded(self._latencies)),
-            late_p99_ms=float(1000 * np.percentile(late, 99)),
-            seconds=seconds,
-        )
+        if self._drained.errors:
+            raise RuntimeError(f"{self._drained.errors} of {len(due)} jobs were answered with an error")
+        steady = sum(began + STEADY_FROM * seconds < at <= began + seconds for at in self._drained.at)
+        unanswered = [time.monotonic() - at for at in self._due.values()]
+        return OpenLoop(steady / ((1 - STEADY_FROM) * seconds), [*self._latencies, *unanswered])
 
-    async def _publish_when_due(
-        self, began: float, due: NDArray[np.float64], line: NDArray[np.intp]
-    ) -> NDArray[np.float64]:
-        """Publish each job at its scheduled time, regardless of answers. Returns the delay of each job in seconds."""
-        late = np.empty(len(due))
+    async def _publish_when_due(self, began: float, due: NDArray[np.float64], line: NDArray[np.intp]) -> None:
+        """Publish each job at its scheduled time, regardless of answers."""
         pending: set[asyncio.Task[None]] = set()
         for number, (offset, place) in enumerate(zip(due.tolist(), line.tolist(), strict=True)):
             at = began + offset
             if (pause := at - time.monotonic()) > 0:
                 await asyncio.sleep(pause)
-            late[number] = max(0.0, time.monotonic() - at)
-            task = asyncio.create_task(self._publish(self._lines[place], number, number, at=at))
+            task = asyncio.create_task(self._publish(self._lines[place], number, at=at))
             pending.add(task)
             task.add_done_callback(pending.discard)
         await asyncio.gather(*pending)
-        return late
 
     async def _last_answers(self) -> None:
-        with suppress(TimeoutError):  # Missing answers count as sent, but not as answered.
+        with suppress(TimeoutError):  # A missing answer counts with the time that it was waited for.
             async with asyncio.timeout(LAST_ANSWERS_S):
                 await self._until(lambda: not self._due)
 
@@ -153,7 +128,7 @@ class JobSource:
         self._due, self._latencies, self._drained = {}, [], Drained()
         if to.workload != self._workload:
             known = WORKLOADS[to.workload]
-            self._workload, self._sigmf, self._bodies = to.workload, known.sigmf, known.make_bodies(BODIES)
+            self._workload, self._sigmf, self._bodies = to.workload, known.sigmf, _bodies(to.workload)
             self._marked = known.marked
         self._encode = next((peer.encode for peer in PEERS if peer.name == to.peer), as_published)
 
@@ -168,10 +143,10 @@ class JobSource:
         await channel.basic_consume(REPLY_TO, self._on_reply, no_ack=True)
         return _Line(connection, channel)
 
-    async def _publish(self, line: _Line, number: int, body: int, *, at: float | None = None) -> None:
+    async def _publish(self, line: _Line, number: int, *, at: float | None = None) -> None:
         job_id = f"{self._run}-{number}"
         wire = self._encode(
-            RawJob(job_id, self._sigmf(body), self._marked(self._bodies[body % len(self._bodies)], body))
+            RawJob(job_id, self._sigmf(number), self._marked(self._bodies[number % len(self._bodies)], number))
         )
         properties = Basic.Properties(
             correlation_id=job_id, reply_to=REPLY_TO, delivery_mode=2, headers=wire.headers, **wire.properties
@@ -187,13 +162,17 @@ class JobSource:
         self._latencies.append(now - due)
         self._drained.at.append(now)
         self._drained.errors += b'"position"' not in message.body
-        self._drained.hits += b'"cache_hit":true' in message.body
         self._news.set()
 
     async def _until(self, condition: Any) -> None:
         while not condition():
             self._news.clear()
             await self._news.wait()
+
+
+@cache
+def _bodies(workload: str) -> list[bytes]:
+    return WORKLOADS[workload].make_bodies(BODIES)
 
 
 def schedule(rate: float, seconds: float, connections: int) -> tuple[NDArray[np.float64], NDArray[np.intp]]:

@@ -4,6 +4,8 @@ from dataclasses import dataclass, field
 from typing import Final
 
 REPLY_TO: Final = "amq.rabbitmq.reply-to"
+STEADY_FROM: Final = 0.25
+"""The part of a load's time that passes before its rate is measured."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -28,12 +30,10 @@ class Drained:
     Attributes:
         at: time of each answer, monotonic seconds, ascending.
         errors: number of answers that are not results.
-        hits: number of answers from a cache.
     """
 
     at: list[float] = field(default_factory=list)
     errors: int = 0
-    hits: int = 0
 
 
 @dataclass(slots=True)
@@ -41,19 +41,9 @@ class OpenLoop:
     """Result of a load at a constant rate.
 
     Attributes:
-        sent: number of published jobs.
-        answered: number of jobs with a result.
-        on_time: number of jobs answered before the end of the load.
-        errors: number of answers that are not results.
-        histogram: latencies from the scheduled time of a job to its answer, µs, encoded by `bench.latency`.
-        late_p99_ms: delay of the load generator itself, which is part of the latencies.
-        seconds: duration of the load.
+        jobs_per_s: rate of the answers.
+        latencies_s: from the time when each job was due, so that a late generator hides no stall.
     """
 
-    sent: int
-    answered: int
-    on_time: int
-    errors: int
-    histogram: bytes
-    late_p99_ms: float
-    seconds: float
+    jobs_per_s: float
+    latencies_s: list[float]

@@ -1,24 +1,22 @@
 """The benchmark from its options to its report, with the shortest possible measurements."""
 
-from dataclasses import replace
-from pathlib import Path
+import json
 
 import pytest
 
-from bench import run
-from bench.options import QUICK
+from bench import __main__ as command
 from tests.support.own_servers import needs_own_servers
 
 pytestmark = [pytest.mark.slow, needs_own_servers]
 
 
-def test_rising_loads_and_queue_depths_are_repeated(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Only the full benchmark has these parts, so that an error in them would show after an hour."""
-    monkeypatch.setattr(run, "OUT", tmp_path)
-    monkeypatch.setattr(run, "SWEPT", "tiny")
-    short = replace(QUICK, drain_s=0.5, sweep=(0.2,), sweep_s=0.5, depths=(100,))
-    report = run.run(replace(short, workloads=("tiny",), subjects=("heimdall",), parts=("sweep", "depth")), ["bench"])
-    [step] = report["workloads"]["tiny"]["sweep"]["subjects"]["heimdall"]
-    assert step["success"] == 1.0
-    assert len(step["p95_ms"]["raw"]) == len(report["depth"]["depths"]["100"]["cpu_us"]["raw"]) == short.repeats
-    assert "Rising offered load" in (tmp_path / "report.md").read_text()
+def test_every_figure_is_measured_in_every_round(tmp_path, monkeypatch):
+    """Also those under load, which only the full benchmark has."""
+    monkeypatch.setattr(command, "OUT", tmp_path)
+    monkeypatch.setattr(command, "UNDER_LOAD", ("tiny",))
+    assert command.main(["--workloads", "tiny", "--peers", "--rounds", "1", "--processes", "1"]) == 0
+    turns = json.loads((tmp_path / "report.json").read_text())["turns"]["tiny"]
+    assert set(turns["plain_script"]) == {"jobs_per_s", "cpu_us", "broker_cpu_us", "p95_ms"}
+    assert set(turns["heimdall"]) == {*turns["plain_script"], "peak_jobs_per_s", "overloaded_jobs_per_s"}
+    assert all(len(values) == 1 for figures in turns.values() for values in figures.values())
+    assert "at 120 % load" in (tmp_path / "report.md").read_text()

@@ -5,7 +5,7 @@ import sys
 
 import pytest
 
-from bench.swaps import measure
+from bench.swaps.measure import measure
 
 RATE = 40.0
 """Jobs per second: leaves processor time to the processes that prove a version, which yield to jobs."""

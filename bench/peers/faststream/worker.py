@@ -38,7 +38,7 @@ class Request(NamedTuple):
 
 async def read_job(message: Any) -> Request:
     """Decode a delivery."""
-    job = RawJob(message.message_id, str(message.headers["sigmf"]), message.body)
+    job = RawJob(message.message_id, str(message.headers.get("sigmf", "")), message.body)
     return Request(job, message.reply_to, message.correlation_id)
 
 

@@ -1,4 +1,4 @@
-"""A Mosec server with one batching worker."""
+"""A Mosec server with batching workers."""
 
 # mypy: disable-error-code="import-not-found, misc, no-any-unimported"
 # The library is installed in the peer's own environment, not in the one that checks types.
@@ -67,5 +67,5 @@ class Locator(Worker):
 if __name__ == "__main__":
     server = Server()
     wait_ms = max(1, round(settings.window_ms))
-    server.append_worker(Locator, num=1, max_batch_size=settings.max_batch, max_wait_time=wait_ms)
+    server.append_worker(Locator, num=settings.processes, max_batch_size=settings.max_batch, max_wait_time=wait_ms)
     server.run()

@@ -2,7 +2,7 @@
 
 import pytest
 
-from bench.load import Body, running
+from bench.swaps.load import Body, running
 
 
 def test_a_load_whose_process_has_ended_says_so():

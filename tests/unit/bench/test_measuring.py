@@ -8,7 +8,7 @@ import pytest
 
 from bench.drain import _steady
 from bench.processes import Meter, await_rest, cpu_s, paused, tree
-from bench.requests import Drained
+from bench.traffic.requests import Drained
 
 BUSY = (
     "import time, subprocess, sys\nwhile time.process_time() < 0.2: pass\nprint('done', flush=True)\nsys.stdin.read()"

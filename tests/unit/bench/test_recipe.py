@@ -8,13 +8,12 @@ import pytest
 
 from bench.models import build, graph
 from bench.recipe import RawJob, Recipe
-from bench.scipy_features import ScipyFeatures
 from bench.workloads import WORKLOADS, Workload
 from heimdall.jobs.reading import read_sigmf
 from heimdall.model.admission import Admission
 from heimdall.model.model import Model
 from heimdall.model.session import OnnxSession, SessionOptions
-from heimdall.wire.result import LocalizationResult
+from heimdall.wire.result import LocalizationResult, Timings
 
 
 def jobs_of(workload: Workload, count: int) -> list[RawJob]:
@@ -23,7 +22,7 @@ def jobs_of(workload: Workload, count: int) -> list[RawJob]:
     return [RawJob(f"job-{n}", sigmf, body) for n, body in enumerate(workload.make_bodies(count))]
 
 
-@pytest.fixture(params=["tiny", "network", "timing"])
+@pytest.fixture(params=["tiny", "network", "timing", "builtin"])
 def workload(request: pytest.FixtureRequest) -> Workload:
     """Workloads with one receiver, with seven in slots, and with times of arrival."""
     return WORKLOADS[request.param]
@@ -32,7 +31,7 @@ def workload(request: pytest.FixtureRequest) -> Workload:
 @pytest.fixture
 def recipe(workload: Workload, tmp_path: Path) -> Recipe:
     """Load the script with the workload's model."""
-    return Recipe(build(workload.plan, tmp_path, jobs_of(workload, 1)[0]))
+    return Recipe(workload.file or build(workload.plan, tmp_path, jobs_of(workload, 1)[0]))
 
 
 def test_an_answer_is_a_result_of_the_wire(workload: Workload, recipe: Recipe) -> None:
@@ -40,7 +39,7 @@ def test_an_answer_is_a_result_of_the_wire(workload: Workload, recipe: Recipe) -
     for job, answer in zip(jobs_of(workload, 3), recipe.locate(jobs_of(workload, 3)), strict=True):
         document = orjson.loads(answer.result)
         document |= {"input_digest": "blake3:" + 64 * "0"}
-        document["timings_ms"] |= {"queue": 0.0, "decode": 0.0, "total": 0.0}
+        document |= {"inference_time_ms": 0, "timings_ms": dict.fromkeys(Timings.model_fields, 0)}
         result = LocalizationResult.model_validate(document)
         assert result.job_id == job.job_id
         assert [r.id for r in result.receivers_used] == [
@@ -53,15 +52,6 @@ def test_moved_receivers_are_admitted(workload: Workload, recipe: Recipe) -> Non
     admission, body = Admission(recipe.contract), bytes(workload.body_bytes)
     for number in range(0, 200_000, 7_992):
         admission.check(read_sigmf(workload.sigmf(number), body))
-
-
-@pytest.mark.parametrize("workload", [WORKLOADS[name] for name in ("tiny", "narrow", "network")])
-def test_plain_scipy_computes_the_same_features(workload: Workload, recipe: Recipe) -> None:
-    """The costs in the report are those of equal work, in equal precision."""
-    [job] = jobs_of(workload, 1)
-    [(name, bound)] = [entry for entry in recipe.contract.inputs.items() if entry[1].feature == "log_mel"]
-    found = ScipyFeatures(workload, bound.spec)(job.body)
-    np.testing.assert_allclose(found, recipe.features([job])[name][0], atol=1e-4, strict=True)
 
 
 def test_the_event_holds_the_result(workload: Workload, recipe: Recipe) -> None:
@@ -81,8 +71,9 @@ def test_a_batch_answers_as_each_job_alone(workload: Workload, recipe: Recipe) -
     assert len({position["latitude"] for position in together}) == 4
 
 
+@pytest.mark.parametrize("workload", [WORKLOADS["tiny"], WORKLOADS["network"]])
 def test_the_tensors_are_the_workers(workload: Workload, tmp_path: Path) -> None:
-    """Otherwise lower bounds and peers would be measured with different work."""
+    """Otherwise peers would be measured with different work."""
     [job] = jobs_of(workload, 1)
     path = build(workload.plan, tmp_path, job)
     session = OnnxSession(path, SessionOptions())
@@ -93,7 +84,8 @@ def test_the_tensors_are_the_workers(workload: Workload, tmp_path: Path) -> None
 
 
 def test_the_heavy_model_is_heavy() -> None:
-    """Its weights exceed 50 MB, and those of the others are under one."""
-    sizes = {name: graph(known.plan).ByteSize() for name, known in WORKLOADS.items()}
+    """Its weights exceed 50 MB, ResNet-18 has 11.2 million, and the others are under one MB."""
+    sizes = {name: graph(known.plan).ByteSize() for name, known in WORKLOADS.items() if not known.file}
+    assert sizes.pop("resnet") == pytest.approx(4 * 11.2e6, rel=0.01)
     assert sizes.pop("heavy") > 50e6
     assert max(sizes.values()) < 1e6

@@ -5,13 +5,13 @@ import hashlib
 import numpy as np
 import pytest
 
-from bench.source import schedule
+from bench.traffic.generator import schedule
 from bench.workloads import WORKLOADS
 from heimdall.jobs.reading import read_sigmf
 from heimdall.jobs.recording import decode_capture
 
 
-@pytest.mark.parametrize("name", WORKLOADS)
+@pytest.mark.parametrize("name", [name for name in WORKLOADS if name != "arrivals"])
 def test_jobs_are_what_the_workload_says(name: str) -> None:
     """The worker reads the stated number of receivers and samples, none of them clipped."""
     workload = WORKLOADS[name]
@@ -23,7 +23,7 @@ def test_jobs_are_what_the_workload_says(name: str) -> None:
     assert not capture.clipped
 
 
-@pytest.mark.parametrize("name", ["tiny", "network"])
+@pytest.mark.parametrize("name", ["tiny", "network", "arrivals"])
 def test_no_two_jobs_share_a_body(name: str) -> None:
     """A mark makes the bodies of a million jobs unique, even from the same recording."""
     workload = WORKLOADS[name]

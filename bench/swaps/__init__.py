@@ -1,0 +1,1 @@
+"""`make swaps`: change the model under load, and account for every job."""

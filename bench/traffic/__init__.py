@@ -1,0 +1,1 @@
+"""The load generator: a separate process that publishes jobs and receives their answers."""

@@ -70,7 +70,7 @@ def test_rest_is_when_the_work_is_done() -> None:
 
 def test_the_steady_middle_counts() -> None:
     """Between 15 % and 95 % of 100 replies at 10 per second: 10 jobs/s, and the processor time of this span."""
-    answers = Drained(at=[0.1 * n for n in range(100)], hits=25)
+    answers = Drained(at=[0.1 * n for n in range(100)])
     seconds = np.arange(0.0, 10.0, 0.02)
     samples = np.column_stack([seconds, 0.5 * seconds, 0.2 * seconds, 0.1 * seconds])
     one = _steady(answers, samples, 15, 94)
@@ -79,7 +79,6 @@ def test_the_steady_middle_counts() -> None:
     assert one.cpu_us == pytest.approx(50_000.0)
     assert one.broker_cpu_us == pytest.approx(20_000.0)
     assert one.store_cpu_us == pytest.approx(10_000.0)
-    assert one.hit_rate == 0.25
 
 
 def test_a_slow_start_does_not_count() -> None:

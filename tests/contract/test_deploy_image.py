@@ -40,7 +40,8 @@ def test_everything_is_installed_by_hash() -> None:
 def test_the_image_has_what_its_commands_need() -> None:
     """The worker's lock has the packages of each command's extras, and HDF5 for recordings sent to the gateway."""
     project = tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))["project"]
-    commands = " ".join(project["entry-points"]["heimdall.commands"].values())
+    points = project["entry-points"]["heimdall.commands"]
+    commands = " ".join(point for name, point in points.items() if name != "up")  # The image starts no servers.
     extras = {"gateway", "hdf5", *re.findall(r"(\w+)[],]", commands)}
     needed = {re.match(r"[\w-]+", line)[0] for extra in extras for line in project["optional-dependencies"][extra]}
     lock = (ROOT / "requirements/worker.lock").read_text(encoding="utf-8")

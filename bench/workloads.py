@@ -110,7 +110,7 @@ class Workload:
         phase = rng.uniform(0, 2 * np.pi, self.plan.receivers)
         at = np.arange(self.plan.n_samples)[:, np.newaxis]
         if self.file:
-            return self._encoded(_transmission(rng, self.plan.n_samples, level / 4 + 0.1) + noise / 4)
+            return self._encoded(_transmission(rng, self.plan.n_samples, level / 4 + 0.1) + noise / np.float32(4))
         tone = level * np.exp(1j * (2 * np.pi * frequency * at + phase))
         return self._encoded(np.stack([tone.real, tone.imag], axis=-1).astype(np.float32) + noise)
 

@@ -49,7 +49,9 @@ def _break(numbers: Sequence[int], scale: Scale, out: Path, command: str, kept: 
 def _parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(prog="python -m tests.chaos", description=__doc__)
     parser.add_argument("--quick", action="store_true", help=f"about a minute: scenarios {', '.join(map(str, QUICK))}")
-    parser.add_argument("--scenarios", type=_numbers, help="comma-separated numbers; default: all, or those of --quick")
+    parser.add_argument(
+        "--scenarios", type=_numbers, help="numbers with commas, or all; default: all, or six with --quick"
+    )
     parser.add_argument("--jobs", type=int, default=0, help="minimum number per scenario")
     parser.add_argument("--rate", type=float, default=0.0, help="jobs per second")
     parser.add_argument("--soak-minutes", type=float, default=Scale.soak_minutes, help="length of scenario 21")
@@ -61,6 +63,8 @@ def _parser() -> argparse.ArgumentParser:
 
 
 def _numbers(text: str) -> list[int]:
+    if text == "all":
+        return sorted(SCENARIOS)
     known = ", ".join(map(str, sorted(SCENARIOS)))
     words = [word.strip() for word in text.split(",")]
     if not all(word.isdigit() and int(word) in SCENARIOS for word in words):

@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from docs.markers import replaced
-from tests.chaos.report import read_row, summary, table
+from tests.chaos.report import overview, read_row, summary
 
 PAGE: Final = Path("docs/reliability.md")
 REPORT: Final = Path("out/chaos/report.json")
@@ -30,7 +30,7 @@ def section(reports: Sequence[dict[str, Any]]) -> str:
     remark = f"Repeated after a failure: {repeated}.\n\n" if repeated else ""
     made = f"From commit `{commit}`; the scenarios took {sum(row.took_s for row in rows) / 60:.0f} minutes in total:"
     commands = "\n".join(f"$ {report['command']}" for report in reports)
-    return f"{made}\n\n```text\n{commands}\n{summary(rows)}\n```\n\n{remark}{table(rows)}"
+    return f"{made}\n\n```text\n{commands}\n{summary(rows)}\n```\n\n{remark}{overview(rows)}"
 
 
 def main(argv: Sequence[str] | None = None) -> int:

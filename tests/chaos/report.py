@@ -133,6 +133,14 @@ def table(rows: Sequence[Row]) -> str:
     return f"{first}\n{_markdown(('', 'check', 'measured', 'bound'), bounds)}"
 
 
+def overview(rows: Sequence[Row]) -> str:
+    """One line for each scenario."""
+    lines = [
+        (row.number, row.name, f"{row.confirmed:,}", row.lost, "passed" if row.clean else "**failed**") for row in rows
+    ]
+    return _markdown(("", "fault", "jobs", "lost", "checks"), lines)
+
+
 def _counts(found: Row) -> Sequence[object]:
     again = "-" if found.re_inferred is None else found.re_inferred
     recovery = "-" if found.recovery_s is None else f"{found.recovery_s:.1f}"

@@ -1,8 +1,6 @@
 """Update the table in docs/compatibility.md: `python -m deploy.local.matrix.page`."""
 
-import re
 import sys
-from collections import Counter
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
@@ -28,7 +26,6 @@ _HEAD: Final = (
     "commit",
 )
 _NOT_RUN: Final = "not run"
-_PATH: Final = re.compile(r": /\S+( does not exist)?$")
 
 
 def read_results(folder: Path) -> list[RowResult]:
@@ -38,10 +35,9 @@ def read_results(folder: Path) -> list[RowResult]:
 
 
 def table(results: Sequence[RowResult]) -> str:
-    """Create the table, followed by the reasons for skipped tests."""
+    """Create the table. The reasons for skipped tests stay in the saved results."""
     lines = [_line(_HEAD), _line(["---"] * len(_HEAD)), *(_line(_cells(result)) for result in results)]
-    reasons = [line for result in results for line in _reasons(result)]
-    return "\n".join([*lines, "", *(["Skipped:", "", *reasons, ""] if reasons else [])])
+    return "\n".join([*lines, ""])
 
 
 def main() -> int:
@@ -70,14 +66,6 @@ def _outcome(step: StepResult | None) -> str:
     if step.code is None:
         counts.append(TIMED_OUT)
     return ", ".join(counts) + ("" if step.code in (0, None) or step.failed else f", exit code {step.code}")
-
-
-def _reasons(result: RowResult) -> list[str]:
-    """Why tests were skipped, and how many, without the paths that some reasons end with."""
-    test, found = result.step.get("test"), Counter[str]()
-    for reason, count in test.skipped.items() if test else ():
-        found[_PATH.sub("", reason)] += count
-    return [f"- {result.row}: {count}: {reason}" for reason, count in sorted(found.items())]
 
 
 def _line(cells: Sequence[str]) -> str:

@@ -1,7 +1,6 @@
 """An upgrade: workers of the last release and of this checkout share a queue and a store."""
 
 import os
-import re
 import shutil
 import subprocess
 from functools import partial
@@ -44,11 +43,10 @@ def two_releases(world: World) -> None:
 
 
 def last_release() -> str | None:
-    """The commit that added the newest release to the changelog; None without a complete history."""
+    """The newest commit whose files `tests/promises` keeps; None without a complete history."""
     if not (ROOT / ".git").exists() or _git("rev-parse", "--is-shallow-repository") == "true":
         return None
-    heading = re.findall(r"^## \[\d.*?\]", (ROOT / "CHANGELOG.md").read_text(encoding="utf-8"), re.MULTILINE)[0]
-    return _git("log", "-1", "--format=%h", f"-S{heading}", "--", "CHANGELOG.md") or None
+    return _git("log", "-1", "--format=%h", *(folder.name for folder in (ROOT / "tests/promises/released").iterdir()))
 
 
 def _has_replies(world: World, count: int) -> bool:

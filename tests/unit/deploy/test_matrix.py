@@ -110,20 +110,13 @@ def test_versions_are_found(message: str, version: str) -> None:
 
 
 def test_the_table() -> None:
-    """It shows rows, counts and reasons; a step that was not run or ran out of time says so."""
+    """It shows rows and counts; a step that was not run or ran out of time says so."""
     found = page.table([result(None, partial="-k a")])
     assert found.startswith("| root |")
     assert (
         "| trixie | 4.0.5 | ? | ? | not run | 7 passed, 0 failed, 2 skipped, timed out; only `-k a` | not run |"
         in found
     )
-    assert "- trixie: 2: no kubectl" in found
-
-
-def test_reasons_are_the_same_on_every_machine() -> None:
-    """The table leaves out the paths that they end with."""
-    skipped = {"no recordings: /srv/a does not exist": 2, "no recordings: /srv/b": 1}
-    assert "- trixie: 3: no recordings\n" in page.table([result(steps=(StepResult("test", 0, 1.0, 7, 0, skipped),))])
 
 
 def test_roots_lie_in_the_cache_unless_told_otherwise(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -23,7 +23,8 @@ from heimdall.wire.events import COMPLETE, EXCHANGE
 from heimdall.wire.problems import ErrorCode
 from tests.support.stack import management
 from tests.support.teller import Teller
-from tests.unit.client.fakes import FIX, Proxy, batch_result, eventually, problem, result
+from tests.support.waiting import until
+from tests.unit.client.fakes import FIX, Proxy, batch_result, problem, result
 from worker.stack import BrokerServer
 
 Run = Callable[..., Awaitable[Result]]
@@ -146,7 +147,7 @@ async def test_a_lost_connection_is_made_anew(amqp_url: str, teller: Teller) -> 
             ready.clear()
             await teller.tell(COMPLETE, {"not": "ours"})
             await teller.locate(f"job-{number}")
-            await eventually(lambda number=number: len(heard) == number, timeout=20)
+            await until(lambda number=number: len(heard) == number)
             proxy.cut()
         hearing.cancel()
         await asyncio.gather(hearing, return_exceptions=True)
@@ -169,7 +170,7 @@ async def test_a_broker_may_come_back_without_its_data(amqp_url: str, teller: Te
         await channel.exchange_delete(EXCHANGE)
         proxy.cut()
         await lost.wait()
-        await eventually(lambda: proxy.connections > 2, timeout=20)
+        await until(lambda: proxy.connections > 2)
         await channel.declare_exchange(EXCHANGE, "topic", durable=True)
         await ready.wait()
         await teller.locate("job-1")
@@ -219,7 +220,7 @@ async def test_an_outcome_is_waited_for(heimdall: Run, redis_url: str) -> None:
     with redis_client.Redis.from_url(redis_url) as store:
         database = store.connection_pool.connection_kwargs["db"]
         last = lambda: {one["cmd"] for one in store.client_list() if int(one["db"]) == database}  # noqa: E731
-        await eventually(lambda: bool({"get", "mget"} & last()))
+        await until(lambda: bool({"get", "mget"} & last()))
         assert not asking.done()
         store.set("heimdall:result:late", result("late").model_dump_json())
     assert (await asking).exit_code == 0

@@ -333,8 +333,8 @@ class Swapper:
             raise
         if failed:
             await self._raise_refused(failed)
-        if self._models.current is before:
-            return f"version {plan.primary.version} is already serving"
+        if self._models.current is before:  # With `expect`, a poll may have made the change that the caller ordered.
+            return describe(plan) if expect else f"version {plan.primary.version} is already serving"
         self._metrics.swaps.labels("succeeded").inc()
         self._metrics.up_reloads.inc()
         return describe(plan)

@@ -716,3 +716,12 @@ async def test_all_versions_are_loaded_in_one_thread():
         world.registry.point(production=version)
         await world.swapper.sync()
     assert threads == [threads[0]] * 2
+
+
+async def test_a_promotion_that_a_poll_overtakes_is_reported_as_done():
+    """A canary needs no loading, so a poll may promote it before the command arrives."""
+    world = World(production=V1, canary=CANARY)
+    await world.swapper.sync()
+    world.registry.aliases = {"production": "2"}
+    await world.swapper.sync(again=False)
+    assert await world.swapper.sync("2") == "production 2"

@@ -69,7 +69,8 @@ def _is_outdated(uri: str, *, may_be_empty: bool) -> bool:
     from mlflow.store.db.utils import create_sqlalchemy_engine  # noqa: PLC0415
     from sqlalchemy import inspect  # noqa: PLC0415
 
-    engine = create_sqlalchemy_engine(uri)  # With MLflow's settings, such as for TLS.
+    # With the settings of MLflow, such as for TLS.
+    engine = create_sqlalchemy_engine(uri)  # type: ignore[no-untyped-call]
     try:
         with engine.connect() as connection:
             empty = not inspect(connection).has_table("experiments")

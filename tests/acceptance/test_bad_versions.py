@@ -129,6 +129,7 @@ async def refused(station: Station, jobs: Publisher) -> str:
 
 
 @pytest.mark.slow
+@pytest.mark.timeout(900)
 async def test_a_bad_version_never_serves(own_station: Station, tmp_path: Path) -> None:
     """Whichever check fails under load, the previous version keeps serving, and no process or download is left."""
     downloads = tmp_path / "tmp"

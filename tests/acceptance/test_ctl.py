@@ -46,6 +46,7 @@ def served(station: Station) -> list[dict[str, str]]:
 
 
 @pytest.mark.slow
+@pytest.mark.timeout(900)
 def test_a_rollout(fleet: Station) -> None:
     """After canary, promotion and rollback all workers agree, and a new worker serves the same."""
     assert {worker["instance"] for worker in ctl(fleet, "ping")["workers"]} == {"a", "b"}

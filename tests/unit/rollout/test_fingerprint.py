@@ -151,7 +151,11 @@ def test_a_log_that_is_overwritten_at_the_same_time(tmp_path):
     assert len(set(found)) == len(found)
 
 
-@pytest.mark.parametrize("uri", ["postgresql://db/mlflow", "databricks", "http://127.0.0.1:9", "sqlite:///nowhere.db"])
+@pytest.mark.parametrize(
+    "uri", ["postgresql://db/mlflow", "file:///mlruns", "http://127.0.0.1:{port}", "sqlite:///nowhere.db"]
+)
 def test_other_registries_have_none(uri):
-    """Those are asked by MLflow's client each time."""
-    assert registry_fingerprint(uri, "m") is None
+    """Those are asked by MLflow's client each time, as is a server that is away."""
+    with socket.socket() as unused:
+        unused.bind(("127.0.0.1", 0))
+        assert registry_fingerprint(uri.format(port=unused.getsockname()[1]), "m") is None

@@ -3,6 +3,7 @@
 import json
 import os
 import shutil
+import socket
 from pathlib import Path
 from pwd import getpwuid
 
@@ -19,8 +20,6 @@ from worker.commands.ctl.registry_changes import Rollouts
 from worker.commands.ctl.status import OrderStatus
 from worker.commands.ctl.swap_figures import LiveReport, SwapFigures, p99_ratio, read_event
 from worker.rollout.plan import FAILED_TAG, PREVIOUS_TAG, SERVED_TAG, WEIGHT_TAG
-
-CLOSED = "amqp://guest:guest@127.0.0.1:9/"
 
 
 @pytest.fixture(scope="module")
@@ -113,7 +112,10 @@ def test_usage(arguments: list[str]) -> None:
 
 def test_a_broker_that_is_away(rollouts: Rollouts) -> None:
     """Nothing is changed in the registry, and the exit code says that no worker was reached."""
-    result = CliRunner().invoke(app, ["promote", "2", "--url", CLOSED, "--tracking-uri", rollouts._uri])
+    with socket.socket() as unused:
+        unused.bind(("127.0.0.1", 0))
+        closed = f"amqp://guest:guest@127.0.0.1:{unused.getsockname()[1]}/"
+        result = CliRunner().invoke(app, ["promote", "2", "--url", closed, "--tracking-uri", rollouts._uri])
     assert result.exit_code == ExitCode.UNREACHABLE
     assert "guest@127.0.0.1" in result.stderr
     assert "guest:guest" not in result.stderr

@@ -112,7 +112,7 @@ class Recipe:
     def _locate_by_timing(self, model: Model, jobs: Sequence[RawJob]) -> list[Answer]:
         """With the library's own steps for a batch, since the features and checks are nearly all of the work."""
         recordings = list(map(_recording, jobs))
-        specs = [JobSpec(job.job_id, one, _HEADERS, "", None) for job, one in zip(jobs, recordings, strict=True)]
+        specs = [JobSpec.of(job.job_id, one, _HEADERS, "", None) for job, one in zip(jobs, recordings, strict=True)]
         times = StepTimes()
         run = Run.allocate(model, [samples_of(spec, times)[0] for spec in specs])
         run.fill(range(len(jobs)))

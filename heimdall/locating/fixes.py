@@ -2,6 +2,7 @@
 
 from collections.abc import Sequence
 from itertools import compress
+from typing import Self
 
 import numpy as np
 
@@ -34,16 +35,18 @@ class JobSpec:
     headers: JobHeaders
     input_digest: str
     publisher: str | None
+    session_id: str | None
+    capture_time: str | None
+    confidences: Sequence[float]
 
-    @property
-    def session_id(self) -> str | None:
-        """From the header, or else from the JSON body."""
-        return self.headers.session_id or self.recording.session_id
-
-    @property
-    def capture_time(self) -> str | None:
-        """From the recording, or else from the header."""
-        return self.recording.capture_time or self.headers.capture_time
+    @classmethod
+    def of(cls, job_id: str, recording: Recording, headers: JobHeaders, digest: str, publisher: str | None) -> Self:
+        """Where headers and recording both say so, the session is the header's, and the time the recording's."""
+        session_id, captured = (
+            headers.session_id or recording.session_id,
+            recording.capture_time or headers.capture_time,
+        )
+        return cls(job_id, recording, headers, digest, publisher, session_id, captured, headers.confidences)
 
     @property
     def cache_enabled(self) -> bool:
@@ -97,7 +100,7 @@ def _assessed(
     model: Model, job: JobSpec, output: RawOutput, estimate: Estimate, *, outside: bool
 ) -> LocatedSample | JobError:
     try:
-        assessment = assess(model, job.recording, output.rows, output.row, estimate, job.headers.confidences)
+        assessment = assess(model, job.recording, output.rows, output.row, estimate, job.confidences)
     except JobError as error:
         return error.detach_traceback()
     if assessment.estimate is not None and assessment.estimate is not estimate:

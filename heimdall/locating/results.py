@@ -132,7 +132,7 @@ def _about(job: LocatedJob, timestamp: str, age_ms: float | None) -> Members:
 
 def _write_samples(job: LocatedJob, answers: Sequence[Members], deferred: _Deferred, *, stale: bool) -> None:
     """Add each sample's fix or problem to its answer."""
-    spec, confidences = job.spec, job.spec.headers.confidences
+    spec, confidences = job.spec, job.spec.confidences
     rings = len(job.samples) * len(confidences)
     every = 1 if rings <= _WHOLE_RINGS else 2 if rings <= 2 * _WHOLE_RINGS else 4
     for index, (sample, answer) in enumerate(zip(job.samples, answers, strict=True)):

@@ -67,7 +67,7 @@ class FileModel:
             recording, digest = _read_capture(job) if isinstance(job, Capture) else _read_arrivals(job)
         except JobError as error:
             raise _refusal(error.problem(job_id) | {"session_id": headers.session_id}) from None
-        spec = JobSpec(job_id, recording, headers, digest, None)
+        spec = JobSpec.of(job_id, recording, headers, digest, None)
         try:
             self.model.admission.check(recording)
         except JobError as error:

@@ -53,7 +53,9 @@ def captures():
     [
         pytest.param(BUILTIN, ["no_common_signal", None], id="builtin"),
         pytest.param(EXAMPLES / "torino.onnx", [None, "needs_iq"], id="learnt"),
-        pytest.param(EXAMPLES / "torino-timing.onnx", ["no_common_signal", None], id="timing", marks=pytest.mark.slow),
+        pytest.param(
+            EXAMPLES / "torino-timing.onnx", ["no_common_signal", "needs_iq"], id="timing", marks=pytest.mark.slow
+        ),
     ],
 )
 async def test_results_and_problems_are_equal(shared_station, jobs, model, last):

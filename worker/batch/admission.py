@@ -74,10 +74,11 @@ def admit(delivery: Delivery, rollout: Rollout[ModelVersion], rules: AdmissionRu
     body_digest, digest = _digests(delivery, body)
     if error is None:
         try:
-            spec = JobSpec(delivery.job_id or "", _read(delivery, body), delivery.headers, digest, delivery.publisher)
+            recording = _read(delivery, body)
         except Exception as failure:
             error = job_error(failure, delivery)
         else:
+            spec = JobSpec.of(delivery.job_id or "", recording, delivery.headers, digest, delivery.message.user_id)
             version = rollout.choose(spec.session_id or spec.job_id)
             return _admit_to(version, rules, delivery, spec, body_digest, StepTimes())
     return RefusedJob(delivery, _identity(delivery, digest), None, error)
@@ -107,7 +108,7 @@ def _digests(delivery: Delivery, body: bytes) -> tuple[bytes, str]:
     """The digests of the body and of the whole input. A claim that states its digest saves hashing the dataset."""
     claim = delivery.headers.claim
     body_digest = (None if claim is None or body else claimed_digest(claim)) or blake3(body).digest()
-    return body_digest, input_digest(delivery.publisher, delivery.content_type, delivery.sigmf, body_digest)
+    return body_digest, input_digest(delivery.message.user_id, delivery.content_type, delivery.sigmf, body_digest)
 
 
 def _identity(delivery: Delivery, digest: str) -> JobIdentity:

@@ -72,12 +72,12 @@ class Delivery:
     @property
     def held(self) -> bool:
         """Whether the job is not settled yet, and its session can still settle it."""
-        return self.open and not self.session.lost.is_set()
+        return self.session.holds(self.message) and not self.session.lost.is_set()
 
     @property
     def suspect(self) -> bool:
         """Whether the message was delivered at least twice before. It may have crashed a worker, so it runs alone."""
-        return earlier_deliveries(self.message) >= _SUSPICIOUS_DELIVERIES
+        return self.message.redelivered and earlier_deliveries(self.message) >= _SUSPICIOUS_DELIVERIES
 
     @property
     def publisher(self) -> str | None:
@@ -123,7 +123,7 @@ class Delivery:
     def decompressed(self) -> tuple[bytes, JobError | None]:
         """The message's body without its compression. If the job has an error, the body as it is, and the error."""
         body = self.message.body
-        if self.error is not None or not self.compressed:
+        if self.error is not None or self.message.content_encoding is None:
             return body, self.error
         try:
             encoding = encoding_of(self.message.content_encoding)

@@ -69,7 +69,7 @@ class Rerun:
         self._step(
             "admission", lambda: version.model.admission.check(recording), lambda _: "the model takes such a recording"
         )
-        job = JobSpec.of(self.order["job_id"], recording, headers, input_digest="", publisher=None)
+        job = JobSpec.of(self.order["job_id"], recording, headers, digest="", publisher=None)
         for index in range(len(recording.ranges)):
             self.sample = index if recording.batch else None
             self._locate(version.model, job, index)

@@ -24,7 +24,7 @@ _POLICY_VIOLATION: Final = 1008
 Refused = Literal["host", "origin"]
 
 
-class HttpServer(uvicorn.Server):
+class UvicornServer(uvicorn.Server):
     """A uvicorn server without its own signal handling, which would raise the signals again after shutdown."""
 
     @contextmanager

@@ -156,7 +156,7 @@ def _read_reply(body: bytes) -> CommandReply | None:
     if essential := sorted(unreadable & {"ok", "serving"}):
         detail = f"its reply is of another release ({', '.join(essential)} cannot be read): upgrade this program"
         fields |= {"ok": False, "detail": detail}
-    unknown = {"command_id": None, "command": None, "detail": "", "state": "unknown", "serving": []}
+    unknown: dict[str, object] = {"command_id": None, "command": None, "detail": "", "state": "unknown", "serving": []}
     return CommandReply.model_validate(unknown | fields)
 
 

@@ -22,7 +22,7 @@ from heimdall.gateway.options import DEFAULT_TIMEOUT_S, GatewayLimits, GatewayOp
 from heimdall.gateway.tokens import read_tokens
 from heimdall.wire.urls import parse_url
 
-_EXTRA: Final = "heimdall-worker[gateway]"
+_EXTRA: Final = ".[gateway]"
 _PORT: Final = 8090
 _DEFAULTS: Final = GatewayLimits()
 _LIMITS: Final = "Limits"

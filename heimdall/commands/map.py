@@ -19,7 +19,7 @@ from heimdall.errors import CaptureError
 from heimdall.map.feeds import Feeds
 from heimdall.map.state import LiveState, MapLimits
 
-_EXTRA: Final = "heimdall-worker[map]"
+_EXTRA: Final = ".[map]"
 _DEFAULT_PORT: Final = 8080
 _LIMITS: Final = MapLimits()
 

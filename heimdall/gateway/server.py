@@ -13,7 +13,7 @@ from heimdall.gateway.app import make_app
 from heimdall.gateway.connections import Connections
 from heimdall.gateway.options import GatewayOptions
 from heimdall.gateway.service import Gateway
-from heimdall.http_server import BACKLOG, HttpServer, listening, on_end, url_of
+from heimdall.http_server import BACKLOG, UvicornServer, listening, on_end, url_of
 
 _COLLECT_AFTER: Final = 50_000
 """Allocations before the garbage collector runs. At Python's default it takes a fifth of the time of a job, and finds
@@ -40,7 +40,7 @@ async def serve(options: GatewayOptions, host: str, port: int, on_ready: Callabl
         _check_exposed(listener, options)
         connections = Connections(options.limits, gateway.metrics)
         gateway.metrics.connections.set_function(lambda: connections.count)
-        server = HttpServer(
+        server = UvicornServer(
             uvicorn.Config(
                 make_app(gateway),
                 http=connections.protocol(),

@@ -39,14 +39,14 @@ _PARAMETERS: Final = {
 
 
 @dataclass(frozen=True, slots=True)
-class Part:
+class FormPart:
     """The content of a part, and its file name or None."""
 
     content: bytes
     filename: str | None
 
 
-Form = Mapping[str, Sequence[Part]]
+Form = Mapping[str, Sequence[FormPart]]
 """Parts by name."""
 
 
@@ -56,7 +56,7 @@ def read_form(content_type: str, body: bytes) -> Form:
     Raises:
         GatewayProblem: it is not a valid form, or has too many parts.
     """
-    form: dict[str, list[Part]] = defaultdict(list)
+    form: dict[str, list[FormPart]] = defaultdict(list)
     ended: list[bool] = []
 
     def add(part: Field | File) -> None:
@@ -64,9 +64,9 @@ def read_form(content_type: str, body: bytes) -> Form:
             raise _invalid_form(f"it has more than {_PARTS} parts")
         if isinstance(part, File):
             part.file_object.seek(0)
-            read = Part(part.file_object.read(), (part.file_name or b"").decode(errors="replace"))
+            read = FormPart(part.file_object.read(), (part.file_name or b"").decode(errors="replace"))
         else:
-            read = Part(part.value or b"", None)
+            read = FormPart(part.value or b"", None)
         form[(part.field_name or b"").decode(errors="replace")].append(read)
 
     boundary = parse_options_header(content_type)[1].get(b"boundary")
@@ -133,7 +133,7 @@ def _recording(paths: Sequence[Path], reading: ReadOptions) -> Loaded:
     )
 
 
-def _name(file: Part) -> str:
+def _name(file: FormPart) -> str:
     name = file.filename
     if (
         not name

@@ -15,7 +15,7 @@ from starlette.types import ASGIApp
 
 from heimdall.amqp.channel import check_url
 from heimdall.amqp.connect import as_it_is, connect, disconnect
-from heimdall.http_server import Guard, HttpServer, listening, on_end, url_of
+from heimdall.http_server import Guard, UvicornServer, listening, on_end, url_of
 from heimdall.map.feeds import Feeds, receiving
 from heimdall.map.page import Tiles, serve_page
 from heimdall.options import DEFAULT_TIMEOUT_S
@@ -83,7 +83,7 @@ async def serve(feeds: Feeds, listen: Listen, tiles: Tiles, on_ready: Callable[[
         config = uvicorn.Config(
             guarded(web, listen), headers=_HEADERS, log_level="warning", timeout_graceful_shutdown=_CLOSE_S
         )
-        server = HttpServer(config)
+        server = UvicornServer(config)
         on_end(partial(setattr, server, "should_exit", True))
         on_ready(url_of(listener))
         async with receiving(feeds):

@@ -125,7 +125,7 @@ def test_settings_that_cannot_be_read(examine: Callable[..., Diagnosis], own_sta
 @pytest.mark.parametrize(
     ("url", "cure"),
     [
-        (f"amqp://{NOBODY}/", "host and port"),
+        pytest.param(f"amqp://{NOBODY}/", "host and port", id="nobody"),
         ("amqp://nobody:wrong@HOST/", "user and password"),
         ("amqp://guest:guest@HOST/nowhere", "virtual host"),
     ],

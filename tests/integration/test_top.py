@@ -114,7 +114,7 @@ def test_a_password_beyond_ascii(shared_station: Station, broker: BrokerServer) 
     [
         ("http://example.org", 2, "amqp://"),
         ("amqp://guest:secret@127.0.0.1:PORT/", 2, "its port must be a number"),
-        (f"amqp://guest:secret@{NOBODY}/", 3, "no connection"),
+        pytest.param(f"amqp://guest:secret@{NOBODY}/", 3, "no connection", id="nobody"),
     ],
 )
 def test_a_wrong_broker(url: str, code: int, message: str) -> None:

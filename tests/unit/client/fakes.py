@@ -146,13 +146,6 @@ async def fake_worker(url: str) -> AsyncIterator[FakeWorker]:
         yield worker
 
 
-async def eventually(condition: Callable[[], bool], timeout: float = 60.0) -> None:
-    """Wait until a condition is true."""
-    async with asyncio.timeout(timeout):
-        while not condition():
-            await asyncio.sleep(0.01)
-
-
 def capture(value: complex = 0.5 + 0.25j) -> Capture:
     """Build a capture of two receivers with 1000 samples."""
     return Capture(

@@ -19,7 +19,7 @@ def test_without_nicegui_it_says_what_to_install(monkeypatch: pytest.MonkeyPatch
     monkeypatch.setitem(sys.modules, "nicegui", None)
     ran = run()
     assert ran.exit_code == 2
-    assert "pip install 'heimdall-worker[map]'" in ran.stderr
+    assert "pip install '.[map]'" in ran.stderr
 
 
 def test_a_tile_url_without_its_parts() -> None:

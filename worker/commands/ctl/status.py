@@ -112,14 +112,15 @@ class OrderStatus:
 
     def document(self) -> dict[str, Any]:
         """The JSON document of `--json`."""
-        complaints = self.complaints
+        complaints, reverted = self.complaints, list(self.reverted.messages) if self.reverted else []
         return {
             "order": self.order.title,
             "command": self.order.command,
             "command_id": self.command_id,
             "agreed": self.agreed,
             "registry": list(self.change.messages) if self.change else [],
-            "reverted": list(self.reverted.messages) if self.reverted else [],
+            "reverted": reverted,
+            "put_back": reverted,  # Its first name.
             "expected": self.change.parts if self.change else None,
             "workers": [
                 reply.model_dump(exclude={"command_id", "command"})

@@ -110,7 +110,7 @@ def translated(error: Exception, failing: str) -> ModelRejected | Unavailable:
 def _cure(error: Exception) -> str:
     """Add what to install or grant, if the library's error does not say so."""
     if isinstance(error, ImportError | NameError):  # hdfs:// raises NameError for the missing module.
-        return " - the client of that store is missing: install it beside MLflow (s3://: heimdall-worker[s3])"
+        return " - the client of that store is missing: install it beside MLflow (s3://: the extra s3)"
     if "credential" in f"{type(error).__name__} {error}".lower():
         return " - the artifact store needs credentials, here as environment variables or files of its client"
     return ""

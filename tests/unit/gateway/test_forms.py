@@ -3,7 +3,7 @@
 import pytest
 
 from heimdall.gateway.problems import GatewayProblem
-from heimdall.gateway.uploads import Part, read_form
+from heimdall.gateway.uploads import FormPart, read_form
 
 TYPE = "multipart/form-data; boundary=xyz"
 
@@ -23,21 +23,21 @@ def test_parts_are_what_was_sent() -> None:
     content = b"\r\n--xy\r\n\r\n\0\xff--xyz\r\n"
     file = named("file", content, '; filename="a \\"b\\" \u00e9;.cf32"').replace(b"Content-D", b"content-d")
     form = read_form(TYPE, body(named("metadata", b"{}"), file, named("file", b"")))
-    assert form["metadata"] == [Part(b"{}", None)]
-    assert form["file"] == [Part(content, 'a "b" \u00e9;.cf32'), Part(b"", None)]
+    assert form["metadata"] == [FormPart(b"{}", None)]
+    assert form["file"] == [FormPart(content, 'a "b" \u00e9;.cf32'), FormPart(b"", None)]
 
 
 def test_what_stands_around_the_parts_says_nothing() -> None:
     """A preamble, an epilogue, further headers of a part, and a quoted boundary."""
     part = b"Content-Type: text/plain\r\n" + named("a")
     form = read_form('multipart/form-data; boundary="xyz"', b"hello\r\n" + body(part) + b"bye")
-    assert form == {"a": [Part(b"x", None)]}
+    assert form == {"a": [FormPart(b"x", None)]}
 
 
 @pytest.mark.parametrize("boundary", ["Boundary=xyz; charset=utf-8", 'boundary="xyz";a=b', "boundary =xyz"])
 def test_a_boundary_may_be_written_in_several_ways(boundary: str) -> None:
     """With other parameters, in other letters, and with a space before the equals sign."""
-    assert read_form(f"multipart/form-data; {boundary}", body(named("a"))) == {"a": [Part(b"x", None)]}
+    assert read_form(f"multipart/form-data; {boundary}", body(named("a"))) == {"a": [FormPart(b"x", None)]}
 
 
 @pytest.mark.parametrize(

@@ -123,6 +123,7 @@ class _Evidence:
         self._used = self._heard if left_out is None else self._heard & (left_out == 0)
         self._places = places[self._used] if self._described else None
         self._residual_ns = self._per_receiver(self._contract.details.residuals)
+        self._height = self._contract.details.height
 
     def require_common_signal(self) -> None:
         """Raise `NoCommonSignal` unless enough receivers hear the transmission."""
@@ -155,8 +156,10 @@ class _Evidence:
         outside = self._model.admission.outside_area(*np.array([fix[:2], second[:2]]).T)
         if outside[1]:
             return fix, None
-        # The solver does not know the area.
-        return (second, None) if outside[0] and self._contract.details.second_position else (fix, second)
+        if outside[0] and self._contract.details.second_position:  # The solver does not know the area.
+            self._residual_ns, self._height = None, None  # They describe the position that is dropped.
+            return second, None
+        return fix, second
 
     def receiver_members(self) -> Members:
         """`arrivals`, and the lists of receivers if some were not used."""
@@ -195,7 +198,7 @@ class _Evidence:
                 "source": SIGNAL_SOURCES[int(source)],
             }
         if self._model.plan.uses_path:
-            propagation, output = self._prior().propagation, self._contract.details.height
+            propagation, output = self._prior().propagation, self._height
             members["path"] = {"propagation": propagation, "height_m": None, "height_sigma_m": None}
             if output and propagation != "ground":
                 height, sigma = np.asarray(self._row[output], np.float64).reshape(2).round(3).tolist()
@@ -320,6 +323,18 @@ def _ignored_statement(model: Model, recording: Recording) -> Iterator[tuple[str
                 "the built-in model does"
             ),
         )
+    band = recording.transmitter.band_hz if recording.transmitter else None
+    timing = model.contract.timing
+    if band and timing and timing.bands != "auto":
+        low, high = timing.bands[0][0], timing.bands[-1][1]
+        if band[1] <= low or high <= band[0]:
+            yield (
+                "transmitter_ignored",
+                (
+                    f"the job states the band {band[0]:g} to {band[1]:g} Hz, but this model measures only {low:g} to "
+                    f"{high:g} Hz; the built-in model takes any band"
+                ),
+            )
 
 
 def _second_members(second: Estimate, confidences: Sequence[float]) -> Members:

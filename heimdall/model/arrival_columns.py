@@ -140,10 +140,10 @@ def _measurement(job: TimingJob, timing: Timing, found: FoundSignal, source: str
 
 
 def _bands(job: TimingJob, timing: Timing) -> tuple[tuple[Band, ...] | None, str]:
-    """The bands to measure, and who says so. A stated band wins, unless it only confirms the contract's."""
-    stated = job.transmitter.band_hz if job.transmitter else None
-    if timing.bands != "auto" and (not stated or stated[0] <= timing.bands[0][0] <= timing.bands[-1][1] <= stated[1]):
+    """The bands to measure, and who says so. Fixed bands hold whatever the job states: the model was made for them."""
+    if timing.bands != "auto":
         return tuple(timing.bands), "contract"
+    stated = job.transmitter.band_hz if job.transmitter else None
     if stated is None:
         return None, "found"
     return ((max(stated[0], -job.sample_rate_hz / 2), min(stated[1], job.sample_rate_hz / 2)),), "stated"

@@ -24,7 +24,7 @@ from worker.rollout.versions import ModelVersion
 _TIMED_RUNS: Final = 8
 _TIMING_S: Final = 0.1
 """No further run is timed after this, so that slow models load as fast as they can."""
-FEATURES_VERSION: Final = b"2"
+FEATURES_VERSION: Final = b"3"
 """Increase it when features change for the same contract and input, to invalidate the cache."""
 _ONE_THREAD: Final = SessionOptions()
 _LIMITS: Final = ChildLimits(cpu_s=120.0, data_bytes=4 * 1024**3)

@@ -233,23 +233,23 @@ def test_a_slow_chirp_gets_wide_sigmas():
     assert measured.columns["arrival_sigma_ns"].mean() > 1e5
 
 
-@pytest.mark.parametrize("timing", [AUTO, FIXED], ids=["auto", "fixed"])
-def test_a_stated_band_wins(timing):
+def test_a_stated_band_wins():
     """Of two stations on different channels, the stronger is found and the weaker can be asked for."""
     job, strong = scene()
     weak = np.array([-1.0, 0.0, 1.0]) * 1e9 / RATE_HZ
     sent = 0.02 * noise(1, (1, 12_000), 8_000)[0] * tone(15_000.0, job.samples)
     job = replace(job, samples=job.samples + np.stack([np.roll(sent, step) for step in (-1, 0, 1)]))
-    assert_right(measure(job, timing), strong)
-    stated = measure(job, timing, transmitter=Transmitter(band_hz=(10_000, 30_000)))
+    assert_right(measure(job), strong)
+    stated = measure(job, transmitter=Transmitter(band_hz=(10_000, 30_000)))
     assert_right(stated, weak)
     assert (stated.signal.source, stated.signal.band_hz) == ("stated", (10_000, 24_000))
 
 
-def test_a_stated_band_that_confirms_the_contract_changes_nothing():
-    """The contract may cut out a carrier, which a SigMF annotation cannot."""
+@pytest.mark.parametrize("band_hz", [(-6_000, 6_000), (-500, 500), (10_000, 20_000)])
+def test_fixed_bands_hold_whatever_is_stated(band_hz):
+    """An annotated recording gets the answer that it got before annotations were read."""
     job, _ = scene()
-    stated = measure(job, FIXED, transmitter=Transmitter(band_hz=(-6_000, 6_000)))
+    stated = measure(job, FIXED, transmitter=Transmitter(band_hz=band_hz))
     assert stated.signal.source == "contract"
     np.testing.assert_equal(stated.columns, measure(job, FIXED).columns)
 

@@ -143,6 +143,14 @@ def test_a_model_without_paths_says_what_it_ignores():
     assert aircraft.path is None
 
 
+def test_a_model_with_fixed_bands_says_that_another_band_was_asked_for():
+    capture = LAYOUT.capture(LAYOUT.ground_m())
+    within, beside = (replace(capture, transmitter=Transmitter(band_hz=band)) for band in [(0, 500), (5500, 6000)])
+    assert released().request(within).position == released().request(capture).position
+    assert "transmitter_ignored" not in warnings(released().request(within))
+    assert "the band 5500 to 6000 Hz" in warnings(released().request(beside))["transmitter_ignored"]
+
+
 def test_evidence_of_a_second_transmitter_is_a_warning(monkeypatch):
     """The measurement's own tests show when it finds one."""
     measure = receiver_columns.measure_arrivals

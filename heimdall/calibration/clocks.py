@@ -15,6 +15,7 @@ from heimdall.dsp.resampling import resample
 from heimdall.errors import CaptureError
 from heimdall.files.receivers import RECEIVER_COLUMNS, names_of
 from heimdall.files.tables import TableRow, read_table, read_text
+from heimdall.iq import sample_bytes
 from heimdall.wire.geo import Receiver
 from heimdall.wire.job import Arrivals
 from heimdall.wire.time import NANOSECONDS, format_datetime_ns, parse_datetime_ns
@@ -124,8 +125,8 @@ class Calibration:
             if abs(drift) * length > _SMEAR_SAMPLES:
                 row[:] = resample(row[None], rate * (1 + drift), rate, first=-drift * length / 2, count=length)[0]
             row *= np.exp(2j * np.pi * tuning_hz / rate * np.arange(length)).astype(np.complex64)  # noqa: PLW2901
-        if capture.datatype == "cf32_le":
-            return replace(capture, samples=samples, channels=None)
+        if sample_bytes(capture.datatype) > sample_bytes("ci16_le"):
+            return replace(capture, samples=samples, datatype="cf32_le", channels=None)
         # Integers stay as compact as they were; turned by 45°, a sample in a corner would clip.
         samples /= max(1.0, 1.001 * float(np.abs(samples.view(np.float32)).max()))
         return replace(capture, samples=samples, datatype="ci16_le", channels=None)

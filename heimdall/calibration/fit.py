@@ -25,6 +25,7 @@ FREE_AGE_S: Final = 30.0
 """How long before and after its references a calibration holds by default."""
 MAX_DRIFT_PPM: Final = 100.0
 _GNSS_WITHIN_NS: Final = 5000.0
+_GNSS_DRIFT_PPM: Final = 0.01
 _GNSS_PRIOR_NS: Final = 300.0
 _UNEVEN_SIGMAS: Final = 8.0
 _ONE_CRYSTAL_PPM: Final = 0.3
@@ -154,11 +155,27 @@ def mistuned(fitted: Mapping[str, FittedClock]) -> dict[str, float]:
 
 
 def _free_running(seen: _Observations, count: int) -> NDArray[np.bool_]:
-    """Which clocks are far from the middle one of their references. If half of them are, none follows GNSS."""
+    """Which clocks are far from the middle one of their references, or leave it. If half do, none follows GNSS."""
     groups = np.split(seen.sent_ns, np.flatnonzero(np.diff(seen.reference)) + 1)
-    apart_ns = np.abs(np.concatenate([group - np.median(group) for group in groups]))
-    free = np.array([np.median(apart_ns[seen.receiver == index]) > _GNSS_WITHIN_NS for index in range(count)])
+    apart_ns = np.concatenate([group - np.median(group) for group in groups])
+    free = np.array(
+        [
+            np.median(np.abs(apart_ns[own])) > _GNSS_WITHIN_NS
+            or _drifts(seen.time_ns[own], apart_ns[own], seen.sigma_ns[own])
+            for own in (seen.receiver == index for index in range(count))
+        ]
+    )
     return np.ones(count, bool) if 2 * free.sum() >= count else free
+
+
+def _drifts(times_ns: Floats, apart_ns: Floats, sigmas_ns: Floats) -> bool:
+    """Whether the later half of a receiver's references lies off the earlier half by more than noise explains."""
+    early, late = np.array_split(np.argsort(times_ns), 2)
+    if not late.size:
+        return False
+    step_ns = abs(np.median(apart_ns[late]) - np.median(apart_ns[early]))
+    span_ns = np.median(times_ns[late]) - np.median(times_ns[early])
+    return bool(span_ns > 0 and step_ns > max(_UNEVEN_SIGMAS * np.median(sigmas_ns), 1e-6 * _GNSS_DRIFT_PPM * span_ns))
 
 
 def _solve(seen: _Observations, free: NDArray[np.bool_]) -> tuple[Floats, Floats, Floats, Floats]:

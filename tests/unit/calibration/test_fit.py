@@ -1,11 +1,14 @@
+from dataclasses import replace
+
 import numpy as np
 import pytest
 
-from heimdall import Arrival, Arrivals, Calibration, CaptureError, Point, receiver
+from heimdall import Arrival, Arrivals, Calibration, Capture, CaptureError, Point, receiver
 from heimdall.calibration.clocks import Clock, receivers_table
 from heimdall.calibration.fit import fit_clocks
 from heimdall.calibration.references import Reference, from_arrivals
 from heimdall.files.receivers import read_receivers
+from heimdall.iq import decode
 
 NOON_NS = 1_772_625_600 * 10**9
 NAMES = "ABCDE"
@@ -38,6 +41,13 @@ def test_free_clocks_are_interpolated(scale_ns):
     assert all(one.free_running for one in fitted.values())
     assert fitted["B"].clock.drift_ppm - fitted["E"].clock.drift_ppm == pytest.approx(-40, abs=1e-3)
     assert corrected_ns(fitted, references(*clocks, [4])[0]) < 1
+
+
+def test_clocks_that_start_together_and_drift_are_not_taken_for_gnss():
+    clocks = ([0] * 5, [0.5, -0.5, 0.4, 0, -0.4])
+    fitted = fit_clocks(references(*clocks, [0, 4], noise_ns=5))
+    assert all(one.free_running for one in fitted.values())
+    assert corrected_ns(fitted, references(*clocks, [3])[0]) < 30
 
 
 def test_gnss_clocks_get_an_offset_and_an_outlier_is_ignored():
@@ -97,6 +107,20 @@ def test_a_job_is_corrected_only_while_the_calibration_holds():
     assert errors_ns == [pytest.approx(2_015_005, abs=0.01), None]
     with pytest.raises(CaptureError, match=r"calibration of A holds from 2026-03-04T12:00:00 to .* 70\.0 s outside"):
         Calibration({"A": CLOCK}).correct(Arrivals(receivers=[arrival("A", 0, NOON_NS + 100 * 10**9)]))
+
+
+def test_a_weak_recording_keeps_its_precision():
+    samples, places = np.full(4000, 1e-6, "<f8").tobytes(), [receiver("A", latitude=0, longitude=0)]
+    capture = Capture(
+        samples,
+        sample_rate=1e4,
+        center_frequency=1e8,
+        receivers=places,
+        capture_time="2026-03-04T12:00:10Z",
+        datatype="cf64_le",
+    )
+    corrected = Calibration({"A": replace(CLOCK, frequency_ppm=1.0)}).correct(capture)
+    np.testing.assert_allclose(np.abs(decode(corrected.body(), corrected.datatype, 1)), 2**0.5 * 1e-6, rtol=1e-3)
 
 
 def test_the_table_is_read_back_and_names_stay_text(tmp_path):

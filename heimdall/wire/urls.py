@@ -15,6 +15,7 @@ _REDIS: Final = ("redis", "rediss", "unix")
 _DATABASE: Final = re.compile(r"(/[0-9]*)?")
 _INVALID: Final = "is not a valid URL: its port must be a number, and / # ? @ : in user and password percent-encoded"
 _AUTHORITY: Final = re.compile(r"//([^/?#]*)(.*)", re.DOTALL)
+_FILE_PARAMETER: Final = re.compile(r"[?&]\w+=/[^&#]*$")
 _SECOND_HOST: Final = re.compile(r"[^=]*@[^@/:]+[:/]|.*#.*@", re.DOTALL)
 
 
@@ -40,7 +41,8 @@ def _login_is_cut(text: str) -> bool:
     authority, rest = found.groups()
     if "@" in authority:  # A virtual host or a parameter may contain another one.
         return _SECOND_HOST.match(rest) is not None
-    return ":" in (authority + rest).rpartition("@")[0]
+    before = (authority + rest).rpartition("@")[0]
+    return ":" in before and not _FILE_PARAMETER.search(before)
 
 
 def parse_redis_url(text: str) -> URL:

@@ -337,3 +337,8 @@ def test_a_password_that_looks_like_port_and_path_is_refused_unseen(name, scheme
     (explained,) = refusals(refusal(**{name: f"{scheme}://me:12345/{SECRET}@h/"}))
     assert "percent-encoded" in explained
     assert not [part for part in ("12345", SECRET) if part in explained]
+
+
+def test_a_path_in_a_parameter_may_hold_an_at_sign():
+    url = "amqps://host:5671/?cacertfile=/home/a@corp/ca.pem"
+    assert Settings(amqp_url=url).amqp_url.get_secret_value() == url

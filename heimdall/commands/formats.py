@@ -8,7 +8,7 @@ from heimdall.commands.common.tables import print_table
 from heimdall.files.sources import FORMATS
 
 app = command_app()
-COLUMNS = ("FORMAT", "FILES", "SAYS ITSELF", "NEEDS")
+COLUMNS = ("FORMAT", "FILES", "THE FILE STATES", "NEEDS")
 
 
 @app.command()

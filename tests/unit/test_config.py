@@ -340,5 +340,6 @@ def test_a_password_that_looks_like_port_and_path_is_refused_unseen(name, scheme
 
 
 def test_a_path_in_a_parameter_may_hold_an_at_sign():
+    """As home directories of domain users do."""
     url = "amqps://host:5671/?cacertfile=/home/a@corp/ca.pem"
     assert Settings(amqp_url=url).amqp_url.get_secret_value() == url

@@ -44,6 +44,7 @@ def test_free_clocks_are_interpolated(scale_ns):
 
 
 def test_clocks_that_start_together_and_drift_are_not_taken_for_gnss():
+    """They are never more than 2 µs from the middle one."""
     clocks = ([0] * 5, [0.5, -0.5, 0.4, 0, -0.4])
     fitted = fit_clocks(references(*clocks, [0, 4], noise_ns=5))
     assert all(one.free_running for one in fitted.values())
@@ -110,9 +111,10 @@ def test_a_job_is_corrected_only_while_the_calibration_holds():
 
 
 def test_a_weak_recording_keeps_its_precision():
+    """In 16 bits it would be all zeros."""
     samples, places = np.full(4000, 1e-6, "<f8").tobytes(), [receiver("A", latitude=0, longitude=0)]
     capture = Capture(
-        samples,
+        samples=samples,
         sample_rate=1e4,
         center_frequency=1e8,
         receivers=places,

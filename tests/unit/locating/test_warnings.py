@@ -144,6 +144,7 @@ def test_a_model_without_paths_says_what_it_ignores():
 
 
 def test_a_model_with_fixed_bands_says_that_another_band_was_asked_for():
+    """A band within its own, as in an annotation, changes nothing."""
     capture = LAYOUT.capture(LAYOUT.ground_m())
     within, beside = (replace(capture, transmitter=Transmitter(band_hz=band)) for band in [(0, 500), (5500, 6000)])
     assert released().request(within).position == released().request(capture).position

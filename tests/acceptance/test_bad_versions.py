@@ -147,6 +147,7 @@ async def test_a_bad_version_never_serves(own_station: Station, tmp_path: Path) 
     assert left_behind(downloads, worker.pid) == []
 
 
+@pytest.mark.slow
 async def test_a_version_that_crashes_its_process(own_station: Station, tmp_path: Path) -> None:
     """A crash in native code ends a child process, not the worker."""
     own_station.worker(PYTHONPATH=str(DEADLY))

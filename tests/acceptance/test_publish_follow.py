@@ -45,6 +45,7 @@ def features(text: str) -> list[dict[str, object]]:
     return [json.loads(one) for one in text.split("\x1e")[1:]]
 
 
+@pytest.mark.slow
 def test_every_window_of_the_kiwi_collection_comes_out_as_a_fix(
     recordings: Path, any_place_station: Station, tmp_path: Path
 ) -> None:

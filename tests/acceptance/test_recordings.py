@@ -37,16 +37,20 @@ def raw_metadata(datatype: str, rate: float) -> dict[str, Any]:
     return {"global": info, "captures": [{"core:sample_start": 0}], "annotations": []}
 
 
-@pytest.mark.parametrize(("name", "datatype"), ISM_AND_ADSB)
-async def test_raw_recordings(name: str, datatype: str, recordings: Path, any_rate_station: Station) -> None:
-    """ISM and ADS-B recordings in cf32, ci8 and cu8 give finite, valid results."""
-    frame = {"cf32_le": 8, "ci8": 2, "cu8": 2}[datatype]
-    body = (recordings / name).read_bytes()[: frame * MAX_SAMPLES]
+async def test_raw_recordings(recordings: Path, any_rate_station: Station) -> None:
+    """ISM and ADS-B recordings in cf32, ci8 and cu8 give finite, valid results; the real-valued SigMF logo none."""
     async with publisher(any_rate_station.amqp_url) as jobs:
-        answer = await jobs.locate(body[: len(body) // frame * frame], sigmf=raw_metadata(datatype, 2e6))
-    result = LocalizationResult.model_validate_json(answer.body)
-    assert np.isfinite(result.covariance_m2).all()
-    assert_rfc7946(result.geojson)
+        for name, datatype in ISM_AND_ADSB:
+            frame = {"cf32_le": 8, "ci8": 2, "cu8": 2}[datatype]
+            body = (recordings / name).read_bytes()[: frame * MAX_SAMPLES]
+            answer = await jobs.locate(body[: len(body) // frame * frame], sigmf=raw_metadata(datatype, 2e6))
+            result = LocalizationResult.model_validate_json(answer.body)
+            assert np.isfinite(result.covariance_m2).all(), name
+            assert_rfc7946(result.geojson)
+        logo = recordings / "sigmf-logo-real" / "sigmf_logo"
+        sigmf = json.loads(logo.with_suffix(".sigmf-meta").read_text())
+        answer = await jobs.locate(logo.with_suffix(".sigmf-data").read_bytes(), sigmf=sigmf)
+        assert answer.code == "unsupported_datatype"
 
 
 @pytest.mark.slow
@@ -59,12 +63,3 @@ async def test_the_kiwi_collection(recordings: Path, any_rate_station: Station) 
     assert result.center_frequency_hz == pytest.approx(77_500, abs=5_000)
     assert np.isfinite(result.covariance_m2).all()
     assert_rfc7946(result.geojson)
-
-
-async def test_a_real_valued_recording_is_refused(recordings: Path, any_rate_station: Station) -> None:
-    """The SigMF logo, which has two real channels, gets unsupported_datatype."""
-    folder = recordings / "sigmf-logo-real"
-    sigmf = json.loads((folder / "sigmf_logo.sigmf-meta").read_text())
-    async with publisher(any_rate_station.amqp_url) as jobs:
-        answer = await jobs.locate((folder / "sigmf_logo.sigmf-data").read_bytes(), sigmf=sigmf)
-    assert answer.code == "unsupported_datatype"

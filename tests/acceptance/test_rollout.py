@@ -156,6 +156,7 @@ async def test_pause_of_the_fleet_holds_for_later_workers(own_station: Station, 
     await until(lambda: get(first, "/health/ready")[0] == 200)
 
 
+@pytest.mark.slow
 async def test_a_start_while_the_registry_is_down(own_station: Station, tmp_path: Path) -> None:
     """A worker that has saved the served versions verifies them and starts without the registry."""
     state = {"HEIMDALL_STATE_DIR": str(tmp_path / "state")}

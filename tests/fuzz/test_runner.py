@@ -81,6 +81,7 @@ def test_processes_share_the_inputs():
     assert tallies["iq"].verdicts == run_inputs("iq", islice(count(), 151)).verdicts
 
 
+@pytest.mark.slow
 def test_coverage_leads_to_inputs(tmp_path, monkeypatch):
     """A coverage-guided run has its own process, which reports the number of inputs."""
     if find_spec("atheris") is None:

@@ -211,7 +211,7 @@ class HeimdallClient:
             The job ids in the order of the captures.
 
         Raises:
-            See `publish`. Jobs that were confirmed stay published.
+            HeimdallError: as `publish` does. Jobs that were confirmed stay published.
         """
         sender = self.sender(outstanding=outstanding, patience_s=options.get("patience_s", DEFAULT_PATIENCE_S))
         tell = confirmed or (lambda _: None)

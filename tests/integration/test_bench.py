@@ -52,8 +52,8 @@ def workload(tmp_path: Path) -> SmallWorkload:
 def where(amqp_url: str, redis_url: str, registry_file: Path, tmp_path: Path) -> Place:
     """A place with the test's own virtual host and database."""
     shutil.copy(registry_file, tmp_path / "mlflow.db")
-    broker = BrokerServer(amqp_url, NoControls("RabbitMQ", ""), None)
-    store = RedisServer(redis_url, NoControls("Redis", ""))
+    broker = BrokerServer(amqp_url, NoControls("shared"), None)
+    store = RedisServer(redis_url, NoControls("shared"))
     return Place(Stack(broker, store, tmp_path), [], [])
 
 

@@ -111,9 +111,8 @@ def test_levels_of_neighbours_do_not_matter():
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("scale", "norm"), list(product(["htk", "slaney"], ["slaney", "none"])))
-def test_real_signals_agree_with_librosa(scale, norm, monkeypatch):
+def test_real_signals_agree_with_librosa(scale, norm):
     """Without centring, librosa.feature.melspectrogram of the envelope agrees within a relative 1e-5."""
-    monkeypatch.setenv("NUMBA_DISABLE_JIT", "1")  # librosa loads its modules lazily, and would compile them.
     iq = recording(1, 8192)
     spec = replace(
         LOCALIZATION_NET,

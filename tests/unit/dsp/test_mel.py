@@ -13,9 +13,8 @@ SCALES = ["htk", "slaney", "linear"]
 @pytest.mark.parametrize("scale", ["htk", "slaney"])
 @pytest.mark.parametrize("norm", ["slaney", "none"])
 @pytest.mark.parametrize(("n_fft", "n_mels", "band_hz"), [(2048, 128, (0, 24_000)), (1024, 40, (300, 9_000))])
-def test_one_sided_filters_are_librosas(scale, norm, n_fft, n_mels, band_hz, monkeypatch):
+def test_one_sided_filters_are_librosas(scale, norm, n_fft, n_mels, band_hz):
     """Weights agree with librosa.filters.mel on both scales and norms."""
-    monkeypatch.setenv("NUMBA_DISABLE_JIT", "1")  # librosa loads its modules lazily, and would compile them.
     ours = mel_filterbank(
         sample_rate_hz=48_000,
         n_fft=n_fft,

@@ -559,9 +559,9 @@ async def test_the_track_and_a_second_position(page: Page, events: Teller) -> No
 
 
 @pytest.mark.slow
-def test_fifty_thousand_fixes_are_drawn(driver: webdriver.Chrome, amqp_url: str, tmp_path: Path) -> None:
+def test_fifty_thousand_fixes_are_drawn(driver: webdriver.Chrome, shared_station: Station, tmp_path: Path) -> None:
     """Fifty sessions of a thousand fixes. `python -m examples.map.load` measures how fast."""
-    with running_map(amqp_url, tmp_path / "map.log", "--port", 0) as empty:
+    with running_map(shared_station.amqp_url, tmp_path / "map.log", "--port", 0) as empty:
         page = loaded(driver, empty)
         fill(driver, sessions=50, each=1000)
         page.until_shown(sessions=50, fixes=50_000)

@@ -142,6 +142,7 @@ def test_close_ends_a_child_that_is_being_started(stand_in, monkeypatch):
     monkeypatch.setattr(child, "start", lambda module: registry.close() or start(module))
     with pytest.raises(Unavailable):
         registry.mark_failed("1", "")
+    registry._child.close()  # A worker's exit frees the pipe; collected here, its unsent order would raise.
 
 
 def test_a_child_that_cannot_be_started_is_no_answer(child_registry, monkeypatch):

@@ -141,7 +141,7 @@ class Service:
         return asyncio.create_task(step, name=getattr(step, "__qualname__", "task"))
 
     async def _follow_registry(self) -> None:
-        await self._swapper.first()
+        await self._swapper.first(self._settings.registry_poll_s)
         await self._swapper.poll(self._settings.registry_poll_s)
 
     async def _watch_memory(self) -> None:

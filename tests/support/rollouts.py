@@ -127,6 +127,13 @@ class _Disk:
     def remember(self, rollout: Rollout[VersionRecord]) -> None:
         self.known = rollout
 
+    def confirm(self) -> None:
+        """Nothing is dated here."""
+
+    def confirmed_within(self, _age_s: float) -> bool:
+        """Nothing is dated here."""
+        return False
+
     def last_known(self) -> Rollout[VersionRecord]:
         if self.known is None:
             raise Unavailable("none is kept")

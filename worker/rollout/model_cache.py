@@ -6,11 +6,12 @@
 """
 
 import hashlib
+import os
 import shutil
 import tempfile
 import time
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import asdict
 from pathlib import Path
 from typing import Final
@@ -93,6 +94,16 @@ class ModelCache:
             # Another worker that shares this disk may be about to load a new version.
             if directory.is_dir() and directory not in used and _age_s(directory) > _KEPT_S:
                 shutil.rmtree(directory, ignore_errors=True)
+
+    def confirm(self) -> None:
+        """Record that the registry has just named the remembered roll-out."""
+        if self._home is not None:
+            with suppress(OSError):  # Then it only seems older than it is.
+                os.utime(self._home / _ROLLOUT)
+
+    def confirmed_within(self, age_s: float) -> bool:
+        """Whether the registry named the remembered roll-out no longer ago than this."""
+        return self._home is not None and 0 < _age_s(self._home / _ROLLOUT) <= age_s
 
     def last_known(self) -> Rollout[VersionRecord]:
         """The roll-out that served last. The digests of its files are checked when they are loaded.

@@ -198,6 +198,7 @@ class Swapper:
         self._on_changed = on_changed
         self._one_at_a_time = asyncio.Lock()
         self._named: dict[str, str] | None = None
+        self._restart_s = 0.0
         self.trouble = ""
         """Why the last look at the registry failed; empty if it succeeded."""
 
@@ -215,8 +216,12 @@ class Swapper:
         """Cancel waiting registry calls and proofs."""
         self._source.close()
 
-    async def first(self) -> None:
-        """Load the first versions, retrying until one serves. Uses the last known roll-out if the registry is down."""
+    async def first(self, interval: float = 0.0) -> None:
+        """Load the first versions, retrying until one serves. Uses the last known roll-out if the registry is down.
+
+        It also does if the registry names no production, but did at the last poll; they are `interval` seconds apart.
+        """
+        self._restart_s = _SPREAD[1] * interval
         wait = wait_random_exponential(multiplier=1.0, max=MAX_BACKOFF_S)
         await AsyncRetrying(wait=wait, retry=retry_if_result(lambda serves: not serves))(self._try_first)
 
@@ -321,6 +326,10 @@ class Swapper:
         view = await asyncio.to_thread(self._source.registry.view)
         self._on_changed(view.paused)
         self._named = planned_parts(view) or dict(view.aliases)
+        cache = self._source.cache
+        gone = self._models.current is None and view.aliases.get(PRODUCTION) not in view.records
+        if gone and await asyncio.to_thread(cache.confirmed_within, self._restart_s):
+            await self._installer.install_last_known()  # A quick restart serves on, as the running workers do.
         plan = plan_rollout(self._failures.marked(view))
         if expect is not None and plan.primary.version != expect:
             raise ModelRejected(f"the registry names version {plan.primary.version} for production, not {expect}")
@@ -331,6 +340,7 @@ class Swapper:
             if before is None:  # Running workers keep their version; a starting one must not be an outage.
                 await self._installer.install_last_known(otherwise=version_before(view))
             raise
+        await asyncio.to_thread(cache.confirm)
         if failed:
             await self._raise_refused(failed)
         if self._models.current is before:  # With `expect`, a poll may have made the change that the caller ordered.

@@ -102,6 +102,13 @@ class Cache:
             raise self.error
         self.known = rollout
 
+    def confirm(self):
+        """Nothing is dated here."""
+
+    def confirmed_within(self, age_s):
+        """It was confirmed ten seconds ago."""
+        return age_s >= 10
+
     def last_known(self):
         """Return the saved roll-out."""
         if self.known is None:
@@ -666,6 +673,16 @@ async def test_a_start_serves_what_served_where_production_cannot_be_loaded(know
     del world.refused["3"]
     await world.swapper.sync()
     assert world.serving == ("3", None, None)
+
+
+async def test_a_quick_restart_serves_what_served_where_production_was_deleted():
+    """The registry's mistake is still reported."""
+    world = World(production=V2)
+    world.registry.records.clear()
+    world.cache.known = Rollout(V1)
+    await asyncio.wait_for(world.swapper.first(30), 5)
+    assert world.serving == ("1", None, None)
+    assert "names no version for production" in world.swapper.trouble
 
 
 async def test_a_worker_that_serves_does_not_go_back_where_a_new_production_cannot_be_loaded():

@@ -26,6 +26,7 @@ from heimdall.errors import CaptureError
 from heimdall.files.arrivals import read_arrivals
 from heimdall.files.load import load_scenes
 from heimdall.files.reading import ReadOptions, Window
+from heimdall.output.notes import merged_notes
 from heimdall.quantities import given_receivers, parse_place
 from heimdall.wire.geo import Point, Receiver
 from heimdall.wire.text import printable
@@ -141,7 +142,7 @@ def _of_recordings(
     receivers: dict[str, Receiver] = {}
     references = []
     for loaded in (one for reading in readings for one in load_scenes(files, reading, None)):
-        for note in loaded.notes:
+        for note in merged_notes(loaded.notes):
             logger.info("%s", note)
         receivers |= {one.id: one for one in loaded.capture.receivers}
         try:

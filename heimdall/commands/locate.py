@@ -23,7 +23,7 @@ from heimdall.commands.common import parameters as p
 from heimdall.commands.common.backend import Backend
 from heimdall.commands.common.exits import ExitCode, command_app, exit_code_of, reporting_errors
 from heimdall.commands.common.file_options import FileOptions
-from heimdall.commands.common.messages import progress_bar, showing_log, stderr, stdout
+from heimdall.commands.common.messages import logging_notes, progress_bar, showing_log, stderr, stdout
 from heimdall.commands.common.option_groups import grouped
 from heimdall.errors import BrokerUnreachable, CaptureError, HeimdallError, LocalizationError
 from heimdall.files.arrivals import read_arrivals
@@ -84,14 +84,15 @@ class _Recordings:
 
     def read(self) -> list[_Job]:
         jobs = []
-        for loaded in load_scenes(self.files, self.reading, self.limit_bytes):
-            for note in loaded.notes:
-                logger.info("%s", note)
-            try:
-                capture = self.calibration.correct(loaded.capture)
-            except CaptureError as error:
-                raise CaptureError(f"{loaded.name}: {error}") from None
-            jobs.append(_Job(loaded.name, as_ci16(capture) if self.compact else capture, self.job_id, loaded.ignored))
+        with logging_notes(logger) as add_notes:
+            for loaded in load_scenes(self.files, self.reading, self.limit_bytes):
+                add_notes(loaded.notes)
+                try:
+                    capture = self.calibration.correct(loaded.capture)
+                except CaptureError as error:
+                    raise CaptureError(f"{loaded.name}: {error}") from None
+                content = as_ci16(capture) if self.compact else capture
+                jobs.append(_Job(loaded.name, content, self.job_id, loaded.ignored))
         if self.job_id is not None and len(jobs) > 1:
             raise CaptureError("--job-id names one job: give one FILE with it")
         return jobs

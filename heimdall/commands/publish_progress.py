@@ -12,6 +12,7 @@ from rich.console import Console
 
 from heimdall.files.sources import Source
 from heimdall.files.windows import Windows
+from heimdall.output.notes import merged_notes
 from heimdall.publishing import Confirmed, Publishing
 from heimdall.wire.text import printable
 from heimdall.wire.time import NANOSECONDS
@@ -67,7 +68,7 @@ class Progress:
         self._before += self._windows.count(source.duration_s) - todo
         self._expected += todo
         self._bar.update(self._task, total=self._expected)
-        for note in source.notes:
+        for note in merged_notes(source.notes):
             self._messages.print(printable(note), style="dim", soft_wrap=True)
         left_s = self._windows.left_s(source.duration_s)
         if left_s > _NEGLIGIBLE_S:

@@ -3,11 +3,13 @@
 import io
 import logging
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 
 from rich.console import Console
 from rich.progress import BarColumn, Progress, TaskProgressColumn, TextColumn, TimeElapsedColumn
+
+from heimdall.output.notes import merged_notes
 
 
 def write_utf8() -> None:
@@ -47,6 +49,17 @@ def showing_log(console: Console) -> Iterator[None]:
         yield
     finally:
         logger.removeHandler(handler)
+
+
+@contextmanager
+def logging_notes(logger: logging.Logger) -> Iterator[Callable[[Iterable[str]], None]]:
+    """Log notes about files when the block ends or fails, equal ones together. It gets a function to add them."""
+    notes: list[str] = []
+    try:
+        yield notes.extend
+    finally:
+        for note in merged_notes(notes):
+            logger.info("%s", note)
 
 
 @contextmanager

@@ -5,6 +5,7 @@ import shutil
 import socket
 from pathlib import Path
 
+import numpy as np
 import pytest
 from geographiclib.geodesic import Geodesic
 from typer.testing import CliRunner
@@ -17,6 +18,7 @@ from tests.support.real_data import real_data
 EXAMPLES = Path(__file__).parents[3] / "examples"
 TABLE = "locate --local --json --time-sigma 100ns --receivers receivers.csv --arrivals arrivals.csv"
 POWER = "--model torino.onnx"
+THREE = "--rx a=45,7 --rx b=45.1,7 --rx c=45,7.1"
 
 
 @pytest.fixture(autouse=True)
@@ -123,3 +125,26 @@ def test_real_aircraft_with_calibrated_clocks(tmp_path):
     )
     assert median_m <= 55
     assert inconsistent <= 0.12
+
+
+def raw_files() -> str:
+    """Write three files of noise, and return them with the options that describe them."""
+    for seed, name in enumerate("abc"):
+        np.random.default_rng(seed).normal(0, 0.1, 8192).astype("<f4").tofile(f"{name}.cf32")
+    return "--rate 48k --time 2026-01-01T12:00:00Z --time-sigma 100ns a.cf32 b.cf32 c.cf32"
+
+
+@pytest.mark.parametrize("receivers", [THREE, ""])
+def test_a_note_about_several_files_is_printed_once(receivers: str) -> None:
+    """Whether they are one job or a job each."""
+    said = heimdall(f"locate --local {receivers} {raw_files()}").stderr
+    assert said.count("taken for cf32_le") == 1
+    assert "a.cf32, b.cf32, c.cf32: taken for cf32_le" in said
+
+
+def test_notes_are_printed_although_a_later_file_is_refused() -> None:
+    """They come before the error."""
+    Path("empty.cf32").touch()
+    ran = heimdall(f"locate --local {raw_files()} empty.cf32 --rx A=45,7")
+    assert ran.exit_code == 2
+    assert ran.stderr.index("taken for cf32_le") < ran.stderr.index("empty.cf32: 0 bytes")

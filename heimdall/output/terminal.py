@@ -21,6 +21,7 @@ from heimdall.wire.result import (
     Flag,
     JobFields,
     LocalizationResult,
+    ModelReference,
     Quality,
     SignalPath,
     Timings,
@@ -231,8 +232,7 @@ def _ellipse_table(ellipses: Sequence[Ellipse]) -> Table:
 
 
 def _job_lines(answer: JobResult) -> list[RenderableType]:
-    model = answer.model
-    lines = [_line("model", f"{model.name} version {model.version} ({model.alias}, {model.digest[:_DIGEST_SHOWN]})")]
+    lines = [_line("model", _model(answer.model))]
     if captured := format_capture(answer):
         lines.append(_line("captured", captured))
     if answer.session_id is not None:
@@ -241,6 +241,12 @@ def _job_lines(answer: JobResult) -> list[RenderableType]:
     lines.append(_line("took", f"{answer.timings_ms.total:.1f} ms"))
     lines.append(_line("of these", _stages(answer.timings_ms)))
     return [*lines]
+
+
+def _model(model: ModelReference) -> str:
+    """A local model is in no registry, so it has no version to show."""
+    version = "" if model.version == model.alias == "local" else f" version {model.version}"
+    return f"{model.name}{version} ({model.alias}, {model.digest[:_DIGEST_SHOWN]})"
 
 
 def _stages(timings: Timings) -> str:

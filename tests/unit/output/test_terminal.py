@@ -145,3 +145,17 @@ def test_the_reason_of_an_unknown_code_is_shown() -> None:
     assert "(novel, exact)" in printed(describe_error("a", LocalizationError(later)))
     event = FailedEvent(event="localization.failed", timestamp="2026-01-01T00:00:00Z", data=later)
     assert "(novel, exact)" in failure_row(event)
+
+
+@pytest.mark.parametrize(
+    ("version", "alias", "shown"),
+    [
+        ("local", "local", "builtin (local, sha256:0123456789ab)"),
+        ("3", "production", "builtin version 3 (production, sha256:0123456789ab)"),
+        ("3", "local", "builtin version 3 (local, sha256:0123456789ab)"),
+    ],
+)
+def test_only_a_registered_model_has_a_version(version: str, alias: str, shown: str) -> None:
+    """A local one is called local once."""
+    model = {"name": "builtin", "version": version, "alias": alias, "digest": f"sha256:{'0123456789abcdef' * 4}"}
+    assert f"  model      {shown}\n" in printed(describe_result("a", result("j", model=model)))

@@ -37,13 +37,17 @@ from heimdall.output.static_map import write_map
 from heimdall.output.terminal import describe_error, describe_result, merged_geojson
 from heimdall.quantities import given_receivers, parse_rate
 from heimdall.wire.job import Arrivals
-from heimdall.wire.problems import Problem
+from heimdall.wire.problems import ErrorCode, Problem
 from heimdall.wire.result import IgnoredReceiver, LocalizationResult
 
 logger = logging.getLogger(__name__)
 
 _CONCURRENT_RECORDINGS: Final = 8
 _CONCURRENT_ARRIVALS: Final = 64
+_NO_RECEIVERS: Final = (
+    "heimdall: each file was a job of its own. For one fix from the files of several receivers, give --receivers: a "
+    "table (CSV) with the columns name, latitude and longitude"
+)
 
 MapFile = Annotated[
     Path | None,
@@ -152,6 +156,8 @@ def locate(  # noqa: PLR0913 - a command's options
         with progress_bar(messages, "locating", len(jobs)) as advance:
             results = asyncio.run(_locate_all(backend, jobs, recordings, options, advance))
         _print(results, messages, geojson=geojson, json=json, of_table=arrivals is not None)
+        if recordings is not None and not recordings.reading.receivers and _refused_singly(jobs, results):
+            messages.print(_NO_RECEIVERS, soft_wrap=True)
         if map_file is not None:
             _write_map(map_file, results, messages)
     errors = [one.result for one in results if isinstance(one.result, HeimdallError)]
@@ -272,6 +278,13 @@ def _print(results: Sequence[FileResult], messages: Console, *, geojson: bool, j
             _print_line(one, of_table=of_table)
         elif not geojson and not isinstance(one.result, HeimdallError):
             output.print(describe_result(one.name, one.result), soft_wrap=True)
+
+
+def _refused_singly(jobs: Sequence[_Job], results: Sequence[FileResult]) -> bool:
+    """Whether there are several recordings of one channel each, and the model refused all for their receivers."""
+    single = all(isinstance(job.content, Capture) and job.content.channels == 1 for job in jobs)
+    codes = {one.result.problem.code if isinstance(one.result, LocalizationError) else None for one in results}
+    return len(jobs) > 1 and single and codes == {ErrorCode.RECEIVER_MISMATCH}
 
 
 def _print_line(one: FileResult, *, of_table: bool) -> None:

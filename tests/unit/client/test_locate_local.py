@@ -148,3 +148,20 @@ def test_notes_are_printed_although_a_later_file_is_refused() -> None:
     ran = heimdall(f"locate --local {raw_files()} empty.cf32 --rx A=45,7")
     assert ran.exit_code == 2
     assert ran.stderr.index("taken for cf32_le") < ran.stderr.index("empty.cf32: 0 bytes")
+
+
+def test_files_without_their_receivers_get_a_hint() -> None:
+    """The model's refusal of each file does not name the option that is missing."""
+    ran = heimdall(f"locate --local --json {raw_files()}")
+    assert (ran.exit_code, ran.stderr.count("give --receivers")) == (1, 1)
+    assert [json.loads(line)["code"] for line in ran.stdout.splitlines()] == ["receiver_mismatch"] * 3
+
+
+@pytest.mark.parametrize(
+    "change", [("a.cf32 b.cf32", ""), ("--rate", "--rx A=45,7 --rate"), ("--rate", "--channels 2 --rate")]
+)
+def test_no_hint_if_the_files_are_not_one_per_receiver(change: tuple[str, str]) -> None:
+    """One file, the files of one receiver, and files with several channels."""
+    ran = heimdall(f"locate --local {raw_files().replace(*change)}")
+    assert ran.exit_code == 1
+    assert "give --receivers" not in ran.stderr

@@ -2,6 +2,7 @@
 
 import json
 import re
+import shlex
 import subprocess
 import sys
 
@@ -51,6 +52,10 @@ def test_three_files_of_kiwis_become_a_fix_on_a_page_and_on_the_live_map(recordi
         page.get(re.search(r"map\s+(http://\S+)", (tmp_path / "up.log").read_text())[1])
         assert error_m(run(BLOCKS["queue"]), DCF77) < 2000
         wait_until(lambda: counts(page)["fixes"] == 1, "the fix on the map")
+        exports = re.findall(r"export \S+", (tmp_path / "up.log").read_text())
+        (tmp_path / "program.py").write_text(BLOCKS["client"])
+        printed = run("\n".join([*exports, f"{shlex.quote(sys.executable)} program.py"]))
+        assert re.match(r"latitude=50\.0\d+ longitude=9\.0", printed)
 
 
 def test_the_programs(run):

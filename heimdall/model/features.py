@@ -128,15 +128,15 @@ class FeaturePlan:
 
     def _write(self, name: str, target: NDArray[Any], group: ItemGroup, timed: list[ItemArrivals] | None) -> None:
         """Compute one input's features into the rows (B, receiver, …) of the items."""
-        rows, samples = group.rows, group.samples
+        rows = group.rows
         match self._contract.inputs[name]:
             case LogMelInput() if len(rows) == target.shape[1]:
                 # The channels fill all rows: write directly, without a copy.
-                self._log_mels[name](samples, out=target)
+                self._log_mels[name](group.stacked(), out=target)
             case LogMelInput():
-                target[:, rows] = self._log_mels[name](samples)
+                target[:, rows] = self._log_mels[name](group.stacked())
             case IqInput() as bound:
-                target[:, rows] = _iq_rows(samples, bound)
+                target[:, rows] = _iq_rows(group.stacked(), bound)
             case ReceiverMaskInput() as bound:
                 target[:, rows] = bound.true_means == "present"
                 if bound.of == "signals":
@@ -146,7 +146,7 @@ class FeaturePlan:
                 target[:, rows] = [_identities(bound, item, rows, group.channels) for item in group.items]
             case ReceiverFeaturesInput() | ReceiverPositionsInput():
                 known = [one.columns for one in timed] if timed else [{} for _ in group.items]
-                for row, item, iq, values in zip(target, group.items, samples, known, strict=True):
+                for row, item, iq, values in zip(target, group.items, group.samples, known, strict=True):
                     row[rows] = self._columns.compute(name, item, iq, values)
 
     def _layout_of(self, n_samples: int) -> list[tuple[str, tuple[int, ...], float | bool, str]]:

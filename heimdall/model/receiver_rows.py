@@ -201,12 +201,16 @@ class Item(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class ItemGroup:
-    """Items with equal layout: occupied rows, the channel of each, and samples (B, R, N) in this order."""
+    """Items with equal layout: occupied rows, the channel of each, and each item's samples (R, N) in this order."""
 
     items: Sequence[Item]
     rows: NDArray[np.intp]
     channels: NDArray[np.intp]
-    samples: NDArray[np.complex64]
+    samples: Sequence[NDArray[np.complex64]]
+
+    def stacked(self) -> NDArray[np.complex64]:
+        """All samples in one array (B, R, N). A single item is not copied."""
+        return self.samples[0][np.newaxis] if len(self.samples) == 1 else np.array(self.samples)
 
     def silent_rows(self, item: Item) -> NDArray[np.intp]:
         """Rows of an item's receivers that have no signal."""
@@ -214,7 +218,7 @@ class ItemGroup:
 
     @classmethod
     def of(cls, items: Sequence[Item], level: Level) -> "ItemGroup":
-        """Combine items. A single item is not copied.
+        """Combine items.
 
         Args:
             items: one or more.
@@ -230,7 +234,6 @@ class ItemGroup:
             if item.layout != layout:
                 raise ValueError(f"items of the layouts {layout} and {item.layout} are not alike")
         rows, channels = items[0].rows.occupied
-        recorded = [item.capture.samples for item in items]
-        samples = recorded[0][np.newaxis] if len(recorded) == 1 else np.array(recorded)
-        in_order = channels.tolist() == list(range(samples.shape[1]))
-        return cls(items, rows, channels, samples if in_order else samples[:, channels])
+        samples = [item.capture.samples for item in items]
+        in_order = channels.tolist() == list(range(len(samples[0])))
+        return cls(items, rows, channels, samples if in_order else [iq[channels] for iq in samples])

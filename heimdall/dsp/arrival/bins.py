@@ -83,9 +83,11 @@ class BandBins:
         moments, unit_rad_s = moments_of(share), 2 * np.pi * half_width_hz
         return cls(slices, frequency_hz, first, sums, moments, unit_rad_s, spacing_hz, runs)
 
-    def of_spectrum(self, spectrum: npt.NDArray[np.complex64]) -> npt.NDArray[np.complex64]:
+    def of_spectrum(
+        self, spectrum: npt.NDArray[np.complex64], out: npt.NDArray[np.complex64] | None = None
+    ) -> npt.NDArray[np.complex64]:
         """Copy the bins (…, K) from a DFT (…, n_fft)."""
-        return np.concatenate([spectrum[..., part] for part in self.slices], axis=-1)
+        return np.concatenate([spectrum[..., part] for part in self.slices], axis=-1, out=out)
 
     def sums(self, values: npt.NDArray[Any]) -> npt.NDArray[Any]:
         """Sum neighbouring bins: (…, K) to (…, J)."""

@@ -160,7 +160,7 @@ class _Correlator:
         window: taper, float32 (2N,); each value occurs twice, for real and imaginary part.
         times: sample times relative to the middle, as a fraction of the recording's length, float32 (2N,) likewise.
         bins: bins within the bands.
-        moments: 1, g and g² of each bin, float32 (K, 3); g is its frequency relative to the middle of the bands, over
+        moments: 1, g and g² of each bin, float32 (3, K); g is its frequency relative to the middle of the bands, over
             their half-width.
         half_width_hz: half-width of the bands.
         lags_s: lags to search (L,).
@@ -185,7 +185,9 @@ class _Correlator:
     def compare(self, jobs: Sequence[Spectra], references: Indices) -> ArrivalEstimates:
         """Measure B recordings (R, N), each relative to one of its rows instead of relative to the mean."""
         offset_hz = self.search(jobs, references) if self.search else np.zeros((len(jobs), len(jobs[0])))
-        spectra = np.array([self._transform(*job) for job in zip(jobs, references, offset_hz, strict=True)])
+        spectra = np.empty((len(jobs), len(jobs[0]) + bool(self.search), self.bins.frequency_hz.size), np.complex64)
+        for target, *job in zip(spectra, jobs, references, offset_hz, strict=True):
+            self.bins.of_spectrum(self._transform(*job), out=target)
         own, delay = (np.arange(len(jobs))[:, None], references[:, None]), None
         if self.search:
             spectra, delay = spectra[:, :-1], _group_delay(spectra[:, -1:], spectra[own])
@@ -196,13 +198,13 @@ class _Correlator:
         return ArrivalEstimates(lag_s, sigma_s, tilt_s, coherence, offset_hz, heard.astype(np.float64))
 
     def _transform(self, iq: Spectra, reference: int, offset_hz: Floats) -> Spectra:
-        """Bins (R, K) of the tapered recordings without offsets; after a search, also the reference times `times`."""
+        """DFTs (R, N) of the tapered recordings without offsets; after a search, also the reference times `times`."""
         windowed = np.empty((len(iq) + bool(self.search), iq.shape[-1]), np.complex64)
         np.multiply(iq.view(np.float32), self.window, out=windowed[: len(iq)].view(np.float32))
         if self.search:
             self.search.align(windowed[:-1], offset_hz)
             np.multiply(windowed[reference].view(np.float32), self.times, out=windowed[-1].view(np.float32))
-        return self.bins.of_spectrum(scipy.fft.fft(windowed, axis=-1, overwrite_x=True))
+        return np.asarray(scipy.fft.fft(windowed, axis=-1, overwrite_x=True))
 
     def _measure(
         self, cross: Spectra, reference: Spectra, delay: Reals | None
@@ -238,12 +240,13 @@ class _Correlator:
     ) -> tuple[Floats, Floats, Floats, Floats]:
         """Last correction from the phase slope over all bins. Returns the same as `_measure`."""
         (r0, r1, r2), (i0, i1, _), (p0, p1, _) = (
-            columns_of((values @ self.moments).astype(np.float64)) for values in (real, imaginary, power)
+            columns_of(np.vecdot(values[..., None, :], self.moments).astype(np.float64))
+            for values in (real, imaginary, power)
         )
         mean = r1 / np.where(np.abs(r0) > TINY, r0, 1.0)
         bend = np.maximum(r2 - mean * r1, TINY)
         unit = 1.0 / (2 * np.pi * self.half_width_hz)
-        noise = np.ascontiguousarray(self.moments[:, 1]) - mean[..., None].astype(np.float32)
+        noise = self.moments[1] - mean[..., None].astype(np.float32)
         noise *= imaginary
         tilt = (r1 - mean * r0 - (r0 / np.maximum(p0, TINY)) * (p1 - mean * p0)) / bend
         covariance = np.vecdot(noise[:, :, None], noise[:, None]) / (bend[:, :, None] * bend[:, None])
@@ -329,7 +332,7 @@ def _correlator(spec: ArrivalSpec, n_samples: int, sample_rate_hz: float) -> _Co
         trials *= search.count
     correlated = WINDOW_CORRELATION[spec.window] * np.log(trials / spec.false_alarm)
     threshold = float(np.sqrt(correlated / bins.frequency_hz.size))
-    moments = np.stack([np.ones_like(g), g, g * g], axis=-1).astype(np.float32)
+    moments = np.array([np.ones_like(g), g, g * g], np.float32)
     window = arrival_window(spec.window, n_samples).astype(np.float32).repeat(2)
     snr = SignalToNoise.of(spec, n_samples, sample_rate_hz)
     times = np.linspace(-0.5, 0.5, n_samples, dtype=np.float32).repeat(2)

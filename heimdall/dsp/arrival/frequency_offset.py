@@ -6,7 +6,7 @@ next. The offset of two receivers is found at the greatest magnitude over lag an
 
 from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import Any, Final
+from typing import Final
 
 import numpy as np
 import numpy.typing as npt
@@ -67,40 +67,48 @@ class OffsetSearch:
     def __call__(self, jobs: Sequence[npt.NDArray[np.complex64]], references: npt.NDArray[np.intp]) -> Floats:
         """Offset of each receiver from its job's reference in hertz, float64 (B, R), from B recordings (R, N)."""
         padded = scipy.fft.next_fast_len(_PADDED * self.count)
-        cross = np.array([self._cross(iq, reference) for iq, reference in zip(jobs, references, strict=True)])
+        others = np.arange(len(jobs[0])) != references[:, None]
+        offset_hz = np.zeros(others.shape)
+        if not others.any():
+            return offset_hz
+        cross = [self._cross(iq, reference) for iq, reference in zip(jobs, references, strict=True)]
         turns, lag = np.divmod([self._highest(one, padded) for one in cross], len(self.lags_s))
         turns = np.where(turns > padded / 2, turns - padded, turns) / padded
         turns = turns + self._rest(cross, turns, self.lags_s[lag])
-        offset_hz: Floats = turns * self.sample_rate_hz / self.segment
-        offset_hz[np.arange(len(jobs)), references] = 0.0
+        offset_hz[others] = turns.ravel() * self.sample_rate_hz / self.segment
         return offset_hz
 
     def _cross(self, iq: npt.NDArray[np.complex64], reference: int) -> npt.NDArray[np.complex64]:
-        """Sums of each segment's cross-spectrum with the reference (R, count, J).
+        """Sums of each segment's cross-spectrum of the other receivers with the reference (R - 1, count, J).
 
         The taper weights whole segments. Within a segment, it would shift the time that its phase belongs to.
         """
         segments = iq[:, : self.count * self.segment].reshape(len(iq), self.count, self.segment)
         inside = self.bins.of_spectrum(scipy.fft.fft(segments, self.n_fft, axis=-1))
-        inside *= inside[reference].conj() * self.taper[:, None]
-        return self.bins.sums(inside)
+        weight = inside[reference].conj() * self.taper[:, None]
+        cross = np.empty_like(inside[1:])
+        np.multiply(inside[:reference], weight, out=cross[:reference])
+        np.multiply(inside[reference + 1 :], weight, out=cross[reference:])
+        return self.bins.sums(cross)
 
     def _highest(self, cross: npt.NDArray[np.complex64], padded: int) -> npt.NDArray[np.intp]:
-        """Index of each receiver's highest peak in the flattened array of rotations by lags (R,)."""
+        """Index of each receiver's highest peak in the flattened array of rotations by lags."""
         by_lag = (cross.reshape(-1, cross.shape[-1]) @ self.to_lags).reshape(len(cross), self.count, -1)
         found: npt.NDArray[np.intp] = np.abs(scipy.fft.fft(by_lag, padded, axis=1)).reshape(len(cross), -1).argmax(-1)
         return found
 
-    def _rest(self, cross: npt.NDArray[Any], turns: Floats, lag_s: Floats) -> Floats:
-        """Remaining rotation per segment after the search (B, R), in turns.
+    def _rest(self, cross: Sequence[npt.NDArray[np.complex64]], turns: Floats, lag_s: Floats) -> Floats:
+        """Remaining rotation per segment after the search (B, R - 1), in turns.
 
         The lag is refined first: with a wrong lag, the phase of a segment's sum depends on where in the bands the
         signal is.
         """
         number: Floats = np.arange(self.count, dtype=np.float64) - (self.count - 1) / 2
         still = phasor(turns[..., None] * -number)
-        lag_s, _ = self.bins.peak((still[..., None, :] @ cross)[..., 0, :], lag_s, self.lags_s[1] - self.lags_s[0])
-        summed = (cross @ phasor(self.bins.sum_frequency_hz * lag_s[..., None])[..., None])[..., 0] * still
+        by_bin = np.array([turn[:, None] @ one for turn, one in zip(still, cross, strict=True)])
+        lag_s, _ = self.bins.peak(by_bin[..., 0, :], lag_s, self.lags_s[1] - self.lags_s[0])
+        early = phasor(self.bins.sum_frequency_hz * lag_s[..., None])
+        summed = np.array([one @ turn[..., None] for one, turn in zip(cross, early, strict=True)])[..., 0] * still
         return phase_slope(summed.astype(np.complex128), moments_of(number)) / (2 * np.pi)
 
     def align(self, iq: npt.NDArray[np.complex64], offset_hz: Floats) -> None:
@@ -125,13 +133,13 @@ def take_out_rest(
     Args:
         imaginary: imaginary part of the cross-spectra (B, R, K).
         power: power of the reference (B, 1, K), used as weight.
-        moments: 1, g and g² of the frequencies g (K, 3).
+        moments: 1, g and g² of the frequencies g (3, K).
         delay: group delay of the reference (B, 1, K).
     """
-    p0, p1, p2 = columns_of((power @ moments)[..., None, :])
+    p0, p1, p2 = columns_of(np.vecdot(power[..., None, None, :], moments))
     late = power * delay
-    q0, q1, _ = columns_of((late @ moments)[..., None, :])
+    q0, q1, _ = columns_of(np.vecdot(late[..., None, None, :], moments))
     mean = p1 / np.maximum(p0, TINY)
     slope = (q1 - mean * q0) / np.maximum(p2 - mean * p1, TINY)
-    residual = (delay - q0 / np.maximum(p0, TINY) - slope * (moments[:, 1] - mean)).mT
-    imaginary -= (imaginary @ residual) / np.maximum(late @ residual, TINY) * late
+    residual = delay - q0 / np.maximum(p0, TINY) - slope * (moments[1] - mean)
+    imaginary -= (np.vecdot(imaginary, residual) / np.maximum(np.vecdot(late, residual), TINY))[..., None] * late

@@ -141,6 +141,7 @@ async def test_routes_in_headers_are_not_copied(shared_station: Station, broker:
         await jobs.until(lambda: bool(jobs.dead) and len(jobs.events) >= len(sent))
         assert not {"CC", "BCC"} & {name for answer in (*jobs.dead, *jobs.events) for name in answer.headers}
         filled = await traps.filled()
+        await traps.remove()
     assert not {"billing", "heimdall.reply.bob.q", "heimdall.unrouted"} & filled.keys()
 
 

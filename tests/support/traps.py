@@ -78,6 +78,11 @@ class Traps:
             counts[what] = declared.declaration_result.message_count or 0
         return {what: count for what, count in counts.items() if count}
 
+    async def remove(self) -> None:
+        """Delete them now. After the connection's end it takes a while, in which the broker may refuse jobs."""
+        for queue in (*self.by_exchange.values(), *self.named):
+            await self.channel.queue_delete(queue, timeout=PATIENCE_S)
+
 
 async def set_traps(channel: aio_pika.abc.AbstractChannel, broker: BrokerServer, station: Station) -> Traps:
     """Bind a queue to every existing exchange, and declare queues with names that an attacker would try."""

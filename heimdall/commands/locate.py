@@ -282,7 +282,7 @@ def _print(results: Sequence[FileResult], messages: Console, *, geojson: bool, j
 
 def _refused_singly(jobs: Sequence[_Job], results: Sequence[FileResult]) -> bool:
     """Whether there are several recordings of one channel each, and the model refused all for their receivers."""
-    single = all(isinstance(job.content, Capture) and job.content.channels == 1 for job in jobs)
+    single = all(isinstance(job.content, Capture) and job.content.num_channels == 1 for job in jobs)
     codes = {one.result.problem.code if isinstance(one.result, LocalizationError) else None for one in results}
     return len(jobs) > 1 and single and codes == {ErrorCode.RECEIVER_MISMATCH}
 

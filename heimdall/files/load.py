@@ -12,7 +12,7 @@ from heimdall.files.combine import open_as_scene, open_together
 from heimdall.files.fitting import fit, read_best
 from heimdall.files.readers.raw_iq import STDIN, open_stdin
 from heimdall.files.reading import Loaded, ReadOptions
-from heimdall.files.samples import implausible
+from heimdall.files.samples import Interleaved, JoinedSamples, implausible
 from heimdall.files.sources import Source, open_sources, with_options
 from heimdall.wire.time import NANOSECONDS
 
@@ -63,7 +63,8 @@ def load_scenes(
             yield _load(session, options, limit_bytes)
         return
     for file in files:
-        loaded = _load(sources := _open(file, options), options, limit_bytes)
+        sources = _open(file, options)
+        loaded = _load([*map(_decoding, sources)] if limit_bytes is None else sources, options, limit_bytes)
         if options.receivers[1:] and not isinstance(sources[0], Aligned):
             ids = ", ".join(one.id for one in options.receivers)
             note = f"{loaded.name}: the order decides which channel is which receiver: {ids}"
@@ -73,6 +74,16 @@ def load_scenes(
 
 def _open(file: str | Path, options: ReadOptions) -> list[Source]:
     return [with_options(open_stdin(options), options)] if str(file) == STDIN else open_sources(Path(file), options)
+
+
+def _decoding(source: Source) -> Source:
+    """Have `cf32_le` read as an array, so that its bytes are not held beside it.
+
+    Other datatypes stay bytes: a job's digest and the level at which it counts as clipped depend on them.
+    """
+    if isinstance(source, Aligned) or not isinstance(source.samples, Interleaved):
+        return source
+    return replace(source, samples=JoinedSamples((source.samples,))) if source.samples.datatype == "cf32_le" else source
 
 
 def _sessions(spans: Sequence[Aligned]) -> list[list[Aligned]]:

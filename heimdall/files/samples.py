@@ -209,7 +209,7 @@ class ArraySamples:
 
 @dataclass(frozen=True, eq=False)
 class JoinedSamples:
-    """The samples of files that continue each other."""
+    """The samples of one file, or of files that continue each other, decoded piecewise into one array."""
 
     parts: tuple["Samples", ...]
     datatype: str = "cf32_le"
@@ -230,8 +230,13 @@ class JoinedSamples:
 
     def read(self, first: int, count: int) -> NDArray[np.complex64]:
         """Read samples as an array (R, count)."""
-        pieces = _pieces(self._starts, first, count)
-        return np.concatenate([self.parts[index].decoded(at, length) for index, at, length in pieces], axis=1)
+        out = np.empty((self.channels, min(count, self.length - first)), np.complex64)
+        step = max(1, _READ_BYTES // (out.itemsize * self.channels))
+        for done in range(0, out.shape[1], step):
+            pieces = _pieces(self._starts, first + done, min(step, count - done))
+            decoded = [self.parts[index].decoded(at, length) for index, at, length in pieces]
+            np.concatenate(decoded, axis=1, out=out[:, done : done + step])
+        return out
 
     def decoded(self, first: int, count: int) -> NDArray[np.complex64]:
         """The same as `read`."""

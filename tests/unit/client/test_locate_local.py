@@ -3,6 +3,8 @@
 import json
 import shutil
 import socket
+import tracemalloc
+from dataclasses import replace
 from pathlib import Path
 
 import numpy as np
@@ -11,8 +13,10 @@ from geographiclib.geodesic import Geodesic
 from typer.testing import CliRunner
 
 from examples import aircraft
+from heimdall import ReadOptions, Window, load, locate
 from heimdall.cli import app
 from heimdall.commands.common import backend
+from tests.support.networks import Layout
 from tests.support.real_data import real_data
 
 EXAMPLES = Path(__file__).parents[3] / "examples"
@@ -165,3 +169,41 @@ def test_no_hint_if_the_files_are_not_one_per_receiver(change: tuple[str, str]) 
     ran = heimdall(f"locate --local {raw_files().replace(*change)}")
     assert ran.exit_code == 1
     assert "give --receivers" not in ran.stderr
+
+
+def write_scene(samples, repeats=1, datatype="cf32_le", peak=0.5):
+    """Write four interleaved channels as `x.sigmf-data`, and return its size."""
+    layout = Layout.random(np.random.default_rng(0), 4, 50e3)
+    capture = layout.capture(layout.ground_m(), samples=samples)
+    values = np.ascontiguousarray(capture.array()).view(np.float32)
+    iq = np.clip(values * np.float32(peak / np.abs(values).max()), -0.9, 1)
+    capture = replace(capture, samples=iq.view(np.complex64), datatype=datatype, channels=None)
+    Path("x.sigmf-meta").write_text(json.dumps(capture.metadata()))
+    return Path("x.sigmf-data").write_bytes(capture.body() * repeats)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("window", ["", "--samples 5000000"])
+def test_a_long_file_of_floats_is_held_once(window):
+    """Its bytes are not kept beside the decoded samples."""
+    size = write_scene(1 << 16, repeats=80)
+    tracemalloc.start()
+    ran = heimdall(f"locate --local {window} x.sigmf-meta")
+    _, peak = tracemalloc.get_traced_memory()
+    tracemalloc.stop()
+    assert ran.exit_code == 0
+    assert peak < 1.75 * size
+
+
+@pytest.mark.parametrize("datatype", ["cf32_le", "ci16_le"])
+def test_a_file_gives_the_result_of_its_bytes(datatype, monkeypatch):
+    """Fix, digest and the flag `clipped` are the same however it is read, and `load` returns the bytes."""
+    monkeypatch.setattr("heimdall.files.samples._READ_BYTES", 100_000)
+    write_scene(1 << 14, datatype=datatype, peak=3)
+    capture = load("x.sigmf-meta", ReadOptions(window=Window(samples=1 << 14))).capture
+    assert capture.samples == Path("x.sigmf-data").read_bytes()
+    expected = locate(capture).model_dump(mode="json")
+    found = json.loads(heimdall("locate --local --json x.sigmf-meta").stdout)
+    assert "clipped" in found["flags"]
+    for key in ("position", "covariance_m2", "flags", "arrivals", "input_digest"):
+        assert found[key] == expected[key]

@@ -36,8 +36,9 @@ if TYPE_CHECKING:
         PortUnavailable,
         PublishRefused,
     )
-    from heimdall.files.load import load
+    from heimdall.files.load import load, load_together
     from heimdall.files.reading import Loaded, ReadOptions, Window
+    from heimdall.files.receivers import read_receivers
     from heimdall.files.windows import cut
     from heimdall.locating.local import Locator, locate
     from heimdall.options import JobOptions, PublishOptions
@@ -85,7 +86,9 @@ __all__ = [
     "cut",
     "follow",
     "load",
+    "load_together",
     "locate",
+    "read_receivers",
     "receiver",
 ]
 
@@ -112,8 +115,9 @@ _MODULES: Final = {
         "PortUnavailable",
         "PublishRefused",
     ),
-    "files.load": ("load",),
+    "files.load": ("load", "load_together"),
     "files.reading": ("Loaded", "ReadOptions", "Window"),
+    "files.receivers": ("read_receivers",),
     "files.windows": ("cut",),
     "locating.local": ("Locator", "locate"),
     "options": ("JobOptions", "PublishOptions"),

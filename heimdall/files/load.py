@@ -1,7 +1,8 @@
 """Read files of any supported format as captures to locate."""
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import replace
+from os import PathLike
 from pathlib import Path
 from typing import Final
 
@@ -33,14 +34,31 @@ def load(file: str | Path, options: ReadOptions | None = None) -> Loaded:
 
     Raises:
         CaptureError: the file cannot be read as IQ; the message says what would be right.
+        TypeError: several files are given; `load_together` reads those.
     """
+    if _is_several(file):
+        raise TypeError("load reads one file; for one file per receiver, use heimdall.load_together(files, options)")
     options = options or ReadOptions()
     return _load(_open(file, options), options, JOB_BYTES if options.window.is_open else None)
 
 
-def load_together(files: Sequence[Path], options: ReadOptions) -> Loaded:
-    """Like `load`, for several single-channel files that form one scene."""
-    return _load(open_together(files, options), options, JOB_BYTES if options.window.is_open else None)
+def load_together(files: Iterable[str | Path], options: ReadOptions | None = None) -> Loaded:
+    """Like `load`, for the files that several receivers recorded at the same time, each with one channel.
+
+    Args:
+        files: matched to `options.receivers` by their names, or else by their order.
+        options: what the files themselves do not say.
+
+    Raises:
+        CaptureError: a file cannot be read as IQ, or the files do not form one scene.
+        TypeError: a single path is given; `load` reads that.
+    """
+    if not _is_several(files):
+        raise TypeError("load_together reads a list of files; for one file, use heimdall.load(file, options)")
+    options, paths = options or ReadOptions(), [Path(file) for file in files]
+    if not paths:
+        raise CaptureError("no files are given: load_together needs one for each receiver")
+    return _load(open_together(paths, options), options, JOB_BYTES if options.window.is_open else None)
 
 
 def load_scenes(
@@ -70,6 +88,10 @@ def load_scenes(
             note = f"{loaded.name}: the order decides which channel is which receiver: {ids}"
             loaded = replace(loaded, notes=(*loaded.notes, note))
         yield loaded
+
+
+def _is_several(files: object) -> bool:
+    return isinstance(files, Iterable) and not isinstance(files, str | bytes | PathLike)
 
 
 def _open(file: str | Path, options: ReadOptions) -> list[Source]:

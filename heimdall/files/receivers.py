@@ -56,7 +56,7 @@ class AliasedReceiver(Receiver):
     aliases: tuple[str, ...] = Field((), exclude=True)
 
 
-def read_receivers(path: Path) -> tuple[Receiver, ...]:
+def read_receivers(path: str | Path) -> tuple[Receiver, ...]:
     """Read receivers from GeoJSON or a CSV table.
 
     A GeoJSON feature's id is its `id`, or its property `id` or `name`. Its properties `time_error_ns`, `time_sigma_ns`
@@ -66,7 +66,7 @@ def read_receivers(path: Path) -> tuple[Receiver, ...]:
         CaptureError: the file is missing or has another format; the message names the feature or the line.
     """
     where = f"--receivers {path}"
-    text = read_text(path, where)
+    text = read_text(Path(path), where)
     if text.lstrip()[:1] in {"{", "["}:
         found = tuple(_features(parse_json(text.encode(), where), where))
     else:

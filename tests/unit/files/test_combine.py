@@ -6,9 +6,8 @@ from pathlib import Path
 import numpy as np
 import pytest
 
-from heimdall import CaptureError, ReadOptions, Window, receiver
+from heimdall import CaptureError, ReadOptions, Window, load, load_together, read_receivers, receiver
 from heimdall.files.combine import is_one_scene, open_together
-from heimdall.files.load import load_together
 from heimdall.files.sources import check
 from heimdall.wire.time import parse_datetime_ns
 from tests.unit.files.test_formats import kiwi
@@ -129,3 +128,20 @@ def test_three_real_kiwis_are_one_scene(recordings: Path) -> None:
     assert all(50 < (one.time_sigma_ns or 0) < 100 for one in loaded.capture.receivers)
     assert loaded.capture.capture_time is not None
     assert parse_datetime_ns(loaded.capture.capture_time) == 1_597_301_540_769_799_651
+
+
+def test_paths_may_be_text(files: list[Path], tmp_path: Path) -> None:
+    """The package's own `read_receivers` and `load_together` take strings."""
+    (tmp_path / "rx.csv").write_text("id,lat,lon\nA1,45,7\nB2,46,7\nC3,47,7\n")
+    options = ReadOptions(receivers=read_receivers(str(tmp_path / "rx.csv")))
+    assert [one.id for one in load_together(map(str, files), options).capture.receivers] == ["C3", "A1", "B2"]
+
+
+def test_the_wrong_loader_names_the_right_one(files: list[Path]) -> None:
+    """A list is for `load_together`, one path for `load`, and an empty list for neither."""
+    with pytest.raises(TypeError, match=r"use heimdall\.load_together\("):
+        load(files)  # type: ignore[arg-type]
+    with pytest.raises(TypeError, match=r"use heimdall\.load\("):
+        load_together(str(files[0]))
+    with pytest.raises(CaptureError, match="no files"):
+        load_together([])

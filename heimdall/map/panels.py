@@ -7,7 +7,7 @@ from heimdall.map.feeds import Feeds
 from heimdall.map.state import LiveState
 from heimdall.map.workers import ASK_EVERY_S, Workers
 from heimdall.output.event_data import problem_id, problem_lines
-from heimdall.output.terminal import format_age
+from heimdall.output.terminal import format_age, format_model
 from heimdall.wire.text import printable
 
 _SHOWN: Final = 50
@@ -93,7 +93,7 @@ def model_rows(state: LiveState, now_s: float) -> list[Row]:
     return [
         {
             "id": "/".join(key),
-            "model": f"{seen.model.name} version {seen.model.version} ({seen.model.alias})",
+            "model": format_model(seen.model),
             "results": seen.results,
             "last": _ago(now_s - seen.seen_s),
         }

@@ -5,7 +5,7 @@ from typing import Final
 import numpy as np
 
 from heimdall.geo.ellipse import ErrorEllipse, chi_square_scale, principal_axes
-from heimdall.output.terminal import details, format_cause, format_decimal, format_length
+from heimdall.output.terminal import details, format_cause, format_decimal, format_length, format_model
 from heimdall.tracking.track import TrackPoint
 from heimdall.wire.events import SampleResult
 from heimdall.wire.problems import Problem
@@ -67,7 +67,6 @@ def ellipse_ring(centre: Coordinates | TrackPoint, ellipse: Ellipse | ErrorEllip
 
 def fix_rows(fix: Fix, job: JobFields) -> list[tuple[str, str]]:
     """Labels and texts that describe a fix on a map."""
-    model = job.model
     rows = [("Position", format_decimal(fix.position))]
     for ellipse in sorted(fix.ellipses, key=lambda ellipse: -ellipse.confidence):
         axes = f"{format_length(ellipse.semi_major_m)} x {format_length(ellipse.semi_minor_m)}"
@@ -77,7 +76,7 @@ def fix_rows(fix: Fix, job: JobFields) -> list[tuple[str, str]]:
     rows += [(label.capitalize(), value) for label, value in details(fix)]
     if job.center_frequency_hz is not None:
         rows.append(("Frequency", f"{job.center_frequency_hz / 1e6:.6f} MHz"))
-    return [*rows, ("Model", f"{model.name} version {model.version} ({model.alias})")]
+    return [*rows, ("Model", format_model(job.model))]
 
 
 def problem_lines(problem: Problem) -> list[str]:

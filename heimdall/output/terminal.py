@@ -129,6 +129,13 @@ def format_capture(job: JobFields) -> str | None:
     return f"{job.capture_time}, {format_age(job.age_ms)} before it was located"
 
 
+def format_model(model: ModelReference, *, with_digest: bool = False) -> str:
+    """A model's name, version and alias. A local model is in no registry, so it has no version to show."""
+    version = "" if model.version == model.alias == "local" else f" version {model.version}"
+    digest = f", {model.digest[:_DIGEST_SHOWN]}" if with_digest else ""
+    return f"{model.name}{version} ({model.alias}{digest})"
+
+
 def format_cause(problem: Problem) -> str:
     """A problem's code, and its reason if it has one."""
     return f"{problem.code}, {problem.reason}" if problem.reason else problem.code
@@ -232,7 +239,7 @@ def _ellipse_table(ellipses: Sequence[Ellipse]) -> Table:
 
 
 def _job_lines(answer: JobResult) -> list[RenderableType]:
-    lines = [_line("model", _model(answer.model))]
+    lines = [_line("model", format_model(answer.model, with_digest=True))]
     if captured := format_capture(answer):
         lines.append(_line("captured", captured))
     if answer.session_id is not None:
@@ -241,12 +248,6 @@ def _job_lines(answer: JobResult) -> list[RenderableType]:
     lines.append(_line("took", f"{answer.timings_ms.total:.1f} ms"))
     lines.append(_line("of these", _stages(answer.timings_ms)))
     return [*lines]
-
-
-def _model(model: ModelReference) -> str:
-    """A local model is in no registry, so it has no version to show."""
-    version = "" if model.version == model.alias == "local" else f" version {model.version}"
-    return f"{model.name}{version} ({model.alias}, {model.digest[:_DIGEST_SHOWN]})"
 
 
 def _stages(timings: Timings) -> str:

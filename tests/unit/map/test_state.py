@@ -10,7 +10,7 @@ from heimdall.map.feeds import Feeds
 from heimdall.map.panels import error_rows, model_rows, panel, status, worker_note, worker_rows
 from heimdall.map.state import LiveState, MapLimits
 from heimdall.map.workers import ASK_EVERY_S, Workers
-from heimdall.output.event_data import problem_lines
+from heimdall.output.event_data import fix_rows, problem_lines
 from heimdall.wire.control import CommandReply, ServedVersion
 from heimdall.wire.events import COMPLETE, FAILED, CompleteEvent, FailedEvent
 from heimdall.wire.problems import ErrorCode
@@ -387,3 +387,12 @@ def test_track_and_second_position_are_drawn_beside_the_fix() -> None:
     assert (late["track"], lone["track"], late["second"]) == (None, None, None)
     assert lone["second"]["at"] == [-17.0, 179.99]
     assert all(179.9 < longitude < 180.1 for _, longitude in lone["second"]["ring"])
+
+
+def test_a_local_model_has_no_version_on_the_maps() -> None:
+    """Neither in the panel nor in the rows of a fix, which both maps show."""
+    event = fix(model=result("j").model.model_dump() | {"name": "builtin", "version": "local", "alias": "local"})
+    state = LiveState(MapLimits())
+    state.add(event, now_s=100.0)
+    assert model_rows(state, 100.0)[0]["model"] == "builtin (local)"
+    assert ("Model", "builtin (local)") in fix_rows(event.data, event.data)

@@ -123,7 +123,8 @@ ERROR_TABLE: Final[dict[ErrorCode, ErrorRow]] = {
         ErrorRow(
             ErrorCode.RECEIVER_MISMATCH,
             "The model does not accept these receivers",
-            "Compare ids, positions (longitude first) and number of receivers with the model's contract.",
+            "Correct or add what the error names. The model's contract says which receivers it takes, and what each "
+            "must state.",
         ),
         ErrorRow(
             ErrorCode.JOB_ID_CONFLICT,

@@ -207,3 +207,12 @@ def test_a_file_gives_the_result_of_its_bytes(datatype, monkeypatch):
     assert "clipped" in found["flags"]
     for key in ("position", "covariance_m2", "flags", "arrivals", "input_digest"):
         assert found[key] == expected[key]
+
+
+def test_a_missing_time_sigma_is_not_blamed_on_positions():
+    """The detail names the option, and the remedy points to the detail."""
+    np.save("x.npy", np.full((3, 48_000), 0.1, np.complex64))
+    ran = heimdall(f"locate --local --rate 48k {THREE} x.npy")
+    assert "--time-sigma 100ns" in ran.output
+    assert "what to do: Correct or add what the error names" in ran.output
+    assert "longitude" not in ran.output

@@ -39,6 +39,14 @@ _REASONS: Final = {
     "poor_geometry": "poor geometry of the receivers",
     "unfamiliar": "unlike the training data",
 }
+_QUANTITIES: Final = {
+    "inconsistent": "consistency",
+    "unfamiliar": "unfamiliarity",
+    "dop": "dilution",
+    "gap_deg": "gap in degrees",
+    "axis_ratio": "axis ratio",
+}
+"""What a check compares with its limit, by its `value` or else its flag."""
 _BEYOND_HORIZON_M: Final = 500e3
 """Receivers farther apart than this rarely hear one transmitter on the ground, except on long and short waves."""
 
@@ -239,7 +247,7 @@ class _Evidence:
             values["dop"] = math.inf
         found = {check.flag: _value(check, self._row, values) for check in checks}
         raised = [check for check in checks if check.raised(found[check.flag])]
-        notes = [*(f"{_REASONS[check.flag]}: {found[check.flag]:.3g}, {check.limit}" for check in raised), *warnings]
+        notes = [*(_reason(check, found[check.flag]) for check in raised), *warnings]
         heard = int(self._heard.sum())
         flags: list[str] = [check.flag for check in raised]
         if "inconsistent" in found.keys() - flags and heard <= UNAMBIGUOUS_RECEIVERS:
@@ -344,6 +352,11 @@ def _second_members(second: Estimate, confidences: Sequence[float]) -> Members:
         "covariance_m2": second.covariance_m2,
         "ellipses": list(map(ellipse_members, ellipses)),
     }
+
+
+def _reason(check: Check, value: float | None) -> str:
+    quantity = _QUANTITIES.get(check.value or check.flag, check.output or "unfamiliarity")
+    return f"{_REASONS[check.flag]}: {quantity} {value:.3g}, {check.limit}"
 
 
 def _value(check: Check, row: Row, values: Mapping[str, float | None]) -> float | None:

@@ -87,7 +87,7 @@ def test_receivers_that_determine_no_position_are_poor_geometry(tmp_path: Path) 
     assert found.quality is not None
     assert found.quality.dop is None
     assert "poor_geometry" in found.flags
-    assert found.quality.notes == ["poor geometry of the receivers: inf, above 4"]
+    assert found.quality.notes == ["poor geometry of the receivers: dilution inf, above 4"]
 
 
 def test_jobs_without_named_receivers_have_no_geometry(tmp_path: Path) -> None:
@@ -126,3 +126,20 @@ def test_every_statistic_is_finite_for_silence_noise_and_tones() -> None:
         values = job_statistics(samples.astype(np.complex64))
         assert values.shape == (len(STATISTICS),)
         assert np.isfinite(values).all()
+
+
+@pytest.mark.parametrize(
+    ("check", "start"),
+    [
+        (CONSISTENT, "the receivers disagree: consistency 0, below 0.01"),
+        (CONSISTENT | {"flag": "poor_geometry"}, "poor geometry of the receivers: confidence 0, below 0.01"),
+        (GEOMETRY | {"value": "gap_deg"}, "poor geometry of the receivers: gap in degrees "),
+        (GEOMETRY | {"value": "axis_ratio", "above": 1.3}, "poor geometry of the receivers: axis ratio "),
+        (statistics(200.0, 30.0), "unlike the training data: unfamiliarity "),
+    ],
+)
+def test_a_reason_names_its_quantity(tmp_path: Path, check: dict[str, Any], start: str) -> None:
+    """A figure without a name of its own has that of the graph's output."""
+    quality = result(tmp_path, check, consistency=0.0).quality
+    assert quality is not None
+    assert quality.notes[0].startswith(start)

@@ -225,7 +225,9 @@ def _clock_fault(stream: Stream, *, some_exact: bool) -> str | None:
     if all(one.start_ns is None for one in stream):
         is_sigmf = stream[0].files[0].suffix.lower().startswith(".sigmf")
         return stream[0].clock_fault or (
-            "core:datetime is missing" if is_sigmf else "its start time is unknown (--time)"
+            "core:datetime is missing"
+            if is_sigmf
+            else "its start time is unknown (give it as in --time 2026-01-01T12:00:00Z)"
         )
     calibrated = stream[0].receivers[0].time_error_ns
     return stream[0].clock_fault if some_exact and not calibrated and all(one.clock_fault for one in stream) else None

@@ -145,3 +145,18 @@ def test_the_wrong_loader_names_the_right_one(files: list[Path]) -> None:
         load_together(str(files[0]))
     with pytest.raises(CaptureError, match="no files"):
         load_together([])
+
+
+@pytest.fixture
+def bare(tmp_path: Path) -> list[Path]:
+    """Raw IQ of three receivers, which states neither rate nor time."""
+    paths = [tmp_path / f"{one.id}.cf32" for one in STATIONS]
+    for path in paths:
+        np.full(4096, 0.1, np.complex64).tofile(path)
+    return paths
+
+
+def test_an_unknown_start_time_comes_with_an_example(bare: list[Path]) -> None:
+    """The error shows the option with a value."""
+    with pytest.raises(CaptureError, match=r"start time is unknown .*--time 2026-01-01T12:00:00Z"):
+        load_together(bare, ReadOptions(sample_rate=1e6, receivers=STATIONS))

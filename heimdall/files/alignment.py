@@ -128,7 +128,9 @@ class Aligned:
 
     def notes_at(self, rate: float) -> tuple[str, ...]:
         """Messages for the user about reading at a sample rate."""
-        shared = f"{self.title}: {self.channels} streams share {self.duration_s:.3f} s; brought to {rate:.6f} S/s"
+        shared = f"{self.title}: {self.channels} streams share {self.duration_s:.3f} s"
+        if any(stream.sample_rate != rate for stream in self.streams):
+            shared += f"; brought to {rate:.6f} S/s"
         return (shared, *self.notes)
 
     def _capture(self, start_ns: int, rate: float, count: int, shift_hz: float) -> Capture:

@@ -160,3 +160,11 @@ def test_an_unknown_start_time_comes_with_an_example(bare: list[Path]) -> None:
     """The error shows the option with a value."""
     with pytest.raises(CaptureError, match=r"start time is unknown .*--time 2026-01-01T12:00:00Z"):
         load_together(bare, ReadOptions(sample_rate=1e6, receivers=STATIONS))
+
+
+@pytest.mark.parametrize(("resample", "end"), [(None, " s"), (1e6, " s"), (5e5, "; brought to 500000.000000 S/s")])
+def test_a_rate_is_noted_only_if_it_changes(bare: list[Path], resample: float | None, end: str) -> None:
+    """Files that already have the rate are not said to be brought to it."""
+    options = ReadOptions(sample_rate=1e6, capture_time="2026-01-01T12:00:00Z", receivers=STATIONS, resample=resample)
+    (note,) = (note for note in load_together(bare, options).notes if "streams share" in note)
+    assert note.endswith(end)

@@ -198,7 +198,8 @@ def _confidence(fix: Fix, confidence: float) -> str:
         confidence, default_confidence(*principal_axes(fix.covariance_m2)[:2]), abs_tol=1e-4
     )
     meaning = f"that it is within {CONFIDENCE_RADIUS_M / _KILOMETRE_M:g} km" if derived else "as the model states"
-    return f"{confidence:.0%} {meaning}"
+    doubt = ", but a check doubts this fix: do not rely on it" if is_doubtful(fix) else ""
+    return f"{confidence:.0%} {meaning}{doubt}"
 
 
 def _path(path: SignalPath) -> str:

@@ -10,6 +10,7 @@ from rich.console import Console
 from heimdall.commands.common.messages import stdout
 from heimdall.errors import LocalizationError
 from heimdall.output.cot import cot_event
+from heimdall.output.event_data import fix_rows
 from heimdall.output.streams import failure_row, fix_row
 from heimdall.output.terminal import (
     describe_error,
@@ -159,3 +160,14 @@ def test_only_a_registered_model_has_a_version(version: str, alias: str, shown: 
     """A local one is called local once."""
     model = {"name": "builtin", "version": version, "alias": alias, "digest": f"sha256:{'0123456789abcdef' * 4}"}
     assert f"  model      {shown}\n" in printed(describe_result("a", result("j", model=model)))
+
+
+@pytest.mark.parametrize("confidence", [0.3935, 0.8])
+@pytest.mark.parametrize(
+    ("flag", "doubted"), [("inconsistent", True), ("poor_geometry", True), ("unfamiliar", True), ("stale", False)]
+)
+def test_a_doubted_confidence_says_so(flag: str, confidence: float, *, doubted: bool) -> None:
+    """In the terminal and on the maps, for the default confidence and the model's own."""
+    answer = result("j", confidence=confidence, flags=[flag])
+    for shown in (printed(describe_result("a", answer)), dict(fix_rows(answer, answer))["Confidence"]):
+        assert ("but a check doubts this fix" in shown) == doubted

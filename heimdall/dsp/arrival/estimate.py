@@ -186,8 +186,8 @@ class _Correlator:
         """Measure B recordings (R, N), each relative to one of its rows instead of relative to the mean."""
         offset_hz = self.search(jobs, references) if self.search else np.zeros((len(jobs), len(jobs[0])))
         spectra = np.empty((len(jobs), len(jobs[0]) + bool(self.search), self.bins.frequency_hz.size), np.complex64)
-        for target, *job in zip(spectra, jobs, references, offset_hz, strict=True):
-            self.bins.of_spectrum(self._transform(*job), out=target)
+        for target, iq, reference, offsets_hz in zip(spectra, jobs, references, offset_hz, strict=True):
+            self.bins.of_spectrum(self._transform(iq, reference, offsets_hz), out=target)
         own, delay = (np.arange(len(jobs))[:, None], references[:, None]), None
         if self.search:
             spectra, delay = spectra[:, :-1], _group_delay(spectra[:, -1:], spectra[own])

@@ -18,15 +18,16 @@ from tests.chaos.site import site
 from tests.chaos.world import Scale
 
 OUT: Final = Path("out/chaos")
+SMALL: Final = Scale(jobs=400, rate=100.0, quick=True, soak_minutes=12.0)
+"""A shorter soak cannot tell a leak from the steps of a few MiB in which the allocator grows."""
 
 
 def main(argv: Sequence[str] | None = None) -> int:
     """Run the command."""
     arguments = _parser().parse_args(argv)
-    default = Scale(jobs=400, rate=100.0, quick=True) if arguments.quick else Scale()
-    scale = Scale(
-        arguments.jobs or default.jobs, arguments.rate or default.rate, arguments.quick, arguments.soak_minutes
-    )
+    default = SMALL if arguments.quick else Scale()
+    soak_minutes = arguments.soak_minutes or default.soak_minutes
+    scale = Scale(arguments.jobs or default.jobs, arguments.rate or default.rate, arguments.quick, soak_minutes)
     numbers = arguments.scenarios or (QUICK if arguments.quick else sorted(SCENARIOS))
     kept = finished(arguments.out, scale) if arguments.resume else []
     return run_command(lambda: _break(numbers, scale, arguments.out, _command(argv), kept))
@@ -54,7 +55,7 @@ def _parser() -> argparse.ArgumentParser:
     )
     parser.add_argument("--jobs", type=int, default=0, help="minimum number per scenario")
     parser.add_argument("--rate", type=float, default=0.0, help="jobs per second")
-    parser.add_argument("--soak-minutes", type=float, default=Scale.soak_minutes, help="length of scenario 21")
+    parser.add_argument("--soak-minutes", type=float, default=0.0, help="length of scenario 21")
     parser.add_argument(
         "--resume", action="store_true", help="keep what already succeeded on this commit, with the same options"
     )

@@ -57,8 +57,8 @@ run: $(RUNNABLE) ## Run `heimdall up` with the demo model until Ctrl-C, and keep
 map: $(READY) ## Watch simulated moving transmitters on `heimdall map` until Ctrl-C (NETWORK=northwest, MODEL=power)
 	@$(PYTHON_IN_VENV) -m examples.map.demo $(NETWORK) --model $(MODEL)
 
-# A shared disk can stall for longer than what is measured, so servers and workers keep their files in memory.
-IN_MEMORY = $(shell test -w /dev/shm && echo /dev/shm || echo $${TMPDIR:-/tmp})
+# A shared disk can stall for longer than what is measured, so servers keep their files in memory if 4 GiB are free.
+IN_MEMORY = $(shell test -w /dev/shm && df -Pk /dev/shm | awk 'END { exit $$4 < 4194304 }' && echo /dev/shm || echo $${TMPDIR:-/tmp})
 
 .PHONY: swaps
 swaps: $(READY) ## Change the model 50 times under load on two workers; ends with a line of figures (SWAPS=50)
@@ -66,7 +66,7 @@ swaps: $(READY) ## Change the model 50 times under load on two workers; ends wit
 
 .PHONY: bench
 bench: $(READY) ## Compare the worker with a plain script and its peers; report in out/bench (QUICK=1 BENCH_ARGS=…)
-	@$(PYTHON_IN_VENV) -m bench $(if $(QUICK),--quick) $(BENCH_ARGS)
+	@TMPDIR=$(IN_MEMORY) $(PYTHON_IN_VENV) -m bench $(if $(QUICK),--quick) $(BENCH_ARGS)
 
 .PHONY: bench-quick
 bench-quick: ## Compare it with the plain script only, in under 5 minutes

@@ -1,4 +1,4 @@
-"""Measure throughput and CPU time, either while a queue is drained or while it is kept full.
+"""Measure throughput and CPU time, while a queue is drained, kept full, or flooded.
 
 Only the steady part counts, without the start and without the last, incomplete batches.
 """
@@ -13,13 +13,17 @@ from numpy.typing import NDArray
 from bench.processes import Meter, await_rest, paused
 from bench.subjects import Running
 from bench.traffic.control import Traffic
-from bench.traffic.requests import STEADY_FROM, Drained
+from bench.traffic.requests import Drained
 
 FIRST, LAST = 0.15, 0.95
 """The range of a drain's jobs that counts, as fractions."""
 MIN_JOBS: Final = 384
 """More than all processes of a subject prefetch, so that they share the work."""
 MIN_KEPT: Final = 32
+_WAITING: Final = 256
+"""Jobs in the queue when a load begins."""
+_STEADY_FROM: Final = 0.25
+"""The part of a load's time that passes before its rate is measured."""
 _POLL_S: Final = 0.02
 _WARM_UP_JOBS: Final = 256
 _TIMEOUT_S: Final = 60.0
@@ -76,18 +80,23 @@ def drain(it: Running, traffic: Traffic, count: int) -> Drain:
     return _steady(answers, samples, int(FIRST * count), int(LAST * count) - 1)
 
 
-def kept_full(it: Running, traffic: Traffic, seconds: float) -> Drain:
-    """Publish a new job for every answer, and measure. The number of waiting jobs stays as `fill` left it.
+def loaded(it: Running, traffic: Traffic, seconds: float, rate: float | None = None) -> Drain:
+    """Measure while jobs wait and more are published: at a constant rate, or without one, a job for every answer.
 
     Raises:
         MeasurementFailed: an answer is not a result, or there are too few answers.
     """
+    with paused(it.pids, it.conditions.place.amqp_port):
+        traffic.fill(it.address, _WAITING)
     began = time.monotonic()
-    traffic.keep(seconds)
+    if rate is None:
+        traffic.keep(seconds)
+    else:
+        traffic.flood(rate, seconds)
     answers, samples = _watched(it, traffic)
     it.check()
     at = np.array(answers.at)
-    first = int(np.searchsorted(at, began + STEADY_FROM * seconds))
+    first = int(np.searchsorted(at, began + _STEADY_FROM * seconds))
     if answers.errors or len(at) - first < MIN_KEPT:
         raise MeasurementFailed(f"{it.subject.name}: {len(at)} answers in {seconds:g} s, {answers.errors} failed")
     return _steady(answers, samples, first, len(at) - 1)

@@ -1,4 +1,4 @@
-"""Measure the CPU time of other processes, and pause those connected to the broker."""
+"""Measure the CPU time of other processes, confine them to cores, and pause those connected to the broker."""
 
 import os
 import signal
@@ -82,6 +82,25 @@ def await_rest(roots: Iterable[int], timeout_s: float) -> None:
         if now - before < _AT_REST * _REST_S:
             return
         before = now
+
+
+@contextmanager
+def confined(roots: Iterable[int], cores: Iterable[int]) -> Iterator[None]:
+    """Let these processes and their descendants run on some cores only, until the end of the block."""
+    pids = tree(roots)
+    _allow(pids, set(cores))
+    try:
+        yield
+    finally:
+        _allow(pids, os.sched_getaffinity(0))
+
+
+def _allow(pids: Iterable[int], cores: set[int]) -> None:
+    for pid in pids:
+        with suppress(psutil.NoSuchProcess):
+            for thread in psutil.Process(pid).threads():
+                with suppress(ProcessLookupError):
+                    os.sched_setaffinity(thread.id, cores)
 
 
 @contextmanager

@@ -18,6 +18,8 @@ THROUGHPUT: Final = {"timing": 1.1, "network": 1.1, "tiny": 1.3, "resnet": 0.95}
 CPU: Final = {"timing": 0.7, "builtin": 1.2}
 """Greatest CPU time per job over that of the released worker on `timing`."""
 OVERLOADED: Final = 0.95
+OWN_CORES: Final = "own_cores_"
+"""Begins the names of figures that were measured while the worker had half of the cores to itself."""
 P95_MS: Final = 500.0
 _RESAMPLES: Final = 10_000
 
@@ -85,8 +87,11 @@ def _targets(workload: str, turns: Turns) -> Iterator[tuple[str, Estimate, str]]
         )
     if "p95_ms" not in own:
         return
-    found = estimate(own["overloaded_jobs_per_s"], own["peak_jobs_per_s"])
-    yield f"at 120 % load, jobs/s ≥ {OVERLOADED} times the peak", found, found.verdict(least=OVERLOADED)
+    texts = {"": f"at 120 % load, jobs/s ≥ {OVERLOADED} times the peak", OWN_CORES: "the same, on cores of its own"}
+    for prefix, text in texts.items():
+        if f"{prefix}peak_jobs_per_s" in own:
+            found = estimate(own[f"{prefix}overloaded_jobs_per_s"], own[f"{prefix}peak_jobs_per_s"])
+            yield text, found, found.verdict(least=OVERLOADED)
     found = estimate(own["p95_ms"])
     yield f"at 70 % load, p95 ≤ {P95_MS:g} ms", found, found.verdict(most=P95_MS)
     if peers:

@@ -1,5 +1,6 @@
 """Measure the subjects of a workload in pairs: all stay alive, and take short turns in a rotating order."""
 
+import os
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack
@@ -9,11 +10,11 @@ from typing import Final
 
 import numpy as np
 
-from bench.drain import MeasurementFailed, drain, fitting_count, kept_full
+from bench.drain import MeasurementFailed, drain, fitting_count, loaded
 from bench.equal import check_outcomes
 from bench.place import Place
-from bench.processes import await_rest, paused
-from bench.report import Turns
+from bench.processes import await_rest, confined
+from bench.report import OWN_CORES, Turns
 from bench.subjects import HEIMDALL, RunConditions, Running, Subject, running
 from bench.traffic.control import Traffic
 from bench.workloads import WORKLOADS, Workload
@@ -22,8 +23,7 @@ from worker.stack import LocalStackError
 CONNECTIONS: Final = 100
 NORMAL, OVERLOAD = 0.7, 1.2
 """Offered loads, as shares of the worker's peak rate."""
-_WAITING: Final = 256
-"""Jobs under way while the peak rate is measured."""
+_FIGURES: Final = ("jobs_per_s", "cpu_us", "broker_cpu_us")
 _FAILURES: Final = (MeasurementFailed, LocalStackError, RuntimeError, OSError)
 _REST_S: Final = 20.0
 
@@ -67,7 +67,7 @@ class Contest:
             for order in self._orders(alive):
                 for it in order:
                     found = drain(it, self.traffic, count)
-                    for figure in ("jobs_per_s", "cpu_us", "broker_cpu_us"):
+                    for figure in _FIGURES:
                         turns[it.subject.name][figure].append(getattr(found, figure))
             if under_load:
                 self._under_load([it for it in alive if it.subject.kind != "commit"], turns)
@@ -91,27 +91,36 @@ class Contest:
             yield [*alive[first:], *alive[:first]]
 
     def _under_load(self, alive: Sequence[Running], turns: Turns) -> None:
-        """In each round: the worker's peak rate, its rate when overloaded, and everyone's p95 at the normal load.
+        """The worker's peak rate and its rate when overloaded, in pairs; then everyone's p95 at the normal load.
 
         The load generator takes a part of the cores here, so the peak is lower than the rate of a drain.
         """
         worker, own = alive[0], turns[HEIMDALL.name]
+        cores, others = sorted(os.sched_getaffinity(0)), [*self.place.broker_pids, *self.place.store_pids]
+        half = len(cores) // 2
+        self.traffic.connect(CONNECTIONS)
+        for _ in range(self.rounds):
+            self._overload(worker, own)
+            if half:
+                with confined(worker.pids, cores[half:]), confined([*others, self.traffic.pid], cores[:half]):
+                    self._overload(worker, own, OWN_CORES)
+        rate = NORMAL * median(own["peak_jobs_per_s"])
         for order in self._orders(alive):
-            with paused(worker.pids, self.place.amqp_port):
-                self.traffic.fill(worker.address, _WAITING)
-            own["peak_jobs_per_s"].append(kept_full(worker, self.traffic, 2 * self.turn_s).jobs_per_s)
-            self._rest(worker)
-            peak = own["peak_jobs_per_s"][-1]
-            overloaded = self.traffic.open_loop(worker.address, OVERLOAD * peak, 2 * self.turn_s, CONNECTIONS)
-            own["overloaded_jobs_per_s"].append(overloaded.jobs_per_s)
-            self._rest(worker)
             for it in order:
-                rate = NORMAL * median(own["peak_jobs_per_s"])
-                found = self.traffic.open_loop(it.address, rate, 1.5 * self.turn_s, CONNECTIONS)
-                turns[it.subject.name]["p95_ms"].append(1000 * float(np.quantile(found.latencies_s, 0.95)))
+                latencies_s = self.traffic.latencies(it.address, rate, 1.5 * self.turn_s)
+                turns[it.subject.name]["p95_ms"].append(1000 * float(np.quantile(latencies_s, 0.95)))
                 self._rest(it)
 
+    def _overload(self, worker: Running, figures: dict[str, list[float]], prefix: str = "") -> None:
+        peak = loaded(worker, self.traffic, 2 * self.turn_s)
+        self._rest(worker)
+        overloaded = loaded(worker, self.traffic, 2 * self.turn_s, OVERLOAD * peak.jobs_per_s)
+        self._rest(worker)
+        for name, found in (("peak", peak), ("overloaded", overloaded)):
+            for figure in _FIGURES:
+                figures[f"{prefix}{name}_{figure}"].append(getattr(found, figure))
+
     def _rest(self, it: Running) -> None:
-        await_rest(it.pids, _REST_S)
+        await_rest([*it.pids, *self.place.broker_pids], _REST_S)
         it.check()
         self.place.forget_results()

@@ -14,14 +14,20 @@ from typing import Any
 import uvloop
 
 from bench.traffic.generator import JobSource
-from bench.traffic.requests import Address, Drained, OpenLoop
+from bench.traffic.requests import Address, Drained
+from worker.memory import tune_memory
 
 
 class Traffic:
     """The interface to the load generator, created by `traffic`."""
 
-    def __init__(self, pipe: "Connection[Any, Any]") -> None:
+    def __init__(self, pipe: "Connection[Any, Any]", pid: int) -> None:
         self._pipe = pipe
+        self.pid = pid
+
+    def connect(self, connections: int) -> None:
+        """Open the connections that `flood` and `latencies` publish on, each with its own phase."""
+        self._ask("connect", connections)
 
     def fill(self, to: Address, count: int) -> None:
         """Publish jobs, and wait for their confirms."""
@@ -31,17 +37,21 @@ class Traffic:
         """Start to publish a job for each answer, for this long. `answers` returns the results."""
         self._pipe.send(("keep", seconds))
 
+    def flood(self, rate: float, seconds: float) -> None:
+        """Start to publish at a constant rate, to where `fill` did. `answers` returns the results."""
+        self._pipe.send(("flood", rate, seconds))
+
     def expect(self, count: int, timeout_s: float) -> None:
         """Start to wait for the answers to the jobs of `fill`. `answers` returns them."""
         self._pipe.send(("drain", count, timeout_s))
 
     def answers(self, wait_s: float) -> Drained | None:
-        """The results of `keep` or `expect`, or None if they are not complete within `wait_s`."""
+        """The results of `keep`, `flood` or `expect`, or None if they are not complete within `wait_s`."""
         return self._read() if self._pipe.poll(wait_s) else None
 
-    def open_loop(self, to: "Address", rate: float, seconds: float, connections: int) -> OpenLoop:
-        """Publish at a constant rate over many connections, each with its own phase, then wait for the last answers."""
-        return self._ask("open_loop", to, rate, seconds, connections)  # type: ignore[no-any-return]
+    def latencies(self, to: Address, rate: float, seconds: float) -> list[float]:
+        """Publish at a constant rate. Seconds count from when each job was due, so a late generator hides no stall."""
+        return self._ask("latencies", to, rate, seconds)  # type: ignore[no-any-return]
 
     def _ask(self, *words: Any) -> Any:
         self._pipe.send(words)
@@ -66,8 +76,9 @@ def traffic(url: str) -> Iterator[Traffic]:
     process = context.Process(target=_main, args=(url, theirs), daemon=True)
     process.start()
     theirs.close()
+    assert process.pid is not None
     try:
-        yield Traffic(ours)
+        yield Traffic(ours, process.pid)
     finally:
         process.terminate()
         process.join()
@@ -75,6 +86,7 @@ def traffic(url: str) -> Iterator[Traffic]:
 
 def _main(url: str, pipe: "Connection[Any, Any]") -> None:
     signal.signal(signal.SIGINT, signal.SIG_IGN)  # The benchmark handles Ctrl-C, and ends this process.
+    tune_memory()  # Otherwise each copy of a large body costs a page fault every 4 KiB.
     with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
         source = JobSource(url)
         while True:

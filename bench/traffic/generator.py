@@ -19,13 +19,15 @@ from yarl import URL
 from bench.peers import PEERS, Wire
 from bench.peers.peer import as_published
 from bench.recipe import RawJob
-from bench.traffic.requests import REPLY_TO, STEADY_FROM, Address, Drained, OpenLoop
+from bench.traffic.requests import REPLY_TO, Address, Drained
 from bench.workloads import WORKLOADS
 
 PUBLISHED_AT_ONCE: Final = 64
 BODIES: Final = 64
 """Number of different recordings. A mark in the first sample makes each job's body unique, so that no cache has it."""
 LAST_ANSWERS_S: Final = 10.0
+_AFTER_FILL: Final = 10**9
+"""Number of the first job that follows those of `fill`."""
 _SEED: Final = 5
 
 
@@ -74,7 +76,7 @@ class JobSource:
 
     async def keep(self, seconds: float) -> Drained:
         """Publish a job for each answer. Returns all answers since `fill`."""
-        ends, replaced, number = time.monotonic() + seconds, len(self._drained.at), 10**9
+        ends, replaced, number = time.monotonic() + seconds, len(self._drained.at), _AFTER_FILL
         publishing: set[asyncio.Task[None]] = set()
         while (left := ends - time.monotonic()) > 0:
             self._news.clear()
@@ -88,26 +90,33 @@ class JobSource:
         await asyncio.gather(*publishing)
         return self._drained
 
-    async def open_loop(self, to: Address, rate: float, seconds: float, connections: int) -> OpenLoop:
-        """Publish at a constant rate over many connections, then wait for the last answers."""
-        await self._open(connections)
-        self._begin(to)
-        due, line = schedule(rate, seconds, connections)
+    async def connect(self, connections: int) -> None:
+        """Open the connections of `flood` and `latencies`."""
+        while len(self._lines) < connections:
+            self._lines.append(await self._line(confirms=False))
         gc.collect()
         gc.freeze()
-        began = time.monotonic() + 0.1
-        await self._publish_when_due(began, due, line)
+
+    async def flood(self, rate: float, seconds: float) -> Drained:
+        """Publish at a constant rate. Returns all answers since `fill`."""
+        await self._publish_when_due(rate, seconds)
+        return self._drained
+
+    async def latencies(self, to: Address, rate: float, seconds: float) -> list[float]:
+        """Publish at a constant rate, then wait for the last answers."""
+        self._begin(to)
+        await self._publish_when_due(rate, seconds)
         await self._last_answers()
         if self._drained.errors:
-            raise RuntimeError(f"{self._drained.errors} of {len(due)} jobs were answered with an error")
-        steady = sum(began + STEADY_FROM * seconds < at <= began + seconds for at in self._drained.at)
-        unanswered = [time.monotonic() - at for at in self._due.values()]
-        return OpenLoop(steady / ((1 - STEADY_FROM) * seconds), [*self._latencies, *unanswered])
+            raise RuntimeError(f"{self._drained.errors} jobs were answered with an error")
+        return [*self._latencies, *(time.monotonic() - at for at in self._due.values())]
 
-    async def _publish_when_due(self, began: float, due: NDArray[np.float64], line: NDArray[np.intp]) -> None:
+    async def _publish_when_due(self, rate: float, seconds: float) -> None:
         """Publish each job at its scheduled time, regardless of answers."""
+        due, line = schedule(rate, seconds, len(self._lines))
         pending: set[asyncio.Task[None]] = set()
-        for number, (offset, place) in enumerate(zip(due.tolist(), line.tolist(), strict=True)):
+        began = time.monotonic()
+        for number, (offset, place) in enumerate(zip(due.tolist(), line.tolist(), strict=True), _AFTER_FILL):
             at = began + offset
             if (pause := at - time.monotonic()) > 0:
                 await asyncio.sleep(pause)
@@ -131,10 +140,6 @@ class JobSource:
             self._workload, self._sigmf, self._bodies = to.workload, known.sigmf, _bodies(to.workload)
             self._marked = known.marked
         self._encode = next((peer.encode for peer in PEERS if peer.name == to.peer), as_published)
-
-    async def _open(self, connections: int) -> None:
-        while len(self._lines) < connections:
-            self._lines.append(await self._line(confirms=False))
 
     async def _line(self, *, confirms: bool) -> _Line:
         # No heartbeats, because the event loop does not run between two requests.

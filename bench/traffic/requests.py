@@ -4,8 +4,6 @@ from dataclasses import dataclass, field
 from typing import Final
 
 REPLY_TO: Final = "amq.rabbitmq.reply-to"
-STEADY_FROM: Final = 0.25
-"""The part of a load's time that passes before its rate is measured."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -34,16 +32,3 @@ class Drained:
 
     at: list[float] = field(default_factory=list)
     errors: int = 0
-
-
-@dataclass(slots=True)
-class OpenLoop:
-    """Result of a load at a constant rate.
-
-    Attributes:
-        jobs_per_s: rate of the answers.
-        latencies_s: from the time when each job was due, so that a late generator hides no stall.
-    """
-
-    jobs_per_s: float
-    latencies_s: list[float]

@@ -1,5 +1,6 @@
 """Processor time of processes, and the steady part of a drain."""
 
+import os
 import subprocess
 import sys
 
@@ -7,7 +8,7 @@ import numpy as np
 import pytest
 
 from bench.drain import _steady
-from bench.processes import Meter, await_rest, cpu_s, paused, tree
+from bench.processes import Meter, await_rest, confined, cpu_s, paused, tree
 from bench.traffic.requests import Drained
 
 BUSY = (
@@ -48,6 +49,15 @@ def test_only_who_talks_to_the_port_is_paused() -> None:
             assert child.stdout is not None
             assert child.stdout.readline() == b"done\n"
         child.communicate()
+
+
+def test_confinement_ends_with_its_block() -> None:
+    """Afterwards the process has all cores again."""
+    cores = os.sched_getaffinity(0)
+    with subprocess.Popen([sys.executable, "-c", "import sys; sys.stdin.read()"], stdin=subprocess.PIPE) as child:
+        with confined([child.pid], [max(cores)]):
+            assert os.sched_getaffinity(child.pid) == {max(cores)}
+        assert os.sched_getaffinity(child.pid) == cores
 
 
 def test_rest_is_when_the_work_is_done() -> None:

@@ -7,6 +7,7 @@ import onnx
 import pytest
 
 from heimdall.doctor.finding import State
+from heimdall.solver import BUILTIN
 from tests.support.deadly_graphs import endless, greedy
 from tests.support.graphs import LINEAR, Shape, contract, mask_input, mel_input, record, tensor_golden, write
 from tests.unit.commands.models import (
@@ -40,6 +41,18 @@ def test_a_good_model_passes_every_check(tmp_path):
     assert report.facts["opset"] == 17
     assert only(report, "batch").figures["items"] == 32
     assert set(only(report, "timing").figures["run_ms"]) == {"1", "2", "4"}
+
+
+def test_arrivals_are_expected_without_a_batch_axis(tmp_path):
+    """As for a recording; only tensors have one."""
+    graph = onnx.load(BUILTIN)
+    document = json.loads(graph.metadata_props[0].value)
+    golden = next(one for one in document["golden"] if "arrivals" in one)
+    document["golden"] = [golden | {"expected": {name: [values] for name, values in golden["expected"].items()}}]
+    graph.metadata_props[0].value = json.dumps(document)
+    onnx.save(graph, tmp_path / "m.onnx")
+    report = examined(Candidate("m", tmp_path / "m.onnx", None), 1)
+    assert any("without batch axis" in one.cure for one in report.findings if one.state is State.WRONG)
 
 
 def in_child(directory, max_batch=2, limits=LIMITS):

@@ -79,7 +79,7 @@ def _judge(deviations: dict[str, float], golden: Golden, where: str, report: Rep
     if share <= 1.0:
         report.ok(CHECK, found, **figures)
         return
-    source = "the inputs of a graph" if golden.body is None else "a recording"
+    source = "the inputs of a graph" if golden.tensors is not None else "a recording" if golden.body else "arrivals"
     report.fail(
         CHECK,
         f"{found}, which is rtol {golden.rtol:g}, atol {golden.atol:g}",
@@ -99,7 +99,7 @@ def _deviation(
         return None
     values = np.asarray(got, dtype=np.float64)
     if values.shape != wanted.shape:
-        hint = "with their batch axis" if golden.body is None else "of the one item, without batch axis"
+        hint = "with their batch axis" if golden.tensors is not None else "of the one item, without batch axis"
         report.fail(
             CHECK,
             f"{where}: the output has the shape {list(values.shape)}, expected has {list(wanted.shape)}",

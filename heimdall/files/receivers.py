@@ -46,6 +46,8 @@ RECEIVER_COLUMNS: Final = {
     **{name: name for name in (*_STATED, *_CALIBRATION)},
 }
 """Accepted column name → field."""
+_ONLY_IN_TABLES: Final = ("altitude_m", *_CALIBRATION)
+"""In GeoJSON, the altitude is the third coordinate."""
 _NEEDED: Final = ("name", "latitude", "longitude")
 _WORDS: Final = re.compile(r"\d+|[^\W\d_]+")
 
@@ -137,6 +139,9 @@ def _features(document: Any, where: str) -> Iterator[Receiver]:
         raise CaptureError(f"{where}: it must be a GeoJSON FeatureCollection with at least one Point")
     for index, feature in enumerate(features):
         yield _feature(feature, f"{where}: features[{index}]")
+    stated = (key for one in features for key, value in (one.get("properties") or {}).items() if value is not None)
+    if ignored := dict.fromkeys(key for key in stated if RECEIVER_COLUMNS.get(key.lower()) in _ONLY_IN_TABLES):
+        logger.warning("%s: properties ignored: %s; only a CSV table can state them", where, ", ".join(ignored))
 
 
 def _feature(feature: Any, where: str) -> Receiver:

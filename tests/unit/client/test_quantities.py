@@ -110,6 +110,13 @@ def test_what_a_feature_carries_beside_its_place_is_left_out(tmp_path: Path, cap
     assert "features[0]: geometry: ignored: coordinates after longitude, latitude and altitude" in caplog.text
 
 
+def test_a_calibration_in_geojson_is_not_dropped_silently(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+    """What would change the fix if it stood in a table is named once; other properties are not."""
+    stated = {"clock_offset_ns": 900, "Altitude": 300, "clock_drift_ppm": None, "colour": "red"}
+    read_receivers(features(tmp_path / "rx.geojson", *(feature([7.6, 45.0], id=n, properties=stated) for n in "ab")))
+    assert caplog.text.count("properties ignored: clock_offset_ns, Altitude; only a CSV table") == 1
+
+
 def test_unreadable_geojson(tmp_path: Path) -> None:
     """A missing file and a file that is no JSON are told apart."""
     with pytest.raises(CaptureError, match="No such file"):

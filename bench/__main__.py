@@ -26,7 +26,6 @@ OUT: Final = Path("out/bench")
 PAGE: Final = Path("docs/benchmarks.md")
 USUAL_WORKLOADS: Final = ("timing", "builtin", "arrivals", "network", "resnet", "tiny")
 USUAL_PEERS: Final = ("celery_batches", "mosec")
-UNDER_LOAD: Final = ("timing", "network")
 
 
 def main(argv: Sequence[str] | None = None) -> int:
@@ -35,6 +34,9 @@ def main(argv: Sequence[str] | None = None) -> int:
     parser = argparse.ArgumentParser(prog="python -m bench", description=__doc__)
     parser.add_argument("--quick", action="store_true", help="three rounds, without peers and without load")
     parser.add_argument("--workloads", nargs="+", choices=WORKLOADS, default=USUAL_WORKLOADS)
+    parser.add_argument(
+        "--under-load", nargs="*", choices=WORKLOADS, default=["timing"], help="also their overload and latency"
+    )
     parser.add_argument("--peers", nargs="*", choices=names, help=f"default: {' '.join(USUAL_PEERS)}")
     parser.add_argument("--against", metavar="COMMIT", help="also measure the worker of this commit")
     parser.add_argument("--rounds", type=int, help="turns of each subject; default 10")
@@ -60,7 +62,7 @@ def _run(options: argparse.Namespace) -> int:
     with place() as where, traffic(where.amqp_url) as source:
         contest = Contest(where, source, options.processes, rounds, options.turn_s)
         for name in options.workloads:
-            under_load = name in UNDER_LOAD and not options.quick
+            under_load = name in options.under_load and not options.quick
             report["turns"][name], failures = contest.measure(WORKLOADS[name], subjects, under_load=under_load)
             report["failures"] += failures
             (OUT / "report.json").write_text(json.dumps(report, indent=1))  # An interrupted run keeps what it has.

@@ -14,8 +14,8 @@ pytestmark = [pytest.mark.slow, needs_own_servers]
 def test_every_figure_is_measured_in_every_round(tmp_path, monkeypatch):
     """Also those under load, which only the full benchmark has."""
     monkeypatch.setattr(command, "OUT", tmp_path)
-    monkeypatch.setattr(command, "UNDER_LOAD", ("tiny",))
-    assert command.main(["--workloads", "tiny", "--peers", "--rounds", "1", "--processes", "1"]) == 0
+    arguments = ["--workloads", "tiny", "--under-load", "tiny", "--peers", "--rounds", "1", "--processes", "1"]
+    assert command.main(arguments) == 0
     turns = json.loads((tmp_path / "report.json").read_text())["turns"]["tiny"]
     assert set(turns["plain_script"]) == {"jobs_per_s", "cpu_us", "broker_cpu_us", "p95_ms"}
     assert set(turns["heimdall"]) > {*turns["plain_script"], "peak_jobs_per_s", "overloaded_jobs_per_s"}

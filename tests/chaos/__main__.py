@@ -18,8 +18,8 @@ from tests.chaos.site import site
 from tests.chaos.world import Scale
 
 OUT: Final = Path("out/chaos")
-SMALL: Final = Scale(jobs=400, rate=100.0, quick=True, soak_minutes=12.0)
-"""A shorter soak cannot tell a leak from the steps of a few MiB in which the allocator grows."""
+SMALL: Final = Scale(jobs=400, rate=100.0, quick=True, soak_minutes=24.0)
+"""A much shorter soak cannot tell a leak from the steps of a few MiB in which the allocator grows."""
 
 
 def main(argv: Sequence[str] | None = None) -> int:

@@ -31,8 +31,10 @@ class Part:
 
 
 PARTS: Final = {
-    "benchmarks": Part("docs/benchmarks.md", ("bench --against eab9504 --publish", "bench.local")),
-    "reliability": Part("docs/reliability.md", ("tests.chaos", "tests.chaos.publish")),
+    "benchmarks": Part(
+        "docs/benchmarks.md", ("bench --against eab9504 --under-load timing network --publish", "bench.local")
+    ),
+    "reliability": Part("docs/reliability.md", ("tests.chaos --quick --scenarios all", "tests.chaos.publish")),
     "evaluation": Part(
         "examples/models/torino.card.md",
         (

@@ -132,11 +132,11 @@ class FeaturePlan:
         match self._contract.inputs[name]:
             case LogMelInput() if len(rows) == target.shape[1]:
                 # The channels fill all rows: write directly, without a copy.
-                self._log_mels[name](group.stacked(), out=target)
+                self._log_mels[name](group.stacked, out=target)
             case LogMelInput():
-                target[:, rows] = self._log_mels[name](group.stacked())
+                target[:, rows] = self._log_mels[name](group.stacked)
             case IqInput() as bound:
-                target[:, rows] = _iq_rows(group.stacked(), bound)
+                target[:, rows] = _iq_rows(group.stacked, bound)
             case ReceiverMaskInput() as bound:
                 target[:, rows] = bound.true_means == "present"
                 if bound.of == "signals":

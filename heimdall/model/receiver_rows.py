@@ -2,7 +2,7 @@
 
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
-from functools import lru_cache, partial
+from functools import cached_property, lru_cache, partial
 from typing import Final, NamedTuple
 
 import numpy as np
@@ -199,7 +199,7 @@ class Item(NamedTuple):
         return self.capture.samples.shape, self.rows.channels
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True)
 class ItemGroup:
     """Items with equal layout: occupied rows, the channel of each, and each item's samples (R, N) in this order."""
 
@@ -208,6 +208,7 @@ class ItemGroup:
     channels: NDArray[np.intp]
     samples: Sequence[NDArray[np.complex64]]
 
+    @cached_property
     def stacked(self) -> NDArray[np.complex64]:
         """All samples in one array (B, R, N). A single item is not copied."""
         return self.samples[0][np.newaxis] if len(self.samples) == 1 else np.array(self.samples)

@@ -8,7 +8,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from heimdall.geo.ellipse import Covariance
-from heimdall.geo.wgs84 import SEMI_MAJOR_AXIS_M, destination, distance_m, metres_per_degree, wgs84_to_enu
+from heimdall.geo.wgs84 import SEMI_MAJOR_AXIS_M, enu_to_wgs84, geodesic_distance_m, metres_per_degree, wgs84_to_enu
 
 Floats = NDArray[np.float64]
 
@@ -84,19 +84,18 @@ def second_position(
         Latitude and longitude; None if there is no such position outside the fix's 95 % ellipse, or if the receivers
         determine none at all.
     """
-    vectors_m = np.array(wgs84_to_enu(latitude_deg, longitude_deg, places_deg[:, 0], places_deg[:, 1]))
-    distances_m = np.hypot(vectors_m[0], vectors_m[1])
-    units = (vectors_m / np.maximum(distances_m, _SINGULAR)).T
+    vectors_m = np.column_stack(wgs84_to_enu(latitude_deg, longitude_deg, *places_deg.T))
+    distances_m = np.hypot(*vectors_m.T)
+    units = vectors_m / np.maximum(distances_m, _SINGULAR)[:, np.newaxis]
     dop = dilution(units)
     if dop is None or (offset_m := _other_intersection_m(units, distances_m)) is None:
         return None
-    latitude, longitude = destination(latitude_deg, longitude_deg, *offset_m.tolist())
-    longer_m = [distance_m(latitude, longitude, *place) for place in places_deg.tolist()] - distances_m
-    longer_m -= longer_m.sum() / len(longer_m)
-    fits = longer_m @ longer_m < _UNLIKELY * (covariance_m2[0][0] + covariance_m2[1][1]) / dop**2
+    latitude, longitude = enu_to_wgs84(latitude_deg, longitude_deg, *offset_m)
+    longer_m = geodesic_distance_m(latitude, longitude, *places_deg.T) - distances_m
+    fits = len(places_deg) * longer_m.var() < _UNLIKELY * np.trace(covariance_m2) / dop**2
     if not fits or offset_m @ np.linalg.pinv(covariance_m2) @ offset_m < _UNLIKELY:
         return None
-    return latitude, longitude
+    return float(latitude), float(longitude)
 
 
 def covariance_at(

@@ -5,6 +5,7 @@ import threading
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from pathlib import Path
 from typing import Final
 
 from tests.chaos import broker_side, gathering, injection, journal
@@ -65,19 +66,25 @@ def closed_connections(world: World) -> None:
     descriptors = []
     with world.load():
         world.answers(50)
-        before = len(tasks.read_text().split())
+        counted = [_fewest_tasks(world, tasks)]
         for _ in range(rounds):
             with world.disturbance():
                 world.site.broker.ctl("close_all_connections", "closed by the fault suite")
             world.calm(world.scale.pick(1.0, 1.5))
             wait_for(worker.ready, CONSUMING_S + 10.0)
             descriptors.append(worker.system.num_fds())
-        world.calm(2.0)
-        counted = [int(line) for line in tasks.read_text().split()[before:]]
+        counted.append(_fewest_tasks(world, tasks))
     world.settle()
     check_no_dead_task(world, worker)
     check_flat(world, "file descriptors", descriptors, slack=3)
     check_flat(world, "asyncio tasks", counted, slack=3)
+
+
+def _fewest_tasks(world: World, tasks: Path) -> int:
+    """Of the next three counts. The worker must be connected: it has far fewer tasks while it is not."""
+    before = len(tasks.read_text().split())
+    wait_for(lambda: len(tasks.read_text().split()) >= before + 3, CONSUMING_S)
+    return min(map(int, tasks.read_text().split()[before:]))
 
 
 def memory_alarm(world: World) -> None:

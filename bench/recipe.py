@@ -21,7 +21,7 @@ from heimdall.dsp.spectrogram.log_mel import LogMel
 from heimdall.geo.ellipse import ErrorEllipse, PrincipalAxes, error_ellipses, principal_axes
 from heimdall.geo.geojson import FixIdentity, feature_collections
 from heimdall.jobs.reading import read_json, read_sigmf
-from heimdall.jobs.recording import Recording
+from heimdall.jobs.recording import JobDataset
 from heimdall.locating.fixes import JobSpec, read_fixes
 from heimdall.locating.loading import load_model
 from heimdall.locating.results import LocatedJob, result_members
@@ -231,7 +231,7 @@ class Recipe:
         }
 
 
-def _recording(job: RawJob) -> Recording:
+def _recording(job: RawJob) -> JobDataset:
     body = bytes(job.body)  # Some servers pass a bytearray.
     if not job.sigmf:
         return read_json(body)

@@ -13,7 +13,7 @@ from typing import Self, Unpack
 from heimdall.amqp.job_message import MAX_BODY_BYTES, JobMessage, make_job, resampled_id, with_claim
 from heimdall.amqp.publisher import Sender
 from heimdall.amqp.reconnecting import Connection
-from heimdall.amqp.replies import JobResult, RawReply, model_rate, read_reply
+from heimdall.amqp.replies import RawReply, read_reply
 from heimdall.amqp.rpc import RpcClient
 from heimdall.capture import Capture
 from heimdall.errors import CaptureError, HeimdallError, LocalizationError
@@ -29,8 +29,8 @@ from heimdall.options import (
     places,
 )
 from heimdall.wire.job import Arrivals
-from heimdall.wire.problems import ErrorCode
-from heimdall.wire.result import BatchResult, LocalizationResult
+from heimdall.wire.problems import ErrorCode, model_rate
+from heimdall.wire.result import BatchResult, JobResult, LocalizationResult
 
 logger = logging.getLogger(__name__)
 

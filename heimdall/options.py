@@ -4,10 +4,10 @@ import asyncio
 from collections.abc import Mapping, Sequence
 from typing import Final, Protocol, TypedDict, Unpack
 
-from heimdall.amqp.replies import JobResult
 from heimdall.capture import Capture
 from heimdall.claim_store import ClaimStore
 from heimdall.wire.job import Arrivals
+from heimdall.wire.result import JobResult
 
 DEFAULT_TIMEOUT_S: Final = 10.0
 DEFAULT_PATIENCE_S: Final = 60.0

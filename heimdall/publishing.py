@@ -10,7 +10,6 @@ from functools import partial
 from typing import Final
 
 from heimdall.amqp.publisher import Sender
-from heimdall.amqp.replies import model_rate
 from heimdall.calibration.clocks import Calibration
 from heimdall.capture import Capture, as_ci16, with_time_sigma
 from heimdall.client import HeimdallClient
@@ -20,7 +19,7 @@ from heimdall.files.sources import Source
 from heimdall.files.windows import Stretch, Windows
 from heimdall.journal import Journal
 from heimdall.options import PublishOptions
-from heimdall.wire.problems import ErrorCode, Reason
+from heimdall.wire.problems import ErrorCode, Reason, model_rate
 from heimdall.wire.time import NANOSECONDS
 
 logger = logging.getLogger(__name__)

@@ -1,20 +1,17 @@
 """Parse workers' replies."""
 
 from dataclasses import dataclass
-from typing import Final, TypeVar
+from typing import TypeVar
 
 from pydantic import BaseModel, ValidationError
 
 from heimdall.errors import BadReply, LocalizationError
 from heimdall.wire.job import JSON_CONTENT_TYPE, PROBLEM_CONTENT_TYPE
 from heimdall.wire.problems import Problem
-from heimdall.wire.result import BatchResult, LocalizationResult
+from heimdall.wire.result import BatchResult, JobResult, LocalizationResult
 from heimdall.wire.validation import explain
 
 Model = TypeVar("Model", bound=BaseModel)
-JobResult = LocalizationResult | BatchResult
-
-RATE_POINTER: Final = "global/core:sample_rate"
 
 
 @dataclass(frozen=True, slots=True)
@@ -46,14 +43,6 @@ def read_reply(job_id: str, content_type: str | None, body: bytes, *, batch: boo
     if answer.job_id != job_id:
         raise BadReply(f"the reply to job {job_id} names job {answer.job_id}")
     return answer
-
-
-def model_rate(problem: Problem) -> float | None:
-    """The model's sample rate in hertz, from a `sample_rate_mismatch`; None if it is not given."""
-    for error in problem.errors or ():
-        if error.pointer == RATE_POINTER and isinstance(error.expected, float | int) and error.expected > 0:
-            return float(error.expected)
-    return None
 
 
 def _validate(model: type[Model], job_id: str, body: bytes) -> Model:

@@ -16,7 +16,6 @@ import typer
 from rich.console import Console
 
 from heimdall.amqp.job_message import check_job_options, make_job, new_job_id, resampled_id
-from heimdall.amqp.replies import JobResult, model_rate
 from heimdall.calibration.clocks import Calibration
 from heimdall.capture import Capture, as_ci16
 from heimdall.commands.common import parameters as p
@@ -37,8 +36,8 @@ from heimdall.output.static_map import write_map
 from heimdall.output.terminal import describe_error, describe_result, merged_geojson
 from heimdall.quantities import given_receivers, parse_rate
 from heimdall.wire.job import Arrivals
-from heimdall.wire.problems import ErrorCode, Problem
-from heimdall.wire.result import IgnoredReceiver, LocalizationResult
+from heimdall.wire.problems import ErrorCode, Problem, model_rate
+from heimdall.wire.result import IgnoredReceiver, JobResult, LocalizationResult
 
 logger = logging.getLogger(__name__)
 

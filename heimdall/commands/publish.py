@@ -84,7 +84,7 @@ app = command_app()
 )
 @grouped
 def publish(  # noqa: PLR0913 - a command's options
-    recordings: p.Recordings,
+    recordings: p.PublishedFiles,
     *,
     url: p.Url = p.DEFAULT_URL,
     confidence: p.Confidence = None,

@@ -4,14 +4,13 @@ import asyncio
 from collections.abc import Callable, Sequence
 from itertools import chain
 
-from heimdall.amqp.replies import JobResult
 from heimdall.errors import HeimdallError
 from heimdall.evaluation.labels import Labelled
 from heimdall.evaluation.scenes import Scene, failed, located
 from heimdall.files.load import load
 from heimdall.options import JobOptions, Requester
 from heimdall.wire.problems import Problem
-from heimdall.wire.result import BatchResult
+from heimdall.wire.result import BatchResult, JobResult
 
 
 async def ask_all(

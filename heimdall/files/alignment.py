@@ -12,7 +12,7 @@ from numpy.typing import NDArray
 from heimdall.capture import Capture
 from heimdall.errors import CaptureError
 from heimdall.files.reading import MILLISECOND_NS, Loaded, ReadOptions, retuned, write_instant
-from heimdall.files.recording import StoredRecording
+from heimdall.files.recording import StoredCapture
 from heimdall.files.windows import Stretch
 from heimdall.wire.geo import Receiver
 from heimdall.wire.result import IgnoredReceiver
@@ -41,10 +41,10 @@ class Span:
 
     start_ns: int
     end_ns: int
-    streams: tuple[StoredRecording, ...]
+    streams: tuple[StoredCapture, ...]
 
 
-Stream = Sequence[StoredRecording]
+Stream = Sequence[StoredCapture]
 """The captures of one receiver: each has one channel, and names the receiver."""
 
 
@@ -70,7 +70,7 @@ class Aligned:
     name: str
     title: str
     files: tuple[Path, ...]
-    streams: tuple[StoredRecording, ...]
+    streams: tuple[StoredCapture, ...]
     start_ns: int
     end_ns: int
     sample_rate: float
@@ -194,14 +194,14 @@ def align(
     ]
 
 
-def overlap(one: StoredRecording, other: StoredRecording) -> bool:
+def overlap(one: StoredCapture, other: StoredCapture) -> bool:
     """Whether two recordings are known to share more than a sample's time."""
     if one.start_ns is None or other.start_ns is None:
         return False
     return min(_end_ns(one), _end_ns(other)) - max(one.start_ns, other.start_ns) > NANOSECONDS / one.sample_rate
 
 
-def has_exact_time(recording: StoredRecording) -> bool:
+def has_exact_time(recording: StoredCapture) -> bool:
     """Whether the start time looks measured. One from a file's name has whole seconds or milliseconds."""
     finer = (recording.start_ns or 0) % MILLISECOND_NS != 0
     return recording.clock_fault is None and (finer or recording.time_sigma_ns is not None)
@@ -235,7 +235,7 @@ def _clock_fault(stream: Stream, *, some_exact: bool) -> str | None:
     return stream[0].clock_fault if some_exact and not calibrated and all(one.clock_fault for one in stream) else None
 
 
-def _corrected(recording: StoredRecording) -> StoredRecording:
+def _corrected(recording: StoredCapture) -> StoredCapture:
     """Move the whole milliseconds of a large stated clock error into the start time."""
     (receiver,) = recording.receivers
     error_ns = receiver.time_error_ns or 0.0
@@ -246,7 +246,7 @@ def _corrected(recording: StoredRecording) -> StoredRecording:
     return replace(recording, start_ns=_start_ns(recording) - whole_ns, receivers=(rest,))
 
 
-def _common_band(streams: Sequence[StoredRecording]) -> tuple[float | None, float] | None:
+def _common_band(streams: Sequence[StoredCapture]) -> tuple[float | None, float] | None:
     """Centre and width of the band that all streams recorded, hertz; None if there is none."""
     lowest_rate = min(one.sample_rate for one in streams)
     if len({one.center_frequency for one in streams}) == 1:
@@ -260,11 +260,11 @@ def _common_band(streams: Sequence[StoredRecording]) -> tuple[float | None, floa
 
 def _largest_group(
     title: str, streams: Sequence[Stream], overlaps: Sequence[Span]
-) -> tuple[list[list[StoredRecording]], list[IgnoredReceiver]]:
+) -> tuple[list[list[StoredCapture]], list[IgnoredReceiver]]:
     """The most streams that share a time and a band, where not all do; and the receivers of the others."""
-    best: dict[int, StoredRecording] = {}
+    best: dict[int, StoredCapture] = {}
     for anchor in (one for stream in streams for one in stream):
-        group: dict[int, StoredRecording] = {}
+        group: dict[int, StoredCapture] = {}
         for index, stream in enumerate(streams):
             for one in stream:
                 running = _start_ns(one) <= _start_ns(anchor) and overlap(one, anchor)
@@ -282,7 +282,7 @@ def _largest_group(
     return kept, [IgnoredReceiver(id=one[0].receivers[0].id, reason=_apart(one, [*best.values()])) for one in others]
 
 
-def _apart(stream: Stream, group: Sequence[StoredRecording]) -> str:
+def _apart(stream: Stream, group: Sequence[StoredCapture]) -> str:
     if any(all(overlap(one, other) for other in group) for one in stream):
         return f"it is tuned to {stream[0].center_frequency} Hz, and shares no band with the others"
     return f"it shares no time with the others: it begins at {write_instant(_start_ns(stream[0]), stream[0].title)}"
@@ -297,7 +297,7 @@ def _frequency_notes(title: str, overlaps: Sequence[Span]) -> Iterator[str]:
         yield f"{title}: from {when} on: different core:frequency, {what}: {_frequencies(span)}"
 
 
-def _stated_transmitter(streams: Sequence[StoredRecording], centre_hz: float | None) -> Transmitter | None:
+def _stated_transmitter(streams: Sequence[StoredCapture], centre_hz: float | None) -> Transmitter | None:
     """What the streams state; a band covers all that they name."""
     shifted = (retuned(one.transmitter, (centre_hz or 0.0) - (one.center_frequency or 0.0)) for one in streams)
     stated = [one for one in shifted if one is not None]
@@ -308,7 +308,7 @@ def _stated_transmitter(streams: Sequence[StoredRecording], centre_hz: float | N
 
 
 def _read_streams(
-    streams: Sequence[StoredRecording], out: NDArray[np.complex64], start_ns: int, rate: float, centre_hz: float | None
+    streams: Sequence[StoredCapture], out: NDArray[np.complex64], start_ns: int, rate: float, centre_hz: float | None
 ) -> list[float]:
     """Fill (R, count) from one instant. If all streams have this rate, they are cut at whole samples.
 
@@ -328,7 +328,7 @@ def _read_streams(
     return late_ns
 
 
-def _with_sigma(receiver: Receiver, stream: StoredRecording) -> Receiver:
+def _with_sigma(receiver: Receiver, stream: StoredCapture) -> Receiver:
     """Copy the clock's uncertainty from the recording, unless the receiver already states one."""
     if stream.time_sigma_ns is None or receiver.time_sigma_ns is not None:
         return receiver
@@ -341,7 +341,7 @@ def _late_by(receiver: Receiver, late_ns: float) -> Receiver:
     return receiver.model_copy(update={"time_error_ns": error_ns}) if error_ns else receiver
 
 
-def _overlaps(streams: Sequence[Sequence[StoredRecording]]) -> list[Span]:
+def _overlaps(streams: Sequence[Sequence[StoredCapture]]) -> list[Span]:
     """The spans of at least one sample that every stream covers, in order of time."""
     queues = [sorted(captures, key=_start_ns) for captures in streams]
     at, spans = [0] * len(queues), []
@@ -355,16 +355,16 @@ def _overlaps(streams: Sequence[Sequence[StoredRecording]]) -> list[Span]:
     return spans
 
 
-def _start_ns(recording: StoredRecording) -> int:
+def _start_ns(recording: StoredCapture) -> int:
     assert recording.start_ns is not None
     return recording.start_ns
 
 
-def _end_ns(recording: StoredRecording) -> int:
+def _end_ns(recording: StoredCapture) -> int:
     return _start_ns(recording) + math.floor(recording.length * NANOSECONDS / recording.sample_rate)
 
 
-def _all_spans(streams: Sequence[Sequence[StoredRecording]]) -> str:
+def _all_spans(streams: Sequence[Sequence[StoredCapture]]) -> str:
     return "; ".join(
         f"{one.name} {write_instant(_start_ns(one), one.title)} to {write_instant(_end_ns(one), one.title)}"
         for captures in streams

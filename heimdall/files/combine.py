@@ -10,12 +10,12 @@ from heimdall.files.alignment import ENOUGH_RECEIVERS, Aligned, align, has_exact
 from heimdall.files.readers.kiwi import UnknownWeek
 from heimdall.files.reading import ReadOptions, write_instant
 from heimdall.files.receivers import named_in, names_of
-from heimdall.files.recording import StoredRecording, joined
+from heimdall.files.recording import StoredCapture, joined
 from heimdall.files.sources import Source, open_sources, with_options
 from heimdall.wire.geo import Receiver
 from heimdall.wire.sigmf import MAX_CHANNELS
 
-_Captures = list[StoredRecording]
+_Captures = list[StoredCapture]
 """The captures of one file or of one receiver, each with one channel."""
 
 
@@ -68,7 +68,7 @@ def _single_channels(paths: Sequence[Path], options: ReadOptions) -> list[_Captu
         except UnknownWeek as error:
             undated[path] = error
             continue
-        opened[path] = [one for one in sources if isinstance(one, StoredRecording)]
+        opened[path] = [one for one in sources if isinstance(one, StoredCapture)]
         if len(opened[path]) < len(sources) or not all(_may_be_a_stream(one, options) for one in opened[path]):
             return []
     dated = [captures[0] for captures in opened.values() if captures[0].start_ns is not None]
@@ -76,12 +76,12 @@ def _single_channels(paths: Sequence[Path], options: ReadOptions) -> list[_Captu
         if not dated:
             raise refusal
         about = replace(alone, capture_time=write_instant(dated[0].start_ns or 0, dated[0].title))
-        opened[path] = [one for one in open_sources(path, about) if isinstance(one, StoredRecording)]
+        opened[path] = [one for one in open_sources(path, about) if isinstance(one, StoredCapture)]
     # A shell's * names both files of a SigMF recording.
     return list({opened[path][0].files: opened[path] for path in paths}.values())
 
 
-def _may_be_a_stream(recording: StoredRecording, options: ReadOptions) -> bool:
+def _may_be_a_stream(recording: StoredCapture, options: ReadOptions) -> bool:
     return recording.channels == 1 and not recording.windows and bool(options.receivers or recording.receivers)
 
 
@@ -148,7 +148,7 @@ def _most_at_once(files: Sequence[_Captures]) -> int:
 
 def _own_receivers(files: Sequence[_Captures]) -> list[Receiver]:
     """The receiver that each file states. Files from one position at different times have the same."""
-    latest: dict[str, StoredRecording] = {}
+    latest: dict[str, StoredCapture] = {}
     receivers: dict[int, Receiver] = {}
     for index in sorted(range(len(files)), key=lambda index: files[index][0].start_ns or 0):
         first = files[index][0]
@@ -198,7 +198,7 @@ def _timeline(captures: _Captures) -> _Captures:
     return [*timed, *(one for one in captures if one.start_ns is None)]
 
 
-def _doubts(firsts: Sequence[StoredRecording], common_hz: float | None) -> Iterator[str]:
+def _doubts(firsts: Sequence[StoredCapture], common_hz: float | None) -> Iterator[str]:
     """Notes about what had to be assumed."""
     # Only receivers started by GPS begin exactly at such a time.
     coarse = [one.title for one in firsts if one.start_ns is not None and not has_exact_time(one)]

@@ -10,9 +10,9 @@ from heimdall.capture import with_time_sigma
 from heimdall.errors import CaptureError
 from heimdall.files.alignment import Aligned
 from heimdall.files.combine import open_as_scene, open_together
-from heimdall.files.fitting import fit, read_best
 from heimdall.files.readers.raw_iq import STDIN, open_stdin
 from heimdall.files.reading import Loaded, ReadOptions
+from heimdall.files.reduction import fit, read_best
 from heimdall.files.samples import Interleaved, JoinedSamples, implausible
 from heimdall.files.sources import Source, open_sources, with_options
 from heimdall.wire.time import NANOSECONDS

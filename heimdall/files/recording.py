@@ -31,7 +31,7 @@ _SAME_RATE: Final = 1e-5
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class StoredRecording:
+class StoredCapture:
     """One capture of a stored recording.
 
     Attributes:
@@ -203,7 +203,7 @@ class StoredRecording:
         return [scaled(one, ratio, length) for one in self.windows]
 
 
-def with_notes(recordings: Sequence[StoredRecording], notes: Iterable[str]) -> list[StoredRecording]:
+def with_notes(recordings: Sequence[StoredCapture], notes: Iterable[str]) -> list[StoredCapture]:
     """Add notes about a file to the first of its recordings, so that they are shown once."""
     first, *others = recordings
     return [replace(first, notes=(*first.notes, *notes)), *others]
@@ -214,9 +214,9 @@ def is_same_instant(difference_ns: float, rate: float) -> bool:
     return abs(difference_ns) < min(_SAME_INSTANT_NS, NANOSECONDS / rate / 2)
 
 
-def joined(recordings: Sequence[StoredRecording]) -> list[StoredRecording]:
+def joined(recordings: Sequence[StoredCapture]) -> list[StoredCapture]:
     """Sort one receiver's recordings, which all have a start time, and join those that continue each other."""
-    runs: list[list[StoredRecording]] = []
+    runs: list[list[StoredCapture]] = []
     for one in sorted(recordings, key=lambda one: one.start_ns or 0):
         if runs and _continues(runs[-1][-1], one):
             runs[-1].append(one)
@@ -225,7 +225,7 @@ def joined(recordings: Sequence[StoredRecording]) -> list[StoredRecording]:
     return [_as_one(run) if run[1:] else run[0] for run in runs]
 
 
-def _continues(one: StoredRecording, later: StoredRecording) -> bool:
+def _continues(one: StoredCapture, later: StoredCapture) -> bool:
     if one.files == later.files or (one.center_frequency, one.receivers) != (later.center_frequency, later.receivers):
         return False
     gap_ns = (later.start_ns or 0) - (one.start_ns or 0) - one.duration_s * NANOSECONDS
@@ -236,7 +236,7 @@ def _continues(one: StoredRecording, later: StoredRecording) -> bool:
     return same_rate and abs(gap_ns) < NANOSECONDS / one.sample_rate / 4
 
 
-def _as_one(run: Sequence[StoredRecording]) -> StoredRecording:
+def _as_one(run: Sequence[StoredCapture]) -> StoredCapture:
     first = run[0]
     whole = replace(
         first,

@@ -15,7 +15,7 @@ from heimdall.files.readers.raw_iq import BY_SUFFIX, STDIN, open_raw
 from heimdall.files.readers.sdriq import is_sdriq, open_sdriq
 from heimdall.files.readers.wav import open_wav
 from heimdall.files.reading import ReadOptions, band_offsets
-from heimdall.files.recording import StoredRecording
+from heimdall.files.recording import StoredCapture
 from heimdall.files.samples import implausible
 from heimdall.files.sidecars import is_file, missing
 from heimdall.files.sigmf.archive import open_archive
@@ -31,14 +31,14 @@ from heimdall.files.sigmf.recording import open_sigmf
 from heimdall.files.windows import Stretch
 from heimdall.wire.transmitter import Transmitter
 
-Opener = Callable[[Path, ReadOptions], Sequence[StoredRecording | Aligned]]
-Source = StoredRecording | Aligned
+Opener = Callable[[Path, ReadOptions], Sequence[StoredCapture | Aligned]]
+Source = StoredCapture | Aligned
 """A recording with one or more receivers."""
 AnySource = TypeVar("AnySource", bound=Source)
 _LOOKED_AT: Final = 4096
 
 
-def _open_raw(path: Path, options: ReadOptions) -> list[StoredRecording]:
+def _open_raw(path: Path, options: ReadOptions) -> list[StoredCapture]:
     return [open_raw(path, options)]
 
 
@@ -168,7 +168,7 @@ def with_options(source: AnySource, options: ReadOptions) -> AnySource:
 
 def _with_level_note(source: Source) -> Source:
     """Look at the first samples; `load` looks at all that it reads."""
-    if not isinstance(source, StoredRecording) or not source.samples.datatype.startswith("cf"):
+    if not isinstance(source, StoredCapture) or not source.samples.datatype.startswith("cf"):
         return source
     first = source.samples.read(0, min(_LOOKED_AT, source.length))
     note = implausible(first, source.samples.datatype, source.title)

@@ -13,7 +13,7 @@ from numpy.typing import NDArray
 from pydantic import ValidationError
 
 from heimdall.job_errors import MalformedIq, MalformedMetadata, NonFiniteIq, TooLarge, UnsupportedDatatype
-from heimdall.jobs.recording import Recording, StatedArrivals
+from heimdall.jobs.recording import JobDataset, StatedArrivals
 from heimdall.wire.geo import Receiver, Receivers
 from heimdall.wire.job import MAX_JSON_BODY_BYTES, MAX_SIGMF_HEADER_BYTES, Arrivals, JsonJob
 from heimdall.wire.problems import ProblemError
@@ -38,7 +38,7 @@ _RECEIVER_FIELDS: Final = tuple(Receiver.model_fields)
 Model = TypeVar("Model", SigmfMetadata, JsonJob, Arrivals)
 
 
-def read_sigmf(header: str | bytes | None, body: bytes) -> Recording:
+def read_sigmf(header: str | bytes | None, body: bytes) -> JobDataset:
     """Read the metadata of a SigMF Recording, and check the body's length. Does not decode the IQ.
 
     Raises:
@@ -60,7 +60,7 @@ def read_sigmf(header: str | bytes | None, body: bytes) -> Recording:
             str(error), [ProblemError(detail=str(error), pointer="global/core:datatype")]
         ) from None
     length = _length(len(body), datatype, info.num_channels)
-    return Recording(
+    return JobDataset(
         datatype=datatype,
         body=body,
         channels=info.num_channels,
@@ -74,7 +74,7 @@ def read_sigmf(header: str | bytes | None, body: bytes) -> Recording:
     )
 
 
-def read_json(body: bytes, limit: int = MAX_JSON_BODY_BYTES) -> Recording:
+def read_json(body: bytes, limit: int = MAX_JSON_BODY_BYTES) -> JobDataset:
     """Read a JSON job: its IQ, or its times of arrival.
 
     Raises:
@@ -105,7 +105,7 @@ def read_json(body: bytes, limit: int = MAX_JSON_BODY_BYTES) -> Recording:
     if len(channels) != 1:
         raise MalformedIq(f"iq_samples differ in their number of receivers: {sorted(channels)}")
     _check_receivers(job.receivers, channels.pop())
-    return Recording(
+    return JobDataset(
         datatype=None,
         body=samples,
         channels=len(samples[0]),
@@ -126,11 +126,11 @@ def _has_arrivals(document: Any) -> bool:
     return isinstance(receivers, list) and any(isinstance(one, dict) and "arrival_ns" in one for one in receivers)
 
 
-def _read_arrivals(job: Arrivals, body: bytes) -> Recording:
+def _read_arrivals(job: Arrivals, body: bytes) -> JobDataset:
     origin = int(job.receivers[0].arrival_ns)
     # Whole nanoseconds are subtracted as integers: a float would round Unix time to 256 ns.
     delays = [divmod(one.arrival_ns, 1) for one in job.receivers]
-    return Recording(
+    return JobDataset(
         datatype=None,
         body=body,
         channels=len(job.receivers),

@@ -55,7 +55,7 @@ class IqCapture(NamedTuple):
     arrivals: StatedArrivals | None = None
 
 
-class Recording(NamedTuple):
+class JobDataset(NamedTuple):
     """A job's dataset before it is decoded.
 
     Attributes:
@@ -88,7 +88,7 @@ class Recording(NamedTuple):
         return head + _RECEIVERS.dump_json(self.receivers) + stated
 
 
-def decode_capture(recording: Recording, index: int, level: Level = "dbfs") -> IqCapture:
+def decode_capture(recording: JobDataset, index: int, level: Level = "dbfs") -> IqCapture:
     """Decode one sample to locate; reads only its own bytes.
 
     Args:
@@ -113,7 +113,7 @@ def decode_capture(recording: Recording, index: int, level: Level = "dbfs") -> I
     )
 
 
-def _decode(recording: Recording, index: int, level: Level) -> tuple[NDArray[np.complex64], float]:
+def _decode(recording: JobDataset, index: int, level: Level) -> tuple[NDArray[np.complex64], float]:
     """The samples (R, N), and the share of them that is at full scale."""
     if recording.arrivals is not None:
         return np.empty((recording.channels, 0), np.complex64), 0.0

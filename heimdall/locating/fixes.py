@@ -7,7 +7,7 @@ from typing import Self
 import numpy as np
 
 from heimdall.job_errors import InferenceFailed, JobError
-from heimdall.jobs.recording import Recording
+from heimdall.jobs.recording import JobDataset
 from heimdall.jobs.records import record
 from heimdall.locating.quality import Assessment, Row, assess
 from heimdall.model.model import Model
@@ -31,7 +31,7 @@ class JobSpec:
     """A job that has been read: what to locate, and how to answer."""
 
     job_id: str
-    recording: Recording
+    recording: JobDataset
     headers: JobHeaders
     input_digest: str
     publisher: str | None
@@ -40,7 +40,7 @@ class JobSpec:
     confidences: Sequence[float]
 
     @classmethod
-    def of(cls, job_id: str, recording: Recording, headers: JobHeaders, digest: str, publisher: str | None) -> Self:
+    def of(cls, job_id: str, recording: JobDataset, headers: JobHeaders, digest: str, publisher: str | None) -> Self:
         """Where headers and recording both say so, the session is the header's, and the time the recording's."""
         session_id, captured = (
             headers.session_id or recording.session_id,

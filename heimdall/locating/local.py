@@ -11,13 +11,13 @@ from typing import Final, Unpack, cast
 
 from pydantic import ValidationError
 
-from heimdall.amqp.replies import JobResult, model_rate
 from heimdall.capture import Capture
 from heimdall.errors import CaptureError, LocalizationError
 from heimdall.options import JobOptions, check_options
 from heimdall.solver import BUILTIN
 from heimdall.wire.job import JOB_ID, Arrivals, JobHeaders
-from heimdall.wire.result import BatchResult, LocalizationResult
+from heimdall.wire.problems import model_rate
+from heimdall.wire.result import BatchResult, JobResult, LocalizationResult
 from heimdall.wire.validation import explain
 
 logger = logging.getLogger(__name__)

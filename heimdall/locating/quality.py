@@ -12,7 +12,7 @@ from numpy.typing import NDArray
 from heimdall.geo.ellipse import ellipse_members, error_ellipses, principal_axes
 from heimdall.geo.receiver_geometry import azimuthal_gap_deg, covariance_at, dilution, directions, second_position
 from heimdall.job_errors import NoCommonSignal
-from heimdall.jobs.recording import Recording
+from heimdall.jobs.recording import JobDataset
 from heimdall.model.contract.checks import Check
 from heimdall.model.measures import ARRIVALS, HEARD, SIGNAL, SIGNAL_SOURCES, UNFAMILIARITY
 from heimdall.model.model import Model
@@ -72,7 +72,7 @@ UNCHECKED: Final = Assessment()
 
 
 def assess(  # noqa: PLR0913, PLR0917
-    model: Model, recording: Recording, rows: ReceiverRows, row: Row, fix: Estimate, confidences: Sequence[float]
+    model: Model, recording: JobDataset, rows: ReceiverRows, row: Row, fix: Estimate, confidences: Sequence[float]
 ) -> Assessment:
     """Judge a fix. `row` may come from the cache, so the IQ is not read.
 
@@ -116,7 +116,7 @@ def _assessment(
 class _Evidence:
     """What is known about one sample. Lists and arrays have an entry per occupied row."""
 
-    def __init__(self, model: Model, recording: Recording, rows: ReceiverRows, row: Row) -> None:
+    def __init__(self, model: Model, recording: JobDataset, rows: ReceiverRows, row: Row) -> None:
         self._model, self._contract, self._recording, self._rows, self._row = (
             model,
             model.contract,
@@ -321,7 +321,7 @@ def _described(receivers: tuple[Receiver, ...], channels: tuple[int, ...]) -> tu
     return described, np.array([one.geolocation.coordinates[1::-1] for one in used]).reshape(-1, 2)
 
 
-def _ignored_statement(model: Model, recording: Recording) -> Iterator[tuple[str, str]]:
+def _ignored_statement(model: Model, recording: JobDataset) -> Iterator[tuple[str, str]]:
     stated = stated_propagation(recording.transmitter)
     if stated not in {None, "ground"} and not model.plan.uses_path:
         yield (

@@ -15,7 +15,7 @@ from heimdall.errors import LocalizationError, ModelRejected
 from heimdall.job_errors import InferenceFailed, JobError
 from heimdall.jobs.digests import input_digest
 from heimdall.jobs.reading import read_json, read_sigmf
-from heimdall.jobs.recording import Recording
+from heimdall.jobs.recording import JobDataset
 from heimdall.locating.fixes import JobSpec, LocatedSample, read_fixes
 from heimdall.locating.loading import check_golden, file_digest, load_model
 from heimdall.locating.results import (
@@ -111,12 +111,12 @@ def _refusal(problem: dict[str, object]) -> LocalizationError:
     return LocalizationError(Problem.model_validate(problem))
 
 
-def _read_arrivals(job: Arrivals) -> tuple[Recording, str]:
+def _read_arrivals(job: Arrivals) -> tuple[JobDataset, str]:
     body = job.model_dump_json(exclude_none=True).encode()
     return read_json(body), input_digest(None, JSON_CONTENT_TYPE, None, blake3(body).digest())
 
 
-def _read_capture(capture: Capture) -> tuple[Recording, str]:
+def _read_capture(capture: Capture) -> tuple[JobDataset, str]:
     """The recording and its input digest. An array of floats is used as it is, without a copy."""
     header = orjson.dumps(capture.metadata(), option=orjson.OPT_SERIALIZE_NUMPY).decode()
     digest = blake3()

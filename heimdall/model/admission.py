@@ -13,7 +13,7 @@ from shapely.geometry.base import BaseGeometry
 
 from heimdall.geo.wgs84 import distance_m
 from heimdall.job_errors import MalformedMetadata, NeedsIq, ReceiverMismatch, SampleRateMismatch, TooFewSamples
-from heimdall.jobs.recording import Recording
+from heimdall.jobs.recording import JobDataset
 from heimdall.model.arrival_columns import required_samples
 from heimdall.model.contract.document import ModelContract
 from heimdall.model.contract.inputs import ReceiverIdsInput
@@ -52,7 +52,7 @@ class Admission:
         self._check_named = lru_cache(maxsize=_MAX_APPROVED)(self._check_each)
         """Remembers valid receivers, because most jobs of a network have the same."""
 
-    def check(self, recording: Recording) -> None:
+    def check(self, recording: JobDataset) -> None:
         """Refuse jobs that the model does not accept, based on their metadata.
 
         Raises:
@@ -91,7 +91,7 @@ class Admission:
         if refused and self._contract.sample_rate is None:
             raise SampleRateMismatch(refused, [ProblemError(detail=refused, pointer="global/core:sample_rate")])
 
-    def _check_arrivals(self, recording: Recording) -> None:
+    def _check_arrivals(self, recording: JobDataset) -> None:
         if self._needs_iq_for or self._timing is None:
             why = f"needs IQ for {', '.join(self._needs_iq_for)}" if self._needs_iq_for else "does not use them"
             raise NeedsIq(f"the job has times of arrival, but the model {why}: send IQ, or use the built-in model")
@@ -106,7 +106,7 @@ class Admission:
         timed = required_samples(self._timing, rate, *job) if self._timing else 0
         return max(timed, self._contract.samples_at(rate))
 
-    def _check_samples(self, recording: Recording) -> None:
+    def _check_samples(self, recording: JobDataset) -> None:
         rate, transmitter = recording.sample_rate or self._contract.sample_rate, recording.transmitter
         assert rate is not None, "checked before"
         if self._timing is None:
@@ -120,11 +120,11 @@ class Admission:
                 detail = f"sample {index} has {count} samples per receiver; the model needs at least {wanted}"
                 raise TooFewSamples(detail, [ProblemError(detail=detail, expected=wanted)])
 
-    def _check_frequency(self, recording: Recording) -> None:
+    def _check_frequency(self, recording: JobDataset) -> None:
         if recording.center_frequency_hz is None and self._needs_center_frequency:
             raise MalformedMetadata("the model needs the centre frequency: state core:frequency (or center_frequency)")
 
-    def _check_receivers(self, recording: Recording) -> None:
+    def _check_receivers(self, recording: JobDataset) -> None:
         minimum = self._contract.receivers.min_present
         if recording.channels < minimum:
             is_json_iq = recording.datatype is None and recording.arrivals is None

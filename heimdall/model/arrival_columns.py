@@ -11,7 +11,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from heimdall.dsp.arrival.estimate import arrivals_in_parts, arrivals_together
-from heimdall.dsp.arrival.recordings import Recordings
+from heimdall.dsp.arrival.recordings import AlignedRecordings
 from heimdall.dsp.arrival.search import FoundSignal, SearchSpec, find_signal
 from heimdall.dsp.arrival.spec import ArrivalSpec, Band
 from heimdall.dsp.progress import report_progress
@@ -156,7 +156,7 @@ def _searched(job: TimingJob, timing: Timing, bands: tuple[Band, ...] | None) ->
         max_offset_hz=_max_offset_hz(timing, job.center_frequency_hz),
         false_alarm=timing.false_alarm,
     )
-    recordings = Recordings.aligned(job.samples, job.sample_rate_hz, np.array(_time_errors_s(job.receivers)))
+    recordings = AlignedRecordings.aligned(job.samples, job.sample_rate_hz, np.array(_time_errors_s(job.receivers)))
     try:
         return find_signal(recordings, spec)
     except OverflowError as error:
@@ -166,9 +166,9 @@ def _searched(job: TimingJob, timing: Timing, bands: tuple[Band, ...] | None) ->
 def _in_parts(job: TimingJob, spec: ArrivalSpec) -> FoundSignal:
     rate, errors_s = job.sample_rate_hz, np.array(_time_errors_s(job.receivers))
     if _needs_aligning(job.receivers, spec):
-        recordings = Recordings.aligned(job.samples, rate, errors_s)
+        recordings = AlignedRecordings.aligned(job.samples, rate, errors_s)
     else:
-        recordings = Recordings.unaligned(job.samples, rate, errors_s)
+        recordings = AlignedRecordings.unaligned(job.samples, rate, errors_s)
     return FoundSignal(arrivals_in_parts(recordings, spec), spec.edges_hz, (0, recordings.length))
 
 

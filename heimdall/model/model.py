@@ -13,7 +13,7 @@ from shapely.errors import ShapelyError
 
 from heimdall.errors import ModelRejected
 from heimdall.jobs.reading import read_json, read_sigmf
-from heimdall.jobs.recording import Recording, decode_capture
+from heimdall.jobs.recording import JobDataset, decode_capture
 from heimdall.model.admission import Admission
 from heimdall.model.contract.document import Golden, ModelContract
 from heimdall.model.features import FeaturePlan, Tensors
@@ -54,7 +54,7 @@ class Model:
         except ValueError as error:
             raise ModelRejected(f"the contract's features cannot be computed: {error}") from error
 
-    def item(self, recording: Recording, index: int = 0) -> Item:
+    def item(self, recording: JobDataset, index: int = 0) -> Item:
         """Decode one sample of a recording, and assign its receivers to rows.
 
         Raises:

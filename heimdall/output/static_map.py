@@ -12,13 +12,12 @@ import numpy as np
 from geographiclib.constants import Constants
 from numpy.typing import ArrayLike
 
-from heimdall.amqp.replies import JobResult
 from heimdall.output.event_data import EARTH_RADIUS_M, ellipse_ring, fix_rows, largest_ellipse, problem_lines
 from heimdall.output.svg_map import Array, Position, SvgMap, text
 from heimdall.output.terminal import format_capture, format_decimal, format_length, is_doubtful, warnings
 from heimdall.wire.geo import Point
 from heimdall.wire.problems import Problem
-from heimdall.wire.result import BatchResult, Fix, JobFields, MeasuredArrival, SecondPosition, SignalPath
+from heimdall.wire.result import BatchResult, Fix, JobFields, JobResult, MeasuredArrival, SecondPosition, SignalPath
 
 _DRAWN: Final = 100
 """Number of fixes that get maps of their own, which take about 50 kB each."""

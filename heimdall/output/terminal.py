@@ -8,7 +8,6 @@ from rich.console import Group, RenderableType
 from rich.table import Table
 from rich.text import Text
 
-from heimdall.amqp.replies import JobResult
 from heimdall.errors import HeimdallError, LocalizationError
 from heimdall.geo.ellipse import ErrorEllipse, is_positive_definite, principal_axes
 from heimdall.locating.confidence import CONFIDENCE_RADIUS_M, default_confidence
@@ -20,6 +19,7 @@ from heimdall.wire.result import (
     Fix,
     Flag,
     JobFields,
+    JobResult,
     LocalizationResult,
     ModelReference,
     Quality,

@@ -235,3 +235,14 @@ class Problem(BaseModel):
         """What to do about it."""
         row = error_row(self.code, self.reason)
         return row.remedy if row else "This error is newer than the client: follow its detail, or update the client."
+
+
+RATE_POINTER: Final = "global/core:sample_rate"
+
+
+def model_rate(problem: Problem) -> float | None:
+    """The model's sample rate in hertz, from a `sample_rate_mismatch`; None if it is not given."""
+    for error in problem.errors or ():
+        if error.pointer == RATE_POINTER and isinstance(error.expected, float | int) and error.expected > 0:
+            return float(error.expected)
+    return None

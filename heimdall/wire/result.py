@@ -210,3 +210,6 @@ class BatchResult(JobFields):
     samples_per_second: NonNegative
     inference_time_ms: NonNegative
     timings_ms: Timings
+
+
+JobResult = LocalizationResult | BatchResult

@@ -9,7 +9,7 @@ from blake3 import blake3
 from heimdall.job_errors import InternalError, JobError, TooLarge
 from heimdall.jobs.digests import input_digest
 from heimdall.jobs.reading import read_json, read_sigmf
-from heimdall.jobs.recording import Recording
+from heimdall.jobs.recording import JobDataset
 from heimdall.jobs.records import record
 from heimdall.locating.fixes import JobIdentity, JobSpec
 from heimdall.locating.runs import Sample, StepTimes, samples_of
@@ -115,7 +115,7 @@ def _identity(delivery: Delivery, digest: str) -> JobIdentity:
     return JobIdentity(delivery.job_id, delivery.headers.session_id, delivery.publisher, digest)
 
 
-def _read(delivery: Delivery, body: bytes) -> Recording:
+def _read(delivery: Delivery, body: bytes) -> JobDataset:
     if delivery.content_type == JSON_CONTENT_TYPE:
         return read_json(body)
     return read_sigmf(delivery.sigmf, body if delivery.fetched is None else delivery.fetched)
@@ -140,12 +140,12 @@ def _admit_to(  # noqa: PLR0913, PLR0917 - the fields of the result
     return AdmittedJob(delivery, spec, version, samples_of(spec, times), times, body_digest, keys)
 
 
-def _front_keys(version: ModelVersion, recording: Recording, body_digest: bytes) -> list[bytes]:
+def _front_keys(version: ModelVersion, recording: JobDataset, body_digest: bytes) -> list[bytes]:
     scope, described = version.cache_scope, recording.describe()
     return [front_key(scope, body_digest, described, place, index) for index, place in enumerate(recording.ranges)]
 
 
-def _check_overlap(recording: Recording, limit: float) -> None:
+def _check_overlap(recording: JobDataset, limit: float) -> None:
     """Refuse a job whose samples overlap so often that the work far exceeds the size of its dataset."""
     if recording.datatype is None:
         return

@@ -9,13 +9,13 @@ from typing import Annotated, Final, Unpack
 
 import typer
 
-from heimdall.amqp.replies import JobResult
 from heimdall.capture import Capture
 from heimdall.commands.common.parameters import DEFAULT_URL, Url
 from heimdall.errors import BrokerUnreachable, CaptureError, ModelRejected
 from heimdall.locating.local import Locator
 from heimdall.options import JobOptions, Requester
 from heimdall.wire.job import Arrivals
+from heimdall.wire.result import JobResult
 
 _PANEL: Final = "Without a broker"
 

@@ -76,7 +76,7 @@ AsGeojson = Annotated[
 ]
 AsJson = Annotated[bool, typer.Option("--json", help="Print a line of JSON per result.", rich_help_panel=_OUTPUT)]
 
-Recordings = Annotated[
+PublishedFiles = Annotated[
     list[Path],
     typer.Argument(
         metavar="FILE|FOLDER",

@@ -26,7 +26,7 @@ import scipy.fft
 
 from heimdall.dsp.arrival.ambiguity import Detection
 from heimdall.dsp.arrival.bins import TINY, Floats, bins_within, phasor, phasors, take_bins, tukey
-from heimdall.dsp.arrival.recordings import Recordings, Samples, Span
+from heimdall.dsp.arrival.recordings import AlignedRecordings, Samples, Span
 from heimdall.dsp.arrival.spec import Band
 
 Reals = npt.NDArray[np.float32]
@@ -137,7 +137,9 @@ class _Blocks:
         """Number of independent values in each bin."""
         return self.hop * (self.count - 1) / self.size + _HOP
 
-    def transform(self, recordings: Recordings, rows: list[int], starts: npt.NDArray[np.intp], step: Floats) -> Samples:
+    def transform(
+        self, recordings: AlignedRecordings, rows: list[int], starts: npt.NDArray[np.intp], step: Floats
+    ) -> Samples:
         """DFTs (H, count, size) of tapered blocks; each recording has its own start, and turns by its `step`."""
         windows = phasors(np.zeros(len(rows)), step, self.size) * tukey(self.size, _TAPER)
         found = np.empty((len(rows), self.count, self.size), np.complex64)
@@ -179,7 +181,9 @@ class _LineFit:
         return found
 
 
-def measure_delays(recordings: Recordings, span: Span, bands: tuple[Band, ...], found: Detection) -> Delays | None:
+def measure_delays(
+    recordings: AlignedRecordings, span: Span, bands: tuple[Band, ...], found: Detection
+) -> Delays | None:
     """Measure the three or more receivers that hear a signal. None if they have too few samples in common."""
     rows = [found.reference, *(row for row in np.flatnonzero(found.heard).tolist() if row != found.reference)]
     spectra = _cross_spectra(recordings, span, bands, found, rows)
@@ -220,7 +224,7 @@ def measure_delays(recordings: Recordings, span: Span, bands: tuple[Band, ...], 
 
 
 def _cross_spectra(
-    recordings: Recordings, span: Span, bands: tuple[Band, ...], found: Detection, rows: list[int]
+    recordings: AlignedRecordings, span: Span, bands: tuple[Band, ...], found: Detection, rows: list[int]
 ) -> _CrossSpectra | None:
     rate_hz, width_hz = recordings.rate_hz, bands[-1][1] - bands[0][0]
     shift = np.rint(found.lag_s[rows] * rate_hz).astype(np.intp)

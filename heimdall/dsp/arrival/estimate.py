@@ -34,7 +34,7 @@ import scipy.fft
 
 from heimdall.dsp.arrival.bins import TINY, TUKEY_SHARE, BandBins, Floats, arrival_window, columns_of
 from heimdall.dsp.arrival.frequency_offset import OffsetSearch, take_out_rest
-from heimdall.dsp.arrival.recordings import PART_SAMPLES, Recordings
+from heimdall.dsp.arrival.recordings import PART_SAMPLES, AlignedRecordings
 from heimdall.dsp.arrival.reference import REFERENCES, SignalToNoise, own_sigma
 from heimdall.dsp.arrival.spec import ArrivalSpec, ArrivalWindow
 from heimdall.dsp.progress import report_progress
@@ -128,7 +128,7 @@ def arrivals_together(
     return [ArrivalEstimates(*job) for job in figures.swapaxes(0, 1)]
 
 
-def arrivals_in_parts(recordings: Recordings, spec: ArrivalSpec) -> ArrivalEstimates:
+def arrivals_in_parts(recordings: AlignedRecordings, spec: ArrivalSpec) -> ArrivalEstimates:
     """Like `arrivals`; for a long recording, the weighted mean of the parts that the most receivers hear."""
     if recordings.length < 0.5 * spec.required_s * recordings.rate_hz:  # Aligning has left too little.
         return ArrivalEstimates.of_nobody(len(recordings), spec.max_lag_s)

@@ -17,7 +17,7 @@ PART_SAMPLES: Final = 1 << 21
 
 
 @dataclass(frozen=True, eq=False, slots=True)
-class Recordings:
+class AlignedRecordings:
     """A view of R recordings in which equal indices are equal true times, to the nearest sample.
 
     Attributes:

@@ -19,7 +19,7 @@ from heimdall.dsp.arrival.ambiguity import Ambiguity, Detection
 from heimdall.dsp.arrival.bins import Floats
 from heimdall.dsp.arrival.cross_spectra import Delays, measure_delays
 from heimdall.dsp.arrival.estimate import ArrivalEstimates
-from heimdall.dsp.arrival.recordings import Recordings, Span, around
+from heimdall.dsp.arrival.recordings import AlignedRecordings, Span, around
 from heimdall.dsp.arrival.spec import Band
 from heimdall.dsp.arrival.survey import SHARE_OF_WORK, Proposal, SignalSurvey
 from heimdall.dsp.progress import report_progress
@@ -71,7 +71,7 @@ class FoundSignal:
     second_transmitter: bool = False
 
 
-def find_signal(recordings: Recordings, spec: SearchSpec) -> FoundSignal:
+def find_signal(recordings: AlignedRecordings, spec: SearchSpec) -> FoundSignal:
     """Search the recordings. If fewer than three receivers hear a common signal, the result says which two do, if any.
 
     Raises:
@@ -95,7 +95,7 @@ def find_signal(recordings: Recordings, spec: SearchSpec) -> FoundSignal:
 
 
 class _Search:
-    def __init__(self, recordings: Recordings, spec: SearchSpec) -> None:
+    def __init__(self, recordings: AlignedRecordings, spec: SearchSpec) -> None:
         self._recordings = recordings
         self._spec = spec
         self._max_lag_s = spec.max_lag_s + 1 / recordings.rate_hz  # Clocks are aligned to the nearest sample.

@@ -15,7 +15,7 @@ import numpy.typing as npt
 import scipy.fft
 
 from heimdall.dsp.arrival.bins import TINY, tapered, tukey
-from heimdall.dsp.arrival.recordings import Recordings, Span
+from heimdall.dsp.arrival.recordings import AlignedRecordings, Span
 from heimdall.dsp.arrival.spec import Band
 from heimdall.dsp.progress import report_progress
 
@@ -84,7 +84,7 @@ class SignalSurvey:
         OverflowError: the power of the samples is beyond single precision.
     """
 
-    def __init__(self, recordings: Recordings, max_lag_s: float, max_offset_hz: float) -> None:
+    def __init__(self, recordings: AlignedRecordings, max_lag_s: float, max_offset_hz: float) -> None:
         self._length, self._rate_hz = recordings.length, recordings.rate_hz
         self._margin, self._margin_hz = math.ceil(max_lag_s * self._rate_hz), max_offset_hz / 2
         wanted = max(math.sqrt(self._length), min(self._rate_hz / _CHANNEL_RESOLUTION_HZ, self._length / _MIN_FRAMES))
@@ -261,7 +261,7 @@ def _reach(slope: Levels, least: float) -> int:
     return max(1, end if slope[end] < least else int(slope[:end].argmin()))
 
 
-def _spectrograms(recordings: Recordings, n_fft: int, pooled: int) -> Levels:
+def _spectrograms(recordings: AlignedRecordings, n_fft: int, pooled: int) -> Levels:
     """Power (R, rows, n_fft) by ascending frequency, summed over `pooled` frames in each row."""
     count, rows = len(recordings), recordings.length // (n_fft * pooled)
     window = tukey(n_fft, 1.0).copy()

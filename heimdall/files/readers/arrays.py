@@ -25,7 +25,7 @@ from heimdall.errors import CaptureError, reason_of
 from heimdall.files.readers import variables
 from heimdall.files.readers.magic import HDF5, head
 from heimdall.files.reading import ReadOptions, file_or_option, read_instant
-from heimdall.files.recording import StoredRecording
+from heimdall.files.recording import StoredCapture
 from heimdall.files.samples import ArraySamples
 from heimdall.wire.sigmf import MAX_CHANNELS
 
@@ -58,7 +58,7 @@ class Contents:
     blocks: Sequence[tuple[int | None, int, int]] = ()
 
 
-def open_npy(path: Path, options: ReadOptions) -> list[StoredRecording]:
+def open_npy(path: Path, options: ReadOptions) -> list[StoredCapture]:
     """Open a `.npy` file as a memory map.
 
     Raises:
@@ -72,7 +72,7 @@ def open_npy(path: Path, options: ReadOptions) -> list[StoredRecording]:
     return [_recording(path, array, {}, options)]
 
 
-def open_npz(path: Path, options: ReadOptions) -> list[StoredRecording]:
+def open_npz(path: Path, options: ReadOptions) -> list[StoredCapture]:
     """Open a `.npz` file with one complex array; raises what `open_npy` raises."""
     try:
         with zipfile.ZipFile(path) as archive:
@@ -85,14 +85,14 @@ def open_npz(path: Path, options: ReadOptions) -> list[StoredRecording]:
     return [_of(path, one_array(path, named), options)]
 
 
-def open_mat(path: Path, options: ReadOptions) -> list[StoredRecording]:
+def open_mat(path: Path, options: ReadOptions) -> list[StoredCapture]:
     """Open a `.mat` file with one complex array; raises what `open_npy` raises."""
     if head(path).startswith(HDF5) or head(path, _USER_BLOCK_BYTES).startswith(HDF5):
         return open_hdf5(path, options)
     return [_of(path, read_in_child(path, "mat", "MATLAB file", options.unpacked_bytes), options)]
 
 
-def open_hdf5(path: Path, options: ReadOptions) -> list[StoredRecording]:
+def open_hdf5(path: Path, options: ReadOptions) -> list[StoredCapture]:
     """Open Digital RF, or an HDF5 file with one complex dataset; raises what `open_npy` raises."""
     contents = read_in_child(path, "hdf5", "HDF5 file", options.unpacked_bytes)
     if not contents.blocks:
@@ -119,12 +119,12 @@ def _load_npz(path: Path) -> dict[str, Any]:
         return {name: file[name] for name in file.files}
 
 
-def _of(path: Path, contents: Contents, options: ReadOptions) -> StoredRecording:
+def _of(path: Path, contents: Contents, options: ReadOptions) -> StoredCapture:
     recording = _recording(path, contents.array, contents.numbers, options)
     return replace(recording, notes=(f"{path.name}: the array {contents.name}", *recording.notes))
 
 
-def _recording(path: Path, array: NDArray[Any], numbers: Mapping[str, float], options: ReadOptions) -> StoredRecording:
+def _recording(path: Path, array: NDArray[Any], numbers: Mapping[str, float], options: ReadOptions) -> StoredCapture:
     if not np.iscomplexobj(array) or array.ndim not in (1, _MAX_DIMENSIONS):
         raise CaptureError(f"{path}: {array.dtype} {array.shape}; it must be complex, (N,) or (receivers, N)")
     rows = np.atleast_2d(array)
@@ -137,7 +137,7 @@ def _recording(path: Path, array: NDArray[Any], numbers: Mapping[str, float], op
     if rate is None:
         raise CaptureError(f"{path.name}: its sample rate is unknown: give --rate, such as 2.4M")
     own = _first(positive, _FREQUENCIES)
-    return StoredRecording(
+    return StoredCapture(
         name=path.stem,
         title=path.name,
         files=(path,),

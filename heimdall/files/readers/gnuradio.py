@@ -25,7 +25,7 @@ from heimdall.files.readers.hints import hints_of
 from heimdall.files.readers.integers import raised, unused_bits
 from heimdall.files.readers.magic import is_gnuradio
 from heimdall.files.reading import ReadOptions, file_or_option, given_datatype
-from heimdall.files.recording import StoredRecording, is_same_instant, with_notes
+from heimdall.files.recording import StoredCapture, is_same_instant, with_notes
 from heimdall.files.samples import FileBytes, Interleaved, whole_file
 from heimdall.files.sidecars import is_file
 from heimdall.iq import sample_bytes
@@ -70,7 +70,7 @@ def has_headers(path: Path) -> bool:
     return is_gnuradio(whole_file(path)) or (is_file(header_file(path)) and is_gnuradio(whole_file(header_file(path))))
 
 
-def open_gnuradio(path: Path, options: ReadOptions) -> list[StoredRecording]:
+def open_gnuradio(path: Path, options: ReadOptions) -> list[StoredCapture]:
     """Open a recording; a gap or a change of rate or frequency begins another capture.
 
     Raises:
@@ -92,7 +92,7 @@ def open_gnuradio(path: Path, options: ReadOptions) -> list[StoredRecording]:
         extents = [(one.first, one.size - one.size % one.item_bytes) for one in run]
         samples = Interleaved(data.select(extents), head.datatype, _channels(head, options, title))
         made.append(
-            StoredRecording(
+            StoredCapture(
                 name=f"{path.stem}.{index}" if runs[1:] else path.stem,
                 title=title,
                 files=(path,),

@@ -25,7 +25,7 @@ from heimdall.errors import CaptureError
 from heimdall.files.readers.hints import hints_in_name
 from heimdall.files.readers.riff import Chunk
 from heimdall.files.reading import ReadOptions
-from heimdall.files.recording import StoredRecording, with_notes
+from heimdall.files.recording import StoredCapture, with_notes
 from heimdall.files.samples import FileBytes, Interleaved
 from heimdall.wire.time import NANOSECONDS
 
@@ -118,8 +118,8 @@ def stamps(whole: FileBytes, found: Sequence[Chunk], frame_bytes: int, title: st
 
 
 def recordings(
-    template: StoredRecording, blocks: Blocks, options: ReadOptions, notes: Sequence[str]
-) -> list[StoredRecording]:
+    template: StoredCapture, blocks: Blocks, options: ReadOptions, notes: Sequence[str]
+) -> list[StoredCapture]:
     """Make a recording of each run of consecutive blocks.
 
     Raises:
@@ -164,7 +164,7 @@ def _follows(one: Stamp, other: Stamp, rate: float) -> bool:
     return one.week_ns > 0 and abs(step_ns - block_ns) <= _TOLERANCE * block_ns
 
 
-def _recording(template: StoredRecording, blocks: Blocks, run: tuple[int, int], about_ns: int) -> StoredRecording:
+def _recording(template: StoredCapture, blocks: Blocks, run: tuple[int, int], about_ns: int) -> StoredCapture:
     first, last = run
     line = _line(blocks.stamps[first:last])
     content, frame = blocks.samples.data, blocks.samples.frame_bytes

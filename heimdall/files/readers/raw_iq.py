@@ -11,7 +11,7 @@ from heimdall.files.readers.hints import Hints, hints_of
 from heimdall.files.readers.integers import raised, unused_bits
 from heimdall.files.readers.magic import refuse_container
 from heimdall.files.reading import ReadOptions
-from heimdall.files.recording import StoredRecording
+from heimdall.files.recording import StoredCapture
 from heimdall.files.samples import Bytes, HeldBytes, Interleaved, whole_file
 from heimdall.iq import normal_datatype
 
@@ -41,7 +41,7 @@ BY_SUFFIX: Final = {
 """Suffix → datatype, as rtl_sdr, rtl_433, GNU Radio, PortaPack, UHD and Universal Radio Hacker use them."""
 
 
-def open_raw(path: Path, options: ReadOptions) -> StoredRecording:
+def open_raw(path: Path, options: ReadOptions) -> StoredCapture:
     """Open raw IQ with one or more interleaved channels.
 
     Raises:
@@ -50,12 +50,12 @@ def open_raw(path: Path, options: ReadOptions) -> StoredRecording:
     return _recording(path.name, (path,), whole_file(path), options, hints_of(path))
 
 
-def open_stdin(options: ReadOptions) -> StoredRecording:
+def open_stdin(options: ReadOptions) -> StoredCapture:
     """Read raw IQ from standard input until it ends; raises what `open_raw` raises."""
     return _recording("standard input", (), HeldBytes(sys.stdin.buffer.read()), options, Hints(""))
 
 
-def _recording(title: str, files: tuple[Path, ...], data: Bytes, options: ReadOptions, hints: Hints) -> StoredRecording:
+def _recording(title: str, files: tuple[Path, ...], data: Bytes, options: ReadOptions, hints: Hints) -> StoredCapture:
     refuse_container(data, title)
     rate = hints.sample_rate if options.sample_rate is None else options.sample_rate
     datatype, guess = _datatype(title, options, hints)
@@ -68,7 +68,7 @@ def _recording(title: str, files: tuple[Path, ...], data: Bytes, options: ReadOp
     tail = f"{title}: the last {left} bytes are an incomplete sample: skipped" if left else None
     frequency, start_ns = hints.unless_given(options)
     slow = f"{title}: {rate:g} samples per second; {rate:g} kHz is --rate {rate:g}k" if rate < _SLOWEST else None
-    recording = StoredRecording(
+    recording = StoredCapture(
         name=Path(title).stem,
         title=title,
         files=files,

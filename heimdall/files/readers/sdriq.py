@@ -21,7 +21,7 @@ from heimdall.errors import CaptureError
 from heimdall.files.readers.hints import Hints
 from heimdall.files.readers.integers import raised, unused_bits
 from heimdall.files.reading import MILLISECOND_NS, ReadOptions, check_header
-from heimdall.files.recording import StoredRecording
+from heimdall.files.recording import StoredCapture
 from heimdall.files.samples import Interleaved, whole_file
 from heimdall.wire.time import NANOSECONDS
 
@@ -42,7 +42,7 @@ def _is_header(header: bytes) -> bool:
     return len(header) == _HEADER.size and zlib.crc32(header[:-4]) == int.from_bytes(header[-4:], "little")
 
 
-def open_sdriq(path: Path, options: ReadOptions) -> list[StoredRecording]:
+def open_sdriq(path: Path, options: ReadOptions) -> list[StoredCapture]:
     """Open a recording of SDRangel.
 
     Raises:
@@ -66,7 +66,7 @@ def open_sdriq(path: Path, options: ReadOptions) -> list[StoredRecording]:
     start = time * (NANOSECONDS if time < _SECONDS_BEFORE else MILLISECOND_NS) or None
     frequency_hz, start_ns = Hints("its header", None, float(frequency) or None, start).unless_given(options)
     return [
-        StoredRecording(
+        StoredCapture(
             name=path.stem,
             title=title,
             files=(path,),

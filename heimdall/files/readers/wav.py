@@ -26,7 +26,7 @@ from heimdall.files.readers.hints import Hints, hints_of
 from heimdall.files.readers.integers import raised, unused_bits
 from heimdall.files.readers.riff import Chunk, byte_order, chunks
 from heimdall.files.reading import MILLISECOND_NS, ReadOptions, check_header
-from heimdall.files.recording import StoredRecording, with_notes
+from heimdall.files.recording import StoredCapture, with_notes
 from heimdall.files.samples import FileBytes, Interleaved, whole_file
 
 _FMT: Final = "HHIIHH"
@@ -68,7 +68,7 @@ class FmtChunk:
     packed: bool
 
 
-def open_wav(path: Path, options: ReadOptions) -> list[StoredRecording]:
+def open_wav(path: Path, options: ReadOptions) -> list[StoredCapture]:
     """Open a WAV file; an interrupted KiwiSDR file gives several recordings.
 
     Raises:
@@ -95,10 +95,10 @@ def open_wav(path: Path, options: ReadOptions) -> list[StoredRecording]:
     return kiwi.recordings(template, kiwi.Blocks(full, stamps, template.start_ns), options, notes)
 
 
-def _recording(path: Path, options: ReadOptions, form: FmtChunk, samples: Interleaved, hints: Hints) -> StoredRecording:
+def _recording(path: Path, options: ReadOptions, form: FmtChunk, samples: Interleaved, hints: Hints) -> StoredCapture:
     title = path.name
     frequency, start_ns = hints.unless_given(options)
-    return StoredRecording(
+    return StoredCapture(
         name=path.stem,
         title=title,
         files=(path,),

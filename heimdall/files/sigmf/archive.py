@@ -13,7 +13,7 @@ from pathlib import Path, PurePosixPath
 from heimdall.errors import CaptureError, reason_of
 from heimdall.files.documents import parse_as
 from heimdall.files.reading import ReadOptions
-from heimdall.files.recording import StoredRecording, with_notes
+from heimdall.files.recording import StoredCapture, with_notes
 from heimdall.files.samples import Bytes, HeldBytes, whole_file
 from heimdall.files.sigmf.metadata import COLLECTION_SUFFIX, DATA_SUFFIX, META_SUFFIX, MetadataOnDisk
 from heimdall.files.sigmf.recording import SigmfPair, captures_of
@@ -35,7 +35,7 @@ _DAMAGED = (
 )
 
 
-def open_archive(path: Path, options: ReadOptions) -> list[StoredRecording]:
+def open_archive(path: Path, options: ReadOptions) -> list[StoredCapture]:
     """Open every capture of every recording in an archive.
 
     Raises:

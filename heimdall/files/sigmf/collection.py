@@ -16,7 +16,7 @@ from heimdall.files.alignment import Aligned, align
 from heimdall.files.documents import read_as
 from heimdall.files.reading import ReadOptions
 from heimdall.files.receivers import named_in
-from heimdall.files.recording import StoredRecording
+from heimdall.files.recording import StoredCapture
 from heimdall.files.samples import whole_file
 from heimdall.files.sidecars import below
 from heimdall.files.sigmf.metadata import META_SUFFIX, CollectionOnDisk, Stream
@@ -56,7 +56,7 @@ def stream_path(collection: Path, stream: Stream) -> Path:
     return below(collection, stream.name + META_SUFFIX, f"{collection}: core:streams")
 
 
-def _with_own_receiver(captures: Sequence[StoredRecording]) -> list[StoredRecording]:
+def _with_own_receiver(captures: Sequence[StoredCapture]) -> list[StoredCapture]:
     """Name a stream's receiver after the stream."""
     first = captures[0]
     if not first.receivers:
@@ -78,7 +78,7 @@ def _given_receivers(path: Path, names: Sequence[str], given: Sequence[Receiver]
     return receivers, f"{path.name}: {'' if by_name else 'the names do not match, so the order decides: '}{pairs}"
 
 
-def _open_stream(path: Path, stream: Stream, options: ReadOptions) -> tuple[list[StoredRecording], list[str]]:
+def _open_stream(path: Path, stream: Stream, options: ReadOptions) -> tuple[list[StoredCapture], list[str]]:
     """Open a stream's captures and check its hash; returns the captures and notes."""
     meta = stream_path(path, stream)
     captures = open_sigmf(meta, options, separate=True)  # They are aligned by their times.

@@ -20,7 +20,7 @@ from heimdall.files.documents import read_as, read_place
 from heimdall.files.readers.integers import raised, unused_bits
 from heimdall.files.readers.magic import WAVE, starts_with
 from heimdall.files.reading import ReadOptions, band_offsets, file_or_option, given_datatype, read_instant
-from heimdall.files.recording import StoredRecording, is_same_instant, with_notes
+from heimdall.files.recording import StoredCapture, is_same_instant, with_notes
 from heimdall.files.samples import Bytes, FileBytes, Interleaved, whole_file
 from heimdall.files.sidecars import below, is_file, missing, sibling
 from heimdall.files.sigmf.metadata import DATA_SUFFIX, META_SUFFIX, CaptureOnDisk, GlobalOnDisk, MetadataOnDisk
@@ -56,7 +56,7 @@ class SigmfPair:
     files: tuple[Path, ...]
 
 
-def open_sigmf(path: Path, options: ReadOptions, *, separate: bool = False) -> list[StoredRecording]:
+def open_sigmf(path: Path, options: ReadOptions, *, separate: bool = False) -> list[StoredCapture]:
     """Open a recording, given either of its files; arguments and result are those of `captures_of`.
 
     Raises:
@@ -83,7 +83,7 @@ def dataset_path(meta: Path, info: GlobalOnDisk) -> Path:
     return sibling(meta, DATA_SUFFIX)
 
 
-def captures_of(found: SigmfPair, options: ReadOptions, *, separate: bool = False) -> list[StoredRecording]:
+def captures_of(found: SigmfPair, options: ReadOptions, *, separate: bool = False) -> list[StoredCapture]:
     """Make a recording of each capture that holds samples, or one of all if the file lists samples to locate.
 
     Args:
@@ -231,13 +231,13 @@ def _continues(first: _Part, last: _Part, part: _Part, rate: float) -> bool:
 
 def _capture(
     found: SigmfPair, options: ReadOptions, whole: Interleaved, rate: float, run: Sequence[_Part]
-) -> StoredRecording:
+) -> StoredCapture:
     part, stored = run[0], max(1, len(found.document.captures))
     info, capture, where = found.document.global_, part.capture, f"{found.where}: captures/{part.index}"
     receivers, notes = _receivers(found, capture, where)
     samples = replace(whole, data=whole.data.select(one.extent for one in run))
     numbers = f"{part.index}-{run[-1].index}" if run[1:] else str(part.index)
-    return StoredRecording(
+    return StoredCapture(
         name=found.name if len(run) == stored else f"{found.name}.{numbers}",
         title=found.name,
         files=found.files,
@@ -263,8 +263,8 @@ def _with_stated_bits(options: ReadOptions, info: GlobalOnDisk, datatype: str) -
 
 
 def _with_band(
-    recording: StoredRecording, bands: Sequence[tuple[float, float, float, float]], run: Sequence[_Part]
-) -> StoredRecording:
+    recording: StoredCapture, bands: Sequence[tuple[float, float, float, float]], run: Sequence[_Part]
+) -> StoredCapture:
     """Take the signal's band from the capture's annotations, if they all mark one signal."""
     first, stated = run[0].capture.sample_start, recording.transmitter or Transmitter()
     edges = {(low, high) for start, end, low, high in bands if start < first + recording.length and first < end}

@@ -11,7 +11,7 @@ import orjson
 
 from heimdall.job_errors import JobError
 from heimdall.jobs.reading import read_json, read_sigmf
-from heimdall.jobs.recording import Recording, decode_capture
+from heimdall.jobs.recording import JobDataset, decode_capture
 from heimdall.model.admission import Admission
 from heimdall.model.contract.document import ModelContract
 from heimdall.wire.problems import Problem
@@ -40,7 +40,7 @@ def check_refusal(error: JobError) -> None:
     Problem.model_validate_json(sent)
 
 
-def check_recording(recording: Recording) -> None:
+def check_recording(recording: JobDataset) -> None:
     """Check that an accepted recording has samples, can be described and decoded, and fits a model or is refused."""
     assert 1 <= len(recording.ranges) <= MAX_SAMPLES_PER_JOB
     assert 1 <= recording.channels <= MAX_CHANNELS
@@ -59,7 +59,7 @@ def check_recording(recording: Recording) -> None:
             assert np.isfinite(samples).all()
 
 
-def _run(read: Callable[[bytes], Recording], data: bytes) -> str:
+def _run(read: Callable[[bytes], JobDataset], data: bytes) -> str:
     try:
         recording = read(data)
     except JobError as error:

@@ -3,13 +3,13 @@
 import orjson
 import pytest
 
-from heimdall.amqp.replies import model_rate, read_reply
+from heimdall.amqp.replies import read_reply
 from heimdall.amqp.subscriber import RawEvent, _read
 from heimdall.errors import BadReply, LocalizationError
 from heimdall.outcomes import read_outcome
 from heimdall.wire.events import COMPLETE
 from heimdall.wire.job import JSON_CONTENT_TYPE, PROBLEM_CONTENT_TYPE
-from heimdall.wire.problems import ErrorCode, ProblemError
+from heimdall.wire.problems import ErrorCode, ProblemError, model_rate
 from tests.unit.client.fakes import batch_result, problem, rate_mismatch, result
 
 

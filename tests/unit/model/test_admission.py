@@ -6,7 +6,7 @@ import pytest
 
 from heimdall.geo.wgs84 import enu_to_wgs84
 from heimdall.job_errors import MalformedMetadata, ReceiverMismatch, SampleRateMismatch, TooFewSamples
-from heimdall.jobs.recording import Recording
+from heimdall.jobs.recording import JobDataset
 from heimdall.model.admission import Admission
 from heimdall.model.contract.document import ModelContract
 from heimdall.wire.geo import Point, Receiver
@@ -29,7 +29,7 @@ def receiver(name, longitude=7.6, latitude=45.0, **fields):
 
 def recording(receivers=(), *, channels=None, count=512, rate=48_000.0, ranges=None):
     """Build a recording for admission, without samples."""
-    return Recording(
+    return JobDataset(
         datatype=None,
         body=b"",
         channels=channels if channels is not None else max(1, len(receivers)),

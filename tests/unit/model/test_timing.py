@@ -8,7 +8,7 @@ from pydantic import ValidationError
 
 from heimdall.dsp.arrival.estimate import arrivals
 from heimdall.job_errors import JobError, ReceiverMismatch, SampleRateMismatch, TooFewSamples
-from heimdall.jobs.recording import IqCapture, Recording
+from heimdall.jobs.recording import IqCapture, JobDataset
 from heimdall.model.admission import Admission
 from heimdall.model.contract.document import ModelContract
 from heimdall.model.features import FeaturePlan
@@ -53,9 +53,9 @@ def receivers(count: int, **stated: float) -> tuple[Receiver, ...]:
     return tuple(Receiver(id=f"r{index}", geolocation=place, **stated) for index, place in enumerate(places))
 
 
-def recording(count: int = 4, samples: int = SAMPLES, rate: float = RATE_HZ, **stated: float) -> Recording:
+def recording(count: int = 4, samples: int = SAMPLES, rate: float = RATE_HZ, **stated: float) -> JobDataset:
     """Build a job of so many receivers, with empty samples."""
-    return Recording(
+    return JobDataset(
         datatype=None,
         body=(np.zeros((count, samples), np.complex64),),
         channels=count,
@@ -143,7 +143,7 @@ def test_a_timing_that_cannot_be_is_refused(changes: dict[str, Any], complaint: 
     ],
 )
 def test_jobs_that_cannot_be_timed_are_refused(
-    timing: dict[str, Any], job: Recording, error: type[JobError], complaint: str
+    timing: dict[str, Any], job: JobDataset, error: type[JobError], complaint: str
 ) -> None:
     """They are refused by their metadata, and the error shows what is needed."""
     small = document(timing, min_samples=1)

@@ -16,7 +16,7 @@ from pydantic import ValidationError
 from heimdall.errors import ModelRejected
 from heimdall.job_errors import InferenceFailed, JobError, MalformedEnvelope
 from heimdall.jobs.reading import read_json, read_sigmf
-from heimdall.jobs.recording import Recording
+from heimdall.jobs.recording import JobDataset
 from heimdall.locating.fixes import JobSpec, LocatedSample, RawOutput, read_fixes
 from heimdall.model.features import Tensors
 from heimdall.model.model import Model, Outputs
@@ -120,7 +120,7 @@ class Rerun:
         except ValidationError as error:
             raise MalformedEnvelope(f"headers: {explain(error, 5)}") from None
 
-    def _read(self) -> Recording:
+    def _read(self) -> JobDataset:
         if "claim" in self.order["headers"]:
             raise ModelRejected(
                 f"the dataset is stored elsewhere and is not fetched here: {self.order['headers']['claim']}"
@@ -151,7 +151,7 @@ def _read_fix(model: Model, job: JobSpec, item: Item, values: Outputs) -> Locate
     return located
 
 
-def _describe_recording(recording: Recording) -> str:
+def _describe_recording(recording: JobDataset) -> str:
     if recording.arrivals is not None:
         return f"times of arrival at {recording.channels} receivers"
     rate = "the model's rate" if recording.sample_rate is None else f"{recording.sample_rate:g} Hz"

@@ -8,7 +8,7 @@ import numpy as np
 from rich.console import Console
 
 from heimdall.dsp.signal_statistics import STATISTICS, job_statistics
-from heimdall.jobs.recording import Recording, decode_capture
+from heimdall.jobs.recording import JobDataset, decode_capture
 from heimdall.model.admission import Admission
 from heimdall.model.contract.document import ModelContract
 from heimdall.model.features import FeaturePlan
@@ -88,7 +88,7 @@ def with_familiarity(document: Document, trained: Floats, held_out: Floats, fals
     return document | {"checks": [*others, check]}
 
 
-def statistics_of(contract: ModelContract, recordings: Iterable[Recording]) -> Iterator[Floats]:
+def statistics_of(contract: ModelContract, recordings: Iterable[JobDataset]) -> Iterator[Floats]:
     """Statistics of every sample in the recordings, over the receivers used, in the contract's level.
 
     Raises:

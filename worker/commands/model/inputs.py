@@ -15,7 +15,7 @@ from heimdall.errors import ModelRejected
 from heimdall.files.sigmf.metadata import DATA_SUFFIX, META_SUFFIX
 from heimdall.job_errors import JobError
 from heimdall.jobs.reading import read_sigmf
-from heimdall.jobs.recording import Recording
+from heimdall.jobs.recording import JobDataset
 from heimdall.model.contract.document import METADATA_KEY, ModelContract, parse_contract
 from heimdall.solver import BUILTIN
 from heimdall.wire.validation import explain
@@ -142,7 +142,7 @@ def recording_files(paths: Sequence[Path]) -> Iterator[Path]:
         yield from found
 
 
-def read_recording(meta: Path) -> tuple[bytes, bytes, Recording]:
+def read_recording(meta: Path) -> tuple[bytes, bytes, JobDataset]:
     """Return metadata, dataset, and the recording read from both, as in a job.
 
     Raises:

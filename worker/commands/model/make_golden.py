@@ -12,7 +12,7 @@ from rich.console import Console
 
 from heimdall.errors import ModelRejected
 from heimdall.job_errors import JobError
-from heimdall.jobs.recording import Recording
+from heimdall.jobs.recording import JobDataset
 from heimdall.model.contract.document import Golden, ModelContract
 from heimdall.model.model import Model
 from heimdall.model.session import OnnxSession, SessionOptions
@@ -128,7 +128,7 @@ def _vector(meta: Path, wanted: Wanted, contract: ModelContract) -> dict[str, An
     }
 
 
-def _cut(body: bytes, recording: Recording, samples: int | None) -> bytes:
+def _cut(body: bytes, recording: JobDataset, samples: int | None) -> bytes:
     """Cut out the first sample to locate."""
     assert recording.datatype is not None, "SigMF recordings have a datatype"
     frame = recording.datatype.sample_bytes * recording.channels

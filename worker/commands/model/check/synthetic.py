@@ -10,7 +10,7 @@ from numpy.typing import NDArray
 from shapely.geometry import box, shape
 
 from heimdall.job_errors import JobError
-from heimdall.jobs.recording import Recording
+from heimdall.jobs.recording import JobDataset
 from heimdall.model.arrival_columns import required_samples
 from heimdall.model.contract.document import ModelContract, Origin
 from heimdall.model.contract.inputs import LogMelInput, ReceiverIdsInput
@@ -38,7 +38,7 @@ class SyntheticRecording:
     """A synthetic recording and its name in the report."""
 
     label: str
-    recording: Recording
+    recording: JobDataset
 
 
 def synthetic_recordings(contract: ModelContract, count: int) -> list[SyntheticRecording]:
@@ -71,7 +71,7 @@ def _recording(
 ) -> SyntheticRecording:
     rate, n_channels = _rate(contract), len(receivers)
     samples = _samples(kind, n_channels, n_samples, rng)
-    recording = Recording(
+    recording = JobDataset(
         datatype=None,
         body=(samples,),
         channels=n_channels,

@@ -1,0 +1,130 @@
+"""The options of `heimdall locate`, and the way from its inputs to its outputs."""
+
+from collections.abc import Iterable, Sequence
+from typing import Final
+
+import typer
+from rich.console import Console
+
+from heimdall.amqp.job_message import check_job_options, make_job
+from heimdall.calibration.clocks import Calibration
+from heimdall.capture import Capture
+from heimdall.commands.common import parameters as p
+from heimdall.commands.common.backend import Backend
+from heimdall.commands.common.exits import ExitCode, command_app, exit_code_of, reporting_errors
+from heimdall.commands.common.file_options import FileOptions
+from heimdall.commands.common.messages import progress_bar, showing_log, stderr
+from heimdall.commands.common.option_groups import grouped
+from heimdall.commands.locate.jobs import Job, Outcome
+from heimdall.commands.locate.recordings import PartOptions, RecordingFiles
+from heimdall.commands.locate.report import OutputOptions, Report
+from heimdall.commands.locate.running import locate_batches
+from heimdall.commands.locate.transmissions import StampOptions, Transmissions
+from heimdall.errors import CaptureError, HeimdallError, LocalizationError
+from heimdall.files.load import JOB_BYTES
+from heimdall.files.readers.raw_iq import STDIN
+from heimdall.options import DEFAULT_TIMEOUT_S, JobOptions
+from heimdall.wire.problems import ErrorCode
+
+_NO_RECEIVERS: Final = (
+    "heimdall: each file was a job of its own. For one fix from the files of several receivers, give --receivers: a "
+    "table (CSV) with the columns name, latitude and longitude"
+)
+
+app = command_app()
+
+
+@app.command(
+    epilog="Exit codes: 0 all located; 1 answered with an error; 2 wrong input, nothing sent; 3 no answer from the "
+    "broker or the worker. Example: heimdall locate --local --receivers receivers.csv --map fix.html a.wav b.wav c.wav",
+)
+@grouped
+def locate(  # noqa: PLR0913 - a command's options
+    files: p.Files = None,
+    *,
+    stamps: StampOptions,
+    backend: Backend,
+    confidence: p.Confidence = None,
+    session: p.Session = None,
+    timeout: p.Timeout = DEFAULT_TIMEOUT_S,
+    job_id: p.JobId = None,
+    described: FileOptions,
+    part: PartOptions,
+    output: OutputOptions,
+) -> None:
+    """Locate the transmitter. Files that several receivers recorded at the same time give one fix."""
+    messages = stderr()
+    options: JobOptions = {"session_id": session, "confidence": confidence or None, "timeout": timeout}
+    with reporting_errors(messages), showing_log(messages):
+        _check_inputs(files or [], stamps)
+        output.check()
+        check_job_options(job_id, session, options["confidence"])
+        run = _Run(backend, options, output, messages)
+        if files:
+            limit_bytes = None if backend.is_local else JOB_BYTES
+            reading, calibration = part.reading(described), Calibration.read(described.receivers)
+            run.recordings(RecordingFiles(files, reading, calibration, limit_bytes, part.ci16, job_id))
+        else:
+            run.transmissions(Transmissions(stamps, described, job_id))
+    raise typer.Exit(run.exit_code)
+
+
+def _check_inputs(files: Sequence[str], stamps: StampOptions) -> None:
+    if bool(files) == (stamps.arrivals is not None):
+        raise CaptureError("give recordings (FILE…), or a table of times of arrival (--arrivals); see --help")
+    if files.count(STDIN) > 1:
+        raise CaptureError("standard input can be read once: give - once")
+
+
+class _Run:
+    """Locates the jobs of one kind of input, reports their outcomes, and keeps the worst as the exit code."""
+
+    def __init__(self, backend: Backend, options: JobOptions, output: OutputOptions, messages: Console) -> None:
+        self._backend, self._options, self._output, self._messages = backend, options, output, messages
+        self._codes: set[ErrorCode | None] = set()
+        self.exit_code = ExitCode.DONE
+
+    def recordings(self, recordings: RecordingFiles) -> None:
+        jobs = recordings.read()
+        if not self._backend.is_local:
+            _check_sendable(jobs)
+        # Resampled in memory, a recording that fills a message would outgrow it.
+        reread = None if self._backend.is_local or STDIN in recordings.files else recordings
+        self._locate([jobs], len(jobs), reread, of_table=False)
+        single = all(isinstance(job.content, Capture) and job.content.num_channels == 1 for job in jobs)
+        if (
+            len(jobs) > 1
+            and single
+            and not recordings.reading.receivers
+            and self._codes == {ErrorCode.RECEIVER_MISMATCH}
+        ):
+            self._messages.print(_NO_RECEIVERS, soft_wrap=True)
+
+    def transmissions(self, table: Transmissions) -> None:
+        self._locate(table.batches(), table.count, None, of_table=True)
+
+    def _locate(
+        self, batches: Iterable[Sequence[Job]], count: int | None, reread: RecordingFiles | None, *, of_table: bool
+    ) -> None:
+        report = Report(self._output, self._messages, of_table=of_table, count=count)
+
+        def deliver(outcomes: list[Outcome]) -> None:
+            report.add(outcomes)
+            for one in outcomes:
+                self._codes.add(one.result.problem.code if isinstance(one.result, LocalizationError) else None)
+                if isinstance(one.result, HeimdallError):
+                    self.exit_code = max(self.exit_code, exit_code_of(one.result))
+
+        with progress_bar(self._messages, "locating", count or 0) as advance:
+            locate_batches(self._backend, batches, self._options, deliver, advance=advance, reread=reread)
+        report.finish()
+
+
+def _check_sendable(jobs: Sequence[Job]) -> None:
+    """Check all recordings before sending the first."""
+    for job in jobs:
+        if isinstance(job.content, Capture):
+            try:
+                make_job(job.content, user_id=None)
+            except CaptureError as error:
+                raise CaptureError(f"{job.name}: {error}") from None

@@ -13,11 +13,13 @@ from heimdall.geo.ellipse import ellipse_members, error_ellipses, principal_axes
 from heimdall.geo.receiver_geometry import azimuthal_gap_deg, covariance_at, dilution, directions, second_position
 from heimdall.job_errors import NoCommonSignal
 from heimdall.jobs.recording import JobDataset
+from heimdall.locating.path_warnings import PATH_WARNING_FLAGS, ignored_statement, path_warnings
+from heimdall.locating.signal_warnings import SIGNAL_WARNING_FLAGS, signal_warnings
 from heimdall.model.contract.checks import Check
 from heimdall.model.measures import ARRIVALS, HEARD, SIGNAL, SIGNAL_SOURCES, UNFAMILIARITY
 from heimdall.model.model import Model
 from heimdall.model.outputs import Estimate, read_second_position
-from heimdall.model.propagation import PathPrior, is_short_wave, path_prior, stated_propagation
+from heimdall.model.propagation import PathPrior, path_prior
 from heimdall.model.receiver_rows import UNAMBIGUOUS_RECEIVERS, ReceiverRows
 from heimdall.wire.geo import Receiver
 
@@ -27,11 +29,9 @@ Members = dict[str, Any]
 NOTHING_TO_CHECK: Final = "heard by three receivers or fewer: too few to check the fix"
 WARNING_FLAGS: Final = {
     "second_position": "poor_geometry",
-    "sky_wave": "poor_geometry",
-    "ground_wave_assumed": "unfamiliar",
-    "transmitter_ignored": "unfamiliar",
     "receiver_left_out": "inconsistent",
-    "two_transmitters": "inconsistent",
+    **PATH_WARNING_FLAGS,
+    **SIGNAL_WARNING_FLAGS,
 }
 """The code of each warning, and the flag that is raised with it for clients that know no warnings."""
 _REASONS: Final = {
@@ -47,8 +47,6 @@ _QUANTITIES: Final = {
     "axis_ratio": "axis ratio",
 }
 """What a check compares with its limit, by its `value` or else its flag."""
-_BEYOND_HORIZON_M: Final = 500e3
-"""Receivers farther apart than this rarely hear one transmitter on the ground, except on long and short waves."""
 
 
 class Assessment(NamedTuple):
@@ -87,7 +85,7 @@ def assess(  # noqa: PLR0913, PLR0917
     Raises:
         NoCommonSignal: the model uses times of arrival, and fewer than three receivers hear the same signal.
     """
-    warnings = dict(_ignored_statement(model, recording)) if recording.transmitter else {}
+    warnings = dict(ignored_statement(model, recording)) if recording.transmitter else {}
     if HEARD not in row:
         return _assessment((), warnings, {}) if warnings else UNCHECKED
     sample = _Evidence(model, recording, rows, row)
@@ -99,7 +97,7 @@ def assess(  # noqa: PLR0913, PLR0917
         if second is not None:
             members["second_position"] = _second_members(second, confidences)
             warnings["second_position"] = "the times of arrival also fit {:.4f}, {:.4f}".format(*second)
-        warnings |= dict(sample.warnings())
+        warnings |= dict(sample.warnings(fix))
     flags: list[str] = []
     if model.contract.checks:
         flags, members["quality"] = sample.checked(fix, list(warnings.values()))
@@ -213,7 +211,7 @@ class _Evidence:
                 members["path"] |= {"height_m": height, "height_sigma_m": abs(sigma)}
         return members
 
-    def warnings(self) -> Iterator[tuple[str, str]]:
+    def warnings(self, fix: Estimate) -> Iterator[tuple[str, str]]:
         """Code and text of each doubt about the times of arrival."""
         if (left_out := self._heard & ~self._used).any():
             off_ns = () if self._residual_ns is None else self._residual_ns[left_out]
@@ -225,15 +223,11 @@ class _Evidence:
                     "check its clock, its position, and its antenna for echoes"
                 ),
             )
-        if SIGNAL in self._row and self._row[SIGNAL][-1] == 1:
-            yield (
-                "two_transmitters",
-                (
-                    "the receivers seem to hear more than one transmitter, and the fix may be neither: "
-                    "state the band of one, or choose another time"
-                ),
-            )
-        yield from self._path_warnings()
+        if self._recording.arrivals is None:
+            names = {row: one["id"] for row, one in zip(self._occupied.tolist(), self._described, strict=True)}
+            yield from signal_warnings(self._row, names)
+        used = [self._recording.receivers[channel] for channel in self._rows.occupied[1][self._used]]
+        yield from path_warnings(self._model, self._recording, self._prior(), fix, used)
 
     def checked(self, fix: Estimate, warnings: Sequence[str]) -> tuple[list[str], Members]:
         """The flags that the contract's checks raise, and the member `quality`."""
@@ -259,42 +253,6 @@ class _Evidence:
             "notes": notes,
         }
 
-    def _path_warnings(self) -> Iterator[tuple[str, str]]:
-        frequency_hz, prior = self._recording.center_frequency_hz, self._prior()
-        uses_path = self._model.plan.uses_path
-        apart = f"receivers up to {prior.baseline_m / 1e3:,.0f} km apart"
-        tuned = f"{(frequency_hz or 0.0) / 1e6:g} MHz"
-        if uses_path and prior.propagation == "sky":
-            why = "as stated" if prior.stated else f"because of {tuned} and {apart}"
-            yield (
-                "sky_wave",
-                (
-                    f"assumed one hop of sky wave to every receiver, {why}, reflected at {prior.height_m / 1e3:.0f} ± "
-                    f"{prior.height_sigma_m / 1e3:.0f} km; state the propagation `ground` if that is wrong"
-                ),
-            )
-        elif not prior.stated and is_short_wave(frequency_hz):
-            remedy = "state the propagation `sky`" if uses_path else "use the built-in model"
-            yield (
-                "ground_wave_assumed",
-                (
-                    f"assumed a ground wave at {tuned}, with {apart}; a sky wave would put the fix far outside its "
-                    f"ellipse: then {remedy}"
-                ),
-            )
-        elif uses_path and not prior.stated and self._may_be_short_wave(prior):
-            yield (
-                "ground_wave_assumed",
-                (
-                    f"assumed a ground wave, with {apart}; state the centre frequency or the propagation, "
-                    "because a short wave would come by the sky"
-                ),
-            )
-
-    def _may_be_short_wave(self, prior: PathPrior) -> bool:
-        unknown = not self._recording.center_frequency_hz and self._recording.arrivals is None
-        return unknown and prior.baseline_m > _BEYOND_HORIZON_M
-
     def _prior(self) -> PathPrior:
         job, channels = self._recording, self._rows.channels
         return path_prior(job.receivers, channels, job.center_frequency_hz, job.transmitter, self._contract.transmitter)
@@ -319,30 +277,6 @@ def _described(receivers: tuple[Receiver, ...], channels: tuple[int, ...]) -> tu
     used = [receivers[channel] for channel in channels if channel >= 0] if receivers else []
     described = [{"id": one.id, "geolocation": one.geolocation.model_dump()} for one in used]
     return described, np.array([one.geolocation.coordinates[1::-1] for one in used]).reshape(-1, 2)
-
-
-def _ignored_statement(model: Model, recording: JobDataset) -> Iterator[tuple[str, str]]:
-    stated = stated_propagation(recording.transmitter)
-    if stated not in {None, "ground"} and not model.plan.uses_path:
-        yield (
-            "transmitter_ignored",
-            (
-                f"the job states the propagation {stated}, but this model takes neither a propagation nor a height; "
-                "the built-in model does"
-            ),
-        )
-    band = recording.transmitter.band_hz if recording.transmitter else None
-    timing = model.contract.timing
-    if band and timing and timing.bands != "auto":
-        low, high = timing.bands[0][0], timing.bands[-1][1]
-        if band[1] <= low or high <= band[0]:
-            yield (
-                "transmitter_ignored",
-                (
-                    f"the job states the band {band[0]:g} to {band[1]:g} Hz, but this model measures only {low:g} to "
-                    f"{high:g} Hz; the built-in model takes any band"
-                ),
-            )
 
 
 def _second_members(second: Estimate, confidences: Sequence[float]) -> Members:

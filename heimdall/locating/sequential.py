@@ -5,8 +5,6 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
-import numpy as np
-import orjson
 from blake3 import blake3
 
 from heimdall.capture import Capture
@@ -14,8 +12,9 @@ from heimdall.dsp.progress import reporting_progress
 from heimdall.errors import LocalizationError, ModelRejected
 from heimdall.job_errors import InferenceFailed, JobError
 from heimdall.jobs.digests import input_digest
-from heimdall.jobs.reading import read_json, read_sigmf
+from heimdall.jobs.reading import read_json
 from heimdall.jobs.recording import JobDataset
+from heimdall.locating.captures import read_capture
 from heimdall.locating.fixes import JobSpec, LocatedSample, read_fixes
 from heimdall.locating.loading import check_golden, file_digest, load_model
 from heimdall.locating.results import (
@@ -29,14 +28,12 @@ from heimdall.locating.results import (
 )
 from heimdall.locating.runs import Run, Sample, StepTimes, samples_of
 from heimdall.model.session import SessionOptions
-from heimdall.wire.job import JSON_CONTENT_TYPE, SIGMF_CONTENT_TYPE, Arrivals, JobHeaders
+from heimdall.wire.job import JSON_CONTENT_TYPE, Arrivals, JobHeaders
 from heimdall.wire.problems import Problem
 
 Progress = Callable[[float], None]
 
 _LOCAL: Final = "local"
-_DIGEST_PART: Final = 1 << 16
-"""Samples per receiver that are interleaved at once for the digest."""
 
 
 class FileModel:
@@ -64,7 +61,7 @@ class FileModel:
         """
         started, times = time.monotonic(), StepTimes()
         try:
-            recording, digest = _read_capture(job) if isinstance(job, Capture) else _read_arrivals(job)
+            recording, digest = read_capture(job) if isinstance(job, Capture) else _read_arrivals(job)
         except JobError as error:
             raise _refusal(error.problem(job_id) | {"session_id": headers.session_id}) from None
         spec = JobSpec.of(job_id, recording, headers, digest, None)
@@ -114,21 +111,3 @@ def _refusal(problem: dict[str, object]) -> LocalizationError:
 def _read_arrivals(job: Arrivals) -> tuple[JobDataset, str]:
     body = job.model_dump_json(exclude_none=True).encode()
     return read_json(body), input_digest(None, JSON_CONTENT_TYPE, None, blake3(body).digest())
-
-
-def _read_capture(capture: Capture) -> tuple[JobDataset, str]:
-    """The recording and its input digest. An array of floats is used as it is, without a copy."""
-    header = orjson.dumps(capture.metadata(), option=orjson.OPT_SERIALIZE_NUMPY).decode()
-    digest = blake3()
-    if isinstance(capture.samples, bytes) or capture.datatype != "cf32_le":
-        body = capture.body()
-        digest.update(body)
-        recording = read_sigmf(header, body)
-    else:
-        iq = np.ascontiguousarray(capture.array()).view()
-        iq.flags.writeable = False
-        for start in range(0, capture.length, _DIGEST_PART):
-            digest.update(iq[:, start : start + _DIGEST_PART].T.tobytes())
-        recording = read_sigmf(header, iq.data.cast("B"))  # type: ignore[arg-type]  # Only its length is read.
-        recording = recording._replace(body=tuple(iq[:, start : start + count] for start, count in recording.ranges))
-    return recording, input_digest(None, SIGMF_CONTENT_TYPE, header, digest.digest())

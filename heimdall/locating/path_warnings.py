@@ -1,0 +1,89 @@
+"""Doubts about the way that the signal took, and about statements that the model ignores. Pure."""
+
+from collections.abc import Iterator, Sequence
+from typing import Final
+
+from heimdall.jobs.recording import JobDataset
+from heimdall.model.model import Model
+from heimdall.model.outputs import Estimate
+from heimdall.model.propagation import PathPrior, is_short_wave, stated_propagation
+from heimdall.wire.geo import Receiver
+
+PATH_WARNING_FLAGS: Final = {
+    "sky_wave": "poor_geometry",
+    "ground_wave_assumed": "unfamiliar",
+    "transmitter_ignored": "unfamiliar",
+}
+"""The code of each warning, and the flag that is raised with it for clients that know no warnings."""
+_BEYOND_HORIZON_M: Final = 500e3
+"""Receivers farther apart than this rarely hear one transmitter on the ground, except on long and short waves."""
+
+
+def path_warnings(
+    model: Model,
+    recording: JobDataset,
+    prior: PathPrior,
+    fix: Estimate,  # noqa: ARG001
+    used: Sequence[Receiver],  # noqa: ARG001
+) -> Iterator[tuple[str, str]]:
+    """Code and text of each doubt about the path from a fix to the receivers that were used. Runs for every fix."""
+    frequency_hz = recording.center_frequency_hz
+    uses_path = model.plan.uses_path
+    apart = f"receivers up to {prior.baseline_m / 1e3:,.0f} km apart"
+    tuned = f"{(frequency_hz or 0.0) / 1e6:g} MHz"
+    if uses_path and prior.propagation == "sky":
+        why = "as stated" if prior.stated else f"because of {tuned} and {apart}"
+        yield (
+            "sky_wave",
+            (
+                f"assumed one hop of sky wave to every receiver, {why}, reflected at {prior.height_m / 1e3:.0f} ± "
+                f"{prior.height_sigma_m / 1e3:.0f} km; state the propagation `ground` if that is wrong"
+            ),
+        )
+    elif not prior.stated and is_short_wave(frequency_hz):
+        remedy = "state the propagation `sky`" if uses_path else "use the built-in model"
+        yield (
+            "ground_wave_assumed",
+            (
+                f"assumed a ground wave at {tuned}, with {apart}; a sky wave would put the fix far outside its "
+                f"ellipse: then {remedy}"
+            ),
+        )
+    elif uses_path and not prior.stated and _may_be_short_wave(recording, prior):
+        yield (
+            "ground_wave_assumed",
+            (
+                f"assumed a ground wave, with {apart}; state the centre frequency or the propagation, "
+                "because a short wave would come by the sky"
+            ),
+        )
+
+
+def _may_be_short_wave(recording: JobDataset, prior: PathPrior) -> bool:
+    unknown = not recording.center_frequency_hz and recording.arrivals is None
+    return unknown and prior.baseline_m > _BEYOND_HORIZON_M
+
+
+def ignored_statement(model: Model, recording: JobDataset) -> Iterator[tuple[str, str]]:
+    """Code and text of each statement about the transmitter that the model cannot use."""
+    stated = stated_propagation(recording.transmitter)
+    if stated not in {None, "ground"} and not model.plan.uses_path:
+        yield (
+            "transmitter_ignored",
+            (
+                f"the job states the propagation {stated}, but this model takes neither a propagation nor a height; "
+                "the built-in model does"
+            ),
+        )
+    band = recording.transmitter.band_hz if recording.transmitter else None
+    timing = model.contract.timing
+    if band and timing and timing.bands != "auto":
+        low, high = timing.bands[0][0], timing.bands[-1][1]
+        if band[1] <= low or high <= band[0]:
+            yield (
+                "transmitter_ignored",
+                (
+                    f"the job states the band {band[0]:g} to {band[1]:g} Hz, but this model measures only {low:g} to "
+                    f"{high:g} Hz; the built-in model takes any band"
+                ),
+            )

@@ -13,10 +13,7 @@ import numpy as np
 from numpy.typing import ArrayLike, NDArray
 from pyproj import Geod
 
-# EPSG:7030, the WGS84 ellipsoid.
-SEMI_MAJOR_AXIS_M = 6_378_137.0
-FLATTENING = 1 / 298.257223563
-ECCENTRICITY_SQUARED = FLATTENING * (2 - FLATTENING)
+from heimdall.geo.paths import ECCENTRICITY_SQUARED, FLATTENING, SEMI_MAJOR_AXIS_M
 
 POLE_DEG = 90.0
 NEAR_M = 50_000.0

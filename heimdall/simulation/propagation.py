@@ -16,9 +16,9 @@ import numpy as np
 import numpy.typing as npt
 import shapely
 
+from heimdall.geo.paths import SPEED_OF_LIGHT_M_S
 from heimdall.simulation.network import Array, Network
 
-SPEED_OF_LIGHT_M_S: Final = 299_792_458.0
 BOLTZMANN_J_K: Final = 1.380649e-23
 NOISE_TEMPERATURE_K: Final = 290.0
 

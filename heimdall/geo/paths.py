@@ -1,0 +1,106 @@
+"""The speed of a signal, Earth-centred coordinates, and the length and travel time of a signal's path.
+
+These are the definitions for everything outside the solver's graph, which computes the same (docs/methods.md,
+"Solver"). With the chord c between two places on the WGS84 ellipsoid and the angle 2φ between their normals, a path of
+n straight legs between heights h₁ and h₂ has the length
+
+    d² = rise² + (n·sin(φ/n) / sin φ)² · (c + 2·h₁·sin φ) · (c + 2·h₂·sin φ)
+
+| propagation   | n          | h₁               | h₂             | rise    |
+|---------------|------------|------------------|----------------|---------|
+| ground        | ∞          | transmitter's, h | receiver's h_r | h - h_r |
+| line of sight | 1          | transmitter's, h | receiver's h_r | h - h_r |
+| sky           | 2 each hop | reflection's, h  | 0              | n·h     |
+
+On a sphere that is exact. On the ellipsoid, a line of sight of 300 km is right to 3 cm, and a ground path of 2,000 km
+to 3 m. All arguments broadcast against each other. The module needs only numpy.
+"""
+
+from typing import Final
+
+import numpy as np
+from numpy.typing import ArrayLike, NDArray
+
+from heimdall.wire.transmitter import Propagation
+
+Place = tuple[ArrayLike, ArrayLike, ArrayLike]
+"""Latitude and longitude in degrees, and height above the ellipsoid in metres."""
+
+SPEED_OF_LIGHT_M_S: Final = 299_792_458.0
+"""In vacuum; exact by the definition of the metre."""
+SEA_LEVEL_REFRACTIVITY: Final = 315e-6
+"""Refractive index of air at sea level, minus 1: the reference atmosphere of Recommendation ITU-R P.453."""
+SCALE_HEIGHT_M: Final = 7350.0
+"""In that atmosphere, the refractivity falls by a factor of e over this height."""
+SPEED_IN_AIR_M_S: Final = SPEED_OF_LIGHT_M_S / (1 + SEA_LEVEL_REFRACTIVITY)
+"""At sea level."""
+
+SEMI_MAJOR_AXIS_M: Final = 6_378_137.0
+"""Of the WGS84 ellipsoid (EPSG:7030), like the flattening."""
+FLATTENING: Final = 1 / 298.257223563
+ECCENTRICITY_SQUARED: Final = FLATTENING * (2 - FLATTENING)
+MEAN_RADIUS_M: Final = SEMI_MAJOR_AXIS_M * (1 - FLATTENING / 3)
+"""The mean of the ellipsoid's three semi-axes."""
+
+
+def refractive_index(height_m: ArrayLike, other_height_m: ArrayLike) -> NDArray[np.float64]:
+    """Mean refractive index of air along a path that climbs evenly from one height to the other."""
+    lower = np.minimum(height_m, other_height_m) / SCALE_HEIGHT_M
+    # The mean of exp(-x) over a climb is 0/0 on a level path; a climb of some micrometres gives its limit.
+    climb = np.maximum(np.abs(np.subtract(height_m, other_height_m)) / SCALE_HEIGHT_M, 1e-9)
+    return np.asarray(1 + SEA_LEVEL_REFRACTIVITY * np.exp(-lower) * -np.expm1(-climb) / climb)
+
+
+def earth_centred_m(
+    latitude_deg: ArrayLike, longitude_deg: ArrayLike, height_m: ArrayLike = 0.0
+) -> NDArray[np.float64]:
+    """Earth-centred, Earth-fixed coordinates on WGS84, with x, y and z on a new last axis."""
+    normal = _normal(latitude_deg, longitude_deg)
+    return np.asarray(_surface_m(normal) + np.asarray(height_m)[..., np.newaxis] * normal)
+
+
+def path_length_m(
+    transmitter: Place, receiver: Place, propagation: Propagation = "ground", hops: ArrayLike = 1
+) -> NDArray[np.float64]:
+    """Geometric length of a signal's path, by the table of this module.
+
+    Args:
+        transmitter: for a sky wave, its height is that of the reflection.
+        receiver: for a sky wave, its height is ignored.
+        propagation: along the ground, in a straight line, or by reflections at the ionosphere.
+        hops: the number of reflections of a sky wave.
+    """
+    start, end = _normal(*transmitter[:2]), _normal(*receiver[:2])
+    chord_m = np.linalg.norm(_surface_m(start) - _surface_m(end), axis=-1)
+    sine = np.minimum(np.linalg.norm(start - end, axis=-1) / 2, 1.0)
+    half_turns = np.arcsin(sine) / np.pi
+    start_m, end_m = _heights_m(transmitter, receiver, propagation)
+    legs = {"ground": np.inf, "line_of_sight": 1, "sky": 2 * np.asarray(hops)}[propagation]
+    rise_m = (start_m - end_m) * (legs if propagation == "sky" else 1)
+    bent = np.sinc(half_turns / legs) / np.sinc(half_turns)
+    level_m2 = bent**2 * (chord_m + 2 * start_m * sine) * (chord_m + 2 * end_m * sine)
+    return np.asarray(np.sqrt(rise_m**2 + level_m2))
+
+
+def travel_time_s(
+    transmitter: Place, receiver: Place, propagation: Propagation = "ground", hops: ArrayLike = 1
+) -> NDArray[np.float64]:
+    """Time that a signal takes through air along the path of `path_length_m`, which has the same arguments."""
+    index = refractive_index(*_heights_m(transmitter, receiver, propagation))
+    return np.asarray(path_length_m(transmitter, receiver, propagation, hops) * index / SPEED_OF_LIGHT_M_S)
+
+
+def _heights_m(transmitter: Place, receiver: Place, propagation: Propagation) -> tuple[NDArray[np.float64], ...]:
+    """h₁ and h₂ of the table."""
+    return tuple(np.asarray(one, np.float64) for one in (transmitter[2], 0.0 if propagation == "sky" else receiver[2]))
+
+
+def _normal(latitude_deg: ArrayLike, longitude_deg: ArrayLike) -> NDArray[np.float64]:
+    latitude, longitude = np.radians(np.asarray(np.broadcast_arrays(latitude_deg, longitude_deg), np.float64))
+    return np.stack([np.cos(latitude) * np.cos(longitude), np.cos(latitude) * np.sin(longitude), np.sin(latitude)], -1)
+
+
+def _surface_m(normal: NDArray[np.float64]) -> NDArray[np.float64]:
+    """The point on the ellipsoid that has this normal."""
+    prime_vertical_m = SEMI_MAJOR_AXIS_M / np.sqrt(1 - ECCENTRICITY_SQUARED * normal[..., 2:] ** 2)
+    return np.asarray(prime_vertical_m * normal * [1, 1, 1 - ECCENTRICITY_SQUARED])

@@ -1,0 +1,51 @@
+"""Lengths and travel times of paths, against PROJ and elementary geometry."""
+
+import numpy as np
+import pytest
+from pyproj import Transformer
+
+from heimdall.geo import paths
+from heimdall.geo.wgs84 import enu_to_wgs84
+
+ORIGINS = [(48.0, 11.0), (-33.0, 179.9), (89.9, 0.0), (0.0, -70.0)]
+AZIMUTHS = np.linspace(0, 2 * np.pi, 12)
+
+
+def _around(origin, distance_m):
+    return enu_to_wgs84(*origin, distance_m * np.sin(AZIMUTHS), distance_m * np.cos(AZIMUTHS))
+
+
+@pytest.mark.parametrize("origin", ORIGINS)
+@pytest.mark.parametrize(("distance_m", "tolerance_m"), [(0, 1e-6), (10, 1e-6), (100e3, 1e-3), (2000e3, 3)])
+def test_ground_path_is_the_geodesic(origin, distance_m, tolerance_m):
+    """On the ellipsoid, a ground wave's path is as long as Karney's geodesic."""
+    length_m = paths.path_length_m((*origin, 0), (*_around(origin, distance_m), 0))
+    assert length_m == pytest.approx(distance_m, abs=tolerance_m)
+
+
+@pytest.mark.parametrize("origin", ORIGINS)
+def test_line_of_sight_is_straight(origin):
+    """Earth-centred coordinates are those of PROJ, and a line of sight is the distance between them."""
+    proj = Transformer.from_crs("EPSG:4979", "EPSG:4978")
+    aircraft, receivers = (*origin, 11e3), (*_around(origin, 300e3), np.full(12, 500.0))
+    expected_m = np.transpose(proj.transform(*receivers))
+    assert paths.earth_centred_m(*receivers) == pytest.approx(expected_m, abs=1e-6)
+    distance_m = np.linalg.norm(expected_m - proj.transform(*aircraft), axis=-1)
+    assert paths.path_length_m(aircraft, receivers, "line_of_sight") == pytest.approx(distance_m, abs=0.03)
+
+
+@pytest.mark.parametrize("hops", [1, 2])
+def test_sky_wave_follows_the_law_of_cosines(hops):
+    """On the equator, each leg of a sky wave is the third side of a triangle with the Earth's centre."""
+    ground_m, top_m = paths.SEMI_MAJOR_AXIS_M, paths.SEMI_MAJOR_AXIS_M + 300e3
+    leg_m = np.sqrt(ground_m**2 + top_m**2 - 2 * ground_m * top_m * np.cos(np.radians(20 / (2 * hops))))
+    assert paths.path_length_m((0, 0, 300e3), (0, 20, 700), "sky", hops) == pytest.approx(2 * hops * leg_m)
+
+
+@pytest.mark.parametrize("heights_m", [(0, 0), (1500, 1500), (11e3, 200), (-400, 30e3)])
+def test_air_slows_the_signal_by_its_mean_refractivity(heights_m):
+    """The travel time is the integral of the reference atmosphere's refractive index along the path."""
+    transmitter, receiver = (48, 11, heights_m[0]), (48, 12, heights_m[1])
+    vacuum_s = paths.path_length_m(transmitter, receiver, "line_of_sight") / 299_792_458
+    expected = np.mean(315e-6 * np.exp(-np.linspace(*heights_m, 100_000) / 7350))
+    assert paths.travel_time_s(transmitter, receiver, "line_of_sight") / vacuum_s - 1 == pytest.approx(expected, 1e-4)

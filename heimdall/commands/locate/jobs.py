@@ -1,14 +1,18 @@
 """What `heimdall locate` passes from its inputs to its outputs."""
 
+from collections.abc import Mapping
 from dataclasses import dataclass
+from typing import Any
+
+import orjson
 
 from heimdall.capture import Capture
 from heimdall.errors import HeimdallError
 from heimdall.wire.job import Arrivals
-from heimdall.wire.result import IgnoredReceiver, JobResult
+from heimdall.wire.result import IgnoredReceiver, JobResult, LocalizationResult
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class Job:
     """A recording or a transmission to locate, or what is wrong with it.
 
@@ -25,9 +29,38 @@ class Job:
     source: str | None = None
 
 
-@dataclass(frozen=True, slots=True)
 class Outcome:
-    """A job with its result or error."""
+    """A job with its result or error.
 
-    job: Job
-    result: JobResult | HeimdallError
+    Args:
+        job: what was located.
+        answer: the error, the result, or the members of a single fix's JSON. These become a result only if it is asked
+            for, because that takes about as long as to locate time stamps.
+    """
+
+    __slots__ = ("_answer", "_members", "error", "job")
+
+    def __init__(self, job: Job, answer: JobResult | HeimdallError | dict[str, Any]) -> None:
+        self.job = job
+        self.error = answer if isinstance(answer, HeimdallError) else None
+        self._answer = answer
+        self._members = answer if isinstance(answer, dict) else None
+
+    @property
+    def result(self) -> JobResult | HeimdallError:
+        """The result, or the error."""
+        if isinstance(self._answer, dict):
+            self._answer, self._members = LocalizationResult.model_validate_json(self.json()), None
+        return self._answer
+
+    @property
+    def members(self) -> Mapping[str, Any]:
+        """The members of a result's JSON; quicker than `result`. `geojson` and geolocations may be encoded already."""
+        if self._members is not None:
+            return self._members
+        assert not isinstance(self._answer, HeimdallError | dict), "an error has no members"
+        return self._answer.model_dump(mode="json")
+
+    def json(self, more: Mapping[str, Any] | None = None) -> bytes:
+        """The JSON of a result, with `more` members if they are given."""
+        return orjson.dumps({**self.members, **more} if more else self.members, option=orjson.OPT_SERIALIZE_NUMPY)

@@ -10,9 +10,9 @@ from typing import Final
 import numpy as np
 from numpy.typing import NDArray
 
-from heimdall.dsp.arrival.estimate import arrivals_in_parts, arrivals_together
+from heimdall.dsp.arrival.fixed_band.correlator import arrivals_in_parts, arrivals_together
 from heimdall.dsp.arrival.recordings import AlignedRecordings
-from heimdall.dsp.arrival.search import FoundSignal, SearchSpec, find_signal
+from heimdall.dsp.arrival.searching.search import FoundSignal, SearchSpec, find_signal
 from heimdall.dsp.arrival.spec import ArrivalSpec, Band
 from heimdall.dsp.progress import report_progress
 from heimdall.geo.receiver_geometry import longest_baseline_m
@@ -27,9 +27,11 @@ _LIGHT_M_S: Final = 299_792_458.0
 _SPHERE_ERROR: Final = 1.005
 """Distances on the ellipsoid exceed those on a sphere by up to this factor."""
 _CLOCK_SIGMAS: Final = 4.0
+"""Lags are searched this far beyond the geometry; the two worst clocks exceed it in 1 of 16,000 jobs."""
 _ECHO_S: Final = 30e-6
 """Allowance for a receiver that hears only a reflection, and for the receivers' heights."""
 _SKY_WAVE_BELOW_HZ: Final = 30e6
+"""The upper end of short wave."""
 _SKY_WAVE_S: Final = 2e-3
 """Allowance for one receiver that hears the ground wave while another hears a reflection 300 km up."""
 _TOGETHER_SAMPLES: Final = 1 << 19
@@ -37,7 +39,9 @@ _TOGETHER_SAMPLES: Final = 1 << 19
 _ALIGNED: Final = 0.1
 """Clock errors within this share of a fixed range of lags are only subtracted from the result."""
 _OSCILLATOR_ERROR: Final = 1e-6
+"""Relative error of a receiver's frequency that is searched: that of a temperature-compensated crystal."""
 _MAX_OSCILLATOR_ERROR_HZ: Final = 250.0
+"""Chosen to bound the time of the search, which grows with the range of offsets."""
 
 Columns = dict[str, NDArray[np.float64]]
 

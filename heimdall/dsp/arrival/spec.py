@@ -11,7 +11,10 @@ Weighting = Literal["none", "phat"]
 MIN_SEGMENT: Final = 32
 """Minimum length of a segment in samples; shorter ones do not resolve any band."""
 _CYCLES: Final = 0.45
-_MIN_BANDWIDTH_TIMES: Final = 40
+"""Rotation by the greatest frequency offset in one segment: a tenth below the half cycle at which it would alias."""
+_MIN_SPREADS: Final = 4
+"""A recording lasts this many times the greatest lag and a peak's width, so that receivers share 3/4 of it."""
+MIN_BANDWIDTH_TIMES: Final = 40
 """Minimum product of bandwidth and duration. Below this, noise alone may be as coherent as a signal."""
 
 
@@ -54,7 +57,7 @@ class ArrivalSpec:
     def required_s(self) -> float:
         """Minimum duration of a recording, seconds."""
         width = self.bandwidth_hz
-        return max(4 * (self.max_lag_s + 1 / width), _MIN_BANDWIDTH_TIMES / width)
+        return max(_MIN_SPREADS * (self.max_lag_s + 1 / width), MIN_BANDWIDTH_TIMES / width)
 
     def refuse_rate(self, sample_rate_hz: float) -> str | None:
         """Why recordings with this sample rate cannot be measured, or None if they can."""
@@ -66,7 +69,7 @@ class ArrivalSpec:
             if segment < minimum:
                 return (
                     f"max_offset_hz {self.max_offset_hz:g} leaves segments of {segment} samples, and {minimum} are "
-                    f"needed (32, and twice max_lag_s): at {sample_rate_hz:g} Hz it may be "
+                    f"needed ({MIN_SEGMENT}, and twice max_lag_s): at {sample_rate_hz:g} Hz it may be "
                     f"{_CYCLES * sample_rate_hz / minimum:.4g}"
                 )
         return None

@@ -6,7 +6,8 @@ from dataclasses import replace
 import numpy as np
 import pytest
 
-from heimdall.dsp.arrival import estimate, recordings
+from heimdall.dsp.arrival import recordings
+from heimdall.dsp.arrival.fixed_band import correlator
 from heimdall.dsp.progress import reporting_progress
 from heimdall.job_errors import NonFiniteIq
 from heimdall.model.arrival_columns import TimingJob, measure_arrivals, required_samples
@@ -291,7 +292,7 @@ def test_a_long_recording_is_measured_in_parts(timing, monkeypatch):
     job, truth = scene(duration_s=4.0, clock_sigma_ns=0)
     job = with_clock_error(job, 0, 480)
     whole = measure(job, timing)
-    for module in (recordings, estimate):
+    for module in (recordings, correlator):
         monkeypatch.setattr(module, "PART_SAMPLES", 1 << 15)
     fractions = []
     tracemalloc.start()

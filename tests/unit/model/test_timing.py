@@ -6,7 +6,7 @@ import numpy as np
 import pytest
 from pydantic import ValidationError
 
-from heimdall.dsp.arrival.estimate import arrivals
+from heimdall.dsp.arrival.fixed_band.correlator import arrivals
 from heimdall.job_errors import JobError, ReceiverMismatch, SampleRateMismatch, TooFewSamples
 from heimdall.jobs.recording import IqCapture, JobDataset
 from heimdall.model.admission import Admission

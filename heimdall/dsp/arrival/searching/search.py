@@ -2,7 +2,7 @@
 
 1. `survey` proposes up to nine bands and time spans, by their power.
 2. `ambiguity` tests a proposal on a short piece, and on a longer one if a receiver seems not to hear it.
-3. `cross_spectra` measures the first proposal that three receivers hear. A long span is measured in parts.
+3. `delays` measures the first proposal that three receivers hear. A long span is measured in parts.
 
 Steps 1 and 3 take time in proportion to the length of the recording, and step 2 takes a bounded time.
 """
@@ -15,25 +15,43 @@ from typing import Final
 import numpy as np
 import scipy.fft
 
-from heimdall.dsp.arrival.ambiguity import Ambiguity, Detection
 from heimdall.dsp.arrival.bins import Floats
-from heimdall.dsp.arrival.cross_spectra import Delays, measure_delays
-from heimdall.dsp.arrival.estimate import ArrivalEstimates
+from heimdall.dsp.arrival.estimates import ArrivalEstimates
 from heimdall.dsp.arrival.recordings import AlignedRecordings, Span, around
+from heimdall.dsp.arrival.searching.ambiguity import Ambiguity, Detection
+from heimdall.dsp.arrival.searching.delays import Delays, measure_delays
+from heimdall.dsp.arrival.searching.survey import NEEDED, SHARE_OF_WORK, Proposal, SignalSurvey
 from heimdall.dsp.arrival.spec import Band
-from heimdall.dsp.arrival.survey import SHARE_OF_WORK, Proposal, SignalSurvey
 from heimdall.dsp.progress import report_progress
 
-_NEEDED: Final = 3
 _MIN_SAMPLES: Final = 32
+"""One frame of the survey's shortest DFT."""
 _SHORT_BINS: Final = 768
-_MEDIUM_BINS: Final = 3072
+"""Bandwidth times duration of the first piece. With a threshold near 20, it detects a coherence of 0.16."""
+_MEDIUM_BINS: Final = 4 * _SHORT_BINS
+"""Of the second piece: 6 dB more sensitive."""
 _LONG_BINS: Final = 1 << 15
+"""Of the last piece: 16 dB more sensitive than the first. It bounds the time of a test."""
 _LAGS_IN_PIECE: Final = 6
+"""A piece lasts at least this many times the greatest lag, so that two receivers share 5/6 of it."""
+_WHOLE_PART: Final = 1.5
+"""A part that is less than this many times as long as a piece is tested whole, which saves a later test."""
 _TESTS: Final = 45
 """Greatest number of tests in a search: nine proposals, five times each. They share the false alarms."""
 _ZOOM: Final = 3.0
-"""A band is measured again if the receivers are coherent in less than this fraction of it."""
+"""A band is measured again if the receivers are coherent in less than a third of it."""
+_ZOOMS: Final = 2
+"""Each narrows a band by up to the number of its groups, 16."""
+_ZOOM_MARGIN: Final = 1 / 32
+"""Share of a band that is added to either side of its coherent part: half of one of 16 groups."""
+_AGREE_SIGMAS: Final = 6
+"""Parts whose lags differ by more hold different transmitters. Chosen so that chance never does this."""
+_AGREE_LOBE: Final = 0.05
+"""Share of the reciprocal bandwidth by which they may differ in addition, as fading moves a lag."""
+_SCATTER_MARGIN: Final = 2
+"""Parts scatter by their own noise. Chosen so that only scatter beyond twice that variance widens the sigma."""
+_SECOND_SHARE: Final = 1 / 4
+"""Share of the parts' weight that must show a second transmitter. Chosen so that one odd part of many does not."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -87,7 +105,7 @@ def find_signal(recordings: AlignedRecordings, spec: SearchSpec) -> FoundSignal:
     search = _Search(recordings, spec)
     for proposal in survey.within(spec.bands) if spec.bands else survey.proposals():
         found = search.measure(proposal)
-        if found.arrivals.heard.sum() >= _NEEDED:
+        if found.arrivals.heard.sum() >= NEEDED:
             return found
         if found.arrivals.heard.sum() > best.arrivals.heard.sum():
             best = found
@@ -136,7 +154,7 @@ class _Search:
         if best.count == len(self._recordings):
             return best
         medium = self._piece(proposal, part, _MEDIUM_BINS)
-        if best.count >= _NEEDED and medium not in {short, long}:
+        if best.count >= NEEDED and medium not in {short, long}:
             # Most often only the farthest receivers are missing.
             missing = np.flatnonzero(~best.heard).tolist()
             few = self._ambiguity(proposal, medium, [best.reference, *missing])
@@ -145,18 +163,20 @@ class _Search:
                 return best
         if long != short:
             ambiguity = self._ambiguity(proposal, long)
-        for reference in proposal.receivers[: min(_NEEDED, len(self._recordings) - 1)]:
+        for reference in proposal.receivers[: min(NEEDED, len(self._recordings) - 1)]:
             found = ambiguity.detect(reference, false_alarm)
             if found.count >= best.count:
                 best = found
-                if found.count >= _NEEDED:
+                if found.count >= NEEDED:
                     break
         return best
 
     def _piece(self, proposal: Proposal, part: Span, bins: int) -> Span:
         wanted = max(math.ceil(bins * self._recordings.rate_hz / proposal.width_hz), self._min_piece)
         length = part[1] - part[0]
-        return around(proposal.strongest, scipy.fft.prev_fast_len(length if 1.5 * wanted > length else wanted), part)
+        return around(
+            proposal.strongest, scipy.fft.prev_fast_len(length if _WHOLE_PART * wanted > length else wanted), part
+        )
 
     def _ambiguity(self, proposal: Proposal, piece: Span, rows: list[int] | None = None) -> Ambiguity:
         iq, rate_hz = self._recordings.cut(*piece), self._recordings.rate_hz
@@ -164,17 +184,17 @@ class _Search:
         return Ambiguity(iq, rate_hz, proposal.bands, self._max_lag_s, self._spec.max_offset_hz)
 
     def _delays(self, proposal: Proposal, part: Span, detection: Detection) -> Delays | None:
-        if detection.count < _NEEDED:
+        if detection.count < NEEDED:
             return None
         return measure_delays(self._recordings, part, proposal.bands, detection)
 
     def _zoomed(self, proposal: Proposal, part: Span, delays: Delays) -> tuple[Proposal, Delays]:
         """Narrow a band that is mostly noise, as the pass band of the receivers' filters may be."""
-        for _ in range(2):
+        for _ in range(_ZOOMS):
             low, high = delays.band
             if _ZOOM * (high - low) > proposal.width_hz:
                 break
-            margin_hz, (lowest, highest) = proposal.width_hz / 32, _edges(proposal)
+            margin_hz, (lowest, highest) = proposal.width_hz * _ZOOM_MARGIN, _edges(proposal)
             narrow = replace(proposal, bands=((max(low - margin_hz, lowest), min(high + margin_hz, highest)),))
             again = self._delays(narrow, part, self._detect(narrow, part))
             if again is None or len(again.rows) < len(delays.rows):
@@ -195,7 +215,7 @@ class _Search:
 
     def _without_delays(self, detection: Detection) -> ArrivalEstimates:
         """Say who hears a signal that cannot be measured; more than two would pass for a measurement."""
-        heard = detection.heard & (detection.count < _NEEDED)
+        heard = detection.heard & (detection.count < NEEDED)
         unknown_s = np.full(len(heard), self._spec.max_lag_s)
         lag_s, coherence = detection.lag_s - self._recordings.time_error_s, np.minimum(detection.coherence, 1.0)
         coherence[detection.reference] *= heard.any()
@@ -221,7 +241,8 @@ def _agree(first: Delays, other: Delays, width_hz: float) -> bool:
     """Whether two parts hold the same transmitter."""
     difference = first.lag_s - other.lag_s
     sigma_s = np.sqrt(first.noise_s2 + first.bias_s2 + other.noise_s2 + other.bias_s2)
-    return bool((np.abs(difference - np.median(difference)) < 6 * sigma_s + 0.05 / width_hz).all())
+    allowed_s = _AGREE_SIGMAS * sigma_s + _AGREE_LOBE / width_hz
+    return bool((np.abs(difference - np.median(difference)) < allowed_s).all())
 
 
 def _combined(parts: list[Delays]) -> Delays:
@@ -236,7 +257,7 @@ def _combined(parts: list[Delays]) -> Delays:
 
     lags_s = [part.lag_s - part.lag_s.mean() for part in parts]
     lag_s, noise_s2 = mean(lags_s), mean(part.noise_s2 for part in parts)
-    scatter_s2 = np.maximum(mean(np.square(one - lag_s) for one in lags_s) - 2 * noise_s2, 0.0)
+    scatter_s2 = np.maximum(mean(np.square(one - lag_s) for one in lags_s) - _SCATTER_MARGIN * noise_s2, 0.0)
     return replace(
         parts[0],
         lag_s=lag_s,
@@ -246,5 +267,5 @@ def _combined(parts: list[Delays]) -> Delays:
         offset_hz=mean(part.offset_hz for part in parts),
         coherence=mean(part.coherence for part in parts),
         echo_s=float(np.median([part.echo_s for part in parts])),
-        second_transmitter=bool(mean(float(part.second_transmitter) for part in parts) > 1 / 4),
+        second_transmitter=bool(mean(float(part.second_transmitter) for part in parts) > _SECOND_SHARE),
     )

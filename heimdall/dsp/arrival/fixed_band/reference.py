@@ -7,14 +7,16 @@ import numpy as np
 import numpy.typing as npt
 import scipy.fft
 
-from heimdall.dsp.arrival.bins import TINY, BandBins, Floats, arrival_window, tapered
-from heimdall.dsp.arrival.spec import ArrivalSpec
+from heimdall.dsp.arrival.bins import TINY, Floats, arrival_window, tapered
+from heimdall.dsp.arrival.fixed_band.band_bins import BandBins
+from heimdall.dsp.arrival.spec import MIN_BANDWIDTH_TIMES, ArrivalSpec
 
 _MIN_SAMPLES: Final = 512
-_MIN_BANDWIDTH_TIMES: Final = 40
+"""Chosen so that the noise floor is a quantile of some hundred bins, at little cost beside the whole recording."""
 _FLOOR_QUANTILE: Final = 0.15
+"""Chosen so that the floor is still noise if signals fill 85 % of the spectrum."""
 REFERENCES: Final = 3
-"""Maximum number of receivers to try as the reference."""
+"""Maximum number of receivers to try as the reference; each try costs as much as the first."""
 _MIN_SHARE: Final = 0.04
 """Least share of a difference's variance for either receiver; a thousand bins do not resolve less."""
 
@@ -36,7 +38,7 @@ class SignalToNoise:
     @classmethod
     def of(cls, spec: ArrivalSpec, n_samples: int, sample_rate_hz: float) -> "SignalToNoise":
         """Prepare for recordings of `n_samples`."""
-        resolving = int(np.ceil(_MIN_BANDWIDTH_TIMES * sample_rate_hz / spec.bandwidth_hz))
+        resolving = int(np.ceil(MIN_BANDWIDTH_TIMES * sample_rate_hz / spec.bandwidth_hz))
         size = min(scipy.fft.next_fast_len(max(_MIN_SAMPLES, resolving)), n_samples)
         first = (n_samples - size) // 2
         bins = BandBins.of(spec.bands, size, sample_rate_hz, spec.max_lag_s)

@@ -12,17 +12,8 @@ import numpy as np
 import numpy.typing as npt
 import scipy.fft
 
-from heimdall.dsp.arrival.bins import (
-    TINY,
-    BandBins,
-    Floats,
-    arrival_window,
-    columns_of,
-    moments_of,
-    phase_slope,
-    phasor,
-    phasors,
-)
+from heimdall.dsp.arrival.bins import TINY, Floats, arrival_window, phasor, phasors
+from heimdall.dsp.arrival.fixed_band.band_bins import BandBins, columns_of, moments_of, phase_slope
 from heimdall.dsp.arrival.spec import ArrivalSpec, segment_length
 
 _PADDED: Final = 2
@@ -141,5 +132,7 @@ def take_out_rest(
     q0, q1, _ = columns_of(np.vecdot(late[..., None, None, :], moments))
     mean = p1 / np.maximum(p0, TINY)
     slope = (q1 - mean * q0) / np.maximum(p2 - mean * p1, TINY)
+    # What a phase and a lag cannot explain: the group delay without its straight line over frequency.
     residual = delay - q0 / np.maximum(p0, TINY) - slope * (moments[1] - mean)
-    imaginary -= (np.vecdot(imaginary, residual) / np.maximum(np.vecdot(late, residual), TINY))[..., None] * late
+    offset = np.vecdot(imaginary, residual) / np.maximum(np.vecdot(late, residual), TINY)
+    imaginary -= offset[..., None] * late

@@ -1,4 +1,4 @@
-"""Measure when each receiver hears a transmission in the bands that a contract fixes; `search` finds them itself.
+"""Measure when each receiver hears a transmission in the bands that a contract fixes.
 
 x_r(t) = a_r·e^{jφ_r}·e^{j2π·f_r·t}·s(t - τ_r) + n_r(t); X_r is the DFT of w·x_r at the bins within the bands:
 
@@ -17,9 +17,7 @@ imaginary part is therefore the noise, whatever its spectrum.
 Neighbouring bins of a tapered DFT are correlated: c = N·Σwindow⁴/(Σwindow²)², which is 35/18 for Hann, 1.15 for the
 Tukey window, and 1 for a boxcar.
 
-An echo of amplitude a, phase θ and delay d, where d is a fraction of 1/B, shifts the lag by a·cosθ·d and tilts the
-amplitude by a·sinθ·d. Its phase is random, so both are equally large on average, and the tilt indicates the possible
-error of the lag.
+The tilt indicates how far echoes may have moved the lag: see "Echoes" in docs/methods.md.
 """
 
 import math
@@ -32,10 +30,12 @@ import numpy as np
 import numpy.typing as npt
 import scipy.fft
 
-from heimdall.dsp.arrival.bins import TINY, TUKEY_SHARE, BandBins, Floats, arrival_window, columns_of
-from heimdall.dsp.arrival.frequency_offset import OffsetSearch, take_out_rest
+from heimdall.dsp.arrival.bins import TINY, TUKEY_SHARE, Floats, arrival_window
+from heimdall.dsp.arrival.estimates import ArrivalEstimates
+from heimdall.dsp.arrival.fixed_band.band_bins import BandBins, columns_of
+from heimdall.dsp.arrival.fixed_band.frequency_offset import OffsetSearch, take_out_rest
+from heimdall.dsp.arrival.fixed_band.reference import REFERENCES, SignalToNoise, own_sigma
 from heimdall.dsp.arrival.recordings import PART_SAMPLES, AlignedRecordings
-from heimdall.dsp.arrival.reference import REFERENCES, SignalToNoise, own_sigma
 from heimdall.dsp.arrival.spec import ArrivalSpec, ArrivalWindow
 from heimdall.dsp.progress import report_progress
 
@@ -44,52 +44,19 @@ Indices = npt.NDArray[np.intp]
 Reals = npt.NDArray[np.float32]
 
 _RIVAL: Final = 0.5
-"""Least height of a peak that is refined, relative to the highest value found."""
+"""Least height of a peak that is refined, relative to the highest value found: the grid may miss a peak's top."""
 WINDOW_CORRELATION: Final[dict[ArrivalWindow, float]] = {
     "hann": 35 / 18,
     "tukey": (1 - TUKEY_SHARE * 93 / 128) / (1 - TUKEY_SHARE * 5 / 8) ** 2,
     "boxcar": 1.0,
 }
-
-
-@dataclass(frozen=True, slots=True)
-class ArrivalEstimates:
-    """Times of arrival at R receivers, each float64 (R,), or (B, R) for several jobs.
-
-    Attributes:
-        lag_s: relative to the mean of the receivers that hear the transmission; 0 for the others.
-        sigma_s: standard deviation of the lag due to noise, without clock errors; `max_lag_s` if not heard.
-        tilt_s: relative to the mean of the receivers that hear the transmission; 0 for the others.
-        coherence: with the reference, 0 to 1; 1 for the reference itself.
-        offset_hz: relative to the mean of the receivers that hear the transmission; 0 for the others.
-        heard: 1 if the receiver hears the transmission, else 0.
-    """
-
-    lag_s: Floats
-    sigma_s: Floats
-    tilt_s: Floats
-    coherence: Floats
-    offset_hz: Floats
-    heard: Floats
-
-    @classmethod
-    def of_nobody(cls, count: int, unknown_s: float) -> Self:
-        """The estimates if no receiver hears anything."""
-        lag_s, tilt_s, coherence, offset_hz, heard = np.zeros((5, count))
-        return cls(lag_s, np.full(count, unknown_s), tilt_s, coherence, offset_hz, heard)
-
-    def figures(self) -> Floats:
-        """All attributes in one array (6, …), in their order."""
-        return np.array([self.lag_s, self.sigma_s, self.tilt_s, self.coherence, self.offset_hz, self.heard])
-
-    def from_mean(self, unknown_s: float) -> "ArrivalEstimates":
-        """Make figures with any origin relative to the mean of those that hear, and clear those of the others."""
-        heard = self.heard > 0
-        values = np.where(heard, np.array([self.lag_s, self.tilt_s, self.offset_hz]), 0.0)
-        mean = values.sum(axis=-1, keepdims=True) / np.maximum(self.heard.sum(axis=-1, keepdims=True), 1)
-        lag_s, tilt_s, offset_hz = np.where(heard, values - mean, 0.0)
-        sigma_s = np.where(heard, self.sigma_s, unknown_s)
-        return ArrivalEstimates(lag_s, sigma_s, tilt_s, self.coherence, offset_hz, self.heard)
+"""The factor c above. A raised cosine has the mean square 3/8 and the mean fourth power 35/128."""
+_LAGS_PER_LOBE: Final = 2
+"""Lags searched per reciprocal bandwidth. Between two of them, the peak of an even spectrum loses 10 %."""
+_MIN_LEFT: Final = 0.5
+"""Share of the required duration that must be left after aligning; admission has checked the whole."""
+_SCATTER_MARGIN: Final = 2
+"""Parts scatter by their own variance. Chosen so that only scatter beyond twice that widens the sigma."""
 
 
 def arrivals(
@@ -130,7 +97,7 @@ def arrivals_together(
 
 def arrivals_in_parts(recordings: AlignedRecordings, spec: ArrivalSpec) -> ArrivalEstimates:
     """Like `arrivals`; for a long recording, the weighted mean of the parts that the most receivers hear."""
-    if recordings.length < 0.5 * spec.required_s * recordings.rate_hz:  # Aligning has left too little.
+    if recordings.length < _MIN_LEFT * spec.required_s * recordings.rate_hz:
         return ArrivalEstimates.of_nobody(len(recordings), spec.max_lag_s)
     spans = [(0, recordings.length)]
     if len(recordings) * recordings.length > 2 * PART_SAMPLES:
@@ -147,7 +114,7 @@ def arrivals_in_parts(recordings: AlignedRecordings, spec: ArrivalSpec) -> Arriv
     weight = 1 / (variances_s2 @ heard + TINY)
     weight /= weight.sum()
     mean = ArrivalEstimates(*np.tensordot(weight, figures, 1))
-    scatter_s2 = np.maximum(weight @ (np.square(lags_s - mean.lag_s) - 2 * variances_s2), 0.0)
+    scatter_s2 = np.maximum(weight @ (np.square(lags_s - mean.lag_s) - _SCATTER_MARGIN * variances_s2), 0.0)
     sigma_s = np.sqrt(np.square(weight) @ variances_s2 + scatter_s2)
     return replace(mean, sigma_s=sigma_s, heard=heard).from_mean(spec.max_lag_s)
 
@@ -243,18 +210,21 @@ class _Correlator:
             columns_of(np.vecdot(values[..., None, :], self.moments).astype(np.float64))
             for values in (real, imaginary, power)
         )
-        mean = r1 / np.where(np.abs(r0) > TINY, r0, 1.0)
-        bend = np.maximum(r2 - mean * r1, TINY)
-        unit = 1.0 / (2 * np.pi * self.half_width_hz)
-        noise = self.moments[1] - mean[..., None].astype(np.float32)
+        # The names count powers of the frequency g: r1 = Σ g·real, i0 = Σ imaginary, p1 = Σ g·power.
+        centroid = r1 / np.where(np.abs(r0) > TINY, r0, 1.0)
+        bend = np.maximum(r2 - centroid * r1, TINY)
+        unit_s = 1.0 / (2 * np.pi * self.half_width_hz)
+        step_s = unit_s * (i1 - centroid * i0) / bend
+        gain = r0 / np.maximum(p0, TINY)
+        tilt = (r1 - centroid * r0 - gain * (p1 - centroid * p0)) / bend
+        noise = self.moments[1] - centroid[..., None].astype(np.float32)
         noise *= imaginary
-        tilt = (r1 - mean * r0 - (r0 / np.maximum(p0, TINY)) * (p1 - mean * p0)) / bend
         covariance = np.vecdot(noise[:, :, None], noise[:, None]) / (bend[:, :, None] * bend[:, None])
         limit_s = self.spec.max_lag_s
         return (
-            np.clip(lag_s - unit * (i1 - mean * i0) / bend, -limit_s, limit_s),
-            WINDOW_CORRELATION[self.spec.window] * unit**2 * covariance,
-            np.clip(unit * tilt, -limit_s, limit_s),
+            np.clip(lag_s - step_s, -limit_s, limit_s),
+            WINDOW_CORRELATION[self.spec.window] * unit_s**2 * covariance,
+            np.clip(unit_s * tilt, -limit_s, limit_s),
             np.minimum(np.hypot(r0, i0) / self.bins.frequency_hz.size, 1.0),
         )
 
@@ -323,13 +293,14 @@ def _correlator(spec: ArrivalSpec, n_samples: int, sample_rate_hz: float) -> _Co
     low, high = spec.bands[0][0], spec.bands[-1][1]
     centre_hz, half_width_hz = (low + high) / 2, (high - low) / 2
     g = (bins.frequency_hz - centre_hz) / half_width_hz
-    steps = int(np.ceil(2 * spec.span_hz * spec.max_lag_s))
+    steps = int(np.ceil(_LAGS_PER_LOBE * spec.span_hz * spec.max_lag_s))
     lags_s = np.linspace(-spec.max_lag_s, spec.max_lag_s, 2 * steps + 1)
     to_lags = np.exp(2j * np.pi * bins.sum_frequency_hz[:, None] * lags_s).astype(np.complex64)
     search, trials = None, float(REFERENCES * lags_s.size)
     if spec.max_offset_hz > 0:
         search = OffsetSearch.of(spec, n_samples, sample_rate_hz, lags_s)
         trials *= search.count
+    # Between K bins of noise, the squared coherence exceeds x with the probability exp(-K·x/c) in each trial.
     correlated = WINDOW_CORRELATION[spec.window] * np.log(trials / spec.false_alarm)
     threshold = float(np.sqrt(correlated / bins.frequency_hz.size))
     moments = np.array([np.ones_like(g), g, g * g], np.float32)

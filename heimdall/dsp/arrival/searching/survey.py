@@ -2,7 +2,7 @@
 
 Each receiver's power is taken relative to its own noise floor. The level that counts is the third highest of the
 receivers, so that nothing is proposed for what only one or two hear, however strongly. Power cannot tell whether they
-hear the same signal: `heimdall.dsp.arrival.search` tests each proposal by correlation.
+hear the same signal: `search` tests each proposal by correlation. See "Detection" in docs/methods.md.
 """
 
 import math
@@ -22,30 +22,76 @@ from heimdall.dsp.progress import report_progress
 Levels = npt.NDArray[np.float32]
 
 SHARE_OF_WORK: Final = 0.35
-"""Of the whole search, for reporting progress."""
-_NEEDED: Final = 3
+"""The survey's share of the time of a whole search, for reporting progress."""
+NEEDED: Final = 3
+"""Receivers that a position needs."""
+
+# The spectrograms.
 _N_FFT: Final = (32, 2048)
+"""Least and greatest length of a frame. Between them, it is chosen to give as many frames as bins."""
 _CHANNEL_RESOLUTION_HZ: Final = 1500.0
 """Resolves the channels of narrow-band radio in a wide recording."""
 _MIN_FRAMES: Final = 32
+"""Frames that are left even for that resolution, so that a burst can still be told from a steady signal."""
 _MAX_ROWS: Final = 256
+"""Bounds the memory: 2 MiB per receiver."""
 _CHUNK_SAMPLES: Final = 1 << 19
+"""Samples that are transformed at once: 4 MiB."""
 _MAX_POWER: Final = 1e22
 """Leaves room for the sums of the later steps in single precision."""
 _FLOOR_QUANTILE: Final = 0.15
+"""Chosen so that the floor is still noise if signals fill 85 % of the spectrum."""
+_MIN_FLOOR: Final = 1e-12
+"""Relative to the highest bin. Below this, a recording without noise holds only rounding errors."""
+
+# Bands. A level in sigmas counts the scatter of noise; a false proposal costs only the time of its test.
+_STEADY_BANDS: Final = 3
+"""Bands of the mean spectrum that are proposed."""
 _MEDIAN_BINS: Final = 7
 """A median over this many bins removes a line, which is up to three bins wide."""
-_STEADY_BANDS: Final = 3
+_BAND_SIGMAS: Final = 5
+"""A band's peak is this far above the floor, which itself lies a sigma below the mean of the noise."""
+_MIN_BAND_LEVEL: Final = 1.2
+"""And at least this many times the floor, because a receiver's pass band has ripple."""
+_LINE_SIGMAS: Final = 12
+"""Likewise for a line. Chosen higher, since single bins scatter more than medians and have longer tails."""
+_MIN_LINE_LEVEL: Final = 2.0
+"""A line has at least as much power as the noise in its bin."""
+_LINE_REACH: Final = 2
+"""Bins on either side of a line that belong to it: the main lobe of the Hann window."""
+_EDGE_LEVEL: Final = 2
+"""A band ends at this multiple of the floor, where the signal is as strong as the noise."""
 _DYNAMIC_RANGE: Final = 1e3
 """A band ends this far below its peak: beyond, a receiver's filter shapes the spectrum more than the signal does."""
 _VALLEY: Final = 10.0
 """A rise by this factor on the way from a peak is another signal."""
 _CORE: Final = 0.1
 """Level relative to the peak that bounds the core of a band."""
+_CORE_NARROWER: Final = 3
+"""A core is proposed if its band is this many times as wide; else the band's own test is nearly as sensitive."""
+_CARRIER_LEVEL: Final = 2
+"""A carrier is at least this many times as high as the peak of its sideband."""
+_CARRIER_REACH: Final = 3
+"""It lies within a third of the sideband's width from an edge."""
+_SIDEBAND_RATIO: Final = 3
+"""The other sideband has at least a third of the power. Chosen to allow for selective fading."""
+
+# Bursts.
 _BURST: Final = 2.0
 """Least ratio of the power in a burst to the power outside."""
 _BURST_BINS: Final = 4
+"""Bins that are averaged in the search for a burst: the main lobe of the Hann window."""
 _BURST_MEAN: Final = np.full(_BURST_BINS, 1 / _BURST_BINS, np.float32)
+_BURST_SIGMAS: Final = 10
+"""Level of a cell in a burst. Chosen so that noise rarely reaches it at three receivers at once."""
+_ROW_SIGMAS: Final = 7
+"""Noise alone makes the highest and the lowest rows differ by about five sigmas of their logarithm."""
+_STEADY_LINE: Final = 4
+"""A bin with more than this many times its band's median power is weighted down as a steady line."""
+_QUIET_QUANTILE: Final = 0.05
+"""The level of the pauses. Chosen so that it is still found if the signal is on for 95 % of the time."""
+_ACTIVE_LEVEL: Final = 4
+"""A row with this many times the power of the noise is active, however strong the strongest is."""
 _PAUSE_COST: Final = 0.25
 """A pause is part of a burst if it is less than four times as long as what it connects."""
 
@@ -96,7 +142,7 @@ class SignalSurvey:
         mean = self._power.sum(axis=1) / self._rows
         if not mean.sum() < _MAX_POWER:
             raise OverflowError("the power of the samples overflows")
-        floor = np.maximum(_quantile(mean, _FLOOR_QUANTILE), 1e-12 * mean.max(axis=-1))
+        floor = np.maximum(_quantile(mean, _FLOOR_QUANTILE), _MIN_FLOOR * mean.max(axis=-1))
         self._gain = (1 / np.maximum(floor, TINY))[:, None]
         self._mean = mean * self._gain
 
@@ -132,15 +178,15 @@ class SignalSurvey:
         if bins := steady.take_line():
             yield bins, None
         # The third receiver may hear the signal below its noise. If it does not, the answer names the two that do.
-        if bins := _Spectrum(_common(self._mean, _NEEDED - 1), self._rows * self._pooled).take_band():
+        if bins := _Spectrum(_common(self._mean, NEEDED - 1), self._rows * self._pooled).take_band():
             yield bins, None
 
     def _burst(self) -> tuple[Span, Span] | None:
         """The strongest burst, which may be too short to show in the mean spectrum."""
         relative = self._power * (self._gain / np.maximum(self._mean, 1.0))[:, None]
         cells = (relative.reshape(-1, _BURST_BINS) @ _BURST_MEAN).reshape(len(relative), self._rows, -1)
-        least = 1 + 10 / math.sqrt(_BURST_BINS * self._pooled)
-        if (cells > least).sum(axis=0, dtype=np.int16).max() < min(_NEEDED, len(cells)):
+        least = 1 + _BURST_SIGMAS / math.sqrt(_BURST_BINS * self._pooled)
+        if (cells > least).sum(axis=0, dtype=np.int16).max() < min(NEEDED, len(cells)):
             return None
         row = int(_common(cells).max(axis=-1).argmax())
         bins = _Spectrum(_common(relative[:, row]), self._pooled).take_band()
@@ -170,16 +216,17 @@ class SignalSurvey:
         """The rows in which there is power in these bins, and the row where it is strongest."""
         # Steady lines count no more than other bins: they would hide a burst.
         mean = self._mean[:, bins[0] : bins[1]]
-        weight = 1 / np.maximum(mean, np.maximum(4 * _quantile(mean, 0.5), 1.0)[:, None])
+        weight = 1 / np.maximum(mean, np.maximum(_STEADY_LINE * _quantile(mean, 0.5), 1.0)[:, None])
         weight *= self._gain / weight.sum(axis=-1, keepdims=True)
         level = _common((self._power[:, :, bins[0] : bins[1]] @ weight[:, :, None])[:, :, 0])
-        quiet, peak = float(_quantile(level, 0.05)), float(level.max())
-        scatter = math.exp(7 / math.sqrt((bins[1] - bins[0]) * self._pooled))
+        quiet, peak = float(_quantile(level, _QUIET_QUANTILE)), float(level.max())
+        scatter = math.exp(_ROW_SIGMAS / math.sqrt((bins[1] - bins[0]) * self._pooled))
         if peak <= quiet * max(_BURST, scatter):
             return (0, self._rows), self._rows // 2
         # Noise has level 1, or less if a burst that fills the band has raised the floor.
         noise = min(quiet, 1.0)
-        active = level > max(min(math.sqrt(peak * noise), 4 * noise), peak / _DYNAMIC_RANGE)
+        active = level > max(min(math.sqrt(peak * noise), _ACTIVE_LEVEL * noise), peak / _DYNAMIC_RANGE)
+        # The burst is the run of rows with the greatest sum, where active rows gain and pauses cost.
         total = np.concatenate([[0.0], np.where(active, 1.0, -_PAUSE_COST).cumsum()])
         stop = int((total - np.minimum.accumulate(total)).argmax())
         start = int(total[:stop].argmin())
@@ -208,9 +255,9 @@ class _Spectrum:
         first, last = near or (0, len(self._level))
         top = first + int((self._smooth * self._free)[first:last].argmax())
         peak = float(self._smooth[top])
-        if not self._free[top] or peak < self._floor * max(1 + 5 * self._scatter, 1.2):
+        if not self._free[top] or peak < self._floor * max(1 + _BAND_SIGMAS * self._scatter, _MIN_BAND_LEVEL):
             return None
-        noise = min(2 * self._floor, math.sqrt(peak * self._floor))
+        noise = min(_EDGE_LEVEL * self._floor, math.sqrt(peak * self._floor))
         low, high = self._extent(top, noise)
         skirts = slice(max(low - 1, 0), high + 1)
         if peak / _DYNAMIC_RANGE > noise:
@@ -222,31 +269,33 @@ class _Spectrum:
     def take_line(self) -> Span | None:
         """The band around the highest line that is left: it may be a signal too narrow to be resolved."""
         top = int((self._level * self._free).argmax())
-        if not self._free[top] or self._level[top] < self._floor * max(1 + 12 * self._scatter, 2.0):
+        least = self._floor * max(1 + _LINE_SIGMAS * self._scatter, _MIN_LINE_LEVEL)
+        if not self._free[top] or self._level[top] < least:
             return None
-        return max(top - 2, 0), min(top + 3, len(self._level))
+        return max(top - _LINE_REACH, 0), min(top + _LINE_REACH + 1, len(self._level))
 
     def core(self, bins: Span) -> Span | None:
         """The top of a band, if it is much narrower: the rest may be noise within the receivers' filters."""
         top = bins[0] + int(self._smooth[bins[0] : bins[1]].argmax())
-        level = max(_CORE * float(self._smooth[top]), 2 * float(np.median(self._smooth[bins[0] : bins[1]])))
+        level = max(_CORE * float(self._smooth[top]), _EDGE_LEVEL * float(np.median(self._smooth[bins[0] : bins[1]])))
         if level >= self._smooth[top]:
             return None
         low, high = self._extent(top, level)
-        return (low, high) if 3 * (high - low) < bins[1] - bins[0] else None
+        return (low, high) if _CORE_NARROWER * (high - low) < bins[1] - bins[0] else None
 
     def _extent(self, top: int, least: float) -> Span:
         return top + 1 - _reach(self._smooth[top::-1], least), top + _reach(self._smooth[top:], least)
 
     def _with_other_sideband(self, low: int, high: int, peak: float) -> Span:
         """Mirror a band at a carrier beside it, if there is as much power on the other side."""
-        reach = (high - low) // 3
+        reach = (high - low) // _CARRIER_REACH
         first = max(low - reach, 0)
         carrier = first + int(self._level[first : high + reach].argmax())
-        if self._level[carrier] < 2 * peak or low + reach <= carrier < high - reach:
+        if self._level[carrier] < _CARRIER_LEVEL * peak or low + reach <= carrier < high - reach:
             return low, high
         other = (max(2 * carrier + 1 - high, 0), min(2 * carrier + 1 - low, len(self._level)))
-        if other[0] >= other[1] or 3 * self._smooth[other[0] : other[1]].mean() < self._smooth[low:high].mean():
+        mirrored = self._smooth[other[0] : other[1]]
+        if not mirrored.size or _SIDEBAND_RATIO * mirrored.mean() < self._smooth[low:high].mean():
             return low, high
         return min(low, other[0]), max(high, other[1])
 
@@ -283,7 +332,7 @@ def _spectrograms(recordings: AlignedRecordings, n_fft: int, pooled: int) -> Lev
     return found
 
 
-def _common(levels: Levels, receivers: int = _NEEDED) -> Levels:
+def _common(levels: Levels, receivers: int = NEEDED) -> Levels:
     """The level that so many receivers reach: (R, …) to (…)."""
     found: Levels = np.sort(levels, axis=0)[-min(receivers, len(levels))]
     return found

@@ -6,8 +6,7 @@ Every bin of each recording's spectrum is first set to magnitude 1, so that a ca
 counts only by its width. The sum is taken over short segments, in which the greatest offset turns by less than half a
 cycle, and a DFT over the segments gives all offsets.
 
-The score of a peak is |A|²/Σ|x_r|²·|x_ref|². Between unrelated recordings, it exceeds s with a probability of at most
-e^-s in each cell, also if the noise comes in clicks.
+See "Detection" in docs/methods.md for the score of a peak and its threshold.
 """
 
 import math
@@ -23,18 +22,21 @@ from heimdall.dsp.arrival.recordings import Samples
 from heimdall.dsp.arrival.spec import Band
 
 _TAPER: Final = 0.5
+"""Share of a piece in its tapers. Chosen so that a line leaks little and most samples count fully."""
 _ROUNDING: Final = 3e-7
 """Bins this far below the greatest possible hold rounding errors, which are equal for equal recordings."""
 _LEAKAGE: Final = 5e-5
 """Bins this far below a line may hold its leakage, which has the shape of the window at every receiver."""
 _CYCLES: Final = 0.4
+"""Rotation by the greatest offset in one segment. It aliases at 0.5, and its peak loses 1 - sinc(0.4) = 24 %."""
 _MIN_SEGMENTS: Final = 4
+"""With fewer, the DFT over the segments would be too coarse to interpolate an offset."""
 _MAX_CELLS: Final = 1 << 19
 """Bounds time and memory: the points of all segments' DFTs."""
 _MAIN_LOBE: Final = 3
 """Lags, in steps of half the reciprocal bandwidth, that belong to a peak."""
 _RIVAL: Final = 0.8
-"""Height relative to the peak from which another lag may be the right one."""
+"""Height relative to the peak from which another lag may be the right one. Chosen above any side lobe."""
 
 
 @dataclass(frozen=True, eq=False, slots=True)
@@ -122,21 +124,22 @@ class Ambiguity:
         cycles = (turn + _vertex(peak, surface[rows, (turn + near) % turns, column])) / turns
         offset_hz = (cycles - np.rint(cycles)) * self._rate_hz / self._segment
 
+        # The variance of A by chance is the sum of both powers' product, also if the noise comes in clicks.
         delayed = self._times - np.rint(lag).astype(np.intp)[:, None]
         other = np.square(np.abs(self._baseband[reference])).take(delayed, mode="wrap")
         square = np.square(peak / self._n_fft)
         score = square * np.maximum(self._filled, self._filled[reference]) / (np.vecdot(self._power, other) + TINY)
         coherence = np.sqrt(square / (self._power.sum(axis=-1) * other.sum(axis=-1) + TINY))
-        heard = score > math.log(turns * lags / false_alarm)
+        cells = turns * lags
+        heard = score > math.log(cells / false_alarm)
         heard[reference] = False
         heard[reference] = heard.any()
         lag[reference] = offset_hz[reference] = 0.0
 
         distance = np.abs(np.arange(lags) - column[:, None])
         rivals = (profile > _RIVAL * peak[:, None]) & (distance > _MAIN_LOBE)
-        ambiguity_s2 = (
-            (np.square(distance) * rivals).sum(axis=-1) / (rivals.sum(axis=-1) + 1) / (2 * self._rate_hz) ** 2
-        )
+        mean_square_steps = (np.square(distance) * rivals).sum(axis=-1) / (rivals.sum(axis=-1) + 1)
+        ambiguity_s2 = mean_square_steps / (2 * self._rate_hz) ** 2
         bins = round(len(self._times) * self._filled[reference])
         return Detection(reference, lag / self._rate_hz, offset_hz, ambiguity_s2, coherence, heard, bins)
 

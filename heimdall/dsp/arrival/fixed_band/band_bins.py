@@ -1,0 +1,153 @@
+"""Frequency bins used to measure times of arrival, and sums over neighbouring bins.
+
+A lag τ rotates the cross-spectrum by 2πfτ. If no lag exceeds τmax, bins within 1/(8·τmax) of each other rotate by
+nearly the same angle, and can be summed before the search for lags. Thousands of bins become a few dozen sums, at a
+loss of at most 2.6 % at the greatest lag.
+"""
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import Any, Final
+
+import numpy as np
+import numpy.typing as npt
+
+from heimdall.dsp.arrival.bins import TINY, Floats, bin_slices, bin_span, phasor, phasors
+from heimdall.dsp.arrival.spec import Band
+
+_TURNS_IN_SUM: Final = 1 / 8
+"""Rotation across one sum at the greatest lag. The loss is 1 - sinc(1/8) = 2.6 %."""
+_STEPS: Final = 3
+"""Gauss-Newton steps from a lag of the search grid, which lies within a quarter of the main lobe of the peak."""
+_MIN_SUMS: Final = 24
+"""Minimum number of sums over all bands; the phase slope over fewer would be coarse."""
+
+
+@dataclass(frozen=True, eq=False, slots=True)
+class BandBins:
+    """DFT bins within bands, in ascending order.
+
+    Attributes:
+        slices: slices of the DFT output, ordered by frequency. The output holds negative frequencies last.
+        frequency_hz: frequency of each bin, float64 (K,).
+        first: index of the first bin of each sum, (J,); no sum spans a gap between bands.
+        sum_frequency_hz: mean frequency of each sum, float64 (J,).
+        sum_moments: `moments_of` the sums' frequencies relative to the middle of the bands, over their half-width, (J,
+            3).
+        unit_rad_s: half-width of the bands, rad/s.
+        spacing_hz: distance between bins.
+        runs: number of bins in each band that has any.
+    """
+
+    slices: tuple[slice, ...]
+    frequency_hz: npt.NDArray[np.float64]
+    first: npt.NDArray[np.intp]
+    sum_frequency_hz: npt.NDArray[np.float64]
+    sum_moments: npt.NDArray[np.complex128]
+    unit_rad_s: float
+    spacing_hz: float
+    runs: tuple[int, ...]
+
+    @classmethod
+    def of(cls, bands: Sequence[Band], n_fft: int, sample_rate_hz: float, max_lag_s: float) -> "BandBins":
+        """Select the bins of an `n_fft`-point DFT.
+
+        Raises:
+            ValueError: no bin lies within the bands.
+        """
+        spacing_hz = sample_rate_hz / n_fft
+        spans = [span for band in bands if (span := bin_span(band, n_fft, spacing_hz))]
+        runs = tuple(high - low for low, high in spans)
+        if not sum(runs):
+            raise ValueError(f"no bin of {n_fft} samples at {sample_rate_hz:g} Hz lies within the bands {list(bands)}")
+        together = int(_TURNS_IN_SUM / (max_lag_s * spacing_hz)) if max_lag_s > 0 else n_fft
+        together = max(1, min(together, sum(runs) // _MIN_SUMS))
+        starts = np.cumsum([0, *runs[:-1]])
+        first = np.concatenate(
+            [start + np.arange(0, run, together) for start, run in zip(starts, runs, strict=True)]
+        ).astype(np.intp)
+        frequency_hz = np.concatenate([np.arange(low, high) for low, high in spans]) * spacing_hz
+        counts = np.diff([*first, frequency_hz.size])
+        slices = tuple(part for span in spans for part in bin_slices(*span, n_fft))
+        sums = np.add.reduceat(frequency_hz, first) / counts
+        half_width_hz = (bands[-1][1] - bands[0][0]) / 2
+        share = (sums - (bands[0][0] + bands[-1][1]) / 2) / half_width_hz
+        moments, unit_rad_s = moments_of(share), 2 * np.pi * half_width_hz
+        return cls(slices, frequency_hz, first, sums, moments, unit_rad_s, spacing_hz, runs)
+
+    def of_spectrum(
+        self, spectrum: npt.NDArray[np.complex64], out: npt.NDArray[np.complex64] | None = None
+    ) -> npt.NDArray[np.complex64]:
+        """Copy the bins (…, K) from a DFT (…, n_fft)."""
+        return np.concatenate([spectrum[..., part] for part in self.slices], axis=-1, out=out)
+
+    def sums(self, values: npt.NDArray[Any]) -> npt.NDArray[Any]:
+        """Sum neighbouring bins: (…, K) to (…, J)."""
+        if self.first.size == self.frequency_hz.size:  # Few bins: each is a sum of its own.
+            return values
+        return np.add.reduceat(values, self.first, axis=-1)
+
+    def turn(self, values: npt.NDArray[np.complex64], lag_s: Floats, phase: Floats | None = None) -> None:
+        """Multiply by e^{j(2πfτ - φ)} in place.
+
+        Args:
+            values: complex64 (…, K).
+            lag_s: τ of each row (…).
+            phase: φ of each row (…), radians; 0 by default.
+        """
+        start, turns = 0, 0.0 if phase is None else phase / (2 * np.pi)
+        for run in self.runs:
+            part = values[..., start : start + run]
+            part *= phasors(lag_s * self.frequency_hz[start] - turns, lag_s * self.spacing_hz, run)
+            start += run
+
+    def peak(
+        self, sums: npt.NDArray[np.complex64], lag_s: Floats, step_s: float, steps: int = _STEPS
+    ) -> tuple[Floats, npt.NDArray[np.complex128]]:
+        """Find the lag near a given one that maximises the magnitude of the summed cross-spectrum, and the sum there.
+
+        Uses Gauss-Newton steps on the slope of the phase, with the phase as a free parameter.
+
+        Args:
+            sums: complex64 (…, R, J).
+            lag_s: initial lags (…, R).
+            step_s: maximum length of a step.
+            steps: number of steps; one is enough close to the maximum.
+
+        Returns:
+            Lag in seconds, float64 (…, R), and the sum, complex128 (…, R).
+        """
+        turned = (sums * phasor(self.sum_frequency_hz * lag_s[..., None])).astype(np.complex128)
+        for _ in range(steps):
+            step = np.minimum(np.maximum(phase_slope(turned, self.sum_moments) / self.unit_rad_s, -step_s), step_s)
+            turned *= phasor(self.sum_frequency_hz * -step[..., None])
+            lag_s = lag_s - step
+        return lag_s, turned.sum(axis=-1)
+
+
+def phase_slope(turned: npt.NDArray[np.complexfloating], moments: npt.NDArray[np.complex128]) -> Floats:
+    """Slope of the phase of each row (…, R), whose phases must be close to one angle.
+
+    Values are weighted by their component at that angle.
+
+    Args:
+        turned: complex128 (…, R, J).
+        moments: 1, u and u² of the abscissa u, (J, 3).
+    """
+    zeroth, first, second = columns_of(turned @ moments)
+    weight = np.maximum(np.abs(zeroth), TINY)
+    direction = zeroth.conj() / weight
+    aligned = first * direction
+    bend = (second * direction).real - np.square(aligned.real) / weight
+    found: Floats = aligned.imag / np.maximum(bend, TINY)
+    return found
+
+
+def columns_of(moments: npt.NDArray[Any]) -> tuple[Any, Any, Any]:
+    """The three moments (…) of an array (…, 3)."""
+    return moments[..., 0], moments[..., 1], moments[..., 2]
+
+
+def moments_of(u: Floats) -> npt.NDArray[np.complex128]:
+    """1, u and u², (J, 3); complex, like the values they are multiplied with."""
+    return np.stack([np.ones_like(u), u, u * u], axis=-1).astype(np.complex128)

@@ -9,19 +9,19 @@ from dataclasses import dataclass
 from typing import Final
 
 import numpy as np
-import numpy.typing as npt
 import scipy.fft
 
 from heimdall.capture import Capture
+from heimdall.geo.paths import SPEED_OF_LIGHT_M_S
 from heimdall.geo.wgs84 import enu_to_wgs84, geodesic_distance_m
-from heimdall.simulation.fm_voice import fm_voice
+from heimdall.simulation.accidents import Accident, Samples
 from heimdall.simulation.network import Array
-from heimdall.simulation.propagation import SPEED_OF_LIGHT_M_S
+from heimdall.simulation.waveforms import Waveform, fm, phasor
 from heimdall.wire.geo import Point, Receiver
+from heimdall.wire.transmitter import Transmitter
 
 Place = tuple[float, float]
 """Latitude and longitude, degrees."""
-_Samples = npt.NDArray[np.complex64]
 
 _EARTH_RADIUS_M: Final = 6_371_000.0
 _LEVEL: Final = 0.05
@@ -44,12 +44,17 @@ class Situation:
         outside: distance of the transmitter from the receivers' centre, in radii of the network; None = among them.
         oscillator_hz: greatest error of a receiver's frequency.
         off_centre: whether the signal may be anywhere in the recorded band.
-        burst: share of the recording during which the transmitter is on, at any time.
+        burst: share of the recording that each of the transmitter's bursts lasts.
+        bursts: their number. The recording is cut into as many equal parts, and each has one at any time.
+        at_end: whether each burst ends with its part.
         echo_s: delay of one echo per receiver, which has 0.1 to 0.5 of the direct amplitude.
         second_transmitter: whether another one is on the same channel, within ±6 dB at each receiver.
         interferer_db: power over the signal's of an FM station that only one receiver hears, anywhere in the band.
         sky_wave_m: if given, the signal is reflected once at 200 to 320 km, and the heights of the paths have a
             standard deviation of up to this.
+        waveform: what the transmitters send; one of `heimdall.simulation.waveforms`.
+        accident: what befalls one recording; one of `heimdall.simulation.accidents`.
+        stated: what the capture says about the transmitter.
     """
 
     receivers: int = 7
@@ -64,10 +69,15 @@ class Situation:
     oscillator_hz: float = 0.0
     off_centre: bool = False
     burst: float = 1.0
+    bursts: int = 1
+    at_end: bool = False
     echo_s: tuple[float, float] | None = None
     second_transmitter: bool = False
     interferer_db: float | None = None
     sky_wave_m: float | None = None
+    waveform: Waveform = fm
+    accident: Accident | None = None
+    stated: Transmitter | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -104,27 +114,34 @@ def simulate(situation: Situation, rng: np.random.Generator) -> SimulatedCapture
         transmitters.append((float(north), float(east)))
         path_m = _paths_m(geodesic_distance_m(north, east, latitude, longitude), situation.sky_wave_m, rng)
         delays_s.append((path_m - path_m.mean()) / SPEED_OF_LIGHT_M_S + clocks_s)
-        sent = _station(time_s, rate, channel_hz + index * rng.uniform(-200, 200), rng)
+        sent = _station(situation.waveform, time_s, rate, channel_hz + index * rng.uniform(-200, 200), rng)
         if situation.burst < 1:
-            start_s = rng.uniform(0, 1 - situation.burst) * situation.duration_s
-            sent *= (time_s >= start_s) & (time_s < start_s + situation.burst * situation.duration_s)
+            sent *= _keyed(situation, time_s / situation.duration_s, rng)
         gain = 10 ** (index * rng.uniform(-_SECOND_TRANSMITTER_DB, _SECOND_TRANSMITTER_DB, (count, 1)) / 20)
         heard += gain.astype(np.float32) * _propagated(sent, rate, delays_s[-1], situation.echo_s, rng)
     if situation.hearing is not None:
         heard[rng.permutation(count)[situation.hearing :]] = 0
     if situation.interferer_db is not None:
-        local = _station(time_s, rate, rng.uniform(-free_hz, free_hz), rng)
+        local = _station(fm, time_s, rate, rng.uniform(-free_hz, free_hz), rng)
         heard[rng.integers(count)] += 10 ** (situation.interferer_db / 20) * local
     if situation.oscillator_hz:
-        heard *= _phasor(rng.uniform(-situation.oscillator_hz, situation.oscillator_hz, (count, 1)) * time_s)
+        heard *= phasor(rng.uniform(-situation.oscillator_hz, situation.oscillator_hz, (count, 1)) * time_s)
     noise = rng.standard_normal((count, 2 * n_samples), np.float32).view(np.complex64)
     samples = heard[:, guard : guard + n_samples] + noise * np.float32(10 ** (-situation.snr_db / 20) / np.sqrt(2))
     samples *= _LEVEL / np.maximum(samples.std(axis=-1, keepdims=True), 1.0)
+    if situation.accident is not None:
+        situation.accident(samples, rng)
     receivers = [
         Receiver(id=f"rx{index}", geolocation=Point(coordinates=place), time_sigma_ns=situation.clock_sigma_ns)
         for index, place in enumerate(zip(longitude.tolist(), latitude.tolist(), strict=True))
     ]
-    capture = Capture(samples=samples, sample_rate=rate, center_frequency=situation.frequency_hz, receivers=receivers)
+    capture = Capture(
+        samples=samples,
+        sample_rate=rate,
+        center_frequency=situation.frequency_hz,
+        receivers=receivers,
+        transmitter=situation.stated,
+    )
     return SimulatedCapture(capture, transmitters, delays_s[0])
 
 
@@ -158,22 +175,27 @@ def _paths_m(ground_m: Array, sky_wave_m: float | None, rng: np.random.Generator
     return np.asarray(2 * np.sqrt(_EARTH_RADIUS_M**2 + top_m**2 - 2 * _EARTH_RADIUS_M * top_m * cosine))
 
 
-def _station(time_s: Array, rate_hz: float, frequency_hz: float, rng: np.random.Generator) -> _Samples:
-    return np.asarray(fm_voice(1, len(time_s), rate_hz, rng)[0] * _phasor(frequency_hz * time_s), np.complex64)
+def _keyed(situation: Situation, share: Array, rng: np.random.Generator) -> Array:
+    """1 at the times of the bursts, else 0. Times are shares of the recording."""
+    slack = 1 / situation.bursts - situation.burst
+    late = np.full(situation.bursts, slack) if situation.at_end else rng.uniform(0, slack, situation.bursts)
+    starts = (np.arange(situation.bursts) / situation.bursts + late)[:, np.newaxis]
+    return np.asarray(((share >= starts) & (share < starts + situation.burst)).any(axis=0), np.float64)
+
+
+def _station(
+    waveform: Waveform, time_s: Array, rate_hz: float, frequency_hz: float, rng: np.random.Generator
+) -> Samples:
+    return np.asarray(waveform(time_s, rate_hz, rng) * phasor(frequency_hz * time_s), np.complex64)
 
 
 def _propagated(
-    sent: _Samples, rate_hz: float, delays_s: Array, echo_s: tuple[float, float] | None, rng: np.random.Generator
-) -> _Samples:
+    sent: Samples, rate_hz: float, delays_s: Array, echo_s: tuple[float, float] | None, rng: np.random.Generator
+) -> Samples:
     """The signal at each receiver: delayed, with a random phase, and with an echo if there is one."""
     frequency_hz, shape = scipy.fft.fftfreq(len(sent), 1 / rate_hz), (len(delays_s), 1)
-    channel = _phasor(rng.uniform(size=shape) - frequency_hz * delays_s[:, None])
+    channel = phasor(rng.uniform(size=shape) - frequency_hz * delays_s[:, None])
     if echo_s is not None:
-        echo = _phasor(rng.uniform(size=shape) - frequency_hz * rng.uniform(*echo_s, shape))
+        echo = phasor(rng.uniform(size=shape) - frequency_hz * rng.uniform(*echo_s, shape))
         channel *= 1 + rng.uniform(*_ECHO_AMPLITUDE, shape).astype(np.float32) * echo
     return np.asarray(scipy.fft.ifft(scipy.fft.fft(sent) * channel, overwrite_x=True))
-
-
-def _phasor(turns: Array) -> _Samples:
-    angle = (2 * np.pi * (turns - np.rint(turns))).astype(np.float32)
-    return np.asarray(np.cos(angle) + np.complex64(1j) * np.sin(angle))

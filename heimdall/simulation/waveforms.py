@@ -1,0 +1,160 @@
+"""Waveforms of common transmitters, made from their standards' parameters, as complex baseband around 0 Hz.
+
+Each takes the times of its samples, their rate and a random generator, and has a power of about 1 while it is on. Its
+content is random, and it starts at a random point of its frame. The rate must exceed the bandwidth in its docstring.
+"""
+
+from collections.abc import Callable
+from typing import Any, Final
+
+import numpy as np
+import numpy.typing as npt
+import scipy.fft
+from scipy.ndimage import gaussian_filter1d, uniform_filter1d
+
+from heimdall.simulation.fm_voice import fm_voice, voice
+from heimdall.simulation.network import Array
+
+Signal = npt.NDArray[np.complexfloating[Any, Any]]
+Waveform = Callable[[Array, float, np.random.Generator], Signal]
+
+_AM_DEPTH: Final = 0.85
+_SYLLABLE_S: Final = 0.2
+_DOT_S: Final = 0.06
+"""Of Morse code at 20 words per minute."""
+_KEYING_EDGE_S: Final = 0.005
+_RTTY_BAUD: Final = 45.45
+_FT8_BAUD: Final = 6.25
+_FT8_COSTAS: Final = (3, 1, 4, 0, 6, 5, 2)
+_FT8_SYMBOLS, _FT8_SYNC_AT = 79, (0, 36, 72)
+_LTE_SPACING_HZ: Final = 15e3
+_LTE_CARRIERS: Final = 72
+_LTE_PREFIX: Final = 9 / 128
+_HOP_S: Final = 0.005
+_HOP_CHANNELS, _HOP_SPACING_HZ = 15, 12.5e3
+_LORA_BANDWIDTH_HZ: Final = 125e3
+_LORA_CHIPS: Final = 2**10
+_SWEEP_S, _SWEEP_HZ = 0.1, 8e3
+_PULSE_RATE_HZ, _PULSE_S = 10e3, 4e-6
+
+
+def fm(time_s: Array, rate_hz: float, rng: np.random.Generator) -> Signal:
+    """Narrow-band FM with a voice: 16 kHz."""
+    return np.asarray(fm_voice(1, len(time_s), rate_hz, rng)[0])
+
+
+def am(time_s: Array, rate_hz: float, rng: np.random.Generator) -> Signal:
+    """A voice on a carrier, modulated to 85 % as in the air band: 6 kHz."""
+    return np.asarray(1 + _AM_DEPTH * voice(1, len(time_s), rate_hz, rng)[0], np.complex128)
+
+
+def ssb(time_s: Array, rate_hz: float, rng: np.random.Generator) -> Signal:
+    """The upper sideband of a voice whose syllables differ in level: 300 to 3,000 Hz."""
+    levels = _held(lambda count: rng.rayleigh(size=count), time_s, 1 / _SYLLABLE_S, rng)
+    audio = voice(1, len(time_s), rate_hz, rng)[0] * uniform_filter1d(levels, round(_SYLLABLE_S / 4 * rate_hz))
+    upper = scipy.fft.ifft(scipy.fft.rfft(audio), len(audio))
+    return np.asarray(upper / upper.std())
+
+
+def cw(time_s: Array, rate_hz: float, rng: np.random.Generator) -> Signal:
+    """Morse code at 20 words per minute, with edges of 5 ms: 200 Hz."""
+
+    def dots(count: int) -> Array:
+        # Marks and gaps alternate, and each lasts one dot or three.
+        return np.repeat(np.resize([1.0, 0.0], count), rng.choice([1, 3], count))
+
+    keyed = uniform_filter1d(_held(dots, time_s, 1 / _DOT_S, rng), max(round(_KEYING_EDGE_S * rate_hz), 1))
+    return np.asarray(np.sin(np.pi / 2 * keyed) ** 2, np.complex128)
+
+
+def fsk(time_s: Array, rate_hz: float, rng: np.random.Generator) -> Signal:
+    """Binary FSK at 75 baud with a shift of 850 Hz and continuous phase: 1.1 kHz."""
+    return _swept(850 * _held(lambda count: rng.integers(2, size=count) - 0.5, time_s, 75, rng), rate_hz)
+
+
+def rtty(time_s: Array, rate_hz: float, rng: np.random.Generator) -> Signal:
+    """Amateur RTTY: 45.45 baud, a shift of 170 Hz, a start bit, five data bits and 1.5 stop bits: 250 Hz."""
+
+    def half_bits(count: int) -> Array:
+        bits = np.column_stack([np.zeros(count), rng.integers(2, size=(count, 5)), np.ones(count)])
+        return np.repeat(bits, [2] * 6 + [3], axis=1).ravel() - 0.5
+
+    return _swept(170 * _held(half_bits, time_s, 2 * _RTTY_BAUD, rng), rate_hz)
+
+
+def ft8(time_s: Array, rate_hz: float, rng: np.random.Generator) -> Signal:
+    """One FT8 frame of 12.64 s: 79 symbols of 8-GFSK at 6.25 baud with three Costas arrays: 50 Hz."""
+    tones = rng.integers(8, size=_FT8_SYMBOLS)
+    tones[np.add.outer(_FT8_SYNC_AT, range(len(_FT8_COSTAS)))] = _FT8_COSTAS
+    start_s = rng.uniform() * (time_s[-1] - _FT8_SYMBOLS / _FT8_BAUD)
+    symbol = np.floor((time_s - start_s) * _FT8_BAUD).astype(int)
+    frequency_hz = _FT8_BAUD * (tones.take(symbol, mode="clip") - 3.5)
+    return _swept(_gaussian(frequency_hz, 2.0 * _FT8_BAUD, rate_hz), rate_hz) * (symbol >= 0) * (symbol < _FT8_SYMBOLS)
+
+
+def ofdm(time_s: Array, rate_hz: float, rng: np.random.Generator) -> Signal:
+    """LTE's narrowest channel: 72 QPSK carriers 15 kHz apart, with a cyclic prefix: 1.1 MHz, at 1.92 MS/s."""
+    size = round(rate_hz / _LTE_SPACING_HZ)
+    prefix = round(size * _LTE_PREFIX)
+    grid = np.zeros((len(time_s) // size + 2, size), np.complex64)
+    carriers = np.r_[-_LTE_CARRIERS // 2 : 0, 1 : _LTE_CARRIERS // 2 + 1]
+    grid[:, carriers] = np.array([1, 1j, -1, -1j])[rng.integers(4, size=(len(grid), _LTE_CARRIERS))]
+    symbols = scipy.fft.ifft(grid) * (size / _LTE_CARRIERS**0.5)
+    return np.asarray(symbols[:, np.arange(-prefix, size)].ravel()[rng.integers(size) :][: len(time_s)])
+
+
+def hopping(time_s: Array, rate_hz: float, rng: np.random.Generator) -> Signal:
+    """GFSK at 4,800 baud that hops 200 times a second among 15 channels 12.5 kHz apart: 187.5 kHz."""
+    hops = _held(lambda count: rng.integers(_HOP_CHANNELS, size=count) * 1.0, time_s, 1 / _HOP_S, rng)
+    bits = _held(lambda count: rng.choice([-1.0, 1.0], count), time_s, 4800, rng)
+    # A synthesiser starts each hop at any phase.
+    jumps = np.diff(hops, prepend=hops[0]).astype(bool).cumsum()
+    phases = np.exp(2j * np.pi * rng.uniform(size=jumps[-1] + 1))[jumps]
+    channel_hz = _HOP_SPACING_HZ * (hops - (_HOP_CHANNELS - 1) / 2)
+    return np.asarray(_swept(channel_hz + 2400 * _gaussian(bits, 0.5 * 4800, rate_hz), rate_hz) * phases)
+
+
+def lora(time_s: Array, rate_hz: float, rng: np.random.Generator) -> Signal:
+    """The start of a LoRa packet at spreading factor 10, whose symbols last 8.2 ms: 125 kHz.
+
+    Eight up-chirps of preamble and two of sync word are followed by 2.25 down-chirps, then by data.
+    """
+    symbols = (time_s - time_s[0]) * _LORA_BANDWIDTH_HZ / _LORA_CHIPS
+    down = (symbols >= 10) & (symbols < 12.25)
+    symbols = np.where(symbols < 12.25, symbols, symbols - 0.25)
+    shifts = np.r_[np.zeros(8), 24, 32, 0, 0, rng.integers(_LORA_CHIPS, size=int(symbols[-1]) + 1)] / _LORA_CHIPS
+    rising = (symbols + shifts[symbols.astype(int)] * ~down) % 1 - 0.5
+    return _swept(_LORA_BANDWIDTH_HZ * np.where(down, -rising, rising), rate_hz)
+
+
+def fmcw(time_s: Array, rate_hz: float, rng: np.random.Generator) -> Signal:
+    """A short-wave radar that sweeps upwards ten times a second: 8 kHz."""
+    return _swept(_SWEEP_HZ * ((time_s / _SWEEP_S + rng.uniform()) % 1 - 0.5), rate_hz)
+
+
+def radar(time_s: Array, rate_hz: float, rng: np.random.Generator) -> Signal:
+    """Coherent pulses of 4 µs, 10,000 times a second, with edges of one sample: 500 kHz between the first nulls."""
+    from_middle_s = np.abs((time_s * _PULSE_RATE_HZ + rng.uniform()) % 1 - 0.5) / _PULSE_RATE_HZ
+    return np.asarray(np.clip((_PULSE_S / 2 - from_middle_s) * rate_hz + 0.5, 0, 1), np.complex128)
+
+
+def phasor(turns: Array) -> npt.NDArray[np.complex64]:
+    """exp(2πi·turns), in single precision after whole turns are removed, which is several times faster."""
+    angle = (2 * np.pi * (turns - np.rint(turns))).astype(np.float32)
+    return np.asarray(np.cos(angle) + np.complex64(1j) * np.sin(angle))
+
+
+def _held(draw: Callable[[int], Array], time_s: Array, baud: float, rng: np.random.Generator) -> Array:
+    """The symbol at each time. `draw` gives at least as many symbols as it is asked for."""
+    symbol = ((time_s - time_s[0]) * baud + rng.uniform()).astype(int)
+    return np.asarray(draw(int(symbol[-1]) + 1)[symbol])
+
+
+def _gaussian(values: Array, bandwidth_hz: float, rate_hz: float) -> Array:
+    """The Gaussian low-pass of GFSK, which is 3 dB down at the bandwidth."""
+    return np.asarray(gaussian_filter1d(values, np.sqrt(np.log(2)) / (2 * np.pi * bandwidth_hz) * rate_hz))
+
+
+def _swept(frequency_hz: Array, rate_hz: float) -> Signal:
+    """Constant amplitude and continuous phase, with this frequency at each sample."""
+    return phasor(np.cumsum(frequency_hz) / rate_hz)

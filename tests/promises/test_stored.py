@@ -1,20 +1,28 @@
 """What a release has stored opens whole. The files in `released/` were written by those releases: never change them."""
 
+import csv
 import json
+import re
 import shutil
 from pathlib import Path
 from types import SimpleNamespace
+from unittest.mock import AsyncMock
 
 import pytest
 
-from heimdall import CaptureError
+from heimdall import Calibration, CaptureError, read_receivers
 from heimdall.evaluation.report import as_document, evaluate, read_report
 from heimdall.files.windows import Stretch, Windows
+from heimdall.gateway.workers import WorkerPages
 from heimdall.journal import Journal
 from heimdall.outcomes import read_outcome
-from heimdall.output.streams import geojson_seq
+from heimdall.output.cot import cot_event, cot_track
+from heimdall.output.streams import geojson_seq, track_json
 from heimdall.publishing import Publishing, RecordingOptions
+from heimdall.tracking.tracks import Tracks
 from heimdall.wire.events import CompleteEvent, FailedEvent
+from heimdall.wire.time import parse_datetime_ns
+from tests.promises.session import keys
 from worker.commands.dead.letter import read_letter
 
 RELEASED = Path(__file__).parent / "released"
@@ -47,10 +55,10 @@ def test_a_loss_is_noticed(read):
         assert_holds(read, {"a": [{"b": 1}]})
 
 
-@pytest.mark.parametrize("kind", ["result", "batch", "error"])
-def test_outcomes(release, kind):
+@pytest.mark.parametrize("file", sorted(RELEASED.glob("*/outcome-*.json")), ids=lambda f: f"{f.parent.name}-{f.stem}")
+def test_outcomes(file):
     """As they lie in Redis."""
-    body = (release / f"outcome-{kind}.json").read_bytes()
+    body = file.read_bytes()
     stored = json.loads(body)
     assert_holds(read_outcome(stored["job_id"], body).model_dump(mode="json"), stored)
 
@@ -64,6 +72,54 @@ def test_files_of_follow(release):
         assert_holds(event.model_dump(mode="json"), stored)
         written += geojson_seq(event) if isinstance(event, CompleteEvent) else b""
     assert (release / "follow.geojsonl").read_bytes() in written
+
+
+def replayed_tracks():
+    """The released lines of `follow --tracks --json` that are tracks, each with its fix and today's point."""
+    tracks = Tracks()
+    for line in (RELEASED / "0dfad63/follow-tracks.jsonl").read_bytes().splitlines():
+        stored = json.loads(line)
+        if stored["event"] == "localization.complete":
+            fix = CompleteEvent.model_validate_json(line).data
+            point = tracks.update(fix)
+        elif stored["event"] == "track":
+            yield stored, fix, point
+
+
+def test_tracks_keep_their_members():
+    """Their values may change with the filter."""
+    pairs = [(stored, json.loads(track_json(fix, point))) for stored, fix, point in replayed_tracks()]
+    assert len(pairs) == 2
+    assert all(set(keys(stored)) <= set(keys(written)) for stored, written in pairs)
+
+
+def test_tracks_keep_their_identity_in_cursor_on_target():
+    """Another uid or type would leave a second marker on the users' maps."""
+    stored = (RELEASED / "0dfad63/follow-tracks.cot").read_text("utf-8")
+    _, fix, point = next(replayed_tracks())
+    for event in (cot_event(fix, stale_s=60), cot_track(fix, point, stale_s=60)):
+        assert re.search(r'uid="[^"]+" type="[^"]+"', event)[0] in stored
+
+
+def test_calibration_table():
+    """Every cell is read, as receivers and as clocks."""
+    path = RELEASED / "0dfad63/clocks.csv"
+    rows, clocks = list(csv.DictReader(path.read_text("utf-8").splitlines())), Calibration.read(path).clocks
+    for row, receiver in zip(rows, read_receivers(path), strict=True):
+        clock = clocks[row.pop("id")]
+        times = [parse_datetime_ns(row.pop(f"clock_{name}")) for name in ("epoch", "from", "until")]
+        assert [clock.epoch_ns, clock.from_ns, clock.until_ns] == times
+        read = [receiver.latitude, receiver.longitude, receiver.time_sigma_ns]
+        assert [*read, clock.offset_ns, clock.drift_ppm, clock.frequency_ppm] == [float(cell) for cell in row.values()]
+
+
+async def test_model_pages():
+    """The gateway shows what a released worker has put into Redis."""
+    stored = (RELEASED / "0dfad63/model-pages.json").read_bytes()
+    pages = WorkerPages(None, SimpleNamespace(model_pages=AsyncMock(return_value=stored)))
+    assert await pages.trouble() is None
+    for path, page in json.loads(stored).items():
+        assert json.loads(await pages.get(path)) == page
 
 
 def test_dead_letter(release):

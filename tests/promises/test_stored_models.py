@@ -21,9 +21,9 @@ ROOT = Path(__file__).parents[2]
 MODELS = [path for folder in (ROOT / "examples/models", ROOT / "heimdall", RELEASED) for path in folder.rglob("*.onnx")]
 
 
-@pytest.mark.parametrize("release", ["15e9db3", "eab9504"])
+@pytest.mark.parametrize("release", ["15e9db3", "eab9504", "0dfad63"])
 def test_a_kept_rollout(release, tmp_path):
-    """It has no marker of its format. One written today has it, and all that those releases read."""
+    """The first had no marker of their format. One written today has it, and all that the releases read."""
     file = shutil.copytree(RELEASED / release, tmp_path / "heimdall") / "rollout.json"
     stored, cache = json.loads(file.read_bytes()), ModelCache(None, tmp_path, "heimdall")
     assert_holds(asdict(cache.last_known()), stored)
@@ -39,10 +39,11 @@ def test_a_rollout_that_a_later_release_kept(tmp_path):
         ModelCache(None, tmp_path, "heimdall").last_known()
 
 
-def test_a_kept_view_of_the_registry(tmp_path):
+@pytest.mark.parametrize("release", ["eab9504", "0dfad63"])
+def test_a_kept_view_of_the_registry(release, tmp_path):
     """It is found by its fingerprint."""
-    shutil.copytree(RELEASED / "eab9504", tmp_path / "heimdall")
-    stored = json.loads((RELEASED / "eab9504/registry.json").read_bytes())
+    shutil.copytree(RELEASED / release, tmp_path / "heimdall")
+    stored = json.loads((RELEASED / release / "registry.json").read_bytes())
     assert_holds(asdict(LastView(kept_view(tmp_path, "heimdall")).at(stored["stamp"])), stored["view"])
 
 

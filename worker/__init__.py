@@ -1,1 +1,30 @@
 """The Heimdall worker: IQ jobs from a queue, through a model, to positions with uncertainty ellipses."""
+
+from heimdall.aliases import alias_modules
+
+# What the examples of 0.2.0 imported from here is now in the library.
+_SAME_PATH = (
+    "geo.ellipse",
+    "geo.receiver_geometry",
+    "geo.wgs84",
+    "jobs.reading",
+    "jobs.recording",
+    "model.admission",
+    "model.features",
+    "model.measures",
+    "model.model",
+    "model.outputs",
+    "model.session",
+)
+alias_modules(
+    {f"worker.{name}": f"heimdall.{name}" for name in _SAME_PATH}
+    | dict.fromkeys(("worker.dsp", "worker.geo", "worker.model"))
+    | {
+        "worker.dsp.arrival_bins": "heimdall.dsp.arrival.bins",
+        "worker.dsp.log_mel": "heimdall.dsp.spectrogram.log_mel",
+        "worker.model.contract": "heimdall.model.contract.document",
+        "worker.model.contract_inputs": "heimdall.model.contract.inputs",
+        "worker.model.items": "heimdall.model.receiver_rows",
+    },
+    renamed={"worker.model.outputs": {"Fix": "Estimate"}},
+)

@@ -24,6 +24,7 @@ from heimdall.gateway.options import GatewayOptions
 from heimdall.gateway.problems import TABLE
 from heimdall.gateway.service import Gateway
 from heimdall.wire.problems import ErrorCode
+from tests.promises import usage
 from worker.config import Settings, aliases
 from worker.telemetry.metrics import Metrics
 
@@ -53,7 +54,7 @@ def shown(value: Any) -> str:
 
 def is_ours(thing: Any) -> bool:
     """Whether a class or function is defined by this project."""
-    return getattr(thing, "__module__", "").partition(".")[0] in {"heimdall", "client", "schemas"}
+    return getattr(thing, "__module__", "").partition(".")[0] in usage.PACKAGES
 
 
 def parameters(name: str, function: Any) -> Iterator[str]:
@@ -123,17 +124,41 @@ def described(name: str, thing: Any) -> Iterator[str]:
         yield from signature(name, thing)
 
 
+def in_releases(line: str) -> set[Any]:
+    """The groups of a pattern, from all released lines that it matches."""
+    released = "".join(file.read_text("utf-8") for file in Path(__file__).parent.glob("released/*/surface.txt"))
+    return set(re.findall(f"^{line}$", released, re.MULTILINE))
+
+
 def python() -> Iterator[str]:
     """What `heimdall` and `client` export, and what the modules of `schemas` offered in a release."""
     for package in EXPORTING:
         module = importlib.import_module(package)
         for key in module.__all__:
             yield from described(f"{package}.{key}", getattr(module, key))
-    released = "".join(file.read_text("utf-8") for file in Path(__file__).parent.glob("released/*/surface.txt"))
-    for name, key in set(re.findall(r"^python (schemas\.\w+)\.(\w+)$", released, re.MULTILINE)):
+    for name, key in in_releases(r"python (schemas\.\w+)\.(\w+)"):
         module = importlib.import_module(name)
         if hasattr(module, key):
             yield from described(f"{name}.{key}", getattr(module, key))
+
+
+def imported() -> Iterator[str]:
+    """What pages and examples import, today or in a release, and how it is called."""
+    for name in {*usage.imported_names(ROOT), *in_releases(r"imported ([\w.]+:\w+)")}:
+        module, _, key = name.partition(":")
+        try:
+            thing = getattr(__import__(module, fromlist=[key]), key)
+        except (ImportError, AttributeError):
+            continue
+        yield name
+        if inspect.isfunction(thing) or (inspect.isclass(thing) and is_ours(thing)):
+            yield from (line for line in parameters(name, thing) if ") default " not in line)
+
+
+def run() -> Iterator[str]:
+    """What pages and examples run with `python -m`, today or in a release."""
+    yield from usage.run_modules(ROOT)
+    yield from (module for module in in_releases(r"run ([\w.]+)") if usage.is_runnable(ROOT, module))
 
 
 def choices(option: Any) -> list[Any]:
@@ -259,7 +284,9 @@ def project() -> Iterator[str]:
     yield from (f"make {name}" for name in targets)
 
 
-PARTS = {part.__name__: part for part in (python, cli, setting, route, metric, error, log, schema, project)}
+PARTS = {
+    part.__name__: part for part in (python, imported, run, cli, setting, route, metric, error, log, schema, project)
+}
 
 
 def lines(part: str) -> set[str]:

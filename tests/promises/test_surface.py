@@ -1,11 +1,13 @@
 """A program that was written against a release keeps working: nothing that it offered is removed or changed."""
 
 import re
+import runpy
 import subprocess
 import sys
 from importlib import import_module
 from pathlib import Path
 from typing import get_args
+from unittest.mock import Mock
 
 import pytest
 
@@ -31,7 +33,9 @@ def released(name, part=""):
 def broken(old, new):
     """What is gone, newly required of an old caller, or limited more tightly."""
     gone = {line for line in old - new if not MAY_GO.search(line) and not LIMIT.match(line)}
-    owners = {re.split(r"\(| --| argument ", line)[0] for line in old if line.startswith(("python ", "cli "))}
+    owners = {
+        re.split(r"\(| --| argument ", line)[0] for line in old if line.startswith(("python ", "imported ", "cli "))
+    }
     required = {line for line in new - old if line.endswith(" required")}
     demanded = {line for line in required if re.split(r"\(| --| argument ", line)[0] in owners}
     limits = {match[1]: float(match[3]) for line in old if (match := LIMIT.match(line))}
@@ -46,7 +50,7 @@ def broken(old, new):
 
 @pytest.mark.parametrize("part", surface.PARTS)
 def test_the_released_surface_is_whole(part):
-    """Python names, commands, settings, routes, metrics, errors, log events, schemas, extras and make targets."""
+    """Python names, what examples use, commands, settings, routes, metrics, errors, log events, schemas, targets."""
     old = released("surface.txt", f"{part} ")
     assert old
     assert sorted(broken(old, surface.lines(part))) == []
@@ -94,6 +98,8 @@ def test_workers_send_only_flags_and_codes_that_released_clients_know():
         ("client.evaluation.report:read_report", "heimdall.evaluation.report:read_report"),
         ("client.evaluation.asking:ask_all", "heimdall.evaluation.locate:ask_all"),
         ("schemas.result:LocalizationResult", "heimdall:LocalizationResult"),
+        ("worker.model.contract:ModelContract", "heimdall.model.contract.document:ModelContract"),
+        ("worker.model.outputs:Fix", "heimdall.model.outputs:Estimate"),
         ("worker.rollout.registry:Registry", "worker.rollout.registry.client:Registry"),
     ],
 )
@@ -101,6 +107,15 @@ def test_released_module_names_give_the_same_objects(old, new):
     """So that `isinstance` and `except` work across old and new imports."""
     first, second = (getattr(import_module(name.split(":")[0]), name.split(":")[1]) for name in (old, new))
     assert first is second
+
+
+@pytest.mark.parametrize(("old", "new"), [("train", "train"), ("evaluate_model", "evaluate"), ("familiar", "familiar")])
+def test_a_released_command_runs_its_successor(old, new, monkeypatch):
+    """The successor is replaced here, because training needs PyTorch."""
+    successor = Mock()
+    monkeypatch.setitem(sys.modules, f"examples.training.{new}", successor)
+    runpy.run_module(f"examples.{old}", run_name="__main__")
+    successor.main.assert_called_once_with()
 
 
 def test_the_library_imports_beside_a_users_modules(tmp_path):

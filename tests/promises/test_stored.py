@@ -109,7 +109,7 @@ def test_calibration_table():
         clock = clocks[row.pop("id")]
         times = [parse_datetime_ns(row.pop(f"clock_{name}")) for name in ("epoch", "from", "until")]
         assert [clock.epoch_ns, clock.from_ns, clock.until_ns] == times
-        read = [receiver.latitude, receiver.longitude, receiver.time_sigma_ns]
+        read = [*reversed(receiver.geolocation.coordinates), receiver.time_sigma_ns]
         assert [*read, clock.offset_ns, clock.drift_ppm, clock.frequency_ppm] == [float(cell) for cell in row.values()]
 
 

@@ -26,7 +26,7 @@ def test_a_kept_rollout(release, tmp_path):
     """The first had no marker of their format. One written today has it, and all that the releases read."""
     file = shutil.copytree(RELEASED / release, tmp_path / "heimdall") / "rollout.json"
     stored, cache = json.loads(file.read_bytes()), ModelCache(None, tmp_path, "heimdall")
-    assert_holds(asdict(cache.last_known()), stored)
+    assert_holds(asdict(cache.last_known()) | {"format_version": 1}, stored)
     cache.remember(cache.last_known())
     assert json.loads(file.read_bytes()) == stored | {"format_version": 1}
 

@@ -33,9 +33,8 @@ def released(name, part=""):
 def broken(old, new):
     """What is gone, newly required of an old caller, or limited more tightly."""
     gone = {line for line in old - new if not MAY_GO.search(line) and not LIMIT.match(line)}
-    owners = {
-        re.split(r"\(| --| argument ", line)[0] for line in old if line.startswith(("python ", "imported ", "cli "))
-    }
+    owners = {re.split(r"\(| --| argument ", line)[0] for line in old if line.startswith(("python ", "cli "))}
+    owners |= {line.partition("(")[0] for line in old if line.startswith("imported ") and "(" in line}
     required = {line for line in new - old if line.endswith(" required")}
     demanded = {line for line in required if re.split(r"\(| --| argument ", line)[0] in owners}
     limits = {match[1]: float(match[3]) for line in old if (match := LIMIT.match(line))}

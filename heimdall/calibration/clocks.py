@@ -1,4 +1,4 @@
-"""Calibrated clocks: their columns in a receivers' table, and the correction of jobs."""
+"""Calibrated clocks: their columns in a receivers' table, and the correction of jobs. See docs/methods.md, "Clocks"."""
 
 import csv
 import io
@@ -27,7 +27,9 @@ _NUMBERS: Final = ("clock_offset_ns", "clock_drift_ppm", "frequency_error_ppm")
 _TIMES: Final = ("clock_epoch", "clock_from", "clock_until")
 _STATED: Final = ("time_error_ns", "time_sigma_ns", "full_scale_dbm")
 _SMEAR_SAMPLES: Final = 0.25
-"""A recording whose drift adds up to more than this is resampled."""
+"""A recording whose drift adds up to more than this is resampled. Chosen so that its ends are within 1/8 sample."""
+_HEADROOM: Final = 1.001
+"""Keeps the largest sample below full scale after rounding to 16 bits."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -128,7 +130,7 @@ class Calibration:
         if sample_bytes(capture.datatype) > sample_bytes("ci16_le"):
             return replace(capture, samples=samples, datatype="cf32_le", channels=None)
         # Integers stay as compact as they were; turned by 45°, a sample in a corner would clip.
-        samples /= max(1.0, 1.001 * float(np.abs(samples.view(np.float32)).max()))
+        samples /= max(1.0, _HEADROOM * float(np.abs(samples.view(np.float32)).max()))
         return replace(capture, samples=samples, datatype="ci16_le", channels=None)
 
 

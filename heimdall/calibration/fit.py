@@ -3,7 +3,7 @@
 Reference k was sent at t_k; by the clock of receiver r it was sent at t_k + offset_r + drift_r·(t_k - epoch). Each t_k
 is eliminated by subtracting its reference's weighted mean, and Student's t reweights against outliers. Only differences
 of clocks can be seen. A clock that is always within microseconds of the others is taken to follow GNSS: it has no
-drift, and a prior keeps its offset small, which ties everything to true time.
+drift, and a prior keeps its offset small, which ties everything to true time. See docs/methods.md, "Clocks".
 """
 
 from collections.abc import Mapping, Sequence
@@ -24,14 +24,23 @@ GNSS_AGE_S: Final = 3600.0
 FREE_AGE_S: Final = 30.0
 """How long before and after its references a calibration holds by default."""
 MAX_DRIFT_PPM: Final = 100.0
+"""The tolerance of the cheapest crystals."""
 _GNSS_WITHIN_NS: Final = 5000.0
+"""Chosen above the delays of cables and filters, and far below the error of a clock that was set over a network."""
 _GNSS_DRIFT_PPM: Final = 0.01
+"""Chosen well below the 0.5 ppm of a good free oscillator."""
 _GNSS_PRIOR_NS: Final = 300.0
+"""Chosen as the delay of 60 m of cable."""
 _UNEVEN_SIGMAS: Final = 8.0
+"""Chosen so that noise never reaches it, even if its sigma is understated by half."""
 _ONE_CRYSTAL_PPM: Final = 0.3
+"""Chosen as ten times the error of a drift in `examples.clocks`; one lost sample there is 5 ppm."""
 _ROUNDS: Final = 12
+"""Of reweighting; chosen generously, since a round is cheap."""
 _DEGREES: Final = 4
+"""Of Student's t: a usual choice for robust fits."""
 _SIGMA_PER_MEDIAN: Final = 1.4826
+"""A normal distribution's sigma over its median absolute value."""
 
 Floats = NDArray[np.float64]
 Indices = NDArray[np.intp]

@@ -1,4 +1,7 @@
-"""Measure by how much the receivers' clocks differ at one moment, from a transmitter at a known place."""
+"""Measure by how much the receivers' clocks differ at one moment, from a transmitter at a known place.
+
+See docs/methods.md, "Clocks".
+"""
 
 import math
 import statistics
@@ -21,11 +24,19 @@ from heimdall.wire.time import NANOSECONDS, parse_datetime_ns
 
 _LIGHT_M_NS: Final = 0.299792458
 _BLOCKS: Final = 4
-"""Measurements per recording. Several show whether the clocks run evenly."""
+"""Measurements per recording. Two give a drift, and two more show whether the clocks run evenly."""
 _BLOCK_SAMPLES: Final = (1024, 65_536)
-"""Least and greatest length of one. A longer one is smeared by the drift."""
+"""Least and greatest length of one. Chosen so that a drift of 15 ppm smears the longest by one sample."""
 _ALIGNING_SAMPLES: Final = 1 << 19
+"""Searched for the whole lags. Chosen to bound time and memory; it finds stamps that are 70 ms off at 2.4 MS/s."""
+_LAG_SHARE: Final = 3
+"""Whole lags are searched up to a third of the length, so that two thirds still overlap."""
+_BASES: Final = 3
+"""Receivers that are tried as the base of the alignment, in case the first ones are deaf."""
 _FINE_LAG_SAMPLES: Final = 32
+"""Searched around a whole lag. Chosen to cover the correlation peak of a signal that fills a thirtieth of the band."""
+_TONE_PADDING: Final = 8
+"""The spectrum is padded so, which leaves at most 1/16 of a cycle of frequency offset over a block."""
 
 Iq = NDArray[np.complex64]
 
@@ -108,8 +119,8 @@ def _blocks(capture: Capture, start_ns: int, delays_ns: Sequence[float]) -> Iter
 
 
 def _clearest_alignment(iq: Iq) -> tuple[int, NDArray[np.intp]]:
-    """The receiver that matches the others best, of the first three, and everyone's lag behind it in samples."""
-    found = [_whole_lags(iq, base) for base in range(min(len(iq), 3))]
+    """The receiver that matches the others best, of the first few, and everyone's lag behind it in samples."""
+    found = [_whole_lags(iq, base) for base in range(min(len(iq), _BASES))]
     base = int(np.argmax([clarity for _, clarity in found]))
     return base, found[base][0]
 
@@ -122,7 +133,7 @@ def _whole_lags(iq: Iq, base: int) -> tuple[NDArray[np.intp], float]:
     steps = iq[:, 1:] * iq[:, :-1].conj()
     steps -= steps.mean(axis=1, keepdims=True)
     steps /= np.maximum(np.linalg.norm(steps, axis=1, keepdims=True), np.finfo(np.float32).tiny)
-    reach = steps.shape[1] // 3
+    reach = steps.shape[1] // _LAG_SHARE
     spectra = fft.fft(steps, fft.next_fast_len(steps.shape[1] + reach))
     correlation = np.abs(np.roll(fft.ifft(spectra * spectra[base].conj()), reach, axis=1)[:, : 2 * reach + 1])
     return correlation.argmax(axis=1) - reach, float(correlation.max(axis=1).sum())
@@ -131,7 +142,7 @@ def _whole_lags(iq: Iq, base: int) -> tuple[NDArray[np.intp], float]:
 def _offsets(aligned: Iq, base: int) -> NDArray[np.float64]:
     """Frequency offsets from one receiver in cycles per sample: the tone that is left of x_r·conj(x_base)."""
     centred = aligned - aligned.mean(axis=1, keepdims=True)
-    size = fft.next_fast_len(8 * aligned.shape[1])
+    size = fft.next_fast_len(_TONE_PADDING * aligned.shape[1])
     offsets: NDArray[np.float64] = fft.fftfreq(size)[np.abs(fft.fft(centred * centred[base].conj(), size)).argmax(1)]
     return offsets
 

@@ -2,16 +2,19 @@
 
 Each model is a Kalman filter with constant velocity and white acceleration noise; one of them rests. A fix is taken to
 be ordinary or an outlier, each with a multiple of its stated covariance, and the updates under these hypotheses are
-merged by their moments. The state is east, north and their rates, in metres and seconds.
+merged by their moments. The state is east, north and their rates, in metres and seconds. See docs/methods.md, "Tracks".
 """
 
 from dataclasses import dataclass
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 import numpy as np
 from numpy.typing import NDArray
 
 Array = NDArray[np.float64]
+
+_LEAST_WEIGHT: Final = 1e-100
+"""A model whose weight reached zero could never return. Any tiny number whose square is still a float will do."""
 
 
 class Mixture(NamedTuple):
@@ -37,11 +40,15 @@ class Mixture(NamedTuple):
 class ImmFilter:
     """The filter's parameters, and its two steps.
 
+    The four default models are a transmitter at rest, on foot, in a car and in an aircraft. All defaults were chosen by
+    the errors and the coverage that `python -m examples.tracks` prints, partly on its POWDER data.
+
     Attributes:
         acceleration_noise: of each model, m²/s³.
         speed_sigma_m_s: of each model's initial velocity; 0 = it rests.
         switching_s: mean time between changes of the model.
-        noise_hypotheses: pairs of probability and multiple of a fix's covariance.
+        noise_hypotheses: pairs of probability and multiple of a fix's covariance. An ordinary fix comes first; it has
+            half, since neighbouring fixes share the other half. Outliers are 10 and 100 times as far off as stated.
     """
 
     acceleration_noise: tuple[float, ...] = (0.0, 0.1, 3.0, 100.0)
@@ -60,6 +67,7 @@ class ImmFilter:
     def predict(self, state: Mixture, elapsed_s: float) -> Mixture:
         """Mix the models, and move them forward in time."""
         count = len(state.weights)
+        # Within the time, the model is either kept or drawn anew from all.
         stay = np.exp(-elapsed_s / self.switching_s)
         joint = (stay * np.eye(count) + (1 - stay) / count) * state.weights  # [to, from]
         weights = joint.sum(axis=1)
@@ -71,6 +79,7 @@ class ImmFilter:
         # What a moving model takes over from the resting one may have set off at any of its speeds.
         covariances[:, [2, 3], [2, 3]] += (shares[:, rests].sum(axis=1) * speed_variance)[:, np.newaxis]
         step = np.eye(4) + elapsed_s * np.eye(4, k=2)
+        # White acceleration of unit density, integrated once into velocity and twice into position.
         noise = np.kron([[elapsed_s**3 / 3, elapsed_s**2 / 2], [elapsed_s**2 / 2, elapsed_s]], np.eye(2))
         return Mixture(
             weights, means @ step.T, step @ covariances @ step.T + np.multiply.outer(self.acceleration_noise, noise)
@@ -83,16 +92,17 @@ class ImmFilter:
         spreads = state.covariances[:, np.newaxis, :2, :2] + np.multiply.outer(multiples, covariance_m2)
         precisions = np.linalg.inv(spreads)  # (model, hypothesis, 2, 2)
         scores = np.einsum("mhij,mj->mhi", precisions, innovations)
-        evidence = np.log(priors) - (np.einsum("mhi,mi->mh", scores, innovations) + np.linalg.slogdet(spreads)[1]) / 2
+        squared_distances = np.einsum("mhi,mi->mh", scores, innovations)
+        evidence = np.log(priors) - (squared_distances + np.linalg.slogdet(spreads)[1]) / 2
         model_evidence = np.logaddexp.reduce(evidence, axis=1)
         posterior = np.exp(evidence - model_evidence[:, np.newaxis])
+        # Kalman's update, with the gradient and the curvature of the mixture's log-likelihood for those of a Gaussian.
         score = np.einsum("mh,mhi->mi", posterior, scores)
         apart = scores - score[:, np.newaxis]
         information = np.einsum("mh,mhij->mij", posterior, precisions - np.einsum("mhi,mhj->mhij", apart, apart))
         cross = state.covariances[:, :, :2]
         covariances = state.covariances - cross @ information @ cross.swapaxes(1, 2)
-        # No weight may reach zero: that model could never return.
-        weights = np.maximum(state.weights * np.exp(model_evidence - model_evidence.max()), 1e-100)
+        weights = np.maximum(state.weights * np.exp(model_evidence - model_evidence.max()), _LEAST_WEIGHT)
         return Mixture(
             weights / weights.sum(),
             state.means + np.einsum("mij,mj->mi", cross, score),

@@ -1,4 +1,4 @@
-"""The track of one transmitter on the Earth, from fixes that may come late or twice."""
+"""The track of one transmitter on the Earth, from fixes that may come late or twice. See docs/methods.md, "Tracks"."""
 
 import math
 from bisect import bisect_right
@@ -13,10 +13,14 @@ from heimdall.errors import CaptureError
 from heimdall.tracking.imm import Array, ImmFilter, Mixture
 
 _HISTORY: Final = 16
-"""Fixes that are kept, so that a late one can be put into its place."""
+"""Fixes that are kept, so that a late one can be put into its place. Chosen to cover 3 s at five fixes a second."""
 _LATE_IN_A_ROW: Final = 8
-"""After so many fixes that are too late, the source's time has gone back, as when a recording is published again."""
+"""After so many fixes that are too late, the source's time has gone back, as when a recording is published again.
+Chosen as half the history: more than a few redelivered jobs, and under 2 s at five fixes a second."""
 _LEAST_VARIANCE_M2: Final = 1e-6
+"""A millimetre squared: below any radio fix, and it keeps a covariance of zero invertible."""
+_LEAST_VARIANCE_RATIO: Final = 1e-10
+"""Of a covariance's two axes. Inverting such a needle leaves six of float64's sixteen digits."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -121,6 +125,7 @@ class Track:
         origin = last.point.latitude, last.point.longitude
         line = Geodesic.WGS84.Inverse(*origin, fix.latitude, fix.longitude)
         position_m = _rotation(line["azi1"]) @ [0, line["s12"]]
+        # North at the fix is not north at the origin: the geodesic's change of azimuth is the angle between them.
         back = _rotation(line["azi1"] - line["azi2"])
         state = self._imm.predict(last.state, fix.time_s - last.fix.time_s)
         state = self._imm.update(state, position_m, back @ fix.covariance_m2 @ back.T)
@@ -151,7 +156,7 @@ def _checked(time_s: float, latitude: float, longitude: float, covariance_m2: Ar
         raise CaptureError(f"covariance_m2 must be finite [[ee, en], [en, nn]], not {covariance_m2!r}")
     covariance = (covariance + covariance.T) / 2
     least, greatest = np.linalg.eigvalsh(covariance)
-    floor = max(_LEAST_VARIANCE_M2, 1e-10 * greatest)  # Needles and points must stay invertible.
+    floor = max(_LEAST_VARIANCE_M2, _LEAST_VARIANCE_RATIO * greatest)
     if least < -floor:
         raise CaptureError(f"covariance_m2 {covariance.tolist()} has a negative variance in one direction")
     return _Observation(time_s, latitude, longitude, covariance + max(0.0, floor - least) * np.eye(2))

@@ -11,6 +11,7 @@ from heimdall.wire.result import LocalizationResult
 from heimdall.wire.time import NANOSECONDS, parse_datetime_ns
 
 _REMEMBERED_JOBS: Final = 128
+"""Per source, to know a redelivered result. Chosen as four batches of 32, which one worker may have in flight."""
 
 
 @dataclass(slots=True)

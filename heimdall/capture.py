@@ -1,8 +1,11 @@
 """A capture: simultaneous recordings of one or several receivers, ready to be sent."""
 
 import math
+import os
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
+from datetime import datetime
+from pathlib import Path
 from typing import Any, Final
 
 import numpy as np
@@ -67,11 +70,12 @@ class Capture:
     """IQ samples with their metadata.
 
     Attributes:
-        samples: (R, N) or (N,) complex array, full scale = 1; or bytes, interleaved as in SigMF.
+        samples: (R, N) or (N,) complex array, full scale = 1, or a list of R arrays; or bytes, interleaved as in SigMF.
         sample_rate: of all channels, hertz.
         center_frequency: hertz; None if unknown.
-        receivers: one per channel; may be empty if the model does not need them.
-        capture_time: time of the first sample, RFC 3339 with up to nine decimal places.
+        receivers: one per channel, or the path of their table; may be empty if the model does not need them.
+        capture_time: time of the first sample, RFC 3339 with up to nine decimal places, or a `datetime`. Without a
+            zone it is UTC.
         datatype: SigMF datatype of the bytes; arrays are sent as `cf32_le` or `ci16_le`.
         channels: number of channels in bytes; default: one per receiver, or one.
         windows: for a batch job, the samples to locate; empty = the whole capture is one sample.
@@ -94,7 +98,8 @@ class Capture:
     transmitter: Transmitter | None = None
 
     def __post_init__(self) -> None:
-        _check_samples(self.samples)
+        object.__setattr__(self, "samples", _as_samples(self.samples))
+        normalise_receivers_and_time(self)
         _check_length(self)
         if self.receivers and len(self.receivers) != self.num_channels:
             raise CaptureError(
@@ -169,6 +174,27 @@ class Capture:
         )
 
 
+def normalise_receivers_and_time(frozen: Any) -> None:
+    """In a new dataclass, replace a path as `receivers` by the receivers, and a `datetime` as `capture_time` by text.
+
+    Raises:
+        CaptureError: the table cannot be read, or a value has another type.
+    """
+    receivers, time = frozen.receivers, frozen.capture_time
+    if isinstance(receivers, str | os.PathLike):
+        from heimdall.files.receivers import read_receivers  # noqa: PLC0415 - it imports this module
+
+        object.__setattr__(frozen, "receivers", read_receivers(Path(receivers)))
+    elif not all(isinstance(one, Receiver) for one in receivers or ()):
+        raise CaptureError("receivers: give the path of their table, or a list of heimdall.receiver(…)")
+    if isinstance(time, datetime):
+        object.__setattr__(frozen, "capture_time", time.isoformat())
+    elif isinstance(time, np.datetime64):
+        object.__setattr__(frozen, "capture_time", format_datetime_ns(int(time.astype("datetime64[ns]").astype(int))))
+    elif not isinstance(time, str | None):
+        raise CaptureError(f"capture_time: give a datetime, or text such as 2026-01-01T12:00:00Z, not {time!r}")
+
+
 def with_time_sigma(capture: Capture, sigma_ns: float | None) -> Capture:
     """Set the clock uncertainty of receivers that do not state one.
 
@@ -233,13 +259,23 @@ def _capture(capture: Capture) -> dict[str, Any]:
     return fields
 
 
-def _check_samples(samples: NDArray[np.complexfloating[Any, Any]] | bytes) -> None:
-    if isinstance(samples, bytes):
-        return
+def _as_samples(given: Any) -> NDArray[np.complexfloating[Any, Any]] | bytes:
+    if isinstance(given, bytes):
+        return given
+    if isinstance(given, str | os.PathLike):
+        raise CaptureError("the samples must be an array or bytes; heimdall.load reads a file")
+    try:
+        samples = np.asanyarray(given)
+    except ValueError:
+        lengths = ", ".join(str(np.size(row)) for row in given)
+        raise CaptureError(
+            f"the arrays have {lengths} samples: cut them to one length, from the same time on"
+        ) from None
     if not np.iscomplexobj(samples):
         raise CaptureError("the samples are real-valued; localisation needs complex IQ: pass i + 1j * q")
     if samples.ndim not in _DIMENSIONS:
         raise CaptureError(f"the samples have the shape {samples.shape}; it must be (receivers, N) or (N,)")
+    return samples
 
 
 def _check_length(capture: Capture) -> None:

@@ -31,6 +31,7 @@ from heimdall.errors import CaptureError, LocalizationError
 from heimdall.files.combine import open_scenes
 from heimdall.files.folders import files_in, watch
 from heimdall.files.reading import ReadOptions
+from heimdall.files.sidecars import expanded
 from heimdall.files.sources import Source, check
 from heimdall.files.windows import Windows
 from heimdall.journal import Journal
@@ -126,7 +127,8 @@ def publish(  # noqa: PLR0913 - a command's options
             realtime=realtime,
             calibration=Calibration.read(described.receivers),
         )
-        _run(_Task(url, recordings, described.reading(), how, outstanding, watch), journal, messages, json=json)
+        paths = [Path(name) for name in expanded(recordings)]
+        _run(_Task(url, paths, described.reading(), how, outstanding, watch), journal, messages, json=json)
 
 
 def _meant_as_windows(rate: str) -> bool:

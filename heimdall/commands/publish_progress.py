@@ -1,5 +1,6 @@
 """Progress output of `heimdall publish`."""
 
+import logging
 import time
 from pathlib import Path
 from types import TracebackType
@@ -10,12 +11,14 @@ import typer
 from rich import progress as bars
 from rich.console import Console
 
+from heimdall.files.notes import log_notes
 from heimdall.files.sources import Source
 from heimdall.files.windows import Windows
-from heimdall.output.notes import merged_notes
 from heimdall.publishing import Confirmed, Publishing
 from heimdall.wire.text import printable
 from heimdall.wire.time import NANOSECONDS
+
+logger = logging.getLogger(__name__)
 
 _NEGLIGIBLE_S = 0.001
 
@@ -68,8 +71,7 @@ class Progress:
         self._before += self._windows.count(source.duration_s) - todo
         self._expected += todo
         self._bar.update(self._task, total=self._expected)
-        for note in merged_notes(source.notes):
-            self._messages.print(printable(note), style="dim", soft_wrap=True)
+        log_notes(logger, source.notes)
         left_s = self._windows.left_s(source.duration_s)
         if left_s > _NEGLIGIBLE_S:
             self._messages.print(

@@ -11,6 +11,7 @@ from numpy.typing import NDArray
 
 from heimdall.capture import Capture
 from heimdall.errors import CaptureError
+from heimdall.files.notes import Routine
 from heimdall.files.reading import MILLISECOND_NS, Loaded, ReadOptions, retuned, write_instant
 from heimdall.files.recording import StoredCapture
 from heimdall.files.windows import Stretch
@@ -26,6 +27,11 @@ _NARROWEST: Final = 0.01
 _LARGE_ERROR_NS: Final = 100 * MILLISECOND_NS
 """A stated clock error from this size on changes which samples the receivers share."""
 _LISTED: Final = 12
+_ZONE_S: Final = 900
+"""Time zones differ from UTC by multiples of a quarter of an hour, and by up to 14 hours."""
+_FARTHEST_ZONE_S: Final = 14 * 3600
+_TIME_SCALES: Final = {18: "GPS time", 37: "TAI"}
+"""Seconds by which other time scales have been ahead of UTC since 2017."""
 _CF32_BYTES: Final = 8
 
 
@@ -119,7 +125,7 @@ class Aligned:
         rate = options.resample or self.sample_rate
         first, count, note = options.window.select(self.length_at(rate), rate, _CF32_BYTES * self.channels, self.title)
         capture = self._capture(self.start_ns + round(first * NANOSECONDS / rate), rate, count, 0.0)
-        return Loaded(self.title, capture, (*self.notes_at(rate), *filter(None, [note])), self.ignored)
+        return Loaded(self.title, capture, (*self.notes_at(rate), *filter(None, [note])), self.ignored, first / rate)
 
     def length_at(self, rate: float) -> int:
         """Samples per channel at a sample rate."""
@@ -131,7 +137,7 @@ class Aligned:
         shared = f"{self.title}: {self.channels} streams share {self.duration_s:.3f} s"
         if any(stream.sample_rate != rate for stream in self.streams):
             shared += f"; brought to {rate:.6f} S/s"
-        return (shared, *self.notes)
+        return (Routine(shared), *self.notes)
 
     def _capture(self, start_ns: int, rate: float, count: int, shift_hz: float) -> Capture:
         centre_hz = None if self.center_frequency is None else self.center_frequency + shift_hz
@@ -207,6 +213,24 @@ def has_exact_time(recording: StoredCapture) -> bool:
     return recording.clock_fault is None and (finer or recording.time_sigma_ns is not None)
 
 
+def other_time_scale(one: StoredCapture, other: StoredCapture) -> str | None:
+    """A question, if two recordings would begin together but for a time zone or leap seconds."""
+    apart_s = abs(_start_ns(one) - _start_ns(other)) / NANOSECONDS
+    zone_s = round(apart_s / _ZONE_S) * _ZONE_S
+    if 0 < zone_s <= _FARTHEST_ZONE_S and abs(apart_s - zone_s) < max(one.duration_s, other.duration_s):
+        return f"{one.title} and {other.title} begin {zone_s / 3600:g} h apart: is one in local time, not UTC?"
+    if scale := _TIME_SCALES.get(round(apart_s)):
+        return f"{one.title} and {other.title} begin {round(apart_s)} s apart: is one in {scale}, not UTC?"
+    return None
+
+
+def no_common_time(title: str, streams: Sequence[Stream]) -> CaptureError:
+    """The error for streams of which too few overlap, with their times and the likely cause."""
+    questions = (other_time_scale(streams[0][0], stream[0]) for stream in streams[1:])
+    cause = next((f". {one}" for one in questions if one), "")
+    return CaptureError(f"{title}: the streams do not overlap in time: {_all_spans(streams)}{cause}")
+
+
 def _with_a_clock(streams: Sequence[Stream]) -> tuple[list[Stream], list[IgnoredReceiver]]:
     """Separate the streams that can be aligned from the others."""
     # If no receiver has GNSS time, the user relies on other clocks: on levels, or on a reference transmitter.
@@ -277,7 +301,7 @@ def _largest_group(
             raise CaptureError(
                 f"{title}: the streams have different core:frequency, and share no band: {_frequencies(overlaps[0])}"
             )
-        raise CaptureError(f"{title}: the streams do not overlap in time: {_all_spans(streams)}")
+        raise no_common_time(title, streams)
     others = [stream for index, stream in enumerate(streams) if index not in best]
     return kept, [IgnoredReceiver(id=one[0].receivers[0].id, reason=_apart(one, [*best.values()])) for one in others]
 
@@ -285,7 +309,8 @@ def _largest_group(
 def _apart(stream: Stream, group: Sequence[StoredCapture]) -> str:
     if any(all(overlap(one, other) for other in group) for one in stream):
         return f"it is tuned to {stream[0].center_frequency} Hz, and shares no band with the others"
-    return f"it shares no time with the others: it begins at {write_instant(_start_ns(stream[0]), stream[0].title)}"
+    reason = f"it shares no time with the others: it begins at {write_instant(_start_ns(stream[0]), stream[0].title)}"
+    return "; ".join(filter(None, [reason, other_time_scale(stream[0], group[0])]))
 
 
 def _frequency_notes(title: str, overlaps: Sequence[Span]) -> Iterator[str]:

@@ -1,12 +1,23 @@
 """Decide which files form one scene, such as those of several KiwiSDRs, and combine them."""
 
+from collections import Counter
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
-from itertools import pairwise
+from itertools import combinations, pairwise
 from pathlib import Path
+from typing import Final
 
 from heimdall.errors import CaptureError
-from heimdall.files.alignment import ENOUGH_RECEIVERS, Aligned, align, has_exact_time, overlap
+from heimdall.files.alignment import (
+    ENOUGH_RECEIVERS,
+    Aligned,
+    align,
+    has_exact_time,
+    no_common_time,
+    other_time_scale,
+    overlap,
+)
+from heimdall.files.notes import Routine
 from heimdall.files.readers.kiwi import UnknownWeek
 from heimdall.files.reading import ReadOptions, write_instant
 from heimdall.files.receivers import named_in, names_of
@@ -17,6 +28,7 @@ from heimdall.wire.sigmf import MAX_CHANNELS
 
 _Captures = list[StoredCapture]
 """The captures of one file or of one receiver, each with one channel."""
+_OWN_FILE: Final = "each receiver needs a recording of its own"
 
 
 def open_scenes(paths: Sequence[Path], options: ReadOptions) -> list[Source]:
@@ -40,9 +52,10 @@ def open_as_scene(paths: Sequence[Path], options: ReadOptions) -> list[Aligned]:
     files = _single_channels(paths, options) if paths[1:] and len(options.receivers) != 1 else []
     if not files[1:]:
         return []
-    if options.receivers:
-        return _together(files, options) if _is_one_per_receiver(files, options) else []
-    return _by_own_positions(files, options)
+    if options.receivers and not _is_one_per_receiver(files, options):
+        return []
+    _refuse_repeats(paths, files)
+    return _together(files, options) if options.receivers else _by_own_positions(files, options)
 
 
 def is_one_scene(paths: Sequence[Path], options: ReadOptions) -> bool:
@@ -79,6 +92,16 @@ def _single_channels(paths: Sequence[Path], options: ReadOptions) -> list[_Captu
         opened[path] = [one for one in open_sources(path, about) if isinstance(one, StoredCapture)]
     # A shell's * names both files of a SigMF recording.
     return list({opened[path][0].files: opened[path] for path in paths}.values())
+
+
+def _refuse_repeats(paths: Sequence[Path], files: Sequence[_Captures]) -> None:
+    """Raise CaptureError if one file stands for two receivers. A repeat beside enough other files is harmless."""
+    for one, other in combinations(files, 2):
+        if one[0].files[-1].samefile(other[0].files[-1]):
+            raise CaptureError(f"{one[0].files[0]} and {other[0].files[0]} are the same file; {_OWN_FILE}")
+    repeated = [str(path) for path, count in Counter(paths).items() if count > 1]
+    if repeated and len(files) < ENOUGH_RECEIVERS:
+        raise CaptureError(f"{', '.join(repeated)}: the same file is given twice; {_OWN_FILE}")
 
 
 def _may_be_a_stream(recording: StoredCapture, options: ReadOptions) -> bool:
@@ -130,10 +153,26 @@ def _by_own_positions(files: Sequence[_Captures], options: ReadOptions) -> list[
     if not all(captures[0].receivers for captures in files):
         return []
     positions = {captures[0].receivers[0].geolocation for captures in files}
-    if not ENOUGH_RECEIVERS <= len(positions) <= MAX_CHANNELS or _most_at_once(files) < ENOUGH_RECEIVERS:
+    if not ENOUGH_RECEIVERS <= len(positions) <= MAX_CHANNELS:
+        return []
+    if (at_once := _most_at_once(files)) < ENOUGH_RECEIVERS:
+        if at_once > 1 and _is_mistimed(files):
+            raise no_common_time(_title(files), files)
         return []
     spans = _aligned(files, _own_receivers(files), options, "")
     return spans if len(spans[0].ignored) < spans[0].channels else []
+
+
+def _is_mistimed(files: Sequence[_Captures]) -> bool:
+    """Whether files of which only two overlap were evidently meant for one fix."""
+    if any(one.start_ns is None for captures in files for one in captures):
+        return False
+    first, *others = (captures[0] for captures in files)
+    return len(files) == ENOUGH_RECEIVERS or all(overlap(first, one) or other_time_scale(first, one) for one in others)
+
+
+def _title(files: Sequence[_Captures]) -> str:
+    return f"{files[0][0].title} and {len(files) - 1} more"
 
 
 def _most_at_once(files: Sequence[_Captures]) -> int:
@@ -174,13 +213,13 @@ def _aligned(
     pairs = [
         f"{first.title} is {one.id}" for first, one in zip(firsts, receivers, strict=True) if first.title != one.id
     ]
+    matching = f"{', '.join(pairs)}; each file is read as one channel"
     notes = [
-        *([f"{why}{', '.join(pairs)}; each file is read as one channel"] if pairs else []),
+        *([why + matching if why else Routine(matching)] if pairs else []),
         *_doubts(firsts, common_hz),
         *(note for captures in files for one in captures for note in one.notes),
     ]
-    title = f"{firsts[0].title} and {len(files) - 1} more"
-    spans = align(firsts[0].files[0].stem, title, (), [_timeline(one) for one in streams.values()], notes)
+    spans = align(firsts[0].files[0].stem, _title(files), (), [_timeline(one) for one in streams.values()], notes)
     return [
         with_options(replace(span, files=tuple(file for one in span.streams for file in one.files)), options)
         for span in spans
@@ -207,5 +246,8 @@ def _doubts(firsts: Sequence[StoredCapture], common_hz: float | None) -> Iterato
             "the start time is a whole millisecond; to locate by time of arrival, it must be right to the microsecond"
         )
         yield f"{', '.join(coarse)}: {what}"
+    # Long recordings overlap in spite of leap seconds, but their signals do not match.
+    dated = [one for one in firsts if one.start_ns is not None]
+    yield from filter(None, (other_time_scale(dated[0], one) for one in dated[1:] if overlap(dated[0], one)))
     if common_hz is not None and (untuned := [one.title for one in firsts if one.center_frequency is None]):
         yield f"{', '.join(untuned)}: no centre frequency is stated; taking that of the others, {common_hz:.12g} Hz"

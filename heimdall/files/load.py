@@ -1,5 +1,6 @@
 """Read files of any supported format as captures to locate."""
 
+import logging
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import replace
 from os import PathLike
@@ -10,14 +11,18 @@ from heimdall.capture import with_time_sigma
 from heimdall.errors import CaptureError
 from heimdall.files.alignment import Aligned
 from heimdall.files.combine import open_as_scene, open_together
+from heimdall.files.notes import Implausible, Reduced
 from heimdall.files.readers.raw_iq import STDIN, open_stdin
 from heimdall.files.reading import Loaded, ReadOptions
 from heimdall.files.reduction import fit, read_best
 from heimdall.files.samples import Interleaved, JoinedSamples, implausible
+from heimdall.files.sidecars import expanded, is_pattern
 from heimdall.files.sources import Source, open_sources, with_options
 from heimdall.wire.time import NANOSECONDS
 
 __all__ = ["JOB_BYTES", "fit", "load", "load_scenes", "load_together"]
+
+logger = logging.getLogger(__name__)
 
 JOB_BYTES: Final = 4 * 1024 * 1024
 """The largest body that a worker accepts by default."""
@@ -27,6 +32,8 @@ _PAUSE_NS: Final = 60 * NANOSECONDS
 
 def load(file: str | Path, options: ReadOptions | None = None) -> Loaded:
     """Read IQ from a file: `options.window`, or else as much as a worker accepts by default.
+
+    If that changes the recording, a warning is logged.
 
     Args:
         file: in any format that `heimdall formats` lists, or `-` for raw IQ from standard input.
@@ -39,26 +46,31 @@ def load(file: str | Path, options: ReadOptions | None = None) -> Loaded:
     if _is_several(file):
         raise TypeError("load reads one file; for one file per receiver, use heimdall.load_together(files, options)")
     options = options or ReadOptions()
-    return _load(_open(file, options), options, JOB_BYTES if options.window.is_open else None)
+    first, *others = expanded([file])
+    if others:
+        raise CaptureError(f"{file} matches {1 + len(others)} files; for one file per receiver, use load_together")
+    return _load_for_a_job(_open(first, options), options)
 
 
-def load_together(files: Iterable[str | Path], options: ReadOptions | None = None) -> Loaded:
+def load_together(files: Iterable[str | Path] | str, options: ReadOptions | None = None) -> Loaded:
     """Like `load`, for the files that several receivers recorded at the same time, each with one channel.
 
     Args:
-        files: matched to `options.receivers` by their names, or else by their order.
+        files: names, or patterns such as `*.wav`; matched to `options.receivers` by their names, or else by order.
         options: what the files themselves do not say.
 
     Raises:
         CaptureError: a file cannot be read as IQ, or the files do not form one scene.
         TypeError: a single path is given; `load` reads that.
     """
+    if isinstance(files, str | PathLike) and is_pattern(files):
+        files = [files]
     if not _is_several(files):
         raise TypeError("load_together reads a list of files; for one file, use heimdall.load(file, options)")
-    options, paths = options or ReadOptions(), [Path(file) for file in files]
+    options, paths = options or ReadOptions(), [Path(file) for file in expanded(files)]
     if not paths:
         raise CaptureError("no files are given: load_together needs one for each receiver")
-    return _load(open_together(paths, options), options, JOB_BYTES if options.window.is_open else None)
+    return _load_for_a_job(open_together(paths, options), options)
 
 
 def load_scenes(
@@ -67,7 +79,7 @@ def load_scenes(
     """Read files as one capture per scene: the files of several receivers together, any other file for itself.
 
     Args:
-        files: as for `load`.
+        files: as for `load`, or patterns such as `*.wav`.
         options: what the files themselves do not say.
         limit_bytes: maximum size of a capture's body; None = read the whole recording. A window whose length the user
             gives is never shortened.
@@ -75,7 +87,8 @@ def load_scenes(
     Raises:
         CaptureError: a file cannot be read as IQ, or the files of a scene do not fit together.
     """
-    spans = [] if STDIN in map(str, files) else open_as_scene([Path(file) for file in files], options)
+    files = expanded(files)
+    spans = [] if STDIN in files else open_as_scene([Path(file) for file in files], options)
     if spans:
         for session in _sessions(spans) if options.capture is None else [spans]:
             yield _load(session, options, limit_bytes)
@@ -120,6 +133,14 @@ def _sessions(spans: Sequence[Aligned]) -> list[list[Aligned]]:
     return sessions
 
 
+def _load_for_a_job(sources: Sequence[Source], options: ReadOptions) -> Loaded:
+    loaded = _load(sources, options, JOB_BYTES if options.window.is_open else None)
+    for note in loaded.notes:
+        if isinstance(note, Reduced):
+            logger.warning("%s (heimdall.locate, given the files, uses all of the recording)", note)
+    return loaded
+
+
 def _load(sources: Sequence[Source], options: ReadOptions, limit_bytes: int | None) -> Loaded:
     source = _chosen(sources, options)
     if options.window.is_open and (isinstance(source, Aligned) or not source.windows):
@@ -138,7 +159,7 @@ def _load(sources: Sequence[Source], options: ReadOptions, limit_bytes: int | No
             f"interrupted) has {source.duration_s:.3g} s; {others_s:.3g} s are left out; choose with --capture"
         )
         notes = [choice, *sources[0].notes, *notes]
-    if not any(": samples are " in note for note in notes):
+    if not any(isinstance(note, Implausible) for note in notes):
         notes += filter(None, [implausible(capture.samples, capture.datatype, source.title)])
     return replace(loaded, capture=capture, notes=tuple(dict.fromkeys(notes)))
 

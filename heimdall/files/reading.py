@@ -5,7 +5,7 @@ import re
 from dataclasses import dataclass
 from typing import Final, TypeVar
 
-from heimdall.capture import Capture
+from heimdall.capture import Capture, normalise_receivers_and_time
 from heimdall.errors import CaptureError
 from heimdall.iq import normal_datatype
 from heimdall.wire.geo import Receiver
@@ -105,8 +105,8 @@ class ReadOptions:
         sample_rate: hertz.
         center_frequency: hertz.
         datatype: SigMF datatype.
-        capture_time: time of the first sample, RFC 3339.
-        receivers: one per channel.
+        capture_time: time of the first sample, RFC 3339 or a `datetime`; without a zone it is UTC.
+        receivers: one per channel, or the path of their table.
         channels: number of channels; default: one per receiver, or one.
         bits: bits that integer samples use, such as 12 in `ci16_le`; they are scaled to full scale. Default: all.
         capture: which capture of a recording with several; default: the longest at the first one's frequency.
@@ -135,15 +135,25 @@ class ReadOptions:
     band_hz: tuple[float, float] | None = None
     time_sigma_ns: float | None = None
 
+    def __post_init__(self) -> None:
+        normalise_receivers_and_time(self)
+
 
 @dataclass(frozen=True, slots=True)
 class Loaded:
-    """A capture read from files, notes for the user about how it was read, and the receivers that were left out."""
+    """A capture read from files.
+
+    Attributes:
+        notes: for the user, about how it was read.
+        ignored: receivers that were left out.
+        start_s: seconds of the recording before the capture's first sample.
+    """
 
     name: str
     capture: Capture
     notes: tuple[str, ...] = ()
     ignored: tuple[IgnoredReceiver, ...] = ()
+    start_s: float = 0.0
 
 
 Value = TypeVar("Value", str, int, float)

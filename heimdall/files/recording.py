@@ -12,6 +12,7 @@ from pydantic import JsonValue
 
 from heimdall.capture import Capture, scaled, with_time_sigma
 from heimdall.dsp.resampling import MARGIN, resample
+from heimdall.files.notes import Routine
 from heimdall.files.reading import Loaded, ReadOptions, Window, retuned, write_instant
 from heimdall.files.samples import JoinedSamples, Samples
 from heimdall.files.windows import Stretch
@@ -152,7 +153,7 @@ class StoredCapture:
         rate = options.resample or self.sample_rate
         if rate != self.sample_rate:
             capture = capture.resampled(rate)
-        return Loaded(self.title, capture, (*self.notes_at(rate), *filter(None, [note])))
+        return Loaded(self.title, capture, (*self.notes_at(rate), *filter(None, [note])), (), first / self.sample_rate)
 
     def length_at(self, rate: float) -> int:
         """Samples per channel at a sample rate."""
@@ -162,7 +163,7 @@ class StoredCapture:
         """Messages for the user about reading at a sample rate."""
         if rate == self.sample_rate:
             return self.notes
-        return (*self.notes, f"{self.title}: resampled from {self.sample_rate:.12g} to {rate:.12g} S/s")
+        return (*self.notes, Routine(f"{self.title}: resampled from {self.sample_rate:.12g} to {rate:.12g} S/s"))
 
     def _select(self, window: Window) -> tuple[int, int, str | None]:
         # A recording whose metadata name sample ranges is sent whole, as a batch job.

@@ -20,6 +20,7 @@ from numpy.typing import NDArray
 
 from heimdall.capture import Capture, with_time_sigma
 from heimdall.files.alignment import ENOUGH_RECEIVERS, Aligned
+from heimdall.files.notes import Reduced
 from heimdall.files.reading import Loaded, ReadOptions, Window
 from heimdall.files.sources import Source
 from heimdall.files.windows import Stretch
@@ -120,14 +121,14 @@ def read_best(source: Source, options: ReadOptions, limit_bytes: int | None) -> 
     if left <= fitting or limit_bytes is None or (stored or "c").startswith("r"):
         capture = _read(source, start_s, rate, min(left, fitting))
     else:
-        capture, changes = _Reduction(source, options, start_s, left / rate, limit_bytes).read(size)
+        capture, start_s, changes = _Reduction(source, options, start_s, left / rate, limit_bytes).read(size)
     if capture.length < math.floor(left * (capture.sample_rate / rate) + 1e-6):
         changes.append(
             f"locating {capture.duration_s:.3g} of {left / rate:.3g} s; choose with --start, --duration or --samples"
         )
     limit = f"{source.title}: to fit {(limit_bytes or options.unpacked_bytes) / 2**20:.4g} MiB: "
-    notes = (*source.notes_at(rate), *([limit + "; ".join(changes)] if changes else []))
-    return Loaded(source.title, capture, notes, source.ignored)
+    notes = (*source.notes_at(rate), *([Reduced(limit + "; ".join(changes))] if changes else []))
+    return Loaded(source.title, capture, notes, source.ignored, start_s)
 
 
 def fit(capture: Capture, limit_bytes: int) -> Capture:
@@ -155,17 +156,17 @@ class _Reduction:
     duration_s: float
     limit_bytes: int
 
-    def read(self, stored_bytes: int) -> tuple[Capture, list[str]]:
-        """Read the best of it, and say what was changed. Unchanged, a sample has `stored_bytes`."""
-        capture, changes = self._best(min(stored_bytes, _CI16_BYTES), _CI16_BYTES)
+    def read(self, stored_bytes: int) -> tuple[Capture, float, list[str]]:
+        """The best of it, its start in seconds, and what was changed. Unchanged, a sample has `stored_bytes`."""
+        capture, start_s, changes = self._best(min(stored_bytes, _CI16_BYTES), _CI16_BYTES)
         if sample_bytes(capture.datatype) <= _CI16_BYTES:
-            return capture, changes
+            return capture, start_s, changes
         if compact := _as_16_bits(capture):
-            return compact[0], [compact[1], *changes]
-        capture, changes = self._best(_CF32_BYTES, _CF32_BYTES)
-        return replace(capture, samples=capture.array(), datatype="cf32_le", channels=None), changes
+            return compact[0], start_s, [compact[1], *changes]
+        capture, start_s, changes = self._best(_CF32_BYTES, _CF32_BYTES)
+        return replace(capture, samples=capture.array(), datatype="cf32_le", channels=None), start_s, changes
 
-    def _best(self, plain_bytes: int, filtered_bytes: int) -> tuple[Capture, list[str]]:
+    def _best(self, plain_bytes: int, filtered_bytes: int) -> tuple[Capture, float, list[str]]:
         """Choose band and time, given the size of a sample without and with filtering."""
         rate, shift_hz, start_s, changes = self.options.resample or self.source.sample_rate, 0.0, self.start_s, []
         count, filtered = (
@@ -183,7 +184,8 @@ class _Reduction:
                 start_s = min(max(0.0, best_s), spare_s)
                 changes.append(f"from {start_s:.3f} s on, where the signal is strongest")
         count = max(1, min(count, math.floor(self.duration_s * rate + 1e-6)))
-        return with_time_sigma(_read(self.source, start_s, rate, count, shift_hz), self.options.time_sigma_ns), changes
+        capture = _read(self.source, start_s, rate, count, shift_hz)
+        return with_time_sigma(capture, self.options.time_sigma_ns), start_s, changes
 
     @property
     def _may_filter(self) -> bool:

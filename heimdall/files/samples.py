@@ -13,6 +13,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from heimdall.errors import CaptureError
+from heimdall.files.notes import Implausible
 from heimdall.iq import decode, sample_bytes
 from heimdall.wire.sigmf import Datatype
 
@@ -260,12 +261,12 @@ def implausible(samples: NDArray[np.complex64] | bytes, datatype: str, title: st
     if peak <= _LOUD:
         return None
     if peak <= _NO_CONVERTER:
-        return (
+        return Implausible(
             f"{title}: samples are far above full scale (1.0): probably a converter's counts stored as floating point; "
             "times of arrival are right, but levels are not"
         )
     what = "absurdly large" if np.isfinite(peak) else "not finite (NaN or infinity)"
-    return (
+    return Implausible(
         f"{title}: samples are {what}: probably integers, another byte order or a header read as floating point "
         "(see --datatype), or a gap that the recorder filled with NaN"
     )

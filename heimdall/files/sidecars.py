@@ -1,6 +1,8 @@
-"""Find the files that belong to a file: next to it or in a subfolder, never elsewhere."""
+"""Find the files that a user names, and those that belong to a file: next to it or in a subfolder, never elsewhere."""
 
+import glob
 import os
+from collections.abc import Iterable
 from pathlib import Path, PurePosixPath
 
 from heimdall.errors import CaptureError
@@ -9,6 +11,26 @@ from heimdall.errors import CaptureError
 def is_file(path: Path) -> bool:
     """Whether the file exists; False for a name that the file system does not allow."""
     return os.path.isfile(path)  # noqa: PTH113 - Path.is_file raises for a name that is too long
+
+
+def is_pattern(name: str | os.PathLike[str]) -> bool:
+    """Whether a name has wildcards, and is not the name of a file."""
+    return glob.has_magic(os.fspath(name)) and not os.path.lexists(name)
+
+
+def expanded(names: Iterable[str | os.PathLike[str]]) -> list[str]:
+    """Replace patterns such as `*.wav`, which Windows and Python leave as they are, by the sorted names that match.
+
+    Raises:
+        CaptureError: a pattern matches nothing.
+    """
+    found = []
+    for name in map(os.fspath, names):
+        matches = sorted(glob.glob(name)) if is_pattern(name) else [name]  # noqa: PTH207 - it may be absolute
+        if not matches:
+            raise CaptureError(f"{name}: no such file or folder, and no name matches it as a pattern")
+        found += matches
+    return found
 
 
 def missing(path: Path) -> str:

@@ -36,6 +36,9 @@ Source = StoredCapture | Aligned
 """A recording with one or more receivers."""
 AnySource = TypeVar("AnySource", bound=Source)
 _LOOKED_AT: Final = 4096
+_PREFIXES: Final = {"k": 1e3, "M": 1e6, "G": 1e9}
+_NARROWEST_BAND_HZ: Final = 45.0
+"""Just below the 50 Hz of FT8. Narrower signals hold hardly any timing."""
 
 
 def _open_raw(path: Path, options: ReadOptions) -> list[StoredCapture]:
@@ -151,6 +154,8 @@ def with_options(source: AnySource, options: ReadOptions) -> AnySource:
     given = {} if options.transmitter is None else options.transmitter.model_dump(exclude_none=True)
     if (edges_hz := options.band_hz or given.get("band_hz")) is not None:
         centre_hz, half_hz = source.center_frequency, source.sample_rate / 2
+        if options.band_hz and centre_hz:
+            _refuse_missing_unit(source.title, edges_hz, (centre_hz - half_hz, centre_hz + half_hz))
         given["band_hz"] = band_offsets(edges_hz, centre_hz if options.band_hz else None, source.sample_rate)
         if given["band_hz"] is None:
             around = "an unknown frequency (give --freq)" if centre_hz is None else f"{centre_hz:.12g} Hz"
@@ -158,12 +163,30 @@ def with_options(source: AnySource, options: ReadOptions) -> AnySource:
                 f"{source.title}: --band {edges_hz[0]:.12g} to {edges_hz[1]:.12g} Hz was not recorded: it holds "
                 f"±{half_hz:.6g} Hz around {around}"
             )
+        if (width_hz := edges_hz[1] - edges_hz[0]) < _NARROWEST_BAND_HZ:
+            note = f"--band is only {width_hz:.3g} Hz wide; kilohertz and megahertz need their unit, as in -5k:+5k"
+            source = replace(source, notes=(*source.notes, note))
     if not given:
         return source
     own = {} if source.transmitter is None else source.transmitter.model_dump()
     if given.keys() & {"propagation", "height_m"}:  # These belong together.
         own = {"band_hz": own.get("band_hz")}
     return replace(source, transmitter=Transmitter.model_validate(own | given))
+
+
+def _refuse_missing_unit(title: str, edges: tuple[float, float], recorded_hz: tuple[float, float]) -> None:
+    """Raise CaptureError if a band's edges were recorded only when read as kilohertz, megahertz or gigahertz."""
+    low, high = edges
+    lowest_hz, highest_hz = recorded_hz
+    if lowest_hz <= 0 or low >= lowest_hz:
+        return
+    for prefix, factor in _PREFIXES.items():
+        meant_high = high if high >= lowest_hz else high * factor  # As in 144.99:145.01M.
+        if lowest_hz <= low * factor < meant_high <= highest_hz:
+            raise CaptureError(
+                f"{title}: --band has no unit: write {low:.12g}{prefix}:{meant_high / factor:.12g}{prefix}; "
+                "hertz from the centre have a sign, as in +300:+3000"
+            )
 
 
 def _with_level_note(source: Source) -> Source:

@@ -14,7 +14,8 @@ from heimdall.quantities import given_receivers, parse_duration_ns, parse_quanti
 from heimdall.wire.transmitter import Transmitter
 from heimdall.wire.validation import explain
 
-_PANEL = "Raw IQ and .npy: what the file does not state"
+_RECEIVERS: Final = "Receivers"
+_PANEL: Final = "Raw IQ and .npy: what the file does not state"
 _TRANSMITTER: Final = "What is known of the transmitter"
 _BAND: Final = re.compile(r"(.+?)\s*(?::|\.\.|,|(?<=[\dkKMGz])-)\s*(.+)")
 _LENGTH: Final = re.compile(r"([+-]?(?:\d+\.?\d*|\.\d+))\s*(m|km|ft)?", re.ASCII)
@@ -25,6 +26,30 @@ _METRES: Final = {None: 1.0, "m": 1.0, "km": 1000.0, "ft": 0.3048}
 class FileOptions:
     """What the files do not state themselves, as the user writes it."""
 
+    rx: Annotated[
+        list[str] | None,
+        typer.Option(
+            "--rx",
+            metavar="ID=LAT,LON[,ALT]",
+            help="A receiver; repeatable, one per channel.",
+            rich_help_panel=_RECEIVERS,
+        ),
+    ] = None
+    receivers: Annotated[
+        Path | None,
+        typer.Option(
+            "--receivers", metavar="FILE", help="Receivers: GeoJSON, or a table (CSV).", rich_help_panel=_RECEIVERS
+        ),
+    ] = None
+    time_sigma: Annotated[
+        str | None,
+        typer.Option(
+            "--time-sigma",
+            metavar="DURATION",
+            help="Standard deviation of the receivers' clocks, if the recording has none: 100ns.",
+            rich_help_panel=_RECEIVERS,
+        ),
+    ] = None
     rate: Annotated[
         str | None,
         typer.Option("--rate", "--sample-rate", metavar="RATE", help="Sample rate: 2.4M, 50k.", rich_help_panel=_PANEL),
@@ -63,27 +88,6 @@ class FileOptions:
         bool,
         typer.Option("--verify", help="Require valid SHA-512 hashes of SigMF datasets.", rich_help_panel=_PANEL),
     ] = False
-    rx: Annotated[
-        list[str] | None,
-        typer.Option(
-            "--rx", metavar="ID=LAT,LON[,ALT]", help="A receiver; repeatable, one per channel.", rich_help_panel=_PANEL
-        ),
-    ] = None
-    receivers: Annotated[
-        Path | None,
-        typer.Option(
-            "--receivers", metavar="FILE", help="Receivers: GeoJSON, or a table (CSV).", rich_help_panel=_PANEL
-        ),
-    ] = None
-    time_sigma: Annotated[
-        str | None,
-        typer.Option(
-            "--time-sigma",
-            metavar="DURATION",
-            help="Standard deviation of the receivers' clocks, if the recording has none: 100ns.",
-            rich_help_panel=_PANEL,
-        ),
-    ] = None
     band: Annotated[
         str | None,
         typer.Option(

@@ -9,11 +9,11 @@ from heimdall.calibration.clocks import Calibration
 from heimdall.capture import as_ci16
 from heimdall.commands.common import parameters as p
 from heimdall.commands.common.file_options import FileOptions
-from heimdall.commands.common.messages import logging_notes
 from heimdall.commands.locate.jobs import Job
 from heimdall.errors import CaptureError
 from heimdall.files.load import load_scenes
-from heimdall.files.reading import ReadOptions, Window
+from heimdall.files.notes import log_notes
+from heimdall.files.reading import Loaded, ReadOptions, Window
 from heimdall.quantities import parse_rate
 
 logger = logging.getLogger(__name__)
@@ -61,19 +61,24 @@ class RecordingFiles:
         Raises:
             CaptureError: a file cannot be read, or the calibration does not apply to it.
         """
-        jobs = []
-        with logging_notes(logger) as add_notes:
+        jobs: list[Job] = []
+        notes: list[str] = []
+        try:
             for loaded in load_scenes(self.files, self.reading, self.limit_bytes):
-                add_notes(loaded.notes)
-                try:
-                    capture = self.calibration.correct(loaded.capture)
-                except CaptureError as error:
-                    raise CaptureError(f"{loaded.name}: {error}") from None
-                content = as_ci16(capture) if self.compact else capture
-                jobs.append(Job(loaded.name, content, self.job_id, loaded.ignored))
+                notes += loaded.notes
+                jobs.append(self._job(loaded))
+        finally:
+            log_notes(logger, notes)
         if self.job_id is not None and len(jobs) > 1:
             raise CaptureError("--job-id names one job: give one FILE with it")
         return jobs
+
+    def _job(self, loaded: Loaded) -> Job:
+        try:
+            capture = self.calibration.correct(loaded.capture)
+        except CaptureError as error:
+            raise CaptureError(f"{loaded.name}: {error}") from None
+        return Job(loaded.name, as_ci16(capture) if self.compact else capture, self.job_id, loaded.ignored)
 
     def at_rate(self, rate: float) -> "RecordingFiles":
         """The same files, resampled as they are read."""

@@ -22,6 +22,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from heimdall.errors import CaptureError, reason_of
+from heimdall.files.notes import Routine
 from heimdall.files.readers import variables
 from heimdall.files.readers.magic import HDF5, head
 from heimdall.files.reading import ReadOptions, file_or_option, read_instant
@@ -121,7 +122,7 @@ def _load_npz(path: Path) -> dict[str, Any]:
 
 def _of(path: Path, contents: Contents, options: ReadOptions) -> StoredCapture:
     recording = _recording(path, contents.array, contents.numbers, options)
-    return replace(recording, notes=(f"{path.name}: the array {contents.name}", *recording.notes))
+    return replace(recording, notes=(Routine(f"{path.name}: the array {contents.name}"), *recording.notes))
 
 
 def _recording(path: Path, array: NDArray[Any], numbers: Mapping[str, float], options: ReadOptions) -> StoredCapture:

@@ -6,6 +6,7 @@ from pathlib import Path
 from typing import Final
 
 from heimdall.errors import CaptureError
+from heimdall.files.notes import Routine
 from heimdall.files.reading import ReadOptions, read_instant
 from heimdall.files.sidecars import is_file, sibling
 
@@ -51,7 +52,7 @@ class Hints:
             "the time" if self.start_ns is not None and options.capture_time is None else "",
         ]
         used = ", ".join(filter(None, parts))
-        return f"{title}: {used} from {self.where}" if used else None
+        return Routine(f"{title}: {used} from {self.where}") if used else None
 
     def unless_given(self, options: ReadOptions) -> tuple[float | None, int | None]:
         """Centre frequency and start: the user's values if there are any, otherwise these.

@@ -22,6 +22,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from heimdall.errors import CaptureError
+from heimdall.files.notes import Routine
 from heimdall.files.readers.hints import hints_in_name
 from heimdall.files.readers.riff import Chunk
 from heimdall.files.reading import ReadOptions
@@ -177,7 +178,7 @@ def _recording(template: StoredCapture, blocks: Blocks, run: tuple[int, int], ab
         sample_rate=line.sample_rate,
         start_ns=_utc_ns(line.start_ns, about_ns),
         time_sigma_ns=line.sigma_ns,
-        notes=(note,),
+        notes=(Routine(note),),
     )
 
 

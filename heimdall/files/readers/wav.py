@@ -21,6 +21,7 @@ from typing import Final
 import numpy as np
 
 from heimdall.errors import CaptureError
+from heimdall.files.notes import Routine
 from heimdall.files.readers import kiwi
 from heimdall.files.readers.hints import Hints, hints_of
 from heimdall.files.readers.integers import raised, unused_bits
@@ -148,7 +149,9 @@ def _refuse_sound(samples: Interleaved, title: str) -> None:
 
 def _tails(data: Sequence[Chunk], samples: Interleaved, title: str) -> list[str]:
     last, left_bytes = data[-1], sum(one.size % samples.frame_bytes for one in data)
-    notes = [f"{title}: {left_bytes} bytes at the end are an incomplete sample: skipped"] if left_bytes else []
+    notes: list[str] = []
+    if left_bytes:
+        notes.append(Routine(f"{title}: {left_bytes} bytes at the end are an incomplete sample: skipped"))
     if last.stated is not None and last.stated > last.size:
         notes.append(
             f"{title}: its header says {last.stated} bytes of samples, but the file has {last.size}: reading those"

@@ -14,6 +14,7 @@ from pathlib import Path
 from heimdall.errors import CaptureError
 from heimdall.files.alignment import Aligned, align
 from heimdall.files.documents import read_as
+from heimdall.files.notes import Routine
 from heimdall.files.reading import ReadOptions
 from heimdall.files.receivers import named_in
 from heimdall.files.recording import StoredCapture
@@ -75,7 +76,9 @@ def _given_receivers(path: Path, names: Sequence[str], given: Sequence[Receiver]
         raise CaptureError(f"{path}: {len(given)} receivers for {len(names)} channels: give one per channel")
     receivers = named if by_name else given
     pairs = ", ".join(f"{name} is {one.id}" for name, one in zip(names, receivers, strict=True))
-    return receivers, f"{path.name}: {'' if by_name else 'the names do not match, so the order decides: '}{pairs}"
+    if by_name:
+        return receivers, Routine(f"{path.name}: {pairs}")
+    return receivers, f"{path.name}: the names do not match, so the order decides: {pairs}"
 
 
 def _open_stream(path: Path, stream: Stream, options: ReadOptions) -> tuple[list[StoredCapture], list[str]]:

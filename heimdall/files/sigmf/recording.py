@@ -17,6 +17,7 @@ from pydantic import JsonValue
 
 from heimdall.errors import CaptureError
 from heimdall.files.documents import read_as, read_place
+from heimdall.files.notes import Routine
 from heimdall.files.readers.integers import raised, unused_bits
 from heimdall.files.readers.magic import WAVE, starts_with
 from heimdall.files.reading import ReadOptions, band_offsets, file_or_option, given_datatype, read_instant
@@ -326,7 +327,7 @@ def check_hash(data: Bytes, expected: Any, where: str, *, verify: bool) -> str |
     if expected is None:
         return f"{where} is missing: nothing to verify" if verify else None
     if not verify and data.size > ALWAYS_VERIFIED_BYTES:
-        return f"{where}: not checked ({data.size / 2**20:.0f} MiB): --verify checks it"
+        return Routine(f"{where}: not checked ({data.size / 2**20:.0f} MiB): --verify checks it")
     digest = _sha512(data, data.changed_ns()) if isinstance(data, FileBytes) else hashlib.sha512(data.body).hexdigest()
     if isinstance(expected, str) and digest == expected.strip().lower():
         return None

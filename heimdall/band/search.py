@@ -1,0 +1,220 @@
+"""Go through a recording piece by piece, and make a job of each emission. Memory does not grow with its length."""
+
+import hashlib
+import math
+from collections import Counter
+from collections.abc import Iterator
+from dataclasses import replace
+from itertools import pairwise
+from typing import Final, NamedTuple
+
+import numpy as np
+import orjson
+
+from heimdall.band.cut import Cutter, later, narrow_rate_hz
+from heimdall.band.detect import Box, Detection, detect
+from heimdall.band.emission import Emission
+from heimdall.band.merge import Sighting, merge
+from heimdall.band.spectrogram import RECEIVERS_NEEDED, Grid, Spectrograms
+from heimdall.band.transmitters import Transmitters, describe
+from heimdall.capture import Capture
+from heimdall.dsp.datatypes import full_scale_fraction
+from heimdall.errors import CaptureError, HeimdallError, LocalizationError
+from heimdall.files.load import JOB_BYTES
+from heimdall.iq import sample_bytes
+from heimdall.jobs.recording import CLIPPED_FRACTION
+from heimdall.options import JobOptions
+from heimdall.wire.problems import ErrorCode, Reason
+from heimdall.wire.result import JobResult, LocalizationResult
+from heimdall.wire.sigmf import Datatype
+from heimdall.wire.time import NANOSECONDS
+
+_WEAKEST_DB: Final = -5.0
+"""About the weakest long signal that the detector finds. What is weaker is heard by fewer than three."""
+_PIECE_SAMPLES: Final = 1 << 23
+"""Of all receivers: 64 MiB, of which about four copies exist at a time."""
+_MARGIN_ROWS: Final = 24
+"""Neighbouring pieces both see so many rows on either side of their border, which keeps a packet there whole."""
+_MOST_PER_PIECE: Final = 2000
+"""Bounds the time that a band full of crackle takes."""
+_JOB_SAMPLES: Final = int(0.95 * JOB_BYTES / sample_bytes("cf32_le"))
+"""Of all receivers. The rest of a message is for rounding the sample rate up."""
+_KEPT_OF_ID: Final = 112
+"""Leaves room for the emission's number in a job id."""
+_NOT_LOCATABLE: Final = (Reason.NO_COMMON_SIGNAL, ErrorCode.TOO_FEW_SAMPLES, ErrorCode.INFERENCE_FAILED)
+"""Errors that concern one emission. Any other would befall all of them."""
+
+
+class EmissionJob(NamedTuple):
+    """An emission with its samples.
+
+    Attributes:
+        clipped: whether the recording is clipped there, which the narrow samples no longer show.
+        seen: false for the whole band, which is tried where nothing stands out of it.
+    """
+
+    emission: Emission
+    capture: Capture
+    clipped: bool
+    seen: bool
+
+
+class BandSearch:
+    """Gives the jobs of a recording, takes their outcomes, and merges them. The caller has them located.
+
+    Args:
+        capture: of three or more receivers. The band of its `transmitter` limits the search.
+        options: of the whole search.
+        min_snr_db: emissions that are weaker at the third best receiver are left out.
+
+    Raises:
+        CaptureError: the capture or an option does not suit a search.
+    """
+
+    def __init__(self, capture: Capture, options: JobOptions, min_snr_db: float | None = None) -> None:
+        min_snr_db = _WEAKEST_DB if min_snr_db is None else min_snr_db
+        _check(capture, options, min_snr_db)
+        self._capture, self._options, self._min_snr_db = capture, options, min_snr_db
+        self._grid = Grid.of(capture.sample_rate)
+        band_hz = capture.transmitter.band_hz if capture.transmitter else None
+        self._bins = self._grid.bins_within(band_hz) if band_hz else slice(0, self._grid.bins)
+        errors_ns = np.array([one.time_error_ns or 0.0 for one in capture.receivers])
+        self._skipped = np.rint((errors_ns - errors_ns.min()) * capture.sample_rate / NANOSECONDS).astype(int).tolist()
+        self._rows = self._grid.rows(capture.length - max(self._skipped))
+        if not self._rows:
+            raise CaptureError(
+                f"the receivers' common {capture.length - max(self._skipped)} samples are too few to search"
+            )
+        self._sightings: list[Sighting] = []
+        self._unlocated: Counter[str] = Counter()
+        self._notes: list[str] = []
+        self._jobs = 0
+        self.searched = 0.0
+        """Share of the recording whose jobs have been given."""
+
+    def batches(self) -> Iterator[list[EmissionJob]]:
+        """The jobs of each piece, in the order of time."""
+        most_rows = max(_PIECE_SAMPLES // (self._capture.num_channels * self._grid.row_samples), 4 * _MARGIN_ROWS)
+        for first, last in _evenly(0, self._rows, most_rows):
+            jobs = list(self._jobs_of(first, last))
+            self.searched = last / self._rows
+            yield jobs
+
+    def add(self, job: EmissionJob, outcome: JobResult | HeimdallError) -> HeimdallError | None:
+        """Take the outcome of a job. An error that is not the emission's own is returned, and should end the search."""
+        if isinstance(outcome, LocalizationResult):
+            flags = dict.fromkeys([*outcome.flags, *["clipped"] * job.clipped])
+            self._sightings.append(Sighting.of(job.emission, outcome.model_copy(update={"flags": list(flags)})))
+        elif isinstance(outcome, LocalizationError) and (reason := outcome.reason or outcome.code) in _NOT_LOCATABLE:
+            self._unlocated[str(reason)] += job.seen
+        else:
+            assert isinstance(outcome, HeimdallError), "an emission is no batch job"
+            return outcome
+        return None
+
+    def transmitters(self) -> Transmitters:
+        """Merge the outcomes that have been added."""
+        found = describe(merge(self._sightings), self._capture, compact=bool(self._options.get("compact")))
+        return Transmitters(found, dict(+self._unlocated), self._notes)
+
+    def _jobs_of(self, first: int, last: int) -> Iterator[EmissionJob]:
+        """The jobs of the piece between two rows."""
+        grid, origin, end = self._grid, max(first - _MARGIN_ROWS, 0), min(last + _MARGIN_ROWS, self._rows)
+        piece = self._read(origin * grid.row_samples, end * grid.row_samples + grid.bins // 2)
+        clipped = full_scale_fraction(piece.array(), Datatype.parse(self._capture.datatype)) > CLIPPED_FRACTION
+        own = slice(first - origin, last - origin)
+        detections = self._detect(piece, own, first)
+        whole_band = [] if detections or self._min_snr_db > 0 else [Detection(Box(own, self._bins), 0.0)]
+        cutter, offset_s = Cutter(piece), origin * grid.row_samples / grid.rate_hz
+        for box, snr_db in detections or whole_band:
+            band_hz = grid.edge_hz(box.bins.start), grid.edge_hz(box.bins.stop)
+            longest = int(_JOB_SAMPLES / piece.num_channels * grid.rate_hz / narrow_rate_hz(band_hz, grid.rate_hz))
+            for start, stop in _evenly(grid.sample(box.rows.start), grid.sample(box.rows.stop), longest):
+                capture = cutter.cut(band_hz, start, stop)
+                emission = Emission(
+                    job_id=self._next_id(capture),
+                    band_hz=band_hz,
+                    start_s=round(offset_s + start / grid.rate_hz, 6),
+                    duration_s=round((stop - start) / grid.rate_hz, 6),
+                    snr_db=round(snr_db, 1),
+                )
+                yield EmissionJob(emission, capture, clipped, seen=not whole_band)
+
+    def _detect(self, piece: Capture, own: slice, first: int) -> list[Detection]:
+        """What belongs to a piece's own rows, in the order of time. They begin at the recording's row `first`."""
+        heard = Spectrograms.of(piece.array(), self._grid)
+        found = detect(heard, self._bins, _MOST_PER_PIECE)
+        if len(found) == _MOST_PER_PIECE:
+            self._notes.append(
+                f"only the {_MOST_PER_PIECE} strongest emissions of the {piece.duration_s:.3g} s from "
+                f"{self._grid.sample(first) / self._grid.rate_hz:.3g} s were taken; search a narrower band for the others"
+            )
+        kept = [
+            Detection(Box(rows, box.bins), snr_db)
+            for box, snr_db in found
+            if snr_db >= self._min_snr_db and (rows := _owned(box.rows, own, heard.power.shape[1]))
+        ]
+        return sorted(kept, key=lambda one: (one.box.rows.start, one.box.bins.start))
+
+    def _read(self, start: int, stop: int) -> Capture:
+        """A span in which equal indices are equal true times, to the nearest sample."""
+        capture, rate_hz = self._capture, self._grid.rate_hz
+        iq = np.empty((capture.num_channels, stop - start), np.complex64)
+        for skipped in set(self._skipped):
+            rows = [index for index, own in enumerate(self._skipped) if own == skipped]
+            iq[rows] = _span(capture, start + skipped, stop + skipped)[rows]
+        for one, samples in zip(capture.receivers, iq, strict=True):
+            if not np.isfinite(samples.view(np.float32)).all():
+                raise CaptureError(f"the samples of {one.id} contain NaN or infinity after {start / rate_hz:.3g} s")
+        receivers = [
+            one.model_copy(update={"time_error_ns": (one.time_error_ns or 0.0) - skipped * NANOSECONDS / rate_hz})
+            if skipped
+            else one
+            for one, skipped in zip(capture.receivers, self._skipped, strict=True)
+        ]
+        time = later(capture.capture_time, start / rate_hz)
+        return replace(capture, samples=iq, channels=None, receivers=receivers, capture_time=time, description={})
+
+    def _next_id(self, capture: Capture) -> str:
+        """An id that follows from the job, so that a repeated search is answered from the workers' store."""
+        self._jobs += 1
+        if (stem := self._options.get("job_id")) is None:
+            digest = hashlib.sha256(orjson.dumps(capture.metadata()))
+            digest.update(capture.array().data)
+            stem = digest.hexdigest()[:16]
+        return f"{stem[:_KEPT_OF_ID]}-e{self._jobs}"
+
+
+def _span(capture: Capture, start: int, stop: int) -> np.typing.NDArray[np.complex64]:
+    if isinstance(capture.samples, bytes):
+        frame = sample_bytes(capture.datatype) * capture.num_channels
+        return replace(capture, samples=capture.samples[start * frame : stop * frame]).array()
+    return capture.samples[:, start:stop]
+
+
+def _check(capture: Capture, options: JobOptions, min_snr_db: float) -> None:
+    if len(capture.receivers) < RECEIVERS_NEEDED:
+        raise CaptureError(
+            f"finding all transmitters needs the recordings of at least {RECEIVERS_NEEDED} receivers with their "
+            f"positions, not {len(capture.receivers)}: name them with --receivers"
+        )
+    if options.get("session_id") is not None:
+        raise CaptureError("a session is one transmitter's: give none when finding all transmitters")
+    if math.isnan(min_snr_db):
+        raise CaptureError("the least signal-to-noise ratio must be a number of decibels, such as 10")
+    if capture.windows:
+        raise CaptureError("the capture names samples to locate; all transmitters are searched in a whole recording")
+    capture.metadata()
+
+
+def _evenly(start: int, stop: int, most: int) -> Iterator[tuple[int, int]]:
+    """Divide a range into the fewest equal parts of at most that length."""
+    count = -(-(stop - start) // most)
+    return pairwise(start + (stop - start) * index // count for index in range(count + 1))
+
+
+def _owned(rows: slice, own: slice, seen: int) -> slice | None:
+    """A box belongs to the piece that has its middle. If it goes on beyond the `seen` rows, it ends at the border."""
+    if not own.start <= (rows.start + rows.stop) // 2 < own.stop:
+        return None
+    return slice(rows.start or own.start, own.stop if rows.stop == seen else rows.stop)

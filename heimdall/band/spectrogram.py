@@ -1,0 +1,181 @@
+"""Spectrograms in units of each receiver's own noise, without steady lines. Pure.
+
+A cell is the mean power of four frames that overlap by half, at every sample rate. Noise alone therefore gives cells
+with mean 1 and nearly a gamma distribution of shape 4, and one set of thresholds serves all recordings.
+"""
+
+import math
+from dataclasses import dataclass
+from typing import Final, Self
+
+import numpy as np
+import scipy.fft
+from numpy.lib.stride_tricks import sliding_window_view
+from numpy.typing import NDArray
+from scipy import ndimage, special
+
+Levels = NDArray[np.float32]
+Samples = NDArray[np.complex64]
+
+RECEIVERS_NEEDED: Final = 3
+"""Fewer give no position."""
+_FRAMES_PER_ROW: Final = 4
+_BIN_HZ: Final = 1000.0
+"""Resolves the gap between channels of 12.5 kHz, and gives rows of 2 ms, a fraction of a short packet."""
+_BINS: Final = (128, 4096)
+"""Fewest and most bins: enough to tell the noise floor from signals, and rows that stay long enough to be few."""
+_BLACKMAN_HARRIS: Final = (0.35875, -0.48829, 0.14128, -0.01168)
+"""Four terms, with side lobes 92 dB down (Harris, Proc. IEEE 66, 1978)."""
+_DYNAMIC_RANGE: Final = 1e8
+"""The floor is at most this far below the strongest bin, so that side lobes stay under it."""
+_CACHED_SAMPLES: Final = 1 << 16
+"""Transformed at once, so that they stay in the processor's cache."""
+_BLOCK_ROWS: Final = 16
+"""Rows that are averaged to find a bin's quiet level; noise then scatters by an eighth."""
+_FEWEST_BLOCKS: Final = 8
+_QUIET_SHARE: Final = 0.1
+"""A channel that is free for this share of the time shows its noise."""
+_QUIET_MARGIN: Final = 1.3
+"""Lifts that quantile of noise just above its median, which is the better estimate where a channel is free."""
+_NOISE_LIKE: Final = 1.5
+"""Bins whose quiet level is within this factor of the floor are taken to hold noise alone."""
+_NARROW_SHARE, _WIDE_SHARE = 1 / 3, 3 / 4
+"""Shares of the band. What is narrower than the first is a signal; what is wider than the second, the passband."""
+_LINE_BINS: Final = 4
+"""Half the width of the window's main lobe."""
+_AROUND_PERCENT: Final = 35
+"""The percentile of nearby bins that a line stands on; below the median, because a second line may be near."""
+_LINE_HEIGHT: Final = 2.0
+"""Over its surroundings; a lower line disturbs no detection."""
+_LINE_SHOULDER: Final = 0.12
+"""Two bins from a line, the window leaves 0.04 of its power. Three times that allows for noise."""
+
+
+@dataclass(frozen=True, slots=True)
+class Grid:
+    """The rows and bins of a spectrogram. Bins ascend from minus half the sample rate."""
+
+    rate_hz: float
+    bins: int
+
+    @classmethod
+    def of(cls, rate_hz: float) -> Self:
+        """The grid for a sample rate."""
+        return cls(rate_hz, int(np.clip(2 ** round(math.log2(rate_hz / _BIN_HZ)), *_BINS)))
+
+    @property
+    def row_samples(self) -> int:
+        """Samples from one row to the next."""
+        return _FRAMES_PER_ROW * self.bins // 2
+
+    def rows(self, samples: int) -> int:
+        """Number of whole rows in so many samples."""
+        return max(0, (samples - self.bins // 2) // self.row_samples)
+
+    def sample(self, row: int) -> int:
+        """The sample at which a row begins: half a hop before the middle of its first frame."""
+        return row * self.row_samples + self.bins // 4
+
+    def edge_hz(self, index: int) -> float:
+        """The lower edge of a bin, from the centre frequency."""
+        return max(index - 0.5 - self.bins / 2, -self.bins / 2) * self.rate_hz / self.bins
+
+    def bins_within(self, band_hz: tuple[float, float]) -> slice:
+        """The bins whose middles lie in a band, or the nearest one."""
+        low, high = (edge_hz * self.bins / self.rate_hz + self.bins / 2 for edge_hz in band_hz)
+        first = min(max(math.ceil(low), 0), self.bins - 1)
+        return slice(first, min(max(math.floor(high), first) + 1, self.bins))
+
+
+@dataclass(frozen=True, slots=True, eq=False)
+class Spectrograms:
+    """What R receivers hear.
+
+    Attributes:
+        power: (R, rows, bins), over the floor.
+        plateau: (R, bins), the floor over a lower one. Above 1, the floor is either a wide signal or the receiver's.
+    """
+
+    power: Levels
+    plateau: Levels
+
+    @classmethod
+    def of(cls, iq: Samples, grid: Grid) -> Self:
+        """Transform recordings (R, N) of at least one row."""
+        power = np.empty((len(iq), grid.rows(iq.shape[1]), grid.bins), np.float32)
+        plateau = np.empty((len(iq), grid.bins), np.float32)
+        for index, samples in enumerate(iq):
+            _transform(samples, grid, out=power[index])
+            quiet, usual = _levels(power[index])
+            _remove_lines(power[index], quiet, usual)
+            floor = _floor(quiet, _NARROW_SHARE)
+            power[index] /= floor
+            plateau[index] = floor / _floor(quiet, _WIDE_SHARE)
+        return cls(power, plateau)
+
+    def common(self) -> Levels:
+        """The level (rows, bins) that three receivers reach, scaled so that noise gives 1."""
+        count = len(self.power)
+        # The third highest of many noisy cells lies above their mean. Blom's rule gives its quantile.
+        quantile = (count - RECEIVERS_NEEDED + 1 - 0.375) / (count + 0.25)
+        of_noise = special.gammaincinv(_FRAMES_PER_ROW, quantile) / _FRAMES_PER_ROW
+        return third_highest(self.power) / np.float32(of_noise)
+
+
+def third_highest(levels: Levels) -> Levels:
+    """The third highest along the first axis; several times faster than sorting along it."""
+    highest = np.zeros((RECEIVERS_NEEDED, *levels.shape[1:]), np.float32)
+    for level in levels:
+        passed_on = level
+        for rank in range(RECEIVERS_NEEDED):
+            highest[rank], passed_on = np.maximum(highest[rank], passed_on), np.minimum(highest[rank], passed_on)
+    return np.asarray(highest[-1])
+
+
+def _transform(samples: Samples, grid: Grid, out: Levels) -> None:
+    turns = np.arange(grid.bins) / grid.bins
+    window = sum(term * np.cos(2 * np.pi * order * turns) for order, term in enumerate(_BLACKMAN_HARRIS))
+    centring = np.asarray(window * (-1.0) ** np.arange(grid.bins), np.float32)  # Moves 0 Hz to the middle bin.
+    frames = sliding_window_view(samples, grid.bins)[:: grid.bins // 2][: len(out) * _FRAMES_PER_ROW]
+    step = max(1, _CACHED_SAMPLES // (_FRAMES_PER_ROW * grid.bins))
+    for row in range(0, len(out), step):
+        spectra = scipy.fft.fft(frames[row * _FRAMES_PER_ROW :][: step * _FRAMES_PER_ROW] * centring, overwrite_x=True)
+        np.square(np.abs(spectra)).reshape(-1, _FRAMES_PER_ROW, grid.bins).mean(axis=1, out=out[row : row + step])
+
+
+def _levels(power: Levels) -> tuple[Levels, Levels]:
+    """Each bin's quiet level, which it has while its channel is free, and its median level."""
+    rows = int(np.clip(len(power) // _FEWEST_BLOCKS, 1, _BLOCK_ROWS))
+    blocks = power[: len(power) // rows * rows].reshape(-1, rows, power.shape[1]).mean(axis=1)
+    recorded = blocks[blocks.any(axis=1)]  # Lost samples are filled with zeros.
+    if not len(recorded):
+        recorded = np.ones_like(blocks)
+    low, median = np.quantile(recorded, [_QUIET_SHARE, 0.5], axis=0)
+    lowest = max(recorded.max() / _DYNAMIC_RANGE, np.finfo(np.float32).tiny)
+    return np.maximum(np.minimum(median, _QUIET_MARGIN * low), lowest).astype(np.float32), median
+
+
+def _floor(quiet: Levels, share: float) -> Levels:
+    """The quiet level without peaks narrower than a share of the band.
+
+    An opening keeps the slopes of the receiver's filter, which a sliding quantile would turn into signals.
+    """
+    opened = ndimage.grey_opening(ndimage.median_filter(quiet, 3, mode="wrap"), int(share * len(quiet)), mode="wrap")
+    above = quiet / opened  # The opening follows the troughs of the noise, and must be lifted to its mean.
+    return np.asarray(opened * np.median(above[above < _NOISE_LIKE]), np.float32)
+
+
+def _remove_lines(power: Levels, quiet: Levels, usual: Levels) -> None:
+    """Level spurs, DC and bare carriers with the bins beside them. They have no timing, and would divide signals."""
+    around = ndimage.percentile_filter(quiet, _AROUND_PERCENT, 4 * _LINE_BINS + 1, mode="wrap")
+    excess = np.maximum(quiet - around, 0).astype(np.float64)
+    is_peak = (quiet == ndimage.maximum_filter1d(quiet, 3, mode="wrap")) & (quiet > _LINE_HEIGHT * around)
+    # The geometric mean of both shoulders hardly depends on where in its bin the line lies.
+    is_narrow = np.sqrt(np.roll(excess, 2) * np.roll(excess, -2)) < _LINE_SHOULDER * excess
+    # Sidebands that come and go belong to the carrier of speech, which holds its emission together in the pauses.
+    varies = usual > _LINE_HEIGHT * quiet
+    is_line = is_peak & is_narrow & ~(np.roll(varies, _LINE_BINS) & np.roll(varies, -_LINE_BINS))
+    in_lobe = ndimage.maximum_filter1d(is_line, 2 * _LINE_BINS - 1, mode="wrap") & (quiet > _NOISE_LIKE * around)
+    for (lobe,) in ndimage.find_objects(ndimage.label(in_lobe)[0]):
+        beside = power.take([lobe.start - 1, lobe.stop], axis=1, mode="wrap").mean(axis=1, keepdims=True)
+        np.minimum(power[:, lobe], beside, out=power[:, lobe])

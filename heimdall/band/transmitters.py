@@ -1,0 +1,195 @@
+"""What is known of each transmitter: its position as a result, its emissions, and the doubts about it. Pure."""
+
+import math
+from collections import defaultdict
+from collections.abc import Iterable, Mapping, Sequence
+from typing import Any, Final, Literal
+
+import numpy as np
+import orjson
+from pydantic import Field
+
+from heimdall.band.emission import Emission
+from heimdall.band.merge import Group
+from heimdall.capture import Capture
+from heimdall.geo.ellipse import ellipse_members, error_ellipses, principal_axes
+from heimdall.geo.geojson import FixIdentity, feature_collections
+from heimdall.locating.confidence import default_confidence
+from heimdall.wire.result import FixWarning, LocalizationResult, Signal
+
+Kind = Literal["continuous", "intermittent", "hopping"]
+
+_CONTINUOUS: Final = 0.85
+"""Share of the recording. The rest allows for fades, and for other signals that cover it."""
+_HOPPING_CHANNELS: Final = 3
+_TELLING_WEIGHT: Final = 1 / 3
+"""A doubt applies to a transmitter if the fixes that have it make up this share of its position."""
+_FAINT_DB: Final = 6.0
+_FRAGMENT_PRODUCT: Final = 1000.0
+"""Bandwidth times duration. A faint emission below it may be a piece of another transmitter's skirts."""
+
+
+class LocatedTransmitter(LocalizationResult):
+    """The merged fixes of one transmitter. `job_id`, `signal`, `arrivals` and `quality` are those of the best."""
+
+    transmitter: str = Field(description="`t1` for the strongest, then `t2`, and so on.")
+    kind: Kind
+    band_hz: tuple[float, float] = Field(description="Of all its emissions, hertz from the centre frequency.")
+    snr_db: float = Field(description="Median of its emissions over time, at the third best receiver.")
+    active_s: float = Field(description="How long it was on.")
+    emissions: list[Emission] = Field(description="In the order of time.")
+
+    def parts(self) -> list[Signal]:
+        """The band and span of each emission."""
+        return [
+            Signal(band_hz=one.band_hz, start_s=one.start_s, duration_s=one.duration_s, source="found")
+            for one in self.emissions
+        ]
+
+    def further_columns(self) -> dict[str, Any]:
+        """What a row says of the transmitter beside its position."""
+        low_hz, high_hz = self.band_hz
+        return {
+            "activity": self.kind,
+            "frequency_hz": (self.center_frequency_hz or 0.0) + (low_hz + high_hz) / 2,
+            "bandwidth_hz": high_hz - low_hz,
+            "snr_db": self.snr_db,
+            "active_s": self.active_s,
+            "emissions": len(self.emissions),
+        }
+
+    def caption(self) -> str:
+        """The transmitter in a few words."""
+        low_hz, high_hz = self.band_hz
+        middle_hz, centre_hz = (low_hz + high_hz) / 2, self.center_frequency_hz
+        where = f"{(centre_hz + middle_hz) / 1e6:.4f} MHz" if centre_hz else f"{middle_hz / 1e3:+.1f} kHz"
+        width = f"{(high_hz - low_hz) / 1e3:.{int(high_hz - low_hz < 1e4)}f} kHz wide"  # noqa: PLR2004 - two digits
+        active = "" if self.kind == "continuous" else f", on for {round(self.active_s, 3):g} s"
+        return f"{where}, {width}, {self.snr_db:.0f} dB, {self.kind}{active}"
+
+
+class Transmitters(list[LocatedTransmitter]):
+    """The transmitters of a recording, the strongest first.
+
+    Attributes:
+        unlocated: the number of emissions that were detected but gave no fix, by the reason or code of their error.
+        notes: what was left out of the search, in words.
+    """
+
+    def __init__(self, found: Iterable[LocatedTransmitter], unlocated: Mapping[str, int], notes: Sequence[str]) -> None:
+        super().__init__(found)
+        self.unlocated, self.notes = unlocated, notes
+
+
+def describe(groups: Iterable[Group], capture: Capture, *, compact: bool) -> list[LocatedTransmitter]:
+    """A transmitter for each group of sightings in a capture, the strongest first. `compact` omits GeoJSON."""
+    ranked = sorted(groups, key=_snr_db, reverse=True)
+    return [_transmitter(f"t{rank}", group, capture, compact=compact) for rank, group in enumerate(ranked, 1)]
+
+
+def _transmitter(name: str, group: Group, capture: Capture, *, compact: bool) -> LocatedTransmitter:
+    best, box = group.used[0].fix(), group.used[0].emission
+    emissions = sorted((one.emission for one in group.sightings), key=lambda one: one.start_s)
+    active_s = sum(end - start for start, end in _joined(one.span_s for one in emissions))
+    channels = _joined(one.emission.band_hz for one in group.used)
+    hops = len(channels) >= _HOPPING_CHANNELS and 2 * active_s > sum(one.duration_s for one in emissions)
+    flags, warnings = _doubts(group)
+    identity = FixIdentity(best.job_id, 0, None, capture.capture_time, best.model_version)
+    return LocatedTransmitter.model_validate(
+        dict(best)
+        | _position(group, [one.confidence for one in best.ellipses], None if compact else identity)
+        | {
+            "capture_time": capture.capture_time,
+            "center_frequency_hz": capture.center_frequency,
+            "signal": Signal(band_hz=box.band_hz, start_s=box.start_s, duration_s=box.duration_s, source="found"),
+            "flags": flags,
+            "warnings": warnings,
+            "transmitter": name,
+            "kind": "hopping"
+            if hops
+            else "continuous"
+            if active_s > _CONTINUOUS * capture.duration_s
+            else "intermittent",
+            "band_hz": (channels[0][0], channels[-1][1]),
+            "snr_db": _snr_db(group),
+            "active_s": round(active_s, 6),
+            "emissions": emissions,
+        }
+    )
+
+
+def _position(group: Group, confidences: Sequence[float], drawn_as: FixIdentity | None) -> dict[str, Any]:
+    """The members of a result that follow from the merged estimate."""
+    latitude, longitude, covariance_m2 = group.estimate
+    (ee, en), (_, nn) = covariance_m2.tolist()
+    axes = principal_axes(((ee, en), (en, nn)))
+    ellipses = error_ellipses(axes, confidences)
+    members = {
+        "position": {"latitude": latitude, "longitude": longitude},
+        "covariance_m2": ((ee, en), (en, nn)),
+        "uncertainty": {
+            "sigma_x": math.sqrt(ee),
+            "sigma_y": math.sqrt(nn),
+            "theta": axes.theta_deg,
+            "confidence_interval": confidences[0],
+        },
+        "ellipse": ellipse_members(ellipses[0]),
+        "ellipses": list(map(ellipse_members, ellipses)),
+        "confidence": default_confidence(axes.sigma_major_m, axes.sigma_minor_m),
+    }
+    if drawn_as is not None:
+        [collection] = feature_collections([drawn_as], [latitude], [longitude], [ellipses])
+        members["geojson"] = orjson.loads(orjson.dumps(collection, option=orjson.OPT_SERIALIZE_NUMPY))
+    return members
+
+
+def _doubts(group: Group) -> tuple[list[str], list[FixWarning]]:
+    """Those of the best fix, of fixes that weigh in the position, and of most of the time that it was on."""
+    weights = {one: 1 / np.trace(one.estimate.covariance_m2) for one in group.used}
+    weight, duration_s = sum(weights.values()), sum(one.emission.duration_s for one in group.sightings)
+    of_weight: defaultdict[str, float] = defaultdict(float)
+    of_time: defaultdict[str, float] = defaultdict(float)
+    flags: dict[str, None] = {}
+    warnings: dict[str, FixWarning] = {}
+    for one in group.sightings:
+        fix = one.fix()
+        flags |= dict.fromkeys(fix.flags)
+        for warning in fix.warnings:
+            warnings.setdefault(warning.code, warning)
+        for doubt in {*fix.flags, *(warning.code for warning in fix.warnings)}:
+            of_weight[doubt] += 1.0 if one is group.used[0] else weights.get(one, 0.0) / weight
+            of_time[doubt] += one.emission.duration_s / duration_s
+    applying = {doubt for doubt in of_time if of_weight[doubt] > _TELLING_WEIGHT or 2 * of_time[doubt] > 1}
+    kept = [warning for code, warning in warnings.items() if code in applying]
+    if (why := _unconfirmed(group)) is not None:
+        kept.append(FixWarning(code="unconfirmed", detail=f"{why}: it may be no transmitter of its own"))
+        flags["inconsistent"] = None
+        applying.add("inconsistent")
+    return [flag for flag in flags if flag in applying], kept
+
+
+def _unconfirmed(group: Group) -> str | None:
+    """Why a group may be a mixture or a by-product of other transmitters; None if it is not suspect."""
+    if group.used[0].doubtful:
+        return "the receivers disagree about every emission of it"
+    emissions = [one.emission for one in group.used]
+    product = sum(one.duration_s * (one.band_hz[1] - one.band_hz[0]) for one in emissions)
+    if len(emissions) == 1 and emissions[0].snr_db < _FAINT_DB and product < _FRAGMENT_PRODUCT:
+        return f"it rests on one short emission of {emissions[0].snr_db:.0f} dB"
+    return None
+
+
+def _snr_db(group: Group) -> float:
+    levels_db, durations_s = zip(*((one.emission.snr_db, one.emission.duration_s) for one in group.used), strict=True)
+    return float(np.quantile(levels_db, 0.5, weights=durations_s, method="inverted_cdf"))
+
+
+def _joined(ranges: Iterable[tuple[float, float]]) -> list[tuple[float, float]]:
+    """The union of bands or spans, as separate ranges in ascending order."""
+    joined: list[tuple[float, float]] = []
+    for low, high in sorted(ranges):
+        if joined and low <= joined[-1][1]:
+            joined[-1] = joined[-1][0], max(joined[-1][1], high)
+        else:
+            joined.append((low, high))
+    return joined

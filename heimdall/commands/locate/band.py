@@ -1,0 +1,118 @@
+"""`heimdall locate --all`: every transmitter in the recordings."""
+
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Annotated, Final
+
+import typer
+from rich.console import Console
+
+from heimdall.capture import Capture
+from heimdall.commands.common.backend import Backend
+from heimdall.commands.common.messages import progress_bar
+from heimdall.commands.locate.jobs import Job, Outcome
+from heimdall.commands.locate.running import locate_batches
+from heimdall.errors import CaptureError, HeimdallError
+from heimdall.options import JobOptions
+
+if TYPE_CHECKING:
+    from heimdall.band.search import BandSearch, EmissionJob
+    from heimdall.band.transmitters import Transmitters
+
+_PANEL: Final = "Every transmitter"
+
+
+@dataclass(frozen=True, slots=True)
+class BandOptions:
+    """The options of the search for every transmitter."""
+
+    all_transmitters: Annotated[
+        bool,
+        typer.Option(
+            "--all",
+            help="Locate every transmitter that three receivers hear, not only the strongest. --band limits the search.",
+            rich_help_panel=_PANEL,
+        ),
+    ] = False
+    min_snr_db: Annotated[
+        float | None,
+        typer.Option("--min-snr", metavar="DB", help="With --all: leave out weaker emissions.", rich_help_panel=_PANEL),
+    ] = None
+
+    def check(self, *, has_recordings: bool) -> None:
+        """Raise CaptureError if they contradict each other or the input."""
+        if self.min_snr_db is not None and not self.all_transmitters:
+            raise CaptureError("--min-snr applies to --all: give both")
+        if self.all_transmitters and not has_recordings:
+            raise CaptureError("--all searches recordings (FILE…); a table of times of arrival has no band")
+
+
+def locate_transmitters(
+    recordings: Sequence[Job], band: BandOptions, backend: Backend, options: JobOptions, messages: Console
+) -> tuple[list[Outcome], list[str]]:
+    """Search recordings one after another.
+
+    Returns:
+        An outcome for each transmitter, and one for each error that has ended a search; and a summary of each search.
+
+    Raises:
+        CaptureError: a recording or an option does not suit a search; nothing was sent.
+    """
+    searches = [_search_of(recording, band, options) for recording in recordings]
+    outcomes, summaries = [], []
+    for recording, search in zip(recordings, searches, strict=True):
+        prefix = f"{recording.name}: " if len(recordings) > 1 else ""
+        with progress_bar(messages, "searching", 1) as advance:
+            error = _run(search, backend, options, advance)
+        found = search.transmitters()
+        for one in found:
+            result = one.model_copy(update={"receivers_ignored": [*one.receivers_ignored, *recording.ignored]})
+            outcomes.append(Outcome(Job(prefix + one.transmitter, recording.content), result))
+        if error is None:
+            summaries += [prefix + line for line in (*found.notes, _summary(found))]
+        else:
+            outcomes.append(Outcome(recording, error))
+    return outcomes, summaries
+
+
+def _search_of(recording: Job, band: BandOptions, options: JobOptions) -> "BandSearch":
+    try:
+        from heimdall.band.search import BandSearch  # noqa: PLC0415 - other commands need neither its time nor the extra
+    except ModuleNotFoundError as error:
+        raise CaptureError(f'--all needs {error.name}: in Heimdall\'s folder, run pip install ".[local]"') from None
+    assert isinstance(recording.content, Capture), "files give captures"
+    try:
+        return BandSearch(recording.content, options | {"job_id": recording.job_id}, band.min_snr_db)
+    except CaptureError as error:
+        raise CaptureError(f"{recording.name}: {error}") from None
+
+
+def _run(
+    search: "BandSearch", backend: Backend, options: JobOptions, advance: Callable[[float], None]
+) -> HeimdallError | None:
+    """Have the jobs of a search located. It ends after the piece with the first error, which is returned."""
+    waiting: dict[str | None, EmissionJob] = {}
+    errors: list[HeimdallError] = []
+
+    def batches() -> Iterator[list[Job]]:
+        for jobs in search.batches():
+            waiting.update((job.emission.job_id, job) for job in jobs)
+            yield [Job(job.emission.job_id, job.capture, job.emission.job_id) for job in jobs]
+            if errors:
+                return
+
+    def deliver(outcomes: list[Outcome]) -> None:
+        for one in outcomes:
+            job = waiting.pop(one.job.job_id, None)  # A broker that cannot be reached is no job's error.
+            if (error := one.error if job is None else search.add(job, one.result)) is not None:
+                errors.append(error)
+        advance(search.searched)
+
+    locate_batches(backend, batches(), options | {"compact": True}, deliver, advance=lambda _: None)
+    return errors[0] if errors else None
+
+
+def _summary(found: "Transmitters") -> str:
+    counted = {0: "no transmitter found", 1: "1 transmitter"}.get(len(found), f"{len(found)} transmitters")
+    reasons = ", ".join(f"{count} {reason}" for reason, count in found.unlocated.items())
+    return f"{counted}; emissions that gave no fix: {reasons}" if reasons else counted

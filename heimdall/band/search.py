@@ -147,7 +147,7 @@ class BandSearch:
         if len(found) == _MOST_PER_PIECE:
             self._notes.append(
                 f"only the {_MOST_PER_PIECE} strongest emissions of the {piece.duration_s:.3g} s from "
-                f"{self._grid.sample(first) / self._grid.rate_hz:.3g} s were taken; search a narrower band for the others"
+                f"{self._grid.sample(first) / self._grid.rate_hz:.3g} s were taken; a narrower band shows others"
             )
         kept = [
             Detection(Box(rows, box.bins), snr_db)

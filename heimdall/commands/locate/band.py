@@ -30,7 +30,7 @@ class BandOptions:
         bool,
         typer.Option(
             "--all",
-            help="Locate every transmitter that three receivers hear, not only the strongest. --band limits the search.",
+            help="Locate every transmitter, not only the strongest. --band limits the search.",
             rich_help_panel=_PANEL,
         ),
     ] = False

@@ -183,7 +183,7 @@ def _span(level: Levels, row: int) -> slice:
     span = _run(off, row)
     if _size(span) < _LONG_ROWS:
         return span
-    return _run(ndimage.grey_opening(off, _DIP_ROWS + 1, mode="constant", cval=True), row)
+    return _run(ndimage.grey_opening(off, _DIP_ROWS + 1, mode="nearest"), row)
 
 
 def _run(off: NDArray[np.bool_], index: int) -> slice:

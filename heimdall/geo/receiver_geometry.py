@@ -1,47 +1,69 @@
-"""How well receivers determine a position: dilution of precision, azimuthal gap, a second position. Pure."""
+"""How well receivers determine a position: dilution of precision, azimuthal gap, a second position. Pure.
+
+What runs for every fix uses Python's floats: on a handful of receivers, each call of numpy would take longer.
+"""
 
 import math
 from collections.abc import Sequence
+from functools import lru_cache
+from itertools import combinations, starmap
+from operator import sub
 from typing import Final
 
 import numpy as np
 from numpy.typing import NDArray
 
 from heimdall.geo.ellipse import Covariance
-from heimdall.geo.wgs84 import SEMI_MAJOR_AXIS_M, enu_to_wgs84, geodesic_distance_m, metres_per_degree, wgs84_to_enu
+from heimdall.geo.paths import ECCENTRICITY_SQUARED, SEMI_MAJOR_AXIS_M
+from heimdall.geo.wgs84 import enu_to_wgs84, geodesic_distance_m, wgs84_to_enu
 
 Floats = NDArray[np.float64]
+Pairs = Sequence[Sequence[float]] | Floats
 
 _UNKNOWNS: Final = 3
+"""East, north and the time of transmission."""
 _SINGULAR: Final = 1e-9
+"""A relative size that only rounding can cause."""
 _TURN_DEG: Final = 360.0
 _UNLIKELY: Final = -2 * np.log(0.05)
 """Sum of squares, in sigmas, at which a position is a twentieth as likely as the fix; also the limit of its 95 %
 ellipse."""
 
 
-def directions(latitude_deg: float, longitude_deg: float, places_deg: Floats) -> Floats:
-    """Unit vectors (n, 2), east and north, from a fix to places (n, 2) given as latitude and longitude.
+def directions(latitude_deg: float, longitude_deg: float, places_deg: Pairs) -> Floats:
+    """`unit_vectors` as an array (n, 2)."""
+    return np.array(unit_vectors(latitude_deg, longitude_deg, places_deg)).reshape(-1, 2)
+
+
+def unit_vectors(latitude_deg: float, longitude_deg: float, places_deg: Pairs) -> list[tuple[float, float]]:
+    """Unit vectors, east and north, from a fix to places given as latitude and longitude.
 
     Computed in the tangent plane at the fix, which is within a degree of the true azimuth up to 300 km.
     """
-    north_m, east_m = metres_per_degree(latitude_deg)
-    north = (places_deg[:, 0] - latitude_deg) * north_m
-    east = ((places_deg[:, 1] - longitude_deg + 180.0) % 360.0 - 180.0) * east_m
-    vectors = np.column_stack([east, north])
-    lengths = np.maximum(np.hypot(east, north), _SINGULAR)
-    return np.asarray(vectors / lengths[:, np.newaxis])
+    # A degree of longitude is this many degrees of latitude long: N·cos φ / M, with the radii of curvature N and M.
+    sine, cosine = math.sin(math.radians(latitude_deg)), math.cos(math.radians(latitude_deg))
+    aspect = cosine * (1 - ECCENTRICITY_SQUARED * sine * sine) / (1 - ECCENTRICITY_SQUARED)
+    units = []
+    for latitude, longitude in places_deg:
+        east, north = ((longitude - longitude_deg + 180.0) % 360.0 - 180.0) * aspect, latitude - latitude_deg
+        length = math.hypot(east, north) or 1.0
+        units.append((east / length, north / length))
+    return units
 
 
 def longest_baseline_m(places_deg: Sequence[tuple[float, float]]) -> float:
     """Greatest distance between two places, given as latitude and longitude; on a sphere, so good to 0.5 %."""
-    latitude, longitude = np.radians(places_deg).T
-    points = np.stack([np.cos(latitude) * np.cos(longitude), np.cos(latitude) * np.sin(longitude), np.sin(latitude)])
-    chord = float(np.linalg.norm(points[:, :, np.newaxis] - points[:, np.newaxis], axis=0).max())
+    chord = max(starmap(math.dist, combinations(starmap(_on_unit_sphere, places_deg), 2)), default=0.0)
     return 2 * SEMI_MAJOR_AXIS_M * math.asin(min(chord / 2, 1.0))
 
 
-def dilution(units: Floats) -> float | None:
+@lru_cache(maxsize=4096)
+def _on_unit_sphere(latitude_deg: float, longitude_deg: float) -> tuple[float, float, float]:
+    latitude, longitude = math.radians(latitude_deg), math.radians(longitude_deg)
+    return math.cos(latitude) * math.cos(longitude), math.cos(latitude) * math.sin(longitude), math.sin(latitude)
+
+
+def dilution(units: Pairs) -> float | None:
     """Dilution of precision for differences of arrival: sqrt(tr((Uᵀ(I - 11ᵀ/n)U)⁻¹)), with unit vectors U (n, 2).
 
     Returns:
@@ -50,20 +72,22 @@ def dilution(units: Floats) -> float | None:
     """
     if len(units) < _UNKNOWNS:
         return None
-    centred = units - units.mean(axis=0)
-    normal = centred.T @ centred
-    determinant = normal[0, 0] * normal[1, 1] - normal[0, 1] ** 2
-    trace = normal[0, 0] + normal[1, 1]
+    mean_east, mean_north = [sum(axis) / len(units) for axis in zip(*units, strict=True)]
+    ee = en = nn = 0.0
+    for unit_east, unit_north in units:
+        east, north = unit_east - mean_east, unit_north - mean_north
+        ee, en, nn = ee + east * east, en + east * north, nn + north * north
     # For a 2 x 2 matrix, the trace of the inverse is trace / determinant.
-    return float(np.sqrt(trace / determinant)) if determinant > _SINGULAR * trace**2 else None
+    trace, determinant = ee + nn, ee * nn - en * en
+    return math.sqrt(trace / determinant) if determinant > _SINGULAR * trace * trace else None
 
 
-def azimuthal_gap_deg(units: Floats) -> float | None:
+def azimuthal_gap_deg(units: Pairs) -> float | None:
     """Greatest angle without a receiver, seen from the fix (seismology's azimuthal gap); None without receivers."""
-    if not len(units):
+    azimuths = sorted(starmap(math.atan2, units))
+    if not azimuths:
         return None
-    azimuth = np.sort(np.degrees(np.arctan2(units[:, 0], units[:, 1])))
-    return min(float(np.diff(azimuth, append=azimuth[0] + _TURN_DEG).max()), _TURN_DEG)
+    return min(math.degrees(max(map(sub, [*azimuths[1:], azimuths[0] + math.tau], azimuths))), _TURN_DEG)
 
 
 def second_position(

@@ -11,7 +11,8 @@ from typing import NamedTuple
 import numpy as np
 from numpy.typing import NDArray
 
-from heimdall.geo.wgs84 import NEAR_LATITUDE_DEG, NEAR_M, SEMI_MAJOR_AXIS_M, enu_to_wgs84, enu_to_wgs84_near
+from heimdall.geo.paths import SEMI_MAJOR_AXIS_M
+from heimdall.geo.wgs84 import NEAR_LATITUDE_DEG, NEAR_M, enu_to_wgs84, enu_to_wgs84_near
 
 RING_POINTS = 64
 

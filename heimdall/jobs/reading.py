@@ -33,6 +33,8 @@ MAX_KNOWN_BYTES: Final = 16 * 1024
 _TIME: Final = re.compile(r'datetime": ?"([^"]*)"')
 _ANY_TIME: Final = "1970-01-01T00:00:00Z"
 _PAIR: Final = 2  # [i, q]
+_EXACT_DELAY_NS: Final = 2**43
+"""Up to here, a float holds nanoseconds to a picosecond."""
 _RECEIVER_FIELDS: Final = tuple(Receiver.model_fields)
 
 Model = TypeVar("Model", SigmfMetadata, JsonJob, Arrivals)
@@ -90,7 +92,7 @@ def read_json(body: bytes, limit: int = MAX_JSON_BODY_BYTES) -> JobDataset:
         )
     document = _parse_json(body, "the body")
     if _has_arrivals(document):
-        return _read_arrivals(_validate(Arrivals, document), body)
+        return read_arrivals_job(_validate(Arrivals, document), body)
     job = _validate(JsonJob, document)
     if (job.iq_data is None) == (job.iq_samples is None):
         raise MalformedMetadata(
@@ -126,10 +128,8 @@ def _has_arrivals(document: Any) -> bool:
     return isinstance(receivers, list) and any(isinstance(one, dict) and "arrival_ns" in one for one in receivers)
 
 
-def _read_arrivals(job: Arrivals, body: bytes) -> JobDataset:
-    origin = int(job.receivers[0].arrival_ns)
-    # Whole nanoseconds are subtracted as integers: a float would round Unix time to 256 ns.
-    delays = [divmod(one.arrival_ns, 1) for one in job.receivers]
+def read_arrivals_job(job: Arrivals, body: bytes) -> JobDataset:
+    """Read a job of time stamps that is valid already. `body` is its JSON."""
     return JobDataset(
         datatype=None,
         body=body,
@@ -144,10 +144,20 @@ def _read_arrivals(job: Arrivals, body: bytes) -> JobDataset:
         cache_enabled=job.cache_enabled,
         transmitter=job.transmitter,
         arrivals=StatedArrivals(
-            tuple(int(whole) - origin + float(fraction) for whole, fraction in delays),
+            delays_ns([one.arrival_ns for one in job.receivers]),
             tuple(one.arrival_sigma_ns or 0.0 for one in job.receivers),
         ),
     )
+
+
+def delays_ns(stamps_ns: Sequence[float]) -> tuple[float, ...]:
+    """Stamps as floats that count from one of them: the first, unless that may be a faulty one far from the others."""
+    origin = stamps_ns[0]
+    if max(stamps_ns) - min(stamps_ns) > _EXACT_DELAY_NS:
+        origin = max(stamps_ns, key=lambda one: sum(abs(other - one) <= _EXACT_DELAY_NS for other in stamps_ns))
+    # Whole nanoseconds are subtracted as integers: a float would round Unix time to 256 ns.
+    start = int(origin)
+    return tuple([float(stamp - start) for stamp in stamps_ns])
 
 
 @lru_cache(maxsize=1024)

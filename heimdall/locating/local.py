@@ -3,7 +3,7 @@
 import logging
 import os
 import uuid
-from collections.abc import Callable
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import lru_cache
 from importlib.util import find_spec
 from pathlib import Path
@@ -12,17 +12,19 @@ from typing import Final, Unpack, cast
 from pydantic import ValidationError
 
 from heimdall.capture import Capture
-from heimdall.errors import CaptureError, LocalizationError
+from heimdall.errors import CaptureError, HeimdallError, LocalizationError
+from heimdall.locating.members import Members, parse_members
 from heimdall.options import JobOptions, check_options
 from heimdall.solver import BUILTIN
 from heimdall.wire.job import JOB_ID, Arrivals, JobHeaders
 from heimdall.wire.problems import model_rate
-from heimdall.wire.result import BatchResult, JobResult, LocalizationResult
+from heimdall.wire.result import JobResult, LocalizationResult
 from heimdall.wire.validation import explain
 
 logger = logging.getLogger(__name__)
 
 ModelPath = str | os.PathLike[str]
+BATCH_JOBS: Final = 256
 _EXTRA: Final = ("onnxruntime", "pyproj", "shapely", "blake3")
 
 
@@ -47,7 +49,7 @@ class Locator:
                 f"locating in this process needs {', '.join(missing)}: "
                 'in Heimdall\'s folder, run pip install ".[local]"'
             )
-        from heimdall.locating.sequential import FileModel  # noqa: PLC0415 - this module imports without the extra
+        from heimdall.locating.file_model import FileModel  # noqa: PLC0415 - this module imports without the extra
 
         self._model = FileModel(BUILTIN if model is None else Path(model))
 
@@ -69,19 +71,56 @@ class Locator:
             CaptureError: the job or an option is not valid.
             LocalizationError: the job cannot be located; the error says why.
         """
+        (answer,) = self.answers([(job, _job_id(options.get("job_id")))], progress=progress, **options)
+        if isinstance(answer, LocalizationError):
+            raise answer
+        return parse_members(answer)
+
+    def locate_many(
+        self, jobs: Iterable[Capture | Arrivals], **options: Unpack[JobOptions]
+    ) -> Iterator[LocalizationResult | HeimdallError]:
+        """Locate many jobs, and yield each one's result or error in their order.
+
+        Time stamps are solved hundreds at once, which is about ten times as fast as one by one. So `jobs` is read that
+        far ahead; for a live stream, call this with what has arrived.
+
+        Args:
+            jobs: captures without `windows`, or times of arrival.
+            **options: as for `request`, but each job gets a new id. `compact=True` saves a third of the time.
+
+        Raises:
+            CaptureError: an option is not valid.
+
+        Example:
+            >>> fixes = list(Locator().locate_many(read_arrivals("arrivals.csv", "receivers.csv")))  # doctest: +SKIP
+        """
+        if options.get("job_id") is not None:
+            raise CaptureError("job_id names one job: use Locator.request")
+        for batch in _batches(jobs):
+            for answer in self.answers([(_single(job), _job_id(None)) for job in batch], **options):
+                yield answer if isinstance(answer, HeimdallError) else cast(LocalizationResult, parse_members(answer))
+
+    def answers(
+        self,
+        jobs: Sequence[tuple[Capture | Arrivals, str]],
+        *,
+        progress: Callable[[float], None] | None = None,
+        **options: Unpack[JobOptions],
+    ) -> list[Members | LocalizationError]:
+        """Locate jobs with their ids together, and give the members of each result's JSON, without parsing it."""
         check_options(options, JobOptions.__annotations__)
-        if not isinstance(job, Capture | Arrivals):
-            raise TypeError(f"the job must be a Capture or Arrivals, not {type(job).__name__}")
-        job_id, headers = _job_id(options.get("job_id")), _headers(options)
-        try:
-            body = self._model.answer(job, job_id, headers, progress)
-        except LocalizationError as error:
-            rate = model_rate(error.problem) if options.get("resample") else None
-            if rate is None or not isinstance(job, Capture):
-                raise
-            logger.info("the model takes %.12g S/s, not %.12g: resampled", rate, job.sample_rate)
-            body = self._model.answer(job.resampled(rate), job_id, headers, progress)
-        return (BatchResult if _is_batch(job) else LocalizationResult).model_validate_json(body)
+        for job, _ in jobs:
+            if not isinstance(job, Capture | Arrivals):
+                raise TypeError(f"the job must be a Capture or Arrivals, not {type(job).__name__}")
+        headers = _headers(options)
+        answers = self._model.answer(jobs, headers, progress)
+        for index, ((job, job_id), answer) in enumerate(zip(jobs, answers, strict=True)):
+            if not (isinstance(answer, LocalizationError) and isinstance(job, Capture) and options.get("resample")):
+                continue
+            if (rate := model_rate(answer.problem)) is not None:
+                logger.info("the model takes %.12g S/s, not %.12g: resampled", rate, job.sample_rate)
+                (answers[index],) = self._model.answer([(job.resampled(rate), job_id)], headers, progress)
+        return answers
 
 
 def locate(
@@ -99,10 +138,8 @@ def locate(
     Example:
         >>> locate(capture, confidence=0.95).position  # doctest: +SKIP
     """
-    if _is_batch(capture):
-        raise CaptureError("the capture names several samples to locate: use Locator.request")
     locator = _builtin() if model is None else Locator(model)
-    return cast(LocalizationResult, locator.request(capture, progress=progress, **options))
+    return cast(LocalizationResult, locator.request(_single(capture), progress=progress, **options))
 
 
 @lru_cache(maxsize=1)
@@ -110,8 +147,22 @@ def _builtin() -> Locator:
     return Locator()
 
 
-def _is_batch(job: Capture | Arrivals) -> bool:
-    return isinstance(job, Capture) and bool(job.windows)
+def _single(job: Capture | Arrivals) -> Capture | Arrivals:
+    if isinstance(job, Capture) and job.windows:
+        raise CaptureError("the capture names several samples to locate: use Locator.request")
+    return job
+
+
+def _batches(jobs: Iterable[Capture | Arrivals]) -> Iterator[list[Capture | Arrivals]]:
+    """Lists of jobs in their order. A capture ends its list, so that only one is in memory."""
+    batch: list[Capture | Arrivals] = []
+    for job in jobs:
+        batch.append(job)
+        if isinstance(job, Capture) or len(batch) == BATCH_JOBS:
+            yield batch
+            batch = []
+    if batch:
+        yield batch
 
 
 def _job_id(given: str | None) -> str:

@@ -1,39 +1,53 @@
-"""Judge a fix: the contract's checks, warnings, a second position, and what each receiver measured. Pure."""
+"""Judge a fix: the contract's checks, warnings, a second position, and what each receiver measured. Pure.
+
+docs/methods.md, "Flags and warnings", lists the tests. A fix has a handful of receivers, so their figures are read into
+lists once: each call of numpy would take longer than the work.
+"""
 
 import math
-from collections.abc import Iterator, Mapping, Sequence
-from functools import lru_cache
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from functools import cached_property
+from itertools import compress
+from operator import not_
 from types import MappingProxyType
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, get_args
 
 import numpy as np
 from numpy.typing import NDArray
 
 from heimdall.geo.ellipse import ellipse_members, error_ellipses, principal_axes
-from heimdall.geo.receiver_geometry import azimuthal_gap_deg, covariance_at, dilution, directions, second_position
-from heimdall.job_errors import NoCommonSignal
+from heimdall.geo.paths import travel_time_s
+from heimdall.geo.receiver_geometry import azimuthal_gap_deg, covariance_at, dilution, second_position, unit_vectors
+from heimdall.geo.sites import count_sites, describe_sites, shared_sites
+from heimdall.job_errors import NoCommonSignal, ReceiverMismatch
 from heimdall.jobs.recording import JobDataset
+from heimdall.locating.members import Members
 from heimdall.locating.path_warnings import PATH_WARNING_FLAGS, ignored_statement, path_warnings
+from heimdall.locating.receivers import geolocation_json, receiver_json
 from heimdall.locating.signal_warnings import SIGNAL_WARNING_FLAGS, signal_warnings
-from heimdall.model.contract.checks import Check
-from heimdall.model.measures import ARRIVALS, HEARD, SIGNAL, SIGNAL_SOURCES, UNFAMILIARITY
+from heimdall.model.contract.checks import Check, CheckFlag
+from heimdall.model.measures import ARRIVAL_FIGURES, ARRIVALS, HEARD, SIGNAL, SIGNAL_SOURCES, UNFAMILIARITY
 from heimdall.model.model import Model
 from heimdall.model.outputs import Estimate, read_second_position
 from heimdall.model.propagation import PathPrior, path_prior
 from heimdall.model.receiver_rows import UNAMBIGUOUS_RECEIVERS, ReceiverRows
-from heimdall.wire.geo import Receiver
 
 Row = Mapping[str, NDArray[np.generic]]
-Members = dict[str, Any]
 
 NOTHING_TO_CHECK: Final = "heard by three receivers or fewer: too few to check the fix"
 WARNING_FLAGS: Final = {
+    **{flag: flag for flag in get_args(CheckFlag)},
     "second_position": "poor_geometry",
     "receiver_left_out": "inconsistent",
     **PATH_WARNING_FLAGS,
     **SIGNAL_WARNING_FLAGS,
 }
 """The code of each warning, and the flag that is raised with it for clients that know no warnings."""
+_UNHEARD: Final = "it does not hear the signal"
+_IMPOSSIBLE: Final = "no position could explain its time stamp"
+_CONTRADICTING: Final = "its time of arrival contradicts the others"
+_CHECK_STAMPS: Final = "Check the stamps' unit, the receivers' clocks and their positions"
+_NS_PER_S: Final = 1e9
 _REASONS: Final = {
     "inconsistent": "the receivers disagree",
     "poor_geometry": "poor geometry of the receivers",
@@ -84,30 +98,30 @@ def assess(  # noqa: PLR0913, PLR0917
 
     Raises:
         NoCommonSignal: the model uses times of arrival, and fewer than three receivers hear the same signal.
+        ReceiverMismatch: they are at too few sites.
     """
     warnings = dict(ignored_statement(model, recording)) if recording.transmitter else {}
     if HEARD not in row:
-        return _assessment((), warnings, {}) if warnings else UNCHECKED
+        return _assessment(warnings, {}) if warnings else UNCHECKED
     sample = _Evidence(model, recording, rows, row)
     members: Members = {}
     if model.plan.uses_arrivals:
         sample.require_common_signal()
+        sample.require_sites()
         fix, second = sample.positions(fix)
-        members |= sample.receiver_members() | sample.signal_members()
+        members |= sample.receiver_members(fix) | sample.signal_members()
         if second is not None:
             members["second_position"] = _second_members(second, confidences)
             warnings["second_position"] = "the times of arrival also fit {:.4f}, {:.4f}".format(*second)
         warnings |= dict(sample.warnings(fix))
-    flags: list[str] = []
     if model.contract.checks:
-        flags, members["quality"] = sample.checked(fix, list(warnings.values()))
-    return _assessment(flags, warnings, members, fix)
+        failed, members["quality"] = sample.checked(fix, list(warnings.values()))
+        warnings = failed | warnings
+    return _assessment(warnings, members, fix)
 
 
-def _assessment(
-    flags: Sequence[str], warnings: Mapping[str, str], members: Members, fix: Estimate | None = None
-) -> Assessment:
-    raised = list(dict.fromkeys([*flags, *(WARNING_FLAGS[code] for code in warnings)]))
+def _assessment(warnings: Mapping[str, str], members: Members, fix: Estimate | None = None) -> Assessment:
+    raised = list(dict.fromkeys(WARNING_FLAGS[code] for code in warnings))
     return Assessment(raised, [{"code": code, "detail": detail} for code, detail in warnings.items()], members, fix)
 
 
@@ -115,31 +129,39 @@ class _Evidence:
     """What is known about one sample. Lists and arrays have an entry per occupied row."""
 
     def __init__(self, model: Model, recording: JobDataset, rows: ReceiverRows, row: Row) -> None:
-        self._model, self._contract, self._recording, self._rows, self._row = (
-            model,
-            model.contract,
-            recording,
-            rows,
-            row,
-        )
-        self._occupied = rows.occupied[0]
-        self._described, places = _described(recording.receivers, rows.channels)
-        self._heard = row[HEARD][self._occupied].astype(bool)
-        left_out = self._per_receiver(self._contract.details.left_out)
-        self._used = self._heard if left_out is None else self._heard & (left_out == 0)
-        self._places = places[self._used] if self._described else None
+        self._model, self._contract, self._recording = model, model.contract, recording
+        self._rows, self._row = rows, row
+        self._occupied, channels = rows.occupied
+        self._receivers = [recording.receivers[c] for c in channels.tolist()] if recording.receivers else []
+        self._heard: list[bool] = (row[HEARD][self._occupied] != 0).tolist()
+        self._used = self._heard
+        if any(left_out := self._per_receiver(self._contract.details.left_out) or ()):
+            self._used = [heard and not out for heard, out in zip(self._heard, left_out, strict=True)]
+        self._in_use = list(compress(self._receivers, self._used))
+        self._places = [one.geolocation.coordinates[1::-1] for one in self._in_use]
         self._residual_ns = self._per_receiver(self._contract.details.residuals)
         self._height = self._contract.details.height
+        self._shared_sites = shared_sites(self._in_use) if model.plan.uses_arrivals else []
+
+    @cached_property
+    def _prior(self) -> PathPrior:
+        job, channels = self._recording, self._rows.channels
+        return path_prior(job.receivers, channels, job.center_frequency_hz, job.transmitter, self._contract.transmitter)
 
     def require_common_signal(self) -> None:
         """Raise `NoCommonSignal` unless enough receivers hear the transmission."""
-        if self._heard.sum() >= min(UNAMBIGUOUS_RECEIVERS, len(self._heard)):
+        if sum(self._heard) >= min(UNAMBIGUOUS_RECEIVERS, len(self._heard)):
             return
-        heard_by, deaf = self._names(self._heard), self._names(~self._heard)
-        if self._heard.sum() > 1:
+        heard_by, deaf = self._names(self._heard), self._names(map(not_, self._heard))
+        if self._recording.arrivals is not None:
+            raise NoCommonSignal(
+                f"no position could explain the time stamps of {deaf}, and too few are left without them: they differ "
+                f"by more than the signal needs between the receivers. {_CHECK_STAMPS}"
+            )
+        if sum(self._heard) > 1:
             found = f"only {heard_by} hear a common signal; it is not heard by {deaf}"
         else:
-            found = f"no two of {self._names(np.ones_like(self._heard))} hear the same signal"
+            found = f"no two of {self._names([True] * len(self._heard))} hear the same signal"
         band = self.signal_members().get("signal", {}).get("band_hz")
         timing = self._contract.timing
         fixed = band is not None and timing is not None and timing.bands != "auto"
@@ -150,6 +172,17 @@ class _Evidence:
             f"{found}. Check that the transmitter was on, the receivers' frequencies, antennas and time stamps"
             f"{', and ' if where else ''}{where}; try a longer recording{'' if fixed else ', or state the band'}"
         )
+
+    def require_sites(self) -> None:
+        """Raise `ReceiverMismatch` if receivers that share a site leave the model too few."""
+        if not self._shared_sites:
+            return
+        sites = count_sites(len(self._in_use), self._shared_sites)
+        if sites < (needed := min(UNAMBIGUOUS_RECEIVERS, self._contract.receivers.min_present)):
+            raise ReceiverMismatch(
+                f"{describe_sites(self._in_use, self._shared_sites)}. The model needs receivers at {needed} sites, "
+                f"and the job has {sites}: check their positions"
+            )
 
     def positions(self, fix: Estimate) -> tuple[Estimate, Estimate | None]:
         """The fix, and another position in the model's area that fits the same times of arrival."""
@@ -167,28 +200,35 @@ class _Evidence:
             return second, None
         return fix, second
 
-    def receiver_members(self) -> Members:
+    def receiver_members(self, fix: Estimate) -> Members:
         """`arrivals`, and the lists of receivers if some were not used."""
         members: Members = {}
         if ARRIVALS in self._row:  # Rows that an earlier release cached lack it.
-            figures = np.full((4, len(self._heard)), np.nan)
-            figures[:3] = self._row[ARRIVALS][:, self._occupied]
-            if self._residual_ns is not None:
-                figures[3] = self._residual_ns
-            figures[1:, ~self._heard] = np.nan
+            coherences, delays_ns, offsets_hz = self._row[ARRIVALS][:, self._occupied].tolist()
+            residuals_ns, heard_by = self._residual_ns or [math.nan] * len(self._heard), self._heard
+            if self._recording.arrivals is not None and not all(heard_by):
+                # The model has not seen an impossible stamp, but its receiver has heard something.
+                residuals_ns, heard_by = self._all_residuals_ns(fix, delays_ns, residuals_ns), [True] * len(heard_by)
+            figures = (self._receivers, heard_by, coherences, delays_ns, offsets_hz, residuals_ns)
             members["arrivals"] = [
-                dict(one, heard=heard, coherence=coherence, delay_ns=delay, offset_hz=offset, residual_ns=residual)
-                for one, heard, (coherence, delay, offset, residual) in zip(
-                    self._described, self._heard.tolist(), (figures.round(3) + 0.0).T.tolist(), strict=True
-                )
+                {
+                    "id": receiver.id,
+                    "geolocation": geolocation_json(receiver.geolocation.coordinates),
+                    "heard": heard,
+                    "coherence": _rounded(coherence),
+                    "delay_ns": _rounded(delay) if heard else None,
+                    "offset_hz": _rounded(offset) if heard else None,
+                    "residual_ns": _rounded(residual) if heard else None,
+                }
+                for receiver, heard, coherence, delay, offset, residual in zip(*figures, strict=True)
             ]
-        if not self._used.all():
+        if not all(self._used):
             ignored = dict(self._rows.ignored)
-            for one, heard, used in zip(self._described, self._heard, self._used, strict=True):
+            unheard = _UNHEARD if self._recording.arrivals is None else _IMPOSSIBLE
+            for one, heard, used in zip(self._receivers, self._heard, self._used, strict=True):
                 if not used:
-                    reason = "its time of arrival contradicts the others" if heard else "it does not hear the signal"
-                    ignored.setdefault(one["id"], reason)
-            members["receivers_used"] = [one for one in self._described if one["id"] not in ignored]
+                    ignored.setdefault(one.id, _CONTRADICTING if heard else unheard)
+            members["receivers_used"] = [receiver_json(one) for one in self._receivers if one.id not in ignored]
             members["receivers_ignored"] = [{"id": name, "reason": reason} for name, reason in ignored.items()]
         return members
 
@@ -204,47 +244,41 @@ class _Evidence:
                 "source": SIGNAL_SOURCES[int(source)],
             }
         if self._model.plan.uses_path:
-            propagation, output = self._prior().propagation, self._height
+            propagation, output = self._prior.propagation, self._height
             members["path"] = {"propagation": propagation, "height_m": None, "height_sigma_m": None}
             if output and propagation != "ground":
-                height, sigma = np.asarray(self._row[output], np.float64).reshape(2).round(3).tolist()
-                members["path"] |= {"height_m": height, "height_sigma_m": abs(sigma)}
+                height, sigma = self._row[output].reshape(2).tolist()
+                members["path"] |= {"height_m": _rounded(height), "height_sigma_m": _rounded(abs(sigma))}
         return members
 
     def warnings(self, fix: Estimate) -> Iterator[tuple[str, str]]:
         """Code and text of each doubt about the times of arrival."""
-        if (left_out := self._heard & ~self._used).any():
-            off_ns = () if self._residual_ns is None else self._residual_ns[left_out]
-            by = " by " + ", ".join(f"{one:+,.0f} ns" for one in off_ns) if len(off_ns) else ""
-            yield (
-                "receiver_left_out",
-                (
-                    f"left out {self._names(left_out)}, whose arrival differs{by} from what the others agree on: "
-                    "check its clock, its position, and its antenna for echoes"
-                ),
-            )
+        if not all(self._used) and (left_out := "; ".join(self._left_out())):
+            yield "receiver_left_out", left_out
         if self._recording.arrivals is None:
-            names = {row: one["id"] for row, one in zip(self._occupied.tolist(), self._described, strict=True)}
+            names = {row: one.id for row, one in zip(self._occupied.tolist(), self._receivers, strict=True)}
             yield from signal_warnings(self._row, names)
-        used = [self._recording.receivers[channel] for channel in self._rows.occupied[1][self._used]]
-        yield from path_warnings(self._model, self._recording, self._prior(), fix, used)
+        yield from path_warnings(self._model, self._recording, self._prior, fix, self._in_use)
 
-    def checked(self, fix: Estimate, warnings: Sequence[str]) -> tuple[list[str], Members]:
-        """The flags that the contract's checks raise, and the member `quality`."""
+    def checked(self, fix: Estimate, warnings: Sequence[str]) -> tuple[dict[str, str], Members]:
+        """The flags that the contract's checks raise, each with its reason, and the member `quality`."""
         axes, checks = principal_axes(fix.covariance_m2), self._contract.checks
         figures: Members = {"dop": None, "gap_deg": None}
-        if self._places is not None:
-            units = directions(fix.latitude_deg, fix.longitude_deg, self._places)
+        if self._receivers:
+            units = unit_vectors(fix.latitude_deg, fix.longitude_deg, self._places)
             figures = {"dop": dilution(units), "gap_deg": azimuthal_gap_deg(units)}
         values = figures | {"axis_ratio": axes.sigma_major_m / axes.sigma_minor_m if axes.sigma_minor_m else math.inf}
-        if self._places is not None and figures["dop"] is None:  # They do not determine the position.
+        if self._receivers and figures["dop"] is None:  # They do not determine the position.
             values["dop"] = math.inf
         found = {check.flag: _value(check, self._row, values) for check in checks}
-        raised = [check for check in checks if check.raised(found[check.flag])]
-        notes = [*(_reason(check, found[check.flag]) for check in raised), *warnings]
-        heard = int(self._heard.sum())
-        flags: list[str] = [check.flag for check in raised]
-        if "inconsistent" in found.keys() - flags and heard <= UNAMBIGUOUS_RECEIVERS:
+        flags: dict[str, str] = {
+            check.flag: _reason(check, found[check.flag]) for check in checks if check.raised(found[check.flag])
+        }
+        notes, heard = [*flags.values(), *warnings], sum(self._heard)
+        if self._shared_sites:
+            notes.append(describe_sites(self._in_use, self._shared_sites))
+        sites = count_sites(heard, self._shared_sites)
+        if sites <= UNAMBIGUOUS_RECEIVERS and "inconsistent" in found and "inconsistent" not in flags:
             notes.append(NOTHING_TO_CHECK)
         return flags, figures | {
             "consistency": found.get("inconsistent"),
@@ -253,30 +287,46 @@ class _Evidence:
             "notes": notes,
         }
 
-    def _prior(self) -> PathPrior:
-        job, channels = self._recording, self._rows.channels
-        return path_prior(job.receivers, channels, job.center_frequency_hz, job.transmitter, self._contract.transmitter)
+    def _all_residuals_ns(self, fix: Estimate, delays_ns: list[float], known_ns: list[float]) -> list[float]:
+        """Add to the model's residuals those of the stamps that it has not seen."""
+        height_m = self._row[self._height].item(0) if self._height else self._prior.height_m
+        places = [(one.latitude, one.longitude, one.altitude_m) for one in (r.geolocation for r in self._receivers)]
+        travel_s = travel_time_s((*fix[:2], height_m), tuple(np.array(places).T), self._prior.propagation)
+        sent_ns = np.array(delays_ns) - travel_s * _NS_PER_S
+        first = self._used.index(True)
+        return list(np.where(self._heard, known_ns, sent_ns - sent_ns[first] + known_ns[first]).tolist())
+
+    def _left_out(self) -> Iterator[str]:
+        """Why stamps were left out before solving, and arrivals by the solver."""
+        if self._recording.arrivals is not None and not all(self._heard):
+            impossible = list(map(not_, self._heard))
+            delays_ns = self._row[ARRIVALS][ARRIVAL_FIGURES.index("arrival_ns"), self._occupied].tolist()
+            by = ", ".join(f"{one / _NS_PER_S:+.3g} s" for one in compress(delays_ns, impossible))
+            yield f"left out {self._names(impossible)}, whose time stamp is {by} from the others: {_IMPOSSIBLE}"
+        if any(faulty := [heard and not used for heard, used in zip(self._heard, self._used, strict=True)]):
+            by = ", ".join(f"{one:+,.0f} ns" for one in compress(self._residual_ns or (), faulty))
+            yield (
+                f"left out {self._names(faulty)}, whose arrival differs{by and f' by {by}'} from what the others agree "
+                "on: check its clock, its position, and its antenna for echoes"
+            )
 
     def _other_intersection(self, fix: Estimate) -> Estimate | None:
         """The second position of a model that does not report one, for a ground wave."""
-        assert self._places is not None, "times of arrival come with positions"
-        other = second_position(*fix[:3], self._places)
-        covariance = None if other is None else covariance_at(other, *fix[:3], self._places)
+        places = np.array(self._places)
+        other = second_position(*fix[:3], places)
+        covariance = None if other is None else covariance_at(other, *fix[:3], places)
         return None if other is None or covariance is None else Estimate(*other, covariance, None)
 
-    def _per_receiver(self, output: str | None) -> NDArray[np.generic] | None:
-        return None if output is None else self._row[output].reshape(-1)[self._occupied]
+    def _per_receiver(self, output: str | None) -> list[float] | None:
+        return None if output is None else list(self._row[output].take(self._occupied).tolist())
 
-    def _names(self, chosen: NDArray[np.bool_]) -> str:
-        return ", ".join(one["id"] for one, is_chosen in zip(self._described, chosen, strict=True) if is_chosen)
+    def _names(self, chosen: Iterable[bool]) -> str:
+        return ", ".join(one.id for one in compress(self._receivers, chosen))
 
 
-@lru_cache(maxsize=256)
-def _described(receivers: tuple[Receiver, ...], channels: tuple[int, ...]) -> tuple[list[Members], NDArray[np.float64]]:
-    """Id and geolocation of the receivers in use, and their latitudes and longitudes (n, 2). Shared: do not change."""
-    used = [receivers[channel] for channel in channels if channel >= 0] if receivers else []
-    described = [{"id": one.id, "geolocation": one.geolocation.model_dump()} for one in used]
-    return described, np.array([one.geolocation.coordinates[1::-1] for one in used]).reshape(-1, 2)
+def _rounded(value: float) -> float | None:
+    """To three decimals: picoseconds, millihertz or millimetres. None if it was not measured."""
+    return round(value * 1e3) / 1e3 if math.isfinite(value) else None
 
 
 def _second_members(second: Estimate, confidences: Sequence[float]) -> Members:
@@ -297,6 +347,6 @@ def _value(check: Check, row: Row, values: Mapping[str, float | None]) -> float 
     if check.value is not None:
         return values[check.value]
     if check.statistics is not None:
-        return float(row[UNFAMILIARITY].reshape(-1)[0])
-    value = float(np.asarray(row[check.output or ""], np.float64).reshape(-1)[0])
-    return value if np.isfinite(value) and value >= 0 else None
+        return float(row[UNFAMILIARITY].item(0))
+    value = float(row[check.output or ""].item(0))
+    return value if math.isfinite(value) and value >= 0 else None

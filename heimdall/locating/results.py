@@ -4,10 +4,7 @@ import math
 import time
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
-from functools import lru_cache
-from typing import Any, Final
-
-import orjson
+from typing import Final
 
 from heimdall.geo.ellipse import ErrorEllipse, PrincipalAxes, ellipse_members, error_ellipses, principal_axes
 from heimdall.geo.geojson import FixIdentity, feature_collections
@@ -15,12 +12,11 @@ from heimdall.job_errors import JobError
 from heimdall.jobs.records import record
 from heimdall.locating.confidence import default_confidences
 from heimdall.locating.fixes import JobIdentity, JobSpec, LocatedSample
+from heimdall.locating.members import Members, encode_members
+from heimdall.locating.receivers import receiver_json
 from heimdall.wire.geo import Receiver
 from heimdall.wire.job import JobHeaders
 from heimdall.wire.time import format_datetime_ns, parse_datetime_ns
-
-Members = dict[str, Any]
-"""Members of a JSON object. They may contain arrays."""
 
 STEPS: Final = ("queue", "decode", "features", "inference", "geometry")
 """The steps that a result times."""
@@ -93,13 +89,18 @@ def result_members(jobs: Sequence[LocatedJob], stale_after_s: float) -> list[Mem
 
 def encode_result(members: Members, step_s: Sequence[float], total_s: float) -> bytes:
     """The JSON of a result, given the seconds of each of `STEPS` and of the whole job."""
+    add_timings(members, step_s, total_s)
+    return encode_members(members)
+
+
+def add_timings(members: Members, step_s: Sequence[float], total_s: float) -> None:
+    """Complete the members of a result; the arguments are those of `encode_result`."""
     timings = {step: round(1e7 * seconds) / 1e4 for step, seconds in zip(_TIMINGS, (*step_s, total_s), strict=True)}
     if "predictions" in members:
         members["total_time_ms"] = timings["total"]
         members["samples_per_second"] = len(members["predictions"]) / max(timings["total"] / 1000, 1e-9)
     members["inference_time_ms"] = timings["inference"]
     members["timings_ms"] = timings
-    return orjson.dumps(members, option=orjson.OPT_SERIALIZE_NUMPY)
 
 
 def sample_at_fault(job: JobSpec, samples: Sequence[LocatedSample | JobError], error: JobError) -> int | None:
@@ -184,16 +185,8 @@ def _fix(
     return members
 
 
-@lru_cache(maxsize=256)
-def _receivers(named: tuple[Receiver, ...], channels: tuple[int, ...]) -> orjson.Fragment:
-    """The receivers that were used. Cached, because most jobs of a network have the same ones."""
-    used = [
-        {
-            "id": named[channel].id,
-            "geolocation": {"type": "Point", "coordinates": named[channel].geolocation.coordinates},
-        }
-        if named
-        else {"id": f"channel {channel}", "geolocation": None}
-        for channel in channels
-    ]
-    return orjson.Fragment(orjson.dumps(used))
+def _receivers(named: tuple[Receiver, ...], channels: tuple[int, ...]) -> list[Members]:
+    """The receivers that were used."""
+    if named:
+        return [receiver_json(named[channel]) for channel in channels]
+    return [{"id": f"channel {channel}", "geolocation": None} for channel in channels]

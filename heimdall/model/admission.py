@@ -175,7 +175,8 @@ class Admission:
         if timing is not None and timing.time_sigma_ns is None and receiver.time_sigma_ns is None:
             raise ReceiverMismatch(
                 f"{where} states no time_sigma_ns; the model uses times of arrival, and needs each receiver's "
-                "(the option `--time-sigma 100ns` suits clocks that GNSS sets)"
+                "(`--time-sigma 100ns` suits SDRs and ADS-B receivers on GNSS; LoRa gateways need about 3us, and UWB "
+                "anchors 0.2ns)"
             )
         for bound in self._contract.inputs.values():
             known = bound.known if isinstance(bound, ReceiverIdsInput) else None

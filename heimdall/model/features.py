@@ -27,9 +27,10 @@ from heimdall.model.contract.inputs import (
     ReceiverMaskInput,
     ReceiverPositionsInput,
 )
-from heimdall.model.measures import Measures
-from heimdall.model.receiver_columns import ItemArrivals, ReceiverColumns
+from heimdall.model.measures import ARRIVAL_FIGURES, ARRIVALS, HEARD, Measures
+from heimdall.model.receiver_columns import GroupArrivals, ReceiverColumns
 from heimdall.model.receiver_rows import Item, ItemGroup, ReceiverRows, RowAssigner
+from heimdall.model.stated_arrivals import STATED_DELAY
 
 Tensors = dict[str, NDArray[np.generic]]
 
@@ -110,7 +111,13 @@ class FeaturePlan:
                 _repeat(target, group.rows)
             if target.dtype.kind == "f" and not np.isfinite(target).all():
                 raise NonFiniteIq(f"the features of input {name} overflow: samples lie far beyond full scale (±1)")
-        self._measures.fill(tensors, first, group, timed)
+        if timed is None or timed.measured is not None:
+            self._measures.fill(tensors, first, group, timed.measured if timed else None)
+        else:
+            # Stamps have no measures but these.
+            filled = slice(first, first + len(items))
+            tensors[HEARD][filled, group.rows] = timed.columns["arrival_heard"]
+            tensors[ARRIVALS][filled, ARRIVAL_FIGURES.index("arrival_ns"), group.rows] = timed.columns[STATED_DELAY]
 
     def feed(self, tensors: Tensors) -> Tensors:
         """Return the graph's inputs in the graph's axis order."""
@@ -126,7 +133,7 @@ class FeaturePlan:
             return tensor
         return np.ascontiguousarray(tensor.transpose(ordered))
 
-    def _write(self, name: str, target: NDArray[Any], group: ItemGroup, timed: list[ItemArrivals] | None) -> None:
+    def _write(self, name: str, target: NDArray[Any], group: ItemGroup, timed: GroupArrivals | None) -> None:
         """Compute one input's features into the rows (B, receiver, …) of the items."""
         rows = group.rows
         match self._contract.inputs[name]:
@@ -145,9 +152,7 @@ class FeaturePlan:
             case ReceiverIdsInput() as bound:
                 target[:, rows] = [_identities(bound, item, rows, group.channels) for item in group.items]
             case ReceiverFeaturesInput() | ReceiverPositionsInput():
-                known = [one.columns for one in timed] if timed else [{} for _ in group.items]
-                for row, item, iq, values in zip(target, group.items, group.samples, known, strict=True):
-                    row[rows] = self._columns.compute(name, item, iq, values)
+                target[:, rows] = self._columns.compute(name, group, timed.columns if timed else {})
 
     def _layout_of(self, n_samples: int) -> list[tuple[str, tuple[int, ...], float | bool, str]]:
         """Name, item shape, fill value and dtype of each tensor."""

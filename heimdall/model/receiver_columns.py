@@ -2,7 +2,6 @@
 
 import math
 from collections.abc import Mapping, Sequence
-from functools import lru_cache
 from typing import Final, NamedTuple
 
 import numpy as np
@@ -10,15 +9,13 @@ from numpy.typing import NDArray
 
 from heimdall.dsp.receiver_features import ReceiverFeatures, receiver_features
 from heimdall.geo.wgs84 import wgs84_to_enu
-from heimdall.jobs.recording import IqCapture, StatedArrivals
-from heimdall.model.arrival_columns import ArrivalMeasurement, Columns, TimingJob, clock_sigma_ns, measure_arrivals
+from heimdall.jobs.recording import IqCapture
+from heimdall.model.arrival_columns import ArrivalMeasurement, Columns, TimingJob, measure_arrivals
 from heimdall.model.contract.document import ModelContract
 from heimdall.model.contract.inputs import Column
-from heimdall.model.contract.timing import Timing
 from heimdall.model.propagation import path_prior
-from heimdall.model.receiver_rows import Item, ItemGroup, ReceiverRows
-from heimdall.wire.geo import Receiver
-from heimdall.wire.transmitter import Transmitter
+from heimdall.model.receiver_rows import Item, ItemGroup
+from heimdall.model.stated_arrivals import stated_columns
 
 _DB_PER_KILO: Final = 30.0
 
@@ -30,8 +27,15 @@ class ItemArrivals(NamedTuple):
     measurement: ArrivalMeasurement | None
 
 
+class GroupArrivals(NamedTuple):
+    """The same columns (B, R) for all items of a group, and each item's; None if the jobs state them."""
+
+    columns: Columns
+    measured: list[ItemArrivals] | None
+
+
 class ReceiverColumns:
-    """Computes the columns of an item's receivers.
+    """Computes the columns of the receivers of a group's items, all at once.
 
     Args:
         contract: the model's.
@@ -47,75 +51,80 @@ class ReceiverColumns:
             for name, bound in contract.inputs.items()
             if (columns := getattr(bound, "columns", None))
         }
-        self._from_metadata = lru_cache(maxsize=256)(self._metadata_columns)
-        """Most jobs of a network have the same."""
 
     def measure(self, capture: IqCapture) -> ReceiverFeatures:
         """Measure the signal of every channel."""
         return receiver_features(capture.samples, self._rate(capture), self._spec)
 
-    def arrivals(self, group: ItemGroup) -> list[ItemArrivals]:
+    def arrivals(self, group: ItemGroup) -> GroupArrivals:
         """Measure the times of arrival of each item, or take those that it states."""
         timing, channels = self._contract.timing, group.channels.tolist()
         assert timing is not None, "the contract has it where a column needs it"
         captures = [item.capture for item in group.items]
-        stated = [_stated(one.arrivals, one.receivers, channels, timing) for one in captures if one.arrivals]
-        if stated:  # Items of one group have the same number of samples: all have IQ, or none.
-            return [ItemArrivals(columns, None) for columns in stated]
+        if captures[0].arrivals is not None:
+            return GroupArrivals(stated_columns(captures, channels, timing), None)
         jobs = [
             TimingJob(
                 iq, self._rate(one), [one.receivers[c] for c in channels], one.center_frequency_hz, one.transmitter
             )
             for one, iq in zip(captures, group.samples, strict=True)
         ]
-        return [ItemArrivals(found.columns, found) for found in measure_arrivals(jobs, timing)]
+        measured = measure_arrivals(jobs, timing)
+        columns = {name: np.array([one.columns[name] for one in measured]) for name in measured[0].columns}
+        return GroupArrivals(columns, [ItemArrivals(one.columns, one) for one in measured])
 
-    def compute(self, name: str, item: Item, samples: NDArray[np.complex64], timed: Columns) -> NDArray[np.float64]:
-        """Compute an input's columns for an item, (R, columns).
+    def compute(self, name: str, group: ItemGroup, timed: Columns) -> NDArray[np.float64]:
+        """Compute an input's columns for the items of a group, (B, R, columns).
 
         Args:
             name: of the input.
-            item: the capture with its rows.
-            samples: the capture's, (R, N), in the order of the rows.
-            timed: the item's columns from `arrivals`, if the contract needs them.
+            group: the captures with their rows.
+            timed: the columns from `arrivals`, if the contract needs them.
         """
-        capture, scaling = item.capture, self._inputs[name]
-        known = self._from_metadata(capture.receivers, item.rows, capture.center_frequency_hz, capture.transmitter)
-        values = timed | known
+        scaling = self._inputs[name]
+        values = timed | self._metadata_columns(group)
         if not scaling.names <= values.keys():
-            measured = item.measured or receiver_features(samples, self._rate(capture), self._spec)
-            # The formulas expect watts, but with the level dBm the samples are in milliwatts.
-            too_much_db = _DB_PER_KILO if self._contract.level == "dbm" else 0.0
-            values |= {
-                "snr_db": measured.snr_db,
-                "psd_dbm_hz": measured.psd_dbm_hz - too_much_db,
-                "freq_offset_hz": measured.freq_offset_hz,
-                "rssi_dbm": measured.power_dbm - too_much_db,
-            }
-        return scaling(values)
+            values |= self._signal_columns(group)
+        return scaling(values, (len(group.items), len(group.rows)))
 
-    def _metadata_columns(
-        self,
-        receivers: tuple[Receiver, ...],
-        rows: ReceiverRows,
-        frequency_hz: float | None,
-        transmitter: Transmitter | None,
-    ) -> Columns:
-        """The columns that do not depend on the samples."""
-        places = [receivers[channel].geolocation for channel in rows.occupied[1]]
-        latitude = np.array([place.latitude for place in places])
-        longitude = np.array([place.longitude for place in places])
-        values = {"lat": latitude, "lon": longitude, "alt": np.array([place.altitude_m for place in places])}
-        common = {"center_frequency": frequency_hz or 0.0}
+    def _signal_columns(self, group: ItemGroup) -> Columns:
+        measured = [
+            item.measured or receiver_features(samples, self._rate(item.capture), self._spec)
+            for item, samples in zip(group.items, group.samples, strict=True)
+        ]
+        # The formulas expect watts, but with the level dBm the samples are in milliwatts.
+        too_much_db = _DB_PER_KILO if self._contract.level == "dbm" else 0.0
+        return {
+            "snr_db": np.array([one.snr_db for one in measured]),
+            "psd_dbm_hz": np.array([one.psd_dbm_hz for one in measured]) - too_much_db,
+            "freq_offset_hz": np.array([one.freq_offset_hz for one in measured]),
+            "rssi_dbm": np.array([one.power_dbm for one in measured]) - too_much_db,
+        }
+
+    def _metadata_columns(self, group: ItemGroup) -> Columns:
+        """The columns that do not depend on the samples: (B, R), or (B, 1) if an item's receivers share a value."""
+        channels, items = group.channels.tolist(), group.items
+        # A point without an altitude gets 0.
+        places = [[(*item.capture.receivers[c].geolocation.coordinates, 0.0)[:3] for c in channels] for item in items]
+        longitude, latitude, altitude = np.array(places).transpose(2, 0, 1)
+        common = [self._common_columns(item) for item in items]
+        shared = np.array([list(one.values()) for one in common]).T[:, :, np.newaxis]
+        values = {"lat": latitude, "lon": longitude, "alt": altitude} | dict(zip(common[0], shared, strict=True))
+        if items[0].rows.origin is None:
+            return values
+        origin = np.array([item.rows.origin for item in items]).T[:, :, np.newaxis]
+        return values | self._relative(latitude, longitude, origin)
+
+    def _common_columns(self, item: Item) -> dict[str, float]:
+        job = item.capture
+        common = {"center_frequency": job.center_frequency_hz or 0.0}
         if self._needs_path:
-            common |= path_prior(
-                receivers, rows.channels, frequency_hz, transmitter, self._contract.transmitter
-            ).columns
-        values |= {name: np.full(len(places), value) for name, value in common.items()}
-        return values if rows.origin is None else values | self._relative(latitude, longitude, rows.origin)
+            stated = (job.transmitter, self._contract.transmitter)
+            common |= path_prior(job.receivers, item.rows.channels, job.center_frequency_hz, *stated).columns
+        return common
 
     def _relative(
-        self, latitude: NDArray[np.float64], longitude: NDArray[np.float64], origin: tuple[float, float]
+        self, latitude: NDArray[np.float64], longitude: NDArray[np.float64], origin: NDArray[np.float64]
     ) -> Columns:
         values = {"delta_lat": latitude - origin[0], "delta_lon": (longitude - origin[1] + 180.0) % 360.0 - 180.0}
         if flat := self._contract.position.metres_per_degree:
@@ -141,8 +150,10 @@ class _Scaling:
         limits = np.array([column.clip or (-math.inf, math.inf) for column in columns]).T
         self._limits = limits if any(column.clip for column in columns) else None
 
-    def __call__(self, values: Mapping[str, NDArray[np.floating]]) -> NDArray[np.float64]:
-        stacked = np.array([_value(column, values) for column in self._columns], np.float64).T
+    def __call__(self, values: Mapping[str, NDArray[np.floating]], shape: tuple[int, int]) -> NDArray[np.float64]:
+        stacked = np.empty((*shape, len(self._columns)))
+        for index, column in enumerate(self._columns):
+            stacked[:, :, index] = _value(column, values)
         scaled: NDArray[np.float64] = (stacked - self._offset) / self._scale
         return scaled if self._limits is None else np.clip(scaled, *self._limits)
 
@@ -153,15 +164,3 @@ def _value(column: Column, values: Mapping[str, NDArray[np.floating]]) -> NDArra
     if column.bandwidth_hz is not None:
         return np.asarray(values[column.name], np.float64) - 10.0 * math.log10(column.bandwidth_hz)
     return values[column.name]
-
-
-def _stated(arrivals: StatedArrivals, receivers: Sequence[Receiver], channels: list[int], timing: Timing) -> Columns:
-    """The columns of a job of time stamps: every receiver hears, and no echo is known."""
-    delay_ns = np.array([arrivals.delay_ns[c] - (receivers[c].time_error_ns or 0.0) for c in channels])
-    return {
-        "arrival_ns": delay_ns - delay_ns.mean(),
-        "arrival_sigma_ns": np.array([arrivals.sigma_ns[c] for c in channels]),
-        "arrival_tilt_ns": np.zeros(len(channels)),
-        "arrival_heard": np.ones(len(channels)),
-        "time_sigma_ns": np.array([clock_sigma_ns(receivers[c], timing) for c in channels]),
-    }

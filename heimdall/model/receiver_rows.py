@@ -101,11 +101,12 @@ class RowAssigner:
                 channels[self._rows[receiver.id]] = channel
             return self._with_signals(channels, (), receivers, range(n_channels), silent)
         kept = list(range(n_channels))
+        ignored: tuple[tuple[str, str], ...] = ()
         if n_channels > capacity:
             kept = sorted(np.argsort(-powers(), kind="stable")[:capacity].tolist())
-        dropped = sorted(set(range(n_channels)) - set(kept))
-        reason = f"the model takes {capacity} receivers: the strongest were kept"
-        ignored = tuple((receivers[c].id if receivers else f"channel {c}", reason) for c in dropped)
+            dropped = sorted(set(range(n_channels)) - set(kept))
+            reason = f"the model takes {capacity} receivers: the strongest were kept"
+            ignored = tuple((receivers[c].id if receivers else f"channel {c}", reason) for c in dropped)
         return self._with_signals(kept + [-1] * (capacity - len(kept)), ignored, receivers, kept, silent)
 
     def restore(
@@ -156,10 +157,9 @@ def slot_rows(contract: ModelContract) -> dict[str, int]:
 
 def centroid(places: Sequence[Point]) -> tuple[float, float]:
     """Mean latitude and longitude, degrees. Longitudes are taken relative to the first, to be correct near ±180°."""
-    first = places[0].longitude
-    offsets = [(place.longitude - first + 180.0) % 360.0 - 180.0 for place in places]
-    longitude = (first + float(np.mean(offsets)) + 180.0) % 360.0 - 180.0
-    return float(np.mean([place.latitude for place in places])), longitude
+    first, count = places[0].longitude, len(places)
+    east = sum([(place.coordinates[0] - first + 180.0) % 360.0 - 180.0 for place in places]) / count
+    return sum([place.coordinates[1] for place in places]) / count, (first + east + 180.0) % 360.0 - 180.0
 
 
 def _never_needed() -> NDArray[np.float64]:

@@ -43,6 +43,17 @@ class Backend:
         """Whether jobs are located in this process."""
         return self.local or self.model is not None
 
+    def locator(self) -> Locator:
+        """Load the model.
+
+        Raises:
+            CaptureError: it cannot be used.
+        """
+        try:
+            return Locator(self.model)
+        except ModelRejected as error:
+            raise CaptureError(f"{'the built-in model' if self.model is None else '--model'} {error}") from None
+
     @asynccontextmanager
     async def open(self, timeout: float, progress: Callable[[float], None] | None = None) -> AsyncIterator[Requester]:
         """Load the model, or connect within `timeout` seconds. `progress` gets the done part of a local job.
@@ -52,11 +63,7 @@ class Backend:
             BrokerUnreachable: no connection.
         """
         if self.is_local:
-            try:
-                locator = Locator(self.model)
-            except ModelRejected as error:
-                raise CaptureError(f"--model {self.model}: {error}") from None
-            yield _InProcess(locator, progress)
+            yield _InProcess(self.locator(), progress)
             return
         from heimdall.client import HeimdallClient  # noqa: PLC0415 - a local command starts sooner without it
 

@@ -4,12 +4,11 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any
 
-import orjson
-
 from heimdall.capture import Capture
 from heimdall.errors import HeimdallError
+from heimdall.locating.members import Members, encode_members, parse_members
 from heimdall.wire.job import Arrivals
-from heimdall.wire.result import IgnoredReceiver, JobResult, LocalizationResult
+from heimdall.wire.result import IgnoredReceiver, JobResult
 
 
 @dataclass(slots=True)
@@ -20,6 +19,7 @@ class Job:
         name: of the file or the transmission.
         ignored: receivers that the reader has left out; they are added to the result.
         source: names the transmitter, for tracks.
+        start_s: time of the files before the capture's first sample.
     """
 
     name: str
@@ -27,6 +27,7 @@ class Job:
     job_id: str | None = None
     ignored: tuple[IgnoredReceiver, ...] = ()
     source: str | None = None
+    start_s: float = 0.0
 
 
 class Outcome:
@@ -40,7 +41,7 @@ class Outcome:
 
     __slots__ = ("_answer", "_members", "error", "job")
 
-    def __init__(self, job: Job, answer: JobResult | HeimdallError | dict[str, Any]) -> None:
+    def __init__(self, job: Job, answer: JobResult | HeimdallError | Members) -> None:
         self.job = job
         self.error = answer if isinstance(answer, HeimdallError) else None
         self._answer = answer
@@ -50,7 +51,7 @@ class Outcome:
     def result(self) -> JobResult | HeimdallError:
         """The result, or the error."""
         if isinstance(self._answer, dict):
-            self._answer, self._members = LocalizationResult.model_validate_json(self.json()), None
+            self._answer, self._members = parse_members(self._answer), None
         return self._answer
 
     @property
@@ -63,4 +64,4 @@ class Outcome:
 
     def json(self, more: Mapping[str, Any] | None = None) -> bytes:
         """The JSON of a result, with `more` members if they are given."""
-        return orjson.dumps({**self.members, **more} if more else self.members, option=orjson.OPT_SERIALIZE_NUMPY)
+        return encode_members({**self.members, **more} if more else self.members)

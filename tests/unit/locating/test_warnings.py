@@ -106,7 +106,7 @@ def test_without_a_culprit_the_ellipse_is_widened(count, late_m):
     """Four receivers cannot tell who is at fault, and leaving out one of many wrong ones does not help."""
     layout = Layout.random(np.random.default_rng(2), count, 60e3)
     good, bad = (builtin().request(layout.arrivals(layout.ground_m() + late)) for late in (0, late_m))
-    assert (bad.flags, bad.warnings, bad.receivers_ignored) == (["inconsistent"], [], [])
+    assert (bad.flags, list(warnings(bad)), bad.receivers_ignored) == (["inconsistent"], ["inconsistent"], [])
     assert bad.ellipse.semi_major_m > 5 * good.ellipse.semi_major_m
 
 

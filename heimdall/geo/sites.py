@@ -1,0 +1,60 @@
+"""Distances between receivers, and which of them share a site. Pure.
+
+These run for every job, on a handful of points, so they use Python's floats: each call of numpy would take longer.
+"""
+
+import math
+from collections.abc import Sequence
+from functools import lru_cache
+from itertools import combinations, starmap
+from typing import Final
+
+from heimdall.geo.paths import SPEED_IN_AIR_M_S, earth_centred_m
+from heimdall.wire.geo import Receiver
+
+_M_PER_NS: Final = SPEED_IN_AIR_M_S / 1e9
+_SITE_SHARE: Final = 1e-3
+"""Of the longest baseline. Receivers this close add a line of position a thousand times less sharp than the others."""
+_SITE_SIGMAS: Final = 1 / 3
+"""Receivers are also at one site if a signal crosses the gap within this share of their clocks' sigma…"""
+_LARGEST_SITE_M: Final = 30.0
+"""…unless the gap is wider than a roof: then the clocks are at fault, and the ellipse says so."""
+
+
+def separations_m(receivers: Sequence[Receiver]) -> list[float]:
+    """The straight distance of each pair of receivers, in the order of `itertools.combinations`."""
+    return list(starmap(math.dist, combinations([_point_m(one.geolocation.coordinates) for one in receivers], 2)))
+
+
+def shared_sites(receivers: Sequence[Receiver], apart_m: Sequence[float] | None = None) -> list[list[int]]:
+    """The indices of the receivers at each site that has more than one. `apart_m` are their `separations_m`."""
+    apart_m = separations_m(receivers) if apart_m is None else apart_m
+    near_m = _SITE_SHARE * max(apart_m, default=0.0)
+    if min(apart_m, default=math.inf) > max(near_m, _LARGEST_SITE_M):
+        return []
+    site = list(range(len(receivers)))
+    for (a, b), gap_m in zip(combinations(range(len(receivers)), 2), apart_m, strict=True):
+        sigma_ns = math.hypot(receivers[a].time_sigma_ns or 0.0, receivers[b].time_sigma_ns or 0.0)
+        # Each joins the first receiver of a site only, so that a long row of close receivers is not one site.
+        is_free = site[a] == a and site[b] == b
+        if is_free and gap_m <= max(near_m, min(_SITE_SIGMAS * sigma_ns * _M_PER_NS, _LARGEST_SITE_M)):
+            site[b] = a
+    members = ([index for index, own in enumerate(site) if own == first] for first in dict.fromkeys(site))
+    return [indices for indices in members if len(indices) > 1]
+
+
+def count_sites(count: int, shared: Sequence[Sequence[int]]) -> int:
+    """The number of sites of so many receivers, given their `shared_sites`."""
+    return count - sum(len(site) - 1 for site in shared)
+
+
+def describe_sites(receivers: Sequence[Receiver], shared: Sequence[Sequence[int]]) -> str:
+    """The `shared_sites` in words."""
+    groups = (", ".join(receivers[index].id for index in site) for site in shared)
+    return "; ".join(f"{names} are at the same site, and count as one" for names in groups)
+
+
+@lru_cache(maxsize=4096)
+def _point_m(coordinates: tuple[float, ...]) -> tuple[float, ...]:
+    longitude, latitude, *height = coordinates
+    return tuple(earth_centred_m(latitude, longitude, *height).tolist())

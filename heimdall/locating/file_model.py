@@ -1,0 +1,161 @@
+"""Answer jobs in the calling thread, with the steps that the worker applies to a micro-batch."""
+
+import time
+from collections.abc import Callable, Iterator, Sequence
+from itertools import groupby
+from pathlib import Path
+from typing import Final
+
+from blake3 import blake3
+
+from heimdall.capture import Capture
+from heimdall.dsp.progress import reporting_progress
+from heimdall.errors import LocalizationError, ModelRejected
+from heimdall.job_errors import InferenceFailed, JobError
+from heimdall.jobs.digests import input_digest
+from heimdall.jobs.reading import read_arrivals_job
+from heimdall.jobs.recording import JobDataset
+from heimdall.locating.captures import read_capture
+from heimdall.locating.fixes import JobSpec, LocatedSample, read_fixes
+from heimdall.locating.loading import check_golden, file_digest, load_model
+from heimdall.locating.members import Members
+from heimdall.locating.results import (
+    STALE_AFTER_S,
+    LocatedJob,
+    add_timings,
+    fatal_error,
+    problem_members,
+    result_members,
+    sample_at_fault,
+)
+from heimdall.locating.runs import Run, Sample, StepTimes, samples_of
+from heimdall.model.session import SessionOptions
+from heimdall.wire.job import JSON_CONTENT_TYPE, Arrivals, JobHeaders
+from heimdall.wire.problems import Problem
+
+Progress = Callable[[float], None]
+LocalJob = tuple[Capture | Arrivals, str]
+"""What to locate, and the id of its result."""
+Located = dict[Sample, LocatedSample | JobError]
+
+_LOCAL: Final = "local"
+_RUN_SIZE: Final = 256
+"""Jobs of time stamps in one ONNX run: enough to spread its fixed cost, few enough to stay in the processor's cache."""
+
+
+class FileModel:
+    """A model file that has reproduced its golden vectors.
+
+    Raises:
+        ModelRejected: the message names the file, and what is wrong with it.
+    """
+
+    def __init__(self, path: Path) -> None:
+        try:
+            self.reference = {"name": path.stem, "version": _LOCAL, "digest": file_digest(path), "alias": _LOCAL}
+            self.model, _ = load_model(path, SessionOptions())
+            check_golden(self.model)
+        except OSError as error:
+            raise ModelRejected(f"{error.filename or path}: {error.strerror}") from None
+        except ModelRejected as error:
+            raise ModelRejected(f"{path}: {error.reason}") from None
+
+    def answer(
+        self, jobs: Sequence[LocalJob], headers: JobHeaders, progress: Progress | None = None
+    ) -> list[Members | LocalizationError]:
+        """For each job, the members of its result's JSON, or the error with the problem that a worker would send."""
+        started = time.monotonic()
+        admitted = [self._admit(job, headers) for job in jobs]
+        samples = [sample for one in admitted if isinstance(one, list) for sample in one]
+        located = self._locate_all(samples, progress or (lambda _: None))
+        outcomes = [self._outcome(one, located) if isinstance(one, list) else one for one in admitted]
+        drawing = time.perf_counter()
+        results = result_members([one for one in outcomes if isinstance(one, LocatedJob)], STALE_AFTER_S)
+        geometry_s, total_s = (time.perf_counter() - drawing) / max(len(results), 1), time.monotonic() - started
+        answers: list[Members | LocalizationError] = []
+        written = iter(results)
+        for of_job, outcome in zip(admitted, outcomes, strict=True):
+            if isinstance(outcome, LocalizationError):
+                answers.append(outcome)
+                continue
+            assert isinstance(of_job, list)
+            times, members = of_job[0].times, next(written)
+            times.geometry = geometry_s
+            add_timings(members, times.seconds, total_s)
+            answers.append(members)
+        return answers
+
+    def _admit(self, job: LocalJob, headers: JobHeaders) -> list[Sample] | LocalizationError:
+        """The samples of a job that the model accepts."""
+        content, job_id = job
+        try:
+            recording, digest = read_capture(content) if isinstance(content, Capture) else _read_arrivals(content)
+        except JobError as error:
+            return _refusal(error.problem(job_id) | {"session_id": headers.session_id})
+        spec = JobSpec.of(job_id, recording, headers, digest, None)
+        try:
+            self.model.admission.check(recording)
+        except JobError as error:
+            return _refusal(problem_members(error, spec.identity))
+        return samples_of(spec, StepTimes())
+
+    def _outcome(self, samples: Sequence[Sample], located: Located) -> LocatedJob | LocalizationError:
+        spec, fixes = samples[0].job, [located[sample] for sample in samples]
+        if (fatal := fatal_error(fixes, spec.headers)) is not None:
+            return _refusal(problem_members(fatal, spec.identity, sample_at_fault(spec, fixes, fatal)))
+        return LocatedJob(spec, self.reference, fixes)
+
+    def _locate_all(self, samples: Sequence[Sample], progress: Progress) -> Located:
+        located: Located = {}
+        for together in self._runs(samples):
+            with reporting_progress(lambda fraction: progress((len(located) + fraction) / len(samples))):
+                located.update(self._locate(together))
+            progress(len(located) / len(samples))
+        return located
+
+    def _runs(self, samples: Sequence[Sample]) -> Iterator[Sequence[Sample]]:
+        """Time stamps run together, sorted so that jobs with equally many are adjacent. IQ, being large, runs alone."""
+        for has_iq, alike in groupby(sorted(samples, key=_layout), key=lambda sample: sample.length > 0):
+            some, size = list(alike), 1 if has_iq else self.model.contract.limited(_RUN_SIZE)
+            yield from (some[first : first + size] for first in range(0, len(some), size))
+
+    def _locate(self, samples: Sequence[Sample]) -> Located:
+        run = Run.allocate(self.model, samples)
+        run.fill(range(len(samples)))
+        located: Located = {}
+        for sample, failure in run.errors.items():
+            if not isinstance(failure, JobError):
+                raise failure
+            located[sample] = failure
+        return located | self._compute(run.without_errors()) if run.decoded else located
+
+    def _compute(self, run: Run) -> Located:
+        started = time.perf_counter()
+        try:
+            outputs = run.compute()
+        except RuntimeError as error:
+            if len(run.samples) == 1:
+                return {run.samples[0]: InferenceFailed(str(error))}
+            singly = (self._compute(run.part([row])) for row in range(len(run.samples)))  # Find the one at fault.
+            return {sample: fix for one in singly for sample, fix in one.items()}
+        took_s = time.perf_counter() - started
+        for sample in run.samples:
+            sample.times.inference += took_s
+        try:
+            fixes = read_fixes(self.model, list(zip([one.job for one in run.samples], outputs, strict=True)))
+        except ValueError as error:  # A worker finds this out in its warm-up.
+            raise ModelRejected(f"the model's outputs do not match its contract: {error}") from error
+        return dict(zip(run.samples, fixes, strict=True))
+
+
+def _layout(sample: Sample) -> tuple[bool, int]:
+    return sample.length > 0, sample.job.recording.channels
+
+
+def _refusal(problem: dict[str, object]) -> LocalizationError:
+    return LocalizationError(Problem.model_validate(problem))
+
+
+def _read_arrivals(job: Arrivals) -> tuple[JobDataset, str]:
+    body = job.model_dump_json(exclude_none=True).encode()
+    return read_arrivals_job(job, body), input_digest(None, JSON_CONTENT_TYPE, None, blake3(body).digest())

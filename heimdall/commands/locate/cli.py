@@ -15,6 +15,7 @@ from heimdall.commands.common.exits import ExitCode, command_app, exit_code_of, 
 from heimdall.commands.common.file_options import FileOptions
 from heimdall.commands.common.messages import progress_bar, showing_log, stderr
 from heimdall.commands.common.option_groups import grouped
+from heimdall.commands.locate.band import BandOptions, locate_transmitters
 from heimdall.commands.locate.jobs import Job, Outcome
 from heimdall.commands.locate.recordings import PartOptions, RecordingFiles
 from heimdall.commands.locate.report import OutputOptions, Report
@@ -50,6 +51,7 @@ def locate(  # noqa: PLR0913 - a command's options
     job_id: p.JobId = None,
     described: FileOptions,
     part: PartOptions,
+    band: BandOptions,
     output: OutputOptions,
 ) -> None:
     """Locate the transmitter. Files that several receivers recorded at the same time give one fix."""
@@ -57,13 +59,18 @@ def locate(  # noqa: PLR0913 - a command's options
     options: JobOptions = {"session_id": session, "confidence": confidence or None, "timeout": timeout}
     with reporting_errors(messages), showing_log(messages):
         _check_inputs(files or [], stamps)
+        band.check(has_recordings=bool(files))
         output.check()
         check_job_options(job_id, session, options["confidence"])
         run = _Run(backend, options, output, messages)
         if files:
-            limit_bytes = None if backend.is_local else JOB_BYTES
+            limit_bytes = None if backend.is_local or band.all_transmitters else JOB_BYTES
             reading, calibration = part.reading(described), Calibration.read(described.receivers)
-            run.recordings(RecordingFiles(files, reading, calibration, limit_bytes, part.ci16, job_id))
+            recordings = RecordingFiles(files, reading, calibration, limit_bytes, part.ci16, job_id)
+            if band.all_transmitters:
+                run.transmitters(recordings, band)
+            else:
+                run.recordings(recordings)
         else:
             run.transmissions(Transmissions(stamps, described, job_id))
     raise typer.Exit(run.exit_code)
@@ -99,6 +106,15 @@ class _Run:
             and self._codes == {ErrorCode.RECEIVER_MISMATCH}
         ):
             self._messages.print(_NO_RECEIVERS, soft_wrap=True)
+
+    def transmitters(self, recordings: RecordingFiles, band: BandOptions) -> None:
+        outcomes, summaries = locate_transmitters(recordings.read(), band, self._backend, self._options, self._messages)
+        report = Report(self._output, self._messages, of_table=False, count=len(outcomes))
+        report.add(outcomes)
+        report.finish()
+        for line in summaries:
+            self._messages.print(line, soft_wrap=True)
+        self.exit_code = max((exit_code_of(one.error) for one in outcomes if one.error), default=ExitCode.DONE)
 
     def transmissions(self, table: Transmissions) -> None:
         self._locate(table.batches(), table.count, None, of_table=True)

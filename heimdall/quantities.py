@@ -8,14 +8,14 @@ from typing import Final
 from heimdall.capture import receiver
 from heimdall.errors import CaptureError
 from heimdall.files.receivers import read_receivers
+from heimdall.geo.degrees import Axis, parse_degrees
+from heimdall.geo.local_frame import LocalFrame
 from heimdall.wire.geo import Point, Receiver
 
 _NUMBER: Final = re.compile(r"([+-]?(?:\d+\.?\d*|\.\d+)(?:[eE][+-]?\d+)?)\s*([kKMG]?)(?:Hz|S/s|s)?", re.ASCII)
 _PREFIX: Final = {"": 1, "k": 1e3, "K": 1e3, "M": 1e6, "G": 1e9}
 _DURATION: Final = re.compile(r"(\d+\.?\d*|\.\d+)\s*(ns|us|µs|ms|s)", re.ASCII)
 _NANOSECONDS: Final = {"ns": 1, "us": 1_000, "µs": 1_000, "ms": 1_000_000, "s": 1_000_000_000}
-_WITHOUT_ALTITUDE: Final = 2
-_WITH_ALTITUDE: Final = 3
 
 
 def parse_quantity(text: str, what: str) -> float:
@@ -81,24 +81,42 @@ def parse_receiver(text: str) -> Receiver:
     return receiver(name, latitude=latitude, longitude=longitude, altitude_m=altitude[0] if altitude else None)
 
 
-def parse_place(text: str, what: str) -> Point:
-    """Parse `LAT,LON[,ALT]`, the value of the option `what`. Raises the same errors as `parse_receiver`."""
-    form = f"{what} {text!r}: it must be LAT,LON or LAT,LON,ALT on Earth, such as 45.044,7.672,250"
-    latitude, longitude, *altitude = _coordinates(text, form)
+def parse_place(text: str, what: str, frame: LocalFrame | None = None) -> Point:
+    """Parse `LAT,LON[,ALT]`, the value of the option `what`; with a frame, `X,Y[,Z]` in its metres.
+
+    Raises the same errors as `parse_receiver`.
+    """
+    if frame is None:
+        form = f"{what} {text!r}: it must be LAT,LON or LAT,LON,ALT on Earth, such as 45.044,7.672,250"
+    else:
+        form = f"{what} {text!r}: it must be X,Y or X,Y,Z in the metres of the receivers' table, such as 2.5,4,1.2"
+    latitude, longitude, *altitude = _coordinates(text, form, frame)
     try:
         return Point.model_validate({"coordinates": [longitude, latitude, *altitude]})
     except ValueError:
         raise CaptureError(form) from None
 
 
-def _coordinates(text: str, form: str) -> list[float]:
+def _coordinates(text: str, form: str, frame: LocalFrame | None = None) -> list[float]:
+    """Latitude, longitude and, if it is given, the altitude."""
     try:
-        numbers = [float(part) for part in text.split(",")]
+        first, second, *altitude = text.split(",")
+        if frame is None:
+            place = _degrees(first, "latitude"), _degrees(second, "longitude")
+        else:
+            place = frame.degrees(float(first), float(second))
+        if len(altitude) <= 1:
+            return [*place, *map(float, altitude)]
     except ValueError:
         raise CaptureError(form) from None
-    if len(numbers) not in (_WITHOUT_ALTITUDE, _WITH_ALTITUDE):
-        raise CaptureError(form)
-    return numbers
+    raise CaptureError(form)
+
+
+def _degrees(text: str, axis: Axis) -> float:
+    try:
+        return float(text)
+    except ValueError:
+        return parse_degrees(text, axis)
 
 
 def given_receivers(rx: Sequence[str], file: Path | None) -> tuple[Receiver, ...]:

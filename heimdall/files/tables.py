@@ -7,19 +7,25 @@ import re
 import unicodedata
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
-from itertools import islice
+from itertools import chain, islice
 from pathlib import Path
-from typing import Final
+from typing import TYPE_CHECKING, Final, Self
 
 from heimdall.errors import CaptureError
-from heimdall.files.documents import decode_text, read_bytes
+from heimdall.files.documents import decode_text
 from heimdall.files.sidecars import is_file
+from heimdall.geo.degrees import Axis, parse_degrees
 from heimdall.wire.text import printable
+
+if TYPE_CHECKING:
+    from _csv import Reader
 
 logger = logging.getLogger(__name__)
 
+MAX_TABLE_BYTES: Final = 256 << 20
+"""A table is held in memory. Chosen so that the worst one, with millions of short rows, needs less than 4 GB."""
 _DELIMITERS: Final = ",;\t|"
-_HEADER_WITHIN: Final = 20
+HEADER_WITHIN: Final = 20
 """Rows searched for the header; a title may stand above it."""
 _BETWEEN_WORDS: Final = re.compile(r"[\W_]+")
 _NUMBER: Final = re.compile(r"[+-]?(?:\d+(?:[.,]\d*)?|[.,]\d+)(?:[eE][+-]?\d+)?", re.ASCII)
@@ -27,8 +33,34 @@ _THOUSANDS: Final = re.compile(r"[+-]?[1-9]\d{0,2}[.,]\d{3}", re.ASCII)
 _GROUPING_SPACE: Final = re.compile(r"(?<=\d)\s(?=\d{3}(?!\d))")
 _PIPES: Final[dict[Path, bytes]] = {}
 """A pipe can be read only once, but a table may have several readers."""
-_DEGREES: Final = ("latitude", "longitude")
+_DEGREES: Final[tuple[Axis, Axis]] = ("latitude", "longitude")
 _WORKBOOK: Final = (b"PK\x03\x04", b"\xd0\xcf\x11\xe0")
+_COMPRESSED: Final = (b"\x1f\x8b", b"\xfd7zXZ", b"\x28\xb5\x2f\xfd")
+"""The first bytes of gzip, xz and Zstandard."""
+_PIECE: Final = 1 << 20
+"""Bytes or characters that are handled at once."""
+_MICRO: Final = "\N{MICRO SIGN}".casefold()
+_UNITS: Final = {
+    **{unit: unit for unit in ("m", "km", "cm", "mm", "ft", "rad", "s", "ms", "us", "ns", "ps", "ticks", "ppm", "dbm")},
+    **dict.fromkeys(("metre", "metres", "meter", "meters"), "m"),
+    **dict.fromkeys(("deg", "degree", "degrees", "°", "°n", "°e", "degrees_north", "degrees_east"), "deg"),
+    "feet": "ft",
+    f"{_MICRO}s": "us",
+    "°w": "°W",
+    "°s": "°S",
+}
+"""What a row of units may hold, in lower case → the unit."""
+_SUBSTITUTES: Final = {
+    "name": ("name_callsign",),
+    "latitude": ("locator", "y_m"),
+    "longitude": ("locator", "x_m"),
+    "arrival_ns": ("arrival_us", "arrival_s", "arrival_ticks"),
+}
+"""A field that a header needs → the fields that may stand in for it."""
+_LONGEST_CELL: Final = 16 << 20
+"""A calibrated clock's history is a list in one cell."""
+
+csv.field_size_limit(max(csv.field_size_limit(), _LONGEST_CELL))  # The module has only this global setting.
 
 
 @dataclass(frozen=True, slots=True)
@@ -73,18 +105,92 @@ class TableRow:
         return {field: _number(cell, field, self.where) for field, cell in cells.items()}
 
 
-def read_text(path: Path, where: str) -> str:
+@dataclass(frozen=True, slots=True)
+class Header:
+    """The header of a table, by which its rows are read.
+
+    Attributes:
+        where: the file, for messages.
+        line: its number, from 1.
+        written: its cells.
+        fields: of each column, up to the last that has a name; None for a column that is not used.
+    """
+
+    where: str
+    line: int
+    written: list[str]
+    fields: list[str | None]
+    delimiter: str
+
+    @classmethod
+    def find(cls, lines: Iterable[str], where: str, columns: Mapping[str, str], needed: Sequence[str]) -> Self:
+        """Take lines up to the header. Columns that are not used are logged. See `read_table` for the arguments.
+
+        Raises:
+            CaptureError: there is no such header.
+        """
+        nearest: Collection[str] = ()
+        for number, line in enumerate(islice(lines, HEADER_WITHIN), 1):
+            for delimiter in _DELIMITERS:
+                cells = next(parsed(csv.reader([line], delimiter=delimiter, skipinitialspace=True), where), [])
+                fields = _fields(cells, columns)
+                found = [one for one in needed if not {one, *_SUBSTITUTES.get(one, ())}.isdisjoint(fields)]
+                if len(found) == len(needed):
+                    _log_ignored(cells, fields, where)
+                    width = max(index for index, cell in enumerate(cells, 1) if cell.strip())
+                    return cls(where, number, cells, fields[:width], delimiter)
+                nearest = max(nearest, found, key=len)
+        missing = f"; it has no {' and no '.join(one for one in needed if one not in nearest)}" if nearest else ""
+        names = f"{', '.join(needed[:-1])} and {needed[-1]}" if needed[1:] else needed[0]
+        raise CaptureError(f"{where}: it must be a table (CSV) whose header names the columns {names}{missing}")
+
+    def reader(self, lines: Iterable[str]) -> "Reader":
+        """Split lines into cells; see `parsed`."""
+        return csv.reader(lines, delimiter=self.delimiter, skipinitialspace=True)
+
+    def row(self, written: list[str], line: int) -> TableRow | None:
+        """The fields of a row; None if it is empty, repeats the header, or holds the columns' units.
+
+        Raises:
+            CaptureError: it has more cells than the header, or states a unit that its column does not have.
+        """
+        where, cells, width = f"{self.where}: line {line}", [cell.strip() for cell in written], len(self.fields)
+        if any(cells[width:]):
+            cause = (
+                "decimal commas: write 45.04" if self.delimiter == "," else f"a {self.delimiter!r} in a cell: quote it"
+            )
+            count = max(index for index, cell in enumerate(cells, 1) if cell)
+            raise CaptureError(f"{where}: the row has {count} cells for {width} columns, probably {cause}")
+        row = {field: cell for field, cell in zip(self.fields, cells, strict=False) if field and cell}
+        if not row or written == self.written or _holds_units(row, where):
+            return None
+        return TableRow(where, row, self.delimiter)
+
+
+def read_text(path: Path, where: str, if_too_large: str = "") -> str:
     """Read a table's file.
 
+    Args:
+        path: the file, or a pipe.
+        where: the file, for messages.
+        if_too_large: ends the message about a file above `MAX_TABLE_BYTES`.
+
     Raises:
-        CaptureError: it is unreadable, a workbook, or not Unicode.
+        CaptureError: it is unreadable, too large, a workbook, compressed, or not Unicode.
     """
-    data = _PIPES[path] if path in _PIPES else read_bytes(path, where)
+    data = _PIPES[path] if path in _PIPES else _read_within_limit(path, where, if_too_large)
     if not is_file(path):
         _PIPES[path] = data
-    if data.startswith(_WORKBOOK):
-        raise CaptureError(f"{where}: a workbook: save its sheet as CSV UTF-8")
+    refuse_binary(data, where)
     return unicodedata.normalize("NFC", decode_text(data, where))
+
+
+def refuse_binary(start: bytes, where: str) -> None:
+    """Raise CaptureError if a table starts like a workbook or a compressed file."""
+    if start.startswith(_WORKBOOK):
+        raise CaptureError(f"{where}: a workbook: save its sheet as CSV UTF-8")
+    if start.startswith(_COMPRESSED):
+        raise CaptureError(f"{where}: a compressed file: unpack it; a table may have {MAX_TABLE_BYTES >> 20} MiB")
 
 
 def read_table(text: str, where: str, columns: Mapping[str, str], needed: Sequence[str]) -> Iterator[TableRow]:
@@ -100,45 +206,67 @@ def read_table(text: str, where: str, columns: Mapping[str, str], needed: Sequen
     Raises:
         CaptureError: there is no such header, or a row has more cells than the header.
     """
-    above, header, delimiter = _header(text, where, columns, needed)
-    fields = _fields(header, columns)
+    lines = lines_of(text)
+    header = Header.find(lines, where, columns, needed)
+    reader = header.reader(lines)
+    for written in parsed(reader, where):
+        if row := header.row(written, header.line + reader.line_num):
+            yield row
+
+
+def lines_of(text: str) -> Iterator[str]:
+    """The lines with their ends. A StringIO of the whole text would take four bytes for each character."""
+
+    def pieces() -> Iterator[io.StringIO]:
+        start = 0
+        while start < len(text):
+            end = text.find("\n", start + _PIECE) + 1 or len(text)
+            yield io.StringIO(text[start:end], newline="")
+            start = end
+
+    return chain.from_iterable(pieces())
+
+
+def _read_within_limit(path: Path, where: str, if_too_large: str) -> bytes:
+    too_large = CaptureError(f"{where}: a table may have at most {MAX_TABLE_BYTES >> 20} MiB{if_too_large}")
+    try:
+        if path.stat().st_size > MAX_TABLE_BYTES:
+            raise too_large
+        with path.open("rb") as file, io.BytesIO() as data:
+            while piece := file.read(_PIECE):  # A pipe does not tell its size.
+                if data.tell() + len(piece) > MAX_TABLE_BYTES:
+                    raise too_large
+                data.write(piece)
+            return data.getvalue()
+    except CaptureError:
+        raise
+    except OSError as error:
+        raise CaptureError(f"{where}: {error.strerror}") from None
+    except ValueError as error:  # The file system does not allow the name.
+        raise CaptureError(f"{where}: {error}") from None
+
+
+def _log_ignored(header: Sequence[str], fields: Sequence[str | None], where: str) -> None:
     ignored = [printable(cell.strip()[:32]) for cell, field in zip(header, fields, strict=True) if not field]
     if any(ignored):  # One could be `altitude (ft)`.
         logger.info("%s: columns ignored: %s", where, ", ".join(filter(None, ignored)))
-    width = max(index for index, cell in enumerate(header, 1) if cell.strip())
-    reader = csv.reader(islice(_lines(text), above, None), delimiter=delimiter, skipinitialspace=True)
-    for written in _parsed(reader, where):
-        line, cells = f"{where}: line {above + reader.line_num}", [cell.strip() for cell in written]
-        if any(cells[width:]):
-            cause = "decimal commas: write 45.04" if delimiter == "," else f"a {delimiter!r} in a cell: quote it"
-            count = max(index for index, cell in enumerate(cells, 1) if cell)
-            raise CaptureError(f"{line}: the row has {count} cells for {width} columns, probably {cause}")
-        row = {field: cell for field, cell in zip(fields, cells, strict=False) if field and cell}
-        if row and written != header:
-            yield TableRow(line, row, delimiter)
 
 
-def _lines(text: str) -> Iterator[str]:
-    return io.StringIO(text, newline="")
-
-
-def _header(text: str, where: str, columns: Mapping[str, str], needed: Sequence[str]) -> tuple[int, list[str], str]:
-    """Find the header: its line number, its cells, and the delimiter."""
-    nearest: Collection[str | None] = ()
-    for number, line in enumerate(islice(_lines(text), _HEADER_WITHIN), 1):
-        for delimiter in _DELIMITERS:
-            cells = next(_parsed(csv.reader([line], delimiter=delimiter, skipinitialspace=True), where), [])
-            found = set(needed).intersection(_fields(cells, columns))
-            if len(found) == len(needed):
-                return number, cells, delimiter
-            nearest = max(nearest, found, key=len)
-    missing = f"; it has no {' and no '.join(one for one in needed if one not in nearest)}" if nearest else ""
-    names = f"{', '.join(needed[:-1])} and {needed[-1]}" if needed[1:] else needed[0]
-    raise CaptureError(f"{where}: it must be a table (CSV) whose header names the columns {names}{missing}")
+def _holds_units(row: Mapping[str, str], where: str) -> bool:
+    """Whether a row has units where others have numbers. Raises CaptureError if one is not its column's."""
+    expected = {field: "deg" if field in _DEGREES else _UNITS.get(field.rpartition("_")[2]) for field in row}
+    cells = {field: row[field].strip("[]() ").casefold() for field, unit in expected.items() if unit}
+    stated = {field: _UNITS[cell] for field, cell in cells.items() if cell in _UNITS}
+    if not stated or any(map(_NUMBER.match, cells.values())):
+        return False
+    for field, unit in stated.items():
+        if unit != expected[field]:
+            raise CaptureError(f"{where}: {field} is stated in {unit}, but must be in {expected[field]}: convert it")
+    return True
 
 
 def _fields(header: Sequence[str], columns: Mapping[str, str]) -> list[str | None]:
-    named = [columns.get(_BETWEEN_WORDS.sub("_", cell.lower()).strip("_")) for cell in header]
+    named = [columns.get(_BETWEEN_WORDS.sub("_", cell.casefold().replace(_MICRO, "u")).strip("_")) for cell in header]
     seen: dict[str | None, int] = {}
     fields: list[str | None] = []
     for field in named:
@@ -147,7 +275,8 @@ def _fields(header: Sequence[str], columns: Mapping[str, str]) -> list[str | Non
     return fields
 
 
-def _parsed(reader: Iterable[list[str]], where: str) -> Iterator[list[str]]:
+def parsed(reader: Iterable[list[str]], where: str) -> Iterator[list[str]]:
+    """The rows of a CSV reader, whose errors become CaptureError."""
     try:
         yield from reader
     except csv.Error as error:
@@ -157,6 +286,11 @@ def _parsed(reader: Iterable[list[str]], where: str) -> Iterator[list[str]]:
 def _number(cell: str, field: str, where: str) -> float:
     text = cell.replace("\N{MINUS SIGN}", "-").removesuffix(field.rpartition("_")[2])  # Its unit.
     text = _GROUPING_SPACE.sub("", text.removesuffix("°").rstrip())
-    if _NUMBER.fullmatch(text) is None:
-        raise CaptureError(f"{where}: {field}: {printable(cell[:32])!r} is not a decimal number such as 45.044")
-    return float(text.replace(",", "."))
+    if _NUMBER.fullmatch(text):
+        return float(text.replace(",", "."))
+    try:
+        if field in _DEGREES:
+            return parse_degrees(cell, field)
+    except ValueError as error:
+        raise CaptureError(f"{where}: {field}: {printable(cell[:32])!r} {error}") from None
+    raise CaptureError(f"{where}: {field}: {printable(cell[:32])!r} is not a decimal number such as 45.044")

@@ -1,7 +1,7 @@
 """GeoJSON objects used in other messages (RFC 7946)."""
 
 from functools import cached_property
-from typing import Annotated, Literal
+from typing import Annotated, Literal, Self
 
 from pydantic import BaseModel, ConfigDict, Field
 
@@ -57,6 +57,10 @@ class Receiver(BaseModel):
     full_scale_dbm: Annotated[float, Field(ge=-200, le=100)] | None = Field(
         None, description="Power at the antenna of a full-scale complex tone, dBm."
     )
+
+    def with_time_sigma(self, sigma_ns: float | None) -> Self:
+        """The receiver with this standard deviation of its clock, unless it states its own."""
+        return self.model_copy(update={"time_sigma_ns": sigma_ns}) if self.time_sigma_ns is None else self
 
 
 class Receivers(tuple[Receiver, ...]):  # noqa: SLOT001 - it keeps its hash

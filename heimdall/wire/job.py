@@ -5,6 +5,7 @@ SigMF Recordings, the other kind of body, are described in `heimdall.wire.sigmf`
 
 import math
 import re
+from numbers import Integral, Real
 from typing import Annotated, Any, Final, Literal, Self
 
 from pydantic import BaseModel, ConfigDict, Field, Json, WithJsonSchema, field_validator, model_validator
@@ -107,9 +108,13 @@ class Arrival(Receiver):
     @field_validator("arrival_ns", mode="before")
     @classmethod
     def _is_not_rounded(cls, value: Any) -> Any:
+        if type(value) is int:
+            return value
         if isinstance(value, bool):
             raise ValueError("must be a number")  # noqa: TRY004 - pydantic reports only this type
-        if isinstance(value, float) and _EXACT_FLOAT_NS <= abs(value) < math.inf:
+        if isinstance(value, Integral):  # pydantic would take numpy's integers for floats.
+            return int(value)
+        if isinstance(value, Real) and _EXACT_FLOAT_NS <= abs(float(value)) < math.inf:
             raise ValueError(f"{value:g} has been rounded as a float: write a stamp this large as an integer")
         return value
 
@@ -136,6 +141,7 @@ class Arrivals(BaseModel):
     @model_validator(mode="after")
     def _ids_differ(self) -> Self:
         ids = [receiver.id for receiver in self.receivers]
-        if twice := [one for one in ids if ids.count(one) > 1]:
-            raise ValueError(f"receiver {twice[0]!r} has more than one arrival")
+        if len(set(ids)) < len(ids):
+            twice = next(one for one in ids if ids.count(one) > 1)
+            raise ValueError(f"receiver {twice!r} has more than one arrival")
         return self

@@ -96,7 +96,7 @@ def test_names_of_columns_as_words(tmp_path: Path, caplog: pytest.LogCaptureFixt
         ("name;lat;lon;alt\na;45;7;1.234\n", "the point in 1.234 may separate thousands"),
         ("name,lat,lon\n", "it contains no receivers"),
         ("name,lat,lon\na,45.0\n", "line 2: no longitude"),
-        ("name,lat,lon\n\na,45°02'38\"N,7.6\n", "line 3: latitude: .* is not a decimal number such as 45.044"),
+        ("name,lat,lon\n\na,north,7.6\n", "line 3: latitude: .* is not a decimal number such as 45.044"),
         ('name,lat,lon,alt\na,45.0,7.6,"1,234"\n', "line 2: some numbers have a comma, others a point"),
         ("name,lat,lon\na,145,7\n", "line 2: receiver 'a' at latitude 145"),
         ("name,lat,lon\n" + "a" * 200_000, "line 2|not a valid table"),

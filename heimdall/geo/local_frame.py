@@ -1,0 +1,38 @@
+"""Local metres, as in the plan of a hall: x east, y north, z up.
+
+Jobs and models know only places on Earth. So the frame lies at 0° N 0° E, where degrees are proportional to metres, and
+z is the height above the ellipsoid. Within 10 km of the origin, lengths on the ground are right to 1.3 ppm.
+"""
+
+import math
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import Final, Self
+
+from heimdall.geo.paths import ECCENTRICITY_SQUARED, SEMI_MAJOR_AXIS_M
+
+_EAST_M_PER_DEG: Final = math.radians(SEMI_MAJOR_AXIS_M)
+_NORTH_M_PER_DEG: Final = _EAST_M_PER_DEG * (1 - ECCENTRICITY_SQUARED)
+_ORIGIN_DIGITS: Final = -4
+"""The origin is a multiple of 10 km: 0 for a building, and near the receivers for a national grid."""
+
+
+@dataclass(frozen=True, slots=True)
+class LocalFrame:
+    """A frame whose point (`origin_x_m`, `origin_y_m`) lies at 0° N 0° E."""
+
+    origin_x_m: float = 0.0
+    origin_y_m: float = 0.0
+
+    @classmethod
+    def around(cls, x_m: Sequence[float], y_m: Sequence[float]) -> Self:
+        """The frame whose origin is near these points."""
+        return cls(round(sum(x_m) / len(x_m), _ORIGIN_DIGITS), round(sum(y_m) / len(y_m), _ORIGIN_DIGITS))
+
+    def degrees(self, x_m: float, y_m: float) -> tuple[float, float]:
+        """Latitude and longitude of a point."""
+        return (y_m - self.origin_y_m) / _NORTH_M_PER_DEG, (x_m - self.origin_x_m) / _EAST_M_PER_DEG
+
+    def metres(self, latitude_deg: float, longitude_deg: float) -> tuple[float, float]:
+        """A place's x and y."""
+        return self.origin_x_m + longitude_deg * _EAST_M_PER_DEG, self.origin_y_m + latitude_deg * _NORTH_M_PER_DEG

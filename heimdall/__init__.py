@@ -20,6 +20,8 @@ from typing import TYPE_CHECKING, Any, Final
 
 if TYPE_CHECKING:
     from heimdall.amqp.subscriber import follow
+    from heimdall.band.local import locate_all
+    from heimdall.band.transmitters import LocatedTransmitter, Transmitters
     from heimdall.calibration.clocks import Calibration
     from heimdall.capture import Capture, receiver
     from heimdall.claim_store import ClaimStore
@@ -69,6 +71,7 @@ __all__ = [
     "LocalizationError",
     "LocalizationResult",
     "LocalizationTimeout",
+    "LocatedTransmitter",
     "Locator",
     "ModelRejected",
     "Point",
@@ -82,12 +85,14 @@ __all__ = [
     "Track",
     "TrackPoint",
     "Transmitter",
+    "Transmitters",
     "Window",
     "cut",
     "follow",
     "load",
     "load_together",
     "locate",
+    "locate_all",
     "read_receivers",
     "receiver",
 ]
@@ -99,6 +104,8 @@ os.environ["ORT_DISABLE_TELEMETRY"] = "1"
 # Names are imported when they are first used, so that `heimdall.wire` and the worker do not load the whole client.
 _MODULES: Final = {
     "amqp.subscriber": ("follow",),
+    "band.local": ("locate_all",),
+    "band.transmitters": ("LocatedTransmitter", "Transmitters"),
     "calibration.clocks": ("Calibration",),
     "capture": ("Capture", "receiver"),
     "claim_store": ("ClaimStore",),

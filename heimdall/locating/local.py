@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import lru_cache
 from importlib.util import find_spec
 from pathlib import Path
-from typing import Final, Unpack, cast
+from typing import TYPE_CHECKING, Final, Unpack, cast
 
 from pydantic import ValidationError
 
@@ -18,8 +18,12 @@ from heimdall.options import JobOptions, check_options
 from heimdall.solver import BUILTIN
 from heimdall.wire.job import JOB_ID, Arrivals, JobHeaders
 from heimdall.wire.problems import model_rate
-from heimdall.wire.result import JobResult, LocalizationResult
+from heimdall.wire.result import IgnoredReceiver, JobResult, LocalizationResult
 from heimdall.wire.validation import explain
+
+if TYPE_CHECKING:
+    from heimdall.files.reading import ReadOptions
+    from heimdall.locating.inputs import Files, GivenReceivers
 
 logger = logging.getLogger(__name__)
 
@@ -123,23 +127,45 @@ class Locator:
         return answers
 
 
-def locate(
-    capture: Capture | Arrivals,
+def locate(  # noqa: PLR0913
+    capture: "Capture | Arrivals | Files",
     model: ModelPath | None = None,
     *,
+    receivers: "GivenReceivers | None" = None,
+    time_sigma_ns: float | None = None,
+    reading: "ReadOptions | None" = None,
     progress: Callable[[float], None] | None = None,
     **options: Unpack[JobOptions],
 ) -> LocalizationResult:
-    """Locate the transmitter in a capture, or from times of arrival, in this process.
+    """Locate the transmitter in recorded files, in a capture, or from times of arrival, in this process.
 
-    The result is the one that a worker gives with the same model. See `Locator` for arguments and errors; use one to
-    locate many captures with a model file, which this function loads at every call.
+    The result is the one that a worker gives with the same model. See `Locator` for the other arguments and the errors;
+    use one to locate many captures with a model file, which this function loads at every call.
+
+    Args:
+        capture: what to locate. Files are read as by the command `heimdall locate --local`, in their whole length.
+        model: an ONNX file; default: the built-in model.
+        receivers: for files: the receivers, or the path of their table.
+        time_sigma_ns: for files: standard deviation of the clocks of receivers that state none.
+        reading: for files: what else they do not state, such as the sample rate of raw IQ.
+        progress: called with the fraction of the work that is done, from 0 to 1.
+        **options: see `JobOptions`.
 
     Example:
-        >>> locate(capture, confidence=0.95).position  # doctest: +SKIP
+        >>> locate(["a.wav", "b.wav", "c.wav"], receivers="receivers.csv").position  # doctest: +SKIP
     """
+    ignored: Sequence[IgnoredReceiver] = ()
+    if not isinstance(capture, Capture | Arrivals):
+        from heimdall.locating.inputs import read_scene  # noqa: PLC0415 - captures need no readers of files
+
+        loaded = read_scene(capture, receivers, time_sigma_ns, reading)
+        capture, ignored = loaded.capture, loaded.ignored
+        options.setdefault("resample", True)
+    elif any(one is not None for one in (receivers, time_sigma_ns, reading)):
+        raise TypeError(f"receivers, time_sigma_ns and reading describe files; {type(capture).__name__} has its own")
     locator = _builtin() if model is None else Locator(model)
-    return cast(LocalizationResult, locator.request(_single(capture), progress=progress, **options))
+    result = cast(LocalizationResult, locator.request(_single(capture), progress=progress, **options))
+    return result.model_copy(update={"receivers_ignored": [*result.receivers_ignored, *ignored]}) if ignored else result
 
 
 @lru_cache(maxsize=1)

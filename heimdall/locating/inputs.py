@@ -1,0 +1,54 @@
+"""The recording that a caller names by its files, read as the command `heimdall locate --local` reads it."""
+
+import logging
+from collections.abc import Iterable, Sequence
+from dataclasses import replace
+from os import PathLike
+from pathlib import Path
+from typing import Any
+
+from heimdall.calibration.clocks import Calibration
+from heimdall.errors import CaptureError
+from heimdall.files.load import load_scenes
+from heimdall.files.notes import Routine
+from heimdall.files.reading import Loaded, ReadOptions
+from heimdall.wire.geo import Receiver
+
+logger = logging.getLogger(__name__)
+
+FilePath = str | PathLike[str]
+Files = FilePath | Iterable[FilePath]
+"""One file, a pattern such as `*.wav`, or several of these."""
+GivenReceivers = FilePath | Sequence[Receiver]
+"""The receivers, or the path of their table."""
+
+
+def read_scene(
+    files: Files,
+    receivers: GivenReceivers | None = None,
+    time_sigma_ns: float | None = None,
+    reading: ReadOptions | None = None,
+) -> Loaded:
+    """Read all of one recording, with the clocks of the receivers' table applied. Assumptions are logged as warnings.
+
+    Raises:
+        CaptureError: a file cannot be read, or the files are not one recording.
+        TypeError: `files` are no paths.
+    """
+    named = [files] if isinstance(files, str | PathLike) else list(files) if isinstance(files, Iterable) else [files]
+    for one in named:
+        if not isinstance(one, str | PathLike):
+            raise TypeError(f"give a Capture, Arrivals or the paths of recordings, not {type(one).__name__}")
+    if not named:
+        raise CaptureError("no files are given")
+    given: dict[str, Any] = {"receivers": receivers, "time_sigma_ns": time_sigma_ns}
+    options = replace(reading or ReadOptions(), **{name: value for name, value in given.items() if value is not None})
+    scenes = load_scenes([Path(one) for one in named], options, limit_bytes=None)
+    loaded = next(scenes)
+    if (other := next(scenes, None)) is not None:
+        remedy = "locate each by itself" if options.receivers else "for one file per receiver, give `receivers`"
+        raise CaptureError(f"{loaded.name} and {other.name} are separate recordings: {remedy}")
+    for note in loaded.notes:
+        logger.log(logging.DEBUG if isinstance(note, Routine) else logging.WARNING, "%s", note)
+    calibration = Calibration.read(receivers if isinstance(receivers, str | PathLike) else None)
+    return replace(loaded, capture=calibration.correct(loaded.capture))

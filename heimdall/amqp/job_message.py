@@ -5,10 +5,9 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from decimal import Decimal
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 import orjson
-from aiormq import spec
 from pydantic import ValidationError
 
 from heimdall.capture import Capture
@@ -24,6 +23,9 @@ from heimdall.wire.job import (
     JobHeaders,
 )
 from heimdall.wire.validation import explain
+
+if TYPE_CHECKING:
+    from aiormq import spec
 
 REPLY_TO: Final = "amq.rabbitmq.reply-to"
 """RabbitMQ's direct reply-to. It needs no queue, and no permission beyond publishing jobs."""
@@ -56,8 +58,10 @@ class JobMessage:
     reply_to: str | None = REPLY_TO
     content_type: str = SIGMF_CONTENT_TYPE
 
-    def properties(self) -> spec.Basic.Properties:
+    def properties(self) -> "spec.Basic.Properties":
         """The properties of the AMQP message, which is persistent."""
+        from aiormq import spec  # noqa: PLC0415 - local commands check jobs too, and start sooner without AMQP
+
         return spec.Basic.Properties(
             content_type=self.content_type,
             headers=dict(self.headers),

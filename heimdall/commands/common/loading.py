@@ -1,7 +1,12 @@
 """Import commands only when they are called, so that `heimdall --help` and single commands start fast."""
 
 import ast
+import atexit
+import gc
+import os
+import sys
 from collections.abc import Iterator
+from contextlib import contextmanager
 from difflib import get_close_matches
 from importlib.metadata import EntryPoint, entry_points
 from importlib.util import find_spec
@@ -12,7 +17,6 @@ import typer
 import typer.core
 import typer.main
 
-from heimdall.commands.common.exits import ExitCode
 from heimdall.commands.common.messages import write_utf8
 from heimdall.commands.common.spellings import warn_of_old
 
@@ -32,6 +36,8 @@ _OWN: Final = (
 PLUGINS: Final = "heimdall.commands"
 ARGUMENTS: Final = "heimdall.arguments"
 """Key of the command and its arguments in the context's `meta`."""
+_OBJECTS_PER_COLLECTION: Final = 50_000
+"""New objects after which Python looks for cycles. At its default of 700, it searches the libraries again and again."""
 _COMPLETION: Final = ("install_completion", "show_completion")
 
 
@@ -49,7 +55,8 @@ class LazyCommands(typer.core.TyperGroup):
     def main(self, *args: Any, **options: Any) -> Any:
         """Run the command line."""
         write_utf8()
-        return super().main(*args, **options)
+        with _lean_process():
+            return super().main(*args, **options)
 
     def list_commands(self, ctx: Any) -> list[str]:  # noqa: ARG002 - click's signature
         """Names of all commands."""
@@ -84,6 +91,21 @@ class LazyCommands(typer.core.TyperGroup):
         return command
 
 
+@contextmanager
+def _lean_process() -> Iterator[None]:
+    """Spare a command the work that Python and numpy do for nothing: a third of a short one's time."""
+    # Our matrices are small, and each idle thread of OpenBLAS spins for a tenth of a second.
+    if "numpy" not in sys.modules:
+        os.environ.setdefault("OPENBLAS_NUM_THREADS", "1")
+    usual = gc.get_threshold()
+    gc.set_threshold(_OBJECTS_PER_COLLECTION, *usual[1:])
+    atexit.register(gc.freeze)  # The system frees the memory; Python would search it for cycles first.
+    try:
+        yield
+    finally:
+        gc.set_threshold(*usual)
+
+
 def _sources() -> Iterator[tuple[str, EntryPoint]]:
     for name in _OWN:
         yield name, EntryPoint(name, f"heimdall.commands.{name}:app", PLUGINS)
@@ -116,6 +138,8 @@ def _missing(source: EntryPoint, error: ImportError) -> Any:
         context_settings={"allow_extra_args": True, "ignore_unknown_options": True, "help_option_names": []},
     )
     def say() -> None:
+        from heimdall.commands.common.exits import ExitCode  # noqa: PLC0415 - `--help` starts without numpy
+
         typer.echo(f"heimdall {source.name} needs more than the client ({error}): {_remedy(source)}", err=True)
         raise typer.Exit(ExitCode.USAGE)
 

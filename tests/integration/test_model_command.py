@@ -257,6 +257,9 @@ def test_a_check_leaves_no_directory(run: Run, model: Path, name: str, tmp_path:
         ("check models:/nobody@production", "the registry refuses"),
         ("check models:/nobody/7", "the registry refuses"),
         ("check models:/x/1 --tracking-uri http://NOBODY", "the registry does not answer"),
+        ("register runs:/", "must be models:/NAME@ALIAS or models:/NAME/VERSION, or for a logged model runs:/"),
+        ("register runs:/abc/model", "runs:/abc/model: the registry refuses"),
+        ("register models:/m-abc", "models:/m-abc: the registry refuses"),
         ("register none.onnx", "none.onnx: no such file"),
         ("register models:/x/1", "models:/x/1: the registry refuses: Model Version (name=x, version=1) not found"),
         ("register MODEL --metric accuracy", "--metric 'accuracy': it must be KEY=NUMBER"),
@@ -512,3 +515,23 @@ def test_the_extra_worker_is_enough() -> None:
         )
 
     assert packages("worker") >= {"onnx", "onnxruntime", "shapely"}
+
+
+@pytest.mark.parametrize("source", ["runs:/{run}/model", "runs:/{run}/net", "models:/{logged}"])
+def test_a_logged_model_is_registered(run, model, tmp_path, tracking_uri, name, source):
+    """As MLflow 2 and MLflow 3 log it, with its weights beside it; the version gets the metrics of its run."""
+    outside = with_weights_beside(model, tmp_path / "outside")
+    registry = Registry(tracking_uri, name)
+    client = registry._client()
+    experiment = client.create_experiment(name, artifact_location=(tmp_path / "artifacts").as_uri())
+    run_id = client.create_run(experiment).info.run_id
+    client.log_metric(run_id, "accuracy_m", 12.5)
+    client.log_artifacts(run_id, str(outside.parent), "model")
+    logged = client.create_logged_model(experiment, "net", source_run_id=run_id).model_id
+    client.log_model_artifacts(logged, str(outside.parent))
+    ran = run("register", source.format(run=run_id, logged=logged), "--embed", "--no-check")
+    assert ran.exit_code == 0, ran.output
+    record = registry.find(version="1")
+    assert record.metrics == {"accuracy_m": 12.5}
+    with registry.download(record) as directory:
+        assert load_version(directory, record, LoadOptions(2)).label == "1"

@@ -3,8 +3,8 @@
 import os
 import re
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
-from dataclasses import dataclass
+from contextlib import ExitStack, contextmanager
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any, Final
 
@@ -24,7 +24,9 @@ from worker.rollout.files import CONTRACT_NAME, MODEL_NAME
 from worker.rollout.plan import VersionRecord
 from worker.rollout.registry.client import Registry
 
-SCHEME: Final = "models:"
+_SCHEMES: Final = ("models:", "runs:")
+_FORMS: Final = "models:/NAME@ALIAS or models:/NAME/VERSION, or for a logged model runs:/RUN/PATH or models:/m-ID"
+_LOGGED: Final = re.compile(r"runs:/+\w+(/.*)?|models:/+m-[0-9a-f]+/?")
 _REFERENCE: Final = re.compile(r"models:/+(?P<name>[A-Za-z0-9_.-]{1,64})(?:@(?P<alias>[\w.-]+)|/(?P<version>[0-9]+))")
 Document = dict[str, Any]
 
@@ -36,13 +38,15 @@ class Candidate:
     Attributes:
         name: as the user named it.
         contract: file beside the model; None if it can only be inside.
-        version: its registry entry; None for a local file.
+        version: its registry entry; None for a local file or a logged model.
+        metrics: of the run that trained it.
     """
 
     name: str
     model: Path
     contract: Path | None
     version: VersionRecord | None = None
+    metrics: dict[str, float] = field(default_factory=dict)
 
 
 class NoSuchModel(Exception):
@@ -51,10 +55,10 @@ class NoSuchModel(Exception):
 
 @contextmanager
 def candidate(source: str, contract: Path | None, tracking_uri: str, *, weights: bool = False) -> Iterator[Candidate]:
-    """Provide the files of a model; a registered version is downloaded to a temporary directory.
+    """Provide the files of a model; those in MLflow are downloaded to a temporary directory.
 
     Args:
-        source: a path, `builtin`, `models:/NAME@ALIAS` or `models:/NAME/VERSION`.
+        source: a path, `builtin`, `models:/NAME@ALIAS`, `models:/NAME/VERSION`, `runs:/RUN/PATH` or `models:/m-ID`.
         contract: to use instead of the model's own.
         tracking_uri: of the registry.
         weights: also download the files beside a registered model, which may contain its weights.
@@ -66,13 +70,14 @@ def candidate(source: str, contract: Path | None, tracking_uri: str, *, weights:
     """
     if contract is not None:
         check_readable(contract)
-    if not source.startswith(SCHEME):
+    if not source.startswith(_SCHEMES):
         path = BUILTIN if source == "builtin" and not Path(source).is_file() else Path(source)
         check_readable(path)
         yield Candidate(source, path, contract)
         return
-    with _downloaded(source, contract, tracking_uri, weights=weights) as found:
-        yield found
+    download = _logged if _LOGGED.fullmatch(source) else _registered
+    with download(source, tracking_uri, weights=weights) as found:
+        yield replace(found, contract=contract or found.contract)
 
 
 def check_readable(path: Path) -> None:
@@ -86,18 +91,34 @@ def check_readable(path: Path) -> None:
 
 
 @contextmanager
-def _downloaded(source: str, contract: Path | None, tracking_uri: str, *, weights: bool) -> Iterator[Candidate]:
+def _registered(source: str, tracking_uri: str, *, weights: bool) -> Iterator[Candidate]:
     named = _REFERENCE.fullmatch(source)
     if named is None:
-        raise NoSuchModel(f"{source}: must be models:/NAME@ALIAS or models:/NAME/VERSION")
+        raise NoSuchModel(f"{source}: must be {_FORMS}")
     registry = Registry(tracking_uri, named["name"])
     try:
         record = registry.find(alias=named["alias"], version=named["version"])
     except ModelRejected as error:
         raise NoSuchModel(f"{source}: {error}") from error
     with registry.download(record, weights=weights) as directory:
-        beside = directory / CONTRACT_NAME
-        yield Candidate(source, directory / MODEL_NAME, contract or (beside if beside.exists() else None), record)
+        yield Candidate(source, directory / MODEL_NAME, _contract_in(directory), record, record.metrics)
+
+
+@contextmanager
+def _logged(source: str, tracking_uri: str, *, weights: bool) -> Iterator[Candidate]:
+    registry = Registry(tracking_uri, "")  # It belongs to no registered model yet.
+    with ExitStack() as exits:
+        try:
+            directory = exits.enter_context(registry.download_logged(source, weights=weights))
+            metrics = registry.metrics_of_logged(source)
+        except ModelRejected as error:
+            raise NoSuchModel(f"{source}: {error}") from error
+        yield Candidate(source, directory / MODEL_NAME, _contract_in(directory), metrics=metrics)
+
+
+def _contract_in(directory: Path) -> Path | None:
+    file = directory / CONTRACT_NAME
+    return file if file.exists() else None
 
 
 def contract_document(model: Path, contract: Path | None) -> Document:

@@ -25,7 +25,11 @@ class Alias(StrEnum):
 
 
 ModelArgument = Annotated[
-    str, typer.Argument(metavar="MODEL", help="An .onnx file, builtin, models:/NAME@ALIAS or models:/NAME/VERSION.")
+    str,
+    typer.Argument(
+        metavar="MODEL",
+        help="An .onnx file, builtin, models:/NAME@ALIAS, models:/NAME/VERSION, runs:/RUN/PATH or models:/m-ID.",
+    ),
 ]
 File = Annotated[Path, typer.Argument(metavar="FILE", help="The .onnx file.")]
 Contract = Annotated[

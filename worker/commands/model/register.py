@@ -35,7 +35,7 @@ class Registration:
     """A model to register.
 
     Attributes:
-        model: a path, or a registered version, such as `models:/NAME/1`.
+        model: a path, or a model in MLflow, such as `models:/NAME/1` or `runs:/RUN/model`.
         alias: to point to the new version; None = none.
         embed: whether to put tensors from other files into the model.
         max_batch: largest batch of the checks; None = no checks.
@@ -76,7 +76,7 @@ def _register(found: Candidate, wanted: Registration, console: Console) -> bool:
     if not _passes(found, wanted, console):
         return False
     created = registry.absent_file()
-    metrics = (found.version.metrics if found.version else {}) | wanted.metrics
+    metrics = found.metrics | wanted.metrics
     promotes = wanted.alias == PRODUCTION and _has_production(registry)
     alias = None if promotes else wanted.alias
     version = registry.register(found.model, contract=found.contract, alias=alias, metrics=metrics)

@@ -11,7 +11,7 @@ import tempfile
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import asdict
-from functools import lru_cache
+from functools import lru_cache, partial
 from pathlib import Path
 from typing import Any, Final, TypeVar
 from urllib.parse import urlsplit
@@ -40,7 +40,7 @@ from worker.rollout.registry.mlflow_library import (
     sqlite_file,
     translated,
 )
-from worker.rollout.registry.sources import check_server, source_files
+from worker.rollout.registry.sources import check_server, run_of, source_files
 
 DIGEST_TAG: Final = "heimdall.digest"
 PARTS: Final = (PRODUCTION, CANARY, SHADOW)
@@ -125,8 +125,22 @@ class Registry:
             ModelRejected: the version does not have exactly one ONNX file.
             Unavailable: the artifacts cannot be downloaded now.
         """
-        failing = f"the files of version {record.version} are not available"
-        self._ask(lambda: self._fetch(record, directory, weights=weights), failing)
+        label = f"version {record.version}"
+        fetch = partial(self._fetch, record.source, label, directory, weights=weights)
+        self._ask(fetch, f"the files of {label} are not available")
+
+    @contextmanager
+    def download_logged(self, source: str, *, weights: bool = False) -> Iterator[Path]:
+        """Like `download`, for a model that is logged but not registered: `runs:/RUN/PATH` or `models:/MODEL_ID`."""
+        with tempfile.TemporaryDirectory(prefix="heimdall-model-") as directory:
+            fetch = partial(self._fetch, source, "it", Path(directory), weights=weights)
+            self._ask(fetch, f"the files of {source} are not available")
+            yield Path(directory)
+
+    def metrics_of_logged(self, source: str) -> dict[str, float]:
+        """Metrics of the training run behind such a source. Raises what `find` raises."""
+        run_id = self._ask(lambda: run_of(self._client(), source))
+        return self._ask(lambda: self._metrics(run_id)) if run_id else {}
 
     def register(
         self,
@@ -244,11 +258,11 @@ class Registry:
         # NaN is not equal to itself, so a record with one would always seem to have changed.
         return {key: value for key, value in run.data.metrics.items() if math.isfinite(value)}
 
-    def _fetch(self, record: VersionRecord, directory: Path, *, weights: bool) -> None:
-        files = source_files(self._client(), record.source, self._uri)
+    def _fetch(self, source: str, label: str, directory: Path, *, weights: bool) -> None:
+        files = source_files(self._client(), source, self._uri)
         graphs = [address for address, name in files.items() if name.endswith(".onnx")]
         if len(graphs) != 1:
-            raise ModelRejected(f"version {record.version} holds {len(graphs)} .onnx files; it must be one")
+            raise ModelRejected(f"{label} holds {len(graphs)} .onnx files; it must be one")
         wanted = {address: name for address, name in files.items() if weights or name == CONTRACT_NAME}
         wanted[graphs[0]] = MODEL_NAME
         for address, name in wanted.items():

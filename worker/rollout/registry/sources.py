@@ -41,6 +41,13 @@ def source_files(client: Any, source: str, tracking_uri: str) -> dict[str, str]:
     return {}
 
 
+def run_of(client: Any, source: str) -> str | None:
+    """The run that logged `runs:/RUN/PATH` or `models:/MODEL_ID`; None if the model was logged outside a run."""
+    scheme, _, path = source.partition(":/")
+    name = path.strip("/").partition("/")[0]
+    return name if scheme == "runs" else client.get_logged_model(name).source_run_id or None
+
+
 def _addresses(client: Any, source: str, references: int) -> Iterator[str]:
     """Where the files may be, the likeliest first.
 

@@ -85,7 +85,7 @@ class JobChannel:
         """Publish a job, and wait until the broker confirms it.
 
         Raises:
-            PublishRefused: the broker refused the job; no queue has it.
+            PublishRefused: the broker refused the job. If that is retriable, a queue may have it all the same.
             LinkLost: the link broke or did not respond; the job may be in the queue.
         """
         try:

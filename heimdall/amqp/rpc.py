@@ -18,12 +18,17 @@ _FIRST_ATTEMPT: Final = 0.6
 """Fraction of the timeout after which an unanswered job is published again; leaves time for one repeat."""
 _FIRST_WAIT_S: Final = 0.05
 _LONGEST_WAIT_S: Final = 2.0
+_REFUSALS: Final = 5
+"""Refusals in a row that mean a full queue; chosen so that the pauses between them stay below a second.
+
+One does not: RabbitMQ 4 refuses a job that it has queued if another queue that the job is routed to is being deleted.
+"""
 _MIN_CONFIRM_S: Final = 5.0
 """Minimum wait for a confirm; giving up earlier would end the link for all its users."""
 
 
 class _NoReplyYet(Exception):
-    """The time for an attempt has passed."""
+    """An attempt has ended without a reply."""
 
 
 @dataclass(slots=True)
@@ -34,8 +39,14 @@ class _Call:
     attempt_timeout: float
     reply: asyncio.Future[RawReply] = field(default_factory=lambda: asyncio.get_running_loop().create_future())
     publishes: int = 0
+    refusals: list[PublishRefused] = field(default_factory=list)
     confirmed: bool = False
     trouble: str = "there is no connection to the broker"
+
+    @property
+    def always_refused(self) -> bool:
+        """Whether the broker has refused every attempt. After any other, the reply may still come."""
+        return 0 < len(self.refusals) == self.publishes
 
 
 class RpcClient:
@@ -74,6 +85,8 @@ class RpcClient:
             async with asyncio.timeout(timeout):
                 return await self._until_answered(connection, call)
         except TimeoutError:
+            if call.always_refused:
+                raise call.refusals[-1] from None
             story = f"waited {timeout:.3g} s, published {call.publishes} times; {call.trouble}"
             raise LocalizationTimeout(
                 job.job_id, story, published=call.publishes > 0, confirmed=call.confirmed
@@ -113,10 +126,12 @@ async def _publish(link: JobChannel, call: _Call) -> None:
         call.confirmed = True
         call.trouble = "it is waiting in the queue, or no worker is running"
     except PublishRefused as error:
-        # Only if the first attempt is refused is it certain that no queue has the job.
-        if call.publishes == 1:
-            raise
+        call.refusals.append(error)
         call.trouble = str(error)
+        if call.always_refused and not call.reply.done():
+            if error.retriable and call.publishes < _REFUSALS:
+                raise _NoReplyYet from error
+            raise
     except LinkLost as error:
         call.trouble = f"the connection was lost: {error}"
         raise

@@ -7,8 +7,15 @@ from urllib.parse import urlsplit, urlunsplit
 import aio_pika
 import pytest
 
-from heimdall import BrokerUnreachable, HeimdallClient, HeimdallError, LocalizationTimeout, PublishRefused
-from heimdall.wire.job import EXCHANGE
+from heimdall import (
+    BrokerUnreachable,
+    HeimdallClient,
+    HeimdallError,
+    LocalizationResult,
+    LocalizationTimeout,
+    PublishRefused,
+)
+from heimdall.wire.job import EXCHANGE, ROUTING_KEY
 from tests.support.waiting import until
 from tests.unit.client.fakes import (
     FakeWorker,
@@ -141,3 +148,17 @@ async def test_closed_client_does_not_reconnect(amqp_url: str, worker: FakeWorke
         pass
     with pytest.raises(HeimdallError, match="async with"):
         await client.locate(capture())
+
+
+async def test_a_refusal_that_comes_from_another_queue_does_not_fail_the_job(
+    amqp_url: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The broker refuses a job if any queue does: one that is being deleted, or as here, one that is full."""
+    monkeypatch.setattr("heimdall.amqp.rpc._REFUSALS", 100, raising=False)  # However slow this machine's worker is.
+    async with fake_worker(amqp_url), await aio_pika.connect(amqp_url) as connection:
+        channel = await connection.channel()
+        tap = await channel.declare_queue(exclusive=True, arguments={"x-max-length": 0, "x-overflow": "reject-publish"})
+        await tap.bind(EXCHANGE, ROUTING_KEY)
+        async with HeimdallClient(amqp_url) as client:
+            outcomes = await client.locate_many([capture()] * 10, timeout=60, concurrency=1)
+    assert [type(outcome) for outcome in outcomes] == [LocalizationResult] * 10

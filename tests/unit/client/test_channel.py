@@ -296,3 +296,14 @@ async def test_a_job_that_could_not_be_published_does_not_wait_in_the_queue() ->
         await RpcClient().ask(connection, job(), timeout=0.1)
     with pytest.raises(BrokerUnreachable):
         await opening
+
+
+@pytest.mark.parametrize(("timeout", "attempts"), [(60.0, {5}), (0.01, {1, 2, 3, 4, 5})])
+async def test_a_job_that_is_always_refused_is_reported_as_such(timeout: float, attempts: set[int]) -> None:
+    """It is repeated under its id, but not for the whole timeout; and a short timeout does not hide the cause."""
+    publish = AsyncMock(side_effect=DeliveryError(None, None))  # type: ignore[arg-type]
+    connection, sent = SimpleNamespace(linked=AsyncMock(return_value=link(publish))), job()
+    with pytest.raises(PublishRefused, match="the queue is full"):
+        await RpcClient().ask(connection, sent, timeout=timeout)  # type: ignore[arg-type]
+    assert publish.call_count in attempts
+    assert {call.kwargs["properties"].message_id for call in publish.call_args_list} == {sent.job_id}

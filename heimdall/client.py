@@ -13,7 +13,7 @@ from typing import Self, Unpack
 from heimdall.amqp.job_message import MAX_BODY_BYTES, JobMessage, make_job, resampled_id, with_claim
 from heimdall.amqp.publisher import Sender
 from heimdall.amqp.reconnecting import Connection
-from heimdall.amqp.replies import RawReply, read_reply
+from heimdall.amqp.replies import RawReply, read_reply, unused_statements
 from heimdall.amqp.rpc import RpcClient
 from heimdall.capture import Capture
 from heimdall.errors import CaptureError, HeimdallError, LocalizationError
@@ -53,6 +53,7 @@ class HeimdallClient:
     def __init__(self, url: str, *, connect_timeout: float = DEFAULT_TIMEOUT_S) -> None:
         self._asker = RpcClient()
         self._connection = Connection(url, connect_timeout, self._asker.on_reply)
+        self._warned_of: set[str] = set()
 
     async def __aenter__(self) -> Self:
         """Connect.
@@ -249,7 +250,14 @@ class HeimdallClient:
             compact=options.get("compact", False),
         )
         reply = await self.ask(job, timeout=timeout, attempt_timeout=options.get("attempt_timeout"))
-        return read_reply(job.job_id, reply.content_type, reply.body, batch=_is_batch(capture))
+        answer = read_reply(job.job_id, reply.content_type, reply.body, batch=_is_batch(capture))
+        if unused := [name for name in unused_statements(capture, answer) if name not in self._warned_of]:
+            self._warned_of.update(unused)
+            logger.warning(
+                "the worker ignored the transmitter's %s: it is older than 0.3.0, or its model has no use for that",
+                " and ".join(unused),
+            )
+        return answer
 
     async def prepared(self, capture: Capture | Arrivals, job_id: str | None, options: PublishOptions) -> JobMessage:
         """Make a job without a reply address. Stores the body first if it is too large for a message."""

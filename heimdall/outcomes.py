@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any, Final, Self
 import orjson
 from pydantic import ValidationError
 
-from heimdall.amqp.connect import without_password
+from heimdall.amqp.connect import warn_if_unverified, without_password
 from heimdall.amqp.job_message import check_job_id
 from heimdall.errors import BadReply, CaptureError, HeimdallError, InvalidUrl, reason_of
 from heimdall.wire.problems import Problem
@@ -140,7 +140,7 @@ def open_redis(url: str) -> "Redis":
             'looking up outcomes needs the package redis: in Heimdall\'s folder, run pip install ".[redis]"'
         ) from None
     try:
-        parse_redis_url(url)
+        warn_if_unverified(parse_redis_url(url))
     except ValueError as error:
         raise InvalidUrl(f"the URL of Redis {error}") from None
     try:

@@ -10,13 +10,11 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
-from heimdall.wire.urls import parse_url
+from heimdall.wire.urls import parse_url, trusting_parameter
 
 _FILES: Final = ("cafile", "certfile", "keyfile", "ssl_ca_certs", "ssl_certfile", "ssl_keyfile")
 _DIRECTORIES: Final = ("capath", "ssl_ca_path")
 _ENCRYPTED: Final = ("amqps", "rediss")
-_CHECKING: Final = {"no_verify_ssl": "0", "ssl_cert_reqs": "required", "ssl_check_hostname": "true"}
-"""Parameters that may only have their default value."""
 _ALERTS: Final = range(0x20100, 0x20300)
 """Sizes that an AMQP reader finds in a TLS alert (RFC 8446, section 6).
 
@@ -33,9 +31,8 @@ def check_url(url: str) -> str:
             missing file. The message contains no part of a password.
     """
     parsed = parse_url(url)
-    for name, only in _CHECKING.items():
-        if parsed.query.get(name, only).lower() != only:
-            raise ValueError(f"{name} would trust any server; omit it, and give the server's CA certificate instead")
+    if name := trusting_parameter(parsed):
+        raise ValueError(f"{name} would trust any server; omit it, and give the server's CA certificate instead")
     given = [name for name in (*_FILES, *_DIRECTORIES, "cadata", "ssl_ca_data") if name in parsed.query]
     if given and parsed.scheme not in _ENCRYPTED:
         raise ValueError(f"{given[0]} has no effect without TLS: the scheme must be {' or '.join(_ENCRYPTED)}")

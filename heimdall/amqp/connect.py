@@ -4,6 +4,7 @@ import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
+from functools import cache
 from typing import Final, TypeVar
 
 import aio_pika
@@ -21,6 +22,7 @@ from tenacity import (
 from yarl import URL
 
 from heimdall.errors import BrokerUnreachable, reason_of
+from heimdall.wire.urls import trusting_parameter
 
 logger = logging.getLogger(__name__)
 
@@ -89,6 +91,7 @@ async def open_connection(url: URL, name: str = "heimdall client") -> AbstractCo
     Raises:
         AMQPError, OSError, RuntimeError: the connection failed.
     """
+    warn_if_unverified(url)
     connection = aio_pika.Connection(
         url if "heartbeat" in url.query else url.update_query(heartbeat=_HEARTBEAT_S),
         client_properties={"connection_name": name},
@@ -103,6 +106,21 @@ async def open_connection(url: URL, name: str = "heimdall client") -> AbstractCo
         # reason.
         raise AMQPConnectionError(_NO_VHOST if "OpenOk" in str(error) else str(error)) from error
     return connection
+
+
+def warn_if_unverified(url: URL) -> None:
+    """Warn if a URL turns off the check of the server's certificate: once per server, whatever the login."""
+    if name := trusting_parameter(url):
+        _warn_once(name, without_password(url.with_user(None)))
+
+
+@cache
+def _warn_once(parameter: str, server: str) -> None:
+    logger.warning(
+        "%s trusts any server that poses as %s: omit it, and give the server's CA certificate instead",
+        parameter,
+        server,
+    )
 
 
 async def disconnect(connection: AbstractConnection) -> None:

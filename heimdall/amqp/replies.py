@@ -5,10 +5,11 @@ from typing import TypeVar
 
 from pydantic import BaseModel, ValidationError
 
+from heimdall.capture import Capture
 from heimdall.errors import BadReply, LocalizationError
-from heimdall.wire.job import JSON_CONTENT_TYPE, PROBLEM_CONTENT_TYPE
+from heimdall.wire.job import JSON_CONTENT_TYPE, PROBLEM_CONTENT_TYPE, Arrivals
 from heimdall.wire.problems import Problem
-from heimdall.wire.result import BatchResult, JobResult, LocalizationResult
+from heimdall.wire.result import BatchResult, Fix, JobResult, LocalizationResult
 from heimdall.wire.validation import explain
 
 Model = TypeVar("Model", bound=BaseModel)
@@ -43,6 +44,26 @@ def read_reply(job_id: str, content_type: str | None, body: bytes, *, batch: boo
     if answer.job_id != job_id:
         raise BadReply(f"the reply to job {job_id} names job {answer.job_id}")
     return answer
+
+
+def unused_statements(job: Capture | Arrivals, answer: JobResult) -> list[str]:
+    """What a job states about the transmitter, but its answer neither shows as used nor warns of.
+
+    Workers before 0.3.0 do not know these statements, and skip them silently.
+    """
+    stated = job.transmitter
+    if stated is None:
+        return []
+    fixes = answer.predictions if isinstance(answer, BatchResult) else [answer]
+    fix = next((one for one in fixes if isinstance(one, Fix)), None)
+    if fix is None or any(warning.code == "transmitter_ignored" for warning in fix.warnings):
+        return []
+    unused = {
+        "band": stated.band_hz is not None and fix.signal is None and isinstance(job, Capture),
+        "height": stated.height_m is not None and fix.path is None,
+        "propagation": stated.propagation not in {None, "ground"} and fix.path is None,
+    }
+    return [name for name, holds in unused.items() if holds]
 
 
 def _validate(model: type[Model], job_id: str, body: bytes) -> Model:

@@ -17,6 +17,8 @@ _INVALID: Final = "is not a valid URL: its port must be a number, and / # ? @ : 
 _AUTHORITY: Final = re.compile(r"//([^/?#]*)(.*)", re.DOTALL)
 _FILE_PARAMETER: Final = re.compile(r"[?&]\w+=/[^&#]*$")
 _SECOND_HOST: Final = re.compile(r"[^=]*@[^@/:]+[:/]|.*#.*@", re.DOTALL)
+_VERIFYING: Final = {"no_verify_ssl": "0", "ssl_cert_reqs": "required", "ssl_check_hostname": "true"}
+"""Parameters of the AMQP and Redis libraries, each with the one value that verifies the server's certificate."""
 
 
 def parse_url(text: str) -> URL:
@@ -43,6 +45,11 @@ def _login_is_cut(text: str) -> bool:
         return _SECOND_HOST.match(rest) is not None
     before = (authority + rest).rpartition("@")[0]
     return ":" in before and not _FILE_PARAMETER.search(before)
+
+
+def trusting_parameter(url: URL) -> str | None:
+    """The parameter by which a URL trusts any server; None if it has none."""
+    return next((name for name, only in _VERIFYING.items() if url.query.get(name, only).lower() != only), None)
 
 
 def parse_redis_url(text: str) -> URL:

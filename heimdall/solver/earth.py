@@ -20,13 +20,19 @@ from typing import Final
 
 import numpy as np
 
+from heimdall.geo.paths import ECCENTRICITY_SQUARED, SEMI_MAJOR_AXIS_M
 from heimdall.solver.graph import Symbol, concat
 
-A_KM: Final = 6378.137
+A_KM: Final = SEMI_MAJOR_AXIS_M / 1e3
 MEAN_RADIUS_KM: Final = 6371.0
-FLATTENING: Final = 1 / 298.257223563
-ECCENTRICITY2: Final = FLATTENING * (2 - FLATTENING)
+"""Only turns steps into angles, so it need not be exact."""
 RADIAN: Final = np.pi / 180
+_POLE_MARGIN_DEG: Final = 1e-4
+"""More than a float32 latitude is rounded by, so that no output lies beyond a pole."""
+_MIN_UNEXPLAINED: Final = 1e-10
+"""Least share of the northward variance that east does not explain: rounding must not make a covariance singular."""
+_MIN_CHORD_KM: Final = 1e-6
+"""A place exactly at a receiver would have no direction to it."""
 _TINY: Final = 1e-18
 
 
@@ -49,8 +55,8 @@ def normal_at(latitude: Symbol, longitude: Symbol) -> Symbol:
 
 def surface(normal: Symbol) -> Symbol:
     """Earth-centred coordinates of the point on the ellipsoid that has this normal."""
-    scale = (1.0 - normal.take([2]).squared() * ECCENTRICITY2).sqrt()
-    return normal * column(A_KM, A_KM, A_KM * (1 - ECCENTRICITY2)) / scale
+    scale = (1.0 - normal.take([2]).squared() * ECCENTRICITY_SQUARED).sqrt()
+    return normal * column(A_KM, A_KM, A_KM * (1 - ECCENTRICITY_SQUARED)) / scale
 
 
 def horizontal(normal: Symbol) -> Symbol:
@@ -65,8 +71,8 @@ def moved(normal: Symbol, axes: Symbol, step_km: Symbol) -> Symbol:
     return unit(normal + axes.transposed() @ step_km / MEAN_RADIUS_KM)
 
 
-def to_degrees(normal: Symbol, covariance_km2: Symbol, origin_latitude: Symbol) -> Symbol:
-    """Longitude and latitude from an origin on the meridian 0, then the covariance's factor l11, l21, l22; degrees.
+def to_degrees(normal: Symbol, covariance_km2: Symbol, origin_latitude: Symbol) -> tuple[Symbol, Symbol]:
+    """Longitude and latitude from an origin on the meridian 0, and the covariance's factor l11, l21, l22; degrees.
 
     Args:
         normal: of the place.
@@ -78,18 +84,19 @@ def to_degrees(normal: Symbol, covariance_km2: Symbol, origin_latitude: Symbol) 
     sine0, cosine0 = origin_latitude.op("Sin"), (origin_latitude + np.pi / 2).op("Sin")
     sines = concat(y / cosine, z * cosine0 - cosine * sine0)
     angles = _angle(sines, concat(x / cosine, cosine * cosine0 + z * sine0)) / RADIAN
-    # Rounding must not lead beyond a pole.
-    limit = column(np.inf, 90 - 1e-4)
+    limit = column(np.inf, 90 - _POLE_MARGIN_DEG)
     start = origin_latitude * column(0, 1 / RADIAN)
     angles = angles.at_most(limit - start).at_least(-limit - start)
-    rest = 1.0 - z.squared() * ECCENTRICITY2
+
+    # Kilometres per degree, from the radii of curvature across and along the meridian.
+    rest = 1.0 - z.squared() * ECCENTRICITY_SQUARED
     prime_km = A_KM * RADIAN / rest.sqrt()
-    north_km = prime_km * (1 - ECCENTRICITY2) / rest
+    north_km = prime_km * (1 - ECCENTRICITY_SQUARED) / rest
     ee, en, nn = covariance_km2.split(1, 1, 1)
     first = ee.sqrt()
     below = en / first
-    last = (nn - below.squared()).at_least(nn * 1e-10).sqrt()
-    return concat(angles, first / (prime_km * cosine), concat(below, last) / north_km)
+    last = (nn - below.squared()).at_least(nn * _MIN_UNEXPLAINED).sqrt()
+    return angles, concat(first / (prime_km * cosine), concat(below, last) / north_km)
 
 
 def _angle(sine: Symbol, cosine: Symbol) -> Symbol:
@@ -143,12 +150,13 @@ class Paths:
             height: h.
         """
         away = point - self.sites
-        chord2 = away.norm2().at_least(1e-12)
+        chord2 = away.norm2().at_least(_MIN_CHORD_KM**2)
         chord = chord2.sqrt()
         versine = (1.0 - normal.transposed() @ self.normals).at_least(_TINY)
-        twice_sine = (versine * 2.0).sqrt()
-        # ONNX Runtime has no arc sine in double precision. The arc is two legs times a series in sin²(φ/2).
-        half = 0.5 - (0.25 - versine * 0.125).at_least(0.0).sqrt()
+        twice_sine = (versine * 2.0).sqrt()  # 2·sin φ
+        half = 0.5 - (0.25 - versine * 0.125).at_least(0.0).sqrt()  # sin²(φ/2)
+        # `bent` is (n·sin(φ/n) / sin φ)²: 1 for one leg, and 1/(1 - half) for two. ONNX Runtime has no arc sine in
+        # double precision, so the arc is two legs times the series of (arcsin(s)/s)² in s² = half.
         series = ((half * (4 / 35) + 8 / 45) * half + 1 / 3) * half
         bent = (series * self.ground + 1.0) / (1.0 - half * (self.ground + self.sky))
         far = bent * (chord + twice_sine * self.far_end)

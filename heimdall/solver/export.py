@@ -23,19 +23,25 @@ from heimdall.model.contract.timing import Timing
 from heimdall.model.model import Model
 from heimdall.model.session import OnnxSession, SessionOptions
 from heimdall.solver import BUILTIN
-from heimdall.solver.solver import COLUMNS, INCONSISTENT, INPUT, NS_PER_KM, Noise, build
+from heimdall.solver.fields import COLUMNS, NS_PER_KM
+from heimdall.solver.solver import INCONSISTENT, INPUT, Noise, build
 from heimdall.wire.geo import Receiver
 from heimdall.wire.sigmf import EXTENSION_NAME, EXTENSION_VERSION
 from heimdall.wire.transmitter import Transmitter
 
 RECEIVERS: Final = 32
+"""Rows of the built-in model's input. Unused ones cost almost nothing."""
+MAX_DOP: Final = 4.0
+"""Above this dilution of precision, a fix is flagged. Chosen so that fixes among the receivers (1 to 2) are not."""
 GOLDEN_OUTPUTS: Final = ("position", "cholesky", "height")
+# The scene of the golden vectors is arbitrary: any place with a good geometry would do.
 _ORIGIN: Final = (46.5, 8.8)
 _PLACES: Final = ((0.0, 0.0), (1.0, 0.3), (0.3, 1.1), (-0.7, 0.5), (0.2, -0.8))
 """East and north of the golden vectors' receivers, in units of their reach."""
 _TRANSMITTER: Final = (0.2, 0.4)
 _REACH_M: Final = 60e3
 _GUARD: Final = 64
+"""Samples that are cut from each end of the golden recording, because its delays are circular."""
 
 
 def write_solver(  # noqa: PLR0913 - the options of `heimdall model solver`
@@ -102,7 +108,7 @@ def solver_contract(origin: str | dict[str, float]) -> dict[str, Any]:
         "details": {name: name for name in ("height", "second_position", "residuals", "left_out")},
         "checks": [
             {"flag": "inconsistent", "output": "consistency", "below": INCONSISTENT, "false_alarm": INCONSISTENT},
-            {"flag": "poor_geometry", "value": "dop", "above": 4.0},
+            {"flag": "poor_geometry", "value": "dop", "above": MAX_DOP},
         ],
     }
 

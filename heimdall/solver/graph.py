@@ -175,7 +175,13 @@ class Symbol:
 
     def transposed(self) -> "Symbol":
         """Swap the last two of four axes."""
-        return self.op("Transpose", perm=[0, 1, 3, 2])
+        return self.permuted(0, 1, 3, 2)
+
+    def permuted(self, *axes: int) -> "Symbol":
+        """Reorder the axes."""
+        # The reshape changes nothing, but keeps ONNX Runtime from fusing this with a product that follows. Versions
+        # 1.22 to 1.25 would then not load the graph, because they have the fused product only in single precision.
+        return self.op("Transpose", perm=list(axes)).reshape(*[0] * len(axes))
 
     def reshape(self, *shape: int) -> "Symbol":
         """Reshape; 0 keeps the size of that axis."""

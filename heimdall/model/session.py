@@ -65,7 +65,7 @@ class OnnxSession:
         # Spinning threads would occupy the core that decodes the next batch.
         settings.add_session_config_entry("session.intra_op.allow_spinning", "0")
         try:
-            self._session = ort.InferenceSession(str(path), settings, providers=requested)
+            self._session = _load(path, settings, requested)
         except Exception as error:
             raise ModelRejected(f"onnxruntime cannot load the model: {_brief(error)}") from error
         self.providers: tuple[str, ...] = tuple(self._session.get_providers())
@@ -114,6 +114,17 @@ class OnnxSession:
         )
         for first in differences(inputs, outputs, contract):
             raise ModelRejected(f"{first.found}: {first.remedy}")
+
+
+def _load(path: Path, settings: ort.SessionOptions, providers: list[str]) -> ort.InferenceSession:
+    try:
+        return ort.InferenceSession(str(path), settings, providers=providers)
+    except Exception as error:
+        if "FusedMatMul" not in str(error):
+            raise
+    # Up to 1.25, the optimiser fuses a transposed float64 product into an operator that exists only for float32.
+    # Solvers that users have stored contain such products.
+    return ort.InferenceSession(str(path), settings, providers=providers, disabled_optimizers=["MatmulTransposeFusion"])
 
 
 def _available(options: SessionOptions) -> list[str]:

@@ -1,4 +1,4 @@
-"""The lowest versions that pyproject.toml allows do the demo's work, and survive a pause of Redis."""
+"""The lowest versions that pyproject.toml allows run the solvers and the demo, and survive a pause of Redis."""
 
 import json
 import os
@@ -7,13 +7,20 @@ import subprocess
 import sys
 from pathlib import Path
 
+import onnx
 import pytest
 
+from heimdall.solver import BUILTIN
+from heimdall.solver.graph import Graph, Symbol
 from tests.support.station import publisher, station
 from tests.support.waiting import until
 
 ROOT = Path(__file__).parents[2]
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(1200)]
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.timeout(1200),
+    pytest.mark.skipif(sys.version_info >= (3, 12), reason="the lowest versions have no wheels for later Pythons"),
+]
 
 
 def run(*argv, **variables):
@@ -39,7 +46,31 @@ def lowest(tmp_path_factory):
     return folder / "bin"
 
 
-@pytest.mark.skipif(sys.version_info >= (3, 12), reason="the lowest versions have no wheels for later Pythons")
+def test_the_built_in_model_gives_the_same_fix(lowest):
+    """`locate --local` finds the example's transmitter where the newest versions do."""
+    old, new = (
+        json.loads(run(folder / "heimdall", "locate", "--local", "--json", ROOT / "examples/scene.sigmf-meta"))
+        for folder in (lowest, Path(sys.executable).parent)
+    )
+    assert old["position"] == pytest.approx(new["position"], abs=1e-5)
+
+
+def test_solver_files_load_without_help(lowest):
+    """So workers of earlier releases, and other programs, can run them on this ONNX Runtime too."""
+    load = "import sys, onnxruntime; [onnxruntime.InferenceSession(path) for path in sys.argv[1:]]"
+    run(lowest / "python", "-c", load, BUILTIN, *ROOT.glob("examples/models/*-timing.onnx"))
+
+
+def test_a_stored_graph_with_a_transposed_product_loads(lowest, tmp_path):
+    """Solvers that earlier releases wrote have such products in float64, which this ONNX Runtime fuses wrongly."""
+    graph = Graph()
+    matrix = Symbol(graph, "matrix").double()
+    (matrix.op("Transpose", perm=[1, 0]) @ matrix).output("product")
+    onnx.save(graph.model("stored", {"matrix": [3, 2]}, {"product": [2, 2]}), path := tmp_path / "stored.onnx")
+    load = "import sys; from heimdall.model.session import *; OnnxSession(sys.argv[1], SessionOptions())"
+    run(lowest / "python", "-c", load, path)
+
+
 async def test_the_demo_and_a_pause_of_redis(lowest, amqp_url, start_redis, tmp_path):
     """A model is registered and serves, the command line locates, and a job waits for Redis instead of failing."""
     store, registry = start_redis(), f"sqlite:///{tmp_path}/mlflow.db"

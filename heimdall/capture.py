@@ -13,17 +13,20 @@ from numpy.typing import NDArray
 from pydantic import JsonValue, ValidationError
 
 from heimdall.dsp.resampling import resample
+from heimdall.dsp.streamed import StreamedSamples
 from heimdall.errors import CaptureError
 from heimdall.iq import decode, encode, sample_bytes
 from heimdall.wire.geo import Point, Receiver
 from heimdall.wire.sigmf import EXTENSION_NAME, EXTENSION_VERSION, SampleRange, SigmfMetadata
-from heimdall.wire.time import format_datetime_ns, parse_datetime_ns
+from heimdall.wire.time import NANOSECONDS, format_datetime_ns, parse_datetime_ns
 from heimdall.wire.transmitter import Transmitter
 from heimdall.wire.validation import explain
 
 SIGMF_VERSION: Final = "1.2.0"
 _DIMENSIONS: Final = (1, 2)  # (N,) or (R, N)
 _EXTENSION: Final = {"name": EXTENSION_NAME, "version": EXTENSION_VERSION, "optional": False}
+
+CaptureSamples = NDArray[np.complexfloating[Any, Any]] | bytes | StreamedSamples
 
 
 def receiver(  # noqa: PLR0913 - the properties of a receiver
@@ -71,6 +74,7 @@ class Capture:
 
     Attributes:
         samples: (R, N) or (N,) complex array, full scale = 1, or a list of R arrays; or bytes, interleaved as in SigMF.
+            A long recording that is located in this process stays in its files: `read` gives a span of any capture.
         sample_rate: of all channels, hertz.
         center_frequency: hertz; None if unknown.
         receivers: one per channel, or the path of their table; may be empty if the model does not need them.
@@ -86,7 +90,7 @@ class Capture:
         CaptureError: an argument is not valid, or they contradict each other.
     """
 
-    samples: NDArray[np.complexfloating[Any, Any]] | bytes
+    samples: CaptureSamples
     sample_rate: float
     center_frequency: float | None = None
     receivers: Sequence[Receiver] = ()
@@ -112,7 +116,7 @@ class Capture:
         """Number of channels, R."""
         if isinstance(self.samples, bytes):
             return self.channels or len(self.receivers) or 1
-        return 1 if self.samples.ndim == 1 else self.samples.shape[0]
+        return 1 if len(self.samples.shape) == 1 else self.samples.shape[0]
 
     @property
     def length(self) -> int:
@@ -142,7 +146,45 @@ class Capture:
         """
         if isinstance(self.samples, bytes):
             return decode(self.samples, self.datatype, self.num_channels)
+        if isinstance(self.samples, StreamedSamples):
+            return self.samples.read()
         return np.atleast_2d(self.samples).astype(np.complex64, copy=False)
+
+    def read(self, start: int, stop: int) -> NDArray[np.complex64]:
+        """Like `array()[:, start:stop]`, but only that span is read and decoded. Do not write to the result.
+
+        Raises:
+            CaptureError: the span is empty, the datatype is real-valued, or a file is unreadable.
+        """
+        return self.part(start, stop).array()
+
+    def part(self, start: int, stop: int) -> "Capture":
+        """The samples from `start` to before `stop` as a capture with its own time; nothing is decoded.
+
+        Raises:
+            CaptureError: the span is empty.
+        """
+        start, stop, _ = slice(start, stop).indices(self.length)
+        samples: CaptureSamples
+        if isinstance(self.samples, bytes):
+            frame = sample_bytes(self.datatype) * self.num_channels
+            samples = self.samples[start * frame : stop * frame]
+        elif isinstance(self.samples, StreamedSamples):
+            samples = self.samples.part(start, stop)
+        else:
+            samples = self.samples[..., start:stop]
+        time = self.capture_time
+        if time is not None:
+            time = format_datetime_ns(parse_datetime_ns(time) + round(start * NANOSECONDS / self.sample_rate))
+        return replace(self, samples=samples, capture_time=time, windows=())
+
+    def in_memory(self) -> "Capture":
+        """The capture, with samples that no longer depend on files.
+
+        Raises:
+            CaptureError: a file is unreadable, or memory is short.
+        """
+        return replace(self, samples=self.array()) if isinstance(self.samples, StreamedSamples) else self
 
     def metadata(self) -> dict[str, Any]:
         """SigMF metadata in the form used in messages.
@@ -166,7 +208,11 @@ class Capture:
         Raises:
             CaptureError: the samples are real-valued, or the rate is too low.
         """
-        samples = resample(self.array(), self.sample_rate, sample_rate)
+        samples: NDArray[np.complex64] | StreamedSamples
+        if isinstance(self.samples, StreamedSamples):
+            samples = self.samples.resampled(sample_rate)
+        else:
+            samples = resample(self.array(), self.sample_rate, sample_rate)
         windows = [scaled(window, sample_rate / self.sample_rate, samples.shape[1]) for window in self.windows]
         datatype = "cf32_le" if isinstance(self.samples, bytes) else self.datatype
         return replace(
@@ -213,7 +259,8 @@ def with_time_sigma(capture: Capture, sigma_ns: float | None) -> Capture:
 
 def as_ci16(capture: Capture) -> Capture:
     """The capture, to be sent as 16-bit integers."""
-    return replace(capture, samples=capture.array(), datatype="ci16_le", channels=None)
+    samples = capture.array() if isinstance(capture.samples, bytes) else capture.samples
+    return replace(capture, samples=samples, datatype="ci16_le", channels=None)
 
 
 def scaled(window: SampleRange, ratio: float, length: int) -> SampleRange:
@@ -259,8 +306,8 @@ def _capture(capture: Capture) -> dict[str, Any]:
     return fields
 
 
-def _as_samples(given: Any) -> NDArray[np.complexfloating[Any, Any]] | bytes:
-    if isinstance(given, bytes):
+def _as_samples(given: Any) -> CaptureSamples:
+    if isinstance(given, bytes | StreamedSamples):
         return given
     if isinstance(given, str | os.PathLike):
         raise CaptureError("the samples must be an array or bytes; heimdall.load reads a file")

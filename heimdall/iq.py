@@ -11,6 +11,7 @@ from typing import Final
 import numpy as np
 from numpy.typing import NDArray
 
+from heimdall.dsp.datatypes import decode_into
 from heimdall.errors import CaptureError
 from heimdall.wire.sigmf import Datatype, DatatypeError
 from heimdall.wire.text import printable
@@ -27,8 +28,6 @@ _COMPONENTS: Final = frozenset(
     f"{domain}{number}" for domain in "cr" for number in ("f64", "f32", "i32", "i16", "i8", "u32", "u16", "u8")
 )
 _CI16_FULL_SCALE: Final = 32768
-_CHUNK: Final = 16_384
-"""Samples converted at once, so that the intermediate arrays stay small."""
 SENDABLE: Final = ("cf32_le", "ci16_le")
 """Datatypes that `encode` writes: exact, or half the size."""
 
@@ -93,26 +92,22 @@ def decode(body: bytes, datatype: str, channels: int) -> NDArray[np.complex64]:
     Raises:
         CaptureError: the datatype is real-valued or unknown.
     """
-    try:
-        kind = Datatype.parse(datatype)
-    except DatatypeError as error:
-        raise CaptureError(str(error)) from None
-    frames = np.frombuffer(body, kind.numpy_name).reshape(-1, 2 * channels)
-    samples = np.empty((channels, len(frames)), np.complex64)
-    for at in range(0, len(frames), _CHUNK):
-        samples[:, at : at + _CHUNK] = _scale(frames[at : at + _CHUNK], kind).view(np.complex64).T
+    kind = complex_datatype(datatype)
+    samples = np.empty((channels, len(body) // (kind.sample_bytes * channels)), np.complex64)
+    decode_into(samples, body, kind, channels, range(channels))
     return samples
 
 
-def _scale(components: NDArray[np.generic], kind: Datatype) -> NDArray[np.float32]:
-    if kind.kind == "f":
-        with np.errstate(over="ignore", invalid="ignore"):  # What is not finite is reported later.
-            return components.astype(np.float32)
-    full_scale = float(2 ** (8 * kind.component_bytes - 1))
-    if kind.kind == "i":
-        return (components.astype(np.float64) / full_scale).astype(np.float32)
-    centre = full_scale - 0.5
-    return ((components.astype(np.float64) - centre) / centre).astype(np.float32)
+def complex_datatype(datatype: str) -> Datatype:
+    """Parse a SigMF datatype.
+
+    Raises:
+        CaptureError: it is real-valued or unknown.
+    """
+    try:
+        return Datatype.parse(datatype)
+    except DatatypeError as error:
+        raise CaptureError(str(error)) from None
 
 
 def encode(samples: NDArray[np.complex64], datatype: str) -> bytes:

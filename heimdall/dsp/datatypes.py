@@ -11,8 +11,9 @@ A dataset of C channels and N samples is laid out sample by sample (SigMF specif
 | cu8/16/32     | offset binary         | (code - c) / c, c = (2^bits-1)/2  |
 """
 
+from collections.abc import Sequence
 from functools import cache, lru_cache
-from typing import Any, Final, cast
+from typing import Any, Final
 
 import numpy as np
 import numpy.typing as npt
@@ -30,6 +31,9 @@ _WORD: Final[dict[int, np.dtype[Any]]] = {
 }
 _PART_SAMPLES: Final = 1 << 20
 """Samples of all channels that are converted at once, which bounds the temporary arrays."""
+_CACHED_SAMPLES: Final = 1 << 15
+"""Samples that are scaled at once: their 256 KiB stay in a core's cache from one step to the next."""
+_FLOAT32_BITS: Final = 24
 _CF32: Final = Datatype.parse("cf32_le")
 
 
@@ -71,6 +75,52 @@ def decode(
         components = iq.view(np.float32)
         components *= _gains(full_scales_dbm)
     return iq, clipped
+
+
+def decode_into(
+    out: npt.NDArray[np.complex64], body: bytes, datatype: Datatype, channels: int, chosen: Sequence[int]
+) -> None:
+    """Decode some channels of whole samples, without checking their values.
+
+    Args:
+        out: (len(chosen), samples) with contiguous rows.
+        body: the interleaved samples.
+        datatype: of all channels.
+        channels: number of channels in the body.
+        chosen: the channel for each row of `out`.
+    """
+    words = _words(body, datatype, channels)
+    step = max(1, _CACHED_SAMPLES // len(chosen))
+    for start in range(0, len(words), step):
+        part = words[start : start + step].T
+        rows = part if channels == 1 else np.ascontiguousarray(part[list(chosen)])
+        _to_float32(rows.view(datatype.numpy_name), datatype, out[:, start : start + step].view(np.float32))
+
+
+def count_clipped(body: bytes, datatype: Datatype, channels: int, origin: tuple[int, int]) -> int:
+    """Count the samples at full scale, as `full_scale_fraction` does, without decoding integers.
+
+    Args:
+        body: one or more interleaved samples.
+        datatype: of all channels.
+        channels: number of channels.
+        origin: channel and sample at which the body begins in the recording, for the message.
+
+    Raises:
+        NonFiniteIq: a component is NaN or infinite.
+    """
+    codes = np.frombuffer(body, datatype.numpy_name)
+    if datatype.kind == "f":
+        lowest, highest = -1, 1
+    else:
+        highest = np.iinfo(codes.dtype).max
+        lowest = -highest if datatype.kind == "i" else 0
+    if lowest < codes.min() and codes.max() < highest:  # NaN fails both comparisons.
+        return 0
+    if datatype.kind == "f":
+        _require_finite(_to_complex(_words(body, datatype, channels), datatype), *origin)
+    # As one 16-bit word, the two truth values of I and Q are not zero if either is true.
+    return int(np.count_nonzero(((codes <= lowest) | (codes >= highest)).view(np.uint16)))
 
 
 def checked(
@@ -116,7 +166,7 @@ def _check(iq: npt.NDArray[np.complex64], datatype: Datatype) -> float:
     for start in range(0, iq.shape[1], step):
         part = iq[:, start : start + step]
         if not _below_full_scale(part.view(np.float32), datatype):
-            _require_finite(part, start)
+            _require_finite(part, 0, start)
             clipped += round(full_scale_fraction(part, datatype) * part.size)
     return clipped / max(iq.size, 1)
 
@@ -151,39 +201,40 @@ def _words(body: bytes | memoryview, datatype: Datatype, channels: int) -> npt.N
 
 def _to_complex(words: npt.NDArray[np.generic], datatype: Datatype) -> npt.NDArray[np.complex64]:
     """De-interleave and scale words (samples, channels) into a new array (channels, samples)."""
-    return _to_float32(words.T.copy().view(datatype.numpy_name), datatype).view(np.complex64)
-
-
-def _to_float32(components: npt.NDArray[np.generic], datatype: Datatype) -> npt.NDArray[np.float32]:
-    """Scale components (channels, 2·samples) to C-contiguous float32 of the same shape."""
-    bits = 8 * datatype.component_bytes
-    if datatype.kind == "i":
-        signed = components.astype(np.float32)
-        signed *= np.float32(2.0 ** (1 - bits))
-        return signed
-    if datatype.kind == "u":
-        centre = (2**bits - 1) / 2
-        # Subtract before rounding to float32, because 32-bit codes near the centre are weak signals that it would round
-        # away.
-        wide = np.float64 if bits > 16 else np.float32  # noqa: PLR2004 -- a float32 holds 24 bits
-        unsigned: npt.NDArray[np.floating[Any]] = components.astype(wide)
-        unsigned -= centre
-        unsigned /= centre
-        return unsigned.astype(np.float32, copy=False)
+    components = words.T.copy().view(datatype.numpy_name)
     if components.dtype == np.float32:
-        return cast("npt.NDArray[np.float32]", components)
-    with np.errstate(over="ignore", invalid="ignore"):  # Overflow becomes infinite and is refused later.
-        return components.astype(np.float32)
+        return components.view(np.complex64)
+    out = np.empty(components.shape, np.float32)
+    _to_float32(components, datatype, out)
+    return out.view(np.complex64)
 
 
-def _require_finite(iq: npt.NDArray[np.complex64], start: int) -> None:
-    """Raise NonFiniteIq with the first invalid sample of the first invalid channel, of a part from `start` on."""
+def _to_float32(components: npt.NDArray[Any], datatype: Datatype, out: npt.NDArray[np.float32]) -> None:
+    """Scale components (channels, 2·samples) into an array of the same shape."""
+    bits = 8 * datatype.component_bytes
+    centre = (2**bits - 1) / 2
+    if datatype.kind == "f":
+        with np.errstate(over="ignore", invalid="ignore"):  # Overflow becomes infinite and is refused later.
+            out[...] = components
+    elif datatype.kind == "i":
+        out[...] = components
+        out *= np.float32(2.0 ** (1 - bits))
+    elif bits > _FLOAT32_BITS:  # Codes near the centre are weak signals, which float32 would round away.
+        out[...] = (components.astype(np.float64) - centre) / centre
+    else:
+        out[...] = components
+        out -= centre
+        out /= centre
+
+
+def _require_finite(iq: npt.NDArray[np.complex64], first_channel: int, start: int) -> None:
+    """Raise NonFiniteIq with the first invalid sample of the first invalid channel, in a part of a recording."""
     finite = np.isfinite(iq.view(np.float32))
     if not finite.all():
         channel, component = np.unravel_index(int(np.argmin(finite)), finite.shape)
         sample = int(component) // 2
         raise NonFiniteIq(
-            f"channel {channel}, sample {start + sample} is {iq[channel, sample]!s}; "
+            f"channel {first_channel + channel}, sample {start + sample} is {iq[channel, sample]!s}; "
             "every I and Q must be a finite float32"
         )
 

@@ -6,10 +6,8 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Final
 
-import numpy as np
-from numpy.typing import NDArray
-
 from heimdall.capture import Capture
+from heimdall.dsp.streamed import StreamedSamples
 from heimdall.errors import CaptureError
 from heimdall.files.notes import Routine
 from heimdall.files.reading import MILLISECOND_NS, Loaded, ReadOptions, retuned, write_instant
@@ -101,20 +99,22 @@ class Aligned:
         """Length in seconds."""
         return (self.end_ns - self.start_ns) / NANOSECONDS
 
-    def read(self, stretch: Stretch, rate: float | None, shift_hz: float = 0.0) -> Capture:
+    def read(self, stretch: Stretch, rate: float | None, shift_hz: float = 0.0, *, streamed: bool = False) -> Capture:
         """Read the same stretch of every stream.
 
         Args:
             stretch: within the span.
             rate: hertz; None = `sample_rate`.
             shift_hz: raises the centre frequency.
+            streamed: leave the samples in the files until they are needed.
 
         Raises:
             CaptureError: a file is unreadable or real-valued, or the rate is out of range.
         """
         rate = rate or self.sample_rate
         duration_s = stretch.duration_s or self.duration_s - stretch.start_ns / NANOSECONDS
-        return self._capture(self.start_ns + stretch.start_ns, rate, max(1, round(duration_s * rate)), shift_hz)
+        capture = self._capture(self.start_ns + stretch.start_ns, rate, max(1, round(duration_s * rate)), shift_hz)
+        return capture if streamed else capture.in_memory()
 
     def load(self, options: ReadOptions) -> Loaded:
         """Read `options.window`, resampled to `options.resample`.
@@ -124,7 +124,7 @@ class Aligned:
         """
         rate = options.resample or self.sample_rate
         first, count, note = options.window.select(self.length_at(rate), rate, _CF32_BYTES * self.channels, self.title)
-        capture = self._capture(self.start_ns + round(first * NANOSECONDS / rate), rate, count, 0.0)
+        capture = self._capture(self.start_ns + round(first * NANOSECONDS / rate), rate, count, 0.0).in_memory()
         return Loaded(self.title, capture, (*self.notes_at(rate), *filter(None, [note])), self.ignored, first / rate)
 
     def length_at(self, rate: float) -> int:
@@ -141,8 +141,7 @@ class Aligned:
 
     def _capture(self, start_ns: int, rate: float, count: int, shift_hz: float) -> Capture:
         centre_hz = None if self.center_frequency is None else self.center_frequency + shift_hz
-        samples = np.empty((self.channels, count), np.complex64)
-        late_ns = _read_streams(self.streams, samples, start_ns, rate, centre_hz)
+        samples, late_ns = _from_instant(self.streams, start_ns, rate, count, centre_hz)
         return Capture(
             samples=samples,
             sample_rate=rate,
@@ -332,25 +331,24 @@ def _stated_transmitter(streams: Sequence[StoredCapture], centre_hz: float | Non
     return stated[0].model_copy(update={"band_hz": (min(low for low, _ in bands), max(high for _, high in bands))})
 
 
-def _read_streams(
-    streams: Sequence[StoredCapture], out: NDArray[np.complex64], start_ns: int, rate: float, centre_hz: float | None
-) -> list[float]:
-    """Fill (R, count) from one instant. If all streams have this rate, they are cut at whole samples.
+def _from_instant(
+    streams: Sequence[StoredCapture], start_ns: int, rate: float, count: int, centre_hz: float | None
+) -> tuple[StreamedSamples, list[float]]:
+    """The samples (R, count) from one instant on. If all streams have this rate, they are cut at whole samples.
 
     Returns:
-        For each stream, the nanoseconds from its first sample to `start_ns`.
+        The samples, still unread; and for each stream, the nanoseconds from its first sample to `start_ns`.
     """
-    count = out.shape[1]
     whole = all(stream.sample_rate == rate and stream.length >= count for stream in streams)
-    late_ns = []
-    for index, stream in enumerate(streams):
+    rows, late_ns = [], []
+    for stream in streams:
         since_ns = start_ns - _start_ns(stream)
         first = since_ns * stream.sample_rate / NANOSECONDS
         if whole:
             first = max(0, min(round(first), stream.length - count))
         late_ns.append(since_ns - first * NANOSECONDS / rate if whole else 0.0)
-        stream.read_into(out[index : index + 1], first, rate, (centre_hz or 0.0) - (stream.center_frequency or 0.0))
-    return late_ns
+        rows.append(stream.streams(first, (centre_hz or 0.0) - (stream.center_frequency or 0.0))[0])
+    return StreamedSamples(tuple(rows), rate, count), late_ns
 
 
 def _with_sigma(receiver: Receiver, stream: StoredCapture) -> Receiver:

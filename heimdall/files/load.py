@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import Final
 
 from heimdall.capture import with_time_sigma
+from heimdall.dsp.streamed import HELD_SAMPLES, StreamedSamples
 from heimdall.errors import CaptureError
 from heimdall.files.alignment import Aligned
 from heimdall.files.combine import open_as_scene, open_together
@@ -15,9 +16,10 @@ from heimdall.files.notes import Implausible, Reduced
 from heimdall.files.readers.raw_iq import STDIN, open_stdin
 from heimdall.files.reading import Loaded, ReadOptions
 from heimdall.files.reduction import fit, read_best
-from heimdall.files.samples import Interleaved, JoinedSamples, implausible
+from heimdall.files.samples import implausible
 from heimdall.files.sidecars import expanded, is_pattern
 from heimdall.files.sources import Source, open_sources, with_options
+from heimdall.files.windows import Stretch
 from heimdall.wire.time import NANOSECONDS
 
 __all__ = ["JOB_BYTES", "fit", "load", "load_scenes", "load_together"]
@@ -81,8 +83,8 @@ def load_scenes(
     Args:
         files: as for `load`, or patterns such as `*.wav`.
         options: what the files themselves do not say.
-        limit_bytes: maximum size of a capture's body; None = read the whole recording. A window whose length the user
-            gives is never shortened.
+        limit_bytes: maximum size of a capture's body; None = the whole recording, which stays in its files if it is
+            long. A window whose length the user gives is never shortened.
 
     Raises:
         CaptureError: a file cannot be read as IQ, or the files of a scene do not fit together.
@@ -91,11 +93,11 @@ def load_scenes(
     spans = [] if STDIN in files else open_as_scene([Path(file) for file in files], options)
     if spans:
         for session in _sessions(spans) if options.capture is None else [spans]:
-            yield _load(session, options, limit_bytes)
+            yield _load(session, options, limit_bytes, may_stream=limit_bytes is None)
         return
     for file in files:
         sources = _open(file, options)
-        loaded = _load([*map(_decoding, sources)] if limit_bytes is None else sources, options, limit_bytes)
+        loaded = _load(sources, options, limit_bytes, may_stream=limit_bytes is None)
         if options.receivers[1:] and not isinstance(sources[0], Aligned):
             ids = ", ".join(one.id for one in options.receivers)
             note = f"{loaded.name}: the order decides which channel is which receiver: {ids}"
@@ -109,16 +111,6 @@ def _is_several(files: object) -> bool:
 
 def _open(file: str | Path, options: ReadOptions) -> list[Source]:
     return [with_options(open_stdin(options), options)] if str(file) == STDIN else open_sources(Path(file), options)
-
-
-def _decoding(source: Source) -> Source:
-    """Have `cf32_le` read as an array, so that its bytes are not held beside it.
-
-    Other datatypes stay bytes: a job's digest and the level at which it counts as clipped depend on them.
-    """
-    if isinstance(source, Aligned) or not isinstance(source.samples, Interleaved):
-        return source
-    return replace(source, samples=JoinedSamples((source.samples,))) if source.samples.datatype == "cf32_le" else source
 
 
 def _sessions(spans: Sequence[Aligned]) -> list[list[Aligned]]:
@@ -141,9 +133,13 @@ def _load_for_a_job(sources: Sequence[Source], options: ReadOptions) -> Loaded:
     return loaded
 
 
-def _load(sources: Sequence[Source], options: ReadOptions, limit_bytes: int | None) -> Loaded:
+def _load(
+    sources: Sequence[Source], options: ReadOptions, limit_bytes: int | None, *, may_stream: bool = False
+) -> Loaded:
     source = _chosen(sources, options)
-    if options.window.is_open and (isinstance(source, Aligned) or not source.windows):
+    if may_stream and (streamed := _streamed(source, options)):
+        loaded = streamed
+    elif options.window.is_open and (isinstance(source, Aligned) or not source.windows):
         loaded = read_best(source, options, limit_bytes)
     else:
         loaded = source.load(options)
@@ -159,9 +155,28 @@ def _load(sources: Sequence[Source], options: ReadOptions, limit_bytes: int | No
             f"interrupted) has {source.duration_s:.3g} s; {others_s:.3g} s are left out; choose with --capture"
         )
         notes = [choice, *sources[0].notes, *notes]
-    if not any(isinstance(note, Implausible) for note in notes):
+    if not (isinstance(capture.samples, StreamedSamples) or any(isinstance(note, Implausible) for note in notes)):
         notes += filter(None, [implausible(capture.samples, capture.datatype, source.title)])
     return replace(loaded, capture=capture, notes=tuple(dict.fromkeys(notes)))
+
+
+def _streamed(source: Source, options: ReadOptions) -> Loaded | None:
+    """The window with its samples left in the files; None if it is short enough to be held, or is not IQ."""
+    if not isinstance(source, Aligned) and source.samples.datatype.startswith("r"):
+        return None
+    rate, window = options.resample or source.sample_rate, options.window
+    counted_at = rate if isinstance(source, Aligned) else source.sample_rate  # As in `source.load`.
+    length = source.length_at(counted_at)
+    first, count, _ = (replace(window, samples=1) if window.is_open else window).select(
+        length, counted_at, 1, source.title
+    )
+    count = length - first if window.is_open else count
+    if count * source.channels <= HELD_SAMPLES:
+        return None
+    is_batch = not isinstance(source, Aligned) and bool(source.windows) and count == length
+    stretch = Stretch(0, round(first * NANOSECONDS / counted_at), None if is_batch else count / counted_at)
+    capture = source.read(stretch, rate, streamed=True)
+    return Loaded(source.title, capture, source.notes_at(rate), source.ignored, first / counted_at)
 
 
 def _chosen(sources: Sequence[Source], options: ReadOptions) -> Source:

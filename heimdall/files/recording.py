@@ -7,11 +7,10 @@ from pathlib import Path
 from typing import Final
 
 import numpy as np
-from numpy.typing import NDArray
 from pydantic import JsonValue
 
-from heimdall.capture import Capture, scaled, with_time_sigma
-from heimdall.dsp.resampling import MARGIN, resample
+from heimdall.capture import Capture, CaptureSamples, scaled, with_time_sigma
+from heimdall.dsp.streamed import Stream, StreamedSamples
 from heimdall.files.notes import Routine
 from heimdall.files.reading import Loaded, ReadOptions, Window, retuned, write_instant
 from heimdall.files.samples import JoinedSamples, Samples
@@ -23,8 +22,6 @@ from heimdall.wire.sigmf import SampleRange
 from heimdall.wire.time import NANOSECONDS
 from heimdall.wire.transmitter import Transmitter
 
-_PART: Final = 1 << 18
-"""Samples converted at once, so that the memory needed is little more than the result's."""
 _SAME_INSTANT_NS: Final = 1000.0
 """Many recorders write times in microseconds."""
 _SAME_RATE: Final = 1e-5
@@ -86,13 +83,14 @@ class StoredCapture:
         """Length in seconds."""
         return self.length / self.sample_rate
 
-    def read(self, stretch: Stretch, rate: float | None, shift_hz: float = 0.0) -> Capture:
+    def read(self, stretch: Stretch, rate: float | None, shift_hz: float = 0.0, *, streamed: bool = False) -> Capture:
         """Read a stretch. Without resampling, the samples are exactly those in the file.
 
         Args:
             stretch: within the recording.
             rate: hertz; None = the recording's rate.
             shift_hz: raises the centre frequency.
+            streamed: leave the samples in the file until they are needed.
 
         Raises:
             CaptureError: the file is unreadable or real-valued, or the rate is out of range.
@@ -101,45 +99,21 @@ class StoredCapture:
         windows = self._windows(rate or self.sample_rate) if stretch.duration_s is None else ()
         rate = rate or self.sample_rate
         if rate == self.sample_rate and not shift_hz:
-            begin, count = _whole(first, stretch, self.sample_rate, self.length)
-            return self._capture(self.samples.read(begin, count), self.sample_rate, begin, windows)
-        duration_s = stretch.duration_s or (self.length - first) / self.sample_rate
-        samples = np.empty((self.channels, max(1, round(duration_s * rate))), np.complex64)
-        self.read_into(samples, first, rate, shift_hz)
+            first, count = _whole(first, stretch, rate, self.length)
+            if not streamed:
+                return self._capture(self.samples.read(first, count), rate, first, windows)
+        else:
+            count = max(1, round((stretch.duration_s or (self.length - first) / self.sample_rate) * rate))
+        samples = StreamedSamples(self.streams(first, shift_hz), rate, count)
         return replace(
-            self._capture(samples, rate, first, windows),
+            self._capture(samples if streamed else samples.read(), rate, first, windows),
             center_frequency=None if self.center_frequency is None else self.center_frequency + shift_hz,
             transmitter=retuned(self.transmitter, shift_hz),
         )
 
-    def read_into(self, out: NDArray[np.complex64], first: float, rate: float, shift_hz: float = 0.0) -> None:
-        """Fill an array at any rate and centre frequency, from any fractional sample position.
-
-        Args:
-            out: (R, count).
-            first: position of the first output sample, in samples of the recording.
-            rate: hertz.
-            shift_hz: raises the centre frequency.
-
-        Raises:
-            CaptureError: the file is unreadable or real-valued, or the rate is out of range.
-        """
-        step = self.sample_rate / rate
-        # Include the neighbours that the filter needs, so that only the recording's own ends have edge effects.
-        margin = 2 * MARGIN * math.ceil(max(1.0, step)) + 1
-        size = max(1, int(_PART / self.channels / max(1.0, step)), 16 * MARGIN)
-        for done in range(0, out.shape[1], size):
-            part, at = out[:, done : done + size], first + done * step
-            if step == 1 and not shift_hz and at == int(at) and 0 <= at <= self.length - part.shape[1]:
-                part[:] = self.samples.decoded(int(at), part.shape[1])
-                continue
-            begin = min(max(0, math.floor(at) - margin), self.length - 1)
-            end = min(self.length, math.ceil(at + part.shape[1] * step) + margin)
-            samples = self.samples.decoded(begin, end - begin)
-            with np.errstate(over="ignore", invalid="ignore"):  # What is not finite is reported later.
-                if shift_hz:
-                    samples *= _oscillator(-shift_hz / self.sample_rate, begin, end)
-                part[:] = resample(samples, self.sample_rate, rate, first=at - begin, count=part.shape[1])
+    def streams(self, first: float, shift_hz: float) -> tuple[Stream, ...]:
+        """Each channel from a fractional sample position on, with the centre frequency raised by `shift_hz`."""
+        return tuple(Stream(self.samples, index, self.sample_rate, first, shift_hz) for index in range(self.channels))
 
     def load(self, options: ReadOptions) -> Loaded:
         """Read `options.window`, resampled to `options.resample`.
@@ -172,9 +146,7 @@ class StoredCapture:
         frame = sample_bytes(self.samples.datatype) * self.channels
         return window.select(self.length, self.sample_rate, frame, self.title)
 
-    def _capture(
-        self, samples: bytes | NDArray[np.complex64], rate: float, first: float, windows: Sequence[SampleRange]
-    ) -> Capture:
+    def _capture(self, samples: CaptureSamples, rate: float, first: float, windows: Sequence[SampleRange]) -> Capture:
         as_it_lies = isinstance(samples, bytes)
         capture = Capture(
             samples=samples,
@@ -259,16 +231,6 @@ def _as_one(run: Sequence[StoredCapture]) -> StoredCapture:
         sample_rate=NANOSECONDS / float(slope),
         time_sigma_ns=math.hypot(max(one.time_sigma_ns or 0.0 for one in run), scatter_ns),
     )
-
-
-def _oscillator(cycles_per_sample: float, begin: int, end: int) -> NDArray[np.complex64]:
-    """A complex tone whose phase is zero at sample 0, as the product of two short ones."""
-    width = math.isqrt(end - begin) + 1
-    coarse, fine = (
-        np.exp(2j * np.pi * (cycles_per_sample * at % 1)).astype(np.complex64)
-        for at in (np.arange(begin, end, width), np.arange(width))
-    )
-    return np.outer(coarse, fine).ravel()[: end - begin]
 
 
 def _whole(first: float, stretch: Stretch, rate: float, length: int) -> tuple[int, int]:

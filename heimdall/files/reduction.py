@@ -256,11 +256,7 @@ def _beginning(capture: Capture, samples: int) -> Capture:
     count = max(1, samples // capture.num_channels)
     if capture.windows or count >= capture.length:
         return capture
-    if isinstance(capture.samples, bytes):
-        return replace(
-            capture, samples=capture.samples[: count * capture.num_channels * sample_bytes(capture.datatype)]
-        )
-    return replace(capture, samples=capture.samples[..., :count])
+    return replace(capture.part(0, count), capture_time=capture.capture_time)
 
 
 def _as_16_bits(capture: Capture) -> tuple[Capture, str] | None:

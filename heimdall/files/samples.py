@@ -1,6 +1,5 @@
 """Access to a recording's samples without reading the whole file."""
 
-import io
 from bisect import bisect_right
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
@@ -12,9 +11,10 @@ from typing import Any, Final
 import numpy as np
 from numpy.typing import NDArray
 
+from heimdall.dsp.datatypes import decode_into
 from heimdall.errors import CaptureError
 from heimdall.files.notes import Implausible
-from heimdall.iq import decode, sample_bytes
+from heimdall.iq import complex_datatype, decode, sample_bytes
 from heimdall.wire.sigmf import Datatype
 
 _PACKED_BYTES: Final = 3
@@ -71,18 +71,18 @@ class FileBytes:
         Raises:
             CaptureError: the file is unreadable, or has become shorter.
         """
-        body = io.BytesIO()  # Unlike a join, it does not hold the bytes twice.
+        parts = []
         try:
             with self.path.open("rb") as file:
                 for at, length in self._within(first, count):
                     file.seek(at)
-                    for done in range(0, length, _READ_BYTES):
-                        body.write(file.read(min(_READ_BYTES, length - done)))
+                    parts.append(file.read(length))
         except OSError as error:
             raise CaptureError(f"{self.path}: {error.strerror}") from None
-        if body.tell() != count:
-            raise CaptureError(f"{self.path}: ends early, after {body.tell()} of {count} bytes")
-        return body.getvalue()
+        body = b"".join(parts)  # A single part is not copied.
+        if len(body) != count:
+            raise CaptureError(f"{self.path}: ends early, after {len(body)} of {count} bytes")
+        return body
 
     def _within(self, first: int, count: int) -> Iterator[tuple[int, int]]:
         for index, offset, length in _pieces(self._starts, first, count):
@@ -180,10 +180,14 @@ class Interleaved:
         """Read samples as an array (R, count), full scale = 1."""
         return decode(self.read(first, count), self.datatype, self.channels)
 
+    def decode_into(self, out: NDArray[np.complex64], first: int, channels: Sequence[int]) -> None:
+        """Fill an array with a row for each of some channels, full scale = 1."""
+        decode_into(out, self.read(first, out.shape[1]), complex_datatype(self.datatype), self.channels, channels)
+
 
 @dataclass(frozen=True, slots=True, eq=False)
 class ArraySamples:
-    """An array of shape (R, N), in memory or mapped from a file."""
+    """An array of shape (R, N), in memory."""
 
     array: NDArray[np.complexfloating[Any, Any]]
     datatype: str = "cf32_le"
@@ -200,12 +204,12 @@ class ArraySamples:
 
     def read(self, first: int, count: int) -> NDArray[np.complex64]:
         """Read samples as an array (R, count)."""
-        with np.errstate(over="ignore"):  # Values beyond single precision become infinite, which is refused later.
-            return np.array(self.array[:, first : first + count], dtype=np.complex64)
+        return _as_array(self, first, count)
 
-    def decoded(self, first: int, count: int) -> NDArray[np.complex64]:
-        """The same as `read`."""
-        return self.read(first, count)
+    def decode_into(self, out: NDArray[np.complex64], first: int, channels: Sequence[int]) -> None:
+        """Fill an array with a row for each of some channels."""
+        with np.errstate(over="ignore"):  # Values beyond single precision become infinite, which is refused later.
+            out[:] = self.array[list(channels), first : first + out.shape[1]]
 
 
 @dataclass(frozen=True, eq=False)
@@ -231,21 +235,53 @@ class JoinedSamples:
 
     def read(self, first: int, count: int) -> NDArray[np.complex64]:
         """Read samples as an array (R, count)."""
-        out = np.empty((self.channels, min(count, self.length - first)), np.complex64)
-        step = max(1, _READ_BYTES // (out.itemsize * self.channels))
-        for done in range(0, out.shape[1], step):
-            pieces = _pieces(self._starts, first + done, min(step, count - done))
-            decoded = [self.parts[index].decoded(at, length) for index, at, length in pieces]
-            np.concatenate(decoded, axis=1, out=out[:, done : done + step])
-        return out
+        return _as_array(self, first, count)
 
-    def decoded(self, first: int, count: int) -> NDArray[np.complex64]:
-        """The same as `read`."""
-        return self.read(first, count)
+    def decode_into(self, out: NDArray[np.complex64], first: int, channels: Sequence[int]) -> None:
+        """Fill an array with a row for each of some channels."""
+        for index, at, length in _pieces(self._starts, first, out.shape[1]):
+            done = self._starts[index] + at - first
+            self.parts[index].decode_into(out[:, done : done + length], at, channels)
 
 
-Samples = Interleaved | ArraySamples | JoinedSamples
+@dataclass(frozen=True, slots=True, eq=False)
+class StackedSamples:
+    """Channels that lie one after the other, not interleaved."""
+
+    rows: tuple[Interleaved, ...]
+    datatype: str = "cf32_le"
+
+    @property
+    def length(self) -> int:
+        """N, samples per channel."""
+        return self.rows[0].length
+
+    @property
+    def channels(self) -> int:
+        """R, number of channels."""
+        return len(self.rows)
+
+    def read(self, first: int, count: int) -> NDArray[np.complex64]:
+        """Read samples as an array (R, count)."""
+        return _as_array(self, first, count)
+
+    def decode_into(self, out: NDArray[np.complex64], first: int, channels: Sequence[int]) -> None:
+        """Fill an array with a row for each of some channels."""
+        for row, channel in enumerate(channels):
+            self.rows[channel].decode_into(out[row : row + 1], first, [0])
+
+
+Samples = Interleaved | ArraySamples | JoinedSamples | StackedSamples
 """Samples that are read on demand, as they are published: interleaved bytes, or an array of shape (R, N)."""
+
+
+def _as_array(samples: Samples, first: int, count: int) -> NDArray[np.complex64]:
+    """Decode piece by piece, so that the memory needed is little more than the result's."""
+    out = np.empty((samples.channels, min(count, samples.length - first)), np.complex64)
+    step = max(1, _READ_BYTES // (out.itemsize * samples.channels))
+    for done in range(0, out.shape[1], step):
+        samples.decode_into(out[:, done : done + step], first + done, range(samples.channels))
+    return out
 
 
 def implausible(samples: NDArray[np.complex64] | bytes, datatype: str, title: str) -> str | None:

@@ -6,8 +6,9 @@ from dataclasses import dataclass, replace
 from typing import Final
 
 from heimdall.capture import Capture
+from heimdall.dsp.streamed import StreamedSamples
 from heimdall.errors import CaptureError
-from heimdall.wire.time import NANOSECONDS, format_datetime_ns, parse_datetime_ns
+from heimdall.wire.time import NANOSECONDS
 
 _ROUNDING_S: Final = 1e-6
 """Tolerance for the last window: rounding of the sample rate may make a recording a microsecond too short."""
@@ -80,25 +81,18 @@ def cut(capture: Capture, *, window_s: float, hop_s: float | None = None) -> Ite
     """Cut a capture into windows, each with its own capture time.
 
     Args:
-        capture: of any length; array samples are not copied.
+        capture: of any length; arrays are not copied, and streamed samples are not read.
         window_s: length of a window, seconds.
         hop_s: seconds from the start of one window to the next; default: `window_s`.
 
     Raises:
         CaptureError: a length is not positive and finite, or the samples are real-valued.
     """
-    samples = capture.array()
-    start_ns = None if capture.capture_time is None else parse_datetime_ns(capture.capture_time)
+    if not isinstance(capture.samples, StreamedSamples):
+        datatype = "cf32_le" if isinstance(capture.samples, bytes) else capture.datatype
+        capture = replace(capture, samples=capture.array(), datatype=datatype, channels=None)
     # If the capture is a microsecond too short for its last window, that window is shortened.
-    count = min(max(1, round(window_s * capture.sample_rate)), samples.shape[1])
+    count = min(max(1, round(window_s * capture.sample_rate)), capture.length)
     for stretch in Windows(window_s, hop_s).stretches(capture.duration_s):
-        first = min(round(stretch.start_ns * capture.sample_rate / NANOSECONDS), samples.shape[1] - count)
-        time_ns = None if start_ns is None else start_ns + round(first * NANOSECONDS / capture.sample_rate)
-        yield replace(
-            capture,
-            samples=samples[:, first : first + count],
-            capture_time=None if time_ns is None else format_datetime_ns(time_ns),
-            datatype=capture.datatype if not isinstance(capture.samples, bytes) else "cf32_le",
-            channels=None,
-            windows=(),
-        )
+        first = min(round(stretch.start_ns * capture.sample_rate / NANOSECONDS), capture.length - count)
+        yield capture.part(first, first + count)

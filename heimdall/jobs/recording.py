@@ -8,11 +8,15 @@ from numpy.typing import NDArray
 from pydantic import TypeAdapter
 
 from heimdall.dsp.datatypes import checked, decode
+from heimdall.dsp.streamed import HELD_SAMPLES, StreamedSamples
+from heimdall.job_errors import TooLarge
 from heimdall.wire.geo import Receiver
 from heimdall.wire.sigmf import Datatype
 from heimdall.wire.transmitter import Transmitter
 
 CLIPPED_FRACTION: Final = 0.01
+_LARGEST_DECODED_BYTES: Final = 4 * 1024**3
+"""Of a recording that a model needs in memory as a whole; its features take as much again."""
 _RECEIVERS: Final = TypeAdapter(tuple[Receiver, ...])
 _JSON_DATATYPE: Final = Datatype.parse("cf32_le")  # JSON numbers are decoded to this.
 
@@ -43,6 +47,7 @@ class IqCapture(NamedTuple):
         level: reference of |x|².
         transmitter: what the job states about it.
         arrivals: of a job without IQ, whose `samples` have the length 0.
+        streamed: the samples of a long recording that stays in its files; `samples` then have the length 0.
     """
 
     samples: NDArray[np.complex64]
@@ -53,6 +58,7 @@ class IqCapture(NamedTuple):
     level: Level = "dbfs"
     transmitter: Transmitter | None = None
     arrivals: StatedArrivals | None = None
+    streamed: StreamedSamples | None = None
 
 
 class JobDataset(NamedTuple):
@@ -60,14 +66,14 @@ class JobDataset(NamedTuple):
 
     Attributes:
         datatype: of the body; None for JSON, which is already decoded.
-        body: the dataset's bytes, or one (R, N) complex64 array per sample.
+        body: the dataset's bytes, or for each sample an (R, N) complex64 array or its streamed samples.
         ranges: (start, count) per sample to locate, counted per channel.
         batch: whether the job lists its samples, so that its result is a list.
         arrivals: of a job without IQ. Its body is the JSON, and its one range is empty.
     """
 
     datatype: Datatype | None
-    body: bytes | tuple[NDArray[np.complex64], ...]
+    body: bytes | tuple[NDArray[np.complex64] | StreamedSamples, ...]
     channels: int
     ranges: tuple[tuple[int, int], ...]
     batch: bool
@@ -80,6 +86,11 @@ class JobDataset(NamedTuple):
     transmitter: Transmitter | None = None
     arrivals: StatedArrivals | None = None
 
+    @property
+    def is_streamed(self) -> bool:
+        """Whether the samples are still in their files."""
+        return not isinstance(self.body, bytes) and isinstance(self.body[0], StreamedSamples)
+
     def describe(self) -> bytes:
         """Canonical bytes of everything except the body that determines the features."""
         datatype = self.datatype.name if self.datatype else "json"
@@ -88,7 +99,7 @@ class JobDataset(NamedTuple):
         return head + _RECEIVERS.dump_json(self.receivers) + stated
 
 
-def decode_capture(recording: JobDataset, index: int, level: Level = "dbfs") -> IqCapture:
+def decode_capture(recording: JobDataset, index: int, level: Level = "dbfs", *, may_stream: bool = False) -> IqCapture:
     """Decode one sample to locate; reads only its own bytes.
 
     Args:
@@ -96,11 +107,18 @@ def decode_capture(recording: JobDataset, index: int, level: Level = "dbfs") -> 
         index: of the sample.
         level: `dbm` scales each receiver by its `full_scale_dbm`, so that |x|² is the power of a tone at the antenna,
             in milliwatts; `dbfs` leaves full scale at 1.
+        may_stream: whether the model only measures times of arrival, for which the samples need not be in memory.
 
     Raises:
         MalformedIq, NonFiniteIq: see `heimdall.dsp.datatypes.decode`.
+        TooLarge: streamed samples are too many to hold.
     """
-    samples, at_full_scale = _decode(recording, index, level)
+    part = None if isinstance(recording.body, bytes) else recording.body[index]
+    streamed = part if may_stream and isinstance(part, StreamedSamples) and part.size > HELD_SAMPLES else None
+    if streamed is None:
+        samples, at_full_scale = _decode(recording, index, level)
+    else:
+        samples, at_full_scale = np.empty((len(streamed), 0), np.complex64), streamed.full_scale_fraction()
     return IqCapture(
         samples,
         recording.sample_rate,
@@ -110,6 +128,7 @@ def decode_capture(recording: JobDataset, index: int, level: Level = "dbfs") -> 
         level,
         recording.transmitter,
         recording.arrivals,
+        streamed,
     )
 
 
@@ -120,9 +139,22 @@ def _decode(recording: JobDataset, index: int, level: Level) -> tuple[NDArray[np
     calibrated = recording.receivers if level == "dbm" else ()  # Admission has checked that all state a full scale.
     full_scales_dbm = tuple([r.full_scale_dbm for r in calibrated if r.full_scale_dbm is not None])
     if not isinstance(recording.body, bytes):
-        return checked(recording.body[index], full_scales_dbm)
+        part = recording.body[index]
+        if isinstance(part, StreamedSamples):
+            return checked(_held(part), full_scales_dbm)[0], part.full_scale_fraction()
+        return checked(part, full_scales_dbm)
     datatype = recording.datatype or _JSON_DATATYPE
     start, count = recording.ranges[index]
     frame = datatype.sample_bytes * recording.channels
     body = memoryview(recording.body)[start * frame : (start + count) * frame]
     return decode(body, datatype, recording.channels, full_scales_dbm)
+
+
+def _held(samples: StreamedSamples) -> NDArray[np.complex64]:
+    size = samples.size * _JSON_DATATYPE.sample_bytes
+    if size > _LARGEST_DECODED_BYTES:
+        raise TooLarge(
+            f"this model needs all samples in memory: {size / 2**30:.1f} GiB, and the limit is "
+            f"{_LARGEST_DECODED_BYTES / 2**30:g} GiB; choose a part with --start and --duration"
+        )
+    return samples.read()

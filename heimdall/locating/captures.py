@@ -7,6 +7,8 @@ import orjson
 from blake3 import blake3
 
 from heimdall.capture import Capture
+from heimdall.dsp.streamed import HELD_SAMPLES, StreamedSamples
+from heimdall.iq import sample_bytes
 from heimdall.jobs.digests import input_digest
 from heimdall.jobs.reading import read_sigmf
 from heimdall.jobs.recording import JobDataset
@@ -14,13 +16,26 @@ from heimdall.wire.job import SIGMF_CONTENT_TYPE
 
 _DIGEST_PART: Final = 1 << 16
 """Samples per receiver that are interleaved at once for the digest."""
+_REUSED_BYTES: Final = 31 * 1024 * 1024
+"""Just below the largest block that glibc learns from (M_MMAP_THRESHOLD in mallopt(3))."""
 
 
 def read_capture(capture: Capture) -> tuple[JobDataset, str]:
-    """The recording and its input digest. An array of floats is used as it is, without a copy."""
+    """The recording and its input digest. An array of floats is used as it is, and streamed samples stay unread."""
+    if isinstance(capture.samples, StreamedSamples) and capture.samples.size <= HELD_SAMPLES:
+        capture = capture.in_memory()
     header = orjson.dumps(capture.metadata(), option=orjson.OPT_SERIALIZE_NUMPY).decode()
-    digest = blake3()
-    if isinstance(capture.samples, bytes) or capture.datatype != "cf32_le":
+    digest, samples = blake3(), capture.samples
+    if isinstance(samples, StreamedSamples):
+        _keep_freed_memory()
+        # Decoding and interleaving only for the digest would cost as much as the first pass of the search.
+        digest.update(repr([(one.rate_hz, one.first, one.shift_hz) for one in samples.streams]).encode())
+        for piece in samples.pieces():
+            digest.update(piece.datatype.name.encode())
+            digest.update(piece.body)
+        recording = _without_body(header, capture)
+        recording = recording._replace(body=tuple(samples.part(at, at + count) for at, count in recording.ranges))
+    elif isinstance(samples, bytes) or capture.datatype != "cf32_le":
         body = capture.body()
         digest.update(body)
         recording = read_sigmf(header, body)
@@ -29,6 +44,20 @@ def read_capture(capture: Capture) -> tuple[JobDataset, str]:
         iq.flags.writeable = False
         for start in range(0, capture.length, _DIGEST_PART):
             digest.update(iq[:, start : start + _DIGEST_PART].T.tobytes())
-        recording = read_sigmf(header, iq.data.cast("B"))  # type: ignore[arg-type]  # Only its length is read.
-        recording = recording._replace(body=tuple(iq[:, start : start + count] for start, count in recording.ranges))
+        recording = _without_body(header, capture)
+        recording = recording._replace(body=tuple(iq[:, at : at + count] for at, count in recording.ranges))
     return recording, input_digest(None, SIGMF_CONTENT_TYPE, header, digest.digest())
+
+
+def _keep_freed_memory() -> None:
+    """Free a large block that was never touched, after which glibc reuses blocks up to that size.
+
+    Otherwise it returns the arrays of each span to the kernel, and faulting them in again costs a third of the time.
+    """
+    np.empty(_REUSED_BYTES, np.uint8)
+
+
+def _without_body(header: str, capture: Capture) -> JobDataset:
+    """Check the metadata against the size that the body would have."""
+    size = capture.length * capture.num_channels * sample_bytes(capture.datatype)
+    return read_sigmf(header, range(size))  # type: ignore[arg-type]  # Only its length is read.

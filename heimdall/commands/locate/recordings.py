@@ -78,7 +78,13 @@ class RecordingFiles:
             capture = self.calibration.correct(loaded.capture)
         except CaptureError as error:
             raise CaptureError(f"{loaded.name}: {error}") from None
-        return Job(loaded.name, as_ci16(capture) if self.compact else capture, self.job_id, loaded.ignored)
+        return Job(
+            loaded.name,
+            as_ci16(capture) if self.compact else capture,
+            self.job_id,
+            loaded.ignored,
+            start_s=loaded.start_s,
+        )
 
     def at_rate(self, rate: float) -> "RecordingFiles":
         """The same files, resampled as they are read."""

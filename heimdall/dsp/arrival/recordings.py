@@ -7,6 +7,7 @@ import numpy as np
 import numpy.typing as npt
 
 from heimdall.dsp.arrival.bins import Floats
+from heimdall.dsp.streamed import StreamedSamples
 
 Samples = npt.NDArray[np.complex64]
 Span = tuple[int, int]
@@ -20,30 +21,33 @@ PART_SAMPLES: Final = 1 << 21
 class AlignedRecordings:
     """A view of R recordings in which equal indices are equal true times, to the nearest sample.
 
+    `cut` and `frames` are the only ways to the samples, which may be in files. Several threads may call them at once.
+
     Attributes:
-        iq: complex64 (R, N) with contiguous rows; never copied as a whole, and never written to.
+        iq: (R, N), streamed or complex64 with contiguous rows; never copied as a whole, and never written to.
         rate_hz: sample rate.
         skipped: samples left out at the start of each row.
         length: samples that all rows have after that.
         time_error_s: what remains of each clock's error (R,).
     """
 
-    iq: Samples
+    iq: Samples | StreamedSamples
     rate_hz: float
     skipped: tuple[int, ...]
     length: int
     time_error_s: Floats
 
     @classmethod
-    def aligned(cls, iq: Samples, rate_hz: float, time_error_s: Floats) -> Self:
+    def aligned(cls, iq: Samples | StreamedSamples, rate_hz: float, time_error_s: Floats) -> Self:
         """Align recordings with equal time stamps, where true time = time stamp - error."""
         skipped = np.rint(np.minimum((time_error_s - time_error_s.min()) * rate_hz, iq.shape[-1]))
         length = iq.shape[-1] - int(skipped.max())
-        iq = iq if iq.strides[-1] == iq.itemsize else np.ascontiguousarray(iq)
+        if not isinstance(iq, StreamedSamples) and iq.strides[-1] != iq.itemsize:
+            iq = np.ascontiguousarray(iq)
         return cls(iq, rate_hz, tuple(map(int, skipped)), length, time_error_s - skipped / rate_hz)
 
     @classmethod
-    def unaligned(cls, iq: Samples, rate_hz: float, time_error_s: Floats) -> Self:
+    def unaligned(cls, iq: Samples | StreamedSamples, rate_hz: float, time_error_s: Floats) -> Self:
         """Take recordings as they are, because their clocks' errors are small."""
         return cls(iq, rate_hz, (0,) * len(iq), iq.shape[-1], time_error_s)
 
@@ -53,6 +57,8 @@ class AlignedRecordings:
 
     def cut(self, start: int, stop: int) -> Samples:
         """Samples (R, stop - start) of all receivers, which may be a view."""
+        if isinstance(self.iq, StreamedSamples):
+            return self.iq.shifted(self.skipped).read(start, stop)
         if not any(self.skipped):
             return self.iq[:, start:stop]
         return np.array(
@@ -61,8 +67,12 @@ class AlignedRecordings:
 
     def frames(self, row: int, start: int, shape: tuple[int, int], hop: int) -> Samples:
         """A view of one recording as (frames, samples), with `hop` samples from one frame to the next."""
-        size = self.iq.itemsize
-        return np.ndarray(shape, np.complex64, self.iq[row], (self.skipped[row] + start) * size, (hop * size, size))
+        first, size = self.skipped[row] + start, np.dtype(np.complex64).itemsize
+        if isinstance(self.iq, StreamedSamples):
+            samples, first = self.iq.rows([row]).read(first, first + (shape[0] - 1) * hop + shape[1])[0], 0
+        else:
+            samples = self.iq[row]
+        return np.ndarray(shape, np.complex64, samples, first * size, (hop * size, size))
 
     def parts(self, span: Span, at_least: int = 1) -> list[Span]:
         """Divide a span into equal parts that fit into memory, unless they would be shorter than `at_least`."""

@@ -7,7 +7,6 @@ import numpy as np
 import pytest
 
 from heimdall import Capture, ReadOptions, Window, receiver
-from heimdall.files import recording
 from heimdall.files.load import fit, load_scenes
 from heimdall.wire.time import parse_datetime_ns
 from heimdall.wire.transmitter import Transmitter
@@ -116,7 +115,7 @@ def test_a_capture_in_memory_is_fitted():
 
 def test_alignment_in_parts_has_no_seams_and_no_copies(tmp_path, monkeypatch):
     """Memory is the result's size and a constant."""
-    monkeypatch.setattr(recording, "_PART", 4096)
+    monkeypatch.setattr("heimdall.dsp.streamed._PIECE_SAMPLES", 4096)
     files = [kiwi(tmp_path, name, range(400), rate=12_001 + n / 10) for n, name in enumerate(NAMES[:3])]
     options = ReadOptions(receivers=scene(files).capture.receivers)
     tracemalloc.start()

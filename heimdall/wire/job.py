@@ -30,6 +30,7 @@ MAX_SESSION_ID: Final = 128
 MAX_CONFIDENCES: Final = 8
 DEFAULT_CONFIDENCE: Final = (0.68, 0.95)
 MAX_CONFIDENCE: Final = 0.999
+MAX_SIGMA_NS: Final = 1e12
 
 ConfidenceLevel = Annotated[float, Field(gt=0, le=MAX_CONFIDENCE, allow_inf_nan=False)]
 SessionId = Annotated[ShownText, Field(min_length=1, max_length=MAX_SESSION_ID)]
@@ -101,7 +102,7 @@ class Arrival(Receiver):
         description="Nanoseconds from any origin that the job's receivers share. Unix time must be an integer, "
         "because a float would round it to 256 ns."
     )
-    arrival_sigma_ns: Annotated[float, Field(ge=0, le=1e12)] | None = Field(
+    arrival_sigma_ns: Annotated[float, Field(ge=0, le=MAX_SIGMA_NS)] | None = Field(
         None, description="Standard deviation of this stamp without the clock's, nanoseconds; default 0."
     )
 

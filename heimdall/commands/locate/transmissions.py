@@ -1,26 +1,32 @@
-"""The jobs of `heimdall locate --arrivals`."""
+"""The jobs of `heimdall locate --arrivals`, and what their outcomes say about the stamps."""
 
 from collections.abc import Iterator
-from dataclasses import dataclass
+from dataclasses import replace
+from itertools import count
+from typing import Final
 
 from heimdall.amqp.job_message import new_job_id
 from heimdall.calibration.clocks import Calibration
-from heimdall.commands.common import parameters as p
 from heimdall.commands.common.file_options import FileOptions
-from heimdall.commands.locate.jobs import Job
+from heimdall.commands.common.stamp_options import StampOptions
+from heimdall.commands.locate.jobs import Job, Outcome
 from heimdall.errors import CaptureError, LocalizationError
-from heimdall.files.arrivals import read_arrivals
 from heimdall.files.folders import slug
+from heimdall.files.receivers import frame_of
 from heimdall.job_errors import MalformedMetadata
 from heimdall.quantities import given_receivers
+from heimdall.stamps.resolution import duration
+from heimdall.stamps.scatter import Contradiction, Scatter
+from heimdall.stamps.table import ArrivalsTable
+from heimdall.stamps.transmission import Transmission
+from heimdall.wire.job import Arrivals
 from heimdall.wire.problems import Problem
+from heimdall.wire.result import FixWarning, LocalizationResult
 
+__all__ = ["StampOptions", "Transmissions"]
 
-@dataclass(frozen=True, slots=True)
-class StampOptions:
-    """The options that name and describe time stamps."""
-
-    arrivals: p.ArrivalsFile = None
+_MISLEADING: Final = 2.0
+"""With a sigma that is too small by this factor, a 95 % ellipse holds only half of the transmitters."""
 
 
 class Transmissions:
@@ -33,27 +39,74 @@ class Transmissions:
     def __init__(self, stamps: StampOptions, described: FileOptions, job_id: str | None) -> None:
         assert stamps.arrivals is not None
         receivers = given_receivers(described.rx or [], described.receivers)
-        self._table = read_arrivals(
-            stamps.arrivals, receivers, described.time_sigma_ns(), described.transmitter(), described.height_sigma_m()
+        given = replace(
+            stamps.given(receivers),
+            time_sigma_ns=described.time_sigma_ns(),
+            transmitter=described.transmitter(),
+            height_sigma_m=described.height_sigma_m(),
+            calibration=Calibration.read(described.receivers),
         )
-        self.count: int | None = len(self._table)
+        self._source = ArrivalsTable(stamps.arrivals, given)
+        self.count: int | None = len(self._source)
         """Number of jobs; None for a stream."""
-        if job_id is not None and len(self._table) > 1:
+        if job_id is not None and self.count != 1:
             raise CaptureError(f"--job-id names one job, and {stamps.arrivals} has {self.count} transmissions")
-        self._calibration, self._job_id = Calibration.read(described.receivers), job_id
+        self.frame = frame_of(receivers)
+        """Of receivers in local metres."""
+        self._job_id, self._run, self._numbers = job_id, new_job_id()[:12], count()
+        self._own_sigmas = any(one.time_sigma_ns is not None for one in receivers)
+        self._scatter = Scatter()
+        self._contradiction: Contradiction | None = None
 
     def batches(self) -> Iterator[list[Job]]:
         """The jobs in order, in lists that are located together. A stream yields what it has, and blocks for more."""
-        run, jobs = new_job_id()[:12], []
-        for index, one in enumerate(self._table):
-            own_id = self._job_id or f"{slug(one.name)}-{run}-{index}"
-            try:
-                content = one.job if isinstance(one.job, CaptureError) else self._calibration.correct(one.job)
-            except CaptureError as error:
-                content = error
-            if isinstance(content, CaptureError):
-                problem = Problem.model_validate(MalformedMetadata(str(content)).problem(own_id))
-                jobs.append(Job(one.name, LocalizationError(problem)))
-            else:
-                jobs.append(Job(one.name, content, own_id))
-        yield jobs
+        return (list(map(self._job, batch)) for batch in self._source.batches())
+
+    def review(self, outcomes: list[Outcome]) -> list[Outcome]:
+        """Learn from a batch's outcomes. Returns them with the doubts that only all stamps together can raise."""
+        sampled = False
+        for one in outcomes:
+            job = one.job.content
+            if one.error is None and isinstance(job, Arrivals) and self._scatter.wants(job):
+                assert isinstance(one.result, LocalizationResult)
+                self._scatter.add(job, one.result)
+                sampled = True
+        if sampled:
+            self._contradiction = self._scatter.contradiction()
+        doubts = []
+        if self._source.doubt:
+            doubts.append(FixWarning(code="stamp_unit", detail=self._source.doubt))
+        if self._contradiction and self._contradiction.ratio > _MISLEADING:
+            doubts.append(FixWarning(code="sigma_too_small", detail=self._about_sigma(self._contradiction)))
+        return [_doubted(one, doubts) for one in outcomes] if doubts else outcomes
+
+    def closing_notes(self) -> list[str]:
+        """Warnings about the run as a whole."""
+        notes = [self._source.doubt, self._contradiction and self._about_sigma(self._contradiction)]
+        return [note for note in notes if note]
+
+    def _job(self, one: Transmission) -> Job:
+        job_id = self._job_id or f"{slug(one.name)}-{self._run}-{next(self._numbers)}"
+        if isinstance(one.job, CaptureError):
+            problem = Problem.model_validate(MalformedMetadata(str(one.job)).problem(job_id))
+            return Job(one.name, LocalizationError(problem), source=one.source)
+        return Job(one.name, one.job, job_id, one.ignored, one.source)
+
+    def _about_sigma(self, found: Contradiction) -> str:
+        sigma = duration(found.time_sigma_ns, 2)
+        size = f"{found.ratio:.1f} times too small" if found.ratio > 1 else f"{1 / found.ratio:.1f} times too large"
+        remedy = f"give --time-sigma {sigma.replace(' ', '').replace('µ', 'u')}"
+        if self._own_sigmas:
+            remedy = "correct time_sigma_ns in the receivers' table"
+        return (
+            f"the ellipses are {size}: in {found.transmissions} transmissions with a stamp to spare, the stamps "
+            f"scatter by about {sigma}; {remedy}"
+        )
+
+
+def _doubted(outcome: Outcome, doubts: list[FixWarning]) -> Outcome:
+    result = outcome.result
+    if not isinstance(result, LocalizationResult):
+        return outcome
+    flags = list(dict.fromkeys([*result.flags, "inconsistent"]))
+    return Outcome(outcome.job, result.model_copy(update={"flags": flags, "warnings": [*result.warnings, *doubts]}))

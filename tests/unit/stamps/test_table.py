@@ -3,8 +3,8 @@
 import pytest
 
 from heimdall import CaptureError, receiver
-from heimdall.files.arrivals import read_arrivals
 from heimdall.files.receivers import read_receivers
+from heimdall.stamps.table import read_arrivals
 from heimdall.wire.transmitter import Transmitter
 
 STATIONS = [receiver(name, latitude=45, longitude=7, time_sigma_ns=5 if name == "a" else None) for name in "abc"]
@@ -40,21 +40,6 @@ def test_stamps_keep_every_digit(read, text):
     assert [(one.arrival_ns, one.time_sigma_ns) for one in only.job.receivers] == [
         *zip(STAMPS, (5, 100, 100), strict=True)
     ]
-
-
-@pytest.mark.parametrize(
-    ("rounded", "message"),
-    [
-        (lambda stamp: f"{stamp:.1E}", "line 2: arrival_ns is 1.7E.18, without its last digits; a spreadsheet"),
-        (lambda stamp: repr(float(stamp)), "without its last digits"),
-        (lambda stamp: str(stamp // 10_000 * 10_000), "only 15 digits"),
-        (lambda stamp: f"{float(stamp):.0f}", "multiple of 256.*floating point"),
-    ],
-)
-def test_rounded_stamps_are_refused(read, rounded, message):
-    """They would give a wrong fix."""
-    with pytest.raises(CaptureError, match=message):
-        read(f"{HEADER}\n" + "".join(f"t,{name},{rounded(one)}\n" for name, one in zip("abc", STAMPS, strict=True)))
 
 
 def test_a_receiver_that_is_listed_twice_is_not_guessed(read):

@@ -1,0 +1,1 @@
+"""From tables and streams of time stamps to jobs."""

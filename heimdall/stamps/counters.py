@@ -1,0 +1,154 @@
+"""Stamps as devices count them: in a unit of their own, on counters that may wrap. No digit is lost on the way."""
+
+import re
+from collections.abc import Sequence
+from dataclasses import dataclass
+from decimal import Decimal
+from statistics import median_low
+from typing import Final, Self
+
+from heimdall.errors import CaptureError
+from heimdall.wire.text import printable
+from heimdall.wire.time import NANOSECONDS
+
+Exact = int | Decimal
+
+STAMP_COLUMNS: Final = {
+    "arrival_ns": "a whole number of nanoseconds such as 1700000000123456789",
+    "arrival_ticks": "a number of ticks such as 123456789",
+    "arrival_us": "a number of microseconds such as 1700000000123456.789",
+    "arrival_s": "a number of seconds such as 1700000000.123456789",
+}
+"""Column → what it holds. Of several, a table's first in this order is used."""
+_UNITS_NS: Final = {"ns": 1, "us": 1_000, "µs": 1_000, "ms": 1_000_000, "s": NANOSECONDS}
+_DIGITS: Final = 19
+"""Of a 64-bit integer."""
+_STAMP: Final = re.compile(r"[+-]?\d{1,19}(?:[.,]\d{1,24})?(?:[eE][+-]?\d{1,2})?", re.ASCII)
+_GROUPED: Final = re.compile(
+    r"(?P<whole>[+-]?[1-9]\d{0,2}(?P<mark>[,.'\u2019\s_])\d{3}(?:(?P=mark)\d{3}){0,5})"
+    r"(?:(?!(?P=mark))[.,](?P<decimals>\d{1,24}))?"
+)
+_NO_VALUE: Final = frozenset({"", "-", "nan", "na", "n/a", "#n/a", "<na>", "null", "none", "\\n"})
+"""What spreadsheets, data frames and databases write into an empty cell."""
+_PERIOD: Final = re.compile(r"(\d{1,19}(?:\.\d{1,24})?) ?-?(bits?|ticks|ns|us|µs|ms|s)", re.ASCII)
+_WIDEST_COUNTER_BITS: Final = 63
+_FRACTIONS_BELOW_NS: Final = 10**14
+"""Beyond this, a float's steps exceed a hundredth of a nanosecond, and the wire soon takes only integers."""
+_BACKWARDS: Final = Decimal("0.05")
+"""Share of a period by which a transmission may precede the one above it. Chosen to allow for rows slightly out of
+order, and to leave most of the period for pauses."""
+_FOLLOWING: Final = Decimal("0.1")
+"""Share of its change that a counter's offset takes on: chosen to follow drift, but not a few absurd stamps."""
+
+
+def parse_stamp(cell: str, column: str, delimiter: str) -> Exact | None:
+    """The number in a cell, however a spreadsheet wrote it; None if it is empty.
+
+    Raises:
+        ValueError: it is no number, or an ambiguous one. The message starts with the column.
+    """
+    if cell.isdigit() and cell.isascii() and len(cell) <= _DIGITS:
+        return int(cell)
+    # Spreadsheets keep '123 and ="123" as text.
+    text = cell.strip().lstrip("'=").strip('"').replace("\N{MINUS SIGN}", "-")
+    if text.lower() in _NO_VALUE:
+        return None
+    number = text.removesuffix(column.removeprefix("arrival_")).rstrip()
+    if grouped := _GROUPED.fullmatch(number):
+        mark, digits = grouped["mark"], grouped["whole"].replace(grouped["mark"], "")
+        if grouped["decimals"] or number.count(mark) > 1 or mark not in ",.":
+            return Decimal(f"{digits}.{grouped['decimals'] or ''}")
+        if mark != ("," if delimiter == ";" else "."):
+            raise ValueError(f"{column}: {text!r}: its mark may separate thousands or decimals: write {digits}")
+    if _STAMP.fullmatch(number) is None:
+        raise ValueError(f"{column}: {printable(text[:32])!r} is not {STAMP_COLUMNS[column]}")
+    return Decimal(number.replace(",", "."))
+
+
+def on_the_wire(stamp_ns: Exact) -> int | float:
+    """A stamp as `Arrival` takes it: a fraction is kept only where a float holds it."""
+    whole = round(stamp_ns)
+    return whole if whole == stamp_ns or abs(whole) >= _FRACTIONS_BELOW_NS else float(stamp_ns)
+
+
+@dataclass(frozen=True, slots=True)
+class Counter:
+    """How a table's stamps count.
+
+    Attributes:
+        column: that holds them.
+        unit_ns: of that column.
+        period: after which the counter wraps, in the column's unit; None if it never does.
+    """
+
+    column: str
+    unit_ns: Exact
+    period: Decimal | None
+
+    @classmethod
+    def of(cls, column: str, tick_rate_hz: float | None, period: str | None) -> Self:
+        """The counter of a column, as the options `--tick-rate` and `--counter-period` describe it.
+
+        Raises:
+            CaptureError: an option is missing, is not valid, or does not suit the column.
+        """
+        if column != "arrival_ticks":
+            if tick_rate_hz is not None:
+                raise CaptureError(f"--tick-rate applies to a column arrival_ticks, and the table has {column}")
+            unit_ns: Exact = _UNITS_NS[column.removeprefix("arrival_")]
+        elif tick_rate_hz is not None and 1 <= tick_rate_hz <= NANOSECONDS**2:
+            unit_ns = NANOSECONDS / Decimal(str(tick_rate_hz))
+        else:
+            raise CaptureError("the column arrival_ticks needs the ticks per second: give --tick-rate, such as 12M")
+        return cls(column, unit_ns, None if period is None else _period(period, column, unit_ns))
+
+
+def _period(text: str, column: str, unit_ns: Exact) -> Decimal:
+    match = _PERIOD.fullmatch(text.strip())
+    number, unit = (Decimal(match[1]), match[2]) if match else (Decimal(0), "")
+    if not number or (unit.startswith("bit") and (number % 1 or number > _WIDEST_COUNTER_BITS)):
+        raise CaptureError(f"--counter-period: {text!r} is not a period such as 40bit, 1000000ticks or 1s")
+    if unit in _UNITS_NS:
+        return number * _UNITS_NS[unit] / unit_ns
+    if unit == "ticks" and column != "arrival_ticks":
+        raise CaptureError(f"--counter-period {text}: the table has {column}, not ticks: give a duration")
+    return number if unit == "ticks" else 2**number
+
+
+class Unwrapper:
+    """Adds whole periods to the stamps of transmissions that come in the order of their time.
+
+    Each receiver's counter is followed as an offset from a common time, so it may miss any number of periods while
+    others hear. A pause of all receivers that is longer than a period goes unnoticed; it shifts all stamps alike.
+
+    Args:
+        period: of the counters.
+        ids: of all receivers. The first of them that hears the first transmission sets the time, so that two tables
+            which start in the same period of that counter get the same times.
+    """
+
+    def __init__(self, period: Decimal, ids: Sequence[str]) -> None:
+        self._period, self._ids = period, ids
+        self._time: Exact | None = None
+        self._offsets: dict[str, Exact] = {}
+
+    def unwrap(self, ids: Sequence[str], stamps: Sequence[Exact]) -> list[Exact]:
+        """The stamps of the next transmission, by these receivers."""
+        if not ids:
+            return []
+        if self._time is None:
+            self._time = stamps[ids.index(min(ids, key=self._ids.index))]
+        else:
+            ahead = self._time + (Decimal("0.5") - _BACKWARDS) * self._period
+            times = [stamp - self._offsets[one] for one, stamp in zip(ids, stamps, strict=True) if one in self._offsets]
+            self._time = median_low(self._nearest(time, ahead) for time in times or stamps)
+        unwrapped = [
+            self._nearest(stamp, self._time + self._offsets.get(one, 0)) for one, stamp in zip(ids, stamps, strict=True)
+        ]
+        for one, stamp in zip(ids, unwrapped, strict=True):
+            offset = self._offsets.get(one, stamp - self._time)
+            self._offsets[one] = offset + _FOLLOWING * (stamp - self._time - offset)
+        return unwrapped
+
+    def _nearest(self, stamp: Exact, expected: Exact) -> Exact:
+        return stamp + round((expected - stamp) / self._period) * self._period

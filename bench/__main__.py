@@ -7,14 +7,13 @@ import platform
 import re
 import sys
 import time
-from collections import Counter
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Any, Final
 
 from bench.peers import PEERS
 from bench.place import place
-from bench.report import table, target_table, targets
+from bench.report import commit_table, load_table, table
 from bench.run import Contest
 from bench.subjects import HEIMDALL, PLAIN_SCRIPT, commit_subject, peer_subject
 from bench.traffic.control import traffic
@@ -69,13 +68,12 @@ def _run(options: argparse.Namespace) -> int:
             print(table({name: report["turns"][name]}), *failures, sep="\n", flush=True)
     minutes = (time.monotonic() - began) / 60
     about = f"{report['machine']}; {options.processes} processes each; {rounds} rounds; {minutes:.0f} minutes."
-    text = "\n".join([table(report["turns"]), target_table(report["turns"]), about])
-    (OUT / "report.md").write_text(text + "\n")
+    text = "\n".join(filter(None, [table(report["turns"]), load_table(report["turns"]), about]))
+    whole = "\n".join(filter(None, [commit_table(report["turns"]), text]))
+    (OUT / "report.md").write_text(whole + "\n")
     if options.publish and not report["failures"]:
         PAGE.write_text(replaced(PAGE.read_text(), "<!-- bench:begin -->", "<!-- bench:end -->", text + "\n"))
-    verdicts = Counter(verdict for *_, verdict in targets(report["turns"]))
-    counts = " ".join(f"{verdict}={verdicts[verdict]}" for verdict in ("met", "undecided", "missed"))
-    print(f"{text}\n\nbench: {counts} failed={len(report['failures'])}; report in {OUT}")
+    print(f"{whole}\n\nbench: failed={len(report['failures'])}; report in {OUT}")
     return int(bool(report["failures"]))
 
 

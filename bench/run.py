@@ -17,7 +17,7 @@ from bench.processes import await_rest, confined
 from bench.report import OWN_CORES, Turns
 from bench.subjects import HEIMDALL, RunConditions, Running, Subject, running
 from bench.traffic.control import Traffic
-from bench.workloads import WORKLOADS, Workload
+from bench.workloads import Workload
 from worker.stack import LocalStackError
 
 CONNECTIONS: Final = 100
@@ -56,7 +56,7 @@ class Contest:
             alive = []
             for subject in subjects:
                 try:
-                    alive += self._start(stack, subject, workload)
+                    alive.append(self._start(stack, subject, workload))
                 except _FAILURES as error:
                     if subject is HEIMDALL:
                         raise
@@ -73,17 +73,13 @@ class Contest:
                 self._under_load([it for it in alive if it.subject.kind != "commit"], turns)
         return turns, failures
 
-    def _start(self, stack: ExitStack, subject: Subject, workload: Workload) -> list[Running]:
-        if subject.kind == "commit":
-            if workload.yardstick is None:
-                return []
-            workload = WORKLOADS[workload.yardstick]
+    def _start(self, stack: ExitStack, subject: Subject, workload: Workload) -> Running:
         queue = f"heimdall.bench-{subject.name}"
         self.place.declare(queue)
         self.place.purge(queue)
         it = stack.enter_context(running(subject, RunConditions(self.place, workload, queue, processes=self.processes)))
         check_outcomes(it)
-        return [it]
+        return it
 
     def _orders(self, alive: Sequence[Running]) -> Iterator[list[Running]]:
         for number in range(self.rounds):

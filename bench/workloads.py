@@ -22,7 +22,7 @@ from heimdall.wire.time import format_datetime_ns
 
 MODELS: Final = Path("out/bench/models")
 TIMING_MODEL: Final = Path(__file__).with_name("timing.onnx")
-"""The solver and contract of release eab9504, without checks. It never changes, so that commits can be compared."""
+"""The solver and contract of release 0.2.0, without checks. It never changes, so that commits can be compared."""
 CLOCK_SIGMA_NS: Final = 100.0
 FULL_SCALE_DBM: Final = -40.0
 _NOW: Final = "(now)"
@@ -44,7 +44,6 @@ class Workload:
         drained: maximum number of jobs in the queue when throughput is measured.
         title: description for reports.
         file: its model, if that locates by times of arrival; the others are built from `plan`.
-        yardstick: the workload that another commit's worker runs beside this one; None = it does not take part.
     """
 
     name: str
@@ -53,7 +52,6 @@ class Workload:
     drained: int
     title: str
     file: Path | None = None
-    yardstick: str | None = None
 
     @property
     def body_bytes(self) -> int:
@@ -193,8 +191,8 @@ WORKLOADS: Final[dict[str, Workload]] = {
             "1 receiver of 8,192 samples, cf32",
         ),
         Workload("network", "ci16_le", ModelPlan("network", 7, 10_000), 1_600, "7 receivers of 10,000 samples, ci16"),
-        Workload("timing", "ci16_le", _TIMED, 1_600, "as network, by times of arrival", TIMING_MODEL, "timing"),
-        Workload("builtin", "ci16_le", _TIMED, 1_600, "as timing, with the built-in model", BUILTIN, "timing"),
+        Workload("timing", "ci16_le", _TIMED, 1_600, "as network, by times of arrival", TIMING_MODEL),
+        Workload("builtin", "ci16_le", _TIMED, 1_600, "as timing, with the built-in model", BUILTIN),
         Workload("arrivals", "cf32_le", ModelPlan("arrivals", 5, 0), 4_000, "5 time stamps", BUILTIN),
         Workload(
             "resnet",

@@ -1,0 +1,1 @@
+"""The local command beside what a radio user would write instead."""

@@ -1,0 +1,27 @@
+"""`python -m bench.local`: time, memory and error of `heimdall locate --local`, beside what a user would write."""
+
+import argparse
+import tempfile
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Final
+
+from bench.local import recordings, stamps
+
+PARTS: Final = {"stamps": stamps.compare, "recordings": recordings.compare}
+
+
+def main(argv: Sequence[str] | None = None) -> None:
+    """Print a table for each part. Within a round the subjects take turns, and ratios are those of each round."""
+    parser = argparse.ArgumentParser(prog="python -m bench.local", description=__doc__)
+    parser.add_argument("--parts", nargs="+", choices=PARTS, default=list(PARTS))
+    parser.add_argument("--rounds", type=int, default=5)
+    parser.add_argument("--scale", type=float, default=1.0, help="factor on the length of the inputs")
+    options = parser.parse_args(argv)
+    for name in options.parts:
+        with tempfile.TemporaryDirectory() as folder:
+            print(PARTS[name](Path(folder), options.rounds, options.scale), flush=True)
+
+
+if __name__ == "__main__":
+    main()

@@ -60,8 +60,13 @@ class Model:
         Raises:
             JobError: its samples are not valid, or the model does not accept its receivers.
         """
-        capture = decode_capture(recording, index, self.contract.level)
-        return self.plan.item(capture)
+        may_stream = recording.is_streamed and self._only_times(recording.channels)
+        return self.plan.item(decode_capture(recording, index, self.contract.level, may_stream=may_stream))
+
+    def _only_times(self, channels: int) -> bool:
+        """Whether nothing but times of arrival is measured, not even which receivers are the strongest."""
+        contract = self.contract
+        return contract.needs_arrivals and not contract.needs_iq_for and channels <= contract.capacity
 
     def features(self, item: Item) -> Tensors:
         """Compute the input tensors of one item, in canonical axis order.

@@ -65,7 +65,11 @@ class ReceiverColumns:
             return GroupArrivals(stated_columns(captures, channels, timing), None)
         jobs = [
             TimingJob(
-                iq, self._rate(one), [one.receivers[c] for c in channels], one.center_frequency_hz, one.transmitter
+                iq if one.streamed is None else one.streamed.rows(channels),
+                self._rate(one),
+                [one.receivers[c] for c in channels],
+                one.center_frequency_hz,
+                one.transmitter,
             )
             for one, iq in zip(captures, group.samples, strict=True)
         ]

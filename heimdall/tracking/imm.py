@@ -29,6 +29,12 @@ class Mixture(NamedTuple):
         means, covariances = _moments(self.weights[np.newaxis], self.means, self.covariances)
         return means[0], covariances[0]
 
+    def sigmas_from(self, position_m: Array, covariance_m2: Array) -> float:
+        """Mahalanobis distance of a fix from the mean over all models."""
+        mean, spread = self.merged()
+        apart_m = position_m - mean[:2]
+        return float(np.sqrt(apart_m @ np.linalg.solve(spread[:2, :2] + covariance_m2, apart_m)))
+
     def moved(self, origin_m: Array, rotation: Array) -> "Mixture":
         """The same state in a frame with another origin (2,), turned by a rotation matrix (2, 2)."""
         turn = np.kron(np.eye(2), rotation)

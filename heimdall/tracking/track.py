@@ -2,8 +2,8 @@
 
 import math
 from bisect import bisect_right
-from dataclasses import dataclass
-from typing import Final, NamedTuple
+from dataclasses import dataclass, replace
+from typing import Final, NamedTuple, overload
 
 import numpy as np
 from geographiclib.geodesic import Geodesic
@@ -11,12 +11,19 @@ from numpy.typing import ArrayLike
 
 from heimdall.errors import CaptureError
 from heimdall.tracking.imm import Array, ImmFilter, Mixture
+from heimdall.wire.events import SampleResult
+from heimdall.wire.result import LocalizationResult
+from heimdall.wire.time import NANOSECONDS, parse_datetime_ns
 
 _HISTORY: Final = 16
 """Fixes that are kept, so that a late one can be put into its place. Chosen to cover 3 s at five fixes a second."""
 _LATE_IN_A_ROW: Final = 8
-"""After so many fixes that are too late, the source's time has gone back, as when a recording is published again.
+"""After so many late fixes in a row, the source's time has gone back, as when a recording is published again.
 Chosen as half the history: more than a few redelivered jobs, and under 2 s at five fixes a second."""
+_OUTLIER_SIGMAS: Final = 5.0
+"""From the prediction. A normal error in two dimensions is farther in exp(-5²/2), or 4 of a million fixes."""
+_ESTABLISHED: Final = 3
+"""Fixes that agree. Two fix a speed, so the third is the first to confirm a track."""
 _LEAST_VARIANCE_M2: Final = 1e-6
 """A millimetre squared: below any radio fix, and it keeps a covariance of zero invertible."""
 _LEAST_VARIANCE_RATIO: Final = 1e-10
@@ -54,11 +61,18 @@ class _Observation(NamedTuple):
 
 
 class _Step(NamedTuple):
-    """A fix, and the track after it. The state's origin is the point, so the plane travels with the track."""
+    """A fix, and the track after it. The state's origin is the point, so the plane travels with the track.
+
+    Attributes:
+        support: number of its fixes that were no outliers.
+        rival: the track of the latest fixes, if they were outliers.
+    """
 
     fix: _Observation
     state: Mixture
     point: TrackPoint
+    support: int
+    rival: "_Step | None" = None
 
 
 class Track:
@@ -84,13 +98,26 @@ class Track:
         self._late_in_a_row = 0
         self.late = 0
 
-    def update(self, time_s: float, latitude: float, longitude: float, covariance_m2: ArrayLike) -> TrackPoint:
-        """Add a fix, and return the track's latest point.
+    @overload
+    def update(self, result: LocalizationResult | SampleResult, /) -> TrackPoint: ...
+
+    @overload
+    def update(self, time_s: float, latitude: float, longitude: float, covariance_m2: ArrayLike) -> TrackPoint: ...
+
+    def update(
+        self,
+        time_s: float | LocalizationResult | SampleResult,
+        latitude: float | None = None,
+        longitude: float | None = None,
+        covariance_m2: ArrayLike | None = None,
+    ) -> TrackPoint:
+        """Add a fix, given as a result or as four values, and return the track's latest point.
 
         A repeated fix changes nothing. A late one is put into its place, or counted in `late` if it is too old.
 
         Args:
-            time_s: of the transmission, seconds from any origin.
+            time_s: of the transmission, seconds from any origin. Or a result, alone: its time is its `capture_time`,
+                else the time at which it was located.
             latitude: degrees north, WGS84.
             longitude: degrees east.
             covariance_m2: [[ee, en], [en, nn]], east and north, as in a result.
@@ -98,18 +125,26 @@ class Track:
         Raises:
             CaptureError: a value is not valid; the track is unchanged.
         """
-        fix = _checked(time_s, latitude, longitude, covariance_m2)
+        if isinstance(time_s, LocalizationResult | SampleResult):
+            result, position = time_s, time_s.position
+            seconds = parse_datetime_ns(result.capture_time or result.timestamp) / NANOSECONDS
+            return self._add(_checked(seconds, position.latitude, position.longitude, result.covariance_m2))
+        if latitude is None or longitude is None or covariance_m2 is None:
+            raise TypeError("update() takes a result, or time_s, latitude, longitude and covariance_m2")
+        return self._add(_checked(time_s, latitude, longitude, covariance_m2))
+
+    def _add(self, fix: _Observation) -> TrackPoint:
         steps = self._steps
         if any(step.fix[:3] == fix[:3] for step in steps):
             return steps[-1].point
         place = bisect_right(steps, fix.time_s, key=lambda step: step.fix.time_s)
-        if steps and not place and (steps[0].point.fixes > 1 or steps[0].fix.time_s - time_s > self._max_gap_s):
-            self._late_in_a_row += 1
-            if self._late_in_a_row < _LATE_IN_A_ROW:
-                self.late += 1
-                return steps[-1].point
-            steps.clear()
-        self._late_in_a_row = 0
+        self._late_in_a_row = self._late_in_a_row + 1 if place < len(steps) else 0
+        if self._late_in_a_row and self._misdated(place, fix):
+            self._late_in_a_row = 0
+            del steps[place:]
+        elif steps and not place and (steps[0].point.fixes > 1 or steps[0].fix.time_s - fix.time_s > self._max_gap_s):
+            self.late += 1
+            return steps[-1].point
         pending = [fix, *(step.fix for step in steps[place:])]
         del steps[place:]
         for one in pending:
@@ -117,19 +152,48 @@ class Track:
         del steps[:-_HISTORY]
         return steps[-1].point
 
+    def _misdated(self, place: int, late: _Observation) -> bool:
+        """Whether the fixes from `place` on are ahead of the source's time, rather than this one behind it."""
+        if self._late_in_a_row >= _LATE_IN_A_ROW:
+            return True
+        if self._late_in_a_row == 1 or not place:
+            return False
+        interval_s = (late.time_s - self._steps[0].fix.time_s) / place
+        # They lead by more fixes than could be put into their places.
+        return self._steps[place].fix.time_s - late.time_s > _HISTORY * interval_s
+
     def _step(self, last: _Step | None, fix: _Observation) -> _Step:
+        """The track after a fix. Outliers in a row form a rival track, which takes over if it is better supported."""
         if last is None or fix.time_s - last.fix.time_s > self._max_gap_s:
-            covariance = _tuples(fix.covariance_m2)
-            first = TrackPoint(fix.time_s, fix.latitude, fix.longitude, covariance, 0.0, 0.0, 1)
-            return _Step(fix, self._imm.start(fix.covariance_m2), first)
-        origin = last.point.latitude, last.point.longitude
-        line = Geodesic.WGS84.Inverse(*origin, fix.latitude, fix.longitude)
-        position_m = _rotation(line["azi1"]) @ [0, line["s12"]]
-        # North at the fix is not north at the origin: the geodesic's change of azimuth is the angle between them.
-        back = _rotation(line["azi1"] - line["azi2"])
-        state = self._imm.predict(last.state, fix.time_s - last.fix.time_s)
-        state = self._imm.update(state, position_m, back @ fix.covariance_m2 @ back.T)
+            return self._first(fix)
+        step = self._filtered(last, fix)
+        rival = last.rival and self._filtered(last.rival, fix)
+        if rival and rival.support < rival.point.fixes:
+            rival = None
+        if rival and rival.support > min(last.support, _ESTABLISHED):
+            return rival
+        if step.support > last.support:
+            return step
+        rival = rival or self._first(fix)
+        if step.support >= _ESTABLISHED:
+            return step._replace(rival=rival)
+        # Either may be right, so the covariance covers both.
+        apart_m, _ = _seen_from(step.point, rival.point.latitude, rival.point.longitude)
+        chance = rival.support / (rival.support + step.support)
+        covariance = _tuples(step.point.covariance_m2 + chance * np.outer(apart_m, apart_m))
+        return step._replace(point=replace(step.point, covariance_m2=covariance), rival=rival)
+
+    def _first(self, fix: _Observation) -> _Step:
+        point = TrackPoint(fix.time_s, fix.latitude, fix.longitude, _tuples(fix.covariance_m2), 0.0, 0.0, 1)
+        return _Step(fix, self._imm.start(fix.covariance_m2), point, support=1)
+
+    def _filtered(self, last: _Step, fix: _Observation) -> _Step:
+        position_m, back = _seen_from(last.point, fix.latitude, fix.longitude)
+        covariance_m2 = back @ fix.covariance_m2 @ back.T
+        predicted = self._imm.predict(last.state, fix.time_s - last.fix.time_s)
+        state = self._imm.update(predicted, position_m, covariance_m2)
         east_m, north_m = centre_m = state.weights @ state.means[:, :2]
+        origin = last.point.latitude, last.point.longitude
         line = Geodesic.WGS84.Direct(*origin, math.degrees(math.atan2(east_m, north_m)), math.hypot(east_m, north_m))
         state = state.moved(centre_m, _rotation(line["azi2"] - line["azi1"]))
         mean, spread = state.merged()
@@ -142,7 +206,14 @@ class Track:
             course_deg=(math.degrees(math.atan2(*mean[2:])) + 360) % 360,
             fixes=last.point.fixes + 1,
         )
-        return _Step(fix, state, point)
+        expected = predicted.sigmas_from(position_m, covariance_m2) <= _OUTLIER_SIGMAS
+        return _Step(fix, state, point, last.support + expected)
+
+
+def _seen_from(origin: TrackPoint, latitude: float, longitude: float) -> tuple[Array, Array]:
+    """A place in metres east and north of a point, and the rotation from its own east and north into those."""
+    line = Geodesic.WGS84.Inverse(origin.latitude, origin.longitude, latitude, longitude)
+    return _rotation(line["azi1"]) @ [0, line["s12"]], _rotation(line["azi1"] - line["azi2"])
 
 
 def _checked(time_s: float, latitude: float, longitude: float, covariance_m2: ArrayLike) -> _Observation:

@@ -8,7 +8,6 @@ from heimdall.errors import CaptureError
 from heimdall.tracking.track import Track, TrackPoint
 from heimdall.wire.events import SampleResult
 from heimdall.wire.result import LocalizationResult
-from heimdall.wire.time import NANOSECONDS, parse_datetime_ns
 
 _REMEMBERED_JOBS: Final = 128
 """Per source, to know a redelivered result. Chosen as four batches of 32, which one worker may have in flight."""
@@ -53,10 +52,8 @@ class Tracks:
         if job in source.seen:
             return source.point
         source.seen.append(job)
-        time_s = parse_datetime_ns(result.capture_time or result.timestamp) / NANOSECONDS
-        position = result.position
         try:
-            source.point = source.track.update(time_s, position.latitude, position.longitude, result.covariance_m2)
+            source.point = source.track.update(result)
         except CaptureError:  # One publisher's bad covariance must not end the stream of all.
             return source.point
         return source.point

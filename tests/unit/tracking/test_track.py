@@ -96,6 +96,34 @@ def test_a_track_leaves_a_wrong_place():
         assert distance_m(point, 45, 7) < 20
 
 
+@pytest.mark.parametrize("off_m", [300, 1000, 5000, 55_000])
+@pytest.mark.parametrize("outlier", [0, 1])
+def test_an_outlier_among_the_first_fixes_is_covered_and_then_left(off_m, outlier):
+    """No point after it has the truth beyond five sigmas, and the sixth is as good as a fix."""
+    track = Track()
+    for time_s in range(6):
+        point = track.update(time_s, 45 + (time_s == outlier) * off_m / 111e3, 7, [[400, 0], [0, 400]])
+        assert time_s == outlier or distance_m(point, 45, 7) <= 5 * point.covariance_m2[1][1] ** 0.5
+    assert max(distance_m(point, 45, 7), point.covariance_m2[1][1] ** 0.5) < 30
+
+
+@pytest.mark.parametrize(("ahead_s", "frozen"), [(3600, 1), (100, 1), (12, 7)])
+def test_a_fix_from_the_future_does_not_freeze_the_track(ahead_s, frozen):
+    """Whether or not it lies beyond the gap that begins a new track; the earlier fixes still count."""
+    track = Track()
+    points = [track.update(k + ahead_s * (k == 10), 45 + k * 1e-4, 7, C) for k in range(20)]
+    assert [point.time_s for point in points[11 + frozen :]] == list(range(11 + frozen, 20))
+    assert (points[-1].fixes, distance_m(points[-1], 45.0019, 7) < 5) == (19, True)
+
+
+def test_a_track_takes_a_result():
+    """As it takes that result's time, position and covariance."""
+    fix = result("job", capture_time="1970-01-01T00:00:07Z")
+    assert Track().update(fix) == Track().update(7, fix.position.latitude, fix.position.longitude, fix.covariance_m2)
+    with pytest.raises(TypeError, match="takes a result, or time_s"):
+        Track().update(7)
+
+
 def test_a_track_begins_again_after_a_long_gap():
     """Its point is then the fix."""
     track = Track()

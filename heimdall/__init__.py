@@ -44,6 +44,8 @@ if TYPE_CHECKING:
     from heimdall.files.windows import cut
     from heimdall.locating.local import Locator, locate
     from heimdall.options import JobOptions, PublishOptions
+    from heimdall.stamps.table import read_arrivals
+    from heimdall.stamps.transmission import Transmission
     from heimdall.tracking.track import Track, TrackPoint
     from heimdall.wire.geo import Point, Receiver
     from heimdall.wire.job import Arrival, Arrivals
@@ -84,6 +86,7 @@ __all__ = [
     "SampleRange",
     "Track",
     "TrackPoint",
+    "Transmission",
     "Transmitter",
     "Transmitters",
     "Window",
@@ -93,6 +96,7 @@ __all__ = [
     "load_together",
     "locate",
     "locate_all",
+    "read_arrivals",
     "read_receivers",
     "receiver",
 ]
@@ -128,6 +132,8 @@ _MODULES: Final = {
     "files.windows": ("cut",),
     "locating.local": ("Locator", "locate"),
     "options": ("JobOptions", "PublishOptions"),
+    "stamps.table": ("read_arrivals",),
+    "stamps.transmission": ("Transmission",),
     "tracking.track": ("Track", "TrackPoint"),
     "wire.geo": ("Point", "Receiver"),
     "wire.job": ("Arrival", "Arrivals"),

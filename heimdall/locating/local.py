@@ -13,9 +13,10 @@ from pydantic import ValidationError
 
 from heimdall.capture import Capture
 from heimdall.errors import CaptureError, HeimdallError, LocalizationError
-from heimdall.locating.members import Members, parse_members
+from heimdall.locating.members import Members, add_ignored, parse_members
 from heimdall.options import JobOptions, check_options
 from heimdall.solver import BUILTIN
+from heimdall.stamps.transmission import Transmission
 from heimdall.wire.job import JOB_ID, Arrivals, JobHeaders
 from heimdall.wire.problems import model_rate
 from heimdall.wire.result import IgnoredReceiver, JobResult, LocalizationResult
@@ -28,6 +29,7 @@ if TYPE_CHECKING:
 logger = logging.getLogger(__name__)
 
 ModelPath = str | os.PathLike[str]
+Locatable = Capture | Arrivals | Transmission
 BATCH_JOBS: Final = 256
 _EXTRA: Final = ("onnxruntime", "pyproj", "shapely", "blake3")
 
@@ -81,7 +83,7 @@ class Locator:
         return parse_members(answer)
 
     def locate_many(
-        self, jobs: Iterable[Capture | Arrivals], **options: Unpack[JobOptions]
+        self, jobs: Iterable[Locatable], **options: Unpack[JobOptions]
     ) -> Iterator[LocalizationResult | HeimdallError]:
         """Locate many jobs, and yield each one's result or error in their order.
 
@@ -89,7 +91,7 @@ class Locator:
         far ahead; for a live stream, call this with what has arrived.
 
         Args:
-            jobs: captures without `windows`, or times of arrival.
+            jobs: captures without `windows`, times of arrival, or the transmissions of `read_arrivals`.
             **options: as for `request`, but each job gets a new id. `compact=True` saves a third of the time.
 
         Raises:
@@ -101,8 +103,16 @@ class Locator:
         if options.get("job_id") is not None:
             raise CaptureError("job_id names one job: use Locator.request")
         for batch in _batches(jobs):
-            for answer in self.answers([(_single(job), _job_id(None)) for job in batch], **options):
-                yield answer if isinstance(answer, HeimdallError) else cast(LocalizationResult, parse_members(answer))
+            contents = [one.job if isinstance(one, Transmission) else _single(one) for one in batch]
+            valid = [(one, _job_id(None)) for one in contents if not isinstance(one, CaptureError)]
+            answers = iter(self.answers(valid, **options))
+            for job, content in zip(batch, contents, strict=True):
+                answer = content if isinstance(content, CaptureError) else next(answers)
+                if isinstance(answer, HeimdallError):
+                    yield answer
+                else:
+                    add_ignored(answer, job.ignored if isinstance(job, Transmission) else ())
+                    yield cast(LocalizationResult, parse_members(answer))
 
     def answers(
         self,
@@ -179,9 +189,9 @@ def _single(job: Capture | Arrivals) -> Capture | Arrivals:
     return job
 
 
-def _batches(jobs: Iterable[Capture | Arrivals]) -> Iterator[list[Capture | Arrivals]]:
+def _batches(jobs: Iterable[Locatable]) -> Iterator[list[Locatable]]:
     """Lists of jobs in their order. A capture ends its list, so that only one is in memory."""
-    batch: list[Capture | Arrivals] = []
+    batch: list[Locatable] = []
     for job in jobs:
         batch.append(job)
         if isinstance(job, Capture) or len(batch) == BATCH_JOBS:

@@ -1,6 +1,7 @@
 """The options of `heimdall locate`, and the way from its inputs to its outputs."""
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import contextmanager
 from typing import Final
 
 import typer
@@ -21,7 +22,7 @@ from heimdall.commands.locate.recordings import PartOptions, RecordingFiles
 from heimdall.commands.locate.report import OutputOptions, Report
 from heimdall.commands.locate.running import locate_batches
 from heimdall.commands.locate.transmissions import StampOptions, Transmissions
-from heimdall.errors import CaptureError, HeimdallError, LocalizationError
+from heimdall.errors import CaptureError, LocalizationError
 from heimdall.files.load import JOB_BYTES
 from heimdall.files.readers.raw_iq import STDIN
 from heimdall.options import DEFAULT_TIMEOUT_S, JobOptions
@@ -109,31 +110,51 @@ class _Run:
 
     def transmitters(self, recordings: RecordingFiles, band: BandOptions) -> None:
         outcomes, summaries = locate_transmitters(recordings.read(), band, self._backend, self._options, self._messages)
-        report = Report(self._output, self._messages, of_table=False, count=len(outcomes))
-        report.add(outcomes)
-        report.finish()
+        with self._reporting(len(outcomes), of_table=False) as add:
+            add(outcomes)
         for line in summaries:
             self._messages.print(line, soft_wrap=True)
-        self.exit_code = max((exit_code_of(one.error) for one in outcomes if one.error), default=ExitCode.DONE)
 
     def transmissions(self, table: Transmissions) -> None:
-        self._locate(table.batches(), table.count, None, of_table=True)
+        try:
+            self._locate(table.batches(), table.count, None, of_table=True, review=table.review)
+        finally:
+            for note in table.closing_notes():
+                self._messages.print(f"warning: {note}", soft_wrap=True)
 
     def _locate(
-        self, batches: Iterable[Sequence[Job]], count: int | None, reread: RecordingFiles | None, *, of_table: bool
+        self,
+        batches: Iterable[Sequence[Job]],
+        count: int | None,
+        reread: RecordingFiles | None,
+        *,
+        of_table: bool,
+        review: Callable[[list[Outcome]], list[Outcome]] = list,
     ) -> None:
+        with (
+            self._reporting(count, of_table=of_table) as add,
+            progress_bar(self._messages, "locating", count or 0) as advance,
+        ):
+            locate_batches(
+                self._backend, batches, self._options, lambda done: add(review(done)), advance=advance, reread=reread
+            )
+
+    @contextmanager
+    def _reporting(self, count: int | None, *, of_table: bool) -> Iterator[Callable[[list[Outcome]], None]]:
+        """Give a function that reports outcomes. What has been located is also written after Ctrl-C or an error."""
         report = Report(self._output, self._messages, of_table=of_table, count=count)
 
-        def deliver(outcomes: list[Outcome]) -> None:
+        def add(outcomes: list[Outcome]) -> None:
             report.add(outcomes)
-            for one in outcomes:
-                self._codes.add(one.result.problem.code if isinstance(one.result, LocalizationError) else None)
-                if isinstance(one.result, HeimdallError):
-                    self.exit_code = max(self.exit_code, exit_code_of(one.result))
+            for error in {one.error for one in outcomes}:
+                self._codes.add(error.problem.code if isinstance(error, LocalizationError) else None)
+                if error is not None:
+                    self.exit_code = max(self.exit_code, exit_code_of(error))
 
-        with progress_bar(self._messages, "locating", count or 0) as advance:
-            locate_batches(self._backend, batches, self._options, deliver, advance=advance, reread=reread)
-        report.finish()
+        try:
+            yield add
+        finally:
+            report.finish()
 
 
 def _check_sendable(jobs: Sequence[Job]) -> None:

@@ -14,7 +14,7 @@ from heimdall.commands.locate.jobs import Job, Outcome
 from heimdall.commands.locate.recordings import RecordingFiles
 from heimdall.errors import BrokerUnreachable, HeimdallError, LocalizationError
 from heimdall.locating.local import Locator
-from heimdall.locating.members import Members, parse_members
+from heimdall.locating.members import Members, add_ignored, parse_members
 from heimdall.options import JobOptions, Requester
 from heimdall.wire.job import Arrivals
 from heimdall.wire.problems import model_rate
@@ -81,8 +81,7 @@ def _outcome(job: Job, answer: Members | HeimdallError) -> Outcome:
         return Outcome(job, answer)
     if "predictions" in answer:
         return Outcome(job, parse_members(answer))
-    if job.ignored:
-        answer["receivers_ignored"] += [one.model_dump() for one in job.ignored]
+    add_ignored(answer, job.ignored)
     return Outcome(job, _OMITTED | answer)
 
 

@@ -9,6 +9,7 @@ import re
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 from decimal import Decimal
+from itertools import islice
 from operator import itemgetter
 from typing import Final
 
@@ -99,6 +100,8 @@ class RowReader:
         )
         self._unwrapper: Unwrapper | None = None
         self._nameless = False
+        self._sample: list[Stamps] = []
+        self._surveyed = 0
         self.resolution = Resolution()
         self.rewind()
 
@@ -126,18 +129,21 @@ class RowReader:
         return row.cells.get("transmission") if row else None
 
     def survey(self, transmissions: Iterable[Sequence[Row]]) -> None:
-        """Find the stamps' resolution from the rows of some transmissions, and log it if it is news.
+        """Learn the stamps' resolution from the rows of more transmissions, and log it if it is news.
 
         Raises:
             CaptureError: as `resolution_of`.
         """
-        sample: list[Stamps] = []
-        for rows in transmissions:
+        sample = self._sample
+        for rows in islice(transmissions, SURVEYED - len(sample)):
             try:
                 receptions, stamps = self._receptions(rows, [])
             except CaptureError:  # It fails its own transmission.
                 continue
             sample.append({one["id"]: stamp for one, stamp in zip(receptions, stamps, strict=True)})
+        if len(sample) <= 2 * self._surveyed:  # A stream's few more stamps would tell nothing new.
+            return
+        self._surveyed = len(sample)
         before, self.resolution = self.resolution, resolution_of(sample, self._counter, self._network, self._where)
         if self.resolution.note not in {None, before.note}:
             logger.warning("%s: %s", self._where, self.resolution.note)

@@ -24,7 +24,8 @@ class StampOptions:
         typer.Option(
             "--arrivals",
             metavar="FILE",
-            help="Instead of recordings: a table (CSV) with the columns transmission, receiver and arrival_ns.",
+            help="Instead of recordings: a table (CSV) with the columns transmission, receiver and arrival_ns. "
+            "With -, `locate` answers rows or LoRaWAN uplinks (JSON) from standard input as they come.",
             rich_help_panel=_PANEL,
         ),
     ] = None

@@ -1,5 +1,6 @@
 """The jobs of `heimdall locate --arrivals`, and what their outcomes say about the stamps."""
 
+import sys
 from collections.abc import Iterator
 from dataclasses import replace
 from itertools import count
@@ -12,11 +13,14 @@ from heimdall.commands.common.stamp_options import StampOptions
 from heimdall.commands.locate.jobs import Job, Outcome
 from heimdall.errors import CaptureError, LocalizationError
 from heimdall.files.folders import slug
+from heimdall.files.readers.raw_iq import STDIN
 from heimdall.files.receivers import frame_of
 from heimdall.job_errors import MalformedMetadata
 from heimdall.quantities import given_receivers
+from heimdall.stamps.lines import pieces_of
 from heimdall.stamps.resolution import duration
 from heimdall.stamps.scatter import Contradiction, Scatter
+from heimdall.stamps.stream import ArrivalsStream
 from heimdall.stamps.table import ArrivalsTable
 from heimdall.stamps.transmission import Transmission
 from heimdall.wire.job import Arrivals
@@ -30,7 +34,7 @@ _MISLEADING: Final = 2.0
 
 
 class Transmissions:
-    """The transmissions of a table, as jobs. A faulty one gets its error, as if from a worker.
+    """The transmissions of a table or a stream, as jobs. A faulty one gets its error, as if from a worker.
 
     Raises:
         CaptureError: the table as a whole, or an option, is not valid.
@@ -46,11 +50,19 @@ class Transmissions:
             height_sigma_m=described.height_sigma_m(),
             calibration=Calibration.read(described.receivers),
         )
-        self._source = ArrivalsTable(stamps.arrivals, given)
-        self.count: int | None = len(self._source)
+        self._source: ArrivalsTable | ArrivalsStream
+        self.count: int | None = None
         """Number of jobs; None for a stream."""
+        if str(stamps.arrivals) == STDIN:
+            # Unbuffered, it returns what has come, and holds no lock that would keep Python from ending.
+            stdin = getattr(sys.stdin.buffer, "raw", sys.stdin.buffer)
+            self._source = ArrivalsStream(pieces_of(stdin.read, "standard input"), given)
+        else:
+            self._source = ArrivalsTable(stamps.arrivals, given)
+            self.count = len(self._source)
         if job_id is not None and self.count != 1:
-            raise CaptureError(f"--job-id names one job, and {stamps.arrivals} has {self.count} transmissions")
+            has = "is a stream" if self.count is None else f"has {self.count} transmissions"
+            raise CaptureError(f"--job-id names one job, and {stamps.arrivals} {has}")
         self.frame = frame_of(receivers)
         """Of receivers in local metres."""
         self._job_id, self._run, self._numbers = job_id, new_job_id()[:12], count()
@@ -83,7 +95,8 @@ class Transmissions:
     def closing_notes(self) -> list[str]:
         """Warnings about the run as a whole."""
         notes = [self._source.doubt, self._contradiction and self._about_sigma(self._contradiction)]
-        return [note for note in notes if note]
+        skipped = self._source.notes() if isinstance(self._source, ArrivalsStream) else []
+        return [*skipped, *filter(None, notes)]
 
     def _job(self, one: Transmission) -> Job:
         job_id = self._job_id or f"{slug(one.name)}-{self._run}-{next(self._numbers)}"

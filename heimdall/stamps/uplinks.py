@@ -1,0 +1,234 @@
+"""Lines of JSON: uplinks of ChirpStack 4 and of The Things Stack, or the wire's own job of arrivals.
+
+The fields are those of `UplinkRxInfo` in ChirpStack's gw.proto, and of `RxMetadata` in The Things Stack's
+metadata.proto. Both omit what is zero or empty.
+"""
+
+import logging
+import re
+from collections import Counter
+from collections.abc import Sequence
+from typing import Any, Final, NamedTuple
+
+import orjson
+from pydantic import ValidationError
+
+from heimdall.errors import CaptureError
+from heimdall.stamps.network import Network
+from heimdall.stamps.rows import MOST_ROWS, Given
+from heimdall.stamps.transmission import FEWEST_STAMPS, Reception, Transmission, job_of
+from heimdall.wire.geo import Point
+from heimdall.wire.job import Arrivals
+from heimdall.wire.result import IgnoredReceiver
+from heimdall.wire.text import printable
+from heimdall.wire.time import NANOSECONDS, format_datetime_ns, parse_datetime_ns
+from heimdall.wire.validation import explain
+
+logger = logging.getLogger(__name__)
+
+JSON_LINE: Final = re.compile(r"\s*(?:[^\s,;{]+/[^\s,;{]*\s+)?(?=\{)")
+"""What may precede a line's object: `mosquitto_sub -v` writes the topic first."""
+_DURATION: Final = re.compile(r"\d{1,19}(?:\.(\d{1,9}))?s", re.ASCII)
+_LONGEST_NAME: Final = 64
+_FEW_GATEWAYS: Final = "fewer than three gateways heard them"
+_NO_STAMP: Final = "no fine time stamp, which needs GNSS and a packet forwarder that sends it"
+_ENCRYPTED: Final = "an encrypted fine time stamp"
+_NO_PLACE: Final = "no location; state it in the network server, or in --receivers"
+
+
+class _Gateway(NamedTuple):
+    """One antenna's reception: the gateway's names, the nanoseconds within the second, and where it says it is."""
+
+    names: list[str]
+    fine_ns: int | None
+    location: Any
+    encrypted: bool = False
+
+
+class _Uplink(NamedTuple):
+    device: str | None
+    frame: Any
+    time: Any
+    gateways: list[_Gateway]
+
+
+class JsonReader:
+    """Reads lines of JSON, and counts the uplinks that cannot be located.
+
+    Raises:
+        CaptureError: what is given does not apply to JSON.
+    """
+
+    def __init__(self, where: str, given: Given) -> None:
+        if given.tick_rate_hz is not None or given.counter_period is not None:
+            raise CaptureError(f"{where}: --tick-rate and --counter-period apply to a table, not to JSON")
+        self._where, self._given = where, given
+        self._network = Network(given.receivers, given.time_sigma_ns, where)
+        if self._network.frame:
+            raise CaptureError(f"{where}: JSON has places on Earth, and --receivers has local metres")
+        self._uplinks = self._other_events = 0
+        self._skipped: Counter[str] = Counter()
+
+    def transmission(self, line: int, text: str) -> Transmission | None:
+        """The transmission in a line; None for other events, and for uplinks without three usable stamps."""
+        name, where = f"line-{line}", f"{self._where}: line {line}"
+        try:
+            event = _object_in(text, where)
+            if "receivers" in event:
+                job = self._own_job(event, where)
+                return Transmission(name, self._given.calibration.correct(job), source=job.session_id)
+            if (uplink := _chirpstack(event) or _things_stack(event)) is None:
+                self._other_events += 1
+                if self._other_events == 1:
+                    logger.warning(
+                        "%s: not an uplink of ChirpStack 4 or The Things Stack; such lines are skipped", where
+                    )
+                return None
+            if uplink.device:
+                name = f"{uplink.device}-{uplink.frame if type(uplink.frame) is int else 0}"
+            return self._of_uplink(name, uplink, where)
+        except CaptureError as error:
+            return Transmission(name, error)
+
+    def notes(self) -> list[str]:
+        """What has been skipped, and why."""
+        notes = [
+            f"{count:,} of {self._uplinks:,} uplinks were not located: {why}"
+            for why, count in self._skipped.most_common()
+        ]
+        return notes + [f"lines without an uplink: {self._other_events:,}"] * bool(self._other_events)
+
+    def _own_job(self, event: dict[str, Any], where: str) -> Arrivals:
+        try:
+            job = Arrivals.model_validate(event)
+        except ValidationError as error:
+            raise CaptureError(f"{where}: {explain(error)}") from None
+        receivers = [one.with_time_sigma(self._given.time_sigma_ns) for one in job.receivers]
+        return job.model_copy(
+            update={"receivers": receivers, "transmitter": job.transmitter or self._given.transmitter}
+        )
+
+    def _of_uplink(self, name: str, uplink: _Uplink, where: str) -> Transmission | None:
+        self._uplinks += 1
+        if len(uplink.gateways) > MOST_ROWS:
+            raise CaptureError(f"{where}: more than {MOST_ROWS} receptions")
+        receptions, lacking = self._receptions(uplink.gateways)
+        if len({one["id"] for one in receptions}) < FEWEST_STAMPS:
+            self._skip(uplink, list(lacking.values()), where)
+            return None
+        time_ns = _instant_ns(uplink.time)
+        # Only the fraction of the second can be trusted. The first stamp takes its second from the server's clock.
+        origin_ns = _nearest(receptions[0]["arrival_ns"], time_ns or 0)
+        for one in receptions:
+            one["arrival_ns"] = _nearest(one["arrival_ns"], origin_ns)
+        ignored = [IgnoredReceiver(id=gateway, reason=f"it has {what}") for gateway, what in lacking.items()]
+        fields = {
+            "transmitter": self._given.transmitter,
+            "capture_time": None if time_ns is None else format_datetime_ns(time_ns),
+            "session_id": uplink.device,
+        }
+        job = self._given.calibration.correct(job_of(receptions, ignored, where, fields))
+        return Transmission(name, job, ignored=tuple(ignored), source=uplink.device)
+
+    def _receptions(self, gateways: Sequence[_Gateway]) -> tuple[list[Reception], dict[str, str]]:
+        """The usable receptions, and what the other gateways lack. The receivers' table overrides a location."""
+        receptions, lacking = [], {}
+        for one in gateways:
+            listed = next(filter(None, map(self._network.find, one.names)), None)
+            name = listed["id"] if listed else one.names[0]
+            if one.fine_ns is None:
+                lacking[name] = _ENCRYPTED if one.encrypted else _NO_STAMP
+            elif listed:
+                receptions.append(listed | {"arrival_ns": one.fine_ns})
+            elif place := _place(one.location):
+                sigma_ns = self._given.time_sigma_ns
+                receptions.append(
+                    {"id": name, "geolocation": place, "time_sigma_ns": sigma_ns, "arrival_ns": one.fine_ns}
+                )
+            else:
+                lacking[name] = _NO_PLACE
+        used = {one["id"] for one in receptions}
+        return receptions, {name: what for name, what in lacking.items() if name not in used}
+
+    def _skip(self, uplink: _Uplink, lacking: Sequence[str], where: str) -> None:
+        why = _FEW_GATEWAYS
+        if lacking and len({one.names[0] for one in uplink.gateways}) >= FEWEST_STAMPS:
+            why = f"too many of their gateways have {Counter(lacking).most_common(1)[0][0]}"
+        if why not in self._skipped:  # Said at once, because a live stream has no end.
+            logger.warning("%s: this uplink and its like are not located: %s", where, why)
+        self._skipped[why] += 1
+
+
+def _object_in(text: str, where: str) -> dict[str, Any]:
+    start = JSON_LINE.match(text)
+    try:
+        event = orjson.loads(text[start.end() if start else 0 :])
+    except orjson.JSONDecodeError as error:
+        raise CaptureError(f"{where}: not a JSON object on one line: {error.msg}") from None
+    if not isinstance(event, dict):
+        raise CaptureError(f"{where}: not a JSON object")
+    return event
+
+
+def _chirpstack(event: dict[str, Any]) -> _Uplink | None:
+    receptions = event.get("rxInfo")
+    if not isinstance(receptions, list) or "deviceInfo" not in event:
+        return None
+    gateways = []
+    for one in receptions:
+        stamp = _DURATION.fullmatch(str(_member(one, "fineTimeSinceGpsEpoch")))
+        fine_ns = int((stamp[1] or "").ljust(9, "0")) if stamp else None
+        gateways.append(_Gateway(_names(_member(one, "gatewayId")), fine_ns, _member(one, "location")))
+    device = _names(_member(event, "deviceInfo", "devEui"))
+    return _Uplink(
+        next(iter(device), None), event.get("fCnt"), event.get("time"), [one for one in gateways if one.names]
+    )
+
+
+def _things_stack(event: dict[str, Any]) -> _Uplink | None:
+    message = event.get("uplink_message")
+    if not isinstance(message, dict):
+        return None
+    receptions, gateways = message.get("rx_metadata"), []
+    for one in receptions if isinstance(receptions, list) else ():
+        # All gateways of other networks are named `packetbroker`.
+        roaming = (_member(one, "packet_broker", key) for key in ("forwarder_gateway_id", "forwarder_gateway_eui"))
+        own = (_member(one, "gateway_ids", key) for key in ("gateway_id", "eui"))
+        stamp = str(_member(one, "fine_timestamp"))
+        fine_ns = int(stamp) % NANOSECONDS if re.fullmatch(r"[0-9]{1,20}", stamp) else None
+        encrypted = bool(_member(one, "encrypted_fine_timestamp"))
+        gateways.append(_Gateway(_names(*roaming) or _names(*own), fine_ns, _member(one, "location"), encrypted))
+    device = _names(*(_member(event, "end_device_ids", key) for key in ("dev_eui", "device_id")))
+    time = message.get("received_at") or event.get("received_at")
+    return _Uplink(next(iter(device), None), message.get("f_cnt"), time, [one for one in gateways if one.names])
+
+
+def _member(value: Any, *keys: str) -> Any:
+    for key in keys:
+        value = value.get(key) if isinstance(value, dict) else None
+    return value
+
+
+def _names(*values: Any) -> list[str]:
+    return [printable(one[:_LONGEST_NAME])[:_LONGEST_NAME] for one in values if isinstance(one, str) and one]
+
+
+def _place(location: Any) -> Point | None:
+    """None for an empty location, and for 0° N 0° E, which servers write for an unknown one."""
+    coordinates = [_member(location, key) or 0.0 for key in ("longitude", "latitude", "altitude")]
+    try:
+        return Point.model_validate({"coordinates": coordinates}) if any(coordinates[:2]) else None
+    except ValidationError:
+        return None
+
+
+def _instant_ns(time: Any) -> int | None:
+    try:
+        return parse_datetime_ns(time[:_LONGEST_NAME]) if isinstance(time, str) else None
+    except ValueError:
+        return None
+
+
+def _nearest(fraction_ns: int, near_ns: int) -> int:
+    """The time with this fraction of a second that is nearest to another time."""
+    return near_ns + (fraction_ns - near_ns + NANOSECONDS // 2) % NANOSECONDS - NANOSECONDS // 2

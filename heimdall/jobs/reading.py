@@ -5,6 +5,7 @@ from collections.abc import Sequence
 from contextlib import suppress
 from functools import lru_cache
 from itertools import chain
+from operator import attrgetter
 from typing import Any, Final, TypeVar
 
 import numpy as np
@@ -36,6 +37,8 @@ _PAIR: Final = 2  # [i, q]
 _EXACT_DELAY_NS: Final = 2**43
 """Up to here, a float holds nanoseconds to a picosecond."""
 _RECEIVER_FIELDS: Final = tuple(Receiver.model_fields)
+_receiver_values: Final = attrgetter(*(name + ".coordinates" * (name == "geolocation") for name in _RECEIVER_FIELDS))
+"""Plain values, which are quicker to hash than a model."""
 
 Model = TypeVar("Model", SigmfMetadata, JsonJob, Arrivals)
 
@@ -139,13 +142,13 @@ def read_arrivals_job(job: Arrivals, body: bytes) -> JobDataset:
         sample_rate=None,
         center_frequency_hz=job.center_frequency,
         capture_time=job.capture_time,
-        receivers=Receivers(_receiver(*[getattr(one, name) for name in _RECEIVER_FIELDS]) for one in job.receivers),
+        receivers=Receivers(map(_receiver, map(_receiver_values, job.receivers))),
         session_id=job.session_id,
         cache_enabled=job.cache_enabled,
         transmitter=job.transmitter,
         arrivals=StatedArrivals(
             delays_ns([one.arrival_ns for one in job.receivers]),
-            tuple(one.arrival_sigma_ns or 0.0 for one in job.receivers),
+            tuple([one.arrival_sigma_ns or 0.0 for one in job.receivers]),
         ),
     )
 
@@ -161,9 +164,10 @@ def delays_ns(stamps_ns: Sequence[float]) -> tuple[float, ...]:
 
 
 @lru_cache(maxsize=1024)
-def _receiver(*values: Any) -> Receiver:
+def _receiver(values: tuple[Any, ...]) -> Receiver:
     """A receiver without its arrival, so that what depends only on receivers is computed once for a network."""
-    return Receiver(**dict(zip(_RECEIVER_FIELDS, values, strict=True)))
+    fields = dict(zip(_RECEIVER_FIELDS, values, strict=True))
+    return Receiver(**fields | {"geolocation": {"coordinates": fields["geolocation"]}})
 
 
 def _read_metadata(header: str | bytes) -> tuple[SigmfMetadata, str | None]:

@@ -6,8 +6,7 @@ lists once: each call of numpy would take longer than the work.
 
 import math
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from functools import cached_property
-from itertools import compress
+from itertools import compress, repeat
 from operator import not_
 from types import MappingProxyType
 from typing import Any, Final, NamedTuple, get_args
@@ -31,6 +30,7 @@ from heimdall.model.model import Model
 from heimdall.model.outputs import Estimate, read_second_position
 from heimdall.model.propagation import PathPrior, path_prior
 from heimdall.model.receiver_rows import UNAMBIGUOUS_RECEIVERS, ReceiverRows
+from heimdall.wire.geo import Receiver
 
 Row = Mapping[str, NDArray[np.generic]]
 
@@ -121,6 +121,8 @@ def assess(  # noqa: PLR0913, PLR0917
 
 
 def _assessment(warnings: Mapping[str, str], members: Members, fix: Estimate | None = None) -> Assessment:
+    if not warnings:
+        return Assessment((), (), members, fix)
     raised = list(dict.fromkeys(WARNING_FLAGS[code] for code in warnings))
     return Assessment(raised, [{"code": code, "detail": detail} for code, detail in warnings.items()], members, fix)
 
@@ -131,19 +133,20 @@ class _Evidence:
     def __init__(self, model: Model, recording: JobDataset, rows: ReceiverRows, row: Row) -> None:
         self._model, self._contract, self._recording = model, model.contract, recording
         self._rows, self._row = rows, row
-        self._occupied, channels = rows.occupied
-        self._receivers = [recording.receivers[c] for c in channels.tolist()] if recording.receivers else []
-        self._heard: list[bool] = (row[HEARD][self._occupied] != 0).tolist()
-        self._used = self._heard
-        if any(left_out := self._per_receiver(self._contract.details.left_out) or ()):
-            self._used = [heard and not out for heard, out in zip(self._heard, left_out, strict=True)]
-        self._in_use = list(compress(self._receivers, self._used))
+        self._occupied = rows.occupied[0]
+        self._receivers = rows.of(recording.receivers) if recording.receivers else ()
+        self._heard = self._used = list(map(bool, row[HEARD].take(self._occupied).tolist()))
+        self._in_use: Sequence[Receiver] = self._receivers
+        details = self._contract.details
+        if any(left_out := self._per_receiver(details.left_out) or ()) or not all(self._heard):
+            self._used = [heard and not out for heard, out in zip(self._heard, left_out or repeat(0), strict=False)]
+            self._in_use = list(compress(self._receivers, self._used))
         self._places = [one.geolocation.coordinates[1::-1] for one in self._in_use]
-        self._residual_ns = self._per_receiver(self._contract.details.residuals)
-        self._height = self._contract.details.height
+        self._residual_ns = self._per_receiver(details.residuals)
+        self._height = details.height
         self._shared_sites = shared_sites(self._in_use) if model.plan.uses_arrivals else []
 
-    @cached_property
+    @property
     def _prior(self) -> PathPrior:
         job, channels = self._recording, self._rows.channels
         return path_prior(job.receivers, channels, job.center_frequency_hz, job.transmitter, self._contract.transmitter)
@@ -204,7 +207,7 @@ class _Evidence:
         """`arrivals`, and the lists of receivers if some were not used."""
         members: Members = {}
         if ARRIVALS in self._row:  # Rows that an earlier release cached lack it.
-            coherences, delays_ns, offsets_hz = self._row[ARRIVALS][:, self._occupied].tolist()
+            coherences, delays_ns, offsets_hz = self._row[ARRIVALS].take(self._occupied, axis=1).tolist()
             residuals_ns, heard_by = self._residual_ns or [math.nan] * len(self._heard), self._heard
             if self._recording.arrivals is not None and not all(heard_by):
                 # The model has not seen an impossible stamp, but its receiver has heard something.
@@ -262,25 +265,27 @@ class _Evidence:
 
     def checked(self, fix: Estimate, warnings: Sequence[str]) -> tuple[dict[str, str], Members]:
         """The flags that the contract's checks raise, each with its reason, and the member `quality`."""
-        axes, checks = principal_axes(fix.covariance_m2), self._contract.checks
-        figures: Members = {"dop": None, "gap_deg": None}
+        dop = gap_deg = None
         if self._receivers:
             units = unit_vectors(fix.latitude_deg, fix.longitude_deg, self._places)
-            figures = {"dop": dilution(units), "gap_deg": azimuthal_gap_deg(units)}
-        values = figures | {"axis_ratio": axes.sigma_major_m / axes.sigma_minor_m if axes.sigma_minor_m else math.inf}
-        if self._receivers and figures["dop"] is None:  # They do not determine the position.
-            values["dop"] = math.inf
-        found = {check.flag: _value(check, self._row, values) for check in checks}
-        flags: dict[str, str] = {
-            check.flag: _reason(check, found[check.flag]) for check in checks if check.raised(found[check.flag])
-        }
+            dop, gap_deg = dilution(units), azimuthal_gap_deg(units)
+        # Receivers that do not determine the position dilute it infinitely.
+        geometry = {"dop": math.inf if dop is None and self._receivers else dop, "gap_deg": gap_deg}
+        found: dict[str, float | None] = {}
+        flags: dict[str, str] = {}
+        for check in self._contract.checks:
+            value = found[check.flag] = _value(check, self._row, fix, geometry)
+            if check.raised(value):
+                flags[check.flag] = _reason(check, value)
         notes, heard = [*flags.values(), *warnings], sum(self._heard)
         if self._shared_sites:
             notes.append(describe_sites(self._in_use, self._shared_sites))
         sites = count_sites(heard, self._shared_sites)
         if sites <= UNAMBIGUOUS_RECEIVERS and "inconsistent" in found and "inconsistent" not in flags:
             notes.append(NOTHING_TO_CHECK)
-        return flags, figures | {
+        return flags, {
+            "dop": dop,
+            "gap_deg": gap_deg,
             "consistency": found.get("inconsistent"),
             "unfamiliarity": found.get("unfamiliar"),
             "receivers_heard": heard,
@@ -343,9 +348,12 @@ def _reason(check: Check, value: float | None) -> str:
     return f"{_REASONS[check.flag]}: {quantity} {value:.3g}, {check.limit}"
 
 
-def _value(check: Check, row: Row, values: Mapping[str, float | None]) -> float | None:
+def _value(check: Check, row: Row, fix: Estimate, geometry: Mapping[str, float | None]) -> float | None:
+    if check.value == "axis_ratio":
+        axes = principal_axes(fix.covariance_m2)
+        return axes.sigma_major_m / axes.sigma_minor_m if axes.sigma_minor_m else math.inf
     if check.value is not None:
-        return values[check.value]
+        return geometry[check.value]
     if check.statistics is not None:
         return float(row[UNFAMILIARITY].item(0))
     value = float(row[check.output or ""].item(0))

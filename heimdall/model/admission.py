@@ -51,6 +51,8 @@ class Admission:
         self._rows = slot_rows(contract)
         self._check_named = lru_cache(maxsize=_MAX_APPROVED)(self._check_each)
         """Remembers valid receivers, because most jobs of a network have the same."""
+        self._check_one = lru_cache(maxsize=_MAX_APPROVED)(self._check_receiver)
+        """The same for networks in which other receivers hear each transmission."""
 
     def check(self, recording: JobDataset) -> None:
         """Refuse jobs that the model does not accept, based on their metadata.
@@ -156,43 +158,46 @@ class Admission:
 
     def _check_each(self, receivers: tuple[Receiver, ...], *, with_iq: bool) -> None:
         for index, receiver in enumerate(receivers):
-            where = f"{'heimdall:' if with_iq else ''}receivers[{index}] ({receiver.id})"
-            self._check_receiver(receiver, where)
-            if with_iq and self._contract.level == "dbm" and receiver.full_scale_dbm is None:
-                raise ReceiverMismatch(f"{where} states no full_scale_dbm; the model works in dBm")
+            try:
+                self._check_one(receiver, with_iq)
+            except ReceiverMismatch as error:
+                where = f"{'heimdall:' if with_iq else ''}receivers[{index}] ({receiver.id})"
+                raise ReceiverMismatch(f"{where} {error}") from None
 
-    def _check_receiver(self, receiver: Receiver, where: str) -> None:
+    def _check_receiver(self, receiver: Receiver, with_iq: bool) -> None:  # noqa: FBT001 - quicker to cache
         place = receiver.geolocation
         if not self._area.within(place.latitude, place.longitude, AREA_TOLERANCE_M):
             far = self._area.metres_to(place.latitude, place.longitude)
             raise ReceiverMismatch(
-                f"{where} is at longitude {place.longitude:g}, latitude {place.latitude:g}, which is "
+                f"is at longitude {place.longitude:g}, latitude {place.latitude:g}, which is "
                 f"{far / 1000:.0f} km from the model's area: in GeoJSON longitude comes first"
             )
         if self._rows:
-            self._check_slot(receiver, where)
+            self._check_slot(receiver)
         timing = self._contract.timing
         if timing is not None and timing.time_sigma_ns is None and receiver.time_sigma_ns is None:
             raise ReceiverMismatch(
-                f"{where} states no time_sigma_ns; the model uses times of arrival, and needs each receiver's "
+                "states no time_sigma_ns; the model uses times of arrival, and needs each receiver's "
                 "(`--time-sigma 100ns` suits SDRs and ADS-B receivers on GNSS; LoRa gateways need about 3us, and UWB "
                 "anchors 0.2ns)"
             )
         for bound in self._contract.inputs.values():
             known = bound.known if isinstance(bound, ReceiverIdsInput) else None
             if known is not None and receiver.id not in known:
-                raise ReceiverMismatch(f"{where} is not known to the model; known are {_some(known)}")
+                raise ReceiverMismatch(f"is not known to the model; known are {_some(known)}")
+        if with_iq and self._contract.level == "dbm" and receiver.full_scale_dbm is None:
+            raise ReceiverMismatch("states no full_scale_dbm; the model works in dBm")
 
-    def _check_slot(self, receiver: Receiver, where: str) -> None:
+    def _check_slot(self, receiver: Receiver) -> None:
         row = self._rows.get(receiver.id)
         if row is None:
-            raise ReceiverMismatch(f"{where} is not known to the model; known are {_some(self._rows)}")
+            raise ReceiverMismatch(f"is not known to the model; known are {_some(self._rows)}")
         assert isinstance(self._contract.receivers, Slots)
         slot, place = self._contract.receivers.slots[row].geolocation, receiver.geolocation
         off = distance_m(slot.latitude, slot.longitude, place.latitude, place.longitude)
         if off > SLOT_TOLERANCE_M:
             raise ReceiverMismatch(
-                f"{where} is {off:.0f} m from where the model was trained with it "
+                f"is {off:.0f} m from where the model was trained with it "
                 f"({slot.longitude:g}, {slot.latitude:g}); the tolerance is {SLOT_TOLERANCE_M:.0f} m"
             )
 

@@ -2,6 +2,7 @@
 
 import math
 from collections.abc import Mapping, Sequence
+from itertools import chain
 from typing import Final, NamedTuple
 
 import numpy as np
@@ -109,8 +110,9 @@ class ReceiverColumns:
         """The columns that do not depend on the samples: (B, R), or (B, 1) if an item's receivers share a value."""
         channels, items = group.channels.tolist(), group.items
         # A point without an altitude gets 0.
-        places = [[(*item.capture.receivers[c].geolocation.coordinates, 0.0)[:3] for c in channels] for item in items]
-        longitude, latitude, altitude = np.array(places).transpose(2, 0, 1)
+        points = (item.capture.receivers[c].geolocation.coordinates for item in items for c in channels)
+        places = np.fromiter(chain.from_iterable((*point, 0.0)[:3] for point in points), np.float64)
+        longitude, latitude, altitude = places.reshape(len(items), -1, 3).transpose(2, 0, 1)
         common = [self._common_columns(item) for item in items]
         shared = np.array([list(one.values()) for one in common]).T[:, :, np.newaxis]
         values = {"lat": latitude, "lon": longitude, "alt": altitude} | dict(zip(common[0], shared, strict=True))

@@ -43,6 +43,11 @@ class ReceiverRows:
         """The occupied rows, and the channel in each; read-only."""
         return _occupied(self.channels)
 
+    def of(self, receivers: Sequence[Receiver]) -> Sequence[Receiver]:
+        """The job's receivers in the order of the occupied rows."""
+        order = _order(self.channels, len(receivers))
+        return receivers if order is None else [receivers[channel] for channel in order]
+
     @property
     def used(self) -> tuple[int, ...]:
         """Channels with a row that are not known to have no signal."""
@@ -157,9 +162,11 @@ def slot_rows(contract: ModelContract) -> dict[str, int]:
 
 def centroid(places: Sequence[Point]) -> tuple[float, float]:
     """Mean latitude and longitude, degrees. Longitudes are taken relative to the first, to be correct near ±180°."""
-    first, count = places[0].longitude, len(places)
-    east = sum([(place.coordinates[0] - first + 180.0) % 360.0 - 180.0 for place in places]) / count
-    return sum([place.coordinates[1] for place in places]) / count, (first + east + 180.0) % 360.0 - 180.0
+    first, east, north = places[0].longitude, 0.0, 0.0
+    for place in places:
+        east += (place.coordinates[0] - first + 180.0) % 360.0 - 180.0
+        north += place.coordinates[1]
+    return north / len(places), (first + east / len(places) + 180.0) % 360.0 - 180.0
 
 
 def _never_needed() -> NDArray[np.float64]:
@@ -175,6 +182,13 @@ def _occupied(channels: tuple[int, ...]) -> tuple[NDArray[np.intp], NDArray[np.i
     for shared in (rows, taken):
         shared.flags.writeable = False
     return rows, taken
+
+
+@lru_cache(maxsize=1024)
+def _order(channels: tuple[int, ...], count: int) -> tuple[int, ...] | None:
+    """The channels of the occupied rows; None if these are all, in their own order."""
+    order = _used(channels, ())
+    return None if order == tuple(range(count)) else order
 
 
 @lru_cache(maxsize=1024)

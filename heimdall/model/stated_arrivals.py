@@ -3,7 +3,8 @@
 import math
 from collections import Counter
 from collections.abc import Sequence
-from itertools import combinations
+from itertools import combinations, starmap
+from operator import gt, sub
 from typing import Final
 
 import numpy as np
@@ -49,7 +50,8 @@ def _figures(capture: IqCapture, channels: Sequence[int], timing: Timing) -> lis
     clock_ns = [clock_sigma_ns(receiver, timing) for receiver in receivers]
     heard = [1.0] * len(channels)
     apart_m = separations_m(receivers)
-    if any(abs(a - b) > gap_m * _NS_PER_M for (a, b), gap_m in zip(combinations(delay_ns, 2), apart_m, strict=True)):
+    differences_m = map(abs, starmap(sub, combinations([one / _NS_PER_M for one in delay_ns], 2)))
+    if any(map(gt, differences_m, apart_m)):
         errors_ns = list(map(math.hypot, sigma_ns, clock_ns))
         for index in _impossible(delay_ns, errors_ns, apart_m, _detour_ns(capture)):
             # A model that does not read `arrival_heard` sees a stamp that says nothing, as for IQ without the signal.

@@ -1,6 +1,5 @@
 """GeoJSON objects used in other messages (RFC 7946)."""
 
-from functools import cached_property
 from typing import Annotated, Literal, Self
 
 from pydantic import BaseModel, ConfigDict, Field
@@ -58,6 +57,10 @@ class Receiver(BaseModel):
         None, description="Power at the antenna of a full-scale complex tone, dBm."
     )
 
+    def __hash__(self) -> int:
+        # Receivers key the caches of every job; pydantic's own hash takes five times as long.
+        return hash((self.id, self.geolocation.coordinates, self.time_error_ns))
+
     def with_time_sigma(self, sigma_ns: float | None) -> Self:
         """The receiver with this standard deviation of its clock, unless it states its own."""
         return self.model_copy(update={"time_sigma_ns": sigma_ns}) if self.time_sigma_ns is None else self
@@ -66,9 +69,9 @@ class Receiver(BaseModel):
 class Receivers(tuple[Receiver, ...]):  # noqa: SLOT001 - it keeps its hash
     """The receivers of a source, which come with each of its jobs: their hash is computed once."""
 
-    @cached_property
-    def _hash(self) -> int:
-        return super().__hash__()
+    _hash = 0
 
     def __hash__(self) -> int:
+        if not self._hash:
+            self._hash = super().__hash__()
         return self._hash

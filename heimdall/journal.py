@@ -1,13 +1,15 @@
 """A file that records confirmed jobs, so that an interrupted publisher can continue.
 
-The first line identifies the run and determines the job ids; every other line is a confirmed window. If a crash loses
-a line, that window is published again under the same id, and the workers answer it from the store.
+The first line identifies the run and determines the job ids; every other line is a key and a number: a confirmed
+window, or a watched file and its scene. If a crash loses a line, that window is published again under the same id, and
+the workers answer it from the store.
 """
 
 import json
 import uuid
 from contextlib import suppress
 from pathlib import Path
+from threading import Lock
 from types import TracebackType
 from typing import IO, Final, Self
 
@@ -31,8 +33,9 @@ class Journal:
         self.run = uuid.uuid4().hex
         """Id shared by all runs with the same file."""
         self._path = path
-        self._done: set[tuple[str, int]] = set()
+        self._done: dict[str, set[int]] = {}
         self._file: IO[str] | None = None
+        self._writing = Lock()  # Folders are watched in another thread.
         if path is not None and is_file(path) and path.stat().st_size:
             self._read(path)
 
@@ -62,7 +65,11 @@ class Journal:
 
     def holds(self, key: str, index: int) -> bool:
         """Whether a window was confirmed, in this run or an earlier one."""
-        return (key, index) in self._done
+        return index in self._done.get(key, ())
+
+    def number_of(self, key: str) -> int | None:
+        """The number that was recorded with a key that has only one; None if there is none."""
+        return min(self._done.get(key, ()), default=None)
 
     def add(self, key: str, index: int) -> None:
         """Record a confirmed window.
@@ -74,7 +81,7 @@ class Journal:
         Raises:
             HeimdallError: the file cannot be written.
         """
-        self._done.add((key, index))
+        self._done.setdefault(key, set()).add(index)
         self._write(f"{key} {index}")
 
     def _begin(self) -> None:
@@ -93,8 +100,9 @@ class Journal:
         if self._file is None:
             return
         try:
-            self._file.write(line + "\n")
-            self._file.flush()
+            with self._writing:
+                self._file.write(line + "\n")
+                self._file.flush()
         except OSError as error:  # It affects all recordings, so the run ends.
             raise HeimdallError(f"--journal {self._path}: {error.strerror}") from None
 
@@ -111,7 +119,7 @@ class Journal:
         for line in lines:
             key, _, index = line.rstrip("\n").partition(" ")
             if line.endswith("\n") and index.isdecimal():  # Ignore a line truncated by a crash.
-                self._done.add((key, int(index)))
+                self._done.setdefault(key, set()).add(int(index))
 
 
 def _end_last_line(path: Path) -> None:

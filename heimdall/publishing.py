@@ -14,7 +14,11 @@ from heimdall.calibration.clocks import Calibration
 from heimdall.capture import Capture, as_ci16, with_time_sigma
 from heimdall.client import HeimdallClient
 from heimdall.errors import BrokerUnreachable, LocalizationError, LocalizationTimeout, PublishRefused
+from heimdall.files.alignment import Aligned
 from heimdall.files.folders import identity, slug
+from heimdall.files.notes import Reduced, log_notes
+from heimdall.files.reading import ReadOptions
+from heimdall.files.reduction import read_best
 from heimdall.files.sources import Source
 from heimdall.files.windows import Stretch, Windows
 from heimdall.journal import Journal
@@ -60,6 +64,7 @@ class RecordingOptions:
         time_sigma_ns: for receivers that do not state it; None = unknown.
         realtime: publish no faster than the recording.
         calibration: of the receivers' clocks, applied to each window.
+        limit_bytes: a recording that is not cut into windows is reduced to this size, as `load` does; None = never.
     """
 
     windows: Windows
@@ -70,6 +75,7 @@ class RecordingOptions:
     time_sigma_ns: float | None = None
     realtime: bool = False
     calibration: Calibration = field(default_factory=Calibration)
+    limit_bytes: int | None = None
 
 
 class Publishing:
@@ -201,8 +207,18 @@ class Publishing:
         return self._how.options.get("session_id") or slug(source.name)
 
     def _read(self, source: Source, stretch: Stretch, rate: float) -> Capture:
-        capture = self._how.calibration.correct(with_time_sigma(source.read(stretch, rate), self._how.time_sigma_ns))
-        if not self._how.compact or capture.datatype == "ci16_le":
+        how = self._how
+        if how.limit_bytes is not None and stretch.duration_s is None and isinstance(source, Aligned):
+            reading = ReadOptions(
+                resample=None if rate == source.sample_rate else rate, time_sigma_ns=how.time_sigma_ns
+            )
+            loaded = read_best(source, reading, how.limit_bytes)
+            log_notes(logger, (note for note in loaded.notes if isinstance(note, Reduced)))
+            capture = loaded.capture
+        else:
+            capture = source.read(stretch, rate)
+        capture = how.calibration.correct(with_time_sigma(capture, how.time_sigma_ns))
+        if not how.compact or capture.datatype == "ci16_le":
             return capture
         return as_ci16(capture)
 

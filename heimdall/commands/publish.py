@@ -7,11 +7,11 @@ Confirmed jobs go to standard output with `--json`, everything else to standard 
 
 import asyncio
 import logging
-from collections.abc import Sequence
+from collections.abc import AsyncIterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import Any, Final
+from typing import Annotated, Any, Final
 
 import typer
 import typer.core
@@ -29,7 +29,8 @@ from heimdall.commands.common.spellings import is_window_rate, warn
 from heimdall.commands.publish_progress import Progress
 from heimdall.errors import CaptureError, LocalizationError
 from heimdall.files.combine import open_scenes
-from heimdall.files.folders import files_in, watch
+from heimdall.files.folders import POLL_S, files_in, watch
+from heimdall.files.load import JOB_BYTES
 from heimdall.files.reading import ReadOptions
 from heimdall.files.sidecars import expanded
 from heimdall.files.sources import Source, check
@@ -38,6 +39,7 @@ from heimdall.journal import Journal
 from heimdall.options import DEFAULT_OUTSTANDING, DEFAULT_TIMEOUT_S, PublishOptions
 from heimdall.publishing import Publishing, RecordingOptions
 from heimdall.quantities import parse_quantity, parse_rate
+from heimdall.watching.scenes import WAIT_S, SceneWatcher, check_folders
 
 logger = logging.getLogger(__name__)
 
@@ -45,6 +47,25 @@ DEFAULT_ASK_S: Final = 5.0
 DEFAULT_PATIENCE_S: Final = 600.0
 DEFAULT_CLAIMS_ABOVE: Final = 1024 * 1024
 _MS_PER_S: Final = 1000.0
+
+_Together = Annotated[
+    bool,
+    typer.Option(
+        "--together",
+        help="With --watch: each receiver writes its own files; combine those of one time and frequency.",
+        rich_help_panel="Publishing",
+    ),
+]
+_Wait = Annotated[
+    float,
+    typer.Option(
+        "--wait",
+        min=0,
+        metavar="SECONDS",
+        help="With --together: time to wait for missing receivers.",
+        rich_help_panel="Publishing",
+    ),
+]
 
 
 @dataclass(frozen=True, slots=True)
@@ -57,6 +78,8 @@ class _Task:
     how: RecordingOptions
     outstanding: int
     watch: bool
+    together: bool
+    wait_s: float
 
 
 class _PublishCommand(typer.core.TyperCommand):
@@ -101,6 +124,8 @@ def publish(  # noqa: PLR0913 - a command's options
     realtime: p.Realtime = False,
     journal: p.JournalFile = None,
     watch: p.Watch = False,
+    together: _Together = False,
+    wait: _Wait = WAIT_S,
     claims: p.Claims = None,
     claims_above: p.ClaimsAbove = DEFAULT_CLAIMS_ABOVE,
     json: p.ConfirmedAsJson = False,
@@ -126,9 +151,11 @@ def publish(  # noqa: PLR0913 - a command's options
             time_sigma_ns=described.time_sigma_ns(),
             realtime=realtime,
             calibration=Calibration.read(described.receivers),
+            limit_bytes=JOB_BYTES if together and claims is None else None,
         )
         paths = [Path(name) for name in expanded(recordings)]
-        _run(_Task(url, paths, described.reading(), how, outstanding, watch), journal, messages, json=json)
+        task = _Task(url, paths, described.reading(), how, outstanding, watch, together, wait)
+        _run(task, journal, messages, json=json)
 
 
 def _meant_as_windows(rate: str) -> bool:
@@ -170,14 +197,12 @@ def _run(task: _Task, journal_file: Path | None, messages: Console, *, json: boo
 
 def _sources(task: _Task) -> list[Source]:
     """Open all recordings, to find errors before the first is published."""
-    folders = [path for path in task.paths if path.is_dir()]
-    if task.watch and len(folders) < len(task.paths):
-        raise CaptureError("--watch accepts folders only")
     if task.watch:
+        check_folders(task.paths)
         return []
     files = [file for path in task.paths for file in (_recordings_in(path) if path.is_dir() else [path])]
     if not files:
-        raise CaptureError(f"{', '.join(map(str, folders))}: no recordings found")
+        raise CaptureError(f"{', '.join(map(str, task.paths))}: no recordings found")
     sources = open_scenes(files, task.reading)
     for source in sources:
         check(source)
@@ -204,17 +229,27 @@ async def _publish(task: _Task, sources: Sequence[Source], journal: Journal, pro
             for source in sources:
                 await publishing.publish(source)
             if task.watch:
-                await _follow_folders(task, publishing, progress)
+                await _follow_folders(task, journal, publishing, progress)
             await sender.drain()
         finally:
             await sender.close()
 
 
-async def _follow_folders(task: _Task, publishing: Publishing, progress: Progress) -> None:
+async def _follow_folders(task: _Task, journal: Journal, publishing: Publishing, progress: Progress) -> None:
     logger.info("watching %s; Ctrl-C ends", ", ".join(map(str, task.paths)))
-    async for source in watch(task.paths, task.reading):
+    async for source in _watch_together(task, journal) if task.together else watch(task.paths, task.reading):
         try:
             progress.expect(source, publishing)
             await publishing.publish(source)
         except (CaptureError, LocalizationError) as error:  # It only concerns this recording.
             logger.warning("%s: skipped: %s", source.name, error)
+
+
+async def _watch_together(task: _Task, journal: Journal) -> AsyncIterator[Source]:
+    watcher = SceneWatcher(task.paths, task.reading, journal, wait_s=task.wait_s)
+    while True:
+        scenes = watcher.look()
+        while scene := await asyncio.to_thread(next, scenes, ()):
+            for source in scene:
+                yield source
+        await asyncio.sleep(POLL_S)

@@ -70,9 +70,28 @@ def open_together(paths: Sequence[Path], options: ReadOptions) -> list[Aligned]:
     raise CaptureError(f"{', '.join(path.name for path in paths)}: not one file of one channel for each receiver")
 
 
+def as_one_channel(options: ReadOptions) -> ReadOptions:
+    """The options for opening one receiver's file, before it is combined with others."""
+    return replace(options, receivers=(), capture=None, transmitter=None, band_hz=None)
+
+
+def combined(files: Sequence[_Captures], options: ReadOptions, *, named: bool) -> list[Aligned]:
+    """Combine files that are known to form a scene.
+
+    Args:
+        files: the captures of each, opened `as_one_channel`, with their receiver.
+        options: what the user states about the transmitter.
+        named: whether the receivers' ids tell them apart, and not only their positions.
+
+    Raises:
+        CaptureError: the files do not fit together.
+    """
+    return _aligned(files, [one[0].receivers[0] for one in files] if named else _own_receivers(files), options, "")
+
+
 def _single_channels(paths: Sequence[Path], options: ReadOptions) -> list[_Captures]:
     """Open each recording once, as one channel; empty if one cannot be a part of a scene."""
-    alone = replace(options, receivers=(), capture=None, transmitter=None, band_hz=None)
+    alone = as_one_channel(options)
     opened: dict[Path, _Captures] = {}
     undated: dict[Path, UnknownWeek] = {}
     for path in paths:

@@ -9,7 +9,7 @@ import hashlib
 import logging
 import re
 import time
-from collections.abc import AsyncIterator, Collection, Iterable
+from collections.abc import AsyncIterator, Callable, Collection, Iterable
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
@@ -49,11 +49,12 @@ async def watch(
         settled_s: seconds without a change until a file counts as complete.
         poll_s: seconds between two checks.
     """
-    watched = [_Folder(folder, options, settled_s) for folder in folders]
+    watched = [WatchedFolder(folder, options, settled_s) for folder in folders]
     while True:
         for folder in watched:
-            for source in await asyncio.to_thread(folder.look):
-                yield source
+            for sources in (await asyncio.to_thread(folder.look)).values():
+                for source in sources:
+                    yield source
         await asyncio.sleep(poll_s)
 
 
@@ -145,16 +146,24 @@ def _streams_of(collection: Path, unreadable: Collection[Path]) -> Iterable[Path
         raise
 
 
-class _Folder:
+class WatchedFolder:
     """The state of one watched folder.
 
     Args:
         folder: the folder.
         options: how to read its files.
         settled_s: seconds without a change until a file counts as complete.
+        is_expected: tells the other files that need not be mentioned.
     """
 
-    def __init__(self, folder: Path, options: ReadOptions, settled_s: float) -> None:
+    def __init__(
+        self,
+        folder: Path,
+        options: ReadOptions,
+        settled_s: float,
+        is_expected: Callable[[Path], bool] = lambda _: False,
+    ) -> None:
+        self._is_expected = is_expected
         self._folder = folder
         self._options = options
         self._settled_s = settled_s
@@ -163,20 +172,20 @@ class _Folder:
         self._files: dict[Path, list[Path]] = {}
         self._others: set[Path] = set()
 
-    def look(self) -> list[Source]:
-        """Return the recordings that became complete since the last call."""
+    def look(self) -> dict[Path, list[Source]]:
+        """Return the files whose recordings became complete since the last call."""
         given_up = {file for file, state in self._finished.items() if state.startswith(_UNREADABLE)}
         try:
             files = self._recordings(given_up)
         except CaptureError as error:  # The collection is still being written; its streams must not be sent without it.
             logger.debug("%s", error)
             files = sorted(self._folder.glob(f"*{COLLECTION_SUFFIX}"))
-        return [source for file in files for source in self._look_at(file)]
+        return {file: sources for file in files if (sources := self._look_at(file))}
 
     def _recordings(self, given_up: Collection[Path]) -> list[Path]:
         """List the recordings; log each other file once."""
         found = files_in(self._folder, unreadable=given_up)
-        new = [file for file in found.others if file not in self._others]
+        new = [file for file in found.others if file not in self._others and not self._is_expected(file)]
         self._others.update(new)
         if note := FolderListing([], new).note(self._folder):
             logger.info("%s", note)

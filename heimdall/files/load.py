@@ -93,16 +93,21 @@ def load_scenes(
     spans = [] if STDIN in files else open_as_scene([Path(file) for file in files], options)
     if spans:
         for session in _sessions(spans) if options.capture is None else [spans]:
-            yield _load(session, options, limit_bytes, may_stream=limit_bytes is None)
+            yield load_sources(session, options, limit_bytes)
         return
     for file in files:
         sources = _open(file, options)
-        loaded = _load(sources, options, limit_bytes, may_stream=limit_bytes is None)
+        loaded = load_sources(sources, options, limit_bytes)
         if options.receivers[1:] and not isinstance(sources[0], Aligned):
             ids = ", ".join(one.id for one in options.receivers)
             note = f"{loaded.name}: the order decides which channel is which receiver: {ids}"
             loaded = replace(loaded, notes=(*loaded.notes, note))
         yield loaded
+
+
+def load_sources(sources: Sequence[Source], options: ReadOptions, limit_bytes: int | None) -> Loaded:
+    """Read one of the captures of an open file or scene; arguments and errors are those of `load_scenes`."""
+    return _load(sources, options, limit_bytes, may_stream=limit_bytes is None)
 
 
 def _is_several(files: object) -> bool:

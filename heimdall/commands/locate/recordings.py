@@ -66,14 +66,19 @@ class RecordingFiles:
         try:
             for loaded in load_scenes(self.files, self.reading, self.limit_bytes):
                 notes += loaded.notes
-                jobs.append(self._job(loaded))
+                jobs.append(self.job(loaded))
         finally:
             log_notes(logger, notes)
         if self.job_id is not None and len(jobs) > 1:
             raise CaptureError("--job-id names one job: give one FILE with it")
         return jobs
 
-    def _job(self, loaded: Loaded) -> Job:
+    def job(self, loaded: Loaded) -> Job:
+        """The job of a scene.
+
+        Raises:
+            CaptureError: the calibration does not apply to it.
+        """
         try:
             capture = self.calibration.correct(loaded.capture)
         except CaptureError as error:

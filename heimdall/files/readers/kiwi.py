@@ -43,6 +43,8 @@ _TOLERANCE: Final = 1e-3
 """Relative tolerance of the step between two timestamps. The header's rate is rounded to a hertz, and every crystal is
 more accurate than this."""
 _FEWEST_BLOCKS: Final = 2
+_STALE_BLOCKS: Final = 3
+"""At the start of a healthy recording. One or two were seen in those of three receivers."""
 _NO_FIX_S: Final = 252
 """Ages are counted up to here, by old servers up to 254. 255 = there was no fix since the server started."""
 NO_FIX: Final = "the receiver had no GNSS fix, so its time is unknown"
@@ -140,8 +142,9 @@ def recordings(
         )
     made = [_recording(template, blocks, run, blocks.about_ns) for run in runs]
     left = len(blocks.stamps) - sum(last - first for first, last in runs)
-    skipped = [f"{template.title}: {left} block(s) with inconsistent time stamps: skipped"] if left else []
     several = len(made) > 1
+    note = f"{template.title}: {left} block(s) with inconsistent time stamps: skipped"
+    skipped = [note if several or left > _STALE_BLOCKS else Routine(note)] if left else []
     named = [
         replace(one, name=f"{one.name}.{index}" if several else one.name, index=index) for index, one in enumerate(made)
     ]

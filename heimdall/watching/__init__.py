@@ -1,0 +1,1 @@
+"""Scenes from folders into which each receiver writes its own files."""

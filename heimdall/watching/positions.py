@@ -1,0 +1,75 @@
+"""The receivers whose positions recorders leave beside their files."""
+
+import logging
+import re
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Final
+
+from heimdall.capture import receiver
+from heimdall.errors import CaptureError
+from heimdall.files.receivers import read_receivers
+from heimdall.files.sidecars import is_file
+from heimdall.wire.geo import Receiver
+from heimdall.wire.text import printable
+
+logger = logging.getLogger(__name__)
+
+TABLE: Final = "receivers.csv"
+"""As `heimdall record` writes it."""
+_STATION: Final = re.compile(rb"d\.[^=]{1,100}= *struct\('coord', *\[ *(-?\d+\.?\d*) *, *(-?\d+\.?\d*) *\]")
+"""The beginning of kiwirecorder's STATION.txt, an Octave statement with latitude and longitude."""
+_STATION_BYTES: Final = 256
+
+
+def may_hold_positions(path: Path) -> bool:
+    """Whether a file has the name of one that `Positions` reads."""
+    return path.name == TABLE or path.suffix == ".txt"
+
+
+class Positions:
+    """The receivers of some folders, which may appear or change while these are watched.
+
+    Args:
+        folders: to look into.
+        given: the user's receivers; they replace those of the same name.
+    """
+
+    def __init__(self, folders: Sequence[Path], given: Sequence[Receiver]) -> None:
+        self._folders, self._given = folders, given
+        self._read: dict[Path, tuple[tuple[int, int], tuple[Receiver, ...]]] = {}
+
+    def receivers(self) -> tuple[Receiver, ...]:
+        """All that are known now. A table counts more than what a receiver says of itself."""
+        stations = [path for folder in self._folders for path in sorted(folder.glob("*.txt"))]
+        tables = [folder / TABLE for folder in self._folders]
+        found = [one for path in (*stations, *tables) if is_file(path) for one in self._receivers_in(path)]
+        # The user's own list is left as it is: it may name one receiver twice, which matching the files reports.
+        given = {one.id.casefold() for one in self._given}
+        stated = {one.id.casefold(): one for one in found if one.id.casefold() not in given}
+        return (*self._given, *stated.values())
+
+    def _receivers_in(self, path: Path) -> tuple[Receiver, ...]:
+        """Read a file if it has changed. While it is not valid, as when half written, what it said before holds."""
+        before, receivers = self._read.get(path, (None, ()))
+        try:
+            status = path.stat()
+        except OSError:
+            return receivers
+        state = (status.st_size, status.st_mtime_ns)
+        if state != before and status.st_size:
+            try:
+                receivers = read_receivers(path) if path.name == TABLE else _station(path)
+            except (CaptureError, OSError) as error:
+                logger.warning("%s is not used: %s", printable(path.name), printable(str(error)))
+            self._read[path] = (state, receivers)
+        return receivers
+
+
+def _station(path: Path) -> tuple[Receiver, ...]:
+    """The receiver in kiwirecorder's file; none in another text, or at 0°, 0°, which is an empty setting."""
+    with path.open("rb") as file:
+        match = _STATION.match(file.read(_STATION_BYTES))
+    if match is None or float(match[1]) == float(match[2]) == 0:
+        return ()
+    return (receiver(path.stem, latitude=float(match[1]), longitude=float(match[2])),)

@@ -22,9 +22,11 @@ from heimdall.commands.locate.recordings import PartOptions, RecordingFiles
 from heimdall.commands.locate.report import OutputOptions, Report
 from heimdall.commands.locate.running import locate_batches
 from heimdall.commands.locate.transmissions import StampOptions, Transmissions
+from heimdall.commands.locate.watching import WatchedJobs, WatchOptions
 from heimdall.errors import CaptureError, LocalizationError
 from heimdall.files.load import JOB_BYTES
 from heimdall.files.readers.raw_iq import STDIN
+from heimdall.journal import Journal
 from heimdall.options import DEFAULT_TIMEOUT_S, JobOptions
 from heimdall.wire.problems import ErrorCode
 
@@ -53,6 +55,7 @@ def locate(  # noqa: PLR0913 - a command's options
     described: FileOptions,
     part: PartOptions,
     band: BandOptions,
+    watching: WatchOptions,
     output: OutputOptions,
 ) -> None:
     """Locate the transmitter. Files that several receivers recorded at the same time give one fix."""
@@ -61,6 +64,7 @@ def locate(  # noqa: PLR0913 - a command's options
     with reporting_errors(messages), showing_log(messages):
         _check_inputs(files or [], stamps)
         band.check(has_recordings=bool(files))
+        watching.check(has_recordings=bool(files), all_transmitters=band.all_transmitters, job_id=job_id)
         output.check()
         check_job_options(job_id, session, options["confidence"])
         run = _Run(backend, options, output, messages)
@@ -70,6 +74,8 @@ def locate(  # noqa: PLR0913 - a command's options
             recordings = RecordingFiles(files, reading, calibration, limit_bytes, part.ci16, job_id)
             if band.all_transmitters:
                 run.transmitters(recordings, band)
+            elif watching.watch:
+                run.folders(recordings, watching)
             else:
                 run.recordings(recordings)
         else:
@@ -114,6 +120,15 @@ class _Run:
             add(outcomes)
         for line in summaries:
             self._messages.print(line, soft_wrap=True)
+
+    def folders(self, recordings: RecordingFiles, watching: WatchOptions) -> None:
+        """Ctrl-C is the normal end, and a scene without a fix is no failure."""
+        with Journal(watching.journal) as journal:
+            jobs = WatchedJobs(recordings, journal, watching.wait)
+            try:
+                self._locate(jobs.batches(), None, None, of_table=False, review=jobs.review)
+            except KeyboardInterrupt:
+                self.exit_code = ExitCode.DONE
 
     def transmissions(self, table: Transmissions) -> None:
         try:

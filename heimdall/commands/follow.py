@@ -7,9 +7,9 @@ or `--timeout` passed before `--count` was reached.
 
 import asyncio
 from contextlib import aclosing
-from dataclasses import dataclass, field
-from typing import Annotated, Final
+from typing import Final
 
+import orjson
 import typer
 from rich.console import Console
 
@@ -18,93 +18,68 @@ from heimdall.amqp.connect import without_password
 from heimdall.amqp.subscriber import Event, follow
 from heimdall.commands.common import parameters as p
 from heimdall.commands.common.exits import ExitCode, command_app, reporting_errors
-from heimdall.commands.common.messages import showing_log, stderr, stdout
-from heimdall.errors import CaptureError
+from heimdall.commands.common.messages import showing_log, stderr, stdout, write_out
+from heimdall.commands.common.option_groups import grouped
+from heimdall.commands.common.outputs import OutputOptions, Outputs
+from heimdall.exports.geojson import track_members
 from heimdall.options import DEFAULT_TIMEOUT_S
-from heimdall.output.cot import DEFAULT_STALE_S, cot_event, cot_track
-from heimdall.output.event_data import Located
-from heimdall.output.streams import failure_row, fix_row, geojson_seq, header, track_geojson_seq, track_json, track_row
+from heimdall.output.entries import Failed, Found
+from heimdall.output.event_data import fix_id, problem_id
+from heimdall.output.streams import failure_row, fix_row, header, track_row
+from heimdall.output.terminal import describe_fix
 from heimdall.tracking.tracks import Tracks
 from heimdall.wire.events import CompleteEvent
+from heimdall.wire.text import printable
 
 ROWS_PER_HEADER: Final = 40
 
-WithTracks = Annotated[
-    bool,
-    typer.Option(
-        "--tracks",
-        help="After each fix of a session, print its track: a steady position, speed and course.",
-        rich_help_panel="Output",
-    ),
-]
-SharedError = Annotated[
-    float,
-    typer.Option(
-        "--shared-error",
-        min=0,
-        max=1,
-        metavar="SHARE",
-        help="For --tracks: the share of a fix's variance that averaging cannot remove.",
-        rich_help_panel="Output",
-    ),
-]
 
-
-@dataclass(slots=True)
 class _Writer:
-    """Writes events in one format."""
+    """Writes events as the options say, and counts them."""
 
-    messages: Console
-    form: str
-    stale_s: float
-    tracks: Tracks | None = None
-    fixes: int = 0
-    untracked: int = 0
-    failures: int = 0
-    results: Console = field(default_factory=stdout)
-
-    @property
-    def _width(self) -> int | None:
-        return self.results.width if self.results.is_terminal else None
+    def __init__(self, options: OutputOptions, messages: Console, results: Console) -> None:
+        self._options, self.messages, self._results = options, messages, results
+        self._tracks = Tracks(shared_error=options.shared_error) if options.tracks else None
+        self._untracked = False
+        self.outputs = Outputs(options, messages)
+        self.fixes = self.failures = 0
 
     def write(self, event: Event) -> None:
         """Write one event."""
-        if self.form == "json":
-            typer.echo(event.model_dump_json())
+        if self._options.json:
+            write_out(f"{event.model_dump_json()}\n".encode())
         if isinstance(event, CompleteEvent):
-            self._write_fix(event)
-            self._write_track(event.data)
+            self._write_fix(Found(fix_id(event.data), event.data, event.data.session_id))
             self.fixes += 1
         else:
             self.messages.print(failure_row(event), style="red", soft_wrap=True)
+            self.outputs.add([Failed(problem_id(event.data), event.data, event.data.session_id)])
             self.failures += 1
 
-    def _write_fix(self, event: CompleteEvent) -> None:
-        if self.form == "geojson-seq":
-            typer.echo(geojson_seq(event), nl=False)
-        elif self.form == "cot":
-            typer.echo(cot_event(event.data, stale_s=self.stale_s))
-        elif self.form == "rows":
-            if self.fixes % ROWS_PER_HEADER == 0:
-                self.results.print(header(self._width), style="bold", soft_wrap=True)
-            self.results.print(fix_row(event.data, self._width), soft_wrap=True)
-
-    def _write_track(self, fix: Located) -> None:
-        if self.tracks is None:
-            return
-        point = self.tracks.update(fix)
-        if point is None:
-            if not self.untracked and fix.session_id is None:
+    def _write_fix(self, found: Found) -> None:
+        if self._tracks is not None:
+            found.track = self._tracks.update(found.fix)
+            if found.source is None and not self._untracked:
                 self.messages.print("fixes without a session have no track: publish them with --session")
-            self.untracked += 1
-        elif self.form == "geojson-seq":
-            typer.echo(track_geojson_seq(fix, point), nl=False)
-        elif self.form == "cot":
-            typer.echo(cot_track(fix, point, stale_s=self.stale_s))
-        elif self.form == "json":
-            typer.echo(track_json(fix, point))
-        else:
-            self.results.print(track_row(fix, point, self._width), style="cyan", soft_wrap=True)
+                self._untracked = True
+        self.outputs.add([found])
+        if self._options.json and found.track:
+            event = {"event": "track", "timestamp": found.fix.timestamp, "data": track_members(found)}
+            write_out(orjson.dumps(event) + b"\n")
+        elif self._options.form == "text" and self._options.verbose:
+            self._results.print(describe_fix(found, self.outputs.marks, verbose=True), soft_wrap=True)
+        elif self._options.form == "text":
+            self._print_rows(found)
+
+    def _print_rows(self, found: Found) -> None:
+        width = self._results.width if self._results.is_terminal else None
+        if self.fixes % ROWS_PER_HEADER == 0:
+            self._results.print(header(width), style="bold", soft_wrap=True)
+        self._results.print(fix_row(found.fix, width), soft_wrap=True)
+        for mark in self.outputs.marks:
+            self._results.print(printable(f"    {mark.compared_with(found.fix)}"), soft_wrap=True)
+        if found.track:
+            self._results.print(track_row(found.fix, found.track, width), style="cyan", soft_wrap=True)
 
 
 app = command_app()
@@ -114,33 +89,26 @@ app = command_app()
     epilog="Exit codes: 0 ended as requested; 1 --count reached, with failures; 2 wrong option; 3 no broker, or "
     "--timeout before --count. Example: heimdall follow --session drive --geojson-seq > fixes.geojsons",
 )
-def follow_command(  # noqa: PLR0913 - a command's options
+@grouped
+def follow_command(
     *,
     url: p.Url = p.DEFAULT_URL,
     session: p.FollowSession = None,
     count: p.Count = None,
     timeout: p.FollowTimeout = None,
-    geojson_seq: p.AsGeojsonSeq = False,
-    cot: p.AsCot = False,
-    stale: p.Stale = DEFAULT_STALE_S,
-    json: p.AsJson = False,
-    tracks: WithTracks = False,
-    shared_error: SharedError = 0.5,
+    output: OutputOptions,
 ) -> None:
     """Print live results."""
     messages = stderr()
-    with reporting_errors(messages), showing_log(messages):
-        forms = [name for name, chosen in (("geojson-seq", geojson_seq), ("cot", cot), ("json", json)) if chosen]
-        if len(forms) > 1:
-            raise CaptureError(f"--{' and --'.join(forms)}: choose one")
-        writer = _Writer(
-            messages, forms[0] if forms else "rows", stale, Tracks(shared_error=shared_error) if tracks else None
-        )
+    with reporting_errors(messages), showing_log(messages, verbose=output.verbose):
+        output.check()
+        writer = _Writer(output, messages, stdout())
         try:
             asyncio.run(_follow(url, session, count, timeout, writer))
         except KeyboardInterrupt:
-            messages.print(f"followed: fixes={writer.fixes} failures={writer.failures}")
-            raise typer.Exit(ExitCode.DONE) from None
+            count = None
+        finally:
+            writer.outputs.finish()
     results = writer.fixes + writer.failures
     messages.print(f"followed: fixes={writer.fixes} failures={writer.failures}")
     if count is not None and results < count:

@@ -8,16 +8,19 @@ import asyncio
 from collections.abc import Sequence
 from typing import Final
 
-import orjson
 import typer
 from rich.console import Console
 
 from heimdall.commands.common import parameters as p
 from heimdall.commands.common.exits import ExitCode, command_app, reporting_errors
-from heimdall.commands.common.messages import showing_log, stderr, stdout
+from heimdall.commands.common.messages import showing_log, stderr, stdout, write_out
 from heimdall.errors import CaptureError, LocalizationError
+from heimdall.exports.export import ExportOptions
+from heimdall.exports.geojson import GeojsonCollection
 from heimdall.outcomes import Outcome, Outcomes
-from heimdall.output.terminal import describe_error, describe_result, merged_geojson
+from heimdall.output.entries import entries_of
+from heimdall.output.problems import describe_error
+from heimdall.output.terminal import describe_result
 from heimdall.wire.problems import Problem
 
 _AT_ONCE: Final = 50
@@ -64,9 +67,11 @@ def _print(
     jobs: Sequence[str], found: Sequence[Outcome | None], messages: Console, *, geojson: bool, json: bool
 ) -> None:
     results = stdout()
-    answers = [one for one in found if one is not None and not isinstance(one, Problem)]
-    if geojson and answers:
-        typer.echo(orjson.dumps(merged_geojson(answers)))
+    entries = [entry for job, one in zip(jobs, found, strict=True) if one for entry in entries_of(job, one)]
+    if geojson and entries:
+        collection = GeojsonCollection(write_out, ExportOptions())
+        collection.add(entries)
+        collection.end()
     for job, outcome in zip(jobs, found, strict=True):
         if outcome is None:
             messages.print(
@@ -80,7 +85,7 @@ def _print(
         if json:
             typer.echo(outcome.model_dump_json())
         elif not geojson and not isinstance(outcome, Problem):
-            results.print(describe_result(job, outcome), soft_wrap=True)
+            results.print(describe_result(job, outcome, verbose=True), soft_wrap=True)
 
 
 def _exit_code(outcome: Outcome | None) -> ExitCode:

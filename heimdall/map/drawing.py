@@ -5,8 +5,9 @@ from typing import Any
 
 import orjson
 
+from heimdall.exports.cot import cot_event
+from heimdall.exports.export import DEFAULT_STALE_S
 from heimdall.geo.ellipse import ErrorEllipse
-from heimdall.output.cot import DEFAULT_STALE_S, cot_event
 from heimdall.output.event_data import (
     Located,
     ellipse_ring,
@@ -16,7 +17,7 @@ from heimdall.output.event_data import (
     largest_ellipse,
     track_ellipse,
 )
-from heimdall.output.terminal import format_ellipse, is_doubtful, warnings
+from heimdall.output.wording import doubting_flags, doubts, format_ellipse, is_doubtful
 from heimdall.tracking.track import TrackPoint
 from heimdall.wire.events import SampleResult
 from heimdall.wire.result import Coordinates, Ellipse
@@ -59,6 +60,7 @@ def drawn_fix(fix: Located, track: TrackPoint | None) -> Drawn:
         "captured": fix.capture_time,
         "age_ms": fix.age_ms,
         "doubtful": is_doubtful(fix),
+        "flags": printable("; ".join(doubting_flags(fix))),
         "rings": _rings(fix.geojson),
         "rows": [(label, printable(text)) for label, text in _rows(fix, track)],
         "second": second and _place(second.position, largest_ellipse(second)),
@@ -100,5 +102,5 @@ def _rings(geojson: dict[str, Any]) -> list[dict[str, Any]]:
 def _rows(fix: Located, track: TrackPoint | None) -> list[tuple[str, str]]:
     """The popup's rows, except capture time and age, which the page keeps up to date."""
     motion = f"{format_motion(track)}; {format_ellipse(track_ellipse(fix, track))}" if track else ""
-    rows = [("Warnings", "; ".join(warnings(fix))), ("Track", motion), *fix_rows(fix, fix), ("Job", fix_id(fix))]
+    rows = [("Warnings", "; ".join(doubts(fix))), ("Track", motion), *fix_rows(fix, fix), ("Job", fix_id(fix))]
     return [(label, text) for label, text in rows if text]

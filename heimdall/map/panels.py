@@ -7,7 +7,7 @@ from heimdall.map.feeds import Feeds
 from heimdall.map.state import LiveState
 from heimdall.map.workers import ASK_EVERY_S, Workers
 from heimdall.output.event_data import problem_id, problem_lines
-from heimdall.output.terminal import format_age, format_model
+from heimdall.output.wording import format_age, format_model
 from heimdall.wire.text import printable
 
 _SHOWN: Final = 50

@@ -1,18 +1,32 @@
-"""What the maps, streams and Cursor on Target show of an answer: ids, ellipses, and rows of text."""
+"""What the outputs show of an answer: ids, ellipses, and rows of text."""
 
-from typing import Final
+import math
 
 import numpy as np
 
 from heimdall.geo.ellipse import ErrorEllipse, chi_square_scale, principal_axes
-from heimdall.output.terminal import details, format_cause, format_decimal, format_length, format_model
+from heimdall.geo.local_frame import LocalFrame
+from heimdall.geo.paths import MEAN_RADIUS_M
+from heimdall.output.places import Position, whereabouts
+from heimdall.output.problems import format_cause
+from heimdall.output.wording import (
+    details,
+    format_decimal,
+    format_frequency,
+    format_length,
+    format_level,
+    format_local,
+    format_model,
+    format_position,
+    format_quality,
+    format_shape,
+)
 from heimdall.tracking.track import TrackPoint
 from heimdall.wire.events import SampleResult
 from heimdall.wire.problems import Problem
-from heimdall.wire.result import Coordinates, Ellipse, Fix, JobFields, LocalizationResult, SecondPosition
+from heimdall.wire.result import Coordinates, Ellipse, Fix, JobFields, LocalizationResult, LocalPosition, SecondPosition
 from heimdall.wire.time import format_datetime_ns
 
-EARTH_RADIUS_M: Final = 6_371_008.8
 Located = LocalizationResult | SampleResult
 """A fix of a job, or of one sample of a batch job."""
 
@@ -33,6 +47,19 @@ def largest_ellipse(fix: Fix | SecondPosition) -> Ellipse:
     return max(fix.ellipses, key=lambda ellipse: ellipse.confidence)
 
 
+def ellipse_at(ellipse: Ellipse, confidence: float) -> ErrorEllipse:
+    """The same ellipse at another confidence. Its axes grow with the root of -ln(1 - confidence)."""
+    scale = math.sqrt(math.log1p(-confidence) / math.log1p(-ellipse.confidence))
+    return ErrorEllipse(scale * ellipse.semi_major_m, scale * ellipse.semi_minor_m, ellipse.azimuth_deg, confidence)
+
+
+def local_xy_m(fix: Fix, at: Position) -> tuple[float, float]:
+    """A position in the frame of a fix's `local_position`."""
+    assert fix.local_position is not None
+    x_m, y_m = LocalFrame().metres(at[0] - fix.position.latitude, at[1] - fix.position.longitude)
+    return fix.local_position.x_m + x_m, fix.local_position.y_m + y_m
+
+
 def track_ellipse(fix: Fix, point: TrackPoint) -> ErrorEllipse:
     """A track's error ellipse, at the highest confidence of its latest fix."""
     confidence, axes = largest_ellipse(fix).confidence, principal_axes(point.covariance_m2)
@@ -47,6 +74,16 @@ def format_motion(point: TrackPoint) -> str:
     return f"{fixes}, {speed} m/s, course {point.course_deg:.0f}°" if float(speed) else f"{fixes}, at rest"
 
 
+def format_track(fix: Fix, point: TrackPoint) -> str:
+    """Where a fix's track is, and how it moves."""
+    if fix.local_position:
+        x_m, y_m = local_xy_m(fix, (point.latitude, point.longitude))
+        place = format_local(LocalPosition(x_m=x_m, y_m=y_m))
+    else:
+        place = format_decimal(Coordinates(latitude=point.latitude, longitude=point.longitude))
+    return f"{place} ±{format_length(track_ellipse(fix, point).semi_major_m)}, {format_motion(point)}"
+
+
 def track_time(point: TrackPoint) -> str:
     """The time of a track's latest fix, RFC 3339. A float holds only microseconds of it."""
     return format_datetime_ns(round(point.time_s * 1e6) * 1000)
@@ -57,7 +94,7 @@ def ellipse_ring(centre: Coordinates | TrackPoint, ellipse: Ellipse | ErrorEllip
     turn = np.linspace(0, 2 * np.pi, 65)
     along, across = ellipse.semi_major_m * np.cos(turn), ellipse.semi_minor_m * np.sin(turn)
     bearing = np.radians(ellipse.azimuth_deg) - np.arctan2(across, along)
-    angle = np.minimum(np.hypot(along, across) / EARTH_RADIUS_M, np.pi / 2)
+    angle = np.minimum(np.hypot(along, across) / MEAN_RADIUS_M, np.pi / 2)
     sin, cos = np.sin(np.radians(centre.latitude)), np.cos(np.radians(centre.latitude))
     north = np.sin(angle) * np.cos(bearing)
     latitudes = np.arcsin(np.clip(sin * np.cos(angle) + cos * north, -1, 1))
@@ -65,18 +102,21 @@ def ellipse_ring(centre: Coordinates | TrackPoint, ellipse: Ellipse | ErrorEllip
     return list(zip(np.degrees(latitudes).tolist(), (centre.longitude + np.degrees(east)).tolist(), strict=True))
 
 
-def fix_rows(fix: Fix, job: JobFields) -> list[tuple[str, str]]:
-    """Labels and texts that describe a fix on a map."""
-    rows = [("Position", format_decimal(fix.position))]
-    for ellipse in sorted(fix.ellipses, key=lambda ellipse: -ellipse.confidence):
-        axes = f"{format_length(ellipse.semi_major_m)} x {format_length(ellipse.semi_minor_m)}"
-        rows.append(
-            (f"{ellipse.confidence * 100:g} % ellipse", f"semi-axes {axes}, azimuth {ellipse.azimuth_deg:.0f}°")
-        )
-    rows += [(label.capitalize(), value) for label, value in details(fix)]
+def ellipse_rows(fix: Fix) -> list[tuple[str, str]]:
+    """A label and a text for each ellipse, the largest first."""
+    ellipses = sorted(fix.ellipses, key=lambda ellipse: -ellipse.confidence)
+    return [(f"{format_level(ellipse)} ellipse", format_shape(ellipse)) for ellipse in ellipses]
+
+
+def fix_rows(fix: Fix, job: JobFields, start_s: float = 0.0) -> list[tuple[str, str]]:
+    """Labels and texts that describe a fix on a map; `start_s` as in `details`."""
+    rows = [("Position", format_position(fix)), ("Place", whereabouts(fix)), ("Transmitter", fix.caption())]
+    rows += [*ellipse_rows(fix), *((label.capitalize(), value) for label, value in details(fix, start_s))]
+    if fix.quality:
+        rows.append(("Quality", format_quality(fix.quality)))
     if job.center_frequency_hz is not None:
-        rows.append(("Frequency", f"{job.center_frequency_hz / 1e6:.6f} MHz"))
-    return [*rows, ("Model", format_model(job.model))]
+        rows.append(("Frequency", format_frequency(job.center_frequency_hz)))
+    return [(label, text) for label, text in (*rows, ("Model", format_model(job.model))) if text]
 
 
 def problem_lines(problem: Problem) -> list[str]:

@@ -1,8 +1,7 @@
-"""Format live fixes and tracks: table rows, GeoJSON text sequences and JSON lines."""
+"""Format live fixes and tracks as the rows of a table."""
 
-from typing import Any, Final
+from typing import Final
 
-import orjson
 from rich.cells import cell_len
 
 from heimdall.output.event_data import (
@@ -14,13 +13,12 @@ from heimdall.output.event_data import (
     track_ellipse,
     track_time,
 )
-from heimdall.output.terminal import format_age, format_cause, format_ellipse, warnings
+from heimdall.output.places import whereabouts
+from heimdall.output.problems import format_problem
+from heimdall.output.wording import doubts, format_age, format_ellipse
 from heimdall.tracking.track import TrackPoint
-from heimdall.wire.events import CompleteEvent, FailedEvent
+from heimdall.wire.events import FailedEvent
 from heimdall.wire.text import printable
-
-RECORD_SEPARATOR: Final = b"\x1e"
-"""Record separator before each text (RFC 8142, section 2)."""
 
 COLUMNS: Final = {
     "captured": 23,
@@ -49,14 +47,13 @@ def header(width: int | None) -> str:
 
 
 def fix_row(fix: Located, width: int | None) -> str:
-    """Format a fix as a row, with the semi-axes and azimuth of its largest ellipse.
+    """Format a fix as a row, with its largest ellipse, and then its place and doubts.
 
     Args:
         fix: to show.
         width: of the terminal; a wider row is split into two lines. None = no limit.
     """
-    warned = warnings(fix)
-    flags = printable(f"({'; '.join(warned)})") if warned else ""
+    warned = f"  ({'; '.join(words)})" if (words := doubts(fix)) else ""
     cells = [
         (fix.capture_time or "-")[:_DATE_TIME],
         fix.session_id or "-",
@@ -67,7 +64,7 @@ def fix_row(fix: Located, width: int | None) -> str:
         fix.model_version,
         fix_id(fix),
     ]
-    return _row(cells, flags, width)
+    return _row(cells, printable(whereabouts(fix) + warned), width)
 
 
 def track_row(fix: Located, point: TrackPoint, width: int | None) -> str:
@@ -88,48 +85,14 @@ def track_row(fix: Located, point: TrackPoint, width: int | None) -> str:
 def failure_row(event: FailedEvent) -> str:
     """Format a failure as a row."""
     problem = event.data
-    return printable(f"{problem_id(problem)}: {problem.title} ({format_cause(problem)}): {problem.detail}")
+    return printable(f"{problem_id(problem)}: {format_problem(problem)}")
 
 
-def geojson_seq(event: CompleteEvent) -> bytes:
-    """Format a fix's features as an RFC 8142 sequence: its ellipses, largest first, then the position."""
-    features = event.data.geojson["features"]
-    return b"".join(RECORD_SEPARATOR + orjson.dumps(feature) + b"\n" for feature in features)
-
-
-def track_geojson_seq(fix: Located, point: TrackPoint) -> bytes:
-    """Format a track as one point of such a sequence. It has no `job_id`, so that no reader takes it for a fix."""
-    geometry = {"type": "Point", "coordinates": [round(point.longitude, 7), round(point.latitude, 7)]}
-    properties = {"kind": "track", **_track_fields(fix, point), **track_ellipse(fix, point)._asdict()}
-    return RECORD_SEPARATOR + orjson.dumps({"type": "Feature", "geometry": geometry, "properties": properties}) + b"\n"
-
-
-def track_json(fix: Located, point: TrackPoint) -> bytes:
-    """Format a track in the envelope of an event, named `track`."""
-    data = {
-        "position": {"latitude": point.latitude, "longitude": point.longitude},
-        "covariance_m2": point.covariance_m2,
-        "ellipse": track_ellipse(fix, point)._asdict(),
-    }
-    return orjson.dumps({"event": "track", "timestamp": fix.timestamp, "data": data | _track_fields(fix, point)})
-
-
-def _track_fields(fix: Located, point: TrackPoint) -> dict[str, Any]:
-    return {
-        "session_id": fix.session_id,
-        "publisher": fix.publisher,
-        "capture_time": track_time(point),
-        "speed_m_s": point.speed_m_s,
-        "course_deg": point.course_deg,
-        "fixes": point.fixes,
-    }
-
-
-def _row(cells: list[str], flags: str, width: int | None) -> str:
+def _row(cells: list[str], remarks: str, width: int | None) -> str:
     shown = [printable(cell) for cell in cells]
     padded = [cell + " " * (size - cell_len(cell)) for cell, size in zip(shown, COLUMNS.values(), strict=True)]
     if width is None or width >= WIDTH:
-        return "  ".join([*padded[:-1], shown[-1], flags] if flags else padded).rstrip()
+        return "  ".join([*padded[:-1], shown[-1], remarks] if remarks else padded).rstrip()
     by_name = dict(zip(COLUMNS, padded, strict=True))
     lines = ["  ".join(by_name[name] for name in names).rstrip() for names in _LINES]
-    return f"\n{_INDENT}".join(filter(None, [*lines, flags]))
+    return f"\n{_INDENT}".join(filter(None, [*lines, remarks]))

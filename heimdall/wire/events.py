@@ -5,7 +5,7 @@ from typing import Final, Literal
 from pydantic import BaseModel, ConfigDict
 
 from heimdall.wire.problems import Problem
-from heimdall.wire.result import JobFields, LocalizationResult, Prediction
+from heimdall.wire.result import JobFields, LocalizationResult, Prediction, PresentableFix
 from heimdall.wire.time import DateTime
 
 EXCHANGE: Final = "heimdall.events"
@@ -13,7 +13,7 @@ COMPLETE: Final = "localization.complete"
 FAILED: Final = "localization.failed"
 
 
-class SampleResult(JobFields, Prediction):
+class SampleResult(PresentableFix, JobFields, Prediction):
     """A located sample of a batch job, with the fields of its job."""
 
 

@@ -1,5 +1,8 @@
 """Results, as in replies, in stored outcomes (`heimdall:result:{job_id}`) and in events."""
 
+import os
+from collections.abc import Mapping
+from importlib import import_module
 from typing import Annotated, Any, Final, Literal, get_args
 
 from pydantic import BaseModel, ConfigDict, Field
@@ -19,6 +22,8 @@ Covariance = Annotated[
     tuple[tuple[Finite, Finite], tuple[Finite, Finite]],
     Field(description="[[ee, en], [en, nn]], east and north, square metres."),
 ]
+Cell = str | float | None
+"""A value of a flat row."""
 InputDigest = Annotated[
     str, Field(pattern="^blake3:[0-9a-f]{64}$", description="Digest of publisher, metadata and body of the job.")
 ]
@@ -34,6 +39,14 @@ class Coordinates(_Wire):
 
     latitude: Latitude
     longitude: Longitude
+
+
+class LocalPosition(_Wire):
+    """A position in the frame in which the receivers were given, metres."""
+
+    x_m: Finite
+    y_m: Finite
+    z_m: Finite | None = None
 
 
 class SigmaUncertainty(_Wire):
@@ -172,6 +185,28 @@ class Fix(_Wire):
     signal: Signal | None = None
     path: SignalPath | None = None
     second_position: SecondPosition | None = None
+    local_position: LocalPosition | None = Field(
+        None,
+        description="Added by the client if the receivers have local coordinates; absent otherwise.",
+        exclude_if=lambda position: position is None,
+    )
+
+    @property
+    def doubts(self) -> list[str]:
+        """The flags and warnings in words, and what could not be checked."""
+        return list(_presenting().doubts(self))
+
+    def parts(self) -> list[Signal]:
+        """The parts of the recording that were located."""
+        return [self.signal] if self.signal else []
+
+    def caption(self) -> str:
+        """What a kind of fix says about its transmitter, in a few words."""
+        return ""
+
+    def further_columns(self) -> dict[str, Cell]:
+        """What a kind of fix adds to its flat row."""
+        return {}
 
 
 class JobFields(_Wire):
@@ -189,7 +224,56 @@ class JobFields(_Wire):
     publisher: str | None = Field(None, description="User that published the job; null if unknown.")
 
 
-class LocalizationResult(JobFields, Fix):
+def _presenting() -> Any:
+    """The module that shows results. It needs numpy, which programs that only read the wire should not have to load."""
+    return import_module("heimdall.output.presenting")
+
+
+class Presentable:
+    """Lets a result print briefly, show its map in a notebook, and pass for a feature in GeoPandas or Shapely."""
+
+    def __repr__(self) -> str:
+        return str(_presenting().summary(self))
+
+    __str__ = __repr__
+
+    def _repr_html_(self) -> str:
+        return str(_presenting().html(self))
+
+    @property
+    def __geo_interface__(self) -> dict[str, Any]:
+        return dict(_presenting().geo_interface(self))
+
+    def rows(self, name: str | None = None) -> list[dict[str, Cell]]:
+        """The rows that `--csv` writes, one for each sample. `name` is their `transmission`; default: the job's id."""
+        return list(_presenting().flat_rows(self, name))
+
+    def write_map(
+        self,
+        path: str | os.PathLike[str],
+        *,
+        marks: Mapping[str, tuple[float, float]] | None = None,
+        capture: Any = None,
+    ) -> None:
+        """Write the page of `--map`.
+
+        Args:
+            path: of the HTML file.
+            marks: latitude and longitude of known sites, by name.
+            capture: the `Capture` that was located; with it, the page shows spectrogram and correlations.
+        """
+        _presenting().write_map(self, path, marks or {}, capture)
+
+
+class PresentableFix(Presentable):
+    """A result with one fix."""
+
+    def row(self, name: str | None = None) -> dict[str, Cell]:
+        """The row that `--csv` writes, as a record for a DataFrame."""
+        return self.rows(name)[0]
+
+
+class LocalizationResult(PresentableFix, JobFields, Fix):
     """Result of a job with one sample."""
 
     inference_time_ms: NonNegative
@@ -202,7 +286,7 @@ class Prediction(Fix):
     sample: int = Field(ge=0)
 
 
-class BatchResult(JobFields):
+class BatchResult(Presentable, JobFields):
     """Result of a batch job: a prediction or an error per sample, in the order of the job."""
 
     predictions: list[Prediction | Problem] = Field(min_length=1)

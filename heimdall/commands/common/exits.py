@@ -10,7 +10,7 @@ from rich.console import Console
 
 from heimdall.commands.common.messages import stderr
 from heimdall.errors import BadReply, CaptureError, HeimdallError, LocalizationError
-from heimdall.output.terminal import describe_error
+from heimdall.output.problems import describe_error
 
 
 class ExitCode(IntEnum):

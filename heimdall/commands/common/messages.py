@@ -3,13 +3,13 @@
 import io
 import logging
 import sys
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
+import typer
 from rich.console import Console
+from rich.file_proxy import FileProxy
 from rich.progress import BarColumn, Progress, TaskProgressColumn, TextColumn, TimeElapsedColumn
-
-from heimdall.output.notes import merged_notes
 
 
 def write_utf8() -> None:
@@ -32,18 +32,26 @@ def stderr(*, soft_wrap: bool = False) -> Console:
     return _console(stderr=True, soft_wrap=soft_wrap)
 
 
+def write_out(data: bytes) -> None:
+    """Write UTF-8 to standard output at once; to a file or pipe byte for byte."""
+    if isinstance(sys.stdout, FileProxy) or sys.stdout.isatty():
+        sys.stdout.write(data.decode().replace("\r\n", "\n"))
+    else:
+        typer.echo(data, nl=False)
+
+
 def _console(*, stderr: bool, soft_wrap: bool) -> Console:
     """A console that prints text as it is. Rich would otherwise turn `:x:` in a session or an address into an emoji."""
     return Console(stderr=stderr, soft_wrap=soft_wrap, markup=False, highlight=False, emoji=False)
 
 
 @contextmanager
-def showing_log(console: Console) -> Iterator[None]:
-    """Show the client's log lines on the console."""
+def showing_log(console: Console, *, verbose: bool = False) -> Iterator[None]:
+    """Show the client's log lines on the console; routine ones only if `verbose`."""
     handler = _Messages(console)
     logger = logging.getLogger("heimdall")
     logger.addHandler(handler)
-    logger.setLevel(logging.INFO)
+    logger.setLevel(logging.DEBUG if verbose else logging.INFO)
     silence_amqp()
     try:
         yield
@@ -52,21 +60,13 @@ def showing_log(console: Console) -> Iterator[None]:
 
 
 @contextmanager
-def logging_notes(logger: logging.Logger) -> Iterator[Callable[[Iterable[str]], None]]:
-    """Log notes about files when the block ends or fails, equal ones together. It gets a function to add them."""
-    notes: list[str] = []
-    try:
-        yield notes.extend
-    finally:
-        for note in merged_notes(notes):
-            logger.info("%s", note)
-
-
-@contextmanager
 def progress_bar(console: Console, label: str, total: int) -> Iterator[Callable[[float], None]]:
     """Show a bar on a terminal while the block runs. It gets a function to set how much of `total` is done."""
     columns = (TextColumn(label), BarColumn(), TaskProgressColumn(), TimeElapsedColumn())
-    with Progress(*columns, console=console, transient=True, disable=not console.is_terminal) as progress:
+    shown = console.is_terminal
+    # Results for the same terminal must appear above the bar; those for a file must stay out of it.
+    above = sys.stdout.isatty()
+    with Progress(*columns, console=console, transient=True, redirect_stdout=above, disable=not shown) as progress:
         task = progress.add_task(label, total=total)
         yield lambda done: progress.update(task, completed=done)
 

@@ -75,6 +75,10 @@ AsGeojson = Annotated[
     bool, typer.Option("--geojson", help="Print one GeoJSON FeatureCollection.", rich_help_panel=_OUTPUT)
 ]
 AsJson = Annotated[bool, typer.Option("--json", help="Print a line of JSON per result.", rich_help_panel=_OUTPUT)]
+Verbose = Annotated[
+    bool,
+    typer.Option("--verbose", "-v", help="Also show routine notes, timings and digests.", rich_help_panel=_OUTPUT),
+]
 
 PublishedFiles = Annotated[
     list[Path],
@@ -185,17 +189,6 @@ Count = Annotated[
 FollowTimeout = Annotated[
     float | None,
     typer.Option("--timeout", min=0.1, metavar="SECONDS", help="Exit after this time.", rich_help_panel=_FLOW),
-]
-AsGeojsonSeq = Annotated[
-    bool,
-    typer.Option("--geojson-seq", help="Print a GeoJSON text sequence (RFC 8142).", rich_help_panel=_OUTPUT),
-]
-AsCot = Annotated[bool, typer.Option("--cot", help="Print Cursor on Target XML.", rich_help_panel=_OUTPUT)]
-Stale = Annotated[
-    float,
-    typer.Option(
-        "--stale", min=1, metavar="SECONDS", help="Lifetime of Cursor on Target events.", rich_help_panel=_OUTPUT
-    ),
 ]
 
 Jobs = Annotated[list[str], typer.Argument(metavar="JOB", help="Job ids.")]

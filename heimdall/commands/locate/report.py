@@ -1,52 +1,41 @@
 """The outputs of `heimdall locate`."""
 
+import time
 from collections.abc import Sequence
-from dataclasses import dataclass
-from pathlib import Path
-from typing import Annotated
+from statistics import median_low
+from typing import Any, Final
 
 import orjson
-import typer
 from rich.console import Console
+from rich.text import Text
 
-from heimdall.commands.common import parameters as p
-from heimdall.commands.common.messages import stdout
-from heimdall.commands.locate.jobs import Outcome
+from heimdall.capture import Capture
+from heimdall.commands.common.messages import stdout, write_out
+from heimdall.commands.common.outputs import OutputOptions, Outputs
+from heimdall.commands.locate.jobs import Job, Outcome
 from heimdall.errors import CaptureError, HeimdallError, LocalizationError
-from heimdall.job_errors import Expired
-from heimdall.output.static_map import write_map
-from heimdall.output.terminal import describe_error, describe_result, merged_geojson
+from heimdall.exports.geojson import track_members
+from heimdall.job_errors import Expired, MalformedMetadata
+from heimdall.output.entries import Entry, Failed, Found, entries_of
+from heimdall.output.places import swap_hint
+from heimdall.output.problems import describe_error, format_cause, format_problem
+from heimdall.output.terminal import describe_fix, fix_line
+from heimdall.tracking.tracks import Tracks
+from heimdall.wire.events import SampleResult
+from heimdall.wire.job import Arrivals
+from heimdall.wire.problems import Problem
+from heimdall.wire.text import printable
+from heimdall.wire.time import NANOSECONDS, format_datetime_ns, parse_datetime_ns
 
-MapFile = Annotated[
-    Path | None,
-    typer.Option(
-        "--map", metavar="FILE", help="Write a map: one HTML page that opens offline.", rich_help_panel="Output"
-    ),
-]
+__all__ = ["OutputOptions", "Report"]
 
-
-@dataclass(frozen=True, slots=True)
-class OutputOptions:
-    """The options that choose the outputs."""
-
-    geojson: p.AsGeojson = False
-    json: p.AsJson = False
-    map_file: MapFile = None
-
-    def check(self) -> None:
-        """Raise CaptureError if they contradict each other, or the page could not be written."""
-        if self.geojson and self.json:
-            raise CaptureError("--geojson and --json: choose one")
-        if self.map_file is None:
-            return
-        if self.map_file.suffix.lower() not in {".html", ".htm"}:  # It may be the first recording.
-            raise CaptureError(f"--map {self.map_file}: the name of the page must end in .html")
-        if not self.map_file.parent.is_dir():
-            raise CaptureError(f"--map {self.map_file}: there is no folder {self.map_file.parent}")
+_YEAR_2000_NS: Final = 946_684_800 * NANOSECONDS
+_DAY_NS: Final = 86_400 * NANOSECONDS
+_WIDEST_NAME: Final = 32
 
 
 class Report:
-    """Writes outcomes as they become ready. It keeps them only for outputs that need them all.
+    """Writes outcomes as they become ready.
 
     Args:
         options: what to write.
@@ -57,45 +46,131 @@ class Report:
 
     def __init__(self, options: OutputOptions, messages: Console, *, of_table: bool, count: int | None) -> None:
         self._options, self._messages, self._of_table, self._count = options, messages, of_table, count
-        self._output = stdout()
-        self._kept: list[Outcome] = []
+        self._form, self._outputs, self._text = options.form, Outputs(options, messages), stdout()
+        self._tracks = Tracks(shared_error=options.shared_error) if options.tracks else None
+        # Parsing a result costs a good part of what locating time stamps does, and plain JSON can do without.
+        self._parses = self._form != "json" or options.tracks or options.map_file is not None
+        self._has_sources = self._has_fix = False
+        self._explained: set[str] = set()
+        self._name_width = 0
 
     def add(self, outcomes: Sequence[Outcome]) -> None:
         """Write the next outcomes."""
-        if self._options.geojson or self._options.map_file:
-            self._kept += outcomes
+        self._has_sources |= any(one.job.source is not None for one in outcomes)
+        entries_of_each = [self._entries(one) if self._parses else [] for one in outcomes]
+        entries = [entry for of_one in entries_of_each for entry in of_one]
         for one in outcomes:
-            if isinstance(one.result, HeimdallError):
-                self._messages.print(describe_error(one.job.name, one.result), soft_wrap=True)
-            if self._options.json:
-                self._print_line(one)
-            elif not self._options.geojson and not isinstance(one.result, HeimdallError):
-                self._output.print(describe_result(one.job.name, one.result), soft_wrap=True)
+            if one.error is not None:
+                self._print_error(one.job.name, one.error)
+        if self._form == "json":
+            write_out(b"".join(map(self._json_line, outcomes, entries_of_each)))
+        elif self._form == "text":
+            self._print_text(entries)
+        self._outputs.add(entries)
+        self._hint(entries)
 
     def finish(self) -> None:
-        """Write what needs all outcomes."""
-        located = [one.result for one in self._kept if not isinstance(one.result, HeimdallError)]
-        if self._options.geojson and located:
-            typer.echo(orjson.dumps(merged_geojson(located)))
-        if self._options.map_file is not None:
-            self._write_map(self._options.map_file)
+        """Complete the outputs, also after an interruption.
 
-    def _print_line(self, one: Outcome) -> None:
-        """A table gets a line for each transmission, with its name, even if no worker has answered."""
-        document = one.result.problem if isinstance(one.result, LocalizationError) else one.result
-        if not isinstance(document, HeimdallError):
-            named = {"transmission": one.job.name} if self._of_table else {}
-            typer.echo(orjson.dumps(document.model_dump(mode="json") | named))
-        elif self._of_table and one.job.name:
-            typer.echo(orjson.dumps(Expired(str(document)).problem(None) | {"transmission": one.job.name}))
+        Raises:
+            CaptureError: the page cannot be written.
+        """
+        self._outputs.finish()
 
-    def _write_map(self, path: Path) -> None:
-        outcomes = [(one.job.name, getattr(one.result, "problem", one.result)) for one in self._kept]
-        answers = [(name, outcome) for name, outcome in outcomes if not isinstance(outcome, HeimdallError)]
-        if not answers:
+    def _entries(self, outcome: Outcome) -> list[Entry]:
+        job, result = outcome.job, outcome.result
+        if isinstance(result, HeimdallError):
+            return [Failed(job.name, _problem(result), job.source)] if job.name else []
+        entries = entries_of(job.name, result, job.source)
+        for one in entries:
+            if isinstance(one, Found):
+                _place_in_time(one, job)
+                self._follow(one)
+            elif self._form == "text":
+                self._print_error(one.name, LocalizationError(one.problem))
+        return entries
+
+    def _follow(self, found: Found) -> None:
+        """Without any source, all fixes are of one transmitter; with sources, a fix that names none has no track."""
+        if self._tracks is None or (self._has_sources and found.source is None):
             return
-        try:
-            write_map(path, answers)
-        except OSError as error:
-            raise CaptureError(f"--map {path}: {error.strerror}") from None
-        self._messages.print(f"map: {path}", soft_wrap=True)
+        seen_at = found.fix.capture_time or format_datetime_ns(round((found.time_s or 0.0) * NANOSECONDS))
+        found.track = self._tracks.update(
+            found.fix.model_copy(update={"session_id": found.track_name, "capture_time": seen_at})
+        )
+
+    def _json_line(self, outcome: Outcome, entries: Sequence[Entry]) -> bytes:
+        """A table gets a line for each transmission, with its name, even if no worker has answered."""
+        job = outcome.job
+        more: dict[str, Any] = {"transmission": job.name} if self._of_table else {}
+        if job.source is not None:
+            more["source"] = job.source
+        if outcome.error is None:
+            if tracked := [one for one in entries if isinstance(one, Found) and one.track]:
+                more["track"] = track_members(tracked[-1])
+            return outcome.json(more) + b"\n"
+        if isinstance(outcome.error, LocalizationError) or (self._of_table and job.name):
+            return orjson.dumps(_problem(outcome.error).model_dump(mode="json") | more) + b"\n"
+        return b""
+
+    def _print_text(self, entries: Sequence[Entry]) -> None:
+        fixes = [one for one in entries if isinstance(one, Found)]
+        marks, verbose = self._outputs.marks, self._options.verbose
+        if verbose or self._count == len(entries) == 1:
+            for found in fixes:
+                self._text.print(describe_fix(found, marks, verbose=verbose), soft_wrap=True)
+        elif fixes:
+            self._name_width = max(self._name_width, *(min(len(one.name), _WIDEST_NAME) for one in fixes))
+            lines = [fix_line(one, marks, self._name_width) for one in fixes]
+            if self._text.is_terminal:
+                self._text.print(Text("\n").join(lines), soft_wrap=True)
+            else:
+                write_out("".join(f"{line.plain}\n" for line in lines).encode())
+
+    def _print_error(self, name: str, error: HeimdallError) -> None:
+        """The first error of each cause is explained in full, and the others get a line."""
+        if isinstance(error, LocalizationError):
+            if (cause := format_cause(error.problem)) in self._explained and not self._options.verbose:
+                self._messages.print(printable(f"{name}: {format_problem(error.problem)}"), style="red", soft_wrap=True)
+                return
+            self._explained.add(cause)
+        self._messages.print(describe_error(name, error), soft_wrap=True)
+
+    def _hint(self, entries: Sequence[Entry]) -> None:
+        first = None if self._has_fix else next((one for one in entries if isinstance(one, Found)), None)
+        if first is not None:
+            self._has_fix = True
+            if hint := swap_hint(first.fix):
+                self._messages.print(hint, style="yellow", soft_wrap=True)
+
+
+def _problem(error: HeimdallError) -> Problem:
+    """An error as a worker would report it."""
+    if isinstance(error, LocalizationError):
+        return error.problem
+    kind = MalformedMetadata if isinstance(error, CaptureError) else Expired
+    return Problem.model_validate(kind(str(error)).problem(None))
+
+
+def _place_in_time(found: Found, job: Job) -> None:
+    """Give a fix the time of its stamps, or of its part of the recording."""
+    fix, content = found.fix, job.content
+    time_ns = None
+    if isinstance(content, Capture):
+        offset_s = 0.0
+        if isinstance(fix, SampleResult):
+            offset_s = content.windows[fix.sample].sample_start / content.sample_rate if content.windows else 0.0
+            time_ns = fix.capture_time and parse_datetime_ns(fix.capture_time) + round(offset_s * NANOSECONDS)
+        else:
+            found.capture = content
+        found.start_s = job.start_s + offset_s
+        found.time_s = None if fix.capture_time else found.start_s
+    elif isinstance(content, Arrivals) and fix.capture_time is None:
+        # The median, because one stamp may be absurd.
+        stamp_ns = median_low([int(one.arrival_ns) - int(one.time_error_ns or 0) for one in content.receivers])
+        if _YEAR_2000_NS < stamp_ns < time.time_ns() + _DAY_NS:
+            time_ns = stamp_ns
+        else:
+            found.time_s = stamp_ns / NANOSECONDS
+    if time_ns:
+        found.fix = fix.model_copy(update={"capture_time": format_datetime_ns(time_ns)})

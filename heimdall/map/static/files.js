@@ -1,7 +1,8 @@
 // Export the visible fixes as files, and read files of results for replay.
 
 const RECORD_SEPARATOR = "\x1e";
-const COLUMNS = ["session", "publisher", "captured", "latitude", "longitude", "job", "sample", "model_version"];
+const DOUBTFUL = /inconsistent|poor_geometry|unfamiliar/;
+const COLUMNS = ["session", "publisher", "captured", "latitude", "longitude", "job", "sample", "model_version", "flags", "warnings"];
 
 // A FeatureCollection with each fix after its ellipses, as `heimdall locate --geojson` writes it.
 export function asGeojson(fixes) {
@@ -15,8 +16,8 @@ export function asGeojson(fixes) {
 
 export function asCsv(fixes) {
   const rows = fixes.map((fix) => {
-    const { session_id, publisher, capture_time, job_id, sample, model_version } = properties(fix);
-    return [session_id, publisher, capture_time, fix.at[0], fix.at[1], job_id, sample, model_version];
+    const { session_id, publisher, capture_time, job_id, sample, model_version, flags, warnings } = properties(fix);
+    return [session_id, publisher, capture_time, fix.at[0], fix.at[1], job_id, sample, model_version, flags, warnings];
   });
   return [COLUMNS, ...rows].map((row) => row.map(cell).join(",") + "\r\n").join("");
 }
@@ -33,11 +34,11 @@ export function save(text, name, type) {
 export function readResults(text) {
   const fixes = new Map();
   for (const one of readFeatures(text)) {
-    const { kind, job_id, session_id, capture_time, model_version, confidence, sample } = one.properties ?? {};
+    const { kind, job_id, session_id, capture_time, model_version, confidence, sample, flags = "", warnings = "" } = one.properties ?? {};
     if (typeof job_id !== "string") continue; // Not a feature of Heimdall's.
     const [, number = sample ?? 0] = String(one.id).split("/"); // JOB/SAMPLE/…; the map's own exports have no ids.
     const key = `${job_id}/${number}`;
-    if (!fixes.has(key)) fixes.set(key, { key, job_id, sample: Number(number), session_id, captured: capture_time ?? null, model_version, rings: [] });
+    if (!fixes.has(key)) fixes.set(key, { key, job_id, sample: Number(number), session_id, captured: capture_time ?? null, model_version, flags: String(flags), warnings: String(warnings), rings: [] });
     const fix = fixes.get(key);
     if (one.geometry?.type === "Point" && kind !== "ellipse") fix.at = [one.geometry.coordinates[1], one.geometry.coordinates[0]];
     else if (["Polygon", "MultiPolygon"].includes(one.geometry?.type)) fix.rings.push({ confidence, geometry: one.geometry });
@@ -68,7 +69,8 @@ function readFeatures(text) {
 function shown(fix, index) {
   const time_s = fix.captured ? Date.parse(fix.captured) / 1000 : index;
   const rows = [["Position", `${fix.at[0].toFixed(6)}°, ${fix.at[1].toFixed(6)}°`], ["Model version", String(fix.model_version ?? "not stated")], ["Job", fix.key]];
-  return { number: index + 1, time_s, age_ms: null, rows };
+  if (fix.warnings) rows.unshift(["Warnings", fix.warnings]);
+  return { number: index + 1, time_s, age_ms: null, rows, doubtful: DOUBTFUL.test(fix.flags) };
 }
 
 function properties(fix) {
@@ -79,6 +81,8 @@ function properties(fix) {
     publisher: fix.owner.publisher ?? null,
     capture_time: fix.captured,
     model_version: fix.model_version,
+    flags: fix.flags,
+    warnings: fix.rows.find(([label]) => label === "Warnings")?.[1] ?? "",
   };
 }
 

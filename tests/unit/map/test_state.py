@@ -262,7 +262,7 @@ def test_a_fix_says_what_a_click_shows() -> None:
     assert (drawn["captured"], drawn["age_ms"]) == ("2026-01-09T15:00:02.123456789Z", 877.0)
     assert drawn["rings"] == [{"confidence": 0.95, "geometry": RING}]
     assert [label for label in rows if label.endswith("ellipse")] == ["95 % ellipse", "50 % ellipse"]
-    assert rows["95 % ellipse"] == "semi-axes 2.41 km x 850 m, azimuth 31°"
+    assert rows["95 % ellipse"] == "±2.41 km by ±850 m, long axis at 31°, 6.4 km²"
     assert rows["Model"] == "demo version 3 (production)"
     assert rows["Ignored"] == "Genova (too weak)"
     assert rows["Warnings"] == "few receivers took part"

@@ -5,7 +5,7 @@ from xml.etree import ElementTree as ET
 
 import pytest
 
-from heimdall.output.cot import cot_event
+from heimdall.exports.cot import cot_event
 from heimdall.wire.events import SampleResult
 from tests.unit.client.fakes import FIX, JOB, result
 

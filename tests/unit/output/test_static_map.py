@@ -34,7 +34,7 @@ class Page(HTMLParser):
 
     def of(self, kind: str) -> list[dict[str, str]]:
         """The elements of a CSS class."""
-        return [element for element in self.elements if element.get("class") == kind]
+        return [element for element in self.elements if re.sub(r" c\d$", "", element.get("class", "")) == kind]
 
     def points(self, kind: str, attribute: str = "transform") -> list[np.ndarray]:
         """For each element of a class, its pairs of numbers as complex numbers."""
@@ -102,7 +102,9 @@ def test_several_answers_and_errors(tmp_path: Path) -> None:
     assert "b[2]|No position: The IQ contains NaN" in page.text
     assert "no_common_signal" in page.text
     assert silent.remedy in page.text
-    assert [one["href"] for one in page.elements if one["tag"] == "a"] == [f"#answer-{n}" for n in range(3)]
+    assert [one["href"] for one in page.elements if one["tag"] == "a" and "rel" not in one] == [
+        f"#answer-{n}" for n in range(3)
+    ]
     assert [one["id"] for one in page.elements if "id" in one] == [f"answer-{n}" for n in range(5)]
     assert "No position" in Page(tmp_path, ("c", silent)).text
     assert "0 of 0 located" in Page(tmp_path).text

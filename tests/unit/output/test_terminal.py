@@ -9,18 +9,12 @@ from rich.console import Console
 
 from heimdall.commands.common.messages import stdout
 from heimdall.errors import LocalizationError
-from heimdall.output.cot import cot_event
+from heimdall.exports.cot import cot_event
 from heimdall.output.event_data import fix_rows
+from heimdall.output.problems import describe_error
 from heimdall.output.streams import failure_row, fix_row
-from heimdall.output.terminal import (
-    describe_error,
-    describe_result,
-    format_age,
-    format_decimal,
-    format_dms,
-    format_length,
-    merged_geojson,
-)
+from heimdall.output.terminal import describe_result
+from heimdall.output.wording import format_age, format_area, format_decimal, format_dms, format_length
 from heimdall.wire.events import FailedEvent
 from heimdall.wire.problems import ErrorCode, Problem, ProblemError
 from heimdall.wire.result import Coordinates
@@ -46,10 +40,29 @@ def test_decimal_names_the_hemisphere() -> None:
     assert format_decimal(Coordinates(latitude=-33.85, longitude=-70.5)) == "33.850000° S 70.500000° W"
 
 
-@pytest.mark.parametrize(("metres", "shown"), [(0.4, "0 m"), (999.4, "999 m"), (2410.0, "2.41 km")])
+@pytest.mark.parametrize(
+    ("metres", "shown"),
+    [
+        (0.0, "0 cm"),
+        (0.023, "2.3 cm"),
+        (0.4, "40 cm"),
+        (0.999, "1.0 m"),
+        (999.4, "999 m"),
+        (999.6, "1.00 km"),
+        (2410.0, "2.41 km"),
+        (1.2345e6, "1,234 km"),
+        (-1500.0, "-1.50 km"),
+    ],
+)
 def test_lengths(metres: float, shown: str) -> None:
-    """Lengths below a kilometre are in metres."""
+    """Units fit the scale, from a hall to a continent."""
     assert format_length(metres) == shown
+
+
+@pytest.mark.parametrize(("area_m2", "shown"), [(0.0123, "0.012 m²"), (4321.0, "4,321 m²"), (1.79e10, "17,900 km²")])
+def test_areas(area_m2: float, shown: str) -> None:
+    """No area has an exponent."""
+    assert format_area(area_m2) == shown
 
 
 @pytest.mark.parametrize(
@@ -59,12 +72,6 @@ def test_lengths(metres: float, shown: str) -> None:
 def test_ages(age_ms: float, shown: str) -> None:
     """Units range from milliseconds to years."""
     assert format_age(age_ms) == shown
-
-
-def test_one_collection_is_left_as_it_came() -> None:
-    """Only several results are merged; failed samples have no feature."""
-    assert merged_geojson([result("a")]) == result("a").geojson
-    assert len(merged_geojson([result("a"), batch_result("b", 3)])["features"]) == 3
 
 
 def test_particulars_do_not_repeat_the_detail() -> None:
@@ -104,8 +111,8 @@ def test_full_answer_of_a_batch() -> None:
     console.print(describe_result("bare", result("k", session_id=None, capture_time=None, confidence=0.8, flags=[])))
     shown = console.file.getvalue()
     assert "iq[1]: The IQ contains NaN" in shown
-    assert "confidence 80% as the model states" in shown
-    assert "confidence 39% that it is within 1 km" in printed(describe_result("a", result("j", confidence=0.3935)))
+    assert "confidence     80% as the model states" in shown
+    assert "confidence" not in printed(describe_result("a", result("j", confidence=0.3935)))
     assert shown.count("captured") == 1
 
 
@@ -120,15 +127,19 @@ def test_signal_path_and_second_position() -> None:
     """What was assumed is shown beside what was found."""
     answer = timed(EUROPE, propagation="sky", height_m=260e3, second_position=second_position(49.0, -5.0))
     shown = printed(describe_result("a", answer))
-    assert "band       -1,500 to +2,500 Hz from the centre, found in the recording" in shown
-    assert "span       20 s from 0.5 s" in shown
-    assert "path       sky wave, reflected at a height of 260.00 km ± 26.00 km" in shown
-    assert "also fits  49.000000° N 5.000000° W, 95% 2.41 km x 850 m @31°" in shown
+    assert "band           -1,500 to +2,500 Hz from the centre, found in the recording" in shown
+    assert "span           20 s from 0.5 s" in shown
+    assert "path           sky wave, reflected at a height of 260 km ± 26.0 km" in shown
+    assert "also fits      49.000000° N 5.000000° W, 95% 2.41 km x 850 m @31°" in shown
 
 
 @pytest.mark.parametrize(
     "show",
-    [lambda fix: printed(describe_result("a", fix)), lambda fix: fix_row(fix, None), partial(cot_event, stale_s=1)],
+    [
+        lambda fix: printed(describe_result("a", fix, verbose=True)),
+        lambda fix: fix_row(fix, None),
+        partial(cot_event, stale_s=1),
+    ],
 )
 def test_what_a_later_worker_says_is_shown(show) -> None:
     """An unknown flag by its name, a warning in words and harmless; `stale` is the capture's age, not a doubt."""
@@ -159,15 +170,14 @@ def test_the_reason_of_an_unknown_code_is_shown() -> None:
 def test_only_a_registered_model_has_a_version(version: str, alias: str, shown: str) -> None:
     """A local one is called local once."""
     model = {"name": "builtin", "version": version, "alias": alias, "digest": f"sha256:{'0123456789abcdef' * 4}"}
-    assert f"  model      {shown}\n" in printed(describe_result("a", result("j", model=model)))
+    assert f"  model          {shown}\n" in printed(describe_result("a", result("j", model=model), verbose=True))
 
 
-@pytest.mark.parametrize("confidence", [0.3935, 0.8])
 @pytest.mark.parametrize(
     ("flag", "doubted"), [("inconsistent", True), ("poor_geometry", True), ("unfamiliar", True), ("stale", False)]
 )
-def test_a_doubted_confidence_says_so(flag: str, confidence: float, *, doubted: bool) -> None:
-    """In the terminal and on the maps, for the default confidence and the model's own."""
-    answer = result("j", confidence=confidence, flags=[flag])
+def test_a_doubted_confidence_says_so(flag: str, *, doubted: bool) -> None:
+    """In the terminal and on the maps."""
+    answer = result("j", confidence=0.8, flags=[flag])
     for shown in (printed(describe_result("a", answer)), dict(fix_rows(answer, answer))["Confidence"]):
         assert ("but a check doubts this fix" in shown) == doubted

@@ -4,19 +4,17 @@ import math
 from collections.abc import Callable, Sequence
 from functools import cache
 from html import escape
-from importlib.resources import files
 from typing import Any, Final
 
 import numpy as np
-import orjson
 from numpy.typing import ArrayLike, NDArray
 
-from heimdall.output.event_data import EARTH_RADIUS_M
+from heimdall.geo.paths import MEAN_RADIUS_M
+from heimdall.output.places import Array, Position, nearest_town, surface, towns, world
 from heimdall.wire.text import printable
 
-Array = NDArray[np.float64]
-Position = tuple[float, float]
-"""Latitude and longitude, degrees."""
+Frame = Callable[[Position], tuple[float, float]]
+"""Gives x and y in metres."""
 
 WIDTH: Final = 480
 HEIGHT: Final = 400
@@ -24,15 +22,18 @@ _SIZE: Final = np.array([WIDTH, HEIGHT])
 _FILLED: Final = 0.78
 """Share of the width or height that the content takes; the rest is for its labels."""
 _LAST_LATITUDE_DEG: Final = 89.99
-_LEAST_WIDTH_M: Final = 10.0
+_LEAST_WIDTH_M: Final = 0.1
 _LAND_FROM_M: Final = 30_000.0
-"""Narrower maps have no land and places, because those are only right to about 3 km."""
+"""Narrower maps have no coasts, because those are only right to about 3 km. They are all land, all sea, or blank."""
+_TOWNS_FROM_M: Final = 8000.0
+"""Narrower maps name the nearest town instead of drawing it, because towns are only right to about 1 km."""
 _PLACES: Final = 10
 _LETTER: Final = (7.5, 15.0)
 """Average width and height of a letter."""
-_LONGEST_LABEL: Final = 22
+_LONGEST_LABEL: Final = 26
 _LABELS_BEGIN: Final = 60
 """Distance of the grid's labels from the corners."""
+_LONG_LINE: Final = 1000
 _KILOMETRE_M: Final = 1000.0
 
 
@@ -42,14 +43,15 @@ class SvgMap:
     Args:
         positions: what must be visible; they may lie on both sides of the antimeridian.
         least_width_m: the map is at least this wide.
+        frame: for receivers with local coordinates; the map then has a grid in metres, and no geography.
     """
 
-    def __init__(self, positions: Sequence[Position], least_width_m: float) -> None:
+    def __init__(self, positions: Sequence[Position], least_width_m: float, frame: Frame | None = None) -> None:
         latitudes, longitudes = np.array(positions).T
         self._longitude = _middle_longitude(longitudes)
         plane = self._mercator(latitudes, longitudes)
         self._centre = (plane.min(axis=0) + plane.max(axis=0)) / 2
-        metres_per_radian = EARTH_RADIUS_M / math.cosh(self._centre[1])
+        metres_per_radian = MEAN_RADIUS_M / math.cosh(self._centre[1])
         width = max(
             *np.ptp(plane, axis=0) * WIDTH / _SIZE / _FILLED, max(least_width_m, _LEAST_WIDTH_M) / metres_per_radian
         )
@@ -58,24 +60,37 @@ class SvgMap:
         self._shapes: list[str] = []
         self._labels: list[str] = []
         self._taken: list[tuple[float, float, float, float]] = []
-        if self.width_m >= _LAND_FROM_M:
-            self._draw_world()
-        self._draw_graticule()
+        self._curves: list[tuple[list[complex], str, str]] = []
+        self._frame = frame
+        self._background = self._draw_ground()
+        self._draw_grid()
         self._draw_scale()
+
+    def shows(self, position: Position, times: float) -> bool:
+        """Whether a map of so many times the size would show a position."""
+        return bool((np.abs(self._pixel(position) - _SIZE / 2) < times * _SIZE / 2).all())
 
     def line(self, positions: Sequence[Position], kind: str) -> None:
         """Draw a line or a ring, with the CSS class `kind`."""
         latitudes, longitudes = np.array(positions).T
         plane = self._mercator(latitudes, longitudes)
         plane[:, 0] = np.unwrap(plane[:, 0])
-        self._shapes.append(f'<path class="{kind}" d="{_path(self._pixels(plane))}"/>')
+        self._shapes.append(f'<path class="{kind}" d="{_path(_thinned(self._pixels(plane)))}"/>')
 
-    def contour(self, function: Callable[[Array, Array], Array], kind: str, title: str, *, cells: int) -> None:
-        """Draw the curve on which a function of latitudes and longitudes is zero, on a grid of `cells` by `cells`."""
+    def dots(self, positions: Array, kind: str) -> None:
+        """Draw many positions (N, 2) as small dots, one for each pixel that has any."""
+        pixels = np.unique(self._pixels(self._mercator(*positions.T)).round(), axis=0)
+        visible = pixels[((pixels >= 0) & (pixels <= _SIZE)).all(axis=1)]
+        path = "".join(f"M{x:.0f} {y:.0f}h0" for x, y in visible.tolist())
+        self._shapes.append(f'<path class="{kind}" d="{path}"/>')
+
+    def contour(self, function: Callable[[Array, Array], Array], kind: str, name: str, *, cells: int) -> None:
+        """Draw and name the curve on which a function of latitudes and longitudes is zero, on `cells` by `cells`."""
         x, y = np.meshgrid(np.linspace(0, WIDTH, cells + 1), np.linspace(0, HEIGHT, cells + 1))
         segments = _zero_segments(x + 1j * y, function(*self._position(x, y)))
         path = "".join(f"M{a.real:.1f} {a.imag:.1f}l{(b - a).real:.1f} {(b - a).imag:.1f}" for a, b in segments)
-        self._shapes.append(f'<path class="{kind}" d="{path}"><title>{text(title)}</title></path>')
+        self._shapes.append(f'<path class="{kind}" d="{path}"><title>{text(name)}</title></path>')
+        self._curves.append(([start for start, _ in segments], name, kind))
 
     def mark(self, position: Position, shape: str, kind: str, title: str, link: str = "") -> None:
         """Draw a symbol, given as an SVG path around the origin; `link` is the id of the element that it leads to."""
@@ -89,8 +104,25 @@ class SvgMap:
 
     def label(self, position: Position, name: str, kind: str) -> bool:
         """Write a name beside a position, where it covers nothing. Returns whether there was such a place."""
+        x, y = self._pixel(position)
+        return self._label(x, y, name, kind)
+
+    def svg(self, description: str) -> str:
+        """Name the curves and the largest places that fit, and return the element."""
+        for points, name, kind in self._curves:
+            # Curves are farthest apart at the edge.
+            for point in sorted(points, key=lambda point: -abs(point - complex(*_SIZE) / 2)):
+                if self._label(point.real, point.imag, name, f"{kind} name"):
+                    break
+        if self._frame is None and self.width_m >= _TOWNS_FROM_M:
+            self._draw_places()
+        content = "".join([*self._shapes, *self._labels])
+        about = f'viewBox="0 0 {WIDTH} {HEIGHT}" role="group" aria-label="{text(description)}"'
+        return f'<svg class="map on-{self._background}" {about}>{content}</svg>'
+
+    def _label(self, x: float, y: float, name: str, kind: str) -> bool:
         name = name if len(name) <= _LONGEST_LABEL else name[: _LONGEST_LABEL - 1] + "…"
-        (x, y), width, height = self._pixel(position), _LETTER[0] * len(name), _LETTER[1]
+        width, height = _LETTER[0] * len(name), _LETTER[1]
         right, left = (x + 9, y - height / 2, "start", x + 9), (x - 9 - width, y - height / 2, "end", x - 9)
         above, below = (x - width / 2, y - 7 - height, "middle", x), (x - width / 2, y + 7, "middle", x)
         for start, top, anchor, at in (right, left, above, below):
@@ -101,15 +133,6 @@ class SvgMap:
                 self._write(at, bottom - 3, name, kind, anchor)
                 return True
         return False
-
-    def svg(self, description: str) -> str:
-        """Add the largest places that fit, and return the element."""
-        if self.width_m >= _LAND_FROM_M:
-            self._draw_places()
-        sea = "sea" if self.width_m >= _LAND_FROM_M else "blank"
-        content = "".join([*self._shapes, *self._labels])
-        box = f"0 0 {WIDTH} {HEIGHT}"
-        return f'<svg class="{sea}" viewBox="{box}" role="group" aria-label="{text(description)}">{content}</svg>'
 
     def _mercator(self, latitudes: ArrayLike, longitudes: ArrayLike) -> Array:
         east = (np.asarray(longitudes) - self._longitude + 180) % 360 - 180
@@ -128,6 +151,21 @@ class SvgMap:
     def _write(self, x: float, y: float, words: str, kind: str, anchor: str = "start") -> None:
         self._labels.append(f'<text class="{kind}" x="{x:.0f}" y="{y:.0f}" text-anchor="{anchor}">{text(words)}</text>')
 
+    def _draw_ground(self) -> str:
+        """Draw land and borders, or say where a close-up is. Returns what lies beneath."""
+        if self._frame is not None:
+            return "nothing"
+        if self.width_m >= _LAND_FROM_M:
+            self._draw_world()
+            return "sea"
+        latitude, longitude = map(float, self._position(WIDTH / 2, HEIGHT / 2))
+        centre = latitude, (longitude + 180) % 360 - 180
+        beneath = surface(centre)
+        where = {"land": "", "sea": "at sea, ", "coast": "near the coast, "}[beneath] + nearest_town(centre)
+        self._write(WIDTH - 8, HEIGHT - 34, where, "place", "end")
+        self._taken.append((WIDTH - _LETTER[0] * len(where), HEIGHT - 48, WIDTH, HEIGHT - 30))
+        return "nothing" if beneath == "coast" else beneath
+
     def _draw_world(self) -> None:
         for kind, (plane, starts) in _world().items():
             copies = (plane + np.array([math.radians(turn - self._longitude), 0]) for turn in (-360, 0, 360))
@@ -135,7 +173,7 @@ class SvgMap:
             self._shapes.append(f'<path class="{kind}" d="{path}"/>')
 
     def _draw_places(self) -> None:
-        names, positions = _places()
+        names, _, positions, _ = towns()
         pixels = self._pixels(self._mercator(*positions.T))
         shown = 0
         for index in np.flatnonzero(((pixels > 0) & (pixels < _SIZE)).all(axis=1))[: 4 * _PLACES]:
@@ -143,16 +181,22 @@ class SvgMap:
                 self._labels.append('<circle class="town" cx="{:.0f}" cy="{:.0f}" r="1.5"/>'.format(*pixels[index]))
                 shown += 1
 
-    def _draw_graticule(self) -> None:
-        (north, west), (south, east) = self._position(0, 0), self._position(WIDTH, HEIGHT)
-        for degrees, name in _ticks(south, north, "NS"):
-            y = self._pixel((degrees, self._longitude))[1]
+    def _draw_grid(self) -> None:
+        corner, opposite = self._position(0, HEIGHT), self._position(WIDTH, 0)
+        if self._frame is None:
+            (south, west), (north, east) = corner, opposite
+            rows = [(self._pixel((at, self._longitude))[1], name) for at, name in _degree_ticks(south, north, "NS")]
+            columns = [((at - west) / (east - west) * WIDTH, name) for at, name in _degree_ticks(west, east, "EW")]
+        else:
+            (left, bottom), (right, top) = self._frame(corner), self._frame(opposite)
+            rows = [((top - at) / (top - bottom) * HEIGHT, f"y {name} m") for at, name in ticks(bottom, top)]
+            columns = [((at - left) / (right - left) * WIDTH, f"x {name} m") for at, name in ticks(left, right)]
+        for y, name in rows:
             self._shapes.append(f'<path class="grid" d="M0 {y:.1f}H{WIDTH}"/>')
             if _LABELS_BEGIN / 2 < y < HEIGHT - _LABELS_BEGIN:
                 self._write(3, y - 3, name, "tick")
                 self._taken.append((0, y - _LETTER[1], _LETTER[0] * len(name), y))
-        for degrees, name in _ticks(west, east, "EW"):
-            x = (degrees - west) / (east - west) * WIDTH
+        for x, name in columns:
             self._shapes.append(f'<path class="grid" d="M{x:.1f} 0V{HEIGHT}"/>')
             if x < WIDTH - _LABELS_BEGIN:
                 self._write(x + 3, 12, name, "tick")
@@ -190,15 +234,28 @@ def _round_down(value: float) -> float:
     return max((factor * power for factor in (2, 5) if factor * power <= value), default=power)
 
 
-def _ticks(low: float, high: float, hemispheres: str) -> list[tuple[float, str]]:
-    """Two to five round degrees in a range, with their names."""
-    step = _round_down((high - low) / 2)
+def ticks(low: float, high: float, least: int = 2) -> list[tuple[float, str]]:
+    """From `least` to 2.5 times as many round numbers in a range, each with its text."""
+    step = _round_down((high - low) / least)
     decimals = max(0, -math.floor(math.log10(step)))
-    ticks = []
-    for index in range(math.ceil(low / step), math.floor(high / step) + 1):
-        wrapped = (index * step + 180) % 360 - 180
-        ticks.append((index * step, f"{abs(wrapped):.{decimals}f}° {hemispheres[wrapped < 0]}"))
-    return ticks
+    indices = range(math.ceil(low / step), math.floor(high / step) + 1)
+    return [(index * step, f"{index * step:.{decimals}f}") for index in indices]
+
+
+def _degree_ticks(low: float, high: float, hemispheres: str) -> list[tuple[float, str]]:
+    named = []
+    for degrees, plain in ticks(low, high):
+        wrapped, decimals = (degrees + 180) % 360 - 180, len(plain.partition(".")[2])
+        named.append((degrees, f"{abs(wrapped):.{decimals}f}° {hemispheres[wrapped < 0]}"))
+    return named
+
+
+def _thinned(pixels: Array) -> Array:
+    """A line without the points that stay in the same tenth of a pixel, or pixel if it is a long one."""
+    cells = np.floor(pixels if len(pixels) > _LONG_LINE else 10 * pixels)
+    needed = np.diff(cells, axis=0, prepend=np.inf).any(axis=1)
+    needed[-1] = True
+    return np.asarray(pixels[needed])
 
 
 def _path(pixels: Array) -> str:
@@ -233,25 +290,10 @@ def _zero_segments(grid: NDArray[Any], values: Array) -> list[list[complex]]:
     return segments
 
 
-def _static(name: str) -> Any:
-    return orjson.loads(files("heimdall").joinpath("map", "static", name).read_bytes())
-
-
 @cache
 def _world() -> dict[str, tuple[Array, NDArray[np.intp]]]:
     """For land and borders: the projected points of all lines, and the index at which each line starts."""
-    layers = {}
-    for feature in _static("world.geojson")["features"]:
-        kind, parts = feature["properties"]["kind"], feature["geometry"]["coordinates"]
-        lines = [ring for polygon in parts for ring in polygon] if kind == "land" else parts
-        longitudes, latitudes = np.array([point for line in lines for point in line]).T
-        starts = np.cumsum([0, *map(len, lines[:-1])])
-        layers[kind] = (np.stack([np.radians(longitudes), _northing(latitudes)], axis=-1), starts)
-    return layers
-
-
-@cache
-def _places() -> tuple[list[str], Array]:
-    """Names and positions, largest place first."""
-    places = _static("places.json")["places"]
-    return [place[0] for place in places], np.array([place[2:4] for place in places])
+    return {
+        kind: (np.stack([np.radians(positions[:, 1]), _northing(positions[:, 0])], axis=-1), starts)
+        for kind, (positions, starts) in world().items()
+    }

@@ -2,7 +2,7 @@
 
 | CoT | from |
 |---|---|
-| `uid` | the session, so that a source moves on the map; without one, the job. A track has a uid of its own |
+| `uid` | the source or session, so that it moves on the map; without one, the job. A track has a uid of its own |
 | `type` | `a-u-G`: an atom of unknown affiliation on the ground |
 | `how` | `m-f`: made by machine, fused from several sensors |
 | `time`, `start` | time of the fix; time of the capture |
@@ -12,40 +12,56 @@
 """
 
 import math
+from collections.abc import Sequence
 from typing import Final
 from xml.etree import ElementTree as ET
 
+from heimdall.exports.export import Export
 from heimdall.geo.ellipse import ErrorEllipse
-from heimdall.output.event_data import Located, fix_id, format_motion, largest_ellipse, track_ellipse, track_time
-from heimdall.output.terminal import format_age, format_decimal
+from heimdall.output.entries import Entry, Found
+from heimdall.output.event_data import Located, fix_id, format_motion, largest_ellipse, track_ellipse
+from heimdall.output.wording import doubting_flags, doubts, format_age, format_decimal
 from heimdall.tracking.track import TrackPoint
 from heimdall.wire.result import Ellipse
 from heimdall.wire.text import printable
 from heimdall.wire.time import NANOSECONDS, format_datetime_ns, parse_datetime_ns
 
-DEFAULT_STALE_S: Final = 60.0
-"""Default lifetime of an event."""
 UNKNOWN: Final = "9999999.0"
 
 
-def cot_event(fix: Located, *, stale_s: float) -> str:
+class CotEvents(Export):
+    """A line for each fix, and one for its track."""
+
+    def add(self, entries: Sequence[Entry]) -> None:
+        """Write the next events."""
+        events, stale_s = [], self._options.stale_s
+        for found in (one for one in entries if isinstance(one, Found)):
+            events.append(cot_event(found.fix, stale_s=stale_s, source=found.source))
+            if found.track:
+                events.append(_track_event(found, found.track, stale_s))
+        self._write("".join(f"{event}\n" for event in events).encode())
+
+
+def cot_event(fix: Located, *, stale_s: float, source: str | None = None) -> str:
     """Format a fix as an event: XML on one line. Clients may grey it out after `stale_s` seconds."""
-    event = _event(f"heimdall.{fix.session_id or fix_id(fix)}", fix.timestamp, fix.capture_time, stale_s)
+    source = source or fix.session_id
+    event = _event(f"heimdall.{source or fix_id(fix)}", fix.timestamp, fix.capture_time, stale_s)
     _add_point(event, fix)
     largest = largest_ellipse(fix)
     remarks = [f"job {fix_id(fix)}", f"ellipse {largest.confidence:.0%}", f"model {fix.model_version}", *_remarks(fix)]
-    _add_detail(event, fix.session_id or fix.job_id, largest, remarks)
+    _add_detail(event, source or fix.job_id, largest, remarks)
     return ET.tostring(event, encoding="unicode")
 
 
-def cot_track(fix: Located, point: TrackPoint, *, stale_s: float) -> str:
+def _track_event(found: Found, point: TrackPoint, stale_s: float) -> str:
     """Like `cot_event`, for the track after a fix."""
-    uid = f"heimdall-track.{fix.publisher or ''}/{fix.session_id}"
-    event = _event(uid, fix.timestamp, track_time(point), stale_s)
+    fix = found.fix
+    uid = f"heimdall-track.{fix.publisher or ''}/{found.track_name}"
+    event = _event(uid, fix.timestamp, found.track_time, stale_s)
     _add_point(event, point)
     ellipse = track_ellipse(fix, point)
     remarks = [f"track of {format_motion(point)}", f"ellipse {ellipse.confidence:.0%}"]
-    detail = _add_detail(event, f"{fix.session_id} track", ellipse, remarks)
+    detail = _add_detail(event, f"{found.track_name} track", ellipse, remarks)
     ET.SubElement(detail, "track", course=f"{round(point.course_deg, 1) % 360:.1f}", speed=f"{point.speed_m_s:.2f}")
     return ET.tostring(event, encoding="unicode")
 
@@ -89,8 +105,7 @@ def _add_detail(event: ET.Element, callsign: str, ellipse: Ellipse | ErrorEllips
 
 def _remarks(fix: Located) -> list[str]:
     """The flags by name, then their explanations."""
-    remarks = [flag for flag in fix.flags if flag != "stale"]
-    remarks += [*(fix.quality.notes if fix.quality else ()), *(warning.detail for warning in fix.warnings)]
+    remarks = [*doubting_flags(fix), *doubts(fix)]
     if fix.second_position:
         remarks.append(f"also fits {format_decimal(fix.second_position.position)}")
     if "stale" in fix.flags and fix.age_ms is not None:

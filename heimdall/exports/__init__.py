@@ -1,0 +1,1 @@
+"""Fixes and tracks in the formats of other programs: spreadsheets, GIS, Google Earth and TAK."""

@@ -1,0 +1,56 @@
+"""Fixes and errors as CSV (RFC 4180), for spreadsheets, pandas and QGIS."""
+
+import csv
+import io
+from collections.abc import Sequence
+from typing import Final
+
+from heimdall.exports.export import Export
+from heimdall.output.entries import Entry, Found
+from heimdall.output.rows import COLUMNS, LOCAL_COLUMNS, TRACK_COLUMNS, Row, row
+from heimdall.wire.result import Cell
+from heimdall.wire.text import printable
+
+_FORMULA_STARTS: Final = ("=", "+", "-", "@")
+_MOST_HELD: Final = 1000
+"""Errors that may wait for the first fix, whose kind decides the columns."""
+
+
+class CsvTable(Export):
+    """A header, and a row for each entry."""
+
+    _columns: Sequence[str] = ()
+    _held: Sequence[Row] = ()
+
+    def add(self, entries: Sequence[Entry]) -> None:
+        """Write the next rows."""
+        self._held = [*self._held, *map(row, entries)]
+        if self._columns or len(self._held) > _MOST_HELD or any(isinstance(one, Found) for one in entries):
+            self.end()
+
+    def end(self) -> None:
+        """Write the rows that are held, after the header if that is still missing."""
+        text = io.StringIO()
+        writer = csv.writer(text)
+        if not self._columns:
+            self._columns = self._header()
+            writer.writerow(self._columns)
+        writer.writerows([_cell(one.get(column)) for column in self._columns] for one in self._held)
+        self._held = ()
+        self._write(text.getvalue().encode())
+
+    def _header(self) -> list[str]:
+        columns = dict.fromkeys([*COLUMNS, *(column for one in self._held for column in one)])
+        if LOCAL_COLUMNS[0] in columns:
+            columns |= dict.fromkeys(("second_x_m", "second_y_m"))
+        elif self._options.tracks:
+            columns |= dict.fromkeys(TRACK_COLUMNS)
+        return list(columns)
+
+
+def _cell(value: Cell) -> Cell:
+    """An apostrophe keeps spreadsheets from running a user's text as a formula."""
+    if not (value and isinstance(value, str)):
+        return value
+    text = printable(value)
+    return f"'{text}" if text.lstrip().startswith(_FORMULA_STARTS) else text

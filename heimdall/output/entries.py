@@ -1,0 +1,101 @@
+"""What all outputs take: a fix or a problem for each transmission, with its name."""
+
+import math
+from dataclasses import dataclass
+from typing import NamedTuple
+
+from geographiclib.geodesic import Geodesic
+
+from heimdall.capture import Capture
+from heimdall.output.event_data import Located, largest_ellipse, track_time
+from heimdall.output.places import Position
+from heimdall.output.wording import format_length, format_level
+from heimdall.tracking.track import TrackPoint
+from heimdall.wire.events import SampleResult
+from heimdall.wire.problems import Problem
+from heimdall.wire.result import BatchResult, Fix, JobFields, JobResult
+
+
+@dataclass(slots=True)
+class Found:
+    """A transmission that was located.
+
+    Attributes:
+        name: of the transmission, or of its file.
+        source: names the transmitter.
+        start_s: seconds of the recording that come before the part that was located.
+        time_s: seconds on the input's own clock, if the fix has no date.
+        track: of its source, after this fix.
+        capture: what was located, for the page's evidence.
+        truth: where the transmitter really is.
+    """
+
+    name: str
+    fix: Located
+    source: str | None = None
+    start_s: float = 0.0
+    time_s: float | None = None
+    track: TrackPoint | None = None
+    capture: Capture | None = None
+    truth: Position | None = None
+
+    @property
+    def at(self) -> Position:
+        """Latitude and longitude of the fix."""
+        return self.fix.position.latitude, self.fix.position.longitude
+
+    @property
+    def track_name(self) -> str:
+        """What its track is called."""
+        return self.source or self.fix.session_id or "track"
+
+    @property
+    def track_time(self) -> str | None:
+        """The time of its track's latest fix; None without a track, or if the input has no dates."""
+        return track_time(self.track) if self.track and self.time_s is None else None
+
+
+@dataclass(slots=True)
+class Failed:
+    """A transmission that could not be located."""
+
+    name: str
+    problem: Problem
+    source: str | None = None
+
+
+Entry = Found | Failed
+
+
+class Mark(NamedTuple):
+    """A known site to compare fixes with."""
+
+    name: str
+    at: Position
+
+    def compared_with(self, fix: Fix) -> str:
+        """Its distance from a fix, and whether the largest ellipse holds it."""
+        line = Geodesic.WGS84.Inverse(fix.position.latitude, fix.position.longitude, *self.at)
+        ellipse = largest_ellipse(fix)
+        off_axis = math.radians(line["azi1"] - ellipse.azimuth_deg)
+        major_m, minor_m = ellipse.semi_major_m, ellipse.semi_minor_m
+        inside = (
+            line["s12"] * math.hypot(minor_m * math.cos(off_axis), major_m * math.sin(off_axis)) < major_m * minor_m
+        )
+        where = f"{'inside' if inside else 'outside'} the {format_level(ellipse)} ellipse"
+        return f"{self.name} is {format_length(line['s12'])} from the fix, {where}"
+
+
+def entries_of(name: str, answer: JobResult | SampleResult | Problem, source: str | None = None) -> list[Entry]:
+    """One entry for an answer, or one for each sample of a batch job."""
+    if isinstance(answer, Problem):
+        return [Failed(name, answer, source)]
+    if not isinstance(answer, BatchResult):
+        return [Found(name, answer, source)]
+    job = {field: getattr(answer, field) for field in JobFields.model_fields}
+    return [
+        Failed(f"{name}[{one.sample}]", one, source)
+        if isinstance(one, Problem)
+        else Found(f"{name}[{one.sample}]", SampleResult.model_construct(**job, **dict(one)), source)
+        for one in answer.predictions
+    ]

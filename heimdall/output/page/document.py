@@ -1,0 +1,202 @@
+"""Put the page together: the answer, its doubts, maps, evidence and tables."""
+
+import math
+from collections import Counter
+from collections.abc import Sequence
+from dataclasses import replace
+from importlib.resources import files
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from heimdall.output.entries import Entry, Failed, Found, Mark
+from heimdall.output.event_data import fix_rows, format_track, largest_ellipse, problem_lines
+from heimdall.output.page.maps import Overview, fix_maps
+from heimdall.output.page.panels import correlation_panels, spectrogram_panel
+from heimdall.output.page.svg_map import text
+from heimdall.output.places import swap_hint, whereabouts
+from heimdall.output.wording import doubts, format_capture, format_length, format_level, format_position
+from heimdall.wire.result import MeasuredArrival
+
+_LISTED: Final = 500
+"""Answers that get a section of about 2 kB. Later fixes are only dots on the overview."""
+_WITH_MAPS: Final = 100
+"""Fixes that get maps of their own, which take about 30 kB each."""
+_WITH_EVIDENCE: Final = 20
+"""Fixes whose recording is read again for the evidence, which takes about 100 kB each."""
+_HEAD: Final = """<!doctype html>
+<html lang="en">
+<meta charset="utf-8">
+<meta name="viewport" content="width=device-width, initial-scale=1">
+<meta name="color-scheme" content="light dark">
+<meta http-equiv="Content-Security-Policy" content="default-src 'none'; style-src 'unsafe-inline'; img-src data:">
+<title>Heimdall: {title}</title>
+<style>body {{ margin: 0; background: #fff; }}
+@media (prefers-color-scheme: dark) {{ body {{ background: #161b22; }} }}</style>
+"""
+_CREDIT: Final = "Made by Heimdall. Land and borders: Natural Earth, right to about 3 km. Places: GeoNames (CC BY 4.0)."
+_OSM_ZOOMS: Final = (3, 18)
+_OSM_WIDTH_M: Final = 1e7
+"""At zoom 0, an ellipse of this size would look right; each step halves it."""
+
+
+class _Section(NamedTuple):
+    entry: Entry
+    colour: str = ""
+    evidence: str = ""
+
+
+class Page:
+    """Collects entries as they come, and keeps of them only what the page will show.
+
+    Args:
+        marks: known sites to draw, and to compare the fixes with.
+    """
+
+    def __init__(self, marks: Sequence[Mark] = ()) -> None:
+        self._marks = marks
+        self._overview = Overview(marks)
+        self._sections: list[_Section] = []
+        self._spectrograms: list[str] = []
+        self._located = self._count = 0
+
+    def __len__(self) -> int:
+        return self._count
+
+    def add(self, entries: Sequence[Entry]) -> None:
+        """Add entries. Fixes of one and the same capture share its spectrogram, each in a colour of its own."""
+        fixes_of = Counter(id(one.capture) for one in entries if isinstance(one, Found) and one.capture)
+        shared: dict[int, list[tuple[Found, str]]] = {}
+        for entry in entries:
+            listed = len(self._sections) < _LISTED
+            section = _Section(entry)
+            if isinstance(entry, Found):
+                shares = fixes_of[id(entry.capture)] > 1
+                link = f"answer-{self._count}" if listed else ""
+                colour = self._overview.add(entry, entry.name if shares else entry.source, link)
+                if shares and listed:
+                    shared.setdefault(id(entry.capture), []).append((entry, colour))
+                evidence = self._evidence(entry, colour, with_spectrogram=not shares)
+                section = _Section(replace(entry, capture=None), colour, evidence)
+                self._located += 1
+            if listed:
+                self._sections.append(section)
+            self._count += 1
+        self._spectrograms += map(spectrogram_panel, shared.values())
+
+    def write(self, path: Path) -> None:
+        """Write the page as a file of its own.
+
+        Raises:
+            OSError: it cannot be written.
+        """
+        path.write_text(f"{_HEAD.format(title=text(self._title()))}<main>{self.fragment()}</main></html>\n", "utf-8")
+
+    def fragment(self) -> str:
+        """The page as one element, whose styles leave the rest of a document alone."""
+        style = files(__package__).joinpath("page.css").read_text("utf-8")
+        content = self._single(self._sections[0]) if self._count == 1 else self._several()
+        return (
+            f'<div class="heimdall"><style>{style}</style>\n<h1>{text(self._title())}</h1>\n{content}\n'
+            f"<footer>{_CREDIT}</footer></div>"
+        )
+
+    def _evidence(self, found: Found, colour: str, *, with_spectrogram: bool) -> str:
+        if found.capture is None or self._located >= _WITH_EVIDENCE:
+            return ""
+        return (spectrogram_panel([(found, colour)]) if with_spectrogram else "") + correlation_panels(found)
+
+    def _title(self) -> str:
+        return self._sections[0].entry.name if self._count == 1 else f"{self._located:,} of {self._count:,} located"
+
+    def _single(self, section: _Section) -> str:
+        return f'<p class="answer">{_headline(section.entry)}</p>{self._body(section, with_maps=True)}'
+
+    def _several(self) -> str:
+        """Maps of all fixes, and a section for each answer, which a click on its fix or its line opens."""
+        parts = [self._overview.maps(), *self._spectrograms, f"<p>{self._guide()}</p>"] if self._located else []
+        fixes = 0
+        for index, section in enumerate(self._sections):
+            entry = section.entry
+            fixes += isinstance(entry, Found)
+            count = len(doubts(entry.fix)) if isinstance(entry, Found) else 0
+            warned = f"<span>⚠ {count} warning{'s' * (count > 1)}</span>" if count else ""
+            name = f'<b class="swatch {section.colour}">' if section.colour else "<b>"
+            parts.append(
+                f"<details{'' if self._located else ' open'}><summary><span>{name}{text(entry.name)}</b></span>"
+                f'{_headline(entry)}{warned}</summary><section id="answer-{index}">'
+                f"{self._body(section, with_maps=fixes <= _WITH_MAPS)}</section></details>"
+            )
+        return "\n".join(parts)
+
+    def _guide(self) -> str:
+        guide = "Open a line below for its details."
+        if self._located > _WITH_MAPS:
+            guide += f" The first {_WITH_MAPS} fixes have maps of their own."
+        if self._count > _LISTED:
+            guide += f" Only the first {_LISTED} answers are listed; <code>--csv</code> gives all."
+        return guide
+
+    def _body(self, section: _Section, *, with_maps: bool) -> str:
+        found = section.entry
+        if isinstance(found, Failed):
+            return "".join(f"<p>{text(line)}</p>" for line in problem_lines(found.problem))
+        fix = found.fix
+        hint = swap_hint(fix) if with_maps else None
+        items = "".join(f"<li>{text(doubt)}</li>" for doubt in (*doubts(fix), hint) if doubt)
+        rows = [
+            *fix_rows(fix, fix, found.start_s),
+            ("Source", found.source),
+            ("Track", found.track and format_track(fix, found.track)),
+            ("Captured", format_capture(fix)),
+            ("Session", fix.session_id),
+            ("Job", fix.job_id),
+        ]
+        facts = "".join(f'<tr><th scope="row">{name}</th><td>{text(value)}</td></tr>' for name, value in rows if value)
+        return "".join(
+            [
+                f'<ul class="warnings" aria-label="Warnings">{items}</ul>' if items else "",
+                *(f"<p>{text(mark.compared_with(fix))}.</p>" for mark in self._marks),
+                fix_maps(found, self._marks, section.colour) if with_maps else "",
+                _openstreetmap(found),
+                section.evidence,
+                _receiver_table(fix.arrivals),
+                f"<table>{facts}</table>",
+            ]
+        )
+
+
+def _headline(entry: Entry) -> str:
+    if isinstance(entry, Failed):
+        return f'<span class="problem">No position: {text(entry.problem.title)}</span>'
+    fix, largest = entry.fix, largest_ellipse(entry.fix)
+    axes = f"±{format_length(largest.semi_major_m)} by ±{format_length(largest.semi_minor_m)}"
+    parts = (format_position(fix), f"{axes} ({format_level(largest)})", whereabouts(fix), fix.caption())
+    return "".join(f"<span>{text(part)}</span>" for part in parts if part)
+
+
+def _openstreetmap(found: Found) -> str:
+    if found.fix.local_position:
+        return ""
+    fitting = math.log2(_OSM_WIDTH_M / max(largest_ellipse(found.fix).semi_major_m, 1.0))
+    zoom = min(max(round(fitting), _OSM_ZOOMS[0]), _OSM_ZOOMS[1])
+    latitude, longitude = (f"{degrees:.6f}" for degrees in found.at)
+    address = f"https://www.openstreetmap.org/?mlat={latitude}&amp;mlon={longitude}#map={zoom}/{latitude}/{longitude}"
+    return f'<p><a href="{address}" target="_blank" rel="noreferrer">Show the fix on OpenStreetMap</a></p>'
+
+
+def _receiver_table(arrivals: Sequence[MeasuredArrival]) -> str:
+    """What was measured at each receiver. Times are in nanoseconds, because 1 ns is 0.3 m."""
+    if not arrivals:
+        return ""
+
+    def cell(value: float | None, form: str) -> str:
+        return "<td>\u2013</td>" if value is None else f"<td>{value:{form}}</td>"
+
+    names = ("Receiver", "Heard", "Coherence", "Delay (ns)", "Frequency offset (Hz)", "Residual (ns)")
+    head = "".join(f'<th scope="col">{name}</th>' for name in names)
+    rows = "".join(
+        f"<tr><td>{text(one.id)}</td><td>{'yes' if one.heard else 'no'}</td>{cell(one.coherence, '.2f')}"
+        f"{cell(one.delay_ns, '+z,.0f')}{cell(one.offset_hz, '+z.2f')}{cell(one.residual_ns, '+z,.1f')}</tr>"
+        for one in arrivals
+    )
+    return f'<div class="scroll" tabindex="0"><table class="receivers"><tr>{head}</tr>{rows}</table></div>'

@@ -1,0 +1,202 @@
+"""What a reader can judge a fix by: the recording's spectrogram, and the correlation of each pair of receivers.
+
+These are computed again from the samples, by plainer means than the model's, so they are a check on it and not a copy.
+Recordings are read piece by piece.
+"""
+
+import math
+from collections.abc import Iterator, Sequence
+from typing import Final, NamedTuple
+
+import numpy as np
+from numpy.lib.stride_tricks import sliding_window_view
+from numpy.typing import NDArray
+
+from heimdall.capture import Capture
+from heimdall.output.places import Array
+from heimdall.wire.result import Signal
+
+Band = tuple[float, float]
+Spectra = NDArray[np.complex64]
+
+_PIECE_SAMPLES: Final = 1 << 19
+"""Of all receivers, read at once."""
+_LONGEST_FRAME: Final = 1 << 17
+_COLUMNS: Final = 400
+_LEAST_ROWS: Final = 200
+_FRAME_OVER_DELAY: Final = 8
+"""At a delay of an eighth of a Hann frame, the correlation has lost a tenth."""
+_LEAST_BINS: Final = 32
+"""In the band, so that a carrier can be weighted apart from its sidebands."""
+_SLICES: Final = (4, 24)
+"""Least and greatest number of slices of time, each of which gives a delay."""
+_SLICE_GAIN: Final = 200.0
+"""Bandwidth times duration times coherence² of a slice: its peak then stands 23 dB above the noise."""
+_MOST_SUMS: Final = 1 << 22
+"""Cross-spectral values of all slices and pairs: 32 MiB."""
+_MOST_SAMPLES: Final = 1 << 25
+"""Of all receivers, for the correlations. Of a longer span, each slice is read only in part."""
+_OVERSAMPLING: Final = 8
+"""Points of a correlation within the width of its peak."""
+
+
+class Spectrogram(NamedTuple):
+    """Power in decibels (frequencies, times), and the band that it covers, in hertz from the centre."""
+
+    level_db: Array
+    band_hz: Band
+
+
+class Correlation(NamedTuple):
+    """Of two receivers. A delay is the first one's arrival minus the second one's, with clocks corrected.
+
+    Attributes:
+        delays_s: ascending.
+        strength: at each delay, 0 to 1.
+        times_s: the middle of each slice of time.
+        peak_delays_s: where each slice correlates best.
+        peak_strengths: how well it does there, relative to the best slice.
+    """
+
+    delays_s: Array
+    strength: Array
+    times_s: Array
+    peak_delays_s: Array
+    peak_strengths: Array
+
+
+class PairSearch(NamedTuple):
+    """Two channels, and the greatest delay between them that is of interest."""
+
+    first: int
+    second: int
+    reach_s: float
+
+
+def spectrogram(capture: Capture, channel: int, band_hz: Band) -> Spectrogram:
+    """The whole length of one channel within a band."""
+    rate, length = capture.sample_rate, capture.length
+    frame = min(_power_of_two(_LEAST_ROWS * rate / (band_hz[1] - band_hz[0])), _LONGEST_FRAME, max(2, length // 8))
+    bins, frequencies = _bins(frame, rate, band_hz)
+    frames, window = length // frame, _hann(frame)
+    columns = min(_COLUMNS, frames)
+    power, counts = np.zeros((columns, len(bins))), np.zeros(columns)
+    for first, count in _pieces(0, frames, frame * capture.num_channels):
+        samples = capture.read(first * frame, (first + count) * frame)[channel].reshape(count, frame)
+        column = np.arange(first, first + count) * columns // frames
+        starts = np.flatnonzero(np.diff(column, prepend=-1))
+        power[column[starts]] += np.add.reduceat(np.abs(np.fft.fft(samples * window)[:, bins]) ** 2, starts)
+        counts[column[starts]] += np.diff(starts, append=count)
+    level_db = 10 * np.log10(np.nan_to_num(power.T / counts) + np.finfo(np.float32).tiny)
+    return Spectrogram(level_db, (frequencies[0] - rate / frame / 2, frequencies[-1] + rate / frame / 2))
+
+
+def correlations(
+    capture: Capture, signal: Signal, offsets_hz: Sequence[float], pairs: Sequence[PairSearch], coherence: float
+) -> list[Correlation]:
+    """Correlate pairs of channels within the band and span of a signal; empty if that span is too short.
+
+    Args:
+        capture: with a receiver for each channel, whose stated clock error is taken out.
+        signal: band and span.
+        offsets_hz: each channel's frequency offset, which is taken out.
+        pairs: to correlate.
+        coherence: of the weakest receiver that hears; the weaker it is, the longer the slices of time must be.
+    """
+    rate, width_hz = capture.sample_rate, signal.band_hz[1] - signal.band_hz[0]
+    errors_s = np.array([1e-9 * (receiver.time_error_ns or 0.0) for receiver in capture.receivers])
+    skipped = np.rint((errors_s - errors_s.min()) * rate).astype(int)
+    errors_s -= skipped / rate
+    first = round(signal.start_s * rate)
+    length = min(round(signal.duration_s * rate), capture.length - first - int(skipped.max()))
+    wanted = max(_FRAME_OVER_DELAY * max(pair.reach_s for pair in pairs), _LEAST_BINS / width_hz) * rate
+    frame = min(_power_of_two(wanted), _LONGEST_FRAME, length // 4 * 2)
+    if frame < _LEAST_BINS:
+        return []
+    bins, frequencies = _bins(frame, rate, signal.band_hz)
+    frames = 2 * length // frame - 1  # They overlap by half.
+    slices = int(np.clip(width_hz * signal.duration_s * coherence**2 / _SLICE_GAIN, *_SLICES))
+    slices = max(1, min(slices, frames, _MOST_SUMS // (len(pairs) * len(bins))))
+    edges = np.arange(slices + 1) * frames // slices
+    most = max(1, 2 * _MOST_SAMPLES // (frame * slices * len(skipped)))
+    reader = _FrameReader(capture, first, skipped, np.array(offsets_hz), frame)
+    power = np.zeros((len(skipped), len(bins)))
+    cross = np.zeros((len(pairs), slices, len(bins)), np.complex64)
+    for index in range(slices):
+        for start, count in _pieces(edges[index], min(edges[index + 1], edges[index] + most), frame * len(skipped)):
+            spectra = reader.spectra(start, count, bins)
+            power += (np.abs(spectra) ** 2).sum(axis=1)
+            for sums, (a, b, _) in zip(cross, pairs, strict=True):
+                sums[index] += (spectra[a] * spectra[b].conj()).sum(axis=0)
+    times_s = (first + (edges[:-1] + edges[1:] + 1) * frame / 4) / rate
+    found = []
+    for sums, (a, b, reach_s) in zip(cross, pairs, strict=True):
+        on_time = sums * np.exp(2j * np.pi * frequencies * (errors_s[a] - errors_s[b]))
+        found.append(_correlation(_weighted(on_time, power[a] * power[b]), rate / frame, reach_s, times_s))
+    return found
+
+
+class _FrameReader:
+    """Spectra of half-overlapping frames, with each channel's whole samples of clock error and its offset removed."""
+
+    def __init__(self, capture: Capture, first: int, skipped: NDArray[np.int_], offsets_hz: Array, frame: int) -> None:
+        self._capture, self._first, self._skipped, self._frame = capture, first, skipped, frame
+        self._turns = -2j * np.pi * offsets_hz[:, np.newaxis] / capture.sample_rate
+        self._window = (_hann(frame) * np.exp(self._turns * np.arange(frame))).astype(np.complex64)
+
+    def spectra(self, start: int, count: int, bins: NDArray[np.intp]) -> Spectra:
+        """(channels, frames, bins) of `count` frames."""
+        hop = self._frame // 2
+        first = self._first + int(start) * hop
+        stop = first + (count + 1) * hop
+        read = {skip: self._capture.read(first + skip, stop + skip) for skip in set(self._skipped.tolist())}
+        samples = np.array([read[skip][channel] for channel, skip in enumerate(self._skipped)])
+        frames = sliding_window_view(samples, self._frame, axis=1)[:, ::hop] * self._window[:, np.newaxis]
+        phases = np.exp(self._turns * hop * np.arange(start, start + count)).astype(np.complex64)
+        return np.asarray(np.fft.fft(frames)[..., bins] * phases[..., np.newaxis])
+
+
+def _weighted(cross: Spectra, power_product: Array) -> Spectra:
+    """Whiten cross-spectra (slices, bins), and weight each bin by its coherence: a carrier would flatten the peak."""
+    whitened = cross / np.sqrt(power_product + np.finfo(np.float64).tiny)
+    coherence = np.abs(whitened).sum(axis=0)
+    return np.asarray(whitened * coherence / (coherence.sum() or 1.0))
+
+
+def _correlation(cross: Spectra, bin_hz: float, reach_s: float, times_s: Array) -> Correlation:
+    size = max(_power_of_two(_OVERSAMPLING * cross.shape[1]), 2048)
+    step_s = 1 / (size * bin_hz)
+    reach = max(2, min(math.ceil(reach_s / step_s), size // 2 - 1))
+    lags = np.arange(-reach, reach + 1)
+    total, peaks, heights = np.zeros(len(lags)), [], []
+    for spectrum in cross:
+        strength = np.abs(np.fft.ifft(spectrum, size, norm="forward")[lags])
+        total += strength
+        best = 1 + int(strength[1:-1].argmax())
+        before, peak, after = strength[best - 1 : best + 2]
+        vertex = (before - after) / (2 * min(before - 2 * peak + after, -np.finfo(np.float64).tiny))
+        peaks.append((lags[best] + np.clip(vertex, -1, 1)) * step_s)
+        heights.append(peak)
+    return Correlation(lags * step_s, total, times_s, np.array(peaks), np.array(heights) / (max(heights) or 1.0))
+
+
+def _bins(frame: int, rate: float, band_hz: Band) -> tuple[NDArray[np.intp], Array]:
+    """Indices and frequencies of at least one bin in a band, ascending."""
+    low = max(math.floor(band_hz[0] * frame / rate), -(frame // 2))
+    high = min(math.ceil(band_hz[1] * frame / rate), (frame - 1) // 2)
+    bins = np.arange(low, max(low, high) + 1)
+    return bins, bins * (rate / frame)
+
+
+def _pieces(first: int, stop: int, samples_each: int) -> Iterator[tuple[int, int]]:
+    """First frame and number of frames of the pieces that fit into memory."""
+    step = max(1, _PIECE_SAMPLES // samples_each)
+    return ((start, min(step, stop - start)) for start in range(first, stop, step))
+
+
+def _hann(length: int) -> NDArray[np.float32]:
+    return np.hanning(length + 1)[:-1].astype(np.float32)
+
+
+def _power_of_two(least: float) -> int:
+    return 1 << math.ceil(math.log2(max(least, 1.0)))

@@ -1,0 +1,151 @@
+"""The page's panels of evidence: a spectrogram with what was located, and two charts for each pair of receivers."""
+
+from collections.abc import Sequence
+from typing import Final
+
+import numpy as np
+
+from heimdall.capture import Capture
+from heimdall.geo.paths import travel_time_s
+from heimdall.output.entries import Found
+from heimdall.output.page.chart import Chart, Range
+from heimdall.output.page.evidence import Correlation, PairSearch, correlations, spectrogram
+from heimdall.output.page.maps import Pair, pairs_of
+from heimdall.output.page.svg_map import text
+from heimdall.output.wording import format_frequency
+from heimdall.wire.result import Signal
+
+_VIEW_OVER_BAND: Final = 8
+"""A spectrogram is zoomed so that the located band takes at least this part of it."""
+_RANGE_DB: Final = (20.0, 70.0)
+"""From black to white: so much that noise alone stays dark, and so little that a filter's stopband takes no shades."""
+_GREY_STEP: Final = 8
+"""Thirty-two shades look as good as 256, in half the bytes."""
+_MOST_PAIRS: Final = 12
+_MARGIN: Final = 1.2
+"""Of a correlation's axis over the delays that it must show."""
+_PEAK_WIDTHS: Final = 3.0
+"""That a correlation shows on each side at least: a narrow band's peak may be wider than all allowed delays."""
+_POINTS: Final = 400
+_HEARD_SHARE: Final = 0.4
+"""A slice of time with less than this share of the best one's peak has no signal, and its delay would be noise."""
+_US: Final = 1e6
+
+
+def spectrogram_panel(fixes: Sequence[tuple[Found, str]]) -> str:
+    """The spectrogram of a capture, with the parts of each of its fixes boxed in that fix's colour."""
+    found = fixes[0][0]
+    capture, parts = found.capture, [(one, part, colour) for one, colour in fixes for part in one.fix.parts()]
+    if capture is None or not parts:
+        return ""
+    best = max(found.fix.arrivals, key=lambda one: one.coherence or 0.0, default=None)
+    channel = _channels(capture).get(best.id, 0) if best else 0
+    level_db, band_hz = spectrogram(capture, channel, _view_hz([part for _, part, _ in parts], capture.sample_rate))
+    noise_db, strongest_db = np.percentile(level_db, (20, 99.9))
+    black_db = max(noise_db, strongest_db - _RANGE_DB[1])
+    white_db = max(strongest_db, black_db + _RANGE_DB[0])
+    grey = np.interp(level_db, (black_db, white_db), (0, 255)).astype(np.uint8) // _GREY_STEP * _GREY_STEP
+
+    def khz(band: Range) -> Range:
+        return band[0] / 1e3, band[1] / 1e3
+
+    chart = Chart((found.start_s, found.start_s + capture.duration_s), khz(band_hz))
+    chart.image(grey.astype(np.uint8))
+    for one, part, colour in parts:
+        start_s = one.start_s + part.start_s
+        chart.box((start_s, start_s + part.duration_s), khz(part.band_hz), f"part {colour}".strip(), one.name)
+    centre = format_frequency(capture.center_frequency) if capture.center_frequency else "the centre"
+    heard_by = f" at {text(capture.receivers[channel].id)}" if capture.receivers else ""
+    boxes = "The box is the band and span that were used." if len(parts) == 1 else "Each box is an emission."
+    colours = " Its colour is that of its transmitter on the map." if len(fixes) > 1 else ""
+    return (
+        f'<figure class="wide">{chart.svg("seconds", f"kHz from {centre}", "spectrogram")}<figcaption><b>Spectrogram'
+        f"{heard_by}</b>, {white_db - black_db:.0f} dB from black to white. {boxes}{colours}</figcaption></figure>"
+    )
+
+
+def correlation_panels(found: Found) -> str:
+    """For each pair of receivers, its correlation over the allowed delays, and its delay over time."""
+    capture, fix = found.capture, found.fix
+    pairs = pairs_of(fix, with_deaf=True)[:_MOST_PAIRS]
+    if capture is None or fix.signal is None or not pairs or not capture.receivers:
+        return ""
+    channels, peak_s = _channels(capture), 1 / (fix.signal.band_hz[1] - fix.signal.band_hz[0])
+    offsets_hz = {one.id: one.offset_hz or 0.0 for one in fix.arrivals}
+    searches = [
+        PairSearch(
+            channels[pair.first.id],
+            channels[pair.second.id],
+            max(_MARGIN * max(_allowed_s(pair), abs(_measured_s(pair) or 0.0)), _PEAK_WIDTHS * peak_s),
+        )
+        for pair in pairs
+    ]
+    weakest = min(one.coherence or 1.0 for one in fix.arrivals if one.heard)
+    measured = correlations(capture, fix.signal, [offsets_hz.get(name, 0.0) for name in channels], searches, weakest)
+    if not measured:
+        return ""
+    start_s = found.start_s + fix.signal.start_s
+    span_s = start_s, start_s + fix.signal.duration_s
+    figures = "".join(
+        f'<figure class="{pair.colour}"><figcaption><b class="swatch">{text(pair.name)}</b> {_verdict(pair)}'
+        f"</figcaption>{_over_delay(pair, one)}{_over_time(pair, one, found.start_s, span_s, peak_s)}</figure>"
+        for pair, one in zip(pairs, measured, strict=True)
+    )
+    return (
+        '<p class="note"><b>Correlations.</b> A sound pair has one clear peak at the dashed line, which is the delay '
+        "that was used, and a delay that stays there over time. The distance between the two receivers allows only "
+        f'the shaded delays.</p><div class="pairs">{figures}</div>'
+    )
+
+
+def _over_delay(pair: Pair, correlation: Correlation) -> str:
+    # Each drawn point is the highest of its stretch, so that no narrow peak is lost.
+    delays_us, strength = _US * correlation.delays_s, correlation.strength
+    stretches = np.array_split(np.arange(len(strength)), min(_POINTS, len(strength)))
+    drawn = [stretch[strength[stretch].argmax()] for stretch in stretches]
+    top = 1.1 * float(strength.max()) or 1.0
+    chart, allowed_us = Chart((delays_us[0], delays_us[-1]), (0, top)), _US * _allowed_s(pair)
+    chart.box((-allowed_us, allowed_us), (0, top), "allowed", "Delays that the distance allows")
+    chart.line(delays_us[drawn], strength[drawn], "correlation")
+    if (measured_s := _measured_s(pair)) is not None:
+        chart.line([_US * measured_s] * 2, (0, top), "measured")
+    return chart.svg("delay, µs", "correlation")
+
+
+def _over_time(pair: Pair, correlation: Correlation, start_s: float, span_s: Range, peak_s: float) -> str:
+    heard = correlation.peak_strengths >= _HEARD_SHARE
+    measured_s = _measured_s(pair)
+    delays_us = _US * correlation.peak_delays_s[heard]
+    shown_us = [*delays_us, *([] if measured_s is None else [_US * measured_s])] or [0.0]
+    margin_us = max(np.ptp(shown_us) / 4, _US * peak_s / 50)
+    chart = Chart(span_s, (min(shown_us) - margin_us, max(shown_us) + margin_us))
+    if measured_s is not None:
+        chart.line(span_s, [_US * measured_s] * 2, "measured")
+    chart.dots(start_s + correlation.times_s[heard], delays_us, "delay")
+    return chart.svg("seconds", "delay over time, µs", "low")
+
+
+def _verdict(pair: Pair) -> str:
+    measured_s = _measured_s(pair)
+    return f"not heard by {text(pair.first.id)}" if measured_s is None else f"{_US * measured_s:+,.3f} µs"
+
+
+def _measured_s(pair: Pair) -> float | None:
+    first_ns, second_ns = pair.first.delay_ns, pair.second.delay_ns
+    return None if first_ns is None or second_ns is None else 1e-9 * (first_ns - second_ns)
+
+
+def _allowed_s(pair: Pair) -> float:
+    first, second = ((one.geolocation.latitude, one.geolocation.longitude, 0.0) for one in (pair.first, pair.second))
+    return float(travel_time_s(first, second))
+
+
+def _channels(capture: Capture) -> dict[str, int]:
+    return {receiver.id: channel for channel, receiver in enumerate(capture.receivers)}
+
+
+def _view_hz(parts: Sequence[Signal], rate: float) -> Range:
+    low, high = min(part.band_hz[0] for part in parts), max(part.band_hz[1] for part in parts)
+    width = min(rate, _VIEW_OVER_BAND * (high - low))
+    start = min(max((low + high - width) / 2, -rate / 2), rate / 2 - width)
+    return start, start + width

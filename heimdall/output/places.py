@@ -1,0 +1,119 @@
+"""Where a position is, for a reader: the nearest town, and land or sea. The data are those of the live map."""
+
+import math
+from functools import cache, lru_cache
+from importlib.resources import files
+from typing import Any, Final, Literal, NamedTuple
+
+import numpy as np
+import orjson
+from numpy.typing import NDArray
+
+from heimdall.geo.maidenhead import locator
+from heimdall.geo.paths import MEAN_RADIUS_M
+from heimdall.wire.result import Fix
+
+Array = NDArray[np.float64]
+Position = tuple[float, float]
+"""Latitude and longitude, degrees."""
+
+_TOWN_ERROR_M: Final = 1500.0
+"""Towns are stored to 0.01°, so a shorter distance has no direction worth naming."""
+_COAST_ERROR_M: Final = 6000.0
+"""Twice the tolerance to which the coasts were simplified."""
+_COMPASS: Final = ("N", "NE", "E", "SE", "S", "SW", "W", "NW")
+
+
+class Towns(NamedTuple):
+    """Towns, the largest first: names, country codes, positions (T, 2) and unit vectors (T, 3)."""
+
+    names: list[str]
+    countries: list[str]
+    positions: Array
+    units: Array
+
+
+class Lines(NamedTuple):
+    """Many lines in one array: positions (P, 2), and the index at which each line starts."""
+
+    positions: Array
+    starts: NDArray[np.intp]
+
+
+def whereabouts(fix: Fix) -> str:
+    """A fix's nearest town and Maidenhead locator; empty if its receivers have a frame of their own."""
+    at = fix.position.latitude, fix.position.longitude
+    return "" if fix.local_position else f"{nearest_town(at)} ({locator(*at)})"
+
+
+def nearest_town(at: Position) -> str:
+    """Distance and direction from the nearest town, such as `9 km NW of Aschaffenburg, DE`."""
+    known = towns()
+    latitude, longitude = map(math.radians, at)
+    unit = (math.cos(latitude) * math.cos(longitude), math.cos(latitude) * math.sin(longitude), math.sin(latitude))
+    cosines = known.units @ unit
+    index = int(cosines.argmax())
+    town = f"{known.names[index]}, {known.countries[index]}"
+    distance_m = MEAN_RADIUS_M * math.acos(min(1.0, cosines[index]))
+    if distance_m < _TOWN_ERROR_M:
+        return f"in {town}"
+    from_latitude, from_longitude = map(math.radians, known.positions[index].tolist())
+    east = math.cos(latitude) * math.sin(longitude - from_longitude)
+    north = math.cos(from_latitude) * math.sin(latitude)
+    north -= math.sin(from_latitude) * math.cos(latitude) * math.cos(longitude - from_longitude)
+    direction = _COMPASS[round(math.atan2(east, north) / math.tau * len(_COMPASS)) % len(_COMPASS)]
+    return f"{distance_m / 1000:,.0f} km {direction} of {town}"
+
+
+@lru_cache(maxsize=256)
+def surface(at: Position) -> Literal["land", "sea", "coast"]:
+    """What is at a position; `coast` where the data are too coarse to tell."""
+    positions, starts = world()["land"]
+    # In a plane around the position: east is the real part and north the imaginary one, in degrees of latitude.
+    points = (positions[:, 1] - at[1]) * math.cos(math.radians(at[0])) + 1j * (positions[:, 0] - at[0])
+    is_edge = np.diff(points) != 0
+    is_edge[starts[1:] - 1] = False
+    first, step = points[:-1][is_edge], np.diff(points)[is_edge]
+    nearest = first + np.clip(-(first / step).real, 0, 1) * step
+    if MEAN_RADIUS_M * math.radians(np.abs(nearest).min()) < _COAST_ERROR_M:
+        return "coast"
+    # A ray towards the east crosses an odd number of edges if it begins on land.
+    crosses = (first.imag > 0) != ((first + step).imag > 0)
+    first, step = first[crosses], step[crosses]
+    return "land" if np.count_nonzero(first.real > first.imag * step.real / step.imag) % 2 else "sea"
+
+
+def swap_hint(fix: Fix) -> str | None:
+    """A hint if half of the receivers stand in the sea, and none would with latitude and longitude swapped."""
+    places = [(one.geolocation.latitude, one.geolocation.longitude) for one in fix.receivers_used if one.geolocation]
+    if fix.local_position or not places or any(abs(longitude) > 90 for _, longitude in places):  # noqa: PLR2004
+        return None
+    wet = sum(surface(at) == "sea" for at in places)
+    if 2 * wet < len(places) or any(surface(at[::-1]) == "sea" for at in places):
+        return None
+    return f"{wet} of {len(places)} receivers are at sea: are their latitudes and longitudes swapped?"
+
+
+@cache
+def towns() -> Towns:
+    """The towns of 30,000 people or more."""
+    names, countries, latitudes, longitudes, _ = zip(*_static("places.json")["places"], strict=True)
+    north, east = np.radians(latitudes), np.radians(longitudes)
+    units = np.array([np.cos(north) * np.cos(east), np.cos(north) * np.sin(east), np.sin(north)]).T
+    return Towns(list(names), list(countries), np.array([latitudes, longitudes]).T, units)
+
+
+@cache
+def world() -> dict[str, Lines]:
+    """The closed outlines of the `land`, and the lines of each `border`."""
+    layers = {}
+    for feature in _static("world.geojson")["features"]:
+        kind, parts = feature["properties"]["kind"], feature["geometry"]["coordinates"]
+        lines = [ring for polygon in parts for ring in polygon] if kind == "land" else parts
+        positions = np.array([point for line in lines for point in line])[:, ::-1]
+        layers[kind] = Lines(positions, np.cumsum([0, *map(len, lines[:-1])]))
+    return layers
+
+
+def _static(name: str) -> Any:
+    return orjson.loads(files("heimdall").joinpath("map", "static", name).read_bytes())

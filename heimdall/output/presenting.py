@@ -1,0 +1,82 @@
+"""How a result presents itself in Python. Its methods import this module when they are called."""
+
+import os
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Any, Final
+
+from heimdall.capture import Capture
+from heimdall.output import rows
+from heimdall.output.entries import Entry, Failed, Found, Mark, entries_of
+from heimdall.output.event_data import largest_ellipse
+from heimdall.output.page.document import Page
+from heimdall.output.places import Position, whereabouts
+from heimdall.output.wording import doubts, format_length, format_level, format_position, format_shape
+from heimdall.wire.events import SampleResult
+from heimdall.wire.result import BatchResult, JobResult
+from heimdall.wire.text import printable
+
+__all__ = ["doubts", "flat_rows", "geo_interface", "html", "summary", "write_map"]
+
+Result = JobResult | SampleResult
+
+_SAMPLES_SHOWN: Final = 5
+
+
+def summary(result: Result) -> str:
+    """A few lines: the answer and its doubts."""
+    kind = type(result).__name__
+    if isinstance(result, BatchResult):
+        entries = entries_of("", result)
+        located = sum(isinstance(one, Found) for one in entries)
+        lines = [f"{kind}: {located} of {len(entries)} located", *map(_sample, entries[:_SAMPLES_SHOWN])]
+        lines += ["…"] * (len(entries) > _SAMPLES_SHOWN)
+    else:
+        ellipse = largest_ellipse(result)
+        lines = [
+            ", ".join(filter(None, [f"{kind}: {format_position(result)}", whereabouts(result)])),
+            result.caption(),
+            f"{format_level(ellipse)} ellipse {format_shape(ellipse)}; {len(result.receivers_used)} receivers",
+            *(f"! {doubt}" for doubt in doubts(result)),
+        ]
+    return "<" + "\n  ".join(printable(line) for line in lines if line) + ">"
+
+
+def flat_rows(result: Result, name: str | None) -> list[rows.Row]:
+    """The row of each sample."""
+    return [rows.row(one) for one in entries_of(name or result.job_id, result, result.session_id)]
+
+
+def geo_interface(result: Result) -> dict[str, Any]:
+    """A feature, or for a batch job a collection of them."""
+    features = [rows.feature(one) for one in entries_of(result.job_id, result, result.session_id)]
+    return {"type": "FeatureCollection", "features": features} if isinstance(result, BatchResult) else features[0]
+
+
+def html(result: Result) -> str:
+    """The page as an element of another one, such as a notebook."""
+    return _page(result, {}, None).fragment()
+
+
+def write_map(
+    result: Result, path: str | os.PathLike[str], marks: Mapping[str, Position], capture: Capture | None
+) -> None:
+    """Write the page."""
+    _page(result, marks, capture).write(Path(path))
+
+
+def _page(result: Result, marks: Mapping[str, Position], capture: Capture | None) -> Page:
+    page = Page([Mark(*mark) for mark in marks.items()])
+    if isinstance(result, BatchResult):
+        page.add(entries_of("Sample", result))
+    else:
+        page.add([Found("Fix", result, capture=capture)])
+    return page
+
+
+def _sample(entry: Entry) -> str:
+    if isinstance(entry, Failed):
+        return f"{entry.name} {entry.problem.title}"
+    warned = "".join(f" ! {doubt}" for doubt in doubts(entry.fix))
+    within = format_length(largest_ellipse(entry.fix).semi_major_m)
+    return f"{entry.name} {format_position(entry.fix)} ±{within}{warned}"

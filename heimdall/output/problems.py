@@ -1,0 +1,46 @@
+"""Errors in words. Every command imports this at its start, so it must not need numpy."""
+
+from rich.console import Group, RenderableType
+from rich.text import Text
+
+from heimdall.errors import HeimdallError, LocalizationError
+from heimdall.wire.problems import Problem, ProblemError
+from heimdall.wire.text import printable
+
+
+def format_cause(problem: Problem) -> str:
+    """A problem's code, and its reason if it has one."""
+    return f"{problem.code}, {problem.reason}" if problem.reason else problem.code
+
+
+def format_problem(problem: Problem) -> str:
+    """A problem's title, cause and detail."""
+    return f"{problem.title} ({format_cause(problem)}): {problem.detail}"
+
+
+def describe_error(name: str, error: HeimdallError) -> RenderableType:
+    """Format an error with its remedy."""
+    name = name or "heimdall"
+    if not isinstance(error, LocalizationError):
+        return Text(printable(f"{name}: {error}"), style="red")
+    return Group(*_problem_lines(name, error.problem), Text(f"  what to do: {error.remedy}"))
+
+
+def _problem_lines(name: str, problem: Problem) -> list[RenderableType]:
+    lines: list[RenderableType] = [
+        Text.assemble((printable(f"{name}: {problem.title}"), "bold red"), f" ({printable(format_cause(problem))})"),
+        Text(f"  {printable(problem.detail)}"),
+    ]
+    lines += [
+        Text(f"  - {printable(line)}") for error in problem.errors or () if (line := _particular(error, problem.detail))
+    ]
+    if problem.job_id is not None:
+        lines.append(Text(f"  job {printable(problem.job_id)}", style="dim"))
+    return lines
+
+
+def _particular(error: ProblemError, detail: str) -> str:
+    """The part of an entry of `errors` that is not in the problem's detail; may be empty."""
+    expected = None if error.expected is None else f"expected: {error.expected}"
+    other = None if error.detail == detail else error.detail
+    return ": ".join(part for part in (error.pointer, other, expected) if part)

@@ -1,0 +1,206 @@
+"""The words and units in which every output describes a fix."""
+
+import math
+from typing import Final
+
+from heimdall.geo.ellipse import ErrorEllipse, is_positive_definite, principal_axes
+from heimdall.locating.confidence import default_confidence
+from heimdall.wire.result import (
+    Coordinates,
+    Ellipse,
+    Fix,
+    Flag,
+    JobFields,
+    LocalPosition,
+    ModelReference,
+    Quality,
+    SignalPath,
+)
+
+FLAGS: Final[dict[str, str]] = {
+    "few_receivers": "few receivers took part",
+    "outside_area": "outside the model's area",
+    "clipped": "over 1 % of the samples at full scale: reduce the gain",
+    "inconsistent": "the receivers disagree",
+    "poor_geometry": "poor geometry of the receivers",
+    "unfamiliar": "unlike the training data",
+}
+CHECKED: Final[frozenset[Flag]] = frozenset({"inconsistent", "poor_geometry", "unfamiliar"})
+"""Flags whose reasons are in `quality.notes`."""
+_BAND_SOURCES: Final = {"found": "found in the recording", "stated": "as stated", "contract": "as the model states"}
+_PROPAGATIONS: Final = {"ground": "ground wave", "sky": "sky wave", "line_of_sight": "line of sight"}
+_KILOMETRE_M: Final = 1000.0
+_MS_PER_S: Final = 1000.0
+_DIGEST_SHOWN: Final = len("blake3:") + 12
+
+
+def doubting_flags(fix: Fix) -> list[str]:
+    """A fix's flags without `stale`, which says that the capture is old, and nothing about the position."""
+    return [flag for flag in fix.flags if flag != "stale"]
+
+
+def doubts(fix: Fix) -> list[str]:
+    """A fix's flags and warnings in words, and what could not be checked. An unknown flag is shown by its name."""
+    notes = fix.quality.notes if fix.quality else []
+    plain = [FLAGS.get(flag, flag) for flag in doubting_flags(fix) if flag not in CHECKED or not notes]
+    return list(dict.fromkeys([*plain, *notes, *(warning.detail for warning in fix.warnings)]))
+
+
+def is_doubtful(fix: Fix) -> bool:
+    """Whether a check doubts the position."""
+    return not CHECKED.isdisjoint(fix.flags)
+
+
+def details(fix: Fix, start_s: float = 0.0) -> list[tuple[str, str]]:
+    """Labels and texts for what a fix says beyond its position, ellipses and doubts.
+
+    Args:
+        fix: to describe.
+        start_s: seconds of the recording that come before the part that was located.
+    """
+    rows = []
+    if second := fix.second_position:
+        largest = max(second.ellipses, key=lambda ellipse: ellipse.confidence)
+        rows.append(("also fits", f"{format_decimal(second.position)}, {format_ellipse(largest)}"))
+    if signal := fix.signal:
+        low, high = signal.band_hz
+        source = _BAND_SOURCES.get(signal.source, signal.source)
+        rows.append(("band", f"{low:+,.0f} to {high:+,.0f} Hz from the centre, {source}"))
+        rows.append(("span", f"{signal.duration_s:.4g} s from {round(start_s + signal.start_s, 4):.10g} s"))
+    if fix.path:
+        rows.append(("path", _path(fix.path)))
+    if fix.confidence is not None and not _is_default_confidence(fix, fix.confidence):
+        doubt = ", but a check doubts this fix: do not rely on it" if is_doubtful(fix) else ""
+        rows.append(("confidence", f"{fix.confidence:.0%} as the model states{doubt}"))
+    if fix.receivers_used:
+        rows.append(("receivers", ", ".join(receiver.id for receiver in fix.receivers_used)))
+    if fix.receivers_ignored:
+        rows.append(("ignored", ", ".join(f"{one.id} ({one.reason})" for one in fix.receivers_ignored)))
+    return rows
+
+
+def format_position(fix: Fix) -> str:
+    """A fix's coordinates, in the frame in which the receivers were given."""
+    return format_local(fix.local_position) if fix.local_position else format_decimal(fix.position)
+
+
+def format_decimal(position: Coordinates) -> str:
+    """Decimal degrees with their hemispheres, to 0.1 m."""
+    north = "N" if position.latitude >= 0 else "S"
+    east = "E" if position.longitude >= 0 else "W"
+    return f"{abs(position.latitude):.6f}° {north} {abs(position.longitude):.6f}° {east}"
+
+
+def format_dms(position: Coordinates) -> str:
+    """Degrees, minutes and seconds, to 3 m."""
+    return f"{_dms(position.latitude, 'N', 'S')} {_dms(position.longitude, 'E', 'W')}"
+
+
+def format_local(position: LocalPosition) -> str:
+    """Coordinates in the receivers' own frame, to a millimetre."""
+    height = "" if position.z_m is None else f", z {position.z_m:z.3f} m"
+    return f"x {position.x_m:z.3f} m, y {position.y_m:z.3f} m{height}"
+
+
+def format_ellipse(ellipse: Ellipse | ErrorEllipse) -> str:
+    """Confidence, semi-axes and azimuth, short enough for a column."""
+    axes = f"{format_length(ellipse.semi_major_m)} x {format_length(ellipse.semi_minor_m)}"
+    return f"{ellipse.confidence * 100:g}% {axes} @{ellipse.azimuth_deg:.0f}°"
+
+
+def format_level(ellipse: Ellipse | ErrorEllipse) -> str:
+    """An ellipse's confidence in per cent."""
+    return f"{ellipse.confidence * 100:g} %"
+
+
+def format_shape(ellipse: Ellipse | ErrorEllipse) -> str:
+    """An ellipse's semi-axes, direction and area."""
+    axes = f"±{format_length(ellipse.semi_major_m)} by ±{format_length(ellipse.semi_minor_m)}"
+    return f"{axes}, long axis at {ellipse.azimuth_deg:.0f}°, {format_area(ellipse.area_m2)}"
+
+
+def format_quality(quality: Quality) -> str:
+    """The figures that the checks compare with their limits."""
+    figures = {
+        "dilution": quality.dop,
+        "gap": quality.gap_deg,
+        "consistency": quality.consistency,
+        "unfamiliarity": quality.unfamiliarity,
+    }
+    parts = [
+        f"{name} {value:.3g}{'°' if name == 'gap' else ''}" for name, value in figures.items() if value is not None
+    ]
+    return ", ".join([*parts, f"{quality.receivers_heard} receivers hear it"])
+
+
+def format_capture(job: JobFields) -> str | None:
+    """The time of a job's capture with its age; None if it has none."""
+    if job.capture_time is None or job.age_ms is None:
+        return job.capture_time
+    return f"{job.capture_time}, {format_age(job.age_ms)} before it was located"
+
+
+def format_model(model: ModelReference, *, with_digest: bool = False) -> str:
+    """A model's name, version and alias. A local model is in no registry, so it has no version to show."""
+    version = "" if model.version == model.alias == "local" else f" version {model.version}"
+    digest = f", {model.digest[:_DIGEST_SHOWN]}" if with_digest else ""
+    return f"{model.name}{version} ({model.alias}{digest})"
+
+
+def format_length(metres: float) -> str:
+    """A length in centimetres, metres or kilometres, to two or three digits."""
+    size = abs(metres)
+    if round(size, 2) < 1:
+        return f"{_digits(100 * metres, 2)} cm"
+    return f"{_digits(metres, 2)} m" if round(size) < _KILOMETRE_M else f"{_digits(metres / _KILOMETRE_M, 3)} km"
+
+
+def format_area(area_m2: float) -> str:
+    """An area in square metres, or in square kilometres from a tenth of one."""
+    area_km2 = area_m2 / _KILOMETRE_M**2
+    return f"{_digits(area_km2, 2)} km²" if 10 * area_km2 >= 1 else f"{_digits(area_m2, 2)} m²"
+
+
+def format_frequency(hertz: float) -> str:
+    """A radio frequency, to a hertz."""
+    size, unit = (1e6, "MHz") if abs(hertz) >= 1e6 else (1e3, "kHz")  # noqa: PLR2004
+    return f"{round(hertz) / size:.12g} {unit}"
+
+
+def format_age(age_ms: float) -> str:
+    """A duration in a suitable unit."""
+    seconds = abs(age_ms) / _MS_PER_S
+    sign = "-" if age_ms < 0 else ""
+    for unit, length in (("years", 31_557_600), ("days", 86400), ("h", 3600), ("min", 60)):
+        if seconds >= 2 * length:
+            return f"{sign}{seconds / length:.1f} {unit}"
+    return f"{sign}{seconds:.1f} s" if seconds >= 1 else f"{age_ms:.0f} ms"
+
+
+def _digits(value: float, least: int) -> str:
+    """A number without an exponent, with as many decimals as give it `least` significant digits."""
+    exponent = int(f"{value:.{least - 1}e}".partition("e")[2]) if value else least
+    return f"{value:,.{max(0, least - 1 - exponent)}f}"
+
+
+def _dms(degrees: float, positive: str, negative: str) -> str:
+    # Tenths of a second as an integer, so that 59.96 becomes the next minute and never 60.0.
+    tenths = round(abs(degrees) * 36000)
+    minutes, tenths = divmod(tenths, 600)
+    return f"{minutes // 60}°{minutes % 60:02d}\u2032{tenths / 10:04.1f}\u2033 {positive if degrees >= 0 else negative}"
+
+
+def _is_default_confidence(fix: Fix, confidence: float) -> bool:
+    """Whether it only restates the ellipse as the chance of lying within 1 km, which makes long waves look hopeless."""
+    return is_positive_definite(fix.covariance_m2) and math.isclose(
+        confidence, default_confidence(*principal_axes(fix.covariance_m2)[:2]), abs_tol=1e-4
+    )
+
+
+def _path(path: SignalPath) -> str:
+    words = _PROPAGATIONS.get(path.propagation, path.propagation)
+    if path.height_m is None:
+        return words
+    sigma = "" if path.height_sigma_m is None else f" ± {format_length(path.height_sigma_m)}"
+    what = "reflected" if path.propagation == "sky" else "transmitter"
+    return f"{words}, {what} at a height of {format_length(path.height_m)}{sigma}"

@@ -25,6 +25,11 @@ class WindowOptions:
 
     window_ms: p.WindowMs = None
 
+    def check(self, *, applies: bool) -> None:
+        """Raise CaptureError if it is given where it would be ignored."""
+        if self.window_ms is not None and not applies:
+            raise CaptureError("--window-ms cuts recordings, and does not go with --arrivals, --all or --watch")
+
     def jobs(self, recordings: Sequence[Job]) -> tuple[Iterator[list[Job]], int]:
         """Batches of a job for each window, and the number of jobs. Without the option, only a lone recording is cut.
 

@@ -3,7 +3,7 @@
 from typing import Final
 
 from tests.fuzz.target import Target
-from tests.fuzz.targets import amqp, commands, contracts, files, iq, letters, recordings
+from tests.fuzz.targets import amqp, commands, contracts, files, iq, letters, recordings, stamps
 
 TARGETS: Final[dict[str, Target]] = {
     target.name: target
@@ -16,5 +16,6 @@ TARGETS: Final[dict[str, Target]] = {
         commands.TARGET,
         contracts.TARGET,
         files.TARGET,
+        stamps.TARGET,
     )
 }

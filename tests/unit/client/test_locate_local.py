@@ -46,14 +46,14 @@ def error_m(result, *truth):
 def test_a_faulty_transmission_keeps_its_line_and_harms_no_other():
     """There is one result or error for each, in the table's order."""
     table = Path("arrivals.csv")
-    table.write_text(table.read_text().replace("squitter-2,Cuneo", "squitter-2,Nowhere") + "lone,Torino,5,\n")
+    table.write_text(table.read_text().replace("squitter-2,Cuneo,", "squitter-2,Cuneo,at ") + "lone,Torino,5,\n")
     ran = heimdall(TABLE)
     first, second, third, lone = map(json.loads, ran.stdout.splitlines())
     assert ran.exit_code == 1
     assert [one["transmission"] for one in (first, second, third, lone)] == [*(f"squitter-{n}" for n in "123"), "lone"]
     assert max(error_m(first, 45.0, 8.2), error_m(third, 44.8, 8.0)) < 60
     assert (second["code"], lone["code"]) == ("malformed_metadata", "receiver_mismatch")
-    assert "line 10: the receiver 'Nowhere'" in second["detail"]
+    assert "line 10: arrival_ns: 'at " in second["detail"]
 
 
 def test_a_height_is_estimated_from_a_prior():

@@ -82,3 +82,55 @@ def test_a_faulty_row_fails_its_transmission_only(read, row, message):
     assert isinstance(faulty.job, CaptureError)
     assert message in str(faulty.job)
     assert fine.job.receivers[0].arrival_ns == 1
+
+
+@pytest.mark.parametrize(
+    ("row", "name", "reason"),
+    [
+        (f"t,a,{STAMPS[0]}", "a", "more than one arrival"),
+        (f"t,a,{STAMPS[0] + 300}", "a", "more than one arrival"),
+        ("t,a,0", "a", "more than one arrival"),
+        ("t,x,1", "x", "line 2: the receiver 'x' is not in the receivers' table"),
+        ("t,d,", "d", "line 2: no arrival_ns"),
+        ("t,d", "d", "line 2: no arrival_ns"),
+        ("t,d,NaN", "d", "line 2: no arrival_ns"),
+        ("t,,1", "", "line 2: no receiver"),
+    ],
+)
+def test_a_useless_row_is_left_out_and_named(read, row, name, reason):
+    """Three others heard the transmission. Of a receiver's stamps, the earliest plausible one counts."""
+    (only,) = read(TABLE.replace("\n", f"\n{row}\n", 1), [*STATIONS, receiver("d", latitude=45, longitude=7)])
+    assert [one.arrival_ns for one in only.job.receivers] == STAMPS
+    assert [(one.id, reason in one.reason) for one in only.ignored] == [(name, True)]
+
+
+def test_two_transmissions_of_one_name_are_not_mixed(read):
+    """A frame counter may have started again."""
+    (only,) = read(TABLE + TABLE.replace(",17000", ",17001"))
+    assert "give each transmission its own name" in str(only.job)
+
+
+def test_a_row_without_a_transmission_is_reported(read, caplog):
+    """It cannot be told to which it belongs."""
+    (only,) = read(f"{TABLE},a,5\n")
+    assert len(only.job.receivers) == 3
+    assert "line 5: no transmission" in caplog.text
+
+
+def test_quoted_cells_may_span_lines_but_must_end(read):
+    """Messages count the file's lines."""
+    text = f'{HEADER},remark\nt,a,1,"two\nlines"\nu,x,1,\nt,b,2,\n'
+    first, second = read(text)
+    assert [one.id for one in first.job.receivers] == ["a", "b"]
+    assert "line 4: the receiver 'x'" in str(second.job)
+    with pytest.raises(CaptureError, match="line 6: a quote is not closed"):
+        read(f'{text}t,c,3,"open\nv,a,1,\n')
+
+
+def test_altitude_source_and_a_row_of_units(read):
+    """The source may stand in any row; a height in feet is never taken for metres."""
+    text = f"{HEADER},altitude,source\n,,[ns],[m],\nt,a,1,11000,\nt,b,2,11000,DLH4\n"
+    (only,) = read(text)
+    assert (only.job.transmitter.height_m, only.source, only.ignored) == (11_000, "DLH4", ())
+    with pytest.raises(CaptureError, match="line 2: altitude_m is stated in ft, but must be in m"):
+        read(text.replace("[m]", "ft"))

@@ -1,0 +1,77 @@
+"""Time stamps of a small LoRaWAN network, as rows of a table and as the events of network servers."""
+
+import json
+
+import numpy as np
+from geographiclib.geodesic import Geodesic
+
+from heimdall import receiver
+
+PLACES = {"g1": (52.15, 5.0), "g2": (52.04, 5.26), "g3": (51.87, 5.16), "g4": (51.88, 4.83), "g5": (52.06, 4.77)}
+GATEWAYS = [receiver(name, latitude=latitude, longitude=longitude) for name, (latitude, longitude) in PLACES.items()]
+RECEIVERS = "name,latitude,longitude\n" + "".join(f"{name},{a},{b}\n" for name, (a, b) in PLACES.items())
+HEADER = "transmission,receiver,arrival_ns"
+DEVICE = (52.02, 5.04)
+NOON_NS = 1_767_268_800 * 10**9
+NOON = "2026-01-01T12:00:00Z"
+_M_PER_NS = 0.2997
+
+
+def stamps(start_ns=NOON_NS, place=DEVICE):
+    """Gateway → its exact stamp."""
+    return {
+        name: start_ns + round(Geodesic.WGS84.Inverse(*place, *at)["s12"] / _M_PER_NS) for name, at in PLACES.items()
+    }
+
+
+def uplinks(count, sigma_ns, heard_by=(5,), seed=0):
+    """Noisy stamps of devices among the gateways, ten seconds apart. Their number of gateways cycles."""
+    rng = np.random.default_rng(seed)
+    for index in range(count):
+        exact = stamps(NOON_NS + index * 10**10, rng.normal((52, 5), 0.04))
+        names = rng.permutation(list(exact))[: heard_by[index % len(heard_by)]].tolist()
+        yield {name: exact[name] + round(rng.normal(0, sigma_ns)) for name in names}
+
+
+def table(transmissions, written=str, header=HEADER):
+    """A table of these stamps; the transmissions are named t0, t1 and so on."""
+    rows = (
+        f"t{index},{name},{written(stamp)}\n" for index, one in enumerate(transmissions) for name, stamp in one.items()
+    )
+    return f"{header}\n{''.join(rows)}"
+
+
+def chirpstack(heard):
+    """An uplink event of ChirpStack 4."""
+    receptions = [
+        {
+            "gatewayId": name,
+            "rssi": -100,
+            "fineTimeSinceGpsEpoch": f"{stamp // 10**9}.{stamp % 10**9:09d}s",
+            "location": _location(name),
+        }
+        for name, stamp in heard.items()
+    ]
+    return {"time": NOON, "deviceInfo": {"devEui": "0101010101010101"}, "fCnt": 7, "rxInfo": receptions}
+
+
+def things_stack(heard):
+    """An uplink message of The Things Stack."""
+    receptions = [
+        {"gateway_ids": {"gateway_id": name}, "fine_timestamp": str(stamp % 10**9), "location": _location(name)}
+        for name, stamp in heard.items()
+    ]
+    return {
+        "end_device_ids": {"device_id": "tracker", "dev_eui": "0101010101010101"},
+        "received_at": NOON,
+        "uplink_message": {"f_cnt": 7, "rx_metadata": receptions},
+    }
+
+
+def lines(*events):
+    """One line of JSON for each event."""
+    return "".join(f"{json.dumps(one)}\n" for one in events)
+
+
+def _location(name):
+    return dict(zip(("latitude", "longitude"), PLACES[name], strict=True))

@@ -1,0 +1,147 @@
+"""Arrivals from a pipe: rows of a table, and the uplinks of LoRaWAN servers."""
+
+import gzip
+import json
+from itertools import count, islice
+
+import pytest
+
+from heimdall import CaptureError, receiver
+from heimdall.stamps.lines import LONGEST_LINE, Piece
+from heimdall.stamps.rows import Given
+from heimdall.stamps.stream import ArrivalsStream
+from heimdall.stamps.table import read_arrivals
+from tests.support.stamps import GATEWAYS, HEADER, NOON_NS, chirpstack, lines, stamps, table, things_stack, uplinks
+
+GIVEN = Given(receivers=GATEWAYS, time_sigma_ns=100)
+UNLISTED = Given(receivers=(), time_sigma_ns=2700)
+SILENCE = Piece(b"", 1.5)
+servers = pytest.mark.parametrize("server", [chirpstack, things_stack])
+
+
+def read(text, given=UNLISTED, size=1000):
+    """The transmissions in a text that comes in pieces, and the notes."""
+    data = text.encode()
+    stream = ArrivalsStream((Piece(data[start : start + size]) for start in range(0, len(data), size)), given)
+    return [one for batch in stream.batches() for one in batch], stream.notes()
+
+
+def heard(transmission):
+    """Gateway → stamp."""
+    return {one.id: one.arrival_ns for one in transmission.job.receivers}
+
+
+@pytest.mark.parametrize("size", [1, 7, 10_000])
+def test_rows_give_what_the_file_gives(tmp_path, size):
+    """Wherever the pieces end, and with rows in any order."""
+    header, *rows = table(uplinks(8, 100), lambda ns: round(ns, -3)).splitlines()
+    text = "\r\n".join(["\ufeffMünchen", header, *sorted(rows, key=lambda row: row.split(",")[1])])
+    (tmp_path / "table.csv").write_bytes(text.encode())
+    assert read(text, GIVEN, size)[0] == read_arrivals(tmp_path / "table.csv", GATEWAYS, time_sigma_ns=100)
+
+
+def test_a_transmission_is_answered_once_its_rows_have_stopped():
+    """Not before, and not while a line is unfinished; the pipe stays open."""
+    text = table([stamps()]).encode()
+    cut = text.index(b"t0,g4")
+    pieces = iter(
+        [Piece(text[:cut]), Piece(b"", 0.5), Piece(text[cut:-9]), SILENCE, Piece(text[-9:]), SILENCE, "unread"]
+    )
+    (only,) = next(ArrivalsStream(pieces, GIVEN).batches())
+    assert (heard(only), next(pieces)) == (stamps(), "unread")
+
+
+def test_an_endless_table_without_a_pause_is_answered():
+    """So what is held stays bounded."""
+    rows = "".join(f"{{0}},{name},{stamp}\n" for name, stamp in stamps().items())
+
+    def pieces():
+        yield Piece(f"{HEADER}\n".encode())
+        for first in count(0, 300):
+            assert first < 20_000
+            yield Piece("".join(map(rows.format, range(first, first + 300))).encode())
+
+    found = list(islice((one for batch in ArrivalsStream(pieces(), GIVEN).batches() for one in batch), 600))
+    assert [(one.name, heard(one)) for one in found] == [(str(index), stamps()) for index in range(600)]
+
+
+def test_a_bad_line_ends_no_stream():
+    """It gets an error of its own."""
+    overlong = "x" * 3 * LONGEST_LINE
+    found, _ = read(f"{HEADER}\n{overlong}\nu,g1,1,5\nv,g1,1\n", GIVEN, 1 << 16)
+    assert "line 2 has more than 1,048,576 characters" in str(found[0].job)
+    assert "line 3: the row has 4 cells for 3 columns" in str(found[1].job)
+    assert heard(found[2]) == {"g1": 1}
+    found, _ = read(f'{{"rxInfo": [\n{overlong}\n{lines(chirpstack(stamps()))}', size=1 << 16)
+    assert [one.name for one in found] == ["line-1", "line-2", "0101010101010101-7"]
+    assert "line 1: not a JSON object on one line" in str(found[0].job)
+
+
+@pytest.mark.parametrize(
+    ("data", "message"),
+    [(b"\n", "no arrivals"), (b"a,b\n1,2\n", "header names the columns"), (gzip.compress(b"a"), "unpack it")],
+)
+def test_what_is_no_stream_of_arrivals_is_refused(data, message):
+    """With the cause."""
+    with pytest.raises(CaptureError, match=message):
+        next(ArrivalsStream([Piece(data)], GIVEN).batches())
+
+
+@servers
+@pytest.mark.parametrize("start_ns", [NOON_NS + 1000, NOON_NS - 55_000])
+def test_an_uplink_keeps_its_stamps(server, start_ns):
+    """Also when a second ends between them. The gateways' places come with it, and the device is the session."""
+    (only,), notes = read("application/1/device/2/event/up " + lines(server(stamps(start_ns))))
+    assert heard(only) == stamps(start_ns)
+    assert only.job.receivers[0].geolocation.coordinates == (5.0, 52.15, 0)
+    assert (only.source, only.job.session_id, notes) == ("0101010101010101", "0101010101010101", [])
+    assert only.job.capture_time.startswith("2026-01-01T12:00:00")
+
+
+def test_chirpstack_gateways_with_faults():
+    """Second 0 and short decimals count; a second antenna, and a gateway without a place, are named."""
+    event = chirpstack(stamps() | {"g1": NOON_NS + 50_000})
+    first, second, *_ = event["rxInfo"]
+    event["rxInfo"].append(first | {"fineTimeSinceGpsEpoch": "0.000051s"})
+    first["fineTimeSinceGpsEpoch"], second["location"] = "0.000050s", {}
+    (only,), _ = read(lines(event))
+    assert heard(only)["g1"] == NOON_NS + 50_000
+    assert {one.id: one.reason.split(";")[0][-11:] for one in only.ignored} == {
+        "g2": "no location",
+        "g1": "one arrival",
+    }
+
+
+def test_roaming_gateways_keep_their_names_and_the_table_places_them():
+    """All are called packetbroker. A stamp may be a number."""
+    event = things_stack(stamps())
+    for one in event["uplink_message"]["rx_metadata"]:
+        one["packet_broker"] = {"forwarder_gateway_id": one["gateway_ids"]["gateway_id"]}
+        one |= {"gateway_ids": {"gateway_id": "packetbroker"}, "fine_timestamp": int(one["fine_timestamp"])}
+    (only,), _ = read(lines(event), Given(receivers=[receiver("G1", latitude=1, longitude=2)]))
+    assert [one.id for one in only.job.receivers] == ["G1", "g2", "g3", "g4", "g5"]
+    assert only.job.receivers[0].geolocation.coordinates == (2, 1)
+
+
+def test_uplinks_without_three_stamps_are_counted_by_cause(caplog):
+    """Each cause is also said once, when it first occurs."""
+    plain = lines(things_stack(stamps()))
+    few = lines(chirpstack(dict(islice(stamps().items(), 2))))
+    text = plain.replace("fine_", "") * 2 + plain.replace("fine_", "encrypted_fine_") + few + plain + '{"margin": 7}\n'
+    found, notes = read(text)
+    assert len(found) == 1
+    assert [note.split(",")[0] for note in notes] == [
+        "2 of 5 uplinks were not located: too many of their gateways have no fine time stamp",
+        "1 of 5 uplinks were not located: too many of their gateways have an encrypted fine time stamp",
+        "1 of 5 uplinks were not located: fewer than three gateways heard them",
+        "lines without an uplink: 1",
+    ]
+    assert caplog.text.count("no fine time stamp") == 1
+
+
+def test_the_wires_own_job_gets_the_options():
+    """Its own sigma holds."""
+    arrivals = [one.model_dump(exclude_none=True) | {"arrival_ns": stamps()[one.id]} for one in GATEWAYS[:2]]
+    (only,), _ = read(json.dumps({"receivers": [arrivals[0] | {"time_sigma_ns": 5}, arrivals[1]], "session_id": "a"}))
+    assert ([one.time_sigma_ns for one in only.job.receivers], only.source) == ([5, 2700], "a")
+    assert heard(only)["g2"] == stamps()["g2"]

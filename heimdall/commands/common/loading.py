@@ -17,6 +17,7 @@ import typer
 import typer.core
 import typer.main
 
+from heimdall.commands.common.help_types import show_plain_types
 from heimdall.commands.common.messages import write_utf8
 from heimdall.commands.common.spellings import warn_of_old
 
@@ -55,6 +56,7 @@ class LazyCommands(typer.core.TyperGroup):
     def main(self, *args: Any, **options: Any) -> Any:
         """Run the command line."""
         write_utf8()
+        show_plain_types()
         with _lean_process():
             return super().main(*args, **options)
 

@@ -16,13 +16,15 @@ from heimdall.commands.common.exits import ExitCode, command_app, exit_code_of, 
 from heimdall.commands.common.file_options import FileOptions
 from heimdall.commands.common.messages import progress_bar, showing_log, stderr
 from heimdall.commands.common.option_groups import grouped
+from heimdall.commands.common.outputs import OutputOptions
 from heimdall.commands.locate.band import BandOptions, locate_transmitters
 from heimdall.commands.locate.jobs import Job, Outcome
 from heimdall.commands.locate.recordings import PartOptions, RecordingFiles
-from heimdall.commands.locate.report import OutputOptions, Report
+from heimdall.commands.locate.report import Report
 from heimdall.commands.locate.running import locate_batches
 from heimdall.commands.locate.transmissions import StampOptions, Transmissions
 from heimdall.commands.locate.watching import WatchedJobs, WatchOptions
+from heimdall.commands.locate.windows import WindowOptions
 from heimdall.errors import CaptureError, LocalizationError
 from heimdall.files.load import JOB_BYTES
 from heimdall.files.readers.raw_iq import STDIN
@@ -54,6 +56,7 @@ def locate(  # noqa: PLR0913 - a command's options
     job_id: p.JobId = None,
     described: FileOptions,
     part: PartOptions,
+    windows: WindowOptions,
     band: BandOptions,
     watching: WatchOptions,
     output: OutputOptions,
@@ -61,21 +64,27 @@ def locate(  # noqa: PLR0913 - a command's options
     """Locate the transmitter. Files that several receivers recorded at the same time give one fix."""
     messages = stderr()
     options: JobOptions = {"session_id": session, "confidence": confidence or None, "timeout": timeout}
-    with reporting_errors(messages), showing_log(messages):
+    with reporting_errors(messages), showing_log(messages, verbose=output.verbose):
         _check_inputs(files or [], stamps)
         band.check(has_recordings=bool(files))
         watching.check(has_recordings=bool(files), all_transmitters=band.all_transmitters, job_id=job_id)
-        output.check()
+        windows.check(applies=bool(files) and not (band.all_transmitters or watching.watch))
+        output.check(files or [])
         check_job_options(job_id, session, options["confidence"])
+        if backend.is_local:  # A worker's answer is also stored and published, for others who may want to draw it.
+            options["compact"] = not output.needs_geojson
         run = _Run(backend, options, output, messages)
         if files:
-            limit_bytes = None if backend.is_local or band.all_transmitters else JOB_BYTES
+            in_windows = (windows.window_ms is not None or output.tracks) and not watching.watch
+            limit_bytes = None if backend.is_local or band.all_transmitters or in_windows else JOB_BYTES
             reading, calibration = part.reading(described), Calibration.read(described.receivers)
             recordings = RecordingFiles(files, reading, calibration, limit_bytes, part.ci16, job_id)
             if band.all_transmitters:
                 run.transmitters(recordings, band)
             elif watching.watch:
                 run.folders(recordings, watching)
+            elif in_windows:
+                run.windows(recordings, windows)
             else:
                 run.recordings(recordings)
         else:
@@ -113,6 +122,9 @@ class _Run:
             and self._codes == {ErrorCode.RECEIVER_MISMATCH}
         ):
             self._messages.print(_NO_RECEIVERS, soft_wrap=True)
+
+    def windows(self, recordings: RecordingFiles, windows: WindowOptions) -> None:
+        self._locate(*windows.jobs(recordings.read()), None, of_table=False)
 
     def transmitters(self, recordings: RecordingFiles, band: BandOptions) -> None:
         outcomes, summaries = locate_transmitters(recordings.read(), band, self._backend, self._options, self._messages)
@@ -168,8 +180,11 @@ class _Run:
 
         try:
             yield add
-        finally:
-            report.finish()
+        except BaseException:
+            if self._codes:
+                report.finish()
+            raise
+        report.finish()
 
 
 def _check_sendable(jobs: Sequence[Job]) -> None:

@@ -5,9 +5,9 @@ z is the height above the ellipsoid. Within 10 km of the origin, lengths on the 
 """
 
 import math
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
-from typing import Final, Self
+from typing import Any, Final, Self
 
 from heimdall.geo.paths import ECCENTRICITY_SQUARED, SEMI_MAJOR_AXIS_M
 
@@ -36,3 +36,10 @@ class LocalFrame:
     def metres(self, latitude_deg: float, longitude_deg: float) -> tuple[float, float]:
         """A place's x and y."""
         return self.origin_x_m + longitude_deg * _EAST_M_PER_DEG, self.origin_y_m + latitude_deg * _NORTH_M_PER_DEG
+
+    def added_to(self, fix: Mapping[str, Any]) -> dict[str, Any]:
+        """The members of a fix's JSON, and its `local_position`."""
+        x_m, y_m = self.metres(fix["position"]["latitude"], fix["position"]["longitude"])
+        path = fix.get("path") or {}
+        z_m = path.get("height_m") if path.get("propagation") != "sky" else None
+        return {**fix, "local_position": {"x_m": x_m, "y_m": y_m, "z_m": z_m}}

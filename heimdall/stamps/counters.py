@@ -28,7 +28,7 @@ _GROUPED: Final = re.compile(
     r"(?P<whole>[+-]?[1-9]\d{0,2}(?P<mark>[,.'\u2019\s_])\d{3}(?:(?P=mark)\d{3}){0,5})"
     r"(?:(?!(?P=mark))[.,](?P<decimals>\d{1,24}))?"
 )
-_NO_VALUE: Final = frozenset({"", "-", "nan", "na", "n/a", "#n/a", "<na>", "null", "none", "\\n"})
+NO_VALUE: Final = frozenset({"", "-", "nan", "na", "n/a", "#n/a", "<na>", "null", "none", "\\n"})
 """What spreadsheets, data frames and databases write into an empty cell."""
 _PERIOD: Final = re.compile(r"(\d{1,19}(?:\.\d{1,24})?) ?-?(bits?|ticks|ns|us|µs|ms|s)", re.ASCII)
 _WIDEST_COUNTER_BITS: Final = 63
@@ -51,7 +51,7 @@ def parse_stamp(cell: str, column: str, delimiter: str) -> Exact | None:
         return int(cell)
     # Spreadsheets keep '123 and ="123" as text.
     text = cell.strip().lstrip("'=").strip('"').replace("\N{MINUS SIGN}", "-")
-    if text.lower() in _NO_VALUE:
+    if text.lower() in NO_VALUE:
         return None
     number = text.removesuffix(column.removeprefix("arrival_")).rstrip()
     if grouped := _GROUPED.fullmatch(number):

@@ -1,54 +1,32 @@
-"""Turn the rows of a table of arrivals into transmissions. A row is one receiver's stamp of one transmission.
-
-docs/arrivals.md describes the columns.
-"""
+"""Turn the rows of a table of arrivals into transmissions. A row is one receiver's stamp of one transmission."""
 
 import logging
 import math
-import re
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 from decimal import Decimal
 from itertools import islice
-from operator import itemgetter
 from typing import Final
-
-from pydantic import ValidationError
 
 from heimdall.calibration.clocks import Calibration
 from heimdall.errors import CaptureError
-from heimdall.files.tables import Header, TableRow
-from heimdall.stamps.counters import STAMP_COLUMNS, Counter, Exact, Unwrapper, on_the_wire, parse_stamp
+from heimdall.stamps.columns import Columns, Row
+from heimdall.stamps.counters import Counter, Exact, Unwrapper, on_the_wire, parse_stamp
 from heimdall.stamps.network import Network
 from heimdall.stamps.resolution import STEPS_PER_SIGMA, Resolution, Stamps, resolution_of
 from heimdall.stamps.transmission import Reception, Transmission, job_of
-from heimdall.wire.geo import Point, Receiver
+from heimdall.wire.geo import Receiver
 from heimdall.wire.job import MAX_SIGMA_NS
 from heimdall.wire.result import IgnoredReceiver
 from heimdall.wire.text import printable
 from heimdall.wire.transmitter import Transmitter
-from heimdall.wire.validation import explain
 
 logger = logging.getLogger(__name__)
-
-Row = tuple[int, list[str]]
-"""The number of a row's line, and its cells as they are written."""
 
 SURVEYED: Final = 300
 """Transmissions that are examined for rounding. Chosen to give each receiver several stamps, within some 10 ms."""
 MOST_ROWS: Final = 256
 """Of one transmission: four antennas for each receiver that a job may have."""
-_NEEDED: Final = ("transmission", "receiver", "arrival_ns")
-_HEIGHTS: Final = ("height_m", "altitude_m", "z_m")
-"""Of several, a table's first in this order is used."""
-_COLUMNS: Final = {
-    **{name: name for name in (*_NEEDED, *STAMP_COLUMNS, "arrival_sigma_ns", "source", "height_m")},
-    **dict.fromkeys(("altitude", "alt", "altitude_m", "alt_m"), "altitude_m"),
-    **dict.fromkeys(("latitude", "lat"), "latitude"),
-    **dict.fromkeys(("longitude", "lon"), "longitude"),
-}
-_PLAIN_NUMBER: Final = re.compile(r"-?\d+(?:\.\d+)?", re.ASCII)
-_LOCAL_COLUMNS: Final = {name: name for name in ("x_m", "y_m", "z_m")}
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -81,23 +59,11 @@ class RowReader:
             raise CaptureError(f"{where}: the receivers' positions are missing: give --receivers or --rx")
         self._where, self._given = where, given
         self._network = Network(given.receivers, given.time_sigma_ns, where)
-        self.header = Header.find(lines, where, _COLUMNS | (_LOCAL_COLUMNS if self._network.frame else {}), _NEEDED)
-        self._at = {name: index for index, name in enumerate(self.header.fields) if name}
-        stamps = [name for name in STAMP_COLUMNS if name in self._at]
-        heights = [name for name in _HEIGHTS if name in self._at]
-        if unused := stamps[1:] + heights[1:]:
-            logger.info("%s: columns ignored: %s", where, ", ".join(unused))
-        self._counter = Counter.of(stamps[0], given.tick_rate_hz, given.counter_period)
-        self._height = heights[0] if heights else ""
-        self._shared = [name for name in (self._height, "latitude", "longitude", "x_m", "y_m") if name in self._at]
-        self._shared_cells = itemgetter(*(self._at[name] for name in ("transmission", *self._shared)))
-        self._transmitter = given.transmitter.model_dump() if given.transmitter else {}
-        self._transmitter["height_sigma_m"] = given.height_sigma_m or self._transmitter.get("height_sigma_m")
-        self._width, self._name_at, self._stamp_at = (
-            len(self.header.fields),
-            self._at["transmission"],
-            self._at[stamps[0]],
-        )
+        self._columns = Columns(lines, where, self._network.frame, given.transmitter, given.height_sigma_m)
+        self.header, at = self._columns.header, self._columns.at
+        self._counter = Counter.of(self._columns.stamp, given.tick_rate_hz, given.counter_period)
+        self._width, self._sigma_at = len(self.header.fields), at.get("arrival_sigma_ns")
+        self._name_at, self._receiver_at, self._stamp_at = at["transmission"], at["receiver"], at[self._counter.column]
         self._unwrapper: Unwrapper | None = None
         self._nameless = False
         self._sample: list[Stamps] = []
@@ -151,110 +117,58 @@ class RowReader:
     def transmission(self, rows: Sequence[Row]) -> Transmission:
         """The transmission that has these rows. Counters that wrap need the transmissions in order."""
         line, first = rows[0]
-        name, where = printable(first[self._name_at].strip()), f"{self._where}: line {line}"
+        name, source = printable(first[self._name_at].strip()), self._columns.source(rows)
         ignored: list[IgnoredReceiver] = []
         try:
             receptions, stamps = self._receptions(rows, ignored)
             self._set_stamps(receptions, stamps)
-            shared = self._numbers(rows) if self._shared else {}
-            job = job_of(receptions, ignored, where, {"transmitter": self._transmitter_at(shared, where)})
-            place = self._place(shared, where) if len(shared) > (self._height in shared) else None
-            return Transmission(name, self._given.calibration.correct(job), place, tuple(ignored), self._source(rows))
+            transmitter, place = self._columns.described(rows)
+            job = job_of(receptions, ignored, self._columns.where(line), {"transmitter": transmitter})
+            job = self._given.calibration.correct(job)
         except CaptureError as error:
-            return Transmission(name, error, source=self._source(rows))
+            return Transmission(name, error, source=source)
+        return Transmission(name, job, place, tuple(ignored), source, self._network.frame)
 
     def _receptions(self, rows: Sequence[Row], ignored: list[IgnoredReceiver]) -> tuple[list[Reception], list[Exact]]:
         """The receptions, and apart from them their stamps. Rows without a stamp or a known receiver join `ignored`."""
         if len(rows) > MOST_ROWS:
-            raise CaptureError(
-                f"{self._where}: line {rows[0][0]}: more than {MOST_ROWS} rows have its transmission's name"
-            )
+            raise CaptureError(f"{self._columns.where(rows[0][0])}: its transmission has more than {MOST_ROWS} rows")
         receptions, stamps = [], []
-        receiver_at, sigma_at, column = self._at["receiver"], self._at.get("arrival_sigma_ns"), self._counter.column
+        by_id, column, delimiter = self._network.by_id, self._counter.column, self.header.delimiter
         for line, cells in rows:
             if len(cells) < self._width:
                 cells.extend([""] * (self._width - len(cells)))
-            name = cells[receiver_at].strip()
-            listed = self._network.find(name)
+            name = cells[self._receiver_at].strip()
+            listed = by_id.get(name) or self._network.find(name)
             try:
-                stamp = parse_stamp(cells[self._stamp_at], column, self.header.delimiter)
+                stamp = parse_stamp(cells[self._stamp_at], column, delimiter)
             except ValueError as error:
-                raise CaptureError(f"{self._where}: line {line}: {error}") from None
+                raise CaptureError(f"{self._columns.where(line)}: {error}") from None
             if listed is None or stamp is None:
-                shown = printable(name[:64])
-                empty = [what for what, has in (("receiver", name), (column, stamp is not None)) if not has]
-                why = (
-                    f"no {' and no '.join(empty)}"
-                    if empty
-                    else f"the receiver {shown!r} is not in the receivers' table"
-                )
-                ignored.append(
-                    IgnoredReceiver(id=listed["id"] if listed else shown, reason=f"{self._where}: line {line}: {why}")
-                )
+                ignored.append(self._left_out(line, listed["id"] if listed else printable(name[:64]), stamp))
                 continue
             receptions.append(listed.copy())
             stamps.append(stamp)
-            if sigma_at is not None:
-                receptions[-1].update(self._row_numbers(line, cells, ["arrival_sigma_ns"]))
+            if self._sigma_at is not None:
+                receptions[-1].update(self._columns.numbers((line, cells), ["arrival_sigma_ns"]))
         return receptions, stamps
+
+    def _left_out(self, line: int, name: str, stamp: Exact | None) -> IgnoredReceiver:
+        empty = ["receiver"] * (not name) + [self._counter.column] * (stamp is None)
+        why = f"no {' and no '.join(empty)}" if empty else f"the receiver {name!r} is not in the receivers' table"
+        return IgnoredReceiver(id=name, reason=f"{self._columns.where(line)}: {why}")
 
     def _set_stamps(self, receptions: Sequence[Reception], stamps: Sequence[Exact]) -> None:
         """Give each reception its stamp in nanoseconds, and the error of its rounding."""
         unit_ns, rounding_ns = self._counter.unit_ns, self.resolution.sigma_ns
         unwrapped = self._unwrapper.unwrap([one["id"] for one in receptions], stamps) if self._unwrapper else stamps
-        for reception, written, stamp in zip(receptions, stamps, unwrapped, strict=True):
-            stamp_ns, sigma_ns = stamp * unit_ns, rounding_ns.get(reception["id"], 0.0)
-            reception["arrival_ns"] = stamp_ns if type(stamp_ns) is int else on_the_wire(stamp_ns)
-            # A spreadsheet may have cut off this cell alone, as 1.7E+18.
-            if type(written) is Decimal and (last_digit := int(written.as_tuple().exponent)) > 0:
-                sigma_ns = max(sigma_ns, 10.0**last_digit * float(unit_ns) / STEPS_PER_SIGMA)
+        for index, reception in enumerate(receptions):
+            reception["arrival_ns"] = stamp_ns = unwrapped[index] * unit_ns
+            sigma_ns = rounding_ns.get(reception["id"], 0.0) if rounding_ns else 0.0
+            if type(stamp_ns) is not int:
+                reception["arrival_ns"] = on_the_wire(stamp_ns)
+                # A spreadsheet may have cut off this cell alone, as 1.7E+18.
+                if (last_digit := int(Decimal(stamps[index]).as_tuple().exponent)) > 0:
+                    sigma_ns = max(sigma_ns, 10.0**last_digit * float(unit_ns) / STEPS_PER_SIGMA)
             if sigma_ns and (stated_ns := reception.get("arrival_sigma_ns", 0.0)) >= 0:
                 reception["arrival_sigma_ns"] = min(math.hypot(stated_ns, sigma_ns), MAX_SIGMA_NS)
-
-    def _numbers(self, rows: Sequence[Row]) -> dict[str, float]:
-        """The numbers that describe the transmitter, which any of its rows may state."""
-        shared: dict[str, float] = {}
-        before = None
-        for line, cells in rows:
-            if (written := self._shared_cells(cells)) == before:
-                continue
-            before = written
-            for name, number in self._row_numbers(line, cells, self._shared).items():
-                if shared.setdefault(name, number) != number:
-                    raise CaptureError(
-                        f"{self._where}: line {line}: {name} is {number:g}, but {shared[name]:g} in an earlier row; "
-                        "it describes the transmitter, not the receiver"
-                    )
-        return shared
-
-    def _row_numbers(self, line: int, cells: list[str], names: Sequence[str]) -> dict[str, float]:
-        written = [cells[self._at[name]] for name in names]
-        if self.header.delimiter != ";" and all(map(_PLAIN_NUMBER.fullmatch, written)):  # The usual case, quickly.
-            return dict(zip(names, map(float, written), strict=True))
-        filled = {name: cell for name in names if (cell := cells[self._at[name]].strip())}
-        return TableRow(f"{self._where}: line {line}", filled, self.header.delimiter).numbers(names)
-
-    def _transmitter_at(self, shared: dict[str, float], where: str) -> Transmitter | None:
-        if self._height not in shared:
-            return self._given.transmitter
-        try:
-            return Transmitter.model_validate(self._transmitter | {"height_m": shared[self._height]})
-        except ValidationError as error:
-            raise CaptureError(f"{where}: {explain(error)}") from None
-
-    def _place(self, shared: dict[str, float], where: str) -> Point:
-        frame = self._network.frame
-        first, second = ("x_m", "y_m") if frame else ("latitude", "longitude")
-        if first not in shared or second not in shared:
-            raise CaptureError(f"{where}: a known place needs both {first} and {second}")
-        latitude, longitude = frame.degrees(shared[first], shared[second]) if frame else (shared[first], shared[second])
-        height = [shared[self._height]] if self._height in shared else []
-        try:
-            return Point.model_validate({"coordinates": [longitude, latitude, *height]})
-        except ValidationError as error:
-            raise CaptureError(f"{where}: {explain(error)}") from None
-
-    def _source(self, rows: Sequence[Row]) -> str | None:
-        if (at := self._at.get("source")) is None:
-            return None
-        return next((printable(name) for _, cells in rows if len(cells) > at and (name := cells[at].strip())), None)

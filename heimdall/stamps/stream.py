@@ -7,8 +7,9 @@ from typing import Final
 
 from heimdall.errors import CaptureError
 from heimdall.files.tables import parsed
+from heimdall.stamps.columns import Row
 from heimdall.stamps.lines import LONGEST_LINE, Line, Pause, Piece, lines_in
-from heimdall.stamps.rows import MOST_ROWS, Given, Row, RowReader
+from heimdall.stamps.rows import MOST_ROWS, Given, RowReader
 from heimdall.stamps.table import BATCH
 from heimdall.stamps.transmission import Transmission
 from heimdall.stamps.uplinks import JSON_LINE, JsonReader

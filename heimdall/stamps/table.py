@@ -14,7 +14,8 @@ from heimdall.calibration.clocks import Calibration
 from heimdall.errors import CaptureError
 from heimdall.files.receivers import read_receivers
 from heimdall.files.tables import lines_of, parsed, read_text
-from heimdall.stamps.rows import MOST_ROWS, SURVEYED, Given, Row, RowReader
+from heimdall.stamps.columns import Row
+from heimdall.stamps.rows import MOST_ROWS, SURVEYED, Given, RowReader
 from heimdall.stamps.transmission import Transmission
 from heimdall.wire.geo import Receiver
 from heimdall.wire.transmitter import Transmitter

@@ -8,6 +8,7 @@ from typing import Any, Final
 from pydantic import ValidationError
 
 from heimdall.errors import CaptureError
+from heimdall.geo.local_frame import LocalFrame
 from heimdall.wire.geo import Point
 from heimdall.wire.job import Arrivals
 from heimdall.wire.result import IgnoredReceiver
@@ -32,6 +33,7 @@ class Transmission:
         place: its known position, with `height_m` as the altitude; None if the table states none.
         ignored: the stamps that were left out of the job, and why.
         source: the name of its transmitter, if that is stated.
+        frame: of receivers in local metres.
     """
 
     name: str
@@ -39,6 +41,7 @@ class Transmission:
     place: Point | None = None
     ignored: tuple[IgnoredReceiver, ...] = ()
     source: str | None = None
+    frame: LocalFrame | None = None
 
 
 def job_of(receptions: list[Reception], ignored: list[IgnoredReceiver], where: str, fields: dict[str, Any]) -> Arrivals:

@@ -11,6 +11,7 @@ from heimdall.calibration.clocks import Calibration
 from heimdall.commands.common.file_options import FileOptions
 from heimdall.commands.common.stamp_options import StampOptions
 from heimdall.commands.locate.jobs import Job, Outcome
+from heimdall.commands.locate.local_metres import in_frame
 from heimdall.errors import CaptureError, LocalizationError
 from heimdall.files.folders import slug
 from heimdall.files.readers.raw_iq import STDIN
@@ -25,7 +26,7 @@ from heimdall.stamps.table import ArrivalsTable
 from heimdall.stamps.transmission import Transmission
 from heimdall.wire.job import Arrivals
 from heimdall.wire.problems import Problem
-from heimdall.wire.result import FixWarning, LocalizationResult
+from heimdall.wire.result import LocalizationResult
 
 __all__ = ["StampOptions", "Transmissions"]
 
@@ -63,8 +64,7 @@ class Transmissions:
         if job_id is not None and self.count != 1:
             has = "is a stream" if self.count is None else f"has {self.count} transmissions"
             raise CaptureError(f"--job-id names one job, and {stamps.arrivals} {has}")
-        self.frame = frame_of(receivers)
-        """Of receivers in local metres."""
+        self._frame = frame_of(receivers)
         self._job_id, self._run, self._numbers = job_id, new_job_id()[:12], count()
         self._own_sigmas = any(one.time_sigma_ns is not None for one in receivers)
         self._scatter = Scatter()
@@ -85,12 +85,12 @@ class Transmissions:
                 sampled = True
         if sampled:
             self._contradiction = self._scatter.contradiction()
-        doubts = []
+        doubts: list[dict[str, str]] = []
         if self._source.doubt:
-            doubts.append(FixWarning(code="stamp_unit", detail=self._source.doubt))
+            doubts.append({"code": "stamp_unit", "detail": self._source.doubt})
         if self._contradiction and self._contradiction.ratio > _MISLEADING:
-            doubts.append(FixWarning(code="sigma_too_small", detail=self._about_sigma(self._contradiction)))
-        return [_doubted(one, doubts) for one in outcomes] if doubts else outcomes
+            doubts.append({"code": "sigma_too_small", "detail": self._about_sigma(self._contradiction)})
+        return in_frame([_doubted(one, doubts) for one in outcomes] if doubts else outcomes, self._frame)
 
     def closing_notes(self) -> list[str]:
         """Warnings about the run as a whole."""
@@ -117,9 +117,9 @@ class Transmissions:
         )
 
 
-def _doubted(outcome: Outcome, doubts: list[FixWarning]) -> Outcome:
-    result = outcome.result
-    if not isinstance(result, LocalizationResult):
+def _doubted(outcome: Outcome, doubts: list[dict[str, str]]) -> Outcome:
+    if outcome.error:
         return outcome
-    flags = list(dict.fromkeys([*result.flags, "inconsistent"]))
-    return Outcome(outcome.job, result.model_copy(update={"flags": flags, "warnings": [*result.warnings, *doubts]}))
+    fix = outcome.members
+    flags = list(dict.fromkeys([*fix["flags"], "inconsistent"]))
+    return Outcome(outcome.job, {**fix, "flags": flags, "warnings": [*fix["warnings"], *doubts]})

@@ -154,6 +154,7 @@ def test_a_table_above_the_limit_is_refused_unread(tmp_path):
         read_arrivals(tmp_path / "long.csv", GATEWAYS)
 
 
+@pytest.mark.slow
 def test_only_text_and_index_are_kept(tmp_path):
     """Also for a table that is sorted by receiver, where no transmission is complete before the last fifth."""
     count, exact = 4000, stamps()

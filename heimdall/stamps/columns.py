@@ -1,0 +1,146 @@
+"""The columns of a table of arrivals, which docs/arrivals.md describes, and those that describe the transmitter."""
+
+import logging
+import re
+from collections.abc import Iterable, Sequence
+from functools import lru_cache
+from operator import itemgetter
+from typing import Final, NamedTuple
+
+from pydantic import ValidationError
+
+from heimdall.errors import CaptureError
+from heimdall.files.tables import Header, TableRow
+from heimdall.geo.local_frame import LocalFrame
+from heimdall.stamps.counters import NO_VALUE, STAMP_COLUMNS
+from heimdall.wire.geo import Point
+from heimdall.wire.text import printable
+from heimdall.wire.transmitter import Transmitter
+from heimdall.wire.validation import explain
+
+logger = logging.getLogger(__name__)
+
+Row = tuple[int, list[str]]
+"""The number of a row's line, and its cells as they are written."""
+
+_NEEDED: Final = ("transmission", "receiver", "arrival_ns")
+_HEIGHTS: Final = ("height_m", "altitude_m", "z_m")
+_COLUMNS: Final = {
+    **{name: name for name in (*_NEEDED, *STAMP_COLUMNS, "arrival_sigma_ns", "source", "height_m")},
+    **dict.fromkeys(("altitude", "alt", "altitude_m", "alt_m"), "altitude_m"),
+    **dict.fromkeys(("latitude", "lat"), "latitude"),
+    **dict.fromkeys(("longitude", "lon"), "longitude"),
+}
+_LOCAL_COLUMNS: Final = {name: name for name in ("x_m", "y_m", "z_m")}
+_PLAIN_NUMBER: Final = re.compile(r"-?\d+(?:\.\d+)?", re.ASCII)
+_KNOWN_HEIGHTS: Final = 2048
+"""Aircraft report their height in steps of 25 ft, so up to 50,000 ft there are no more."""
+
+
+class Described(NamedTuple):
+    """What the rows of a transmission say about its transmitter."""
+
+    transmitter: Transmitter | None
+    place: Point | None = None
+
+
+class Columns:
+    """Where a table has which values.
+
+    Args:
+        lines: of the table; they are taken up to its header.
+        where: the file, for messages.
+        frame: of receivers in local metres.
+        transmitter: what is stated beside the table.
+        height_sigma_m: of the table's heights; default: that of `transmitter`.
+
+    Raises:
+        CaptureError: there is no header.
+    """
+
+    def __init__(
+        self,
+        lines: Iterable[str],
+        where: str,
+        frame: LocalFrame | None,
+        transmitter: Transmitter | None,
+        height_sigma_m: float | None,
+    ) -> None:
+        self.header = Header.find(lines, where, _COLUMNS | (_LOCAL_COLUMNS if frame else {}), _NEEDED)
+        self.at = {name: index for index, name in enumerate(self.header.fields) if name}
+        """Field → index of its cell."""
+        self.stamp, self._height = self._first_of(STAMP_COLUMNS), self._first_of(_HEIGHTS)
+        self._frame, self._axes = frame, ("x_m", "y_m") if frame else ("latitude", "longitude")
+        self._shared = [name for name in (self._height, *self._axes) if name in self.at]
+        self._shared_cells = itemgetter(*(self.at[name] for name in self._shared)) if self._shared else None
+        self._stated = Described(transmitter)
+        self._with_height = transmitter.model_dump() if transmitter else {}
+        self._with_height["height_sigma_m"] = height_sigma_m or self._with_height.get("height_sigma_m")
+        self._at_height = lru_cache(_KNOWN_HEIGHTS)(self._transmitter)
+
+    def where(self, line: int) -> str:
+        """File and line, for messages."""
+        return f"{self.header.where}: line {line}"
+
+    def numbers(self, row: Row, names: Sequence[str]) -> dict[str, float]:
+        """The numbers in these fields of a row, as `TableRow.numbers`."""
+        line, cells = row
+        numbers = {}
+        for name in names:
+            cell = cells[self.at[name]]
+            if self.header.delimiter == ";" or not _PLAIN_NUMBER.fullmatch(cell):
+                written = {name: cells[self.at[name]].strip() for name in names}
+                filled = {name: cell for name, cell in written.items() if cell.lower() not in NO_VALUE}
+                return TableRow(self.where(line), filled, self.header.delimiter).numbers(names)
+            numbers[name] = float(cell)
+        return numbers
+
+    def described(self, rows: Sequence[Row]) -> Described:
+        """The transmitter of a transmission; any of its rows may state a value.
+
+        Raises:
+            CaptureError: a value is not valid, or the rows disagree.
+        """
+        if self._shared_cells is None:
+            return self._stated
+        shared, first = self.numbers(rows[0], self._shared), self._shared_cells(rows[0][1])
+        for row in rows:
+            if self._shared_cells(row[1]) != first:
+                self._add(shared, row)
+        try:
+            height_m = shared.pop(self._height, None)
+            transmitter = self._stated.transmitter if height_m is None else self._at_height(height_m)
+            return Described(transmitter, self._place(shared, height_m, rows[0][0]) if shared else None)
+        except ValidationError as error:
+            raise CaptureError(f"{self.where(rows[0][0])}: {explain(error)}") from None
+
+    def source(self, rows: Sequence[Row]) -> str | None:
+        """The name of a transmission's transmitter, from the first row that has one."""
+        if (at := self.at.get("source")) is None:
+            return None
+        return next((printable(name) for _, cells in rows if len(cells) > at and (name := cells[at].strip())), None)
+
+    def _first_of(self, names: Iterable[str]) -> str:
+        """Of columns that say the same, the first that the table has; empty if it has none."""
+        used, *unused = [name for name in names if name in self.at] or [""]
+        if unused:
+            logger.info("%s: columns ignored: %s", self.header.where, ", ".join(unused))
+        return used
+
+    def _add(self, shared: dict[str, float], row: Row) -> None:
+        for name, number in self.numbers(row, self._shared).items():
+            if shared.setdefault(name, number) != number:
+                raise CaptureError(
+                    f"{self.where(row[0])}: {name} is {number:g}, but {shared[name]:g} in an earlier row; "
+                    "it describes the transmitter, not the receiver"
+                )
+
+    def _transmitter(self, height_m: float) -> Transmitter:
+        return Transmitter.model_validate(self._with_height | {"height_m": height_m})
+
+    def _place(self, shared: dict[str, float], height_m: float | None, line: int) -> Point:
+        if len(shared) < len(self._axes):
+            raise CaptureError(f"{self.where(line)}: a known place needs both {' and '.join(self._axes)}")
+        first, second = (shared[name] for name in self._axes)
+        latitude, longitude = self._frame.degrees(first, second) if self._frame else (first, second)
+        return Point(coordinates=(longitude, latitude) if height_m is None else (longitude, latitude, height_m))

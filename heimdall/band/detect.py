@@ -8,7 +8,7 @@ Levels are powers in units of the noise. Unless derived, the numbers were chosen
 """
 
 import math
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from itertools import islice, pairwise
 from typing import Final, NamedTuple
 
@@ -17,6 +17,8 @@ from numpy.typing import NDArray
 from scipy import ndimage
 
 from heimdall.band.spectrogram import Levels, Spectrograms, third_highest
+
+Flags = NDArray[np.bool_]
 
 
 class _Scale(NamedTuple):
@@ -39,9 +41,14 @@ _WEAK_EDGE: Final = 1 / 3
 """A weak signal ends at this share of its excess over the noise."""
 _BAND_DEPTH, _SPAN_DEPTH = 10**2.5, 10**1.5
 """A band also ends 25 dB below its peak, and a span 15 dB below its seed."""
-_VALLEY: Final = 3.0
-"""A band ends in a valley after which the spectrum rises by this factor, plus `_VALLEY_SIGMAS` times its scatter."""
-_VALLEY_SIGMAS: Final = 7.0
+_STEEP_BINS: Final = 8
+"""The edge of a channel lies within so many bins. Echoes change a wide signal's spectrum more slowly."""
+_VALLEY, _DEEP_VALLEY = 3.0, 10.0
+"""A band ends in a valley after which the spectrum rises steeply by the first factor, or at all by the second."""
+_HULL, _ALIKE_DB = 1.5, 10.0
+"""Boxes are joined only if that enlarges them by at most this factor, and their levels differ by less than this."""
+_SKIRT_RISE: Final = 2.0
+"""Where the spectrum has risen again by this factor, a neighbour begins."""
 _SKIRT_LEVEL, _SKIRT_SHARE = 1.15, 1 / 3
 """Skirts are erased down to this level, but for at most this share of the band: more would swallow neighbours."""
 _STRONG: Final = 30.0
@@ -56,6 +63,10 @@ _CHANGE_PRODUCT: Final = 150
 """Bandwidth times duration on either side of a change; a strong signal's ratios are then known to about 0.3 dB."""
 _CHANGE_DB, _CHANGE_OVER_USUAL = 3.0, 4.0
 """A change of ratios must exceed both 3 dB and four times the box's usual one, which noise and fading cause."""
+_SHOULDER, _FOREIGN_DB = 0.5, 6.0
+"""A bin is foreign if it is below this share of the peak, and its ratios have changed steeply by this."""
+_SIGNIFICANT: Final = 2.0
+"""Four standard deviations of the noise in a cell."""
 _HEARD: Final = 2.0
 """Level from which a receiver's ratio is more signal than noise."""
 _PLATEAU: Final = 2.5
@@ -85,21 +96,19 @@ def detect(heard: Spectrograms, bins: slice, most: int) -> list[Detection]:
     """The emissions within some bins, at most `most`, the strongest first."""
     rest = heard.common()
     rest[:, : bins.start] = rest[:, bins.stop :] = 1
-    boxes = (part for box in _boxes(rest) for part in _divided(heard.power, _within(box, bins)))
-    found = [
-        Detection(box, _snr_db(heard.power[:, box.rows, box.bins].mean(axis=(1, 2))))
-        for box in islice((box for box in boxes if box.product >= _LEAST_PRODUCT), most)
-    ]
-    return [*found, *_plateaus(heard, bins)][:most]
+    grown = _joined(heard.power, (_within(box, bins) for box in islice(_boxes(heard.power, rest), most)))
+    boxes = (part for box in grown for part in _divided(heard.power, box) if part.product >= _LEAST_PRODUCT)
+    found = [Detection(box, _snr_db(heard.power[:, box.rows, box.bins].mean(axis=(1, 2)))) for box in boxes]
+    return sorted([*found, *_plateaus(heard, bins)], key=lambda one: -one.snr_db)[:most]
 
 
-def _boxes(rest: Levels) -> Iterator[Box]:
+def _boxes(power: Levels, rest: Levels) -> Iterator[Box]:
     """Grow a box around each seed, and erase it from `rest`."""
     for scale in _SCALES:
         left = rest.copy()
         seeds = _Seeds(left, scale)
         while (seed := seeds.highest()) is not None:
-            box, skirts = _grow(left, *seed, scale)
+            box, skirts = _grow(power, left, *seed, scale)
             seeds.erase(skirts, seed)
             # Fragments stay for the next scale: together, they may be a signal that sweeps or keys fast.
             if box.product >= _LEAST_PRODUCT:
@@ -135,28 +144,24 @@ class _Seeds:
             self._row_peaks[rows] = self._smooth[rows].max(axis=1)
 
 
-def _grow(rest: Levels, row: int, column: int, scale: _Scale) -> tuple[Box, Box]:
+def _grow(power: Levels, rest: Levels, row: int, column: int, scale: _Scale) -> tuple[Box, Box]:
     """The box around a seed, without and with its skirts."""
-    box = _widened(_cell(row, column), scale.rows // 2, 0)
+    box = _widened(_cell(row, column), scale.rows // 2, _SEED_BINS // 2 + 1)
+    near = box.bins
     for _ in range(_ROUNDS):
         spectrum = ndimage.uniform_filter1d(rest[box.rows].mean(axis=0), 3)
-        near = _widened(_cell(row, column), 0, _SEED_BINS // 2 + 1).bins
         top = near.start + int(spectrum[near].argmax())
         if spectrum[top] < _FAINTEST:
             return Box(box.rows, slice(column, column)), _cell(row, column)
-        valley = _VALLEY + _VALLEY_SIGMAS / math.sqrt(_size(box.rows))
-        bins = _band(spectrum, top, _edge(spectrum[top], _BAND_EDGE, _BAND_DEPTH), valley)
-        if bins == box.bins and _size(box.rows) > scale.rows + 1:
-            break
+        bins = _band(power[:, box.rows], spectrum, top)
         # The whole band's power decides, because FM shrinks to a line in the pauses of speech.
         smoothing = 1 if spectrum[top] > _STRONG and scale is _SCALES[0] else max(3, scale.rows // 2)
         box, before = Box(_span(ndimage.uniform_filter1d(rest[:, bins].mean(axis=1), smoothing), row), bins), box
         if box.rows == before.rows:
             break
-    skirts, most = _band(spectrum, top, _SKIRT_LEVEL, valley / 1.5), int(_SKIRT_SHARE * _size(bins))
-    low = np.clip(skirts.start, bins.start - most, bins.start)
-    high = np.clip(skirts.stop, bins.stop, bins.stop + most)
-    return box, _widened(Box(box.rows, slice(int(low), int(high))), 1, 1)
+    most = int(_SKIRT_SHARE * _size(bins))
+    below, above = _skirt(spectrum[bins.start :: -1][: most + 1]), _skirt(spectrum[bins.stop - 1 :][: most + 1])
+    return box, _widened(Box(box.rows, slice(bins.start - below, bins.stop + above)), 1, 1)
 
 
 def _edge(peak: float, level: float, depth: float) -> float:
@@ -164,17 +169,74 @@ def _edge(peak: float, level: float, depth: float) -> float:
     return max(min(level, 1 + _WEAK_EDGE * (peak - 1)), peak / depth)
 
 
-def _band(spectrum: Levels, top: int, edge: float, valley: float) -> slice:
-    return slice(top + 1 - _reach(spectrum[top::-1], edge, valley), top + _reach(spectrum[top:], edge, valley))
+def _band(power: Levels, spectrum: Levels, top: int) -> slice:
+    """The bins around the peak `top` of a span's spectrum that hold one transmitter. `power` is the span's."""
+    wide, rows = _run(spectrum < _edge(spectrum[top], _BAND_EDGE, _BAND_DEPTH), top), power.shape[1]
+    levels, peak = ndimage.uniform_filter1d(power[:, :, wide].mean(axis=1), 3), top - wide.start
+    below, above = (_reach(spectrum[wide][side], levels[:, side], rows) for side in (np.s_[peak::-1], np.s_[peak:]))
+    return slice(top + 1 - below, top + above)
 
 
-def _reach(slope: Levels, edge: float, valley: float) -> int:
-    """Bins from a peak to the edge, or to the bottom of a valley before it."""
-    ended = (slope < edge) | (slope > valley * np.minimum.accumulate(slope))
-    if not ended.any():
+def _reach(slope: Levels, levels: Levels, rows: int) -> int:
+    """Bins from a peak to the first that is another transmitter's, or to the bottom of a valley before it.
+
+    Args:
+        slope: the common spectrum, from the peak outwards.
+        levels: the same for each receiver (R, bins).
+        rows: how many they are the mean of.
+    """
+    inwards = np.maximum(np.arange(len(slope)) - _STEEP_BINS, 0)
+    foreign = (ratio_change_db(levels[:, inwards], levels, rows) > _FOREIGN_DB) & (slope < _SHOULDER * slope[0])
+    lowest_near = ndimage.minimum_filter1d(slope, _STEEP_BINS + 1, mode="nearest", origin=_STEEP_BINS // 2)
+    risen = (slope > _VALLEY * lowest_near) | (slope > _DEEP_VALLEY * np.minimum.accumulate(slope))
+    if rows < _LONG_ROWS:  # Chirps and keying leave valleys in the spectrum of a short span.
+        risen &= ratio_change_db(levels[:, :1], levels, rows) > _CHANGE_DB
+    if not (ended := foreign | risen).any():
         return len(slope)
     end = int(ended.argmax())
-    return max(1, end if slope[end] < edge else int(slope[:end].argmin()))
+    return max(1, int(slope[:end].argmin()) if risen[end] else end)
+
+
+def ratio_change_db(before: Levels, after: Levels, cells: int) -> Levels:
+    """By how much the ratios between receivers differ, for levels (R, …) that are means of so many cells."""
+    least = max(_FAINTEST - 1, _SIGNIFICANT / math.sqrt(cells))
+    steps_db = 10 * np.log10(np.maximum(after - 1, least) / np.maximum(before - 1, least))
+    # Where a receiver hears nothing, its step is only known to be at least as large.
+    highest = steps_db.max(axis=0, where=after - 1 > least, initial=-np.inf)
+    return np.asarray(highest - steps_db.min(axis=0, where=before - 1 > least, initial=np.inf))
+
+
+def _joined(power: Levels, boxes: Iterable[Box]) -> list[Box]:
+    """Join boxes that follow each other in one band and are alike: growth stalls in chirps, and in pauses of speech."""
+    joined: list[Box] = []
+    running: list[Box] = []
+    for first in sorted(boxes, key=lambda box: box.rows.start):
+        joined += [one for one in running if one.rows.stop + _DIP_ROWS < first.rows.start]
+        running = [one for one in running if one.rows.stop + _DIP_ROWS >= first.rows.start]
+        box = first
+        while (other := next((one for one in running if _are_alike(power, one, box)), None)) is not None:
+            running.remove(other)
+            box = _hull(box, other)
+        running.append(box)
+    return joined + running
+
+
+def _are_alike(power: Levels, one: Box, other: Box) -> bool:
+    if not _within(one, other.bins).product or _hull(one, other).product > _HULL * (one.product + other.product):
+        return False
+    before, after = (power[:, box.rows, box.bins].mean(axis=(1, 2)) for box in (one, other))
+    cells = min(one.product, other.product) // _CELL_PRODUCT
+    return abs(_snr_db(before) - _snr_db(after)) < _ALIKE_DB and bool(ratio_change_db(before, after, cells) < _CHANGE_DB)
+
+
+def _hull(one: Box, other: Box) -> Box:
+    return Box(*(slice(min(a.start, b.start), max(a.stop, b.stop)) for a, b in zip(one, other, strict=True)))
+
+
+def _skirt(slope: Levels) -> int:
+    """Bins beyond a band's last one in which its spectrum still falls."""
+    falls = (slope[1:] > _SKIRT_LEVEL) & (slope[1:] < _SKIRT_RISE * np.minimum.accumulate(slope)[1:])
+    return len(falls) if falls.all() else int(falls.argmin())
 
 
 def _span(level: Levels, row: int) -> slice:
@@ -186,7 +248,7 @@ def _span(level: Levels, row: int) -> slice:
     return _run(ndimage.grey_opening(off, _DIP_ROWS + 1, mode="nearest"), row)
 
 
-def _run(off: NDArray[np.bool_], index: int) -> slice:
+def _run(off: Flags, index: int) -> slice:
     before, after = np.flatnonzero(off[:index]), np.flatnonzero(off[index:])
     return slice(int(before[-1]) + 1 if len(before) else 0, index + int(after[0]) if len(after) else len(off))
 
@@ -213,7 +275,7 @@ def _steady_runs(levels: Levels, across: int) -> Iterator[tuple[int, int]]:
     before, after = means_db[:, :-width], means_db[:, width:]
     heard = np.minimum(before, after) > 10 * math.log10(_HEARD - 1)
     steps_db = after - before
-    change_db = np.where(heard, steps_db, -np.inf).max(axis=0) - np.where(heard, steps_db, np.inf).min(axis=0)
+    change_db = steps_db.max(axis=0, where=heard, initial=0) - steps_db.min(axis=0, where=heard, initial=0)
     comparable = heard.sum(axis=0) > 1
     usual_db = np.median(change_db[comparable]) if comparable.any() else 0.0
     is_peak = change_db == ndimage.maximum_filter1d(change_db, 2 * width + 1)

@@ -5,9 +5,9 @@ Unless derived, the numbers were chosen on the scenes of `examples.band`.
 """
 
 import math
-from bisect import bisect_left, bisect_right
-from collections.abc import Sequence
-from dataclasses import dataclass
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass, replace
+from statistics import median
 from typing import Final, NamedTuple, Self
 
 import numpy as np
@@ -31,8 +31,10 @@ _SLACK_S: Final = 0.005
 """The clicks of keying lie a row or two outside their emission."""
 _LONGEST_HOP_S: Final = 0.45
 """Rules for hopping allow 0.4 s on a channel (47 CFR 15.247)."""
-_HOP_RATIO: Final = 1.6
+_HOP_RATIO: Final = 1.5
 """Hops of one transmitter are equally long, within this factor."""
+_COMPARED: Final = 16
+"""Emissions of one group that are compared with all of another, which bounds the time."""
 _MOST_INDEPENDENT: Final = 0.8
 """Largest share of a fix's variance that averaging may remove. The scatter cannot show a smaller common error."""
 _PRIOR_FREEDOM: Final = 4
@@ -63,12 +65,14 @@ class Sighting:
     Attributes:
         doubtful: whether the receivers disagree about it.
         answer: its result as JSON, which takes a tenth of the memory.
+        mirrored: whether much stronger emissions lie opposite it, across the centre frequency.
     """
 
     emission: Emission
     estimate: Estimate
     doubtful: bool
     answer: str
+    mirrored: bool = False
 
     @classmethod
     def of(cls, emission: Emission, fix: LocalizationResult) -> Self:
@@ -90,48 +94,57 @@ class Group:
     Attributes:
         sightings: all, in that order.
         used: those that the position is made of: the undoubted ones, if there are any.
+        estimate: of its position.
     """
 
-    def __init__(self, best: Sighting) -> None:
+    def __init__(self, sightings: Sequence[Sighting]) -> None:
         self.sightings: list[Sighting] = []
         self.used: list[Sighting] = []
-        self._best = best
-        self._in_time: list[Emission] = []
+        self.best, self.estimate = sightings[0], sightings[0].estimate
         self._bands_hz: set[tuple[float, float]] = set()
         # Sums over the fixes of W, W·x and x'·W·x: W is the inverse covariance, x the offset from the best fix.
         self._information, self._weighted_m, self._squares = np.zeros((2, 2)), np.zeros(2), 0.0
-        self.estimate = best.estimate
-        self.add(best)
+        for sighting in sightings:
+            self.add(sighting)
 
     def add(self, sighting: Sighting) -> None:
         """Add a sighting, and update `estimate`."""
         self.sightings.append(sighting)
-        self._in_time.insert(bisect_left(self._in_time, sighting.emission.start_s, key=_start_s), sighting.emission)
         self._bands_hz.add(sighting.emission.band_hz)
-        if sighting.doubtful and not self._best.doubtful:
+        if sighting.doubtful and not self.best.doubtful:
             return
         self.used.append(sighting)
-        weight, offset_m = (
-            np.linalg.inv(sighting.estimate.covariance_m2),
-            self._best.estimate.offset_m(sighting.estimate),
-        )
+        weight = np.linalg.inv(sighting.estimate.covariance_m2)
+        offset_m = self.best.estimate.offset_m(sighting.estimate)
         self._information += weight
         self._weighted_m += weight @ offset_m
         self._squares += offset_m @ weight @ offset_m
         self.estimate = self._mean()
 
-    def may_send(self, emission: Emission) -> bool:
-        """Whether an emission suits this transmitter in time and frequency."""
-        if any(shared(emission.band_hz, band_hz) > _SAME for band_hz in self._bands_hz):
-            return True
-        index = bisect_left(self._in_time, emission.start_s, key=_start_s)
-        neighbours = self._in_time[max(index - 2, 0) : index + 2]
-        simultaneous = [one for one in neighbours if shared(emission.span_s, one.span_s) > _SAME]
-        if simultaneous:
-            return any(_adjoin(emission, one) for one in simultaneous)
-        return emission.duration_s < _LONGEST_HOP_S and any(
-            1 / _HOP_RATIO < emission.duration_s / one.duration_s < _HOP_RATIO for one in neighbours
-        )
+    def misfit(self, sighting: Sighting) -> float:
+        """A sighting's distance over the greatest at which it is this transmitter's; infinite on another channel."""
+        if not any(shared(sighting.emission.band_hz, band_hz) > _SAME for band_hz in self._bands_hz):
+            return math.inf
+        return self.estimate.distance(sighting.estimate) / (_GATE * (_LOOSE if sighting.doubtful else 1))
+
+    def misfit_of_group(self, other: "Group") -> float:
+        """The same for another group, which may be a further part of the signal, or further hops."""
+        misfit = self.estimate.distance(other.estimate) / _GATE
+        if misfit > _LOOSE:
+            return math.inf
+        own, others = self._typical(), other._typical()
+        if _same_channel(self.best.emission.band_hz, other.best.emission.band_hz):
+            return misfit
+        # Echoes shift a fix differently at each frequency, so the ellipses of parts and hops agree less.
+        return misfit / _LOOSE if self._has_parts(others) or _are_hops(own, others) else math.inf
+
+    def _typical(self) -> list[Emission]:
+        return [one.emission for one in self.sightings[:_COMPARED]]
+
+    def _has_parts(self, emissions: Sequence[Emission]) -> bool:
+        """Whether most emissions lie within this transmitter's bands, or beside one of its own."""
+        own = [one.emission for one in self.sightings]
+        return 2 * sum(any(_is_part(emission, one) for one in own) for emission in emissions) > len(emissions)
 
     def _mean(self) -> Estimate:
         """The weighted mean.
@@ -139,7 +152,7 @@ class Group:
         Errors of clocks and echoes are common to all fixes: they neither average out nor show as scatter. So the share
         of the variance that shows as scatter is averaged, and the rest remains that of the best fix.
         """
-        best, averaged_m2 = self._best.estimate, np.linalg.inv(self._information)
+        best, averaged_m2 = self.best.estimate, np.linalg.inv(self._information)
         mean_m = averaged_m2 @ self._weighted_m
         scatter = max(self._squares - mean_m @ self._weighted_m, 0.0) / (2 * (len(self.used) - 1) + _PRIOR_FREEDOM)
         independent = min(scatter, _MOST_INDEPENDENT)
@@ -151,51 +164,71 @@ def merge(sightings: Sequence[Sighting]) -> list[Group]:
     """Group sightings by transmitter. By-products of other emissions are dropped."""
     groups: list[Group] = []
     for sighting in sorted(_without_by_products(sightings), key=_distrust):
-        distances = {
-            group: group.estimate.distance(sighting.estimate) for group in groups if group.may_send(sighting.emission)
-        }
-        nearest = min(distances, key=distances.__getitem__, default=None)
-        if nearest is not None and distances[nearest] < _GATE * (_LOOSE if sighting.doubtful else 1):
-            nearest.add(sighting)
+        if (group := _best_fitting({one: one.misfit(sighting) for one in groups})) is None:
+            groups.append(Group([sighting]))
         else:
-            groups.append(Group(sighting))
-    return groups
+            group.add(sighting)
+    settled: list[Group] = []
+    while groups:
+        group = groups.pop(0)
+        if (other := _best_fitting({one: one.misfit_of_group(group) for one in settled})) is None:
+            settled.append(group)
+        else:
+            settled.remove(other)
+            groups.insert(0, Group(sorted([*other.sightings, *group.sightings], key=_distrust)))
+    return settled
+
+
+def _best_fitting(misfits: Mapping[Group, float]) -> Group | None:
+    return min((group for group in misfits if misfits[group] < 1), key=misfits.__getitem__, default=None)
 
 
 def _distrust(sighting: Sighting) -> tuple[bool, float]:
     return sighting.doubtful, float(np.trace(sighting.estimate.covariance_m2))
 
 
-def _without_by_products(sightings: Sequence[Sighting]) -> list[Sighting]:
+def _without_by_products(sightings: Sequence[Sighting]) -> Iterator[Sighting]:
+    """Leave out splatter and IQ images, which have their cause's delays, and mark what may be an image of several."""
     in_time = sorted(sightings, key=lambda one: one.emission.start_s)
-    starts_s = [one.emission.start_s for one in in_time]
-    by_products: set[Sighting] = set()
-    longest_s = max((one.emission.duration_s for one in in_time), default=0.0)
-    for cause in in_time:
-        start_s, end_s = cause.emission.span_s
-        near = in_time[bisect_left(starts_s, start_s - longest_s) : bisect_right(starts_s, end_s + _SLACK_S)]
-        by_products.update(
-            one
-            for one in near
-            if _may_cause(cause.emission, one.emission) and cause.estimate.distance(one.estimate) < _LOOSE * _GATE
-        )
-    return [one for one in in_time if one not in by_products]
+    starts_s, ends_s = np.array([one.emission.span_s for one in in_time]).reshape(-1, 2).T
+    longest_s = (ends_s - starts_s).max(initial=0) + _SLACK_S
+    for sighting in in_time:
+        emission, (start_s, end_s) = sighting.emission, sighting.emission.span_s
+        near = slice(*np.searchsorted(starts_s, [start_s - longest_s, end_s + _SLACK_S]))
+        common_s = np.minimum(ends_s[near] + _SLACK_S, end_s) - np.maximum(starts_s[near] - _SLACK_S, start_s)
+        caused_s = mirrored_s = 0.0
+        for index in np.flatnonzero(common_s > 0):
+            other = in_time[near.start + index]
+            weaker_db, (low_hz, high_hz) = other.emission.snr_db - emission.snr_db, other.emission.band_hz
+            is_mirrored = weaker_db > _IMAGE_DB and shared(emission.band_hz, (-high_hz, -low_hz)) > _SAME
+            is_beside = weaker_db > _SPLATTER_DB and _adjoin(emission, other.emission)
+            mirrored_s += is_mirrored * common_s[index]
+            if (is_mirrored or is_beside) and other.estimate.distance(sighting.estimate) < _LOOSE * _GATE:
+                caused_s += common_s[index]
+        if caused_s < _SAME * emission.duration_s:
+            yield replace(sighting, mirrored=mirrored_s > _SAME * emission.duration_s)
 
 
-def _may_cause(cause: Emission, other: Emission) -> bool:
-    """Whether the other emission may be splatter or an image. Both have the true delays, and locate well."""
-    weaker_db, (start_s, end_s) = cause.snr_db - other.snr_db, cause.span_s
-    if weaker_db < _SPLATTER_DB or shared(other.span_s, (start_s - _SLACK_S, end_s + _SLACK_S)) < _SAME:
-        return False
-    mirrored_hz = -cause.band_hz[1], -cause.band_hz[0]
-    return _adjoin(cause, other) or (weaker_db > _IMAGE_DB and shared(other.band_hz, mirrored_hz) > _SAME)
+def _is_part(one: Emission, other: Emission) -> bool:
+    return shared(one.band_hz, other.band_hz) > _SAME or (shared(one.span_s, other.span_s) > _SAME and _adjoin(one, other))
+
+
+def _are_hops(own: Sequence[Emission], others: Sequence[Emission]) -> bool:
+    """Whether most emissions of two groups are short and equally long, and none is at the same time as another."""
+    dwell_s = median(one.duration_s for one in own)
+    for emissions in (own, others):
+        regular = sum(1 / _HOP_RATIO < one.duration_s / dwell_s < _HOP_RATIO for one in emissions)
+        if 3 * regular < 2 * len(emissions):
+            return False
+    return dwell_s < _LONGEST_HOP_S and all(shared(one.span_s, other.span_s) < _SAME for one in own for other in others)
+
+
+def _same_channel(one: tuple[float, float], other: tuple[float, float]) -> bool:
+    """Whether two bands share more than half of the wider."""
+    return min(one[1], other[1]) - max(one[0], other[0]) > _SAME * max(one[1] - one[0], other[1] - other[0])
 
 
 def _adjoin(one: Emission, other: Emission) -> bool:
     """Whether the gap between two bands is narrower than the wider of them."""
     (low, high), (other_low, other_high) = one.band_hz, other.band_hz
     return max(low, other_low) - min(high, other_high) < max(high - low, other_high - other_low)
-
-
-def _start_s(emission: Emission) -> float:
-    return emission.start_s

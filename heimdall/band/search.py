@@ -39,6 +39,8 @@ _MOST_PER_PIECE: Final = 2000
 """Bounds the time that a band full of crackle takes."""
 _JOB_SAMPLES: Final = int(0.95 * JOB_BYTES / sample_bytes("cf32_le"))
 """Of all receivers. The rest of a message is for rounding the sample rate up."""
+_JOBS_PER_BOX: Final = 2
+"""Of an emission that would fill more messages, samples are left out: its error is then that of the clocks."""
 _KEPT_OF_ID: Final = 112
 """Leaves room for the emission's number in a job id."""
 _NOT_LOCATABLE: Final = (Reason.NO_COMMON_SIGNAL, ErrorCode.TOO_FEW_SAMPLES, ErrorCode.INFERENCE_FAILED)
@@ -129,8 +131,10 @@ class BandSearch:
         for box, snr_db in detections or whole_band:
             band_hz = grid.edge_hz(box.bins.start), grid.edge_hz(box.bins.stop)
             longest = int(_JOB_SAMPLES / piece.num_channels * grid.rate_hz / narrow_rate_hz(band_hz, grid.rate_hz))
-            for start, stop in _evenly(grid.sample(box.rows.start), grid.sample(box.rows.stop), longest):
-                capture = cutter.cut(band_hz, start, stop)
+            span = grid.sample(box.rows.start), grid.sample(box.rows.stop)
+            for start, stop in _evenly(*span, max(longest, math.ceil((span[1] - span[0]) / _JOBS_PER_BOX))):
+                spare = max(stop - start - longest, 0) // 2
+                capture = cutter.cut(band_hz, start + spare, stop - spare)
                 emission = Emission(
                     job_id=self._next_id(capture),
                     band_hz=band_hz,
@@ -162,7 +166,7 @@ class BandSearch:
         iq = np.empty((capture.num_channels, stop - start), np.complex64)
         for skipped in set(self._skipped):
             rows = [index for index, own in enumerate(self._skipped) if own == skipped]
-            iq[rows] = _span(capture, start + skipped, stop + skipped)[rows]
+            iq[rows] = capture.read(start + skipped, stop + skipped)[rows]
         for one, samples in zip(capture.receivers, iq, strict=True):
             if not np.isfinite(samples.view(np.float32)).all():
                 raise CaptureError(f"the samples of {one.id} contain NaN or infinity after {start / rate_hz:.3g} s")
@@ -183,13 +187,6 @@ class BandSearch:
             digest.update(capture.array().data)
             stem = digest.hexdigest()[:16]
         return f"{stem[:_KEPT_OF_ID]}-e{self._jobs}"
-
-
-def _span(capture: Capture, start: int, stop: int) -> np.typing.NDArray[np.complex64]:
-    if isinstance(capture.samples, bytes):
-        frame = sample_bytes(capture.datatype) * capture.num_channels
-        return replace(capture, samples=capture.samples[start * frame : stop * frame]).array()
-    return capture.samples[:, start:stop]
 
 
 def _check(capture: Capture, options: JobOptions, min_snr_db: float) -> None:

@@ -41,14 +41,16 @@ _NOISE_LIKE: Final = 1.5
 """Bins whose quiet level is within this factor of the floor are taken to hold noise alone."""
 _NARROW_SHARE, _WIDE_SHARE = 1 / 3, 3 / 4
 """Shares of the band. What is narrower than the first is a signal; what is wider than the second, the passband."""
-_LINE_BINS: Final = 4
-"""Half the width of the window's main lobe."""
-_AROUND_PERCENT: Final = 35
-"""The percentile of nearby bins that a line stands on; below the median, because a second line may be near."""
-_LINE_HEIGHT: Final = 2.0
-"""Over its surroundings; a lower line disturbs no detection."""
-_LINE_SHOULDER: Final = 0.12
-"""Two bins from a line, the window leaves 0.04 of its power. Three times that allows for noise."""
+_LOBE_BINS: Final = 3
+"""On either side of a line, the window's main lobe covers so many bins."""
+_LINE_UNREST: Final = 2.0
+"""A line is bare if its power varies at most this much more than noise makes it; AM at 20 dB gives about ten."""
+_LINE_HEIGHT: Final = 4.0
+"""Below 3.4 times the floor, a signal that is like noise would pass that test too."""
+_LINE_SWING: Final = 4.0
+"""A cell that exceeds its line by this factor holds something else, even if the line fades."""
+_MEDIAN_SQUARE: Final = 0.455
+"""Of a standard normal variable."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -106,10 +108,10 @@ class Spectrograms:
         plateau = np.empty((len(iq), grid.bins), np.float32)
         for index, samples in enumerate(iq):
             _transform(samples, grid, out=power[index])
-            quiet, usual = _levels(power[index])
-            _remove_lines(power[index], quiet, usual)
+            quiet = _quiet_level(power[index])
             floor = _floor(quiet, _NARROW_SHARE)
             power[index] /= floor
+            _remove_lines(power[index], quiet / floor)
             plateau[index] = floor / _floor(quiet, _WIDE_SHARE)
         return cls(power, plateau)
 
@@ -143,8 +145,8 @@ def _transform(samples: Samples, grid: Grid, out: Levels) -> None:
         np.square(np.abs(spectra)).reshape(-1, _FRAMES_PER_ROW, grid.bins).mean(axis=1, out=out[row : row + step])
 
 
-def _levels(power: Levels) -> tuple[Levels, Levels]:
-    """Each bin's quiet level, which it has while its channel is free, and its median level."""
+def _quiet_level(power: Levels) -> Levels:
+    """The level of each bin while its channel is free, or else of what is always there."""
     rows = int(np.clip(len(power) // _FEWEST_BLOCKS, 1, _BLOCK_ROWS))
     blocks = power[: len(power) // rows * rows].reshape(-1, rows, power.shape[1]).mean(axis=1)
     recorded = blocks[blocks.any(axis=1)]  # Lost samples are filled with zeros.
@@ -152,7 +154,7 @@ def _levels(power: Levels) -> tuple[Levels, Levels]:
         recorded = np.ones_like(blocks)
     low, median = np.quantile(recorded, [_QUIET_SHARE, 0.5], axis=0)
     lowest = max(recorded.max() / _DYNAMIC_RANGE, np.finfo(np.float32).tiny)
-    return np.maximum(np.minimum(median, _QUIET_MARGIN * low), lowest).astype(np.float32), median
+    return np.maximum(np.minimum(median, _QUIET_MARGIN * low), lowest).astype(np.float32)
 
 
 def _floor(quiet: Levels, share: float) -> Levels:
@@ -165,17 +167,21 @@ def _floor(quiet: Levels, share: float) -> Levels:
     return np.asarray(opened * np.median(above[above < _NOISE_LIKE]), np.float32)
 
 
-def _remove_lines(power: Levels, quiet: Levels, usual: Levels) -> None:
-    """Level spurs, DC and bare carriers with the bins beside them. They have no timing, and would divide signals."""
-    around = ndimage.percentile_filter(quiet, _AROUND_PERCENT, 4 * _LINE_BINS + 1, mode="wrap")
-    excess = np.maximum(quiet - around, 0).astype(np.float64)
-    is_peak = (quiet == ndimage.maximum_filter1d(quiet, 3, mode="wrap")) & (quiet > _LINE_HEIGHT * around)
-    # The geometric mean of both shoulders hardly depends on where in its bin the line lies.
-    is_narrow = np.sqrt(np.roll(excess, 2) * np.roll(excess, -2)) < _LINE_SHOULDER * excess
-    # Sidebands that come and go belong to the carrier of speech, which holds its emission together in the pauses.
-    varies = usual > _LINE_HEIGHT * quiet
-    is_line = is_peak & is_narrow & ~(np.roll(varies, _LINE_BINS) & np.roll(varies, -_LINE_BINS))
-    in_lobe = ndimage.maximum_filter1d(is_line, 2 * _LINE_BINS - 1, mode="wrap") & (quiet > _NOISE_LIKE * around)
+def _remove_lines(power: Levels, quiet: Levels) -> None:
+    """Level spurs, DC and bare carriers with the bins beside them. They have no timing, and would divide signals.
+
+    A tone in noise of power 1 gives frames whose power has a mean M and the variance 2M - 1. Modulation adds to that,
+    even where the bins are too wide to show its sidebands. Medians of steps from row to row ignore fading and bursts.
+    """
+    peaks = np.flatnonzero((quiet == ndimage.maximum_filter1d(quiet, 3, mode="wrap")) & (quiet > _LINE_HEIGHT))
+    if len(power) < _BLOCK_ROWS:
+        return
+    around = power.take(peaks[:, None] + [-1, 0, 1], axis=1, mode="wrap")
+    variance = np.median(np.square(np.diff(around, axis=0)), axis=0) / (2 * _MEDIAN_SQUARE)
+    is_bare = variance < _LINE_UNREST * (2 * np.median(around, axis=0) - 1) / _FRAMES_PER_ROW
+    is_line = np.isin(np.arange(len(quiet)), peaks[is_bare.all(axis=1)])
+    in_lobe = ndimage.maximum_filter1d(is_line, 2 * _LOBE_BINS + 1, mode="wrap") & (quiet > _NOISE_LIKE)
     for (lobe,) in ndimage.find_objects(ndimage.label(in_lobe)[0]):
-        beside = power.take([lobe.start - 1, lobe.stop], axis=1, mode="wrap").mean(axis=1, keepdims=True)
-        np.minimum(power[:, lobe], beside, out=power[:, lobe])
+        beside = power.take([lobe.start - 1, lobe.stop], axis=1, mode="wrap").min(axis=1, keepdims=True)
+        cells = power[:, lobe]
+        np.minimum(cells, np.maximum(beside, cells - _LINE_SWING * quiet[lobe]), out=cells)

@@ -88,7 +88,7 @@ def describe(groups: Iterable[Group], capture: Capture, *, compact: bool) -> lis
 
 
 def _transmitter(name: str, group: Group, capture: Capture, *, compact: bool) -> LocatedTransmitter:
-    best, box = group.used[0].fix(), group.used[0].emission
+    best, box = group.best.fix(), group.best.emission
     emissions = sorted((one.emission for one in group.sightings), key=lambda one: one.start_s)
     active_s = sum(end - start for start, end in _joined(one.span_s for one in emissions))
     channels = _joined(one.emission.band_hz for one in group.used)
@@ -157,7 +157,7 @@ def _doubts(group: Group) -> tuple[list[str], list[FixWarning]]:
         for warning in fix.warnings:
             warnings.setdefault(warning.code, warning)
         for doubt in {*fix.flags, *(warning.code for warning in fix.warnings)}:
-            of_weight[doubt] += 1.0 if one is group.used[0] else weights.get(one, 0.0) / weight
+            of_weight[doubt] += 1.0 if one is group.best else weights.get(one, 0.0) / weight
             of_time[doubt] += one.emission.duration_s / duration_s
     applying = {doubt for doubt in of_time if of_weight[doubt] > _TELLING_WEIGHT or 2 * of_time[doubt] > 1}
     kept = [warning for code, warning in warnings.items() if code in applying]
@@ -170,8 +170,10 @@ def _doubts(group: Group) -> tuple[list[str], list[FixWarning]]:
 
 def _unconfirmed(group: Group) -> str | None:
     """Why a group may be a mixture or a by-product of other transmitters; None if it is not suspect."""
-    if group.used[0].doubtful:
+    if group.best.doubtful:
         return "the receivers disagree about every emission of it"
+    if all(one.mirrored for one in group.sightings):
+        return "it is only heard opposite much stronger signals, where receivers make images of them"
     emissions = [one.emission for one in group.used]
     product = sum(one.duration_s * (one.band_hz[1] - one.band_hz[0]) for one in emissions)
     if len(emissions) == 1 and emissions[0].snr_db < _FAINT_DB and product < _FRAGMENT_PRODUCT:

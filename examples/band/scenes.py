@@ -58,7 +58,7 @@ class Scene(NamedTuple):
 
 
 def simulate(setting: Setting, rng: np.random.Generator) -> Scene:
-    """Draw receivers on a ring of about 18 km, stations within it, and the recording. Its length must be a round one."""
+    """Draw receivers on a ring of about 18 km, stations within it, and what they record."""
     count, size = setting.receivers, round(setting.rate_hz * setting.duration_s)
     origin = setting.origin or (rng.uniform(-60, 60), rng.uniform(-180, 180))
     sites_m = rng.uniform(14e3, 22e3, count) * phasor((np.arange(count) + rng.uniform(-0.25, 0.25, count)) / count)
@@ -104,7 +104,9 @@ def _add(  # noqa: PLR0913, PLR0917
         sent = _keyed(station, spans, len(time_s), rng) * fading
         shifted = bins + round(middle_hz * setting.duration_s)
         frequency_hz = shifted / setting.duration_s
-        response = sum(gain.astype(np.complex64)[:, None] * phasor(-np.outer(late, frequency_hz)) for gain, late in paths)
+        response = sum(
+            gain.astype(np.complex64)[:, None] * phasor(-np.outer(late, frequency_hz)) for gain, late in paths
+        )
         density = np.float32(np.sqrt(mode.width_hz / mode.rate_hz))
         spectrum[:, shifted % spectrum.shape[1]] += scipy.fft.fft(sent, norm="ortho") * density * response
 
@@ -122,7 +124,9 @@ def _fading(time_s: Array, count: int, rng: np.random.Generator) -> Signal:
     """A steady path and eight that drift, for each receiver (R, N)."""
     coarse_s = np.arange(0, time_s[-1] + 0.01, 0.005)
     doppler_hz = rng.uniform(1, 5) * np.cos(rng.uniform(0, np.pi, (count, 8, 1)))
-    gains = np.sqrt(0.8) + np.sqrt(0.2 / 8) * phasor(doppler_hz * coarse_s + rng.uniform(size=(count, 8, 1))).sum(axis=1)
+    gains = np.sqrt(0.8) + np.sqrt(0.2 / 8) * phasor(doppler_hz * coarse_s + rng.uniform(size=(count, 8, 1))).sum(
+        axis=1
+    )
     return np.array([np.interp(time_s, coarse_s, one) for one in gains], np.complex64)
 
 

@@ -57,7 +57,7 @@ def match(scene: Scene, found: Sequence[LocatedTransmitter]) -> tuple[list[Match
 
 
 def error_when_told_m(scene: Scene, truth: Placed) -> float:
-    """The error of the weighted mean of plain fixes, each with the true band and span of one of the longest emissions."""
+    """The error of the weighted mean of plain fixes, given the true band and span of the longest emissions."""
     capture, half_hz, iq = scene.capture, truth.station.mode.width_hz / 2, scene.capture.array()
     emissions = [(middle_hz, span) for middle_hz, spans in truth.station.channels.items() for span in spans]
     information, weighted_m = np.zeros((2, 2)), np.zeros(2)
@@ -65,7 +65,9 @@ def error_when_told_m(scene: Scene, truth: Placed) -> float:
         start, stop = (round(time_s * capture.sample_rate) for time_s in span)
         told = Transmitter(band_hz=(middle_hz - half_hz, middle_hz + half_hz))
         with contextlib.suppress(LocalizationError):
-            fix = locate(replace(capture, samples=iq[:, start:stop], datatype="cf32_le", transmitter=told), compact=True)
+            fix = locate(
+                replace(capture, samples=iq[:, start:stop], datatype="cf32_le", transmitter=told), compact=True
+            )
             weight = np.linalg.inv(fix.covariance_m2)
             information += weight
             weighted_m += weight @ _offset_m(truth, fix)

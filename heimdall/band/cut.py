@@ -10,6 +10,7 @@ from typing import Final
 
 import numpy as np
 import scipy.fft
+from numpy.typing import NDArray
 
 from heimdall.band.spectrogram import Samples
 from heimdall.capture import Capture
@@ -64,7 +65,7 @@ class Cutter:
             channels=None,
             sample_rate=rate_hz,
             center_frequency=None if not wide.center_frequency else wide.center_frequency + shift_hz,
-            capture_time=later(wide.capture_time, first / wide.sample_rate + begin / rate_hz),
+            capture_time=_later(wide.capture_time, first / wide.sample_rate + begin / rate_hz),
             transmitter=(wide.transmitter or Transmitter()).model_copy(update={"band_hz": (-half_hz, half_hz)}),
         )
 
@@ -73,7 +74,7 @@ class Cutter:
         return _transform(self._iq)
 
 
-def later(time: str | None, by_s: float) -> str | None:
+def _later(time: str | None, by_s: float) -> str | None:
     """A time in RFC 3339, some seconds later; None if it is unknown."""
     return None if time is None else format_datetime_ns(parse_datetime_ns(time) + round(by_s * NANOSECONDS))
 
@@ -82,7 +83,7 @@ def _transform(iq: Samples) -> Samples:
     return np.asarray(scipy.fft.fft(iq, scipy.fft.next_fast_len(iq.shape[1], real=True)))
 
 
-def _taper(frequency: np.typing.NDArray[np.floating]) -> np.typing.NDArray[np.float32]:
+def _taper(frequency: NDArray[np.floating]) -> NDArray[np.float32]:
     """A Tukey window over frequencies from -0.5 to 0.5."""
     from_edge = np.minimum((1 - 2 * np.abs(frequency)) / _TAPER_SHARE, 1).astype(np.float32)
     return np.square(np.sin(np.float32(np.pi / 2) * from_edge))

@@ -55,6 +55,8 @@ _STRONG: Final = 30.0
 """From this level, a single row shows whether the signal is on."""
 _LONG_ROWS, _DIP_ROWS = 48, 4
 """A span of the first length continues across gaps of the second, which clicks and fades leave."""
+_DISTURBING: Final = 0.5
+"""Other emissions' power in a box, over its own level, from which a row is left out."""
 _CELL_PRODUCT: Final = 2
 """Bandwidth times duration of a cell."""
 _LEAST_PRODUCT: Final = 40
@@ -94,26 +96,34 @@ class Detection(NamedTuple):
 
 def detect(heard: Spectrograms, bins: slice, most: int) -> list[Detection]:
     """The emissions within some bins, at most `most`, the strongest first."""
-    rest = heard.common()
-    rest[:, : bins.start] = rest[:, bins.stop :] = 1
-    grown = _joined(heard.power, (_within(box, bins) for box in islice(_boxes(heard.power, rest), most)))
+    common = heard.common()
+    common[:, : bins.start] = common[:, bins.stop :] = 1
+    grown = _joined(heard.power, (_within(box, bins) for box in islice(_boxes(heard.power, common), most)))
     boxes = (part for box in grown for part in _divided(heard.power, box) if part.product >= _LEAST_PRODUCT)
     found = [Detection(box, _snr_db(heard.power[:, box.rows, box.bins].mean(axis=(1, 2)))) for box in boxes]
     return sorted([*found, *_plateaus(heard, bins)], key=lambda one: -one.snr_db)[:most]
 
 
-def _boxes(power: Levels, rest: Levels) -> Iterator[Box]:
-    """Grow a box around each seed, and erase it from `rest`."""
+def _boxes(power: Levels, common: Levels) -> Iterator[Box]:
+    """Grow a box around each seed."""
+    rest = common.copy()
     for scale in _SCALES:
         left = rest.copy()
         seeds = _Seeds(left, scale)
         while (seed := seeds.highest()) is not None:
             box, skirts = _grow(power, left, *seed, scale)
-            seeds.erase(skirts, seed)
             # Fragments stay for the next scale: together, they may be a signal that sweeps or keys fast.
             if box.product >= _LEAST_PRODUCT:
+                yield from _undisturbed(box, own=left[box].mean(axis=1), total=common[box].mean(axis=1))
                 rest[skirts] = 1
-                yield box
+            seeds.erase(skirts, seed)
+
+
+def _undisturbed(box: Box, own: Levels, total: Levels) -> Iterator[Box]:
+    """The spans of a box in which those that were erased before it are weak. A job would hold them too."""
+    calm = total - own < _DISTURBING * own.mean()
+    for (rows,) in ndimage.find_objects(ndimage.label(calm)[0]):
+        yield Box(slice(box.rows.start + rows.start, box.rows.start + rows.stop), box.bins)
 
 
 class _Seeds:
@@ -226,7 +236,9 @@ def _are_alike(power: Levels, one: Box, other: Box) -> bool:
         return False
     before, after = (power[:, box.rows, box.bins].mean(axis=(1, 2)) for box in (one, other))
     cells = min(one.product, other.product) // _CELL_PRODUCT
-    return abs(_snr_db(before) - _snr_db(after)) < _ALIKE_DB and bool(ratio_change_db(before, after, cells) < _CHANGE_DB)
+    return abs(_snr_db(before) - _snr_db(after)) < _ALIKE_DB and bool(
+        ratio_change_db(before, after, cells) < _CHANGE_DB
+    )
 
 
 def _hull(one: Box, other: Box) -> Box:

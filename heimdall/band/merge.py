@@ -7,7 +7,7 @@ Unless derived, the numbers were chosen on the scenes of `examples.band`.
 import math
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
-from statistics import median
+from statistics import fmean, median
 from typing import Final, NamedTuple, Self
 
 import numpy as np
@@ -33,6 +33,8 @@ _LONGEST_HOP_S: Final = 0.45
 """Rules for hopping allow 0.4 s on a channel (47 CFR 15.247)."""
 _HOP_RATIO: Final = 1.5
 """Hops of one transmitter are equally long, within this factor."""
+_REGULAR: Final = 0.6
+"""If more than this share of two groups' emissions are hops, that is evidence enough for the wider gate."""
 _COMPARED: Final = 16
 """Emissions of one group that are compared with all of another, which bounds the time."""
 _MOST_INDEPENDENT: Final = 0.8
@@ -132,13 +134,17 @@ class Group:
         misfit = self.estimate.distance(other.estimate) / _GATE
         if misfit > _LOOSE:
             return math.inf
-        own, others = self._typical(), other._typical()
+        own, others = self.typical(), other.typical()
         if _same_channel(self.best.emission.band_hz, other.best.emission.band_hz):
             return misfit
         # Echoes shift a fix differently at each frequency, so the ellipses of parts and hops agree less.
-        return misfit / _LOOSE if self._has_parts(others) or _are_hops(own, others) else math.inf
+        regular_hops = _hops(own, others)
+        if self._has_parts(others) or regular_hops > _REGULAR:
+            return misfit / _LOOSE
+        return misfit if regular_hops else math.inf
 
-    def _typical(self) -> list[Emission]:
+    def typical(self) -> list[Emission]:
+        """The emissions of its best sightings."""
         return [one.emission for one in self.sightings[:_COMPARED]]
 
     def _has_parts(self, emissions: Sequence[Emission]) -> bool:
@@ -210,17 +216,22 @@ def _without_by_products(sightings: Sequence[Sighting]) -> Iterator[Sighting]:
 
 
 def _is_part(one: Emission, other: Emission) -> bool:
-    return shared(one.band_hz, other.band_hz) > _SAME or (shared(one.span_s, other.span_s) > _SAME and _adjoin(one, other))
+    return shared(one.band_hz, other.band_hz) > _SAME or (
+        shared(one.span_s, other.span_s) > _SAME and _adjoin(one, other)
+    )
 
 
-def _are_hops(own: Sequence[Emission], others: Sequence[Emission]) -> bool:
-    """Whether most emissions of two groups are short and equally long, and none is at the same time as another."""
-    dwell_s = median(one.duration_s for one in own)
-    for emissions in (own, others):
-        regular = sum(1 / _HOP_RATIO < one.duration_s / dwell_s < _HOP_RATIO for one in emissions)
-        if 3 * regular < 2 * len(emissions):
-            return False
-    return dwell_s < _LONGEST_HOP_S and all(shared(one.span_s, other.span_s) < _SAME for one in own for other in others)
+def _hops(own: Sequence[Emission], others: Sequence[Emission]) -> float:
+    """The lesser share of two groups' emissions that are short, equally long, and not at the time of the other's."""
+    dwell_s = median(one.duration_s for one in (*own, *others))
+    if dwell_s > _LONGEST_HOP_S:
+        return 0.0
+
+    def is_hop(one: Emission, rest: Sequence[Emission]) -> bool:
+        alone = all(shared(one.span_s, other.span_s) < _SAME for other in rest)
+        return alone and 1 / _HOP_RATIO < one.duration_s / dwell_s < _HOP_RATIO
+
+    return min(fmean(is_hop(one, rest) for one in group) for group, rest in ((own, others), (others, own)))
 
 
 def _same_channel(one: tuple[float, float], other: tuple[float, float]) -> bool:

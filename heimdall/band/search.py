@@ -3,7 +3,7 @@
 import hashlib
 import math
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from itertools import pairwise
 from typing import Final, NamedTuple
@@ -11,7 +11,7 @@ from typing import Final, NamedTuple
 import numpy as np
 import orjson
 
-from heimdall.band.cut import Cutter, later, narrow_rate_hz
+from heimdall.band.cut import Cutter, narrow_rate_hz
 from heimdall.band.detect import Box, Detection, detect
 from heimdall.band.emission import Emission
 from heimdall.band.merge import Sighting, merge
@@ -25,7 +25,7 @@ from heimdall.iq import sample_bytes
 from heimdall.jobs.recording import CLIPPED_FRACTION
 from heimdall.options import JobOptions
 from heimdall.wire.problems import ErrorCode, Reason
-from heimdall.wire.result import JobResult, LocalizationResult
+from heimdall.wire.result import IgnoredReceiver, JobResult, LocalizationResult
 from heimdall.wire.sigmf import Datatype
 from heimdall.wire.time import NANOSECONDS
 
@@ -41,6 +41,8 @@ _JOB_SAMPLES: Final = int(0.95 * JOB_BYTES / sample_bytes("cf32_le"))
 """Of all receivers. The rest of a message is for rounding the sample rate up."""
 _JOBS_PER_BOX: Final = 2
 """Of an emission that would fill more messages, samples are left out: its error is then that of the clocks."""
+_PARTS, _PART_SAMPLES = 4, 512
+"""Into how many parts a doubtful emission is divided, if each gets so many samples, enough for a fair fix."""
 _KEPT_OF_ID: Final = 112
 """Leaves room for the emission's number in a job id."""
 _NOT_LOCATABLE: Final = (Reason.NO_COMMON_SIGNAL, ErrorCode.TOO_FEW_SAMPLES, ErrorCode.INFERENCE_FAILED)
@@ -52,13 +54,15 @@ class EmissionJob(NamedTuple):
 
     Attributes:
         clipped: whether the recording is clipped there, which the narrow samples no longer show.
-        seen: false for the whole band, which is tried where nothing stands out of it.
+        seen: whether it was detected. The whole band is also tried, where nothing stands out of it.
+        part_of: the id of the job that this one is a part of, if any.
     """
 
     emission: Emission
     capture: Capture
     clipped: bool
     seen: bool
+    part_of: str | None = None
 
 
 class BandSearch:
@@ -68,15 +72,22 @@ class BandSearch:
         capture: of three or more receivers. The band of its `transmitter` limits the search.
         options: of the whole search.
         min_snr_db: emissions that are weaker at the third best receiver are left out.
+        ignored: receivers that the reader of the files has left out; every transmitter names them.
 
     Raises:
         CaptureError: the capture or an option does not suit a search.
     """
 
-    def __init__(self, capture: Capture, options: JobOptions, min_snr_db: float | None = None) -> None:
+    def __init__(
+        self,
+        capture: Capture,
+        options: JobOptions,
+        min_snr_db: float | None = None,
+        ignored: Sequence[IgnoredReceiver] = (),
+    ) -> None:
         min_snr_db = _WEAKEST_DB if min_snr_db is None else min_snr_db
         _check(capture, options, min_snr_db)
-        self._capture, self._options, self._min_snr_db = capture, options, min_snr_db
+        self._capture, self._options, self._min_snr_db, self._ignored = capture, options, min_snr_db, ignored
         self._grid = Grid.of(capture.sample_rate)
         band_hz = capture.transmitter.band_hz if capture.transmitter else None
         self._bins = self._grid.bins_within(band_hz) if band_hz else slice(0, self._grid.bins)
@@ -87,7 +98,8 @@ class BandSearch:
             raise CaptureError(
                 f"the receivers' common {capture.length - max(self._skipped)} samples are too few to search"
             )
-        self._sightings: list[Sighting] = []
+        self._sightings: dict[str, Sighting] = {}
+        self._mixed: list[EmissionJob] = []
         self._unlocated: Counter[str] = Counter()
         self._notes: list[str] = []
         self._jobs = 0
@@ -95,18 +107,22 @@ class BandSearch:
         """Share of the recording whose jobs have been given."""
 
     def batches(self) -> Iterator[list[EmissionJob]]:
-        """The jobs of each piece, in the order of time."""
+        """The jobs of each piece, in the order of time. Add a batch's outcomes before taking the next."""
         most_rows = max(_PIECE_SAMPLES // (self._capture.num_channels * self._grid.row_samples), 4 * _MARGIN_ROWS)
         for first, last in _evenly(0, self._rows, most_rows):
-            jobs = list(self._jobs_of(first, last))
             self.searched = last / self._rows
-            yield jobs
+            yield list(self._jobs_of(first, last))
+            mixed, self._mixed = self._mixed, []
+            yield [part for job in mixed for part in self._parts_of(job)]
 
     def add(self, job: EmissionJob, outcome: JobResult | HeimdallError) -> HeimdallError | None:
         """Take the outcome of a job. An error that is not the emission's own is returned, and should end the search."""
         if isinstance(outcome, LocalizationResult):
-            flags = dict.fromkeys([*outcome.flags, *["clipped"] * job.clipped])
-            self._sightings.append(Sighting.of(job.emission, outcome.model_copy(update={"flags": list(flags)})))
+            known = {
+                "flags": list(dict.fromkeys([*outcome.flags, *["clipped"] * job.clipped])),
+                "receivers_ignored": [*outcome.receivers_ignored, *self._ignored],
+            }
+            self._keep(job, Sighting.of(job.emission, outcome.model_copy(update=known)))
         elif isinstance(outcome, LocalizationError) and (reason := outcome.reason or outcome.code) in _NOT_LOCATABLE:
             self._unlocated[str(reason)] += job.seen
         else:
@@ -116,8 +132,26 @@ class BandSearch:
 
     def transmitters(self) -> Transmitters:
         """Merge the outcomes that have been added."""
-        found = describe(merge(self._sightings), self._capture, compact=bool(self._options.get("compact")))
+        groups = merge(list(self._sightings.values()))
+        found = describe(groups, self._capture, compact=bool(self._options.get("compact")))
         return Transmitters(found, dict(+self._unlocated), self._notes)
+
+    def _keep(self, job: EmissionJob, sighting: Sighting) -> None:
+        """A doubtful emission may hold two transmitters for a part of its time. It is tried again in parts."""
+        self._sightings[job.emission.job_id] = sighting
+        if job.part_of is None and sighting.doubtful and job.capture.length >= _PARTS * _PART_SAMPLES:
+            self._mixed.append(job)
+        elif job.part_of is not None:
+            self._sightings.pop(job.emission.job_id if sighting.doubtful else job.part_of, None)
+
+    def _parts_of(self, job: EmissionJob) -> Iterator[EmissionJob]:
+        length, whole = job.capture.length, job.emission
+        for index in range(_PARTS):
+            capture = job.capture.part(length * index // _PARTS, length * (index + 1) // _PARTS)
+            duration_s = round(whole.duration_s / _PARTS, 6)
+            span = {"start_s": round(whole.start_s + index * duration_s, 6), "duration_s": duration_s}
+            emission = whole.model_copy(update={"job_id": f"{whole.job_id}.{index + 1}", **span})
+            yield EmissionJob(emission, capture, job.clipped, seen=False, part_of=whole.job_id)
 
     def _jobs_of(self, first: int, last: int) -> Iterator[EmissionJob]:
         """The jobs of the piece between two rows."""
@@ -163,8 +197,8 @@ class BandSearch:
     def _read(self, start: int, stop: int) -> Capture:
         """A span in which equal indices are equal true times, to the nearest sample."""
         capture, rate_hz = self._capture, self._grid.rate_hz
-        iq = np.empty((capture.num_channels, stop - start), np.complex64)
-        for skipped in set(self._skipped):
+        iq = np.array(capture.read(start, stop), order="C")
+        for skipped in set(self._skipped) - {0}:
             rows = [index for index, own in enumerate(self._skipped) if own == skipped]
             iq[rows] = capture.read(start + skipped, stop + skipped)[rows]
         for one, samples in zip(capture.receivers, iq, strict=True):
@@ -176,8 +210,7 @@ class BandSearch:
             else one
             for one, skipped in zip(capture.receivers, self._skipped, strict=True)
         ]
-        time = later(capture.capture_time, start / rate_hz)
-        return replace(capture, samples=iq, channels=None, receivers=receivers, capture_time=time, description={})
+        return replace(capture.part(start, stop), samples=iq, channels=None, receivers=receivers, description={})
 
     def _next_id(self, capture: Capture) -> str:
         """An id that follows from the job, so that a repeated search is answered from the workers' store."""

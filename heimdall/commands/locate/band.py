@@ -65,9 +65,7 @@ def locate_transmitters(
         with progress_bar(messages, "searching", 1) as advance:
             error = _run(search, backend, options, advance)
         found = search.transmitters()
-        for one in found:
-            result = one.model_copy(update={"receivers_ignored": [*one.receivers_ignored, *recording.ignored]})
-            outcomes.append(Outcome(Job(prefix + one.transmitter, recording.content), result))
+        outcomes += [Outcome(Job(prefix + one.transmitter, recording.content), one) for one in found]
         if error is None:
             summaries += [prefix + line for line in (*found.notes, _summary(found))]
         else:
@@ -82,7 +80,7 @@ def _search_of(recording: Job, band: BandOptions, options: JobOptions) -> "BandS
         raise CaptureError(f'--all needs {error.name}: in Heimdall\'s folder, run pip install ".[local]"') from None
     assert isinstance(recording.content, Capture), "files give captures"
     try:
-        return BandSearch(recording.content, options | {"job_id": recording.job_id}, band.min_snr_db)
+        return BandSearch(recording.content, options | {"job_id": recording.job_id}, band.min_snr_db, recording.ignored)
     except CaptureError as error:
         raise CaptureError(f"{recording.name}: {error}") from None
 

@@ -1,0 +1,56 @@
+"""`heimdall.locate` reads files as the command does."""
+
+import subprocess
+import sys
+
+import numpy as np
+import pytest
+
+import heimdall
+from tests.support.networks import Layout
+
+LAYOUT = Layout.random(np.random.default_rng(4), 3, 60e3)
+RAW = heimdall.ReadOptions(sample_rate=12_000, center_frequency=145e6, capture_time="2026-01-01T00:00:00Z")
+
+
+@pytest.fixture
+def files(tmp_path):
+    """A raw file per receiver, together larger than a message, and the receivers' table."""
+    samples = LAYOUT.capture(LAYOUT.ground_m(), samples=400_000).array()
+    for index, row in enumerate(samples):
+        row.tofile(tmp_path / f"rx{index}.cf32")
+    rows = [f"rx{index},{north},{east}" for index, (north, east, _) in enumerate(LAYOUT.places)]
+    (tmp_path / "receivers.csv").write_text("\n".join(["name,latitude,longitude", *rows]))
+    return sorted(tmp_path.glob("*.cf32"))
+
+
+def test_files_are_located_in_their_whole_length(files, tmp_path):
+    """As a list or a pattern."""
+    for given in (files, str(tmp_path / "*.cf32")):
+        fix = heimdall.locate(given, receivers=tmp_path / "receivers.csv", time_sigma_ns=100, reading=RAW)
+        assert LAYOUT.error_m(fix) < 20
+        assert fix.signal.duration_s == pytest.approx(400_000 / 12_000, rel=0.01)
+
+
+def test_wrong_arguments_name_their_cause(files):
+    """Without receivers the files are separate recordings; a capture has its own; an array is no file."""
+    with pytest.raises(heimdall.CaptureError, match="separate recordings: for one file per receiver, give `receivers`"):
+        heimdall.locate(files, reading=RAW)
+    with pytest.raises(TypeError, match="describe files; Capture has its own"):
+        heimdall.locate(LAYOUT.capture(LAYOUT.ground_m()), time_sigma_ns=5)
+    with pytest.raises(TypeError, match="a Capture, Arrivals or the paths of recordings, not ndarray"):
+        heimdall.locate(np.zeros((3, 100), np.complex64))
+
+
+@pytest.mark.parametrize(
+    ("arguments", "unused"), [(["--help"], "numpy"), (["locate", "--local", "none.wav"], "aiormq")]
+)
+def test_a_command_does_not_import_what_it_does_not_use(arguments, unused):
+    """Imports are most of a short command's time."""
+    line = [sys.executable, "-X", "importtime", "-m", "heimdall.cli", *arguments]
+    imported = [
+        one.rpartition("|")[2].strip()
+        for one in subprocess.run(line, capture_output=True, text=True, check=False).stderr.splitlines()
+    ]
+    assert "typer" in imported
+    assert unused not in imported

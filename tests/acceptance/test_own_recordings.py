@@ -41,12 +41,22 @@ def error_m(printed, truth):
     return Geodesic.WGS84.Inverse(*map(float, re.findall(r"(\d+\.\d+)° [NE]", printed)[:2]), *truth)["s12"]
 
 
+def without_figures(line):
+    """A line of output without what may differ between processors."""
+    return re.sub(r"[\d.]+", "", line)
+
+
 def test_three_files_of_kiwis_become_a_fix_on_a_page_and_on_the_live_map(recordings, run, tmp_path):
     """First without a server, then through `heimdall up`, with no variable set."""
     for file in (recordings / "kiwi-dcf77-2020-wav").glob("*.wav"):
         (tmp_path / file.name).symlink_to(file)
     (tmp_path / "receivers.csv").write_text(BLOCKS["receivers.csv"])
-    assert error_m(run(BLOCKS["local"]), DCF77) < 2000
+    printed = run(BLOCKS["local"])
+    assert error_m(printed, DCF77) < 2000
+    shown = [without_figures(line) for line in BLOCKS["output"].splitlines() if "…" not in line]
+    assert set(shown) <= set(map(without_figures, printed.splitlines()))
+    assert error_m(BLOCKS["output"], tuple(map(float, re.findall(r"(\d+\.\d+)° [NE]", printed)[:2]))) < 10
+    assert re.match(r"latitude=50\.0\d+ longitude=9\.0", run(BLOCKS["files"]))
     assert "pa0rdt" in (tmp_path / "fix.html").read_text(encoding="utf-8")
     with heimdall_up(tmp_path, "--temporary"), browser() as page:
         page.get(re.search(r"map\s+(http://\S+)", (tmp_path / "up.log").read_text())[1])
@@ -60,7 +70,7 @@ def test_three_files_of_kiwis_become_a_fix_on_a_page_and_on_the_live_map(recordi
 
 def test_the_programs(run):
     """A local fix, and a track that moves north at 11 m/s."""
-    assert re.match(r"latitude=45\.1\d+ longitude=7\.5", run(BLOCKS["python"]))
+    assert re.match(r"latitude=45\.1\d+ longitude=7\.5", run(BLOCKS["arrays"]))
     assert run(HOW_TO["track"]).startswith("45.0019 11 m/s, course 0 ")
 
 

@@ -12,12 +12,14 @@ import pytest
 
 from heimdall import Calibration, CaptureError, read_receivers
 from heimdall.evaluation.report import as_document, evaluate, read_report
+from heimdall.exports.cot import CotEvents
+from heimdall.exports.export import ExportOptions
+from heimdall.exports.geojson import GeojsonSequence, track_members
 from heimdall.files.windows import Stretch, Windows
 from heimdall.gateway.workers import WorkerPages
 from heimdall.journal import Journal
 from heimdall.outcomes import read_outcome
-from heimdall.output.cot import cot_event, cot_track
-from heimdall.output.streams import geojson_seq, track_json
+from heimdall.output.entries import Found
 from heimdall.publishing import Publishing, RecordingOptions
 from heimdall.tracking.tracks import Tracks
 from heimdall.wire.events import CompleteEvent, FailedEvent
@@ -65,13 +67,24 @@ def test_outcomes(file):
 
 def test_files_of_follow(release):
     """The events are read whole, and give the GeoJSON sequence that was written beside them."""
-    written = b""
+    written = []
     for line in (release / "follow.events.jsonl").read_bytes().splitlines():
         stored = json.loads(line)
         event = (CompleteEvent if "position" in stored["data"] else FailedEvent).model_validate_json(line)
         assert_holds(event.model_dump(mode="json"), stored)
-        written += geojson_seq(event) if isinstance(event, CompleteEvent) else b""
-    assert (release / "follow.geojsonl").read_bytes() in written
+        if isinstance(event, CompleteEvent):
+            written += exported(GeojsonSequence, Found("a", event.data))
+    features = {one["id"]: one for one in (json.loads(line[1:]) for line in written)}
+    for line in (release / "follow.geojsonl").read_bytes().splitlines():
+        stored = json.loads(line[1:])
+        assert_holds(features[stored["id"]], stored)
+
+
+def exported(export, found):
+    """The lines that an export writes for a fix."""
+    pieces = []
+    export(pieces.append, ExportOptions()).add([found])
+    return b"".join(pieces).splitlines()
 
 
 def replayed_tracks():
@@ -88,7 +101,7 @@ def replayed_tracks():
 
 def test_tracks_keep_their_members():
     """Their values may change with the filter."""
-    pairs = [(stored, json.loads(track_json(fix, point))) for stored, fix, point in replayed_tracks()]
+    pairs = [(stored["data"], track_members(Found("a", fix, track=point))) for stored, fix, point in replayed_tracks()]
     assert len(pairs) == 2
     assert all(set(keys(stored)) <= set(keys(written)) for stored, written in pairs)
 
@@ -97,7 +110,7 @@ def test_tracks_keep_their_identity_in_cursor_on_target():
     """Another uid or type would leave a second marker on the users' maps."""
     stored = (RELEASED / "0dfad63/follow-tracks.cot").read_text("utf-8")
     _, fix, point = next(replayed_tracks())
-    for event in (cot_event(fix, stale_s=60), cot_track(fix, point, stale_s=60)):
+    for event in map(bytes.decode, exported(CotEvents, Found("a", fix, track=point))):
         assert re.search(r'uid="[^"]+" type="[^"]+"', event)[0] in stored
 
 

@@ -45,6 +45,11 @@ class Found:
         return self.fix.position.latitude, self.fix.position.longitude
 
     @property
+    def label(self) -> str:
+        """Its name, and its source if that says more."""
+        return self.name if self.source in (None, self.name) else f"{self.name} ({self.source})"
+
+    @property
     def track_name(self) -> str:
         """What its track is called."""
         return self.source or self.fix.session_id or "track"

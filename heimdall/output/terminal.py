@@ -64,8 +64,8 @@ def fix_line(found: Found, marks: Sequence[Mark] = (), name_width: int = 0) -> T
     if fix.path and fix.path.height_m is not None and fix.path.propagation != "sky" and not fix.local_position:
         facts.insert(1, f"height {format_length(fix.path.height_m)}")
     if found.track:
-        facts.append(f"{found.track_name}: {format_track(fix, found.track)}")
-    line = Text.assemble((printable(found.name).ljust(name_width), "bold"), "  ", _answer(found))
+        facts.append(f"track {format_track(fix, found.track)}")
+    line = Text.assemble((printable(found.label).ljust(name_width), "bold"), "  ", _answer(found))
     line.append(printable("".join(f"  {fact}" for fact in facts if fact)))
     line.append(printable("".join(f"  ! {doubt}" for doubt in doubts(fix))), "yellow")
     return line
@@ -86,6 +86,7 @@ def _facts(found: Found, marks: Sequence[Mark], *, verbose: bool) -> Iterator[tu
     yield "track", found.track and format_track(fix, found.track)
     yield from details(fix, found.start_s)
     yield "input", found.name
+    yield "source", None if found.source == fix.session_id else found.source
     yield "captured", format_capture(fix) if verbose else fix.capture_time
     yield "session", fix.session_id
     if verbose or fix.model.alias != "local":  # Whoever locates here has chosen the model.

@@ -120,7 +120,7 @@ class Report:
             for found in fixes:
                 self._text.print(describe_fix(found, marks, verbose=verbose), soft_wrap=True)
         elif fixes:
-            self._name_width = max(self._name_width, *(min(len(one.name), _WIDEST_NAME) for one in fixes))
+            self._name_width = max(self._name_width, *(min(len(one.label), _WIDEST_NAME) for one in fixes))
             lines = [fix_line(one, marks, self._name_width) for one in fixes]
             if self._text.is_terminal:
                 self._text.print(Text("\n").join(lines), soft_wrap=True)

@@ -13,6 +13,7 @@ from heimdall.exports.export import Export, ExportOptions
 from heimdall.output.entries import Entry, Found
 from heimdall.output.event_data import track_ellipse
 from heimdall.output.rows import row
+from heimdall.output.wording import local_xy_m
 from heimdall.wire.text import printable
 
 Feature = dict[str, Any]
@@ -62,8 +63,10 @@ def track_members(found: Found) -> dict[str, Any]:
     """The track after a fix, as JSON shows it."""
     track = found.track
     assert track is not None
+    local = found.fix.local_position and local_xy_m(found.fix, (track.latitude, track.longitude))
     return {
         "position": {"latitude": track.latitude, "longitude": track.longitude},
+        **({"local_position": {"x_m": local[0], "y_m": local[1]}} if local else {}),
         "covariance_m2": track.covariance_m2,
         "ellipse": track_ellipse(found.fix, track)._asdict(),
         "source": printable(found.track_name),

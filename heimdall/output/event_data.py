@@ -5,18 +5,16 @@ import math
 import numpy as np
 
 from heimdall.geo.ellipse import ErrorEllipse, chi_square_scale, principal_axes
-from heimdall.geo.local_frame import LocalFrame
 from heimdall.geo.paths import MEAN_RADIUS_M
-from heimdall.output.places import Position, whereabouts
+from heimdall.output.places import whereabouts
 from heimdall.output.problems import format_cause
 from heimdall.output.wording import (
     details,
-    format_decimal,
     format_frequency,
     format_length,
     format_level,
-    format_local,
     format_model,
+    format_place,
     format_position,
     format_quality,
     format_shape,
@@ -24,7 +22,7 @@ from heimdall.output.wording import (
 from heimdall.tracking.track import TrackPoint
 from heimdall.wire.events import SampleResult
 from heimdall.wire.problems import Problem
-from heimdall.wire.result import Coordinates, Ellipse, Fix, JobFields, LocalizationResult, LocalPosition, SecondPosition
+from heimdall.wire.result import Coordinates, Ellipse, Fix, JobFields, LocalizationResult, SecondPosition
 from heimdall.wire.time import format_datetime_ns
 
 Located = LocalizationResult | SampleResult
@@ -53,13 +51,6 @@ def ellipse_at(ellipse: Ellipse, confidence: float) -> ErrorEllipse:
     return ErrorEllipse(scale * ellipse.semi_major_m, scale * ellipse.semi_minor_m, ellipse.azimuth_deg, confidence)
 
 
-def local_xy_m(fix: Fix, at: Position) -> tuple[float, float]:
-    """A position in the frame of a fix's `local_position`."""
-    assert fix.local_position is not None
-    x_m, y_m = LocalFrame().metres(at[0] - fix.position.latitude, at[1] - fix.position.longitude)
-    return fix.local_position.x_m + x_m, fix.local_position.y_m + y_m
-
-
 def track_ellipse(fix: Fix, point: TrackPoint) -> ErrorEllipse:
     """A track's error ellipse, at the highest confidence of its latest fix."""
     confidence, axes = largest_ellipse(fix).confidence, principal_axes(point.covariance_m2)
@@ -76,11 +67,7 @@ def format_motion(point: TrackPoint) -> str:
 
 def format_track(fix: Fix, point: TrackPoint) -> str:
     """Where a fix's track is, and how it moves."""
-    if fix.local_position:
-        x_m, y_m = local_xy_m(fix, (point.latitude, point.longitude))
-        place = format_local(LocalPosition(x_m=x_m, y_m=y_m))
-    else:
-        place = format_decimal(Coordinates(latitude=point.latitude, longitude=point.longitude))
+    place = format_place(fix, Coordinates(latitude=point.latitude, longitude=point.longitude))
     return f"{place} ±{format_length(track_ellipse(fix, point).semi_major_m)}, {format_motion(point)}"
 
 

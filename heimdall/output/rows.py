@@ -4,9 +4,9 @@ from typing import Any, Final
 
 from heimdall.geo.maidenhead import locator
 from heimdall.output.entries import Entry, Failed, Found
-from heimdall.output.event_data import ellipse_at, local_xy_m
+from heimdall.output.event_data import ellipse_at
 from heimdall.output.problems import format_problem
-from heimdall.output.wording import doubting_flags, doubts
+from heimdall.output.wording import doubting_flags, doubts, local_xy_m
 from heimdall.wire.result import Cell
 
 Row = dict[str, Cell]

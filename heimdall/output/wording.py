@@ -4,6 +4,7 @@ import math
 from typing import Final
 
 from heimdall.geo.ellipse import ErrorEllipse, is_positive_definite, principal_axes
+from heimdall.geo.local_frame import LocalFrame
 from heimdall.locating.confidence import default_confidence
 from heimdall.wire.result import (
     Coordinates,
@@ -61,7 +62,7 @@ def details(fix: Fix, start_s: float = 0.0) -> list[tuple[str, str]]:
     rows = []
     if second := fix.second_position:
         largest = max(second.ellipses, key=lambda ellipse: ellipse.confidence)
-        rows.append(("also fits", f"{format_decimal(second.position)}, {format_ellipse(largest)}"))
+        rows.append(("also fits", f"{format_place(fix, second.position)}, {format_ellipse(largest)}"))
     if signal := fix.signal:
         low, high = signal.band_hz
         source = _BAND_SOURCES.get(signal.source, signal.source)
@@ -82,6 +83,21 @@ def details(fix: Fix, start_s: float = 0.0) -> list[tuple[str, str]]:
 def format_position(fix: Fix) -> str:
     """A fix's coordinates, in the frame in which the receivers were given."""
     return format_local(fix.local_position) if fix.local_position else format_decimal(fix.position)
+
+
+def format_place(fix: Fix, place: Coordinates) -> str:
+    """Another position, in the frame of a fix."""
+    if fix.local_position is None:
+        return format_decimal(place)
+    x_m, y_m = local_xy_m(fix, (place.latitude, place.longitude))
+    return format_local(LocalPosition(x_m=x_m, y_m=y_m))
+
+
+def local_xy_m(fix: Fix, at: tuple[float, float]) -> tuple[float, float]:
+    """Latitude and longitude as x and y in the frame of a fix's `local_position`."""
+    assert fix.local_position is not None
+    x_m, y_m = LocalFrame().metres(at[0] - fix.position.latitude, at[1] - fix.position.longitude)
+    return fix.local_position.x_m + x_m, fix.local_position.y_m + y_m
 
 
 def format_decimal(position: Coordinates) -> str:

@@ -32,6 +32,9 @@ __all__ = ["OutputOptions", "Report"]
 _YEAR_2000_NS: Final = 946_684_800 * NANOSECONDS
 _DAY_NS: Final = 86_400 * NANOSECONDS
 _WIDEST_NAME: Final = 32
+_NOT_ON_EARTH: Final = (
+    "the receivers have local coordinates: for marks and for formats in degrees, their frame lies at 0° N 0° E"
+)
 
 
 class Report:
@@ -138,10 +141,12 @@ class Report:
 
     def _hint(self, entries: Sequence[Entry]) -> None:
         first = None if self._has_fix else next((one for one in entries if isinstance(one, Found)), None)
-        if first is not None:
-            self._has_fix = True
-            if hint := swap_hint(first.fix):
-                self._messages.print(hint, style="yellow", soft_wrap=True)
+        if first is None:
+            return
+        self._has_fix = True
+        on_earth = self._form not in ("text", "json", "csv") or self._outputs.marks
+        if hint := _NOT_ON_EARTH if first.fix.local_position and on_earth else swap_hint(first.fix):
+            self._messages.print(hint, style="yellow", soft_wrap=True)
 
 
 def _problem(error: HeimdallError) -> Problem:

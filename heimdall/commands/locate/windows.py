@@ -57,9 +57,8 @@ def _batches(recordings: Sequence[Job], captures: Sequence[Capture], window_s: f
         for index, window in enumerate(cut(capture, window_s=window_s)):
             start_s = job.start_s + index * window_s
             job_id = job.job_id and f"{job.job_id}-{index}"
-            batch.append(
-                replace(job, name=f"{prefix}at {round(start_s, 4):.10g} s", content=window, job_id=job_id, start_s=start_s)
-            )
+            name = f"{prefix}at {round(start_s, 4):.10g} s"
+            batch.append(replace(job, name=name, content=window, job_id=job_id, start_s=start_s))
             if len(batch) == _BATCH:
                 yield batch
                 batch = []

@@ -12,10 +12,10 @@ from numpy.typing import ArrayLike
 
 from heimdall.geo.paths import travel_time_s
 from heimdall.output.entries import Found, Mark
-from heimdall.output.event_data import ellipse_ring, format_motion, largest_ellipse, local_xy_m
+from heimdall.output.event_data import ellipse_ring, format_motion, largest_ellipse
 from heimdall.output.page.svg_map import Frame, SvgMap, text
 from heimdall.output.places import Array, Position
-from heimdall.output.wording import format_level, is_doubtful
+from heimdall.output.wording import format_level, is_doubtful, local_xy_m
 from heimdall.wire.geo import Point
 from heimdall.wire.result import Fix, MeasuredArrival, SecondPosition, SignalPath
 
@@ -136,6 +136,8 @@ class Overview:
         least_m = 4 * float(np.median([largest_ellipse(one.fix).semi_major_m for one in self._symbols]))
         network, close = SvgMap([*near, *far], least_m, frame), _close_up(list(near), least_m, self._marks, frame)
         legend = _legend(self._symbols, self._receivers, self._marks) + (", ■&nbsp;end of a track" * bool(self._tracks))
+        if len(self._symbols) > _SYMBOLS_UP_TO and any("doubtful" in kind for kind in self._dots):
+            legend += ". Doubtful fixes are pale"
         figures = [(network, "All fixes", f"{legend}.")]
         if close.width_m < _CLOSE_UP_BELOW * network.width_m:
             figures.append((close, "Close-up", "Lines are tracks." if self._tracks else "The fixes alone."))
@@ -206,7 +208,6 @@ def _legend(symbols: Sequence[_Symbol], receivers: Mapping[tuple[str, Position],
     many = len(symbols) > _SYMBOLS_UP_TO
     signs = {
         "● fix": many or not all(is_doubtful(one.fix) for one in symbols),
-        "● pale: doubtful fix": many,
         "○ doubtful fix": not many and any(is_doubtful(one.fix) for one in symbols),
         "◆ second position": not many and any(one.fix.second_position for one in symbols),
         "\u00d7 true position": not many and any(one.truth for one in symbols),

@@ -9,8 +9,9 @@ from typing import Final
 import numpy as np
 
 from heimdall.dsp.arrival.bins import arrival_window
+from heimdall.geo.paths import SPEED_IN_AIR_M_S
 from heimdall.simulation.network import Array, Network
-from heimdall.simulation.propagation import SPEED_OF_LIGHT_M_S, distances_m, thermal_noise_dbm
+from heimdall.simulation.propagation import distances_m, thermal_noise_dbm
 from heimdall.simulation.scenes import FreshScene
 from heimdall.simulation.simulator import SAMPLE_RATE_HZ, SAMPLES
 
@@ -48,7 +49,7 @@ def bound_m2(network: Network, truth_m: Array, received_dbm: Array, clock_sigma_
     present = np.isfinite(received_dbm)
     snr = 10.0 ** ((received_dbm[present] - thermal_noise_dbm(SAMPLE_RATE_HZ)) / 10.0)
     noise_s2 = 1.0 / (2.0 * SAMPLES * snr * (2.0 * np.pi * bandwidth_hz) ** 2)
-    weight = 1.0 / (SPEED_OF_LIGHT_M_S**2 * (noise_s2 + clock_sigma_s**2))
+    weight = 1.0 / (SPEED_IN_AIR_M_S**2 * (noise_s2 + clock_sigma_s**2))
     offset = truth_m - network.site_positions_m[present, :2]
     slope = offset / distances_m(network, truth_m[np.newaxis])[0, present][:, np.newaxis]
     centred = slope - weight @ slope / weight.sum()

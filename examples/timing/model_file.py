@@ -18,8 +18,8 @@ from examples.training.card import LICENCE
 from examples.training.golden import first_channels
 from examples.training.model_file import contract as power_contract
 from examples.training.model_file import read_contract
+from heimdall.geo.paths import SPEED_IN_AIR_M_S
 from heimdall.simulation.network import NETWORKS, Network
-from heimdall.simulation.propagation import SPEED_OF_LIGHT_M_S
 from heimdall.simulation.scenes import FreshScene, fresh_scenes
 from heimdall.simulation.simulator import RECEIVER_SIGMA_PPM
 from heimdall.solver.export import solver_contract, write_model
@@ -41,7 +41,7 @@ def timing(network: Network) -> dict[str, Any]:
     """The contract's `timing` section: how arrivals are measured."""
     places = network.site_positions_m[:, :2]
     longest_m = float(np.hypot(*(places[:, np.newaxis] - places).transpose(2, 0, 1)).max())
-    lag_us = 1e6 * (longest_m / SPEED_OF_LIGHT_M_S + _SIGMAS * WORST_CLOCK_S)
+    lag_us = 1e6 * (longest_m / SPEED_IN_AIR_M_S + _SIGMAS * WORST_CLOCK_S)
     offset_hz = _OFFSETS * RECEIVER_SIGMA_PPM * 1e-6 * network.frequency_hz
     return {
         "bands": BANDS,

@@ -32,6 +32,14 @@ SEA_LEVEL_REFRACTIVITY: Final = 315e-6
 """Refractive index of air at sea level, minus 1: the reference atmosphere of Recommendation ITU-R P.453."""
 SCALE_HEIGHT_M: Final = 7350.0
 """In that atmosphere, the refractivity falls by a factor of e over this height."""
+LOWEST_AIR_M: Final = -1000.0
+"""Air is taken to be no denser than at this height, below all dry land, so that a wrong altitude cannot overflow."""
+CLIMB_SHARE: Final = 0.2
+"""A path has the refractive index of the air at this share of its climb from the lower end.
+
+It is less than a half because the Earth's curvature keeps a long path low. For differences of paths to airliners, rays
+through the reference atmosphere give about a third. A fifth is fitted to the residuals of LocaRDS's real stamps, and
+adds 3 to 6 m per 100 km to such rays; `python -m examples.aircraft` measures the errors that result."""
 SPEED_IN_AIR_M_S: Final = SPEED_OF_LIGHT_M_S / (1 + SEA_LEVEL_REFRACTIVITY)
 """At sea level."""
 
@@ -44,11 +52,9 @@ MEAN_RADIUS_M: Final = SEMI_MAJOR_AXIS_M * (1 - FLATTENING / 3)
 
 
 def refractive_index(height_m: ArrayLike, other_height_m: ArrayLike) -> NDArray[np.float64]:
-    """Mean refractive index of air along a path that climbs evenly from one height to the other."""
-    lower = np.minimum(height_m, other_height_m) / SCALE_HEIGHT_M
-    # The mean of exp(-x) over a climb is 0/0 on a level path; a climb of some micrometres gives its limit.
-    climb = np.maximum(np.abs(np.subtract(height_m, other_height_m)) / SCALE_HEIGHT_M, 1e-9)
-    return np.asarray(1 + SEA_LEVEL_REFRACTIVITY * np.exp(-lower) * -np.expm1(-climb) / climb)
+    """Refractive index of air for a path between two heights."""
+    typical_m = np.minimum(height_m, other_height_m) + CLIMB_SHARE * np.abs(np.subtract(height_m, other_height_m))
+    return np.asarray(1 + SEA_LEVEL_REFRACTIVITY * np.exp(-np.maximum(typical_m, LOWEST_AIR_M) / SCALE_HEIGHT_M))
 
 
 def earth_centred_m(

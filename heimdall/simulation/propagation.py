@@ -16,7 +16,7 @@ import numpy as np
 import numpy.typing as npt
 import shapely
 
-from heimdall.geo.paths import SPEED_OF_LIGHT_M_S
+from heimdall.geo.paths import SPEED_OF_LIGHT_M_S, travel_time_s
 from heimdall.simulation.network import Array, Network
 
 BOLTZMANN_J_K: Final = 1.380649e-23
@@ -70,6 +70,13 @@ def distances_m(network: Network, position_m: Array) -> Array:
     horizontal = position_m[:, np.newaxis, :] - network.site_positions_m[np.newaxis, :, :2]
     height = network.site_positions_m[:, 2] - network.ground_m
     return np.asarray(np.sqrt(np.sum(horizontal**2, axis=-1) + height**2))
+
+
+def travel_times_s(network: Network, position_m: Array) -> Array:
+    """Time from a position (2,) to every receiver, in a straight line through air (R,)."""
+    longitude, latitude = network.to_wgs84(position_m[np.newaxis])[0]
+    sites = np.array([(site.latitude_deg, site.longitude_deg, site.altitude_m) for site in network.sites])
+    return travel_time_s((latitude, longitude, network.ground_m), tuple(sites.T), "line_of_sight")
 
 
 def mean_received_dbm(network: Network, position_m: Array) -> Array:

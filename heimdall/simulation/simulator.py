@@ -13,7 +13,7 @@ import numpy.typing as npt
 
 from heimdall.simulation.fm_voice import fm_voice
 from heimdall.simulation.network import Array, Network
-from heimdall.simulation.propagation import SPEED_OF_LIGHT_M_S, Scenes, distances_m, thermal_noise_dbm
+from heimdall.simulation.propagation import Scenes, thermal_noise_dbm, travel_times_s
 
 SAMPLE_RATE_HZ: Final = 48_000.0
 SAMPLES: Final = 4_096
@@ -164,7 +164,7 @@ def at_antennas(  # noqa: PLR0913 - a script's own parameters
     """
     receivers = len(network.sites)
     sent = conditions.waveform(1, samples + 2 * GUARD_SAMPLES, SAMPLE_RATE_HZ, rng)[0]
-    delay_s = distances_m(network, truth_m[np.newaxis])[0] / SPEED_OF_LIGHT_M_S
+    delay_s = travel_times_s(network, truth_m)
     delay_s += conditions.clock_sigma_s * rng.standard_normal(receivers)
     heard = delayed(sent, delay_s, SAMPLE_RATE_HZ, network.frequency_hz)
     if conditions.echo_s:

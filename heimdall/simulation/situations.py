@@ -12,7 +12,7 @@ import numpy as np
 import scipy.fft
 
 from heimdall.capture import Capture
-from heimdall.geo.paths import SPEED_OF_LIGHT_M_S
+from heimdall.geo.paths import SPEED_IN_AIR_M_S, SPEED_OF_LIGHT_M_S
 from heimdall.geo.wgs84 import enu_to_wgs84, geodesic_distance_m
 from heimdall.simulation.accidents import Accident, Samples
 from heimdall.simulation.network import Array
@@ -112,8 +112,8 @@ def simulate(situation: Situation, rng: np.random.Generator) -> SimulatedCapture
     for index in range(1 + situation.second_transmitter):
         north, east = enu_to_wgs84(*origin, *_transmitter_m(sites_m, situation.outside, rng))
         transmitters.append((float(north), float(east)))
-        path_m = _paths_m(geodesic_distance_m(north, east, latitude, longitude), situation.sky_wave_m, rng)
-        delays_s.append((path_m - path_m.mean()) / SPEED_OF_LIGHT_M_S + clocks_s)
+        travel_s = _travel_s(geodesic_distance_m(north, east, latitude, longitude), situation.sky_wave_m, rng)
+        delays_s.append(travel_s - travel_s.mean() + clocks_s)
         sent = _station(situation.waveform, time_s, rate, channel_hz + index * rng.uniform(-200, 200), rng)
         if situation.burst < 1:
             sent *= _keyed(situation, time_s / situation.duration_s, rng)
@@ -167,12 +167,15 @@ def _direction(rng: np.random.Generator) -> Array:
     return np.array([np.cos(angle), np.sin(angle)])
 
 
-def _paths_m(ground_m: Array, sky_wave_m: float | None, rng: np.random.Generator) -> Array:
+def _travel_s(ground_m: Array, sky_wave_m: float | None, rng: np.random.Generator) -> Array:
+    """Through air at sea level, or by one hop over a sphere. The solver is judged by these, so they are not its own."""
     if sky_wave_m is None:
-        return ground_m
+        return ground_m / SPEED_IN_AIR_M_S
     top_m = _EARTH_RADIUS_M + rng.normal(rng.uniform(*_REFLECTION_M), rng.uniform(0, sky_wave_m), len(ground_m))
     cosine = np.cos(ground_m / (2 * _EARTH_RADIUS_M))
-    return np.asarray(2 * np.sqrt(_EARTH_RADIUS_M**2 + top_m**2 - 2 * _EARTH_RADIUS_M * top_m * cosine))
+    return np.asarray(
+        2 * np.sqrt(_EARTH_RADIUS_M**2 + top_m**2 - 2 * _EARTH_RADIUS_M * top_m * cosine) / SPEED_OF_LIGHT_M_S
+    )
 
 
 def _keyed(situation: Situation, share: Array, rng: np.random.Generator) -> Array:

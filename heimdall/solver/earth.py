@@ -1,16 +1,7 @@
 """The length of a signal's path on the WGS84 ellipsoid: along the ground, in a straight line, or by one hop.
 
-A place is the unit normal of the ellipsoid there (Gade's n-vector), so poles and the antimeridian need no special
-case. With the chord c between two places on the surface and the angle 2φ between their normals, a path of n straight
-legs between heights h₁ and h₂ has the length
-
-    d² = rise² + (n·sin(φ/n) / sin φ)² · (c + 2·h₁·sin φ) · (c + 2·h₂·sin φ)
-
-| propagation   | n | h₁                  | h₂             | rise    |
-|---------------|---|---------------------|----------------|---------|
-| ground        | ∞ | 0                   | 0              | h - h_r |
-| line of sight | 1 | transmitter's, h    | receiver's h_r | h - h_r |
-| sky           | 2 | reflection's, h     | 0              | 2·h     |
+This is `heimdall.geo.paths` as a graph; the formula and its table of propagations are there. A place is the unit
+normal of the ellipsoid there (Gade's n-vector), so poles and the antimeridian need no special case.
 
 Lengths are kilometres. Tensors have four axes: item, candidate position, component, receiver.
 """
@@ -20,7 +11,14 @@ from typing import Final
 
 import numpy as np
 
-from heimdall.geo.paths import ECCENTRICITY_SQUARED, SEMI_MAJOR_AXIS_M
+from heimdall.geo.paths import (
+    CLIMB_SHARE,
+    ECCENTRICITY_SQUARED,
+    LOWEST_AIR_M,
+    SCALE_HEIGHT_M,
+    SEA_LEVEL_REFRACTIVITY,
+    SEMI_MAJOR_AXIS_M,
+)
 from heimdall.solver.graph import Symbol, concat
 
 A_KM: Final = SEMI_MAJOR_AXIS_M / 1e3
@@ -105,49 +103,57 @@ def _angle(sine: Symbol, cosine: Symbol) -> Symbol:
     return rough + sine * (rough + np.pi / 2).op("Sin") - cosine * rough.op("Sin")
 
 
+def refractive_index(height: Symbol, other_height: Symbol) -> Symbol:
+    """Refractive index of air for a path between two heights."""
+    typical = height.at_most(other_height) + (height - other_height).op("Abs") * CLIMB_SHARE
+    return (typical.at_least(LOWEST_AIR_M / 1e3) / (-SCALE_HEIGHT_M / 1e3)).op("Exp") * SEA_LEVEL_REFRACTIVITY + 1.0
+
+
 @dataclass(frozen=True, slots=True)
 class Paths:
-    """The paths from a transmitter to the receivers, by the table of this module.
+    """The paths from a transmitter to the receivers.
 
     Attributes:
         normals: of the receivers.
         sites: their points on the ellipsoid.
-        altitude: h_r; 0 for a sky wave.
-        rises: how often h counts in the rise.
-        raised: 1 if h₁ is h, else 0.
-        far_end: h₂.
+        altitude: of the receivers; 0 for a sky wave.
+        rises: how often the height counts in the rise.
         sky: 1 for a sky wave, else 0.
         ground: 1 for a ground wave, else 0.
+        index: the refractive index of each path.
     """
 
     normals: Symbol
     sites: Symbol
     altitude: Symbol
     rises: Symbol
-    raised: Symbol
-    far_end: Symbol
     sky: Symbol
     ground: Symbol
+    index: Symbol
 
     @classmethod
-    def to(cls, normals: Symbol, altitude: Symbol, straight: Symbol, sky: Symbol) -> "Paths":
-        """Paths to receivers; `straight` and `sky` are 1 or 0, and both 0 for a ground wave."""
-        raised = straight + sky
+    def to(cls, normals: Symbol, altitude: Symbol, height: Symbol, straight: Symbol, sky: Symbol) -> "Paths":
+        """Paths to receivers; `straight` and `sky` are 1 or 0, and both 0 for a ground wave.
+
+        The air is taken for the expected `height`, not anew at each step: an aircraft that flies 1 km higher would
+        change the index by less than 1 cm per kilometre of path.
+        """
         altitude = altitude * (1.0 - sky)
-        return cls(normals, surface(normals), altitude, sky + 1.0, raised, altitude * straight, sky, 1.0 - raised)
+        ground, index = 1.0 - straight - sky, refractive_index(height, altitude)
+        return cls(normals, surface(normals), altitude, sky + 1.0, sky, ground, index)
 
     def rise(self, height: Symbol) -> Symbol:
         """The vertical part of each path."""
         return height * self.rises - self.altitude
 
     def lengths(self, normal: Symbol, point: Symbol, axes: Symbol, height: Symbol) -> tuple[Symbol, Symbol]:
-        """Length of each path from a place, and its derivatives towards east, north and up.
+        """Length of each path from a place times its refractive index, and the slopes towards east, north and up.
 
         Args:
             normal: of the place.
             point: its `surface`.
             axes: its `horizontal` axes.
-            height: h.
+            height: of the transmitter, or of a sky wave's reflection.
         """
         away = point - self.sites
         chord2 = away.norm2().at_least(_MIN_CHORD_KM**2)
@@ -159,10 +165,10 @@ class Paths:
         # double precision, so the arc is two legs times the series of (arcsin(s)/s)² in s² = half.
         series = ((half * (4 / 35) + 8 / 45) * half + 1 / 3) * half
         bent = (series * self.ground + 1.0) / (1.0 - half * (self.ground + self.sky))
-        far = bent * (chord + twice_sine * self.far_end)
-        level2 = far * (chord + twice_sine * (height * self.raised))
+        far = bent * (chord + twice_sine * self.altitude)
+        level2 = far * (chord + twice_sine * height)
         rise = self.rise(height)
         length = (rise.squared() + level2).sqrt()
         # The horizontal derivatives are 1 % short at 2,000 km. They only steer; the lengths decide the fix.
-        slopes = concat(axes @ away * (level2 / chord2), rise * self.rises + far * twice_sine * (self.raised * 0.5))
-        return length, slopes / length
+        slopes = concat(axes @ away * (level2 / chord2), rise * self.rises + far * twice_sine * 0.5)
+        return length * self.index, slopes / length

@@ -16,7 +16,8 @@ import onnx
 from numpy.typing import NDArray
 
 from heimdall.dsp.arrival.spec import Band, Weighting
-from heimdall.geo.wgs84 import enu_to_wgs84, geodesic_distance_m
+from heimdall.geo.paths import travel_time_s
+from heimdall.geo.wgs84 import enu_to_wgs84
 from heimdall.model.arrival_columns import required_samples
 from heimdall.model.contract.document import METADATA_KEY, Golden, ModelContract
 from heimdall.model.contract.timing import Timing
@@ -138,14 +139,14 @@ def write_model(path: Path, graph: onnx.ModelProto, document: dict[str, Any], jo
 
 
 def _network(count: int, reach_m: float) -> tuple[list[dict[str, Any]], NDArray[np.float64]]:
-    """Receivers for a golden vector, and their distances from its transmitter in nanoseconds."""
+    """Receivers for a golden vector, and the nanoseconds that a ground wave takes to them."""
     latitudes, longitudes = np.round(enu_to_wgs84(*_ORIGIN, *(reach_m * np.array(_PLACES[:count]).T)), 6)
     transmitter = enu_to_wgs84(*_ORIGIN, *(reach_m * np.array(_TRANSMITTER)))
     receivers = [
         {"id": f"rx{index}", "geolocation": {"type": "Point", "coordinates": place}, "time_sigma_ns": 100.0}
         for index, place in enumerate(np.column_stack([longitudes, latitudes]).tolist())
     ]
-    return receivers, geodesic_distance_m(*transmitter, latitudes, longitudes) * NS_PER_KM / 1e3
+    return receivers, travel_time_s((*transmitter, 0.0), (latitudes, longitudes, 0.0)) * 1e9
 
 
 def _golden_arrivals(count: int) -> list[dict[str, Any]]:

@@ -8,8 +8,9 @@ docs/methods.md, "Solver", has the equations. In short:
     consistency = P(χ² with n - 3 degrees of freedom ≥ Σ w·residual² + (h - h₀)²/var(h₀))
 
 If a fix of five or more receivers is inconsistent, it is solved without each suspect in turn, and replaced if that
-makes it consistent. All lengths are kilometres; an arrival 1 km later is 3,335.64 ns later. Inputs and outputs are
-float32; the graph computes in float64. An item that has converged stops, so its result does not depend on its batch.
+makes it consistent. All lengths are kilometres, and so are times: 3,335.64 ns, in which light covers 1 km of vacuum.
+Inputs and outputs are float32; the graph computes in float64. An item that has converged stops, so its result does not
+depend on its batch.
 """
 
 from dataclasses import dataclass
@@ -18,6 +19,7 @@ from typing import Final
 import numpy as np
 import onnx
 
+from heimdall.model.propagation import MAX_PRIOR_M, SKY_SIGMA_M
 from heimdall.solver.earth import (
     MEAN_RADIUS_KM,
     RADIAN,
@@ -42,11 +44,8 @@ PRIOR_RADII: Final = 10.0
 """Sigma of transmitters about the receivers' middle, in distances from there to the farthest receiver.
 
 Chosen so wide that it does not move a fix which the arrivals determine, but still picks the nearer of two that fit."""
-MAX_PRIOR_KM: Final = 3000.0
-"""Limit of that sigma: about the longest single hop of a sky wave."""
-SKY_SIGMA_KM: Final = 17.0
-"""Of each path of a sky wave. Reflection heights are taken to differ by 10 km, which lengthens each of two legs by
-10 km times the sine of the elevation, here 60°."""
+MAX_PRIOR_KM: Final = MAX_PRIOR_M / 1e3
+SKY_SIGMA_KM: Final = SKY_SIGMA_M / 1e3
 _MIN_SIGMA_KM: Final = 1e-5
 """1 cm: keeps the weights finite if a job states perfect clocks or an exact height."""
 _RESOLUTION: Final = 2e-6
@@ -177,7 +176,7 @@ class _Fit:
         # Along the ground, a receiver that states no altitude is as high as the transmitter.
         unknown = (inputs.altitude.op("Abs") < _TINY) & ~_is_set(mean.straight)
         altitude = unknown.where(mean.height, inputs.altitude)
-        self._paths = Paths.to(normals, altitude, mean.straight.op("Round"), mean.sky.op("Round"))
+        self._paths = Paths.to(normals, altitude, mean.height, mean.straight.op("Round"), mean.sky.op("Round"))
 
         self._middle = unit(normals @ self._share.transposed() + column(_TINY**0.5, 0, 0))
         self._centre = surface(self._middle)

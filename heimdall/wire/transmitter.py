@@ -1,10 +1,14 @@
 """What a publisher knows of the transmitter, beyond what was recorded."""
 
-from typing import Annotated, Literal, Self
+from typing import Annotated, Final, Literal, Self
 
 from pydantic import BaseModel, ConfigDict, Field, model_validator
 
 Propagation = Literal["ground", "sky", "line_of_sight"]
+MAX_HEIGHT_M: Final = 100_000
+"""Of a transmitter: the edge of space."""
+REFLECTION_RANGE_M: Final = (50_000, 1_000_000)
+"""The heights of the ionosphere."""
 _Hertz = Annotated[float, Field(allow_inf_nan=False)]
 
 
@@ -15,8 +19,10 @@ class Transmitter(BaseModel):
 
     band_hz: tuple[_Hertz, _Hertz] | None = Field(None, description="[low, high], hertz from the centre frequency.")
     propagation: Propagation | None = Field(None, description="Ground wave, one hop of sky wave, or line of sight.")
-    height_m: Annotated[float, Field(ge=-500, le=100_000)] | None = Field(
-        None, description="Expected height above the ellipsoid, metres. Implies line of sight."
+    height_m: Annotated[float, Field(ge=-500, le=REFLECTION_RANGE_M[1])] | None = Field(
+        None,
+        description="Expected height above the ellipsoid, metres: of the reflection with `sky`, else of a transmitter "
+        "in line of sight.",
     )
     height_sigma_m: Annotated[float, Field(gt=0, le=100_000)] | None = Field(
         None, description="Standard deviation of `height_m`, metres."
@@ -28,6 +34,15 @@ class Transmitter(BaseModel):
             raise ValueError("band_hz must be [low, high], with low below high")
         if self.height_sigma_m is not None and self.height_m is None:
             raise ValueError("height_sigma_m needs height_m")
-        if self.height_m is not None and self.propagation not in {None, "line_of_sight"}:
-            raise ValueError(f"height_m applies to line_of_sight, not to the propagation {self.propagation}")
+        if self.height_m is None:
+            return self
+        if self.propagation == "ground":
+            raise ValueError("height_m applies to line_of_sight and sky, not to the propagation ground")
+        lowest_km, highest_km = REFLECTION_RANGE_M[0] // 1000, MAX_HEIGHT_M // 1000
+        if self.propagation == "sky" and self.height_m < REFLECTION_RANGE_M[0]:
+            raise ValueError(f"with the propagation sky, height_m is that of the reflection, at least {lowest_km} km")
+        if self.propagation != "sky" and self.height_m > MAX_HEIGHT_M:
+            raise ValueError(
+                f"height_m is at most {highest_km} km; for that of a reflection, state the propagation sky"
+            )
         return self

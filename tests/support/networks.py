@@ -7,12 +7,15 @@ import numpy as np
 from pyproj import Transformer
 
 from heimdall.capture import Capture
+from heimdall.geo.paths import refractive_index
 from heimdall.geo.wgs84 import enu_to_wgs84, geodesic_distance_m, wgs84_to_enu
 from heimdall.locating.local import Locator
 from heimdall.wire.geo import Receiver
 from heimdall.wire.job import Arrivals
 
-NS_PER_M = 1 / 0.299792458
+AIR = 1.000315
+NS_PER_M = AIR / 0.299792458
+"""At sea level. The lengths below are those that take as long in such air as the real path takes."""
 RADIUS_M = 6_371_000.0
 UNIX_NS = 1_790_000_000 * 10**9
 _ECEF = Transformer.from_crs(4979, 4978)
@@ -53,12 +56,14 @@ class Layout:
     def straight_m(self, height_m, position=None):
         """Distances between Earth-centred coordinates."""
         sites = np.transpose(_ECEF.transform(*self.places.T))
-        return np.linalg.norm(sites - _ECEF.transform(*(position or self.truth), height_m), axis=1)
+        index = refractive_index(height_m, self.places[:, 2])
+        return np.linalg.norm(sites - _ECEF.transform(*(position or self.truth), height_m), axis=1) * index / AIR
 
     def sky_m(self, height_m, position=None):
         """Lengths of one hop over a sphere."""
         top = RADIUS_M + height_m
-        return 2 * np.sqrt(RADIUS_M**2 + top**2 - 2 * RADIUS_M * top * np.cos(self.ground_m(position) / 2 / RADIUS_M))
+        cosine = np.cos(self.ground_m(position) / 2 / RADIUS_M)
+        return 2 * np.sqrt(RADIUS_M**2 + top**2 - 2 * RADIUS_M * top * cosine) / AIR
 
     def receivers(self, sigma_ns=100.0):
         """As the wire describes them."""

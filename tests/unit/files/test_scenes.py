@@ -271,7 +271,9 @@ def test_options_about_the_transmitter(tmp_path, given, stated):
         ({"propagation": "tropo"}, "--propagation.*'ground', 'sky' or 'line_of_sight'"),
         ({"height": "high"}, "--height: 'high' is not a length"),
         ({"height_sigma": "1km"}, "--height-sigma needs --height"),
-        ({"height": "1km", "propagation": "sky"}, "--height applies to line_of_sight"),
+        ({"height": "1km", "propagation": "ground"}, "--height applies to line_of_sight"),
+        ({"height": "1km", "propagation": "sky"}, "--height is that of the reflection, at least 50 km"),
+        ({"height": "300km"}, "--height is at most 100 km; .* state the propagation sky"),
     ],
 )
 def test_wrong_options_about_the_transmitter(tmp_path: Path, given, message):

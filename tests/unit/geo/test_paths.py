@@ -42,10 +42,13 @@ def test_sky_wave_follows_the_law_of_cosines(hops):
     assert paths.path_length_m((0, 0, 300e3), (0, 20, 700), "sky", hops) == pytest.approx(2 * hops * leg_m)
 
 
-@pytest.mark.parametrize("heights_m", [(0, 0), (1500, 1500), (11e3, 200), (-400, 30e3)])
-def test_air_slows_the_signal_by_its_mean_refractivity(heights_m):
-    """The travel time is the integral of the reference atmosphere's refractive index along the path."""
-    transmitter, receiver = (48, 11, heights_m[0]), (48, 12, heights_m[1])
-    vacuum_s = paths.path_length_m(transmitter, receiver, "line_of_sight") / 299_792_458
-    expected = np.mean(315e-6 * np.exp(-np.linspace(*heights_m, 100_000) / 7350))
-    assert paths.travel_time_s(transmitter, receiver, "line_of_sight") / vacuum_s - 1 == pytest.approx(expected, 1e-4)
+@pytest.mark.parametrize(("heights_m", "within_m"), [((0, 0), 1.5), ((1500, 1500), 1.5), ((11e3, 200), 7.5)])
+def test_air_delays_the_signal_as_the_reference_atmosphere_does(heights_m, within_m):
+    """A receiver 110 km farther away is 18 to 36 m later than in vacuum, along a ray over an Earth of 4/3 radii."""
+    transmitter, receivers = (0, 0, heights_m[0]), (0, np.array([0.2, 1.2]), heights_m[1])
+    length_m = paths.path_length_m(transmitter, receivers, "line_of_sight")
+    along_m = np.linspace(0, length_m, 1000)
+    ray_m = np.linspace(*heights_m, 1000)[:, np.newaxis] - along_m * (length_m - along_m) / (2 * 4 / 3 * 6371e3)
+    expected_m = length_m * np.mean(315e-6 * np.exp(-ray_m / 7350), axis=0)
+    delay_m = paths.travel_time_s(transmitter, receivers, "line_of_sight") * 299_792_458 - length_m
+    assert np.diff(delay_m) == pytest.approx(np.diff(expected_m), abs=within_m)

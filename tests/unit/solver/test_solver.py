@@ -4,6 +4,8 @@ import numpy as np
 import pytest
 from scipy.optimize import least_squares
 
+from heimdall.errors import LocalizationError
+from heimdall.geo.paths import refractive_index
 from heimdall.geo.wgs84 import enu_to_wgs84, wgs84_to_enu
 from heimdall.jobs.reading import read_json
 from heimdall.locating.loading import load_model
@@ -51,7 +53,9 @@ def test_the_graph_agrees_with_scipy_in_double_precision(
     sigma_m = 17e3 if lengths is Layout.sky_m else sigma_ns / NS_PER_M
 
     def misfit(x):
-        errors = measured_m - lengths(layout, prior[0] + x[2] * sigma_m, enu_to_wgs84(*layout.truth, *x[:2] * sigma_m))
+        height_m, altitude_m = prior[0] + x[2] * sigma_m, layout.places[:, 2]
+        prior_air = refractive_index(prior[0], altitude_m) / refractive_index(height_m, altitude_m)
+        errors = measured_m - lengths(layout, height_m, enu_to_wgs84(*layout.truth, *x[:2] * sigma_m)) * prior_air
         return np.append((errors - errors.mean()) / sigma_m, x[2] * sigma_m / prior[1])
 
     solved = least_squares(misfit, np.ones(3), diff_step=1e-3, jac="3-point")
@@ -104,20 +108,22 @@ def test_a_transmitter_far_outside_is_flagged_or_covered(count):
 def test_a_transmitter_on_the_ground_is_as_high_as_the_lowest_receiver(altitude_m):
     """Receivers on mountains are farther away; one without an altitude is not at sea level."""
     layout = Layout.random(np.random.default_rng(6), 6, 10e3, altitude_m=altitude_m)
-    rise_m = np.maximum(np.subtract(altitude_m, min(filter(None, altitude_m))), 0)
-    assert layout.error_m(locate(layout, np.hypot(layout.ground_m(), rise_m))) < 1
+    lowest_m = min(filter(None, altitude_m))
+    real = Layout(np.maximum(layout.places, [-90, -180, lowest_m]), layout.truth)
+    assert layout.error_m(locate(layout, real.straight_m(lowest_m), transmitter={"propagation": "ground"})) < 0.1
 
 
 @pytest.mark.parametrize("receivers_m", [[(0, 0)] * 4, [(0, 0), (0, 0), (5e4, 0), (5e4, 0)]])
-def test_receivers_that_determine_no_position_give_a_flagged_fix(receivers_m):
+def test_receivers_that_determine_no_position_are_refused(receivers_m):
     """They share one place, or two."""
     layout = Layout.of(receivers_m, (2e4, 3e4))
-    assert "poor_geometry" in locate(layout, layout.ground_m(), 0.0).flags
+    with pytest.raises(LocalizationError, match="same site"):
+        locate(layout, layout.ground_m(), 0.0)
 
 
 def test_absurd_jobs_do_not_make_the_model_fail():
     """That would count against its version. Poles, satellites, clocks that are perfect or useless, stamps years off."""
-    rng = np.random.default_rng(8)
+    rng, refusals = np.random.default_rng(8), []
     transmitters = [None, {"propagation": "sky"}, {"propagation": "line_of_sight"}, {"height_m": 1e5}]
     for _ in range(120):
         count, origin = rng.choice([3, 4, 9]), (rng.choice([0, 45, 90, -89.999]), 180.0)
@@ -128,15 +134,20 @@ def test_absurd_jobs_do_not_make_the_model_fail():
             one | {"arrival_ns": int(stamp), "time_sigma_ns": rng.choice([0, 100, 1e12])}
             for one, stamp in zip(layout.receivers(), stamps, strict=True)
         ]
-        fix = builtin().request(Arrivals(receivers=receivers, transmitter=rng.choice(transmitters)))
-        assert fix.ellipse.semi_minor_m > 0
+        try:
+            fix = builtin().request(Arrivals(receivers=receivers, transmitter=rng.choice(transmitters)))
+            assert fix.ellipse.semi_minor_m > 0
+        except LocalizationError as error:
+            refusals.append(error.code)
+    assert set(refusals) <= {"receiver_mismatch"}
+    assert len(refusals) < 60
 
 
 def test_three_arrivals_that_no_position_fits_are_inconsistent():
-    """One is later than the distance between the receivers allows. Otherwise three cannot be tested."""
-    layout = Layout.random(np.random.default_rng(1), 3, 20e3)
+    """One is 1 km later than the distance between the receivers allows. Otherwise three cannot be tested."""
+    layout = Layout.of([(0, 0), (20e3, 0), (10e3, 15e3)], (9e3, 5e3))
     assert locate(layout, layout.ground_m()).quality.consistency is None
-    assert "inconsistent" in locate(layout, layout.ground_m() + np.array([100e3, 0, 0])).flags
+    assert "inconsistent" in locate(layout, np.array([0, 21e3, 12e3])).flags
 
 
 def test_an_item_does_not_depend_on_its_batch():

@@ -4,6 +4,7 @@ from collections.abc import Iterator, Sequence
 from typing import Final
 
 from heimdall.jobs.recording import JobDataset
+from heimdall.model.hops import hop_counts
 from heimdall.model.model import Model
 from heimdall.model.outputs import Estimate
 from heimdall.model.propagation import PathPrior, is_short_wave, stated_propagation
@@ -11,6 +12,7 @@ from heimdall.wire.geo import Receiver
 
 PATH_WARNING_FLAGS: Final = {
     "sky_wave": "poor_geometry",
+    "several_hops": "poor_geometry",
     "ground_wave_assumed": "unfamiliar",
     "transmitter_ignored": "unfamiliar",
 }
@@ -23,8 +25,8 @@ def path_warnings(
     model: Model,
     recording: JobDataset,
     prior: PathPrior,
-    fix: Estimate,  # noqa: ARG001
-    used: Sequence[Receiver],  # noqa: ARG001
+    fix: Estimate,
+    used: Sequence[Receiver],
 ) -> Iterator[tuple[str, str]]:
     """Code and text of each doubt about the path from a fix to the receivers that were used. Runs for every fix."""
     frequency_hz = recording.center_frequency_hz
@@ -37,9 +39,18 @@ def path_warnings(
             "sky_wave",
             (
                 f"assumed one hop of sky wave to every receiver, {why}, reflected at {prior.height_m / 1e3:.0f} ± "
-                f"{prior.height_sigma_m / 1e3:.0f} km; state the propagation `ground` if that is wrong"
+                f"{prior.height_sigma_m / 1e3:.0f} km; if that is wrong, state the reflection's height or the "
+                "propagation `ground`"
             ),
         )
+        if far := [one.id for one, hops in zip(used, hop_counts(fix, prior, used), strict=True) if hops > 1]:
+            yield (
+                "several_hops",
+                (
+                    f"the path to {', '.join(far)} is long enough for more than one hop; the ellipse is widened for "
+                    "that, and nearer receivers would give a better fix"
+                ),
+            )
     elif not prior.stated and is_short_wave(frequency_hz):
         remedy = "state the propagation `sky`" if uses_path else "use the built-in model"
         yield (

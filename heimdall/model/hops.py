@@ -1,0 +1,60 @@
+"""Sky waves that may have taken more than the one hop that the solver assumes (docs/methods.md, "Solver"). Pure.
+
+Times of arrival rarely tell: with few receivers, another position and height explain a further hop just as well. So
+the fix stays, and its covariance grows by what that hop would do to it.
+"""
+
+import math
+from collections.abc import Sequence
+from typing import Final
+
+import numpy as np
+from numpy.typing import NDArray
+
+from heimdall.geo.paths import MEAN_RADIUS_M, Place, path_length_m
+from heimdall.geo.wgs84 import enu_to_wgs84
+from heimdall.model.outputs import Estimate
+from heimdall.model.propagation import MAX_PRIOR_M, SKY_SIGMA_M, PathPrior
+from heimdall.wire.geo import Receiver
+
+_LOWEST_ELEVATION: Final = math.radians(10)
+"""Few antennas radiate well below this, so more and steeper hops may be stronger. Chosen so that one hop is trusted
+up to 2,000 km by the F layer, and 950 km by the E layer."""
+_CHANCE: Final = 0.5
+"""That such a path has taken the further hops: nothing says which is more likely."""
+_STEP_M: Final = 1e3
+"""For the slopes of the paths: small against their lengths."""
+
+
+def hop_counts(fix: Estimate, prior: PathPrior, receivers: Sequence[Receiver]) -> NDArray[np.float64]:
+    """The fewest hops to each receiver that leave the ground steeply enough."""
+    # The triangle of transmitter, reflection and the Earth's centre, by the law of sines.
+    at_reflection = math.asin(MEAN_RADIUS_M * math.cos(_LOWEST_ELEVATION) / (MEAN_RADIUS_M + prior.height_m))
+    longest_hop_m = 2 * MEAN_RADIUS_M * (math.pi / 2 - _LOWEST_ELEVATION - at_reflection)
+    ground_m = path_length_m((fix.latitude_deg, fix.longitude_deg, 0.0), _places(receivers))
+    return np.asarray(ground_m // longest_hop_m + 1)
+
+
+def allowing_for_hops(fix: Estimate, prior: PathPrior, receivers: Sequence[Receiver]) -> Estimate:
+    """The fix of a sky wave, with a covariance that includes the hops of `hop_counts`."""
+    hops = hop_counts(fix, prior, receivers)
+    if hops.max() == 1:
+        return fix
+    places = _places(receivers)
+    # The fix, then a step from it towards east, north and up.
+    east_m, north_m, up_m = (_STEP_M * np.eye(3, 4, 1))[..., np.newaxis]
+    tried = (*enu_to_wgs84(fix.latitude_deg, fix.longitude_deg, east_m, north_m), prior.height_m + up_m)
+    one_hop_m, *stepped_m = path_length_m(tried, places, "sky")
+    longer_m = path_length_m((fix.latitude_deg, fix.longitude_deg, prior.height_m), places, "sky", hops) - one_hop_m
+
+    # The solver's gain: how far the fix moves for each metre of a path. The ionosphere gives all the same weight.
+    slopes = (np.array(stepped_m) - one_hop_m) / _STEP_M
+    slopes -= slopes.mean(axis=1, keepdims=True)
+    priors = np.diag(np.square(SKY_SIGMA_M / np.array([MAX_PRIOR_M, MAX_PRIOR_M, prior.height_sigma_m])))
+    shifts_m = np.linalg.solve(slopes @ slopes.T + priors, slopes)[:2] * longer_m
+    (ee, en), (_, nn) = (np.array(fix.covariance_m2) + _CHANCE * shifts_m @ shifts_m.T).tolist()
+    return fix._replace(covariance_m2=((ee, en), (en, nn)))
+
+
+def _places(receivers: Sequence[Receiver]) -> Place:
+    return [one.geolocation.latitude for one in receivers], [one.geolocation.longitude for one in receivers], 0.0

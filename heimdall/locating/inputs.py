@@ -5,14 +5,18 @@ from collections.abc import Iterable, Sequence
 from dataclasses import replace
 from os import PathLike
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 from heimdall.calibration.clocks import Calibration
+from heimdall.capture import Capture
 from heimdall.errors import CaptureError
 from heimdall.files.load import load_scenes
 from heimdall.files.notes import Routine
-from heimdall.files.reading import Loaded, ReadOptions
+from heimdall.files.reading import ReadOptions
+from heimdall.files.receivers import frame_of
+from heimdall.geo.local_frame import LocalFrame
 from heimdall.wire.geo import Receiver
+from heimdall.wire.result import IgnoredReceiver
 
 logger = logging.getLogger(__name__)
 
@@ -23,12 +27,20 @@ GivenReceivers = FilePath | Sequence[Receiver]
 """The receivers, or the path of their table."""
 
 
+class Scene(NamedTuple):
+    """A recording, the receivers that were left out of it, and their frame if they were given in local metres."""
+
+    capture: Capture
+    ignored: tuple[IgnoredReceiver, ...]
+    frame: LocalFrame | None
+
+
 def read_scene(
     files: Files,
     receivers: GivenReceivers | None = None,
     time_sigma_ns: float | None = None,
     reading: ReadOptions | None = None,
-) -> Loaded:
+) -> Scene:
     """Read all of one recording, with the clocks of the receivers' table applied. Assumptions are logged as warnings.
 
     Raises:
@@ -51,4 +63,4 @@ def read_scene(
     for note in loaded.notes:
         logger.log(logging.DEBUG if isinstance(note, Routine) else logging.WARNING, "%s", note)
     calibration = Calibration.read(receivers if isinstance(receivers, str | PathLike) else None)
-    return replace(loaded, capture=calibration.correct(loaded.capture))
+    return Scene(calibration.correct(loaded.capture), loaded.ignored, frame_of(options.receivers))

@@ -13,6 +13,7 @@ from pydantic import ValidationError
 
 from heimdall.capture import Capture
 from heimdall.errors import CaptureError, HeimdallError, LocalizationError
+from heimdall.geo.local_frame import LocalFrame
 from heimdall.locating.members import Members, add_ignored, parse_members
 from heimdall.options import JobOptions, check_options
 from heimdall.solver import BUILTIN
@@ -110,9 +111,10 @@ class Locator:
                 answer = content if isinstance(content, CaptureError) else next(answers)
                 if isinstance(answer, HeimdallError):
                     yield answer
+                elif isinstance(job, Transmission):
+                    yield _completed(answer, job.ignored, job.frame)
                 else:
-                    add_ignored(answer, job.ignored if isinstance(job, Transmission) else ())
-                    yield cast(LocalizationResult, parse_members(answer))
+                    yield _completed(answer)
 
     def answers(
         self,
@@ -165,17 +167,27 @@ def locate(  # noqa: PLR0913
         >>> locate(["a.wav", "b.wav", "c.wav"], receivers="receivers.csv").position  # doctest: +SKIP
     """
     ignored: Sequence[IgnoredReceiver] = ()
+    frame = None
     if not isinstance(capture, Capture | Arrivals):
         from heimdall.locating.inputs import read_scene  # noqa: PLC0415 - captures need no readers of files
 
-        loaded = read_scene(capture, receivers, time_sigma_ns, reading)
-        capture, ignored = loaded.capture, loaded.ignored
+        capture, ignored, frame = read_scene(capture, receivers, time_sigma_ns, reading)
         options.setdefault("resample", True)
     elif any(one is not None for one in (receivers, time_sigma_ns, reading)):
         raise TypeError(f"receivers, time_sigma_ns and reading describe files; {type(capture).__name__} has its own")
     locator = _builtin() if model is None else Locator(model)
-    result = cast(LocalizationResult, locator.request(_single(capture), progress=progress, **options))
-    return result.model_copy(update={"receivers_ignored": [*result.receivers_ignored, *ignored]}) if ignored else result
+    (answer,) = locator.answers([(_single(capture), _job_id(options.get("job_id")))], progress=progress, **options)
+    if isinstance(answer, LocalizationError):
+        raise answer
+    return _completed(answer, ignored, frame)
+
+
+def _completed(
+    fix: Members, ignored: Sequence[IgnoredReceiver] = (), frame: LocalFrame | None = None
+) -> LocalizationResult:
+    """A single fix, with what only the reader of its input knows."""
+    add_ignored(fix, ignored)
+    return cast(LocalizationResult, parse_members(frame.added_to(fix) if frame else fix))
 
 
 @lru_cache(maxsize=1)

@@ -19,6 +19,7 @@ from heimdall.commands.common.option_groups import grouped
 from heimdall.commands.common.outputs import OutputOptions
 from heimdall.commands.locate.band import BandOptions, locate_transmitters
 from heimdall.commands.locate.jobs import Job, Outcome
+from heimdall.commands.locate.local_metres import in_frame
 from heimdall.commands.locate.recordings import PartOptions, RecordingFiles
 from heimdall.commands.locate.report import Report
 from heimdall.commands.locate.running import locate_batches
@@ -28,6 +29,8 @@ from heimdall.commands.locate.windows import WindowOptions
 from heimdall.errors import CaptureError, LocalizationError
 from heimdall.files.load import JOB_BYTES
 from heimdall.files.readers.raw_iq import STDIN
+from heimdall.files.receivers import frame_of
+from heimdall.geo.local_frame import LocalFrame
 from heimdall.journal import Journal
 from heimdall.options import DEFAULT_TIMEOUT_S, JobOptions
 from heimdall.wire.problems import ErrorCode
@@ -79,6 +82,7 @@ def locate(  # noqa: PLR0913 - a command's options
             limit_bytes = None if backend.is_local or band.all_transmitters or in_windows else JOB_BYTES
             reading, calibration = part.reading(described), Calibration.read(described.receivers)
             recordings = RecordingFiles(files, reading, calibration, limit_bytes, part.ci16, job_id)
+            run.frame = frame_of(reading.receivers)
             if band.all_transmitters:
                 run.transmitters(recordings, band)
             elif watching.watch:
@@ -106,6 +110,8 @@ class _Run:
         self._backend, self._options, self._output, self._messages = backend, options, output, messages
         self._codes: set[ErrorCode | None] = set()
         self.exit_code = ExitCode.DONE
+        self.frame: LocalFrame | None = None
+        """Of recordings whose receivers are given in local metres."""
 
     def recordings(self, recordings: RecordingFiles) -> None:
         jobs = recordings.read()
@@ -162,9 +168,11 @@ class _Run:
             self._reporting(count, of_table=of_table) as add,
             progress_bar(self._messages, "locating", count or 0) as advance,
         ):
-            locate_batches(
-                self._backend, batches, self._options, lambda done: add(review(done)), advance=advance, reread=reread
-            )
+
+            def deliver(outcomes: list[Outcome]) -> None:
+                add(in_frame(review(outcomes), self.frame))
+
+            locate_batches(self._backend, batches, self._options, deliver, advance=advance, reread=reread)
 
     @contextmanager
     def _reporting(self, count: int | None, *, of_table: bool) -> Iterator[Callable[[list[Outcome]], None]]:

@@ -32,6 +32,16 @@ def test_files_are_located_in_their_whole_length(files, tmp_path):
         assert fix.signal.duration_s == pytest.approx(400_000 / 12_000, rel=0.01)
 
 
+def test_receivers_in_metres_give_an_answer_in_metres(tmp_path):
+    """For recordings, as for time stamps."""
+    sites, truth = np.array([(0, 0), (9e3, 0), (0, 9e3), (9e3, 9e3)]), (3e3, 5e3)
+    samples = Layout.of(sites, truth).capture(np.hypot(*(sites - truth).T)).array()
+    np.save(tmp_path / "scene.npy", samples)
+    (tmp_path / "local.csv").write_text("name,x_m,y_m\n" + "".join(f"r{x}-{y},{x},{y}\n" for x, y in sites))
+    fix = heimdall.locate(tmp_path / "scene.npy", receivers=tmp_path / "local.csv", time_sigma_ns=100, reading=RAW)
+    assert (fix.local_position.x_m, fix.local_position.y_m) == pytest.approx(truth, abs=100)
+
+
 def test_wrong_arguments_name_their_cause(files):
     """Without receivers the files are separate recordings; a capture has its own; an array is no file."""
     with pytest.raises(heimdall.CaptureError, match="separate recordings: for one file per receiver, give `receivers`"):

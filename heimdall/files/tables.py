@@ -57,6 +57,8 @@ _SUBSTITUTES: Final = {
     "arrival_ns": ("arrival_us", "arrival_s", "arrival_ticks"),
 }
 """A field that a header needs → the fields that may stand in for it."""
+_FENCE: Final = "```"
+"""Ends a table that was copied from Markdown."""
 _LONGEST_CELL: Final = 16 << 20
 """A calibrated clock's history is a list in one cell."""
 
@@ -162,7 +164,7 @@ class Header:
             count = max(index for index, cell in enumerate(cells, 1) if cell)
             raise CaptureError(f"{where}: the row has {count} cells for {width} columns, probably {cause}")
         row = {field: cell for field, cell in zip(self.fields, cells, strict=False) if field and cell}
-        if not row or written == self.written or _holds_units(row, where):
+        if not row or written == self.written or cells == [_FENCE] or _holds_units(row, where):
             return None
         return TableRow(where, row, self.delimiter)
 

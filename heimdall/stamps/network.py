@@ -1,6 +1,7 @@
 """The receivers that stamps may name."""
 
 import re
+import unicodedata
 from collections import Counter
 from collections.abc import Iterable, Sequence
 from typing import Final
@@ -58,5 +59,5 @@ def _fields(receiver: Receiver) -> Reception:
 
 
 def _plain(name: str) -> str:
-    """A name without what spreadsheets change: capitals, and the decimals of a whole number."""
-    return _WHOLE_NUMBER.sub(r"\1", name.casefold())
+    """A name without what typing and spreadsheets change: capitals, wide letters, a full stop, a number's zeros."""
+    return _WHOLE_NUMBER.sub(r"\1", unicodedata.normalize("NFKC", name).casefold().removesuffix("."))

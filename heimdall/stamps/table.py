@@ -1,5 +1,6 @@
 """A file of arrivals, whose rows may stand in any order."""
 
+import logging
 import os
 from array import array
 from collections.abc import Iterator, Sequence
@@ -20,8 +21,10 @@ from heimdall.stamps.transmission import Transmission
 from heimdall.wire.geo import Receiver
 from heimdall.wire.transmitter import Transmitter
 
+logger = logging.getLogger(__name__)
+
 BATCH: Final = 256
-"""Transmissions that are read and located together; from about here on, the model is no quicker per job."""
+"""Transmissions that are read and located together; chosen to share a model's run among many, in a few MB."""
 _MOST_TRANSMISSIONS: Final = 5_000_000
 """Their names take some 130 bytes each while the rows are grouped."""
 _STREAM: Final = "; pipe a longer one into --arrivals -"
@@ -66,7 +69,10 @@ def read_arrivals(  # noqa: PLR0913 - the options of `heimdall locate --arrivals
         counter_period=counter_period,
         calibration=calibration,
     )
-    return list(ArrivalsTable(Path(path), given))
+    table = ArrivalsTable(Path(path), given)
+    if table.doubt:
+        logger.warning("%s: %s", path, table.doubt)
+    return list(table)
 
 
 class ArrivalsTable:

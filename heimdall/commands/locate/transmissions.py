@@ -67,6 +67,8 @@ class Transmissions:
         self._frame = frame_of(receivers)
         self._job_id, self._run, self._numbers = job_id, new_job_id()[:12], count()
         self._own_sigmas = any(one.time_sigma_ns is not None for one in receivers)
+        self._left_out = 0
+        self._first_left_out = ""
         self._scatter = Scatter()
         self._contradiction: Contradiction | None = None
 
@@ -94,15 +96,25 @@ class Transmissions:
 
     def closing_notes(self) -> list[str]:
         """Warnings about the run as a whole."""
-        notes = [self._source.doubt, self._contradiction and self._about_sigma(self._contradiction)]
-        skipped = self._source.notes() if isinstance(self._source, ArrivalsStream) else []
-        return [*skipped, *filter(None, notes)]
+        notes = self._source.notes() if isinstance(self._source, ArrivalsStream) else []
+        if self._left_out:
+            notes.append(f"receptions left out: {self._left_out:,}; the first was {self._first_left_out}")
+        if self._source.doubt:
+            notes.append(self._source.doubt)
+        if self._contradiction:
+            notes.append(self._about_sigma(self._contradiction))
+        return notes
 
     def _job(self, one: Transmission) -> Job:
         job_id = self._job_id or f"{slug(one.name)}-{self._run}-{next(self._numbers)}"
         if isinstance(one.job, CaptureError):
             problem = Problem.model_validate(MalformedMetadata(str(one.job)).problem(job_id))
             return Job(one.name, LocalizationError(problem), source=one.source)
+        if one.ignored:
+            self._left_out += len(one.ignored)
+            self._first_left_out = (
+                self._first_left_out or f"{one.ignored[0].id} in {one.name} ({one.ignored[0].reason})"
+            )
         return Job(one.name, one.job, job_id, one.ignored, one.source)
 
     def _about_sigma(self, found: Contradiction) -> str:

@@ -74,9 +74,10 @@ def test_microseconds_from_any_origin_are_doubted(locate):
 
 def test_an_unknown_gateway_is_named_in_the_result(locate):
     """The others locate the device."""
-    (result,), _ = locate(table([stamps() | {"new": NOON_NS}]), "--time-sigma 100ns")
+    (result,), messages = locate(table([stamps() | {"new": NOON_NS}]), "--time-sigma 100ns")
     assert error_m(result) < 10
     assert [one["id"] for one in result["receivers_ignored"]] == ["new"]
+    assert "receptions left out: 1; the first was new in t0" in messages
 
 
 @pytest.mark.parametrize(("east_m", "north_m"), [(0, 0), (412_000, 5_654_000)])

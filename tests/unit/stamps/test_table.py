@@ -28,6 +28,7 @@ def read(tmp_path):
     "text",
     [
         TABLE,
+        f"```csv\n{TABLE}```\n".replace(",a,", ",\N{FULLWIDTH LATIN CAPITAL LETTER A},").replace(",b,", ",b.,"),
         "\ufeffTitle;;\r\n" + TABLE.replace(",", ";").replace("\n", "\r\n") + ";;\r\n",
         TABLE.replace(HEADER, "Transmission, Receiver, Arrival (ns)"),
         TABLE.replace(str(STAMPS[0]), f'"{STAMPS[0]:,}"').replace(str(STAMPS[1]), f"'{STAMPS[1]}"),

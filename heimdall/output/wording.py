@@ -43,8 +43,10 @@ def doubting_flags(fix: Fix) -> list[str]:
 def doubts(fix: Fix) -> list[str]:
     """A fix's flags and warnings in words, and what could not be checked. An unknown flag is shown by its name."""
     notes = fix.quality.notes if fix.quality else []
+    reasons = [*notes, *(warning.detail for warning in fix.warnings)]
     plain = [FLAGS.get(flag, flag) for flag in doubting_flags(fix) if flag not in CHECKED or not notes]
-    return list(dict.fromkeys([*plain, *notes, *(warning.detail for warning in fix.warnings)]))
+    unexplained = [words for words in plain if not any(reason.startswith(words) for reason in reasons)]
+    return list(dict.fromkeys([*unexplained, *reasons]))
 
 
 def is_doubtful(fix: Fix) -> bool:

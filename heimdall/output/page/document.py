@@ -19,8 +19,9 @@ from heimdall.wire.result import MeasuredArrival
 
 _LISTED: Final = 500
 """Answers that get a section of about 2 kB. Later fixes are only dots on the overview."""
-_WITH_MAPS: Final = 100
-"""Fixes that get maps of their own, which take about 30 kB each."""
+_ALL_WITH_MAPS_UP_TO: Final = 100
+"""Fixes that get maps of their own, which take about 20 kB and 40 ms each. Of more, the first few are a sample."""
+_SAMPLE_WITH_MAPS: Final = 10
 _WITH_EVIDENCE: Final = 20
 """Fixes whose recording is read again for the evidence, which takes about 100 kB each."""
 _HEAD: Final = """<!doctype html>
@@ -34,6 +35,7 @@ _HEAD: Final = """<!doctype html>
 @media (prefers-color-scheme: dark) {{ body {{ background: #161b22; }} }}</style>
 """
 _CREDIT: Final = "Made by Heimdall. Land and borders: Natural Earth, right to about 3 km. Places: GeoNames (CC BY 4.0)."
+_INDOORS_NS: Final = 1000.0
 _OSM_ZOOMS: Final = (3, 18)
 _OSM_WIDTH_M: Final = 1e7
 """At zoom 0, an ellipse of this size would look right; each step halves it."""
@@ -100,6 +102,10 @@ class Page:
             f"<footer>{_CREDIT}</footer></div>"
         )
 
+    @property
+    def _with_maps(self) -> int:
+        return self._located if self._located <= _ALL_WITH_MAPS_UP_TO else _SAMPLE_WITH_MAPS
+
     def _evidence(self, found: Found, colour: str, *, with_spectrogram: bool) -> str:
         if found.capture is None or self._located >= _WITH_EVIDENCE:
             return ""
@@ -124,14 +130,14 @@ class Page:
             parts.append(
                 f"<details{'' if self._located else ' open'}><summary><span>{name}{text(entry.name)}</b></span>"
                 f'{_headline(entry)}{warned}</summary><section id="answer-{index}">'
-                f"{self._body(section, with_maps=fixes <= _WITH_MAPS)}</section></details>"
+                f"{self._body(section, with_maps=fixes <= self._with_maps)}</section></details>"
             )
         return "\n".join(parts)
 
     def _guide(self) -> str:
         guide = "Open a line below for its details."
-        if self._located > _WITH_MAPS:
-            guide += f" The first {_WITH_MAPS} fixes have maps of their own."
+        if self._located > self._with_maps:
+            guide += f" The first {self._with_maps} fixes have maps of their own."
         if self._count > _LISTED:
             guide += f" Only the first {_LISTED} answers are listed; <code>--csv</code> gives all."
         return guide
@@ -188,15 +194,20 @@ def _receiver_table(arrivals: Sequence[MeasuredArrival]) -> str:
     """What was measured at each receiver. Times are in nanoseconds, because 1 ns is 0.3 m."""
     if not arrivals:
         return ""
-
-    def cell(value: float | None, form: str) -> str:
-        return "<td>\u2013</td>" if value is None else f"<td>{value:{form}}</td>"
-
-    names = ("Receiver", "Heard", "Coherence", "Delay (ns)", "Frequency offset (Hz)", "Residual (ns)")
-    head = "".join(f'<th scope="col">{name}</th>' for name in names)
-    rows = "".join(
-        f"<tr><td>{text(one.id)}</td><td>{'yes' if one.heard else 'no'}</td>{cell(one.coherence, '.2f')}"
-        f"{cell(one.delay_ns, '+z,.0f')}{cell(one.offset_hz, '+z.2f')}{cell(one.residual_ns, '+z,.1f')}</tr>"
-        for one in arrivals
-    )
+    indoors = max(abs(one.delay_ns or 0.0) for one in arrivals) < _INDOORS_NS
+    columns = {
+        "Coherence": ([one.coherence for one in arrivals], ".2f"),
+        "Delay (ns)": ([one.delay_ns for one in arrivals], "+z.2f" if indoors else "+z,.0f"),
+        "Frequency offset (Hz)": ([one.offset_hz for one in arrivals], "+z.2f"),
+        "Residual (ns)": ([one.residual_ns for one in arrivals], "+z.2f" if indoors else "+z,.1f"),
+    }
+    cells = {
+        "Receiver": [text(one.id) for one in arrivals],
+        "Heard": ["yes" if one.heard else "no" for one in arrivals],
+    }
+    for name, (values, form) in columns.items():
+        if any(value is not None for value in values):
+            cells[name] = ["\u2013" if value is None else format(value, form) for value in values]
+    head = "".join(f'<th scope="col">{name}</th>' for name in cells)
+    rows = "".join(f"<tr><td>{'</td><td>'.join(row)}</td></tr>" for row in zip(*cells.values(), strict=True))
     return f'<div class="scroll" tabindex="0"><table class="receivers"><tr>{head}</tr>{rows}</table></div>'

@@ -14,7 +14,7 @@ from numpy.typing import NDArray
 
 from heimdall.capture import Capture
 from heimdall.output.places import Array
-from heimdall.wire.result import Signal
+from heimdall.wire.result import MeasuredArrival, Signal
 
 Band = tuple[float, float]
 Spectra = NDArray[np.complex64]
@@ -92,20 +92,23 @@ def spectrogram(capture: Capture, channel: int, band_hz: Band) -> Spectrogram:
 
 
 def correlations(
-    capture: Capture, signal: Signal, offsets_hz: Sequence[float], pairs: Sequence[PairSearch], coherence: float
+    capture: Capture, signal: Signal, arrivals: Sequence[MeasuredArrival | None], pairs: Sequence[PairSearch]
 ) -> list[Correlation]:
     """Correlate pairs of channels within the band and span of a signal; empty if that span is too short.
 
     Args:
         capture: with a receiver for each channel, whose stated clock error is taken out.
         signal: band and span.
-        offsets_hz: each channel's frequency offset, which is taken out.
+        arrivals: what was measured at each channel. Its frequency offset is taken out.
         pairs: to correlate.
-        coherence: of the weakest receiver that hears; the weaker it is, the longer the slices of time must be.
     """
     rate, width_hz = capture.sample_rate, signal.band_hz[1] - signal.band_hz[0]
     errors_s = np.array([1e-9 * (receiver.time_error_ns or 0.0) for receiver in capture.receivers])
-    skipped = np.rint((errors_s - errors_s.min()) * rate).astype(int)
+    offsets_hz = np.array([(one and one.offset_hz) or 0.0 for one in arrivals])
+    coherence = min(((one.coherence or 1.0) for one in arrivals if one and one.heard), default=1.0)
+    # Frames that hold the same stretch of the signal; otherwise leakage would pull a narrow band's peak towards zero.
+    late_s = errors_s + [1e-9 * ((one and one.delay_ns) or 0.0) for one in arrivals]
+    skipped = np.rint((late_s - late_s.min()) * rate).astype(int)
     errors_s -= skipped / rate
     first = round(signal.start_s * rate)
     length = min(round(signal.duration_s * rate), capture.length - first - int(skipped.max()))
@@ -119,7 +122,7 @@ def correlations(
     slices = max(1, min(slices, frames, _MOST_SUMS // (len(pairs) * len(bins))))
     edges = np.arange(slices + 1) * frames // slices
     most = max(1, 2 * _MOST_SAMPLES // (frame * slices * len(skipped)))
-    reader = _FrameReader(capture, first, skipped, np.array(offsets_hz), frame)
+    reader = _FrameReader(capture, first, skipped, offsets_hz, frame)
     power = np.zeros((len(skipped), len(bins)))
     cross = np.zeros((len(pairs), slices, len(bins)), np.complex64)
     for index in range(slices):
@@ -137,7 +140,7 @@ def correlations(
 
 
 class _FrameReader:
-    """Spectra of half-overlapping frames, with each channel's whole samples of clock error and its offset removed."""
+    """Spectra of half-overlapping frames, with each channel's `skipped` samples and frequency offset removed."""
 
     def __init__(self, capture: Capture, first: int, skipped: NDArray[np.int_], offsets_hz: Array, frame: int) -> None:
         self._capture, self._first, self._skipped, self._frame = capture, first, skipped, frame
@@ -149,8 +152,12 @@ class _FrameReader:
         hop = self._frame // 2
         first = self._first + int(start) * hop
         stop = first + (count + 1) * hop
-        read = {skip: self._capture.read(first + skip, stop + skip) for skip in set(self._skipped.tolist())}
-        samples = np.array([read[skip][channel] for channel, skip in enumerate(self._skipped)])
+        if self._skipped.max() <= stop - first:
+            rows = self._capture.read(first, stop + self._skipped.max())
+            samples = np.array([row[skip : skip + stop - first] for row, skip in zip(rows, self._skipped, strict=True)])
+        else:  # Clocks that are far apart.
+            spans = enumerate(self._skipped)
+            samples = np.array([self._capture.read(first + skip, stop + skip)[channel] for channel, skip in spans])
         frames = sliding_window_view(samples, self._frame, axis=1)[:, ::hop] * self._window[:, np.newaxis]
         phases = np.exp(self._turns * hop * np.arange(start, start + count)).astype(np.complex64)
         return np.asarray(np.fft.fft(frames)[..., bins] * phases[..., np.newaxis])

@@ -149,10 +149,9 @@ class Overview:
         few = len(self._symbols) <= _SYMBOLS_UP_TO
         for kind, dots in () if few else self._dots.items():
             drawing.dots(_positions(dots), kind)
-        for (_, colour), positions in self._tracks.items():
-            drawing.line(list(_positions(positions)), f"track {colour}".strip())
         _draw(drawing, self._symbols if few else [], self._receivers, self._marks)
         for (name, colour), positions in self._tracks.items():
+            drawing.line(list(_positions(positions)), f"track {colour}".strip())
             drawing.mark((positions[-2], positions[-1]), _SQUARE, f"track end {colour}".strip(), name)
         for source, at in self._latest.items() if len(self._latest) <= _NAMED_UP_TO else ():
             drawing.label(at, source, f"source name {self._colours[source]}")

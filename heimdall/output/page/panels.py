@@ -58,8 +58,9 @@ def spectrogram_panel(fixes: Sequence[tuple[Found, str]]) -> str:
     heard_by = f" at {text(capture.receivers[channel].id)}" if capture.receivers else ""
     boxes = "The box is the band and span that were used." if len(parts) == 1 else "Each box is an emission."
     colours = " Its colour is that of its transmitter on the map." if len(fixes) > 1 else ""
+    picture = chart.svg("seconds", f"kHz from {centre}", "spectrogram tall" if len(fixes) > 1 else "spectrogram")
     return (
-        f'<figure class="wide">{chart.svg("seconds", f"kHz from {centre}", "spectrogram")}<figcaption><b>Spectrogram'
+        f'<figure class="wide">{picture}<figcaption><b>Spectrogram'
         f"{heard_by}</b>, {white_db - black_db:.0f} dB from black to white. {boxes}{colours}</figcaption></figure>"
     )
 
@@ -68,10 +69,15 @@ def correlation_panels(found: Found) -> str:
     """For each pair of receivers, its correlation over the allowed delays, and its delay over time."""
     capture, fix = found.capture, found.fix
     pairs = pairs_of(fix, with_deaf=True)[:_MOST_PAIRS]
-    if capture is None or fix.signal is None or not pairs or not capture.receivers:
+    if (
+        capture is None
+        or fix.signal is None
+        or not pairs
+        or not {one.id for one in fix.arrivals} <= set(_channels(capture))
+    ):
         return ""
     channels, peak_s = _channels(capture), 1 / (fix.signal.band_hz[1] - fix.signal.band_hz[0])
-    offsets_hz = {one.id: one.offset_hz or 0.0 for one in fix.arrivals}
+    arrivals = {one.id: one for one in fix.arrivals}
     searches = [
         PairSearch(
             channels[pair.first.id],
@@ -80,8 +86,7 @@ def correlation_panels(found: Found) -> str:
         )
         for pair in pairs
     ]
-    weakest = min(one.coherence or 1.0 for one in fix.arrivals if one.heard)
-    measured = correlations(capture, fix.signal, [offsets_hz.get(name, 0.0) for name in channels], searches, weakest)
+    measured = correlations(capture, fix.signal, [arrivals.get(name) for name in channels], searches)
     if not measured:
         return ""
     start_s = found.start_s + fix.signal.start_s

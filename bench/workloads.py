@@ -13,9 +13,9 @@ from numpy.typing import NDArray
 
 from bench.models import SAMPLE_RATE_HZ, ModelPlan, build
 from bench.recipe import RawJob
+from heimdall.geo.paths import SPEED_IN_AIR_M_S
 from heimdall.geo.wgs84 import geodesic_distance_m
 from heimdall.simulation.network import NORTHWEST
-from heimdall.simulation.propagation import SPEED_OF_LIGHT_M_S
 from heimdall.simulation.scenes import EXTENSION
 from heimdall.solver import BUILTIN
 from heimdall.wire.time import format_datetime_ns
@@ -122,7 +122,7 @@ def _delays_s(rng: np.random.Generator, receivers: int) -> NDArray[np.float64]:
     """Times of flight from a random place among the receivers."""
     places = np.array([(site.latitude_deg, site.longitude_deg) for site in NORTHWEST.sites[:receivers]])
     source = rng.dirichlet(np.ones(receivers)) @ places
-    return np.array([geodesic_distance_m(*source, *place) for place in places]) / SPEED_OF_LIGHT_M_S
+    return np.array([geodesic_distance_m(*source, *place) for place in places]) / SPEED_IN_AIR_M_S
 
 
 def _transmission(rng: np.random.Generator, n_samples: int, level: NDArray[np.float64]) -> NDArray[np.float32]:

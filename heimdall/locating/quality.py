@@ -25,6 +25,7 @@ from heimdall.locating.path_warnings import PATH_WARNING_FLAGS, ignored_statemen
 from heimdall.locating.receivers import geolocation_json, receiver_json
 from heimdall.locating.signal_warnings import SIGNAL_WARNING_FLAGS, signal_warnings
 from heimdall.model.contract.checks import Check, CheckFlag
+from heimdall.model.hops import allowing_for_hops
 from heimdall.model.measures import ARRIVAL_FIGURES, ARRIVALS, HEARD, SIGNAL, SIGNAL_SOURCES, UNFAMILIARITY
 from heimdall.model.model import Model
 from heimdall.model.outputs import Estimate, read_second_position
@@ -109,6 +110,7 @@ def assess(  # noqa: PLR0913, PLR0917
         sample.require_common_signal()
         sample.require_sites()
         fix, second = sample.positions(fix)
+        fix, second = sample.widened(fix), second and sample.widened(second)
         members |= sample.receiver_members(fix) | sample.signal_members()
         if second is not None:
             members["second_position"] = _second_members(second, confidences)
@@ -202,6 +204,11 @@ class _Evidence:
             self._residual_ns, self._height = None, None  # They describe the position that is dropped.
             return second, None
         return fix, second
+
+    def widened(self, position: Estimate) -> Estimate:
+        """The position, with a covariance that allows for several hops if the model has assumed one."""
+        by_sky = self._model.plan.uses_path and self._prior.propagation == "sky"
+        return allowing_for_hops(position, self._prior, self._in_use) if by_sky else position
 
     def receiver_members(self, fix: Estimate) -> Members:
         """`arrivals`, and the lists of receivers if some were not used."""

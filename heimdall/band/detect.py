@@ -65,7 +65,9 @@ _CHANGE_PRODUCT: Final = 150
 """Bandwidth times duration on either side of a change; a strong signal's ratios are then known to about 0.3 dB."""
 _CHANGE_DB, _CHANGE_OVER_USUAL = 3.0, 4.0
 """A change of ratios must exceed both 3 dB and four times the box's usual one, which noise and fading cause."""
-_SHOULDER, _FOREIGN_DB = 0.5, 6.0
+_LASTING_ROWS: Final = 100
+"""0.2 s or more: longer than a syllable or a dash of Morse code."""
+_SHOULDER, _FOREIGN_DB = 0.5, 5.0
 """A bin is foreign if it is below this share of the peak, and its ratios have changed steeply by this."""
 _SIGNIFICANT: Final = 2.0
 """Four standard deviations of the noise in a cell."""
@@ -196,7 +198,9 @@ def _reach(slope: Levels, levels: Levels, rows: int) -> int:
         rows: how many they are the mean of.
     """
     inwards = np.maximum(np.arange(len(slope)) - _STEEP_BINS, 0)
-    foreign = (ratio_change_db(levels[:, inwards], levels, rows) > _FOREIGN_DB) & (slope < _SHOULDER * slope[0])
+    # A rise at one receiver alone, such as a spur, ends no band: the estimator weighs it down by itself.
+    foreign = ratio_change_db(levels[:, inwards], levels, rows, rising=2) > _FOREIGN_DB
+    foreign &= slope < _SHOULDER * slope[0]
     lowest_near = ndimage.minimum_filter1d(slope, _STEEP_BINS + 1, mode="nearest", origin=_STEEP_BINS // 2)
     risen = (slope > _VALLEY * lowest_near) | (slope > _DEEP_VALLEY * np.minimum.accumulate(slope))
     if rows < _LONG_ROWS:  # Chirps and keying leave valleys in the spectrum of a short span.
@@ -207,12 +211,12 @@ def _reach(slope: Levels, levels: Levels, rows: int) -> int:
     return max(1, int(slope[:end].argmin()) if risen[end] else end)
 
 
-def ratio_change_db(before: Levels, after: Levels, cells: int) -> Levels:
-    """By how much the ratios between receivers differ, for levels (R, …) that are means of so many cells."""
-    least = max(_FAINTEST - 1, _SIGNIFICANT / math.sqrt(cells))
+def ratio_change_db(before: Levels, after: Levels, cells: int, rising: int = 1) -> Levels:
+    """By how much `rising` receivers have gained on the one that gained least. Levels (R, …) are means of `cells`."""
+    least = max(_HEARD - 1, _SIGNIFICANT / math.sqrt(cells))
     steps_db = 10 * np.log10(np.maximum(after - 1, least) / np.maximum(before - 1, least))
     # Where a receiver hears nothing, its step is only known to be at least as large.
-    highest = steps_db.max(axis=0, where=after - 1 > least, initial=-np.inf)
+    highest = np.sort(np.where(after - 1 > least, steps_db, -np.inf), axis=0)[-rising]
     return np.asarray(highest - steps_db.min(axis=0, where=before - 1 > least, initial=np.inf))
 
 
@@ -287,13 +291,23 @@ def _steady_runs(levels: Levels, across: int) -> Iterator[tuple[int, int]]:
     before, after = means_db[:, :-width], means_db[:, width:]
     heard = np.minimum(before, after) > 10 * math.log10(_HEARD - 1)
     steps_db = after - before
-    change_db = steps_db.max(axis=0, where=heard, initial=0) - steps_db.min(axis=0, where=heard, initial=0)
-    comparable = heard.sum(axis=0) > 1
-    usual_db = np.median(change_db[comparable]) if comparable.any() else 0.0
-    is_peak = change_db == ndimage.maximum_filter1d(change_db, 2 * width + 1)
-    cuts = width + np.flatnonzero(is_peak & (change_db > max(_CHANGE_DB, _CHANGE_OVER_USUAL * usual_db)))
-    for first, last in pairwise([0, *cuts.tolist(), count]):
+    highest_db = steps_db.max(axis=0, where=heard, initial=-np.inf)
+    lowest_db = steps_db.min(axis=0, where=heard, initial=np.inf)
+    cuts = set(width + _outstanding(highest_db - lowest_db, width))
+    # A step of all levels alike may be modulation, unless it lasts.
+    steps = width + _outstanding(np.maximum(highest_db, -lowest_db), width)
+    lasting = np.diff([-_LASTING_ROWS, *steps, count + _LASTING_ROWS]) >= _LASTING_ROWS
+    cuts |= {step for step in steps[lasting[:-1] & lasting[1:]] if all(abs(step - cut) > width for cut in cuts)}
+    for first, last in pairwise([0, *sorted(map(int, cuts)), count]):
         yield first + (first > 0), last - (last < count)  # What lies at a change holds both transmitters.
+
+
+def _outstanding(change_db: NDArray[np.float64], width: int) -> NDArray[np.intp]:
+    """Where changes stand out of the usual ones, and of those within a width. Negative ones are unknown."""
+    known = change_db > 0
+    usual_db = np.median(change_db[known]) if known.any() else 0.0
+    is_peak = change_db == ndimage.maximum_filter1d(change_db, 2 * width + 1)
+    return np.flatnonzero(is_peak & (change_db > max(_CHANGE_DB, _CHANGE_OVER_USUAL * usual_db)))
 
 
 def _plateaus(heard: Spectrograms, bins: slice) -> Iterator[Detection]:

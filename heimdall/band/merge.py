@@ -27,6 +27,8 @@ _SAME: Final = 0.5
 """Bands or spans are the same if they share this much of the smaller."""
 _SPLATTER_DB, _IMAGE_DB = 6.0, 15.0
 """By-products are at least so much weaker than their cause: beside it, or mirrored by a receiver's IQ imbalance."""
+_USUAL_IMAGE_DB: Final = 25.0
+"""Receivers with 5 % and 6° of imbalance reach this. An emission as much weaker than its mirror is suspect anywhere."""
 _SLACK_S: Final = 0.005
 """The clicks of keying lie a row or two outside their emission."""
 _LONGEST_HOP_S: Final = 0.45
@@ -65,13 +67,15 @@ class Sighting:
     """A located emission.
 
     Attributes:
-        doubtful: whether the receivers disagree about it.
+        mixed: whether it seems to hold two transmitters.
+        doubtful: whether it does, or the receivers disagree about it.
         answer: its result as JSON, which takes a tenth of the memory.
         mirrored: whether much stronger emissions lie opposite it, across the centre frequency.
     """
 
     emission: Emission
     estimate: Estimate
+    mixed: bool
     doubtful: bool
     answer: str
     mirrored: bool = False
@@ -81,9 +85,10 @@ class Sighting:
         """Keep an emission with its fix."""
         estimate = Estimate(fix.position.latitude, fix.position.longitude, np.array(fix.covariance_m2))
         codes = {warning.code for warning in fix.warnings}
+        mixed = "two_transmitters" in codes
         # A fix without a faulty receiver is better than one that was too coarse to notice the fault.
-        doubtful = "two_transmitters" in codes or ("inconsistent" in fix.flags and "receiver_left_out" not in codes)
-        return cls(emission, estimate, doubtful, fix.model_dump_json())
+        doubtful = mixed or ("inconsistent" in fix.flags and "receiver_left_out" not in codes)
+        return cls(emission, estimate, mixed, doubtful, fix.model_dump_json())
 
     def fix(self) -> LocalizationResult:
         """Its result."""
@@ -208,7 +213,7 @@ def _without_by_products(sightings: Sequence[Sighting]) -> Iterator[Sighting]:
             weaker_db, (low_hz, high_hz) = other.emission.snr_db - emission.snr_db, other.emission.band_hz
             is_mirrored = weaker_db > _IMAGE_DB and shared(emission.band_hz, (-high_hz, -low_hz)) > _SAME
             is_beside = weaker_db > _SPLATTER_DB and _adjoin(emission, other.emission)
-            mirrored_s += is_mirrored * common_s[index]
+            mirrored_s += (is_mirrored and weaker_db > _USUAL_IMAGE_DB) * common_s[index]
             if (is_mirrored or is_beside) and other.estimate.distance(sighting.estimate) < _LOOSE * _GATE:
                 caused_s += common_s[index]
         if caused_s < _SAME * emission.duration_s:

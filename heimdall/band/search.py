@@ -42,7 +42,7 @@ _JOB_SAMPLES: Final = int(0.95 * JOB_BYTES / sample_bytes("cf32_le"))
 _JOBS_PER_BOX: Final = 2
 """Of an emission that would fill more messages, samples are left out: its error is then that of the clocks."""
 _PARTS, _PART_SAMPLES = 4, 512
-"""Into how many parts a doubtful emission is divided, if each gets so many samples, enough for a fair fix."""
+"""Into how many parts an emission of two transmitters is divided, if each gets so many samples, enough for a fair fix."""
 _KEPT_OF_ID: Final = 112
 """Leaves room for the emission's number in a job id."""
 _NOT_LOCATABLE: Final = (Reason.NO_COMMON_SIGNAL, ErrorCode.TOO_FEW_SAMPLES, ErrorCode.INFERENCE_FAILED)
@@ -100,6 +100,7 @@ class BandSearch:
             )
         self._sightings: dict[str, Sighting] = {}
         self._mixed: list[EmissionJob] = []
+        self._clean_parts: Counter[str] = Counter()
         self._unlocated: Counter[str] = Counter()
         self._notes: list[str] = []
         self._jobs = 0
@@ -137,12 +138,16 @@ class BandSearch:
         return Transmitters(found, dict(+self._unlocated), self._notes)
 
     def _keep(self, job: EmissionJob, sighting: Sighting) -> None:
-        """A doubtful emission may hold two transmitters for a part of its time. It is tried again in parts."""
-        self._sightings[job.emission.job_id] = sighting
-        if job.part_of is None and sighting.doubtful and job.capture.length >= _PARTS * _PART_SAMPLES:
-            self._mixed.append(job)
-        elif job.part_of is not None:
-            self._sightings.pop(job.emission.job_id if sighting.doubtful else job.part_of, None)
+        """An emission that holds two transmitters may do so for only some of its time. It is tried again in parts."""
+        if job.part_of is None:
+            self._sightings[job.emission.job_id] = sighting
+            if sighting.mixed and job.capture.length >= _PARTS * _PART_SAMPLES:
+                self._mixed.append(job)
+        elif not sighting.mixed:
+            self._sightings[job.emission.job_id] = sighting
+            self._clean_parts[job.part_of] += 1
+            if 2 * self._clean_parts[job.part_of] == _PARTS:  # One alone may have hidden the fault by chance.
+                del self._sightings[job.part_of]
 
     def _parts_of(self, job: EmissionJob) -> Iterator[EmissionJob]:
         length, whole = job.capture.length, job.emission

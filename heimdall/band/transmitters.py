@@ -15,15 +15,16 @@ from heimdall.capture import Capture
 from heimdall.geo.ellipse import ellipse_members, error_ellipses, principal_axes
 from heimdall.geo.geojson import FixIdentity, feature_collections
 from heimdall.locating.confidence import default_confidence
-from heimdall.wire.result import FixWarning, LocalizationResult, Signal
+from heimdall.output.wording import format_frequency
+from heimdall.wire.result import Cell, FixWarning, LocalizationResult, Signal
 
 Kind = Literal["continuous", "intermittent", "hopping"]
 
 _CONTINUOUS: Final = 0.85
 """Share of the recording. The rest allows for fades, and for other signals that cover it."""
 _HOPPING_CHANNELS: Final = 3
-_TELLING_WEIGHT: Final = 1 / 3
-"""A doubt applies to a transmitter if the fixes that have it make up this share of its position."""
+_TELLING_WEIGHT, _TELLING_TIME = 1 / 3, 2 / 3
+"""A doubt applies to a transmitter if the fixes that have it make up these shares of its position or of its time."""
 _FAINT_DB: Final = 6.0
 _FRAGMENT_PRODUCT: Final = 1000.0
 """Bandwidth times duration. A faint emission below it may be a piece of another transmitter's skirts."""
@@ -46,7 +47,7 @@ class LocatedTransmitter(LocalizationResult):
             for one in self.emissions
         ]
 
-    def further_columns(self) -> dict[str, Any]:
+    def further_columns(self) -> dict[str, Cell]:
         """What a row says of the transmitter beside its position."""
         low_hz, high_hz = self.band_hz
         return {
@@ -62,7 +63,7 @@ class LocatedTransmitter(LocalizationResult):
         """The transmitter in a few words."""
         low_hz, high_hz = self.band_hz
         middle_hz, centre_hz = (low_hz + high_hz) / 2, self.center_frequency_hz
-        where = f"{(centre_hz + middle_hz) / 1e6:.4f} MHz" if centre_hz else f"{middle_hz / 1e3:+.1f} kHz"
+        where = format_frequency(round(centre_hz + middle_hz, -2)) if centre_hz else f"{middle_hz / 1e3:+.1f} kHz"
         width = f"{(high_hz - low_hz) / 1e3:.{int(high_hz - low_hz < 1e4)}f} kHz wide"  # noqa: PLR2004 - two digits
         active = "" if self.kind == "continuous" else f", on for {round(self.active_s, 3):g} s"
         return f"{where}, {width}, {self.snr_db:.0f} dB, {self.kind}{active}"
@@ -159,19 +160,15 @@ def _doubts(group: Group) -> tuple[list[str], list[FixWarning]]:
         for doubt in {*fix.flags, *(warning.code for warning in fix.warnings)}:
             of_weight[doubt] += 1.0 if one is group.best else weights.get(one, 0.0) / weight
             of_time[doubt] += one.emission.duration_s / duration_s
-    applying = {doubt for doubt in of_time if of_weight[doubt] > _TELLING_WEIGHT or 2 * of_time[doubt] > 1}
+    applying = {doubt for doubt in of_time if of_weight[doubt] > _TELLING_WEIGHT or of_time[doubt] > _TELLING_TIME}
     kept = [warning for code, warning in warnings.items() if code in applying]
     if (why := _unconfirmed(group)) is not None:
         kept.append(FixWarning(code="unconfirmed", detail=f"{why}: it may be no transmitter of its own"))
-        flags["inconsistent"] = None
-        applying.add("inconsistent")
     return [flag for flag in flags if flag in applying], kept
 
 
 def _unconfirmed(group: Group) -> str | None:
     """Why a group may be a mixture or a by-product of other transmitters; None if it is not suspect."""
-    if group.best.doubtful:
-        return "the receivers disagree about every emission of it"
     if all(one.mirrored for one in group.sightings):
         return "it is only heard opposite much stronger signals, where receivers make images of them"
     emissions = [one.emission for one in group.used]

@@ -65,7 +65,9 @@ def locate_transmitters(
         with progress_bar(messages, "searching", 1) as advance:
             error = _run(search, backend, options, advance)
         found = search.transmitters()
-        outcomes += [Outcome(Job(prefix + one.transmitter, recording.content), one) for one in found]
+        for one in found:
+            name = prefix + one.transmitter
+            outcomes.append(Outcome(Job(name, recording.content, source=name), one))
         if error is None:
             summaries += [prefix + line for line in (*found.notes, _summary(found))]
         else:

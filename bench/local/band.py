@@ -1,0 +1,38 @@
+"""`heimdall locate --all` on a busy band: its time beside the recording's, and at ten times the length."""
+
+from pathlib import Path
+from typing import Final
+
+import numpy as np
+import orjson
+
+from bench.local.command import locate, positions
+from bench.report import estimate, markdown
+from examples.band.scenes import Setting, simulate
+
+_SECONDS: Final = 12.0
+_TIMES: Final = (1, 10)
+
+
+def compare(folder: Path, rounds: int, scale: float = 1.0) -> str:
+    """Simulate five receivers at 240 kS/s, repeat their recording, and return the table. The start is included."""
+    seconds, output = max(1, round(scale * _SECONDS)), folder / "transmitters.json"
+    scene = simulate(Setting(duration_s=seconds), np.random.default_rng(1))
+    for times in _TIMES:
+        (folder / f"{times}.sigmf-meta").write_bytes(orjson.dumps(scene.capture.metadata()))
+        with (folder / f"{times}.sigmf-data").open("wb") as data:
+            data.writelines([scene.capture.body()] * times)
+    costs, found = {times: [] for times in _TIMES}, {}
+    for _ in range(rounds):
+        for times in _TIMES:
+            costs[times].append(locate(["--all", "--json", folder / f"{times}.sigmf-meta"], output))
+            found[times] = len(positions(output))
+    table = [["--all, 5 x 240 kS/s", "CPU, s", "over the shortest's", "elapsed, s", "memory, MiB", "transmitters"]]
+    for times, runs in costs.items():
+        cpu_s, wall_s, memory_mib = np.median(runs, axis=0)
+        ratio = estimate([one.cpu_s for one in runs], [one.cpu_s for one in costs[_TIMES[0]]])
+        counted = f"{found[times]} of {len(scene.transmitters)}"
+        table.append(
+            [f"{times * seconds} s", f"{cpu_s:.1f}", str(ratio), f"{wall_s:.1f}", f"{memory_mib:.0f}", counted]
+        )
+    return markdown(table) + "\n"

@@ -42,7 +42,7 @@ _JOB_SAMPLES: Final = int(0.95 * JOB_BYTES / sample_bytes("cf32_le"))
 _JOBS_PER_BOX: Final = 2
 """Of an emission that would fill more messages, samples are left out: its error is then that of the clocks."""
 _PARTS, _PART_SAMPLES = 4, 512
-"""Into how many parts an emission of two transmitters is divided, if each gets so many samples, enough for a fair fix."""
+"""An emission of two transmitters is divided into so many parts, if each has the samples for a fair fix."""
 _KEPT_OF_ID: Final = 112
 """Leaves room for the emission's number in a job id."""
 _NOT_LOCATABLE: Final = (Reason.NO_COMMON_SIGNAL, ErrorCode.TOO_FEW_SAMPLES, ErrorCode.INFERENCE_FAILED)

@@ -6,9 +6,9 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
 
-from bench.local import recordings, stamps
+from bench.local import band, recordings, stamps
 
-PARTS: Final = {"stamps": stamps.compare, "recordings": recordings.compare}
+PARTS: Final = {"stamps": stamps.compare, "recordings": recordings.compare, "band": band.compare}
 
 
 def main(argv: Sequence[str] | None = None) -> None:

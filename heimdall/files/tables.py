@@ -138,7 +138,7 @@ class Header:
                 fields = _fields(cells, columns)
                 found = [one for one in needed if not {one, *_SUBSTITUTES.get(one, ())}.isdisjoint(fields)]
                 if len(found) == len(needed):
-                    _log_ignored(cells, fields, where)
+                    _log_ignored(cells, fields, columns, where)
                     width = max(index for index, cell in enumerate(cells, 1) if cell.strip())
                     return cls(where, number, cells, fields[:width], delimiter)
                 nearest = max(nearest, found, key=len)
@@ -248,10 +248,19 @@ def _read_within_limit(path: Path, where: str, if_too_large: str) -> bytes:
         raise CaptureError(f"{where}: {error}") from None
 
 
-def _log_ignored(header: Sequence[str], fields: Sequence[str | None], where: str) -> None:
-    ignored = [printable(cell.strip()[:32]) for cell, field in zip(header, fields, strict=True) if not field]
-    if any(ignored):  # One could be `altitude (ft)`.
-        logger.info("%s: columns ignored: %s", where, ", ".join(filter(None, ignored)))
+def _log_ignored(header: Sequence[str], fields: Sequence[str | None], columns: Mapping[str, str], where: str) -> None:
+    """It is a warning if a column may be a known one in another unit, as `altitude (ft)`."""
+    ignored = [cell.strip() for cell, field in zip(header, fields, strict=True) if cell.strip() and not field]
+    if ignored:
+        with_unit = {name.rpartition("_")[0] for name in columns if name.rpartition("_")[2] in _UNITS}
+        names = list(map(_column_name, ignored))
+        alike = not with_unit.isdisjoint([*names, *(name.rpartition("_")[0] for name in names)])
+        shown = ", ".join(printable(cell[:32]) for cell in ignored)
+        logger.log(logging.WARNING if alike else logging.INFO, "%s: columns ignored: %s", where, shown)
+
+
+def _column_name(cell: str) -> str:
+    return _BETWEEN_WORDS.sub("_", cell.casefold().replace(_MICRO, "u")).strip("_")
 
 
 def _holds_units(row: Mapping[str, str], where: str) -> bool:
@@ -268,7 +277,7 @@ def _holds_units(row: Mapping[str, str], where: str) -> bool:
 
 
 def _fields(header: Sequence[str], columns: Mapping[str, str]) -> list[str | None]:
-    named = [columns.get(_BETWEEN_WORDS.sub("_", cell.casefold().replace(_MICRO, "u")).strip("_")) for cell in header]
+    named = [columns.get(_column_name(cell)) for cell in header]
     seen: dict[str | None, int] = {}
     fields: list[str | None] = []
     for field in named:

@@ -135,3 +135,10 @@ def test_altitude_source_and_a_row_of_units(read):
     assert (only.job.transmitter.height_m, only.source, only.ignored) == (11_000, "DLH4", ())
     with pytest.raises(CaptureError, match="line 2: altitude_m is stated in ft, but must be in m"):
         read(text.replace("[m]", "ft"))
+
+
+@pytest.mark.parametrize(("column", "warned"), [("Altitude (ft)", True), ("height", True), ("rssi_dbm", False)])
+def test_an_ignored_column_that_may_matter_is_a_warning(read, caplog, column, warned):
+    """Other notes need --verbose."""
+    read(TABLE.replace(HEADER, f"{HEADER},{column}"))
+    assert (f"columns ignored: {column}" in caplog.text) == warned

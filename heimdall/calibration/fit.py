@@ -1,94 +1,66 @@
-"""Estimate each receiver's clock offset and drift from references. Pure.
+"""Estimate each receiver's clock from references: a line, its wander, and how well both are known. Pure.
 
-Reference k was sent at t_k; by the clock of receiver r it was sent at t_k + offset_r + drift_r·(t_k - epoch). Each t_k
-is eliminated by subtracting its reference's weighted mean, and Student's t reweights against outliers. Only differences
-of clocks can be seen. A clock that is always within microseconds of the others is taken to follow GNSS: it has no
-drift, and a prior keeps its offset small, which ties everything to true time. See docs/methods.md, "Clocks".
+Reference k was sent at an unknown time t_k; by the clock of receiver r it was sent at t_k + error_r(t_k). See
+docs/methods.md, "Clocks".
 """
 
-from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
-from typing import Final
+from collections.abc import Collection, Sequence
+from dataclasses import replace
+from typing import Final, NamedTuple
 
 import numpy as np
-from numpy.typing import NDArray
-from scipy import sparse
+from scipy import ndimage, sparse
 from scipy.sparse.csgraph import connected_components
 
-from heimdall.calibration.clocks import Clock
+from heimdall.calibration.curves import Curve, sample_times
+from heimdall.calibration.lines import Lines, fit_lines, like_gnss
+from heimdall.calibration.misfit import FittedClock, refuse_misfit
+from heimdall.calibration.model import Clock
+from heimdall.calibration.observations import OUTLIER_SIGMAS, Indices, Mask, Observations
 from heimdall.calibration.references import Reference
+from heimdall.calibration.variances import Floats, own_variances
+from heimdall.calibration.wander import fit_wander
 from heimdall.errors import CaptureError
 from heimdall.wire.time import NANOSECONDS
 
 GNSS_AGE_S: Final = 3600.0
+"""How long before and after its references a calibration holds by default, if the clock seems to follow GNSS."""
 FREE_AGE_S: Final = 30.0
-"""How long before and after its references a calibration holds by default."""
+"""The same for a free clock. By then, a wander of `WANDER_PPB` has moved it by a microsecond."""
 MAX_DRIFT_PPM: Final = 100.0
 """The tolerance of the cheapest crystals."""
-_GNSS_WITHIN_NS: Final = 5000.0
-"""Chosen above the delays of cables and filters, and far below the error of a clock that was set over a network."""
-_GNSS_DRIFT_PPM: Final = 0.01
-"""Chosen well below the 0.5 ppm of a good free oscillator."""
-_GNSS_PRIOR_NS: Final = 300.0
-"""Chosen as the delay of 60 m of cable."""
-_UNEVEN_SIGMAS: Final = 8.0
-"""Chosen so that noise never reaches it, even if its sigma is understated by half."""
-_ONE_CRYSTAL_PPM: Final = 0.3
-"""Chosen as ten times the error of a drift in `examples.clocks`; one lost sample there is 5 ppm."""
-_ROUNDS: Final = 12
-"""Of reweighting; chosen generously, since a round is cheap."""
-_DEGREES: Final = 4
-"""Of Student's t: a usual choice for robust fits."""
-_SIGMA_PER_MEDIAN: Final = 1.4826
-"""A normal distribution's sigma over its median absolute value."""
-
-Floats = NDArray[np.float64]
-Indices = NDArray[np.intp]
+SIGMA_NS: Final = 100.0
+"""Of an arrival, unless stated. Chosen as an echo that is 30 m longer than the direct path."""
+WANDER_PPB: Final = 10.0
+"""Change of frequency in a second, until references show it: a crystal of 1 ppm/K in air that changes by 0.01 K."""
+_LEAST_SIGMA_NS: Final = 1e-3
+"""Stands for a sigma of 0, which has no weight. No stamp is finer than a picosecond."""
+_RUN: Final = 5
+"""If most of so many references in a row miss a clock, the clock is at fault. One or two may be outliers."""
+_NEAREST_S: Final = 0.01
+"""The first sample of a steady clock's sigma after a reference; by then 1 ppm has added 10 ns."""
+_SAMPLED_REFERENCES: Final = 200
+"""At whose times the curves are sampled. Chosen to bound the work; among more, the sigma hardly dips."""
+_TIME_DECIMALS: Final = 6
+"""Of a curve's seconds. In a microsecond, a clock that leaves its line by 1 ppm moves by a picosecond."""
 
 
-@dataclass(frozen=True, slots=True)
-class FittedClock:
-    """A receiver's clock, and how well it explains the references.
+class _Sampled(NamedTuple):
+    """A clock's distance from its line, and the variance of that, at times in seconds after the lines' epoch."""
 
-    Attributes:
-        clock: None if it cannot be estimated; `note` says why.
-        free_running: whether it is not disciplined by GNSS.
-        references: number that the receiver heard.
-        residual_ns: typical residual: a robust standard deviation.
-        largest_residual: in standard deviations of a reference.
-    """
-
-    clock: Clock | None
-    free_running: bool
-    references: int
-    residual_ns: float = 0.0
-    largest_residual: float = 0.0
-    note: str = ""
+    times_s: Floats
+    wander_ns: Floats
+    variance_ns2: Floats
 
 
-@dataclass(frozen=True, slots=True)
-class _Observations:
-    """One row for each receiver in each reference."""
-
-    reference: Indices
-    receiver: Indices
-    time_ns: Floats
-    sent_ns: Floats
-    sigma_ns: Floats
-
-    def centred(self, values: Floats, weights: Floats) -> Floats:
-        """Values minus the weighted mean of their reference."""
-        means = np.bincount(self.reference, weights * values) / np.bincount(self.reference, weights)
-        centred: Floats = values - means[self.reference]
-        return centred
-
-
-def fit_clocks(
+def fit_clocks(  # noqa: PLR0913 - independent options
     references: Sequence[Reference],
     *,
-    sigma_ns: float = 100.0,
+    sigma_ns: float = SIGMA_NS,
     max_age_s: float | None = None,
     max_drift_ppm: float = MAX_DRIFT_PPM,
+    wander_ppb: float = WANDER_PPB,
+    gnss: Collection[str] = (),
 ) -> dict[str, FittedClock]:
     """Fit the clocks of all receivers that heard a reference together with another.
 
@@ -97,132 +69,150 @@ def fit_clocks(
         sigma_ns: standard deviation of a reference's arrival beyond its noise, mostly from echoes.
         max_age_s: how long before and after the references the clocks hold; default: `GNSS_AGE_S` or `FREE_AGE_S`.
         max_drift_ppm: greatest plausible drift.
+        wander_ppb: by how much a free clock's frequency changes in a second, where the references do not show it.
+        gnss: receivers that are said to follow GNSS. If they seem to, their uncertainty does not grow with time.
 
     Raises:
-        CaptureError: no reference was heard by two receivers, or a drift is not plausible.
+        CaptureError: no reference was heard by two receivers, or no plausible clocks explain the references.
     """
     references = [one for one in references if len(one.sent_ns) > 1]
     if not references:
         raise CaptureError("no reference was heard by two receivers")
     ids = list(dict.fromkeys(name for one in references for name in one.sent_ns))
     origin_ns = sorted(one.time_ns for one in references)[len(references) // 2]
-    rows = np.array(
-        [
-            (index, ids.index(name), one.time_ns - origin_ns, sent, np.hypot(max(sigma_ns, 1e-3), one.sigma_ns[name]))
-            for index, one in enumerate(references)
-            for name, sent in one.sent_ns.items()
-        ]
-    )
-    seen = _Observations(rows[:, 0].astype(np.intp), rows[:, 1].astype(np.intp), *rows[:, 2:].T)
-    free = _free_running(seen, len(ids))
-    offsets_ns, drifts, times_ns, residuals_ns = _solve(seen, free)
-    epoch_ns = round(times_ns.mean())
-    linked, frequencies_ppm = _linked(seen, free), _frequencies_ppm(references, ids)
-    fitted = {}
-    for index, name in enumerate(ids):
-        own, is_free = seen.receiver == index, bool(free[index])
-        if note := _why_not(linked=linked[index], drift_unknown=is_free and np.ptp(times_ns[own]) < 1):
-            fitted[name] = FittedClock(None, is_free, int(own.sum()), note=note)
-            continue
-        residual_ns = _SIGMA_PER_MEDIAN * float(np.median(np.abs(residuals_ns[own])))
-        age_ns = NANOSECONDS * (max_age_s if max_age_s is not None else FREE_AGE_S if is_free else GNSS_AGE_S)
-        clock = Clock(
-            offset_ns=float(offsets_ns[index]),
-            drift_ppm=1e6 * float(drifts[index]),
-            epoch_ns=origin_ns + epoch_ns,
-            from_ns=origin_ns + round(times_ns[own].min() - age_ns),
-            until_ns=origin_ns + round(times_ns[own].max() + age_ns),
-            frequency_ppm=frequencies_ppm[index],
-        )
-        largest = float(np.max(np.abs(residuals_ns[own]) / seen.sigma_ns[own]))
-        fitted[name] = FittedClock(clock, is_free, int(own.sum()), residual_ns, largest)
-    _refuse_implausible(fitted, max_drift_ppm)
+    sigma_ns = max(sigma_ns, _LEAST_SIGMA_NS)
+    seen = Observations.of(references, ids, origin_ns, sigma_ns)
+    lines = fit_lines(seen, np.ones(len(ids), bool))
+    steady, hidden_drifts = like_gnss(seen, lines)
+    fitted = {
+        name: FittedClock(None, not steady[index], int(np.sum(seen.receiver == index)), note=note)
+        for index, (name, note) in enumerate(zip(ids, _obstacles(seen, lines, ~steady), strict=True))
+    }
+    usable = np.array([not one.note for one in fitted.values()])
+    ids = [name for name, one in fitted.items() if not one.note]
+    if not any(len(one.sent_ns.keys() & ids) > 1 for one in references):
+        raise CaptureError("no clock can be estimated: the drifts need references at two times or more")
+    if steady.any() or not usable.all():
+        seen = Observations.of(references, ids, origin_ns, sigma_ns)
+        lines = fit_lines(seen, ~steady[usable])
+    hidden_drifts = np.where([name in gnss for name in ids], 0.0, hidden_drifts[usable])
+    fit = _Fit(seen, lines, ~steady[usable], wander_ppb, max_age_s)
+    for index, (name, frequency_ppm) in enumerate(zip(ids, _frequencies_ppm(references, ids), strict=True)):
+        clock = fit.clock(index, origin_ns, hidden_drifts[index])
+        fitted[name] = fit.judged(index, replace(clock, frequency_ppm=frequency_ppm))
+    refuse_misfit(fitted, references, sigma_ns, max_drift_ppm)
     return fitted
 
 
-def refuse_uneven(fitted: Mapping[str, FittedClock]) -> None:
-    """Raise CaptureError if a clock does not run evenly through one recording, where no outlier is to be expected."""
-    worst = max(fitted, key=lambda name: fitted[name].largest_residual)
-    if fitted[worst].largest_residual > _UNEVEN_SIGMAS:
-        raise CaptureError(
-            f"the clock of {worst} does not run evenly: it is {fitted[worst].largest_residual:,.0f} sigmas off a "
-            "straight line. Either it lost samples, or the recording holds more than the reference: name the "
-            "reference's seconds with --part"
+class _Fit:
+    """The lines with their wander, from which each receiver's clock is made."""
+
+    def __init__(
+        self, seen: Observations, lines: Lines, free: Mask, wander_ppb: float, max_age_s: float | None
+    ) -> None:
+        self._seen, self._lines, self._free, self._wander_ppb = seen, lines, free, wander_ppb
+        self._ages_s = np.where(free, FREE_AGE_S, GNSS_AGE_S) if max_age_s is None else np.full(len(free), max_age_s)
+        self._times_s = (lines.times_ns - round(lines.epoch_ns)) / NANOSECONDS
+        self._variance_ns2, self._residuals_ns = lines.scatter.variance_ns2, lines.residuals_ns
+        self._strengths, self._sampled = np.zeros(len(free)), _Sampled(*np.empty((3, 0)))
+        if free.any():
+            wander = fit_wander(seen, lines, free, wander_ppb)
+            self._variance_ns2, self._residuals_ns = wander.scatter.variance_ns2, wander.residuals_ns
+            # The sigma is least at the references, which may lie well between two knots.
+            heard_s = np.quantile(self._times_s, np.linspace(0, 1, _SAMPLED_REFERENCES), method="nearest")
+            times_s = sample_times(
+                np.union1d(wander.knots_s, heard_s), wander.spacing_s / 2, self._ages_s[free].max() + wander.spacing_s
+            )
+            self._strengths, self._sampled = wander.strengths * free, _Sampled(times_s, *wander.at(times_s))
+        self._offset_variances_ns2 = np.zeros(len(free))
+        steady = np.flatnonzero(~free)
+        if steady.size:
+            self._offset_variances_ns2[steady] = own_variances(lines.covariance[np.ix_(steady, steady)])
+        self._sigmas = seen.sigmas(self._residuals_ns, self._variance_ns2)
+
+    def clock(self, index: int, origin_ns: int, hidden_drift: float) -> Clock:
+        """A receiver's clock. If it seems to follow GNSS, its sigma allows for the drift that may be hidden."""
+        heard_s, age_s = self._times_s[self._rows(index)], self._ages_s[index]
+        first_s, last_s = heard_s[0] - age_s, heard_s[-1] + age_s
+        if self._free[index]:
+            times_s, wander_ns, variance_ns2 = self._sampled
+            sampled = _Sampled(times_s, wander_ns[:, index], variance_ns2[:, index])
+        else:
+            sampled = self._steady(index, heard_s, hidden_drift)
+        # From here on, times count from the first for which the clock holds.
+        times_s = np.clip(np.concatenate([sampled.times_s, heard_s, [first_s, last_s]]), first_s, last_s) - first_s
+        times_s = np.union1d(times_s.round(_TIME_DECIMALS), [10.0**-_TIME_DECIMALS])
+        wander_ns = np.interp(times_s, sampled.times_s - first_s, sampled.wander_ns)
+        sigma_ns = np.interp(times_s, sampled.times_s - first_s, np.sqrt(sampled.variance_ns2))
+        if self._free[index]:
+            # A gap is bridged as long as the clock is known no worse than at the age limit.
+            far = _distances_s(times_s, heard_s - first_s) > age_s
+            sigma_ns[far & (sigma_ns > sigma_ns[[0, -1]].max())] = np.inf
+        sigma_ns = np.hypot(sigma_ns, np.interp(times_s, heard_s - first_s, self._missed_ns(index)))
+        scatter_ns = max(self._seen.expected_ns, float(np.sqrt(self._variance_ns2[index])))
+        epoch_ns = origin_ns + round(self._lines.epoch_ns)
+        return Clock(
+            offset_ns=float(self._lines.offsets_ns[index]),
+            drift_ppm=1e6 * float(self._lines.drifts[index]),
+            epoch_ns=epoch_ns,
+            from_ns=epoch_ns + round(first_s * NANOSECONDS),
+            until_ns=epoch_ns + round(last_s * NANOSECONDS),
+            scatter_ns=scatter_ns,
+            curve=Curve.through(times_s, wander_ns, sigma_ns, scatter_ns),
         )
 
+    def judged(self, index: int, clock: Clock) -> FittedClock:
+        """A clock with the figures of its fit."""
+        rows = self._rows(index)
+        expected = self._seen.sigmas(self._residuals_ns, np.full(len(self._free), self._seen.expected_ns**2))
+        return FittedClock(
+            clock,
+            free_running=bool(self._free[index]),
+            references=len(rows),
+            residual_ns=float(np.sqrt(self._variance_ns2[index])),
+            largest_residual=float(expected[rows].max()),
+            wander_ppb=float(np.sqrt(self._strengths[index])),
+            outliers=int(np.sum(self._sigmas[rows] >= OUTLIER_SIGMAS)),
+            jump_ns=float(self._missed_ns(index).max()),
+        )
 
-def mistuned(fitted: Mapping[str, FittedClock]) -> dict[str, float]:
-    """The receivers whose drift differs from their tuning error, by ppm, if the two agree in most others.
+    def _rows(self, index: int) -> Indices:
+        """A receiver's rows in the order of time."""
+        rows = np.flatnonzero(self._seen.receiver == index)
+        return rows[np.argsort(self._times_s[rows])]
 
-    One crystal usually causes both. Then a difference shows lost samples that are too few for the other checks.
-    """
-    clocks = {name: one.clock for name, one in fitted.items() if one.clock and one.free_running}
-    apart = {name: one.drift_ppm - one.frequency_ppm for name, one in clocks.items() if one.frequency_ppm is not None}
-    middle = float(np.median(list(apart.values()) or [0.0]))
-    odd = {name: ppm - middle for name, ppm in apart.items() if abs(ppm - middle) > _ONE_CRYSTAL_PPM}
-    return odd if 3 * len(odd) < len(apart) else {}
+    def _missed_ns(self, index: int) -> Floats:
+        """By how much the fit misses a clock at each of its references, where it does so in a run of them."""
+        rows = self._rows(index)
+        outliers_ns = np.where(self._sigmas[rows] >= OUTLIER_SIGMAS, self._residuals_ns[rows], 0.0)
+        return np.abs(ndimage.median_filter(outliers_ns, _RUN, mode="mirror"))
 
-
-def _free_running(seen: _Observations, count: int) -> NDArray[np.bool_]:
-    """Which clocks are far from the middle one of their references, or leave it. If half do, none follows GNSS."""
-    groups = np.split(seen.sent_ns, np.flatnonzero(np.diff(seen.reference)) + 1)
-    apart_ns = np.concatenate([group - np.median(group) for group in groups])
-    free = np.array(
-        [
-            np.median(np.abs(apart_ns[own])) > _GNSS_WITHIN_NS
-            or _drifts(seen.time_ns[own], apart_ns[own], seen.sigma_ns[own])
-            for own in (seen.receiver == index for index in range(count))
-        ]
-    )
-    return np.ones(count, bool) if 2 * free.sum() >= count else free
-
-
-def _drifts(times_ns: Floats, apart_ns: Floats, sigmas_ns: Floats) -> bool:
-    """Whether the later half of a receiver's references lies off the earlier half by more than noise explains."""
-    early, late = np.array_split(np.argsort(times_ns), 2)
-    if not late.size:
-        return False
-    step_ns = abs(np.median(apart_ns[late]) - np.median(apart_ns[early]))
-    span_ns = np.median(times_ns[late]) - np.median(times_ns[early])
-    return bool(span_ns > 0 and step_ns > max(_UNEVEN_SIGMAS * np.median(sigmas_ns), 1e-6 * _GNSS_DRIFT_PPM * span_ns))
-
-
-def _solve(seen: _Observations, free: NDArray[np.bool_]) -> tuple[Floats, Floats, Floats, Floats]:
-    """Offsets at the mean time and drifts of the receivers; true times and residuals of the rows."""
-    count, rows = len(free), np.arange(len(seen.receiver))
-    prior = np.concatenate([np.where(free, 0.0, _GNSS_PRIOR_NS**-2), np.zeros(count)])
-    unknowns, errors_ns, weights = np.zeros(2 * count), np.zeros(len(rows)), seen.sigma_ns**-2
-    membership = sparse.csr_array((np.ones(len(rows)), (seen.reference, rows)))
-    for _ in range(_ROUNDS):
-        corrected_ns = seen.sent_ns - errors_ns
-        times_ns = seen.time_ns + corrected_ns - seen.centred(corrected_ns, weights)
-        span_ns = max(float(np.ptp(times_ns)), 1.0)
-        slopes = free[seen.receiver] * (times_ns - times_ns.mean()) / span_ns
-        places = np.tile(rows, 2), np.concatenate([seen.receiver, count + seen.receiver])
-        design = sparse.csr_array((np.concatenate([np.ones(len(rows)), slopes]), places), (len(rows), 2 * count))
-        weighted = sparse.diags_array(weights) @ design
-        sums = membership @ weighted
-        normal = (design.T @ weighted - sums.T @ sparse.diags_array(1 / (membership @ weights)) @ sums).toarray()
-        gradient = weighted.T @ seen.centred(seen.sent_ns - design @ unknowns, weights) - prior * unknowns
-        unknowns += np.linalg.lstsq(normal + np.diag(prior), gradient, rcond=1e-10)[0]
-        errors_ns = design @ unknowns
-        residuals_ns = seen.centred(seen.sent_ns - errors_ns, weights)
-        scale_ns = np.maximum(seen.sigma_ns, _SIGMA_PER_MEDIAN * np.median(np.abs(residuals_ns)))
-        weights = (_DEGREES + 1) / (_DEGREES * scale_ns**2 + residuals_ns**2)
-    return unknowns[:count], unknowns[count:] / span_ns, times_ns, residuals_ns
+    def _steady(self, index: int, heard_s: Floats, hidden_drift: float) -> _Sampled:
+        """A clock that seems to follow GNSS: no wander, but the variance of a free one that would have seemed so."""
+        span_s, drift_ppb = max(heard_s[-1] - heard_s[0], 1 / NANOSECONDS), hidden_drift * NANOSECONDS
+        times_s = sample_times(np.array([heard_s[0], heard_s.mean(), heard_s[-1]]), _NEAREST_S, self._ages_s[index])
+        # A random walk from rest has the mean frequency √(q·span/3), which is no more than the hidden drift.
+        strength = min(3 * drift_ppb**2 / span_s, self._wander_ppb**2)
+        beyond_s = np.abs(times_s - np.clip(times_s, heard_s[0], heard_s[-1]))
+        grown_ns2 = (drift_ppb * (times_s - heard_s.mean())) ** 2 + strength * beyond_s**3 / 3
+        return _Sampled(times_s, np.zeros(len(times_s)), self._offset_variances_ns2[index] + grown_ns2)
 
 
-def _linked(seen: _Observations, free: NDArray[np.bool_]) -> NDArray[np.bool_]:
-    """Which receivers share a time scale: through common references with GNSS ones, else with the most others."""
+def _distances_s(times_s: Floats, ascending_s: Floats) -> Floats:
+    """From each time to the nearest of others."""
+    after = np.minimum(np.searchsorted(ascending_s, times_s), len(ascending_s) - 1)
+    distances_s: Floats = np.abs(times_s - ascending_s[[np.maximum(after - 1, 0), after]]).min(axis=0)
+    return distances_s
+
+
+def _obstacles(seen: Observations, lines: Lines, free: Mask) -> list[str]:
+    """For each receiver, why its clock cannot be estimated, if so."""
     heard = sparse.csr_array((np.ones(len(seen.receiver)), (seen.reference, seen.receiver)))
     _, groups = connected_components(heard.T @ heard, directed=False)
-    return np.isin(groups, np.bincount(groups).argmax() if free.all() else groups[~free])
-
-
-def _why_not(*, linked: bool, drift_unknown: bool) -> str:
-    if not linked:
-        return "no chain of common references links it to the others"
-    return "its drift needs references at two times" if drift_unknown else ""
+    # One time scale reaches, through common references, from the clocks on GNSS; else it is that of the most.
+    linked = np.isin(groups, np.bincount(groups).argmax() if free.all() else groups[~free])
+    notes = np.where(free & (lines.spans_ns < 1), "its drift needs references at two times", "")
+    return list(map(str, np.where(linked, notes, "no chain of common references links it to the others")))
 
 
 def _frequencies_ppm(references: Sequence[Reference], ids: Sequence[str]) -> list[float | None]:
@@ -236,15 +226,3 @@ def _frequencies_ppm(references: Sequence[Reference], ids: Sequence[str]) -> lis
         else None
         for name in ids
     ]
-
-
-def _refuse_implausible(fitted: dict[str, FittedClock], max_drift_ppm: float) -> None:
-    drifts = {name: one.clock.drift_ppm for name, one in fitted.items() if one.clock}
-    if not drifts:
-        raise CaptureError("no clock can be estimated: the drifts need references at two times or more")
-    middle = float(np.median(list(drifts.values())))
-    if wrong := [f"{name} {ppm - middle:+.4g}" for name, ppm in drifts.items() if abs(ppm - middle) > max_drift_ppm]:
-        raise CaptureError(
-            f"implausible drift, in ppm: {', '.join(wrong)}; the limit is {max_drift_ppm:g} (--max-drift). Lost "
-            "samples or a restart between the references look like this: record again in one unbroken stream"
-        )

@@ -3,26 +3,25 @@
 See docs/methods.md, "Clocks".
 """
 
-import math
 import statistics
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Final
 
 import numpy as np
-from geographiclib.geodesic import Geodesic
 from numpy.typing import NDArray
 from scipy import fft
 
+from heimdall.calibration.model import MOST_ERROR_NS
 from heimdall.capture import Capture
 from heimdall.errors import CaptureError
+from heimdall.geo.paths import travel_time_s
 from heimdall.model.arrival_columns import TimingJob, measure_arrivals
 from heimdall.model.contract.timing import Timing
 from heimdall.wire.geo import Point, Receiver
 from heimdall.wire.job import Arrival
 from heimdall.wire.time import NANOSECONDS, parse_datetime_ns
 
-_LIGHT_M_NS: Final = 0.299792458
 _BLOCKS: Final = 4
 """Measurements per recording. Two give a drift, and two more show whether the clocks run evenly."""
 _BLOCK_SAMPLES: Final = (1024, 65_536)
@@ -50,22 +49,25 @@ class Reference:
         sent_ns: by receiver id: when it was sent by that receiver's clock, after `time_ns`.
         sigma_ns: by receiver id: standard deviation of that figure from noise.
         frequency_ppm: by receiver id: by how much its oscillator is above the others; empty if unknown.
+        flight_ns: by receiver id: how much later it arrived, which is when the clock was read; empty = at once.
     """
 
     time_ns: int
     sent_ns: Mapping[str, float]
     sigma_ns: Mapping[str, float]
     frequency_ppm: Mapping[str, float] = field(default_factory=dict)
+    flight_ns: Mapping[str, float] = field(default_factory=dict)
 
 
 def from_arrivals(arrivals: Sequence[Arrival], place: Point) -> Reference:
     """The reference of one transmission's time stamps."""
     time_ns = round(statistics.median_low(one.arrival_ns for one in arrivals))
-    delays_ns = _known_delays_ns(place, arrivals)
+    flights_ns, delays_ns = _delays_ns(place, arrivals)
     return Reference(
         time_ns,
         {one.id: one.arrival_ns - time_ns - delay for one, delay in zip(arrivals, delays_ns, strict=True)},
         {one.id: one.arrival_sigma_ns or 0.0 for one in arrivals},
+        flight_ns=flights_ns,
     )
 
 
@@ -79,8 +81,7 @@ def from_capture(capture: Capture, place: Point) -> list[Reference]:
         raise CaptureError("a reference needs the time of its first sample (--time), and two receivers or more")
     if capture.length < (least := _BLOCKS * _BLOCK_SAMPLES[0]):
         raise CaptureError(f"a reference needs {least} samples per receiver; this one has {capture.length}")
-    delays_ns = _known_delays_ns(place, capture.receivers)
-    found = list(_blocks(capture, parse_datetime_ns(capture.capture_time), delays_ns))
+    found = list(_blocks(capture, parse_datetime_ns(capture.capture_time), place))
     if not found:
         raise CaptureError(
             f"no two receivers hear the same signal in these {capture.duration_s:.3g} s: check the frequency, and "
@@ -89,16 +90,18 @@ def from_capture(capture: Capture, place: Point) -> list[Reference]:
     return found
 
 
-def _blocks(capture: Capture, start_ns: int, delays_ns: Sequence[float]) -> Iterator[Reference]:
-    iq, rate, ids = capture.array(), capture.sample_rate, [one.id for one in capture.receivers]
-    middle = iq[:, max(0, (capture.length - _ALIGNING_SAMPLES) // 2) :][:, :_ALIGNING_SAMPLES]
-    base, lags = _clearest_alignment(middle)
+def _blocks(capture: Capture, start_ns: int, place: Point) -> Iterator[Reference]:
+    flights_ns, delays_ns = _delays_ns(place, capture.receivers)
+    rate, ids = capture.sample_rate, [one.id for one in capture.receivers]
+    margin = max(0, (capture.length - _ALIGNING_SAMPLES) // 2)
+    base, lags = _clearest_alignment(capture.read(margin, min(margin + _ALIGNING_SAMPLES, capture.length)))
     first, end = -lags.min(), capture.length - lags.max()
     length = min((end - first) // _BLOCKS, _BLOCK_SAMPLES[1])
     timing = Timing(bands="auto", max_lag_s=_FINE_LAG_SAMPLES / rate, time_sigma_ns=0)
     unstated = [Receiver(id=one.id, geolocation=one.geolocation) for one in capture.receivers]
     for start in np.linspace(first, end - length, _BLOCKS).astype(int):
-        block = np.stack([row[start + lag :][:length] for row, lag in zip(iq, lags, strict=True)])
+        iq = capture.read(start + lags.min(), start + lags.max() + length)
+        block = np.stack([row[lag:][:length] for row, lag in zip(iq, lags - lags.min(), strict=True)])
         drifted, _ = _whole_lags(block, base)
         block = np.stack([np.roll(row, -lag) for row, lag in zip(block, drifted, strict=True)])
         cycles = _offsets(block, base)
@@ -115,6 +118,7 @@ def _blocks(capture: Capture, start_ns: int, delays_ns: Sequence[float]) -> Iter
                 {ids[row]: float(sent_ns[row]) for row in heard},
                 {ids[row]: float(columns["arrival_sigma_ns"][row]) for row in heard},
                 {} if ppm is None else {ids[row]: float(ppm[row]) for row in heard},
+                flights_ns,
             )
 
 
@@ -147,25 +151,19 @@ def _offsets(aligned: Iq, base: int) -> NDArray[np.float64]:
     return offsets
 
 
-def _known_delays_ns(place: Point, receivers: Sequence[Receiver]) -> list[float]:
-    """What makes each receiver's stamp late besides the error that is sought: the flight, and its stated error."""
-    flights_ns = _flights_ns(place, receivers)
-    return [flight + (one.time_error_ns or 0.0) for one, flight in zip(receivers, flights_ns, strict=True)]
+def _delays_ns(place: Point, receivers: Sequence[Receiver]) -> tuple[dict[str, float], list[float]]:
+    """Each receiver's flight; and what makes its stamp late besides the error that is sought: that, and a stated one.
 
-
-def _flights_ns(place: Point, receivers: Sequence[Receiver]) -> list[float]:
-    """Time from the transmitter to each receiver: straight if its height is known, else along the ground."""
+    The flight is straight if the transmitter's height is known, else along the ground at the receiver's height.
+    """
+    if absurd := [one for one in receivers if abs(one.time_error_ns or 0.0) >= MOST_ERROR_NS]:
+        raise CaptureError(f"{absurd[0].id}: no clock is off by {absurd[0].time_error_ns:g} ns (time_error_ns)")
     points = [one.geolocation for one in receivers]
-    if len(place.coordinates) > 2:  # noqa: PLR2004 - with an altitude
-        return [math.dist(_earth_centred_m(place), _earth_centred_m(point)) / _LIGHT_M_NS for point in points]
-    lines = [Geodesic.WGS84.Inverse(place.latitude, place.longitude, one.latitude, one.longitude) for one in points]
-    return [line["s12"] / _LIGHT_M_NS for line in lines]
-
-
-def _earth_centred_m(point: Point) -> tuple[float, float, float]:
-    latitude, longitude = math.radians(point.latitude), math.radians(point.longitude)
-    squashed = (1 - Geodesic.WGS84.f) ** 2
-    normal_m = Geodesic.WGS84.a / math.sqrt(1 - (1 - squashed) * math.sin(latitude) ** 2)
-    radius_m = (normal_m + point.altitude_m) * math.cos(latitude)
-    north_m = (normal_m * squashed + point.altitude_m) * math.sin(latitude)
-    return radius_m * math.cos(longitude), radius_m * math.sin(longitude), north_m
+    latitudes, longitudes, heights_m = np.array([(one.latitude, one.longitude, one.altitude_m) for one in points]).T
+    has_height = len(place.coordinates) > 2  # noqa: PLR2004 - the third coordinate
+    transmitter = place.latitude, place.longitude, place.altitude_m if has_height else heights_m
+    flights_s = travel_time_s(
+        transmitter, (latitudes, longitudes, heights_m), "line_of_sight" if has_height else "ground"
+    )
+    flights_ns = {one.id: flight_s * NANOSECONDS for one, flight_s in zip(receivers, flights_s.tolist(), strict=True)}
+    return flights_ns, [flights_ns[one.id] + (one.time_error_ns or 0.0) for one in receivers]

@@ -5,35 +5,39 @@ Exit codes: 0 the table is written; 2 wrong input, or the references do not allo
 
 import logging
 import re
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
-from typing import Annotated, Final
+from statistics import median_low
+from typing import Annotated, Final, NamedTuple
 
 import orjson
 import typer
 from rich.table import Table
 
-from heimdall.calibration.clocks import receivers_table
-from heimdall.calibration.fit import MAX_DRIFT_PPM, FittedClock, fit_clocks, mistuned, refuse_uneven
+from heimdall.calibration.fit import MAX_DRIFT_PPM, SIGMA_NS, WANDER_PPB, fit_clocks
+from heimdall.calibration.misfit import FittedClock, doubts, out_of_reach, refuse_uneven
 from heimdall.calibration.references import Reference, from_arrivals, from_capture
+from heimdall.calibration.table import receivers_table
+from heimdall.calibration.wander import MOST_WANDER_PPB
 from heimdall.commands.common import parameters as p
 from heimdall.commands.common.exits import command_app, reporting_errors
 from heimdall.commands.common.file_options import FileOptions
 from heimdall.commands.common.messages import showing_log, stderr, stdout
 from heimdall.commands.common.option_groups import grouped
+from heimdall.commands.common.stamp_options import StampOptions
 from heimdall.errors import CaptureError
-from heimdall.files.arrivals import read_arrivals
 from heimdall.files.load import load_scenes
+from heimdall.files.notes import log_notes
 from heimdall.files.reading import ReadOptions, Window
-from heimdall.output.notes import merged_notes
-from heimdall.quantities import given_receivers, parse_place
+from heimdall.files.receivers import frame_of
+from heimdall.quantities import parse_place
+from heimdall.stamps.transmission import Transmission
 from heimdall.wire.geo import Point, Receiver
 from heimdall.wire.text import printable
 
 logger = logging.getLogger(__name__)
 
-_SIGMA_NS: Final = 100.0
 _PART: Final = re.compile(r"(\d+\.?\d*|\.\d+)[:-](\d+\.?\d*|\.\d+)", re.ASCII)
 
 Files = Annotated[
@@ -64,8 +68,28 @@ MaxAge = Annotated[
     ),
 ]
 MaxDrift = Annotated[float, typer.Option("--max-drift", min=0, metavar="PPM", help="Greatest plausible drift.")]
+WanderPpb = Annotated[
+    float,
+    typer.Option(
+        "--wander",
+        min=0.001,
+        max=MOST_WANDER_PPB,
+        metavar="PPB",
+        help="Change of a free clock's frequency in a second, unless the references show it: about 0.5 for a TCXO.",
+    ),
+]
+Gnss = Annotated[bool, typer.Option("--gnss", help="Trust clocks that seem to follow GNSS not to drift.")]
 
 app = command_app()
+
+
+class _Heard(NamedTuple):
+    """The references, with the receivers and the typical place and frequency of their transmitters."""
+
+    receivers: Sequence[Receiver]
+    references: list[Reference]
+    place: Point
+    frequency_hz: float | None
 
 
 @app.command(
@@ -78,49 +102,81 @@ def calibrate(  # noqa: PLR0913 - a command's options
     *,
     out: Out,
     at: At = None,
-    arrivals: p.ArrivalsFile = None,
     part: Parts = None,
     capture: Captures = None,
     max_age: MaxAge = None,
     max_drift: MaxDrift = MAX_DRIFT_PPM,
+    wander: WanderPpb = WANDER_PPB,
+    gnss: Gnss = False,
+    stamps: StampOptions,
     described: FileOptions,
     json: p.AsJson = False,
 ) -> None:
-    """Estimate each receiver's clock offset and drift, for `locate` and `publish` to apply with --receivers."""
+    """Estimate each receiver's clock, for `locate` and `publish` to apply with --receivers."""
     messages = stderr(soft_wrap=True)
     with reporting_errors(messages), showing_log(messages):
-        if bool(files) == (arrivals is not None):
+        if bool(files) == (stamps.arrivals is not None):
             raise CaptureError("give recordings of the reference, or --arrivals")
         if described.propagation == "sky":
             raise CaptureError("a sky wave's path is not known well enough: choose a nearer reference")
-        place = None if at is None else parse_place(at, "--at")
-        receivers: Sequence[Receiver]
-        if arrivals is not None:
-            receivers = given_receivers(described.rx or [], described.receivers)
-            references = list(_of_table(arrivals, receivers, place))
+        # Only a receiver's own sigma says that it follows GNSS, so --time-sigma is not filled in.
+        reading = replace(described.reading(), time_sigma_ns=None)
+        place = None if at is None else parse_place(at, "--at", frame_of(reading.receivers))
+        if files:
+            heard = _of_recordings(files, _readings(reading, part, capture), place)
         else:
-            receivers, references = _of_recordings(files or [], _readings(described.reading(), part, capture), place)
+            heard = _of_table(stamps.table(reading.receivers), reading, place)
+        if doubt := out_of_reach(heard.place, heard.receivers, heard.frequency_hz):
+            _warn(doubt)
         stated_ns = described.time_sigma_ns()
-        sigma_ns = _SIGMA_NS if stated_ns is None else stated_ns
-        fitted = fit_clocks(references, sigma_ns=sigma_ns, max_age_s=max_age, max_drift_ppm=max_drift)
-        if arrivals is None:
+        sigma_ns = SIGMA_NS if stated_ns is None else stated_ns
+        on_gnss = {one.id for one in heard.receivers if gnss or one.time_sigma_ns is not None}
+        fitted = fit_clocks(
+            heard.references,
+            sigma_ns=sigma_ns,
+            max_age_s=max_age,
+            max_drift_ppm=max_drift,
+            wander_ppb=wander,
+            gnss=on_gnss,
+        )
+        if files:
             refuse_uneven(fitted)
-        for name, ppm in mistuned(fitted).items():
-            doubt = f"the drift of {name} is {ppm:+.2f} ppm from its tuning error: it may have lost samples"
-            messages.print(f"! {doubt}", style="yellow")
-        _write(out, receivers, fitted, sigma_ns)
+        for doubt in doubts(fitted, heard.references, sigma_ns):
+            _warn(doubt)
+        if any(one.clock and not one.free_running and name not in on_gnss for name, one in fitted.items()):
+            logger.info(
+                "clocks seem to follow GNSS: if they do, give --gnss, and their sigma will not grow with the time "
+                "from the references"
+            )
+        _write(out, heard.receivers, fitted)
     _report(fitted, json=json)
     messages.print(f"written: {out}")
 
 
-def _of_table(path: Path, receivers: Sequence[Receiver], place: Point | None) -> Iterator[Reference]:
-    for transmission in read_arrivals(path, receivers):
+def _warn(doubt: str) -> None:
+    stderr(soft_wrap=True).print(f"! {doubt}", style="yellow")
+
+
+def _of_table(table: Iterable[Transmission], reading: ReadOptions, place: Point | None) -> _Heard:
+    """A transmission that is faulty or has no place is left out, unless none remains."""
+    references, places, faults, unplaced = [], [], [], 0
+    for transmission in table:
         if isinstance(transmission.job, CaptureError):
-            raise transmission.job
-        known = transmission.place or place
-        if known is None:
-            raise CaptureError(f"{transmission.name} has no place: give --at, or the columns latitude and longitude")
-        yield from_arrivals(transmission.job.receivers, known)
+            faults.append(transmission.job)
+        elif known := transmission.place or place:
+            references.append(from_arrivals(transmission.job.receivers, known))
+            places.append((known.longitude, known.latitude, known.altitude_m))
+        else:
+            unplaced += 1
+    if not references:
+        advice = "the transmissions have no place: give --at, or the columns latitude and longitude"
+        raise CaptureError(advice) if unplaced else faults[0]
+    if faults:
+        _warn(f"faulty transmissions are left out: {len(faults)}; the first: {faults[0]}")
+    if unplaced:
+        logger.info("transmissions without a place are left out: %d", unplaced)
+    middle = Point.model_validate({"coordinates": [median_low(one) for one in zip(*places, strict=True)]})
+    return _Heard(reading.receivers, references, middle, reading.center_frequency)
 
 
 def _readings(reading: ReadOptions, parts: Sequence[str] | None, captures: Sequence[int] | None) -> list[ReadOptions]:
@@ -134,32 +190,30 @@ def _readings(reading: ReadOptions, parts: Sequence[str] | None, captures: Seque
     return [replace(reading, capture=index, window=window) for index in indices for window in windows or [Window()]]
 
 
-def _of_recordings(
-    files: Sequence[str], readings: Sequence[ReadOptions], place: Point | None
-) -> tuple[Sequence[Receiver], list[Reference]]:
+def _of_recordings(files: Sequence[str], readings: Sequence[ReadOptions], place: Point | None) -> _Heard:
     if place is None:
         raise CaptureError("give the place of the reference: --at LAT,LON[,ALT]")
     receivers: dict[str, Receiver] = {}
-    references = []
+    references, frequency_hz = [], None
     for loaded in (one for reading in readings for one in load_scenes(files, reading, None)):
-        for note in merged_notes(loaded.notes):
-            logger.info("%s", note)
+        log_notes(logger, loaded.notes)
+        frequency_hz = loaded.capture.center_frequency
         receivers |= {one.id: one for one in loaded.capture.receivers}
         try:
             references += from_capture(loaded.capture, place)
         except CaptureError as error:
             raise CaptureError(f"{loaded.name}: {error}") from None
-    return readings[0].receivers or list(receivers.values()), references
+    return _Heard(readings[0].receivers or list(receivers.values()), references, place, frequency_hz)
 
 
-def _write(out: Path, receivers: Sequence[Receiver], fitted: Mapping[str, FittedClock], sigma_ns: float) -> None:
+def _write(out: Path, receivers: Sequence[Receiver], fitted: Mapping[str, FittedClock]) -> None:
     """A receiver without a calibration stays in the table only if its clock can be taken to follow GNSS."""
     any_gnss = not all(one.free_running for one in fitted.values())
     kept = []
     for receiver in receivers:
         found = fitted.get(receiver.id)
         if found and found.clock:
-            kept.append(receiver.model_copy(update={"time_sigma_ns": round(max(sigma_ns, found.residual_ns), 1)}))
+            kept.append(receiver.model_copy(update={"time_sigma_ns": float(f"{found.clock.scatter_ns:.4g}")}))
         elif found is None and any_gnss:
             kept.append(receiver)
         else:
@@ -179,7 +233,8 @@ def _report(fitted: Mapping[str, FittedClock], *, json: bool) -> None:
             "references": one.references,
             "offset_ns": round(one.clock.offset_ns, 1),
             "drift_ppm": round(one.clock.drift_ppm, 4),
-            "residual_ns": round(one.residual_ns, 1),
+            "residual_ns": round(one.residual_ns, 2),
+            "wander_ppb": round(one.wander_ppb, 3),
         }
         for name, one in fitted.items()
         if one.clock

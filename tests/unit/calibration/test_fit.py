@@ -4,10 +4,12 @@ import numpy as np
 import pytest
 
 from heimdall import Arrival, Arrivals, Calibration, Capture, CaptureError, Point, receiver
-from heimdall.calibration.clocks import Clock, receivers_table
 from heimdall.calibration.fit import fit_clocks
+from heimdall.calibration.model import Clock
 from heimdall.calibration.references import Reference, from_arrivals
+from heimdall.calibration.table import receivers_table
 from heimdall.files.receivers import read_receivers
+from heimdall.geo.paths import refractive_index
 from heimdall.iq import decode
 
 NOON_NS = 1_772_625_600 * 10**9
@@ -91,10 +93,11 @@ def arrival(name, latitude, stamp_ns, **more):
 
 
 def test_a_reference_is_what_is_left_after_the_flight_and_the_stated_error():
-    """Unix time keeps its last digit. 3 km straight up take 10,006.9 ns."""
+    """Unix time keeps its last digit. 3 km straight up take 10,006.9 ns in vacuum, and some 3 ns more in air."""
     heard = [arrival("A", 0, NOON_NS + 10_008), arrival("B", 0, NOON_NS + 10_047, time_error_ns=30)]
     found = from_arrivals(heard, Point(coordinates=(0, 0, 3000)))
-    assert [found.time_ns - NOON_NS + sent for sent in found.sent_ns.values()] == pytest.approx([1.08, 10.08], abs=0.01)
+    sent_ns = np.array([found.time_ns - NOON_NS + sent for sent in found.sent_ns.values()])
+    assert sent_ns + 10_007 * (refractive_index(0, 3000) - 1) == pytest.approx([1.08, 10.08], abs=0.01)
 
 
 CLOCK = Clock(offset_ns=2e6, drift_ppm=1.5, epoch_ns=NOON_NS, from_ns=NOON_NS, until_ns=NOON_NS + 30 * 10**9)

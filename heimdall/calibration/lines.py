@@ -1,0 +1,111 @@
+"""Fit a straight line to each receiver's clock, and tell which clocks seem to follow GNSS. Pure.
+
+Only differences of clocks can be seen. A clock on GNSS has no drift, and a prior keeps its offset small, which ties
+everything to true time. See docs/methods.md, "Clocks".
+"""
+
+from dataclasses import dataclass
+from typing import Final
+
+import numpy as np
+from scipy import sparse
+
+from heimdall.calibration.observations import Mask, Observations, Scatter
+from heimdall.calibration.variances import Floats, own_variances
+from heimdall.wire.time import NANOSECONDS
+
+_GNSS_WITHIN_NS: Final = 5000.0
+"""Chosen above the delays of cables and filters, and far below the error of a clock that was set over a network."""
+_GNSS_PRIOR_NS: Final = 300.0
+"""Chosen as the delay of 60 m of cable."""
+_DRIFT_SIGMAS: Final = 3.5
+"""A drift beyond this is real: noise reaches it in one receiver of 2,000."""
+_UNSEEN_DRIFT: Final = 1e-6
+"""Assumed where the references are too close in time to show one: the tolerance of a TCXO."""
+_SEARCHING_ROUNDS: Final = 10
+"""With one robust scatter for all, until outliers have lost their weight; chosen generously, since rounds are cheap."""
+_SETTLING_ROUNDS: Final = 6
+"""Then with each receiver's own scatter."""
+_SIGMA_PER_MEDIAN: Final = 1.4826
+"""A normal distribution's sigma over its median absolute value."""
+_UNDETERMINED: Final = 1e-10
+"""Share of the normal matrix's greatest eigenvalue below which one is rounding, as that of a common offset is."""
+
+
+@dataclass(frozen=True, slots=True)
+class Lines:
+    """Straight clocks: stamp = t + offset + drift·(t - epoch).
+
+    Attributes:
+        covariance: (2R, 2R), of the offsets and then the drifts.
+        spans_ns: of each receiver: from its first reference to its last.
+        times_ns: of each row: the true time of its arrival.
+        errors_ns: of each row: its line at that time.
+    """
+
+    epoch_ns: float
+    offsets_ns: Floats
+    drifts: Floats
+    covariance: Floats
+    spans_ns: Floats
+    times_ns: Floats
+    errors_ns: Floats
+    residuals_ns: Floats
+    scatter: Scatter
+
+
+def fit_lines(seen: Observations, free: Mask) -> Lines:
+    """Fit offsets, and the drifts of the free clocks, by least squares that are reweighted against outliers."""
+    count, rows = seen.receivers, np.arange(len(seen.receiver))
+    prior = np.concatenate([np.where(free, 0.0, _GNSS_PRIOR_NS**-2), np.zeros(count)])
+    places = np.tile(rows, 2), np.concatenate([seen.receiver, count + seen.receiver])
+    unknowns, errors_ns = np.zeros(2 * count), np.zeros(len(rows))
+    scatter = seen.weighted(errors_ns, np.full(count, seen.expected_ns**2))
+    for done in range(_SEARCHING_ROUNDS + _SETTLING_ROUNDS):
+        corrected_ns = seen.sent_ns - errors_ns
+        times_ns = seen.time_ns + corrected_ns - seen.centred(corrected_ns, scatter.weights)
+        epoch_ns, span_ns = float(times_ns.mean()), float(np.ptp(times_ns))
+        # The unknown of a drift is what it adds over the span, so that all unknowns have one scale.
+        per_span = 1 / span_ns if span_ns >= 1 else 0.0
+        times_ns += seen.flight_ns
+        slopes = free[seen.receiver] * (times_ns - epoch_ns) * per_span
+        design = sparse.csr_array((np.concatenate([np.ones(len(rows)), slopes]), places), (len(rows), 2 * count))
+        normal = seen.normal_matrix(design, scatter.weights).toarray()
+        covariance = np.linalg.pinv(normal + np.diag(prior), _UNDETERMINED, hermitian=True)
+        left_ns = seen.centred(seen.sent_ns - design @ unknowns, scatter.weights)
+        unknowns += covariance @ (design.T @ (scatter.weights * left_ns) - prior * unknowns)
+        errors_ns = design @ unknowns
+        residuals_ns = seen.centred(seen.sent_ns - errors_ns, scatter.weights)
+        if done < _SEARCHING_ROUNDS:
+            typical_ns = max(seen.expected_ns, _SIGMA_PER_MEDIAN * float(np.median(np.abs(residuals_ns))))
+            scatter = seen.weighted(residuals_ns, np.full(count, typical_ns**2))
+        else:
+            spent = np.diagonal(covariance @ normal).reshape(2, count).sum(axis=0)
+            scatter = seen.rescattered(scatter, residuals_ns, spent)
+    units = np.repeat([1.0, per_span], count)
+    offsets_ns, drifts = np.split(unknowns * units, 2)
+    covariance *= np.outer(units, units)
+    spans_ns = np.array([np.ptp((times_ns - seen.flight_ns)[seen.receiver == index]) for index in range(count)])
+    return Lines(epoch_ns, offsets_ns, drifts, covariance, spans_ns, times_ns, errors_ns, residuals_ns, scatter)
+
+
+def like_gnss(seen: Observations, lines: Lines) -> tuple[Mask, Floats]:
+    """Which clocks stay with the middle one, if most do; and the drift (rms) that each may have nevertheless.
+
+    Args:
+        seen: the references.
+        lines: fitted to them with all clocks free.
+    """
+    count = seen.receivers
+    near = np.abs(lines.offsets_ns - np.median(lines.offsets_ns)) <= _GNSS_WITHIN_NS
+    if not near.any():
+        return near, np.zeros(count)
+    drifts = np.abs(lines.drifts - np.median(lines.drifts[near]))
+    # In ns/s, since `own_variances` takes less than 1e-12 for nothing.
+    sigmas = np.sqrt(own_variances(lines.covariance[count:, count:] * NANOSECONDS**2)) / NANOSECONDS
+    spans_ns = lines.spans_ns
+    # Many references make any drift significant, so it must also move the clock by more than its scatter.
+    drifting = (drifts > _DRIFT_SIGMAS * sigmas) & (drifts * spans_ns > np.sqrt(lines.scatter.variance_ns2))
+    steady = near & ~drifting
+    possible = np.where(spans_ns >= 1, np.minimum(np.hypot(drifts, sigmas), _UNSEEN_DRIFT), _UNSEEN_DRIFT)
+    return steady & (2 * steady.sum() > count), possible

@@ -1,0 +1,222 @@
+"""Follow the clocks where they leave their straight lines, and say how well they are known at any time. Pure.
+
+Each clock's frequency is a random walk of its own strength q. The unknowns are each clock's phase and frequency at some
+knots. Between two knots, the most probable phase is the cubic through them, so the fit is a smoothing spline whose
+normal matrix is block-tridiagonal. Times are in seconds and phases in nanoseconds; q is in ns²/s³, which is ppb²/s.
+See docs/methods.md, "Clocks".
+"""
+
+from dataclasses import dataclass
+from typing import Final, NamedTuple
+
+import numpy as np
+from scipy import sparse
+
+from heimdall.calibration.lines import Lines
+from heimdall.calibration.observations import Indices, Mask, Observations, Scatter
+from heimdall.calibration.variances import Floats, Prior, allowance, own_variances, rescaled
+from heimdall.wire.time import NANOSECONDS
+
+MOST_WANDER_PPB: Final = 300.0
+"""Chosen as a crystal of 1 ppm/K whose temperature changes by 0.3 K in a second. Beyond it, a clock has jumped."""
+_WANDER: Final = Prior(lower=1, higher=1)
+"""With it the prior of √q is half-Cauchy, and wander that the references cannot exclude is taken to be there."""
+_BETWEEN_KNOTS: Final = 0.1
+"""q·h³ for the least distance h of knots, in variances of an arrival. The cubic then misses 1/192 of that."""
+_STIFFEST: Final = 1e-8
+"""The least q·h³, likewise. A stiffer clock would leave the normal matrix less than half of float64's digits."""
+_RIDGE: Final = 1e-14
+"""Added to the diagonal, as a share of it, so that what no reference determines gets a huge variance."""
+_MOST_KNOTS: Final = 30_000
+"""With `_MOST_NUMBERS` per array (40 MB), this bounds time and memory; knots move apart to keep within both."""
+_MOST_NUMBERS: Final = 5_000_000
+_MOST_ROUNDS: Final = 30
+_SETTLED: Final = 1.05
+"""The fit ends when no variance changes by more than this factor, which is 2.5 % of a sigma; or after those rounds."""
+
+
+class _Posterior(NamedTuple):
+    """Means (K, 2M), covariances (K, 2M, 2M), and those with the next knot (K - 1, 2M, 2M): M phases, M frequencies."""
+
+    means: Floats
+    covariances: Floats
+    with_next: Floats
+
+
+@dataclass(frozen=True, slots=True)
+class Wander:
+    """How the clocks leave their lines.
+
+    Attributes:
+        strengths: q of each receiver; about 0 for a clock on GNSS.
+        freedom: degrees of freedom from which each q was estimated.
+        moving: the receivers whose wander is counted against the others, which define the time.
+        spacing_s: least distance of two knots.
+    """
+
+    strengths: Floats
+    freedom: Floats
+    scatter: Scatter
+    residuals_ns: Floats
+    moving: Indices
+    knots_s: Floats
+    spacing_s: float
+    posterior: _Posterior
+
+    def at(self, times_s: Floats) -> tuple[Floats, Floats]:
+        """Each clock's distance from its line, and the variance of that, both (T, R)."""
+        count = len(self.strengths)
+        chunks = np.array_split(times_s, 1 + len(times_s) * (4 * count) ** 2 // _MOST_NUMBERS)
+        phases_ns, variances_ns2 = zip(*map(self._at, chunks), strict=True)
+        return np.concatenate(phases_ns), np.concatenate(variances_ns2)
+
+    def _at(self, times_s: Floats) -> tuple[Floats, Floats]:
+        count, moving = len(self.strengths), self.moving
+        first = _intervals(self.knots_s, times_s)
+        basis = _basis(self.knots_s, first, times_s)
+        means, covariances = _of_intervals(self.posterior, first)
+        phases_ns, spread = np.zeros((len(times_s), count)), np.zeros((len(times_s), count, count))
+        phases_ns[:, moving] = np.einsum("ta,tam->tm", basis, means)
+        spread[:, moving[:, np.newaxis], moving] = np.einsum("ta,tambn,tb->tmn", basis, covariances, basis)
+        after_s, before_s = times_s - self.knots_s[first], self.knots_s[first + 1] - times_s
+        # What a random walk adds to the cubic: tied at both ends between knots, and at one end outside them.
+        nearest_s = np.minimum(after_s, before_s)
+        unseen_s3 = np.where(nearest_s < 0, -nearest_s, after_s * before_s / (after_s + before_s)) ** 3 / 3
+        spread += np.multiply.outer(unseen_s3, np.diag(self.strengths))
+        return phases_ns, own_variances(spread) * allowance(self.freedom)
+
+
+def fit_wander(seen: Observations, lines: Lines, free: Mask, expected_ppb: float) -> Wander:
+    """Fit the free clocks' wander, its strength and the receivers' scatter in turns, until they settle."""
+    # Without GNSS, the clock that was heard most defines the time.
+    anchor = np.bincount(seen.receiver).argmax() if free.all() else -1
+    moving = np.flatnonzero(free & (np.arange(seen.receivers) != anchor))
+    sent_s = (lines.times_ns - seen.flight_ns - lines.epoch_ns) / NANOSECONDS
+    least_s = (_BETWEEN_KNOTS * seen.expected_ns**2 / expected_ppb**2) ** (1 / 3)
+    knots_s, spacing_s = _knots(sent_s, least_s, min(_MOST_KNOTS, _MOST_NUMBERS // (2 * len(moving)) ** 2))
+    design = _design(seen, lines, moving, knots_s, _intervals(knots_s, sent_s))
+    off_line_ns, scatter = seen.sent_ns - lines.errors_ns, lines.scatter
+    strengths = np.full(seen.receivers, expected_ppb**2)
+    for _ in range(_MOST_ROUNDS):
+        least = _STIFFEST * scatter.variance_ns2.max() / spacing_s**3
+        strengths = np.where(free, np.maximum(np.minimum(strengths, MOST_WANDER_PPB**2), least), _STIFFEST * least)
+        walk = _Walk(knots_s, strengths, moving)
+        blocks = _blocks(seen.normal_matrix(design, scatter.weights), len(knots_s))
+        gradient = design.T @ (scatter.weights * seen.centred(off_line_ns, scatter.weights))
+        posterior = _solve(*walk.added_to(*blocks), gradient.reshape(len(knots_s), -1))
+        residuals_ns = seen.centred(off_line_ns - design @ posterior.means.ravel(), scatter.weights)
+        squares, freedom = walk.evidence(posterior)
+        found = Wander(strengths, freedom, scatter, residuals_ns, moving, knots_s, spacing_s, posterior)
+        of_line = 2 * len(moving) / free.sum()
+        scatter = seen.rescattered(scatter, residuals_ns, free * (freedom + of_line))
+        strengths = strengths.copy()
+        strengths[free] = rescaled(strengths[free], squares[free], freedom[free], expected_ppb**2, _WANDER)
+        bounded = np.clip(strengths, least, max(least, MOST_WANDER_PPB**2))
+        changes = np.concatenate([(bounded / found.strengths)[free], scatter.variance_ns2 / found.scatter.variance_ns2])
+        if np.abs(np.log(changes)).max() < np.log(_SETTLED):
+            break
+    return found
+
+
+class _Walk:
+    """The prior. Over h seconds, (phase, frequency) leaves its tangent with covariance q·[[h³/3, h²/2], [h²/2, h]]."""
+
+    def __init__(self, knots_s: Floats, strengths: Floats, moving: Indices) -> None:
+        steps_s = np.diff(knots_s)
+        one, zero = np.ones_like(steps_s), np.zeros_like(steps_s)
+        leaving = np.moveaxis([[-one, -steps_s, one, zero], [zero, -one, zero, one]], -1, 0)
+        spread = np.moveaxis([[steps_s**3 / 3, steps_s**2 / 2], [steps_s**2 / 2, steps_s]], -1, 0)
+        # (K - 1, 4, 4): the cost of an interval for q = 1, in phase and frequency at its two knots.
+        self._bending = leaving.swapaxes(1, 2) @ np.linalg.inv(spread) @ leaving
+        # Common wander cannot be seen, so each clock's is counted from the weighted mean of all: (R, M).
+        self._shares = 1 / strengths / np.sum(1 / strengths)
+        self._own = (np.eye(len(strengths)) - self._shares)[:, moving] / np.sqrt(strengths)[:, np.newaxis]
+
+    def added_to(self, diagonal: Floats, upper: Floats) -> tuple[Floats, Floats]:
+        """The blocks of a normal matrix, with the prior's added in place."""
+        coupling = (self._own.T @ self._own)[np.newaxis]
+        diagonal[:-1] += np.kron(self._bending[:, :2, :2], coupling)
+        diagonal[1:] += np.kron(self._bending[:, 2:, 2:], coupling)
+        upper += np.kron(self._bending[:, :2, 2:], coupling)
+        return diagonal, upper
+
+    def evidence(self, posterior: _Posterior) -> tuple[Floats, Floats]:
+        """For each clock: the squares of its fitted wander in units of q, and the degrees of freedom spent on it."""
+        means, covariances = _of_intervals(posterior, np.arange(len(self._bending)))
+        fitted = np.einsum("kam,kan->mn", means, self._bending @ means)
+        uncertain = np.einsum("kab,kambn->mn", self._bending, covariances)
+        squares, unknown = (np.einsum("rm,mn,rn->r", self._own, one, self._own) for one in (fitted, uncertain))
+        return np.maximum(squares, 0), np.maximum(2 * len(self._bending) * (1 - self._shares) - unknown, 0)
+
+
+def _knots(times_s: Floats, spacing_s: float, most: int) -> tuple[Floats, float]:
+    """At least two points of a grid, which are the nearest to the times; and the grid's spacing."""
+    first_s = times_s.min()
+    while len(steps := np.union1d(np.round((times_s - first_s) / spacing_s), [1])) > max(most, 2):
+        spacing_s *= 2
+    return first_s + steps * spacing_s, spacing_s
+
+
+def _intervals(knots_s: Floats, times_s: Floats) -> Indices:
+    """The knot that begins each time's interval; the first and the last interval reach outwards."""
+    return np.clip(np.searchsorted(knots_s, times_s, side="right") - 1, 0, len(knots_s) - 2)
+
+
+def _basis(knots_s: Floats, first: Indices, times_s: Floats) -> Floats:
+    """Weights (T, 4) of phase and frequency at an interval's knots: Hermite's cubic, and its tangents outside."""
+    step_s = knots_s[first + 1] - knots_s[first]
+    place = (times_s - knots_s[first]) / step_s
+    part = np.clip(place, 0, 1)
+    rise = part**2 * (3 - 2 * part)
+    early, late = part * (1 - part) ** 2 + np.minimum(place, 0), part**2 * (part - 1) + np.maximum(place - 1, 0)
+    return np.stack([1 - rise, early * step_s, rise, late * step_s], axis=1)
+
+
+def _design(seen: Observations, lines: Lines, moving: Indices, knots_s: Floats, first: Indices) -> sparse.csr_array:
+    """From the unknowns to each row's wander.
+
+    A clock's wander is a function of its own stamp, corrected by its line, since that is all that a job has.
+    """
+    own_s = (seen.time_ns + seen.sent_ns + seen.flight_ns - lines.errors_ns - lines.epoch_ns) / NANOSECONDS
+    rows = np.flatnonzero(np.isin(seen.receiver, moving))
+    columns = (2 * first[rows, np.newaxis] + np.arange(4)) * len(moving)
+    columns += np.searchsorted(moving, seen.receiver[rows])[:, np.newaxis]
+    values = _basis(knots_s, first[rows], own_s[rows])
+    shape = len(own_s), 2 * len(moving) * len(knots_s)
+    return sparse.csr_array((values.ravel(), (np.repeat(rows, 4), columns.ravel())), shape)
+
+
+def _blocks(normal: sparse.csr_array, knots: int) -> tuple[Floats, Floats]:
+    """The blocks on the diagonal, and those to their right."""
+    size, entries = normal.shape[0] // knots, normal.tocoo()
+    (knot, row), (other, column) = np.divmod(entries.row, size), np.divmod(entries.col, size)
+    blocks, kept = np.zeros((2, knots, size, size)), other >= knot
+    blocks[(other - knot)[kept], knot[kept], row[kept], column[kept]] = entries.data[kept]
+    return blocks[0], blocks[1, :-1]
+
+
+def _solve(diagonal: Floats, upper: Floats, gradient: Floats) -> _Posterior:
+    """Solve a block-tridiagonal system, with the same blocks of its inverse: eliminate forwards, substitute back."""
+    covariances, means = diagonal * (1 + _RIDGE * np.eye(diagonal.shape[1])), gradient.copy()
+    gains, with_next = np.empty_like(upper), np.empty_like(upper)
+    for knot in range(len(diagonal)):
+        if knot:
+            gains[knot - 1] = covariances[knot - 1] @ upper[knot - 1]
+            covariances[knot] -= upper[knot - 1].T @ gains[knot - 1]
+            means[knot] -= upper[knot - 1].T @ means[knot - 1]
+        covariances[knot] = np.linalg.inv(covariances[knot])
+        means[knot] = covariances[knot] @ means[knot]
+    for knot in reversed(range(len(upper))):
+        means[knot] -= gains[knot] @ means[knot + 1]
+        with_next[knot] = -gains[knot] @ covariances[knot + 1]
+        covariances[knot] -= with_next[knot] @ gains[knot].T
+    return _Posterior(means, covariances, with_next)
+
+
+def _of_intervals(posterior: _Posterior, first: Indices) -> tuple[Floats, Floats]:
+    """Means (T, 4, M) and covariances (T, 4, M, 4, M) of phase and frequency at both knots of intervals."""
+    means, covariances, with_next = posterior
+    across, count = with_next[first], means.shape[1] // 2
+    joint = np.block([[covariances[first], across], [across.swapaxes(1, 2), covariances[first + 1]]])
+    both = np.concatenate([means[first], means[first + 1]], axis=1)
+    return both.reshape(-1, 4, count), joint.reshape(-1, 4, count, 4, count)

@@ -1,0 +1,223 @@
+"""Clocks that wander, and what a calibration says of its own uncertainty."""
+
+import csv
+import json
+from dataclasses import replace
+from functools import partial
+
+import numpy as np
+import pytest
+from typer.testing import CliRunner
+
+from examples import wander
+from heimdall import Arrivals, Calibration, CaptureError, Point, receiver
+from heimdall.calibration.fit import fit_clocks
+from heimdall.calibration.misfit import doubts, out_of_reach
+from heimdall.calibration.references import Reference
+from heimdall.calibration.table import receivers_table
+from heimdall.calibration.variances import own_variances
+from heimdall.cli import app
+from tests.unit.calibration.test_fit import CLOCK, NOON_NS, arrival, references
+
+FREE = ([1e6, -1e6, 3e5], [2, -3, 0.5])
+
+
+def sigma_ns(fitted, time_s):
+    """What the calibration adds to the sigma of receiver A."""
+    clock = fitted["A"].clock
+    job = Arrivals(receivers=[arrival("A", 0, NOON_NS + round(time_s * 1e9 + clock.offset_ns), time_sigma_ns=0)])
+    return Calibration({"A": clock}).correct(job).receivers[0].time_sigma_ns
+
+
+def walking(wanders_ppb, noise_ns, seed=0):
+    """References every 150 ms for 45 s by clocks that wander, and exact ones between them."""
+    random, names = np.random.default_rng(seed), "ABCDEF"[: len(wanders_ppb)]
+    drifts_ppb = np.cumsum(random.normal(size=(600, len(names))) * wanders_ppb * 0.075**0.5, axis=0)
+    errors_ns = np.cumsum(drifts_ppb * 0.075, axis=0) + random.uniform(-1e5, 1e5, len(names))
+    errors_ns[::2] += random.normal(0, noise_ns, errors_ns[::2].shape)
+    found = [
+        Reference(NOON_NS + step * 75_000_000, dict(zip(names, row, strict=True)), dict.fromkeys(names, 0.0))
+        for step, row in enumerate(errors_ns)
+    ]
+    return found[::2], found[1:-1:2]
+
+
+def left_ns(clocks, reference):
+    """Each receiver's error after its correction, against their mean; and its stated sigma."""
+    stated = [clocks[name].at(reference.time_ns + round(sent)) for name, sent in reference.sent_ns.items()]
+    errors_ns = np.array(list(reference.sent_ns.values())) - [error_ns for error_ns, _ in stated]
+    return errors_ns - errors_ns.mean(), [one for _, one in stated]
+
+
+def test_the_sigma_of_a_short_reference_grows_as_that_of_a_line():
+    """Two references of 100 ns, 0.1 s apart, leave 1.4 µs per second open."""
+    fitted = fit_clocks(references(*FREE, [0, 0.1], names="ABC"))
+    assert sigma_ns(fitted, 0.05) < 100
+    assert 28_000 < sigma_ns(fitted, 20) < 42_000
+
+
+def test_a_long_gap_is_refused_and_a_short_one_bridged():
+    """Midway between two references T apart, a random walk of frequency is √(q·T³/48) off their line."""
+    fitted = fit_clocks(references(*FREE, [0, 1200], names="ABC"))
+    with pytest.raises(CaptureError, match="long gap between references at 2026-03-04T12:10"):
+        sigma_ns(fitted, 600)
+    assert sigma_ns(fitted, 1) < 500
+    bridged_ns = sigma_ns(fit_clocks(references(*FREE, [0, 70], names="ABC")), 35)
+    assert 1 < bridged_ns / (100 * 70**3 / 48) ** 0.5 < 1.5
+
+
+def test_a_small_drift_is_not_taken_for_gnss():
+    """0.1 ppm moves a clock by 1.1 µs within the references."""
+    fitted = fit_clocks(references([0, 200, -100], [0.1, 0, -0.1], range(12), noise_ns=100, names="ABC"))
+    assert all(one.free_running for one in fitted.values())
+
+
+def test_a_drift_that_the_references_cannot_show_is_allowed_for_unless_gnss_is_stated():
+    """0.01 ppm hides in their noise, and adds up to 15 µs in 25 minutes."""
+    found = references([0, 200, -100], [0.01, 0, 0], range(12), noise_ns=100, names="ABC")
+    assert not fit_clocks(found)["A"].free_running
+    assert sigma_ns(fit_clocks(found), 5) < 100
+    assert sigma_ns(fit_clocks(found), 1500) > 15_000
+    assert sigma_ns(fit_clocks(found, gnss="ABC"), 1500) < 100
+
+
+def test_wandering_clocks_are_followed_through_the_table(tmp_path):
+    """Each with its own strength, to less than the noise of a stamp, and with a sigma that says so."""
+    found, between = walking([0.3, 0.3, 0.3, 0.3, 0.3, 5], noise_ns=0.15)
+    fitted = fit_clocks(found, sigma_ns=0.15)
+    assert [one.wander_ppb for one in fitted.values()] == pytest.approx([0.3] * 5 + [5], rel=0.4)
+    listed = [receiver(name, latitude=0, longitude=0) for name in fitted]
+    (tmp_path / "clocks.csv").write_text(receivers_table(listed, {name: one.clock for name, one in fitted.items()}))
+    clocks = Calibration.read(tmp_path / "clocks.csv").clocks
+    errors_ns, sigmas_ns = np.array([left_ns(clocks, one) for one in between]).swapaxes(0, 1)
+    assert errors_ns.std() < 0.1
+    assert 0.6 < np.sqrt(np.mean((errors_ns / sigmas_ns) ** 2)) < 1.2
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("wander_ppb", [1, 10])
+def test_ellipses_hold_the_truth_at_every_age(wander_ppb):
+    """With three receivers, where no residual could reveal a wrong clock."""
+    covered = wander.coverage_by_age(partial(wander.random_walk, wander_ppb=wander_ppb), scenes=60, interval_s=1)
+    assert min(covered) >= 0.85  # Two standard errors below 0.92.
+    assert np.mean(covered) <= 0.99
+
+
+def test_the_scatter_allows_for_each_reference_s_own_time():
+    """Of three receivers' residuals, the fitted time takes a third of the variance."""
+    fitted = fit_clocks(references([0] * 3, [0] * 3, range(600), noise_ns=2700, names="ABC"))
+    assert [one.clock.scatter_ns for one in fitted.values()] == pytest.approx([2700] * 3, rel=0.1)
+
+
+def test_an_error_that_all_clocks_share_is_not_stated():
+    """Independent variances are recovered from under it."""
+    assert own_variances(np.diag([1.0, 4.0, 9.0]) + 1000) == pytest.approx([1, 4, 9], rel=0.05)
+
+
+def test_a_jump_near_the_end_is_named_and_covered():
+    """The fit takes the last references for outliers, but the clock stays where they show it."""
+    found = references([1e6, -1e6, 3e5, 0, 5e5], [2, -3, 0.5, 0, 1], range(100), noise_ns=100)
+    for one in found[-4:]:
+        one.sent_ns["A"] += 1e6
+    fitted = fit_clocks(found)
+    assert "the clock of A does not run evenly" in next(doubts(fitted, found, 100))
+    assert (sigma_ns(fitted, 50) < 100, sigma_ns(fitted, 101) > 5e5) == (True, True)
+
+
+def test_counters_that_wrap_are_refused_by_name():
+    """After each wrap, the same stamps have another error."""
+    found = references(*FREE, np.arange(0, 30, 0.15), noise_ns=0.15, names="ABC")
+    wrapped = [replace(one, time_ns=(one.time_ns - NOON_NS) % 17_207_401_026) for one in found]
+    with pytest.raises(CaptureError, match=r"do not fit: .* fall back by 17\.1 s.*--counter-period"):
+        fit_clocks(wrapped, sigma_ns=0.15)
+
+
+def test_a_reference_far_beyond_the_horizon():
+    """It is refused on VHF, doubted without a frequency, and fine on long wave or high above."""
+    near, far = [receiver("A", latitude=47.3, longitude=2.7)], Point(coordinates=(-2.7, 47.3))
+    with pytest.raises(CaptureError, match="408 km from the nearest receiver"):
+        out_of_reach(far, near, 227e6)
+    assert "check the signs" in out_of_reach(far, near, None)
+    assert out_of_reach(far, near, 77.5e3) == out_of_reach(Point(coordinates=(-2.7, 47.3, 11e3)), near, 1090e6) == ""
+
+
+@pytest.mark.parametrize(
+    ("cells", "cause"),
+    [
+        ({"clock_offset_ns": "1e999"}, "clock_offset_ns|no clock is off"),
+        ({"clock_offset_ns": "1e300"}, "no clock is off by 1e"),
+        ({"clock_drift_ppm": "-1000000"}, "no oscillator is off"),
+        ({"clock_format": "3"}, "reads up to 2"),
+        ({"clock_format": "2"}, "no clock_times_s"),
+        ({"clock_times_s": "0 30", "clock_wander_ns": "0", "clock_sigma_ns": "1 1"}, "differ in length"),
+        ({"clock_times_s": "0 9", "clock_wander_ns": "0 0", "clock_sigma_ns": "1 1"}, "ends before clock_until"),
+    ],
+)
+def test_a_damaged_table_names_its_fault(tmp_path, cells, cause):
+    """With its line."""
+    row = next(csv.DictReader(receivers_table([receiver("A", latitude=0, longitude=0)], {"A": CLOCK}).splitlines()))
+    (tmp_path / "clocks.csv").write_text("\n".join(map(",".join, zip(*(row | cells).items(), strict=True))))
+    with pytest.raises(CaptureError, match=f"line 2: .*({cause})"):
+        Calibration.read(tmp_path / "clocks.csv")
+
+
+def test_a_table_of_the_first_format_applies_as_it_did(tmp_path):
+    """It leaves the sigma alone. A spreadsheet may have put a space for the T."""
+    (tmp_path / "clocks.csv").write_text(
+        "id,latitude,longitude,time_sigma_ns,clock_offset_ns,clock_drift_ppm,clock_epoch,clock_from,clock_until\n"
+        "A,0,0,100.0,2000.00,1.5000000,2026-03-04 12:00:00Z,2026-03-04T11:59:30Z,2026-03-04T12:00:30Z\n"
+    )
+    job = Arrivals(receivers=[arrival("A", 0, NOON_NS + 10**10 + 17_000, time_sigma_ns=100)])
+    (corrected,) = Calibration.read(tmp_path / "clocks.csv").correct(job).receivers
+    assert (corrected.time_error_ns, corrected.time_sigma_ns) == (pytest.approx(17_000), 100)
+
+
+@pytest.fixture
+def heimdall(tmp_path, monkeypatch):
+    """Run a command in an empty folder."""
+    monkeypatch.chdir(tmp_path)
+    return lambda line: CliRunner().invoke(app, line.split(), env={"COLUMNS": "300"})
+
+
+def test_swapped_coordinates_are_refused(heimdall, tmp_path):
+    """No clocks explain the references then; their distance is named too."""
+    random = np.random.default_rng(0)
+    errors = wander.random_walk(random, 1)
+    rows = [
+        f"{time_s},{one.id},{one.arrival_ns},{place.longitude},{place.latitude},9000\n"
+        for time_s in range(20)
+        for place, job in [wander.transmit(random, time_s, errors)]
+        for one in job.receivers
+    ]
+    (tmp_path / "in.csv").write_text("transmission,receiver,arrival_ns,latitude,longitude,height_m\n" + "".join(rows))
+    listed = " ".join(f"--rx rx{index}={north},{east}" for index, (north, east) in enumerate(wander.PLACES))
+    ran = heimdall(f"calibrate --arrivals in.csv {listed} --out clocks.csv")
+    assert (ran.exit_code, (tmp_path / "clocks.csv").exists()) == (2, False)
+    assert "km from the nearest receiver" in ran.stderr
+    assert "the references do not fit" in ran.stderr
+
+
+def test_ticks_of_counters_that_wrap_in_a_room(heimdall, tmp_path):
+    """From `calibrate` to `locate`, with receivers in local metres, whose counters began at different times."""
+    random = np.random.default_rng(0)
+    anchors_m = np.array([(0, 0, 0.2), (6, 0, 2.8), (6, 5, 0.2), (0, 5, 2.8), (3, 0, 0.2), (3, 5, 2.8)])
+    starts_s, rates = random.uniform(0, 16, 6), 1 + random.normal(0, 3e-6, 6)
+
+    def write(name, place_m, times_s):
+        flights_s = np.linalg.norm(anchors_m - place_m, axis=1) / 299.7e6
+        ticks = (starts_s + np.add.outer(times_s, flights_s) * rates) * 63.8976e9
+        rows = (f"{sent},A{index},{round(one) % 2**40}\n" for (sent, index), one in np.ndenumerate(ticks))
+        (tmp_path / name).write_text("transmission,receiver,arrival_ticks\n" + "".join(rows))
+
+    (tmp_path / "anchors.csv").write_text(
+        "name,x_m,y_m,z_m\n" + "".join(f"A{index},{x},{y},{z}\n" for index, (x, y, z) in enumerate(anchors_m))
+    )
+    write("references.csv", (1, 1, 2), np.arange(0, 40, 0.5))
+    write("tags.csv", (4, 2, 1.5), np.arange(0.2, 40, 5))
+    counted = "--tick-rate 63.8976G --counter-period 40bit --time-sigma 0.15ns"
+    ran = heimdall(f"calibrate --arrivals references.csv --receivers anchors.csv --at 1,1,2 {counted} --out clocks.csv")
+    assert ran.exit_code == 0, ran.output
+    ran = heimdall(f"locate --local --json --arrivals tags.csv --receivers clocks.csv --height 1.5m {counted}")
+    assert ran.exit_code == 0, ran.output
+    fixes = [json.loads(line)["local_position"] for line in ran.stdout.splitlines()]
+    np.testing.assert_allclose([(one["x_m"], one["y_m"]) for one in fixes], [(4, 2)] * 8, atol=0.02)

@@ -30,8 +30,9 @@ from heimdall.wire.result import LocalizationResult
 
 __all__ = ["StampOptions", "Transmissions"]
 
-_MISLEADING: Final = 2.0
-"""With a sigma that is too small by this factor, a 95 % ellipse holds only half of the transmitters."""
+_MISLEADING: Final = 3.0
+"""With a sigma that is too small by this factor, a 95 % ellipse holds 28 %, and every fix is doubted. Chosen so that
+below it, the flag still tells the fixes whose own stamps disagree from the others."""
 
 
 class Transmissions:

@@ -4,7 +4,7 @@ import asyncio
 import hashlib
 import logging
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import Final
@@ -19,7 +19,7 @@ from heimdall.files.folders import identity, slug
 from heimdall.files.notes import Reduced, log_notes
 from heimdall.files.reading import ReadOptions
 from heimdall.files.reduction import read_best
-from heimdall.files.sources import Source
+from heimdall.files.sources import Source, is_growing
 from heimdall.files.windows import Stretch, Windows
 from heimdall.journal import Journal
 from heimdall.options import PublishOptions
@@ -34,6 +34,8 @@ ASK_AGAIN_S: Final = 60.0
 """Pause before asking again after no worker replied; otherwise every recording would wait."""
 TRIAL_SESSION: Final = "heimdall-publish-trial"
 """Session of such tests, to keep them out of the recording's session."""
+GROWING_WINDOW_S: Final = 1.0
+"""Default window of a recording that has no end: the usual length of a file of Digital RF."""
 _CF32_BYTES: Final = 8
 _OF_THE_JOB_ALONE: Final = frozenset(
     {ErrorCode.INTERNAL, ErrorCode.CRASHES_WORKER, ErrorCode.EXPIRED, ErrorCode.INFERENCE_FAILED}
@@ -105,13 +107,23 @@ class Publishing:
         self._accepted: dict[float, float] = {}
         """Recording's rate → rate that a worker asked for."""
         self._next_query_at = 0.0
+        self._under_way: set[tuple[str, int]] = set()
+        """Windows that are submitted, but not yet confirmed."""
 
     def todo(self, source: Source) -> list[Stretch]:
         """The windows of a recording that have not been published yet."""
         key = self._key(source)
+        stretches, under_way = self._stretches(source), self._under_way
         return [
-            one for one in self._how.windows.stretches(source.duration_s) if not self._journal.holds(key, one.index)
+            one for one in stretches if not self._journal.holds(key, one.index) and (key, one.index) not in under_way
         ]
+
+    def _stretches(self, source: Source) -> Iterator[Stretch]:
+        windows = self._how.windows
+        if not is_growing(source):
+            return windows.stretches(source.duration_s)
+        windows = windows if windows.window_s else Windows(GROWING_WINDOW_S)
+        return windows.on_the_clock(source.start_ns or 0, source.duration_s)
 
     async def publish(self, source: Source) -> None:
         """Publish the remaining windows of a recording. Returns once all are submitted; some may be unconfirmed.
@@ -138,6 +150,7 @@ class Publishing:
         capture = await asyncio.to_thread(self._read, source, stretch, rate)
         job_id = self._job_id(source, key, stretch, rate)
         job = await self._client.prepared(capture, job_id, {**self._how.options, "session_id": self._session(source)})
+        self._under_way.add((key, stretch.index))
         await self._sender.submit(job, partial(self._on_confirm, source, key, stretch, job_id))
 
     async def _rate(self, source: Source, first: Stretch) -> float:
@@ -201,6 +214,7 @@ class Publishing:
 
     def _on_confirm(self, source: Source, key: str, stretch: Stretch, job_id: str) -> None:
         self._journal.add(key, stretch.index)
+        self._under_way.discard((key, stretch.index))
         self._confirmed(Confirmed(source.name, self._session(source), job_id, stretch))
 
     def _session(self, source: Source) -> str:

@@ -12,7 +12,7 @@ from rich import progress as bars
 from rich.console import Console
 
 from heimdall.files.notes import log_notes
-from heimdall.files.sources import Source
+from heimdall.files.sources import Source, is_growing
 from heimdall.files.windows import Windows
 from heimdall.publishing import Confirmed, Publishing
 from heimdall.wire.text import printable
@@ -68,10 +68,12 @@ class Progress:
     def expect(self, source: Source, publishing: Publishing) -> None:
         """Add a recording that will be published."""
         todo = len(publishing.todo(source))
-        self._before += self._windows.count(source.duration_s) - todo
         self._expected += todo
         self._bar.update(self._task, total=self._expected)
         log_notes(logger, source.notes)
+        if is_growing(source):
+            return
+        self._before += self._windows.count(source.duration_s) - todo
         left_s = self._windows.left_s(source.duration_s)
         if left_s > _NEGLIGIBLE_S:
             self._messages.print(

@@ -1,7 +1,8 @@
 """Find the recordings in a folder, and watch folders for new ones.
 
 A watched recording is complete when none of its files has changed for a while. A recorder may therefore write slowly,
-and a collection may appear before its streams.
+and a collection may appear before its streams. A channel of Digital RF is never complete: it is given again whenever
+it has grown.
 """
 
 import asyncio
@@ -11,16 +12,18 @@ import re
 import time
 from collections.abc import AsyncIterator, Callable, Collection, Iterable
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Final
 
 from heimdall.errors import CaptureError
 from heimdall.files.documents import read_as
+from heimdall.files.readers.digital_rf import CHANNEL, files_of
 from heimdall.files.readers.gnuradio import header_file
 from heimdall.files.readers.hints import PORTAPACK_SUFFIXES
 from heimdall.files.reading import ReadOptions
-from heimdall.files.sidecars import sibling
+from heimdall.files.recording import StoredCapture
+from heimdall.files.sidecars import is_apple_double, sibling
 from heimdall.files.sigmf.collection import stream_path
 from heimdall.files.sigmf.metadata import COLLECTION_SUFFIX, DATA_SUFFIX, META_SUFFIX, CollectionOnDisk, MetadataOnDisk
 from heimdall.files.sigmf.recording import dataset_path
@@ -92,7 +95,7 @@ def files_in(folder: Path, *, unreadable: Collection[Path] = ()) -> FolderListin
         CaptureError: the folder is unreadable, or a collection in it is not valid.
     """
     try:
-        files = sorted(file for file in folder.iterdir() if file.is_file())
+        files = sorted(file for file in folder.iterdir() if file.is_file() and not is_apple_double(file))
     except OSError as error:
         raise CaptureError(f"{folder}: {error.strerror}") from None
     known = [file for file in files if is_known(file)]
@@ -154,6 +157,7 @@ class WatchedFolder:
         options: how to read its files.
         settled_s: seconds without a change until a file counts as complete.
         is_expected: tells the other files that need not be mentioned.
+        by_file: take each file of a channel of Digital RF as a recording of its own.
     """
 
     def __init__(
@@ -162,8 +166,11 @@ class WatchedFolder:
         options: ReadOptions,
         settled_s: float,
         is_expected: Callable[[Path], bool] = lambda _: False,
+        *,
+        by_file: bool = False,
     ) -> None:
-        self._is_expected = is_expected
+        self._is_expected, self._by_file = is_expected, by_file
+        self._said: set[str] = set()
         self._folder = folder
         self._options = options
         self._settled_s = settled_s
@@ -180,7 +187,10 @@ class WatchedFolder:
         except CaptureError as error:  # The collection is still being written; its streams must not be sent without it.
             logger.debug("%s", error)
             files = sorted(self._folder.glob(f"*{COLLECTION_SUFFIX}"))
-        return {file: sources for file in files if (sources := self._look_at(file))}
+        if self._by_file and self._folder / CHANNEL in files:
+            files = [*(file for file in files if file.name != CHANNEL), *files_of(self._folder)]
+        looked = ((file, self._grown(file) if file.name == CHANNEL else self._look_at(file)) for file in files)
+        return {file: sources for file, sources in looked if sources}
 
     def _recordings(self, given_up: Collection[Path]) -> list[Path]:
         """List the recordings; log each other file once."""
@@ -190,6 +200,25 @@ class WatchedFolder:
         if note := FolderListing([], new).note(self._folder):
             logger.info("%s", note)
         return found.recordings
+
+    def _grown(self, channel: Path) -> list[Source]:
+        """All captures of a channel if it has changed, under the channel's name, each note only once."""
+        files = files_of(self._folder)
+        try:
+            state = f"{len(files)} {identity(files[-1:])}"
+            if not files or self._finished.get(channel) == state:
+                return []
+            captures = [one for one in open_sources(channel, self._options) if isinstance(one, StoredCapture)]
+            check(captures[0])
+        except (CaptureError, OSError) as error:
+            self._unreadable(channel, error, time.monotonic())
+            return []
+        self._finished[channel] = state
+        said, self._said = self._said, self._said.union(*(one.notes for one in captures))
+        return [
+            replace(one, name=one.title, growing=True, notes=tuple(note for note in one.notes if note not in said))
+            for one in captures
+        ]
 
     def _look_at(self, file: Path) -> list[Source]:
         now = time.monotonic()

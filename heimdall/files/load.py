@@ -20,6 +20,7 @@ from heimdall.files.samples import implausible
 from heimdall.files.sidecars import expanded, is_pattern
 from heimdall.files.sources import Source, open_sources, with_options
 from heimdall.files.windows import Stretch
+from heimdall.wire.text import printable
 from heimdall.wire.time import NANOSECONDS
 
 __all__ = ["JOB_BYTES", "fit", "load", "load_scenes", "load_together"]
@@ -134,7 +135,7 @@ def _load_for_a_job(sources: Sequence[Source], options: ReadOptions) -> Loaded:
     loaded = _load(sources, options, JOB_BYTES if options.window.is_open else None)
     for note in loaded.notes:
         if isinstance(note, Reduced):
-            logger.warning("%s (heimdall.locate, given the files, uses all of the recording)", note)
+            logger.warning("%s (heimdall.locate, given the files, uses all of the recording)", printable(note))
     return loaded
 
 

@@ -48,6 +48,7 @@ class StoredCapture:
         windows: sample ranges to locate, as the recording's metadata name them.
         description: other fields of the SigMF global object.
         index: of the capture within the file.
+        growing: whether it may come again with more samples at its end, or fewer at its start.
         notes: messages for the user about how it was read.
     """
 
@@ -66,6 +67,7 @@ class StoredCapture:
     windows: Sequence[SampleRange] = ()
     description: Mapping[str, JsonValue] = field(default_factory=dict)
     index: int = 0
+    growing: bool = False
     notes: tuple[str, ...] = ()
 
     @property

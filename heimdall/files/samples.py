@@ -1,17 +1,23 @@
 """Access to a recording's samples without reading the whole file."""
 
+import io
+import os
+import tempfile
+import weakref
 from bisect import bisect_right
 from collections.abc import Iterable, Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import cached_property
 from itertools import accumulate
 from pathlib import Path
-from typing import Any, Final
+from threading import Lock
+from typing import IO, Any, Final, Self
 
 import numpy as np
 from numpy.typing import NDArray
 
 from heimdall.dsp.datatypes import decode_into
+from heimdall.dsp.streamed import StoredSamples
 from heimdall.errors import CaptureError
 from heimdall.files.notes import Implausible
 from heimdall.iq import complex_datatype, decode, sample_bytes
@@ -20,21 +26,16 @@ from heimdall.wire.sigmf import Datatype
 _PACKED_BYTES: Final = 3
 """Size of a 24-bit component. SigMF has no datatype for it."""
 _READ_BYTES: Final = 1 << 22
+_HELD_BYTES: Final = 32 * 1024**2
 _LOUD: Final = 10.0
 """20 dB above full scale."""
 _NO_CONVERTER: Final = 2.0**32
 
 
-@dataclass(frozen=True)
-class FileBytes:
-    """Parts of a file, read as if they were contiguous.
+@dataclass(frozen=True, kw_only=True)
+class _Extents:
+    """Parts of something larger; each has its first byte and its length."""
 
-    Attributes:
-        path: of the file.
-        extents: first byte and length of each part.
-    """
-
-    path: Path
     extents: tuple[tuple[int, int], ...]
 
     @property
@@ -46,6 +47,25 @@ class FileBytes:
     def _starts(self) -> list[int]:
         return list(accumulate((length for _, length in self.extents), initial=0))
 
+    def part(self, first: int, count: int) -> Self:
+        """A part of these bytes, still unread."""
+        return self.select([(first, count)])
+
+    def select(self, extents: Iterable[tuple[int, int]]) -> Self:
+        """Parts of these bytes, each given by its offset and length."""
+        return replace(self, extents=tuple(one for first, count in extents for one in self._within(first, count)))
+
+    def _within(self, first: int, count: int) -> Iterator[tuple[int, int]]:
+        for index, offset, length in _pieces(self._starts, first, count):
+            yield self.extents[index][0] + offset, length
+
+
+@dataclass(frozen=True)
+class FileBytes(_Extents):
+    """Parts of a file, read as if they were contiguous."""
+
+    path: Path
+
     def changed_ns(self) -> int:
         """When the file was last changed, Unix nanoseconds.
 
@@ -56,14 +76,6 @@ class FileBytes:
             return self.path.stat().st_mtime_ns
         except OSError as error:
             raise CaptureError(f"{self.path}: {error.strerror}") from None
-
-    def part(self, first: int, count: int) -> "FileBytes":
-        """A part of these bytes, still unread."""
-        return self.select([(first, count)])
-
-    def select(self, extents: Iterable[tuple[int, int]]) -> "FileBytes":
-        """Parts of these bytes, each given by its offset and length."""
-        return FileBytes(self.path, tuple(one for first, count in extents for one in self._within(first, count)))
 
     def read(self, first: int, count: int) -> bytes:
         """Read `count` bytes from offset `first`.
@@ -84,10 +96,6 @@ class FileBytes:
             raise CaptureError(f"{self.path}: ends early, after {len(body)} of {count} bytes")
         return body
 
-    def _within(self, first: int, count: int) -> Iterator[tuple[int, int]]:
-        for index, offset, length in _pieces(self._starts, first, count):
-            yield self.extents[index][0] + offset, length
-
 
 def _pieces(starts: Sequence[int], first: int, count: int) -> Iterator[tuple[int, int, int]]:
     """Divide a range among parts that begin at `starts`: each part's index, the offset in it, and the length."""
@@ -99,24 +107,50 @@ def _pieces(starts: Sequence[int], first: int, count: int) -> Iterator[tuple[int
             yield index, start - starts[index], stop - start
 
 
-@dataclass(frozen=True, slots=True)
-class HeldBytes:
-    """Bytes in memory, from standard input or a compressed file."""
+class Spool:
+    """Holds what can be read only once, or had to be unpacked: in memory if it is small, else in a temporary file."""
 
-    body: bytes
+    def __init__(self) -> None:
+        self.file = tempfile.SpooledTemporaryFile(_HELD_BYTES)  # noqa: SIM115 - closed with this object
+        self._lock = Lock()
+        weakref.finalize(self, self.file.close)
 
-    @property
-    def size(self) -> int:
-        """Number of bytes."""
-        return len(self.body)
+    def append(self, pieces: Iterable[bytes], title: str) -> "HeldBytes":
+        """Store more bytes.
+
+        Raises:
+            CaptureError: the folder for temporary files is full.
+        """
+        first = self.file.seek(0, os.SEEK_END)
+        for piece in pieces:
+            try:
+                self.file.write(piece)
+                self.file.flush()
+            except OSError as error:
+                raise CaptureError(f"{title}: cannot store it in {tempfile.gettempdir()}: {error.strerror}") from None
+        return HeldBytes(self, extents=((first, self.file.tell() - first),))
 
     def read(self, first: int, count: int) -> bytes:
         """`count` bytes from offset `first`."""
-        return self.body[first : first + count]
+        with self._lock:
+            self.file.seek(first)
+            return self.file.read(count)
 
-    def select(self, extents: Iterable[tuple[int, int]]) -> "HeldBytes":
-        """Parts of these bytes, each given by its offset and length."""
-        return HeldBytes(b"".join(self.read(first, count) for first, count in extents))
+
+@dataclass(frozen=True)
+class HeldBytes(_Extents):
+    """Parts of a spool, read as if they were contiguous."""
+
+    spool: Spool
+
+    def read(self, first: int, count: int) -> bytes:
+        """`count` bytes from offset `first`."""
+        return b"".join(self.spool.read(at, length) for at, length in self._within(first, count))
+
+
+def pieces_of(file: IO[bytes] | io.BufferedIOBase) -> Iterator[bytes]:
+    """Read a file to its end."""
+    return iter(lambda: file.read(_READ_BYTES), b"")
 
 
 Bytes = FileBytes | HeldBytes
@@ -130,7 +164,7 @@ def whole_file(path: Path) -> FileBytes:
         CaptureError: the file is unreadable.
     """
     try:
-        return FileBytes(path, ((0, path.stat().st_size),))
+        return FileBytes(path, extents=((0, path.stat().st_size),))
     except OSError as error:
         raise CaptureError(f"{path}: {error.strerror}") from None
 
@@ -204,7 +238,7 @@ class ArraySamples:
 
     def read(self, first: int, count: int) -> NDArray[np.complex64]:
         """Read samples as an array (R, count)."""
-        return _as_array(self, first, count)
+        return as_array(self, first, count)
 
     def decode_into(self, out: NDArray[np.complex64], first: int, channels: Sequence[int]) -> None:
         """Fill an array with a row for each of some channels."""
@@ -216,7 +250,7 @@ class ArraySamples:
 class JoinedSamples:
     """The samples of one file, or of files that continue each other, decoded piecewise into one array."""
 
-    parts: tuple["Samples", ...]
+    parts: tuple[StoredSamples, ...]
     datatype: str = "cf32_le"
 
     @cached_property
@@ -235,7 +269,7 @@ class JoinedSamples:
 
     def read(self, first: int, count: int) -> NDArray[np.complex64]:
         """Read samples as an array (R, count)."""
-        return _as_array(self, first, count)
+        return as_array(self, first, count)
 
     def decode_into(self, out: NDArray[np.complex64], first: int, channels: Sequence[int]) -> None:
         """Fill an array with a row for each of some channels."""
@@ -263,7 +297,7 @@ class StackedSamples:
 
     def read(self, first: int, count: int) -> NDArray[np.complex64]:
         """Read samples as an array (R, count)."""
-        return _as_array(self, first, count)
+        return as_array(self, first, count)
 
     def decode_into(self, out: NDArray[np.complex64], first: int, channels: Sequence[int]) -> None:
         """Fill an array with a row for each of some channels."""
@@ -271,11 +305,11 @@ class StackedSamples:
             self.rows[channel].decode_into(out[row : row + 1], first, [0])
 
 
-Samples = Interleaved | ArraySamples | JoinedSamples | StackedSamples
+Samples = StoredSamples
 """Samples that are read on demand, as they are published: interleaved bytes, or an array of shape (R, N)."""
 
 
-def _as_array(samples: Samples, first: int, count: int) -> NDArray[np.complex64]:
+def as_array(samples: Samples, first: int, count: int) -> NDArray[np.complex64]:
     """Decode piece by piece, so that the memory needed is little more than the result's."""
     out = np.empty((samples.channels, min(count, samples.length - first)), np.complex64)
     step = max(1, _READ_BYTES // (out.itemsize * samples.channels))

@@ -3,7 +3,7 @@
 import glob
 import os
 from collections.abc import Iterable
-from pathlib import Path, PurePosixPath
+from pathlib import Path, PurePath, PurePosixPath
 
 from heimdall.errors import CaptureError
 
@@ -11,6 +11,11 @@ from heimdall.errors import CaptureError
 def is_file(path: Path) -> bool:
     """Whether the file exists; False for a name that the file system does not allow."""
     return os.path.isfile(path)  # noqa: PTH113 - Path.is_file raises for a name that is too long
+
+
+def is_apple_double(path: PurePath) -> bool:
+    """Whether macOS made a file to hold the attributes of another, as it does in archives and on memory cards."""
+    return path.name.startswith("._")
 
 
 def is_pattern(name: str | os.PathLike[str]) -> bool:

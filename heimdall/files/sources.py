@@ -99,12 +99,19 @@ FORMATS: Final = (
     Format("MATLAB", ".mat", frozenset({".mat"}), "type; rate, frequency where named", open_mat),
     Format("MATLAB 7.3", ".mat", _NOTHING, "type; rate, frequency where named", open_mat, "hdf5"),
     Format("HDF5", ".h5 .hdf5", frozenset({".h5", ".hdf5"}), "type; rate, frequency where named", open_hdf5, "hdf5"),
-    Format("Digital RF", "rf@….h5 drf_properties.h5", _NOTHING, "type, rate, time", open_hdf5, "hdf5"),
+    Format(
+        "Digital RF", "rf@….h5 drf_properties.h5", _NOTHING, "type, rate, time; frequency (metadata)", open_hdf5, "hdf5"
+    ),
 )
 _OPENERS: Final[dict[str, Opener]] = {
     DATA_SUFFIX: open_sigmf,
     **{suffix: one.open for one in FORMATS for suffix in one.suffixes},
 }
+
+
+def is_growing(source: Source) -> bool:
+    """Whether a watched recording may come again with more samples."""
+    return isinstance(source, StoredCapture) and source.growing
 
 
 def is_known(path: Path) -> bool:

@@ -64,6 +64,19 @@ class Windows:
         for index in range(self.count(duration_s)):
             yield Stretch(index, round(index * self._hop_s * NANOSECONDS), self.window_s)
 
+    def on_the_clock(self, start_ns: int, duration_s: float) -> Iterator[Stretch]:
+        """Windows that are counted from 1970, so that each keeps its number however the recording grows or shrinks.
+
+        Args:
+            start_ns: Unix time of the recording's first sample.
+            duration_s: of the recording.
+        """
+        assert self.window_s is not None, "a recording without an end cannot be one window"
+        hop_ns, rounding_ns = max(1, round(self._hop_s * NANOSECONDS)), round(_ROUNDING_S * NANOSECONDS)
+        last_ns = start_ns + round((duration_s - self.window_s) * NANOSECONDS) + rounding_ns
+        for index in range(-((rounding_ns - start_ns) // hop_ns), last_ns // hop_ns + 1):
+            yield Stretch(index, max(0, index * hop_ns - start_ns), self.window_s)
+
     def left_s(self, duration_s: float) -> float:
         """Seconds at the end of the recording that no window covers."""
         if self.window_s is None:

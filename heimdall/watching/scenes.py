@@ -61,7 +61,10 @@ class SceneWatcher:
         settled_s: float = SETTLED_S,
     ) -> None:
         self._options, self._alone, self._journal = options, as_one_channel(options), journal
-        self._folders = [WatchedFolder(one, self._alone, settled_s, may_hold_positions) for one in folders]
+        self._folders = [
+            WatchedFolder(one, self._alone, settled_s, may_hold_positions, by_file=True) for one in folders
+        ]
+        self._paths = folders
         self._positions = Positions(folders, options.receivers)
         self._grouper = Grouper(wait_s)
         self._receivers: tuple[Receiver, ...] = ()
@@ -115,7 +118,9 @@ class SceneWatcher:
 
     def _named(self, path: Path) -> Receiver | None:
         """The receiver that a file is named after; or its folder, if there are several."""
-        names = [path.stem, *([path.absolute().parent.name] if self._folders[1:] else [])]
+        folders = [one.absolute().name for one in self._paths if self._paths[1:] and one in path.parents]
+        # The name of a file of Digital RF is only its time.
+        names = folders if path.name.startswith("rf@") else [path.stem, *folders]
         return next((found for name in names if (found := named_in([name], self._receivers)[0])), None)
 
     def _resumed(self, files: Sequence[Delivery]) -> Iterator[Scene]:

@@ -1,33 +1,39 @@
-"""Complex arrays in numpy, MATLAB, HDF5 and Digital RF files.
+"""Complex arrays in numpy, MATLAB and HDF5 files.
 
 A file with several variables must contain exactly one complex array. Scalars with common names, such as `fs` or `fc`,
 give its sample rate and centre frequency. HDF5 files, and MATLAB files since version 7.3, need the extra `hdf5`.
-
-Digital RF is HDF5 with the dataset `rf_data`. Its `drf_properties.h5` stands for all files of that channel.
 """
 
 import json
-import subprocess
-import sys
-import tempfile
 import warnings
 import zipfile
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, replace
 from importlib.util import find_spec
 from pathlib import Path
 from typing import Any, Final
 
 import numpy as np
+from numpy.lib import format as npy
 from numpy.typing import NDArray
 
 from heimdall.errors import CaptureError, reason_of
 from heimdall.files.notes import Routine
 from heimdall.files.readers import variables
+from heimdall.files.readers.child import read_in_child
+from heimdall.files.readers.digital_rf import CHANNEL, open_digital_rf
 from heimdall.files.readers.magic import HDF5, head
 from heimdall.files.reading import ReadOptions, file_or_option, read_instant
 from heimdall.files.recording import StoredCapture
-from heimdall.files.samples import ArraySamples
+from heimdall.files.samples import (
+    ArraySamples,
+    FileBytes,
+    Interleaved,
+    JoinedSamples,
+    Samples,
+    StackedSamples,
+    whole_file,
+)
 from heimdall.wire.sigmf import MAX_CHANNELS
 
 _RATES: Final = ("sample_rate", "samp_rate", "sampling_rate", "samplerate", "fs", "rate")
@@ -35,11 +41,8 @@ _FREQUENCIES: Final = ("center_frequency", "centre_frequency", "center_freq", "c
 _MAX_DIMENSIONS: Final = 2
 _USER_BLOCK_BYTES: Final = 512
 """Size of the text header that MATLAB 7.3 puts before the HDF5 data."""
-_TIMEOUT_S: Final = 600.0
-_EXIT_CODES: Final = range(256)
-"""A process that crashed has a negative exit code, or on Windows a large one."""
 _SHOWN: Final = 10
-_SHOWN_CHARACTERS: Final = 200
+_NPY_TYPES: Final = {"<c8": "cf32_le", ">c8": "cf32_be", "<c16": "cf64_le", ">c16": "cf64_be"}
 
 
 @dataclass(frozen=True, slots=True)
@@ -50,27 +53,46 @@ class Contents:
         name: the name of the complex array.
         array: (N,) or (R, N).
         numbers: scalars by name.
-        blocks: of Digital RF: Unix nanoseconds, first sample and length of each run without a gap.
     """
 
     name: str
     array: NDArray[Any]
     numbers: Mapping[str, float]
-    blocks: Sequence[tuple[int | None, int, int]] = ()
 
 
 def open_npy(path: Path, options: ReadOptions) -> list[StoredCapture]:
-    """Open a `.npy` file as a memory map.
+    """Open a `.npy` file; its samples are read when they are needed.
 
     Raises:
         CaptureError: the file is unreadable, its array is not complex or has the wrong shape, or the rate is unknown.
     """
     try:
-        with warnings.catch_warnings(action="ignore"):  # Such as the warning that Python 2 wrote the file.
-            array = np.load(path, mmap_mode="r", allow_pickle=False)
+        with warnings.catch_warnings(action="ignore"), path.open("rb") as file:  # Python 2 may have written it.
+            major, _ = npy.read_magic(file)
+            shape, by_columns, dtype = (npy.read_array_header_1_0 if major == 1 else npy.read_array_header_2_0)(file)
+            offset = file.tell()
+            if dtype.str not in _NPY_TYPES:
+                return [_recording(path, np.load(path, mmap_mode="r", allow_pickle=False), {}, options)]
+        outline = np.broadcast_to(np.zeros((), dtype), shape)
+    except CaptureError:
+        raise
     except Exception as error:  # numpy evaluates the header and does not document what that can raise.
         raise _no(path, "numpy array", error) from None
-    return [_recording(path, array, {}, options)]
+    data = whole_file(path).part(offset, outline.nbytes)
+    if data.size < outline.nbytes:
+        raise CaptureError(f"{path}: not a readable numpy array: it ends after {data.size} of {outline.nbytes} bytes")
+    recording = _recording(path, outline, {}, options)
+    contiguous_axis = shape[0] if by_columns else shape[-1]
+    # In a square array, the rows are the channels.
+    is_stacked = contiguous_axis == recording.length and not (by_columns and recording.length == recording.channels)
+    return [replace(recording, samples=_in_file(data, _NPY_TYPES[dtype.str], recording.channels, stacked=is_stacked))]
+
+
+def _in_file(data: FileBytes, datatype: str, channels: int, *, stacked: bool) -> Samples:
+    if not stacked:
+        return JoinedSamples((Interleaved(data, datatype, channels),))
+    size = data.size // channels
+    return StackedSamples(tuple(Interleaved(data.part(row * size, size), datatype, 1) for row in range(channels)))
 
 
 def open_npz(path: Path, options: ReadOptions) -> list[StoredCapture]:
@@ -90,29 +112,19 @@ def open_mat(path: Path, options: ReadOptions) -> list[StoredCapture]:
     """Open a `.mat` file with one complex array; raises what `open_npy` raises."""
     if head(path).startswith(HDF5) or head(path, _USER_BLOCK_BYTES).startswith(HDF5):
         return open_hdf5(path, options)
-    return [_of(path, read_in_child(path, "mat", "MATLAB file", options.unpacked_bytes), options)]
+    with read_in_child(path, "mat", options.unpacked_bytes) as folder:
+        return [_of(path, _contents(path, folder), options)]
 
 
 def open_hdf5(path: Path, options: ReadOptions) -> list[StoredCapture]:
     """Open Digital RF, or an HDF5 file with one complex dataset; raises what `open_npy` raises."""
-    contents = read_in_child(path, "hdf5", "HDF5 file", options.unpacked_bytes)
-    if not contents.blocks:
-        return [_of(path, contents, options)]
-    whole = _recording(path, contents.array, contents.numbers, options)
-    if path.name == variables.DIGITAL_RF_CHANNEL:
-        whole = replace(whole, name=path.absolute().parent.name, title=path.absolute().parent.name)
-    # The user's time replaces that of the first block.
-    shift_ns = 0 if whole.start_ns is None else whole.start_ns - (contents.blocks[0][0] or 0)
-    return [
-        replace(
-            whole,
-            name=f"{whole.name}.{index}" if contents.blocks[1:] else whole.name,
-            samples=ArraySamples(contents.array[:, first : first + length]),
-            start_ns=(None if index else whole.start_ns) if start_ns is None else start_ns + shift_ns,
-            index=index,
-        )
-        for index, (start_ns, first, length) in enumerate(contents.blocks)
-    ]
+    if find_spec("h5py") is None:
+        raise CaptureError(f'{path}: HDF5 needs h5py: in Heimdall\'s folder, run pip install ".[hdf5]"')
+    if path.name != CHANNEL and not path.name.startswith("rf@"):
+        with read_in_child(path, "hdf5", options.unpacked_bytes) as folder:
+            if json.loads((folder / "names.json").read_bytes()) != [[], [variables.RF_DATA]]:
+                return [_of(path, _contents(path, folder), options)]
+    return open_digital_rf(path, options)
 
 
 def _load_npz(path: Path) -> dict[str, Any]:
@@ -159,28 +171,15 @@ def _no(path: Path, what: str, error: Exception) -> CaptureError:
     return CaptureError(f"{path}: not a readable {what}: {reason_of(error)[:200]}")
 
 
-def read_in_child(path: Path, kind: str, what: str, unpacked_bytes: int) -> Contents:
-    """Read a file in a subprocess, so that a damaged file can only crash the subprocess.
-
-    Args:
-        path: the file.
-        kind: one of `heimdall.files.readers.variables.READERS`.
-        what: the format's name, for messages.
-        unpacked_bytes: maximum size of the array.
+def _contents(path: Path, folder: Path) -> Contents:
+    """What `variables` has written to a folder.
 
     Raises:
-        CaptureError: the file is damaged or too large, h5py is missing, or there is not exactly one complex array.
+        CaptureError: there is not exactly one complex array.
     """
-    if kind == "hdf5" and find_spec("h5py") is None:
-        raise CaptureError(f'{path}: HDF5 needs h5py: in Heimdall\'s folder, run pip install ".[hdf5]"')
-    with tempfile.TemporaryDirectory(prefix="heimdall-") as folder:
-        arguments = [kind, str(path.absolute()), folder, str(unpacked_bytes)]
-        _run(path, [sys.executable, "-P", variables.__file__, *arguments], what)
-        arrays, there = json.loads((Path(folder) / "names.json").read_bytes())
-        name = _only(path, arrays, there)
-        numbers = json.loads((Path(folder) / "numbers.json").read_bytes())
-        blocks = json.loads((Path(folder) / "blocks.json").read_bytes())
-        return Contents(name, np.load(Path(folder) / "iq.npy", allow_pickle=False), numbers, blocks)
+    name = _only(path, *json.loads((folder / "names.json").read_bytes()))
+    numbers = json.loads((folder / "numbers.json").read_bytes())
+    return Contents(name, np.load(folder / "iq.npy", allow_pickle=False), numbers)
 
 
 def one_array(path: Path, named: Mapping[str, Any]) -> Contents:
@@ -191,18 +190,6 @@ def one_array(path: Path, named: Mapping[str, Any]) -> Contents:
     """
     name = _only(path, variables.arrays_of(named), variables.names_of(named))
     return Contents(name, named[name], variables.numbers_of(named))
-
-
-def _run(path: Path, command: list[str], what: str) -> None:
-    try:
-        ran = subprocess.run(command, stdin=subprocess.DEVNULL, capture_output=True, timeout=_TIMEOUT_S, check=False)  # noqa: S603 - our own program
-    except subprocess.TimeoutExpired:
-        raise CaptureError(f"{path}: not a readable {what}: not read within {_TIMEOUT_S:.0f} s") from None
-    if ran.returncode not in _EXIT_CODES:
-        raise CaptureError(f"{path}: not a readable {what}: it is damaged, and its reader crashed")
-    if ran.returncode:
-        message = ran.stderr.decode(errors="replace").strip().rpartition("\n")[2]
-        raise CaptureError(f"{path}: not a readable {what}: {message[:_SHOWN_CHARACTERS]}")
 
 
 def _only(path: Path, arrays: list[str], there: list[str]) -> str:

@@ -13,10 +13,13 @@ as `rx_freq`.
 Sources: `file_meta_sink.h`, `file_meta_sink_impl.cc` and `pmt_serial_tags.h` in https://github.com/gnuradio/gnuradio
 """
 
+import math
 import struct
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
+from fractions import Fraction
+from itertools import pairwise
 from pathlib import Path
 from typing import Any, Final
 
@@ -37,8 +40,17 @@ _NUMBERS: Final = {0x03: ">i", 0x04: ">d", 0x05: ">2d", 0x0B: ">Q", 0x0D: ">q"}
 _SYMBOL: Final = 0x02
 _PAIRS: Final = (0x07, 0x09)
 _SEQUENCES: Final = (0x08, 0x0C)
-_READ_BYTES: Final = 4096
+_FIELDS_BYTES: Final = 4096
+_TAGS_BYTES: Final = 1 << 20
 """Of a header; tags beyond them are ignored."""
+_FREQUENCY_TAG: Final = b"\x07\x02\x00\x07rx_freq"
+_DEFAULT_SEGMENT_ITEMS: Final = 1_000_000
+_LONGEST_DELAY_ITEMS: Final = 4096
+"""Of a tag behind filters, which is half their number of taps."""
+_CALENDAR_NS: Final = 10 * 365 * 86_400 * NANOSECONDS
+"""Later times are dates; earlier ones count from the start of the receiver or of the sink."""
+_LARGEST_DECIMATION: Final = 1000
+_SAME_RATE: Final = 1e-6
 _MAX_SEGMENTS: Final = 1_000_000
 _DAMAGED: Final = (ValueError, TypeError, LookupError, OverflowError, RecursionError, struct.error)
 
@@ -54,6 +66,10 @@ class _Segment:
     time_ns: int
     first: int
     size: int
+
+    @property
+    def items(self) -> int:
+        return self.size // self.item_bytes
 
     @property
     def duration_ns(self) -> float:
@@ -80,9 +96,11 @@ def open_gnuradio(path: Path, options: ReadOptions) -> list[StoredCapture]:
         path = path.with_suffix("")
     title, data = path.name, whole_file(path)
     headers = data if is_gnuradio(data) else whole_file(header_file(path))
-    runs = _runs([one for one in _segments(headers, data) if one.size >= one.item_bytes])
-    if not runs:
+    segments = [one for one in _segments(headers, data) if one.items]
+    if not segments:
         raise CaptureError(f"{title}: it contains no samples")
+    segments, doubt = _at_counted_rate(segments, options.sample_rate)
+    runs = _runs(_with_late_tags(segments))
     hints, first_ns = hints_of(path), runs[0][0].time_ns
     frequency, start_ns = replace(hints, start_ns=first_ns or hints.start_ns).unless_given(options)
     made = []
@@ -105,9 +123,59 @@ def open_gnuradio(path: Path, options: ReadOptions) -> list[StoredCapture]:
                 notes=tuple(filter(None, [unused_bits(samples, title, options)])),
             )
         )
-    rate = runs[0][0].rate
-    replaced = "" if options.sample_rate in (None, rate) else "; --rate replaces that"
-    return with_notes(made, [f"{title}: GNU Radio's header states {rate:.12g} S/s{replaced}"])
+    return with_notes(made, [f"{title}: {doubt}"])
+
+
+def _with_late_tags(segments: list[_Segment]) -> list[_Segment]:
+    """Apply the receiver's first tags also to the samples before them: a filter delays the tags."""
+    tuned = next((index for index, one in enumerate(segments) if one.frequency is not None), 0)
+    segments = [*(replace(one, frequency=segments[tuned].frequency) for one in segments[:tuned]), *segments[tuned:]]
+    if segments[0].time_ns:
+        return segments
+    dated = next((index for index, one in enumerate(segments) if one.time_ns > _CALENDAR_NS), None)
+    if dated is None:
+        # A receiver that counts from its start cannot be told from the sink's own count, except right at the start.
+        first, *others = segments
+        if not (others and others[0].time_ns and first.items <= min(_LONGEST_DELAY_ITEMS, others[0].items - 1)):
+            return segments
+        dated = 1
+    tagged, time_ns = segments[dated], 0.0
+    earlier = []
+    for one in reversed(segments[:dated]):
+        time_ns -= replace(one, rate=tagged.rate).duration_ns
+        earlier.append(replace(one, rate=tagged.rate, time_ns=tagged.time_ns + round(time_ns)))
+    return [*reversed(earlier), *segments[dated:]]
+
+
+def _at_counted_rate(segments: list[_Segment], given: float | None) -> tuple[list[_Segment], str]:
+    """The segments at the rate by which the sink counted their times, and a note about the rate.
+
+    The sink multiplies its rate by `relative_rate` for the times, but for the header only if a tag states the rate.
+    """
+    stated, full = segments[0].rate, max(one.items for one in segments)
+    note = f"GNU Radio's header states {stated:.12g} S/s"
+    rates = [
+        full * NANOSECONDS / (later.time_ns - one.time_ns)
+        for one, later in pairwise(segments)
+        if one.items == full and later.time_ns > one.time_ns
+    ]
+    # Times are whole nanoseconds.
+    tolerance = max(_SAME_RATE, 2 * max(rates, default=0.0) / full / NANOSECONDS)
+    steady = rates and all(math.isclose(rate, rates[0], rel_tol=tolerance) for rate in rates)
+    if steady and all(one.rate == stated for one in segments) and not math.isclose(rates[0], stated, rel_tol=tolerance):
+        simple = float(Fraction(rates[0] / stated).limit_denominator(_LARGEST_DECIMATION) * Fraction(stated))
+        counted = simple if math.isclose(simple, rates[0], rel_tol=tolerance) else rates[0]
+        note += f", but the times of its segments give {counted:.9g} S/s, as with relative_rate"
+        # Bursts at regular times look the same; but they have time tags, and a length of their own.
+        untagged = not segments[0].time_ns and segments[0].items == full
+        evident = untagged or full == _DEFAULT_SEGMENT_ITEMS
+        if evident or (given is not None and math.isclose(given, counted, rel_tol=tolerance)):
+            segments = [replace(one, rate=counted) for one in segments]
+        if given is None:
+            note += (
+                ": taking that; if it is wrong, give --rate" if evident else ": if there are no gaps, give that --rate"
+            )
+    return segments, note + ("" if given in (None, stated) else "; --rate replaces that")
 
 
 def _channels(segment: _Segment, options: ReadOptions, title: str) -> int:
@@ -127,7 +195,7 @@ def _segments(headers: FileBytes, data: FileBytes) -> Iterator[_Segment]:
         if at >= headers.size or end >= data.size:
             return
         try:
-            fields = _header(headers.read(at, min(_READ_BYTES, headers.size - at)))
+            fields = _header(headers.part(at, _TAGS_BYTES))
             segment = _segment(fields, at + fields["strt"] if headers is data else end, data.size)
         except _DAMAGED:
             raise CaptureError(f"{headers.path.name}: GNU Radio's header at byte {at} is damaged") from None
@@ -182,10 +250,13 @@ def _runs(segments: Sequence[_Segment]) -> list[list[_Segment]]:
     return runs
 
 
-def _header(content: bytes) -> dict[str, Any]:
-    fields, at = _dictionary(content, 0)
-    with suppress(*_DAMAGED):  # Tags may hold any type.
-        return _dictionary(content[: fields["strt"]], at)[0] | fields
+def _header(header: FileBytes) -> dict[str, Any]:
+    fields, at = _dictionary(header.read(0, min(_FIELDS_BYTES, header.size)), 0)
+    tags = header.read(at, max(0, min(fields["strt"], header.size) - at))
+    with suppress(*_DAMAGED):
+        return _dictionary(tags, 0)[0] | fields
+    with suppress(*_DAMAGED):  # Tags may hold any type, such as vectors; the one that matters is found by its name.
+        return {"rx_freq": _value(tags, tags.index(_FREQUENCY_TAG) + len(_FREQUENCY_TAG))[0]} | fields
     return fields
 
 

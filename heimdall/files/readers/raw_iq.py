@@ -12,7 +12,7 @@ from heimdall.files.readers.integers import raised, unused_bits
 from heimdall.files.readers.magic import refuse_container
 from heimdall.files.reading import ReadOptions
 from heimdall.files.recording import StoredCapture
-from heimdall.files.samples import Bytes, HeldBytes, Interleaved, whole_file
+from heimdall.files.samples import Bytes, Interleaved, Spool, pieces_of, whole_file
 from heimdall.iq import normal_datatype
 
 STDIN: Final = "-"
@@ -52,7 +52,8 @@ def open_raw(path: Path, options: ReadOptions) -> StoredCapture:
 
 def open_stdin(options: ReadOptions) -> StoredCapture:
     """Read raw IQ from standard input until it ends; raises what `open_raw` raises."""
-    return _recording("standard input", (), HeldBytes(sys.stdin.buffer.read()), options, Hints(""))
+    title = "standard input"
+    return _recording(title, (), Spool().append(pieces_of(sys.stdin.buffer), title), options, Hints(""))
 
 
 def _recording(title: str, files: tuple[Path, ...], data: Bytes, options: ReadOptions, hints: Hints) -> StoredCapture:

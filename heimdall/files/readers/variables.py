@@ -2,8 +2,10 @@
 
 `variables.py KIND FILE FOLDER BYTES` reads FILE in a separate process, because the C libraries for these formats can
 crash on damaged files. It writes to FOLDER `names.json` (the complex arrays, and all variables), `numbers.json` (the
-scalars), `blocks.json` (see `_read_digital_rf`) and, if there is exactly one complex array, `iq.npy`. More than BYTES
-of arrays are refused. It does not import the library, so it starts quickly.
+scalars) and, if there is exactly one complex array, `iq.npy`. More than BYTES of arrays are refused. It does not import
+the library, so it starts quickly.
+
+The kind `digital_rf` takes a JSON list of files from standard input, and describes each in `files.json`.
 
 HDF5 files can name other files that contain their data. Those are not opened: whoever wrote the file may not be allowed
 to read them.
@@ -27,14 +29,13 @@ _COPIES: Final = 4
 _START_S: Final = 20
 _BYTES_PER_S: Final = 10_000_000
 _MAX_DIMENSIONS: Final = 2
+_MAX_SUBCHANNELS: Final = 1024
 _NUMBERS: Final = "iuf"
 """Kinds of numpy types that are real numbers."""
 _PARTS: Final = ({"real", "imag"}, {"r", "i"})
 """Fields of a record that is a complex number."""
-DIGITAL_RF_CHANNEL: Final = "drf_properties.h5"
-_BLOCKS: Final = "__blocks"
-_SHORTEST_GAP: Final = 8
-"""Fewer fill values in a row may be clipped samples."""
+RF_DATA: Final = "rf_data"
+"""The dataset that marks a file of Digital RF. It is the only name that the kind `hdf5` then reports."""
 
 
 def arrays_of(named: Mapping[str, Any]) -> list[str]:
@@ -73,11 +74,9 @@ def _read_hdf5(path: str, unpacked_bytes: int) -> dict[str, Any]:
 
     _limit_resources(unpacked_bytes)
     named: dict[str, Any] = {}
-    if Path(path).name == DIGITAL_RF_CHANNEL:
-        return _read_digital_rf(sorted(Path(path).parent.glob("*/rf@*.h5")), unpacked_bytes)
     with h5py.File(path, "r") as file:
-        if _dataset(file, "rf_data") is not None:
-            return _read_digital_rf([Path(path)], unpacked_bytes)
+        if _dataset(file, RF_DATA) is not None:
+            return {RF_DATA: None}
         named.update(file.attrs.items())
         for name in file:
             item = file[name] if isinstance(file.get(name, getlink=True), h5py.HardLink) else None
@@ -97,44 +96,81 @@ def _dataset(group: Any, name: str) -> Any:
     return item if isinstance(item, h5py.Dataset) and not (item.external or item.is_virtual) else None
 
 
-def _read_digital_rf(paths: Sequence[Path], unpacked_bytes: int) -> dict[str, Any]:
-    """Read files of one channel as one array (subchannels, N).
-
-    `rf_data` is (N, subchannels). Each row of `rf_data_index` begins a block: samples since 1970, and the sample in the
-    file. `_BLOCKS` lists each run without a gap: its Unix time in nanoseconds or None, first sample and length.
-    """
+def _describe_digital_rf(paths: Sequence[str], unpacked_bytes: int) -> list[dict[str, Any]]:
+    """For each file where its samples lie, or the `tunings` of Digital Metadata, or its `error`."""
     import h5py  # noqa: PLC0415 - an extra
 
-    arrays, size, before = [], 0, 0
-    runs: list[list[Any]] = []
-    rate = None
+    _limit_resources(unpacked_bytes)
+    described = []
     for path in paths:
-        with h5py.File(path, "r") as file:
-            data, index = _dataset(file, "rf_data"), _dataset(file, "rf_data_index")
-            size += 8 * data.size + (0 if index is None else index.nbytes)
-            _check_size([size], unpacked_bytes)
-            rate = _rate(data.attrs)
-            samples, filled = _scaled(data[()].reshape(len(data), -1))
-            starts = [(None, 0)] if index is None or rate is None else index[()].tolist()
-        for (since, first), end in zip(starts, [*(first for _, first in starts[1:]), len(samples)], strict=True):
-            for begin, length in _without_gaps(filled[first:end]):
-                start = None if since is None else since + begin
-                if (
-                    runs
-                    and start is not None
-                    and runs[-1][0] + runs[-1][2] == start
-                    and sum(runs[-1][1:]) == before + first + begin
-                ):
-                    runs[-1][2] += length
-                else:
-                    runs.append([start, before + first + begin, length])
-        arrays.append(samples)
-        before += len(samples)
-    if not runs:
+        try:
+            with h5py.File(path, "r") as file:
+                is_metadata = Path(path).name.startswith("metadata@") and _dataset(file, RF_DATA) is None
+                described.append(_tunings(file) if is_metadata else _layout(file, unpacked_bytes))
+        except Exception as error:  # See `main`.
+            described.append({"error": _reason(error)})
+    return described
+
+
+def _layout(file: Any, unpacked_bytes: int) -> dict[str, Any]:
+    """How `rf_data` is stored. Each chunk has its first row and column, offset, size and filters."""
+    data, index = _dataset(file, RF_DATA), _dataset(file, "rf_data_index")
+    if data is None or data.ndim not in (1, _MAX_DIMENSIONS) or not data.size:
         raise ValueError("Digital RF without samples")
-    blocks = [[None if since is None else round(since * 10**9 / (rate or 1)), *where] for since, *where in runs]
-    stated = {} if rate is None else {"sample_rate": float(rate)}
-    return {"rf_data": np.concatenate(arrays).T, _BLOCKS: blocks, **stated}
+    if data.dtype.kind != "c" and data.dtype.names != ("r", "i"):
+        raise ValueError("Digital RF with real-valued samples, not IQ")
+    component = np.empty(0, data.dtype).real.dtype if data.dtype.kind == "c" else data.dtype["r"]
+    if component.kind not in _NUMBERS or data.dtype.itemsize != 2 * component.itemsize:
+        raise ValueError(f"Digital RF with samples of the type {data.dtype}")
+    chunk_shape = data.chunks or data.shape
+    size = max(data.nbytes, math.prod(chunk_shape) * data.dtype.itemsize)
+    _check_size([size, 0 if index is None else index.nbytes], unpacked_bytes)
+    rate = _rate(data.attrs)
+    return {
+        "shape": [*data.shape, 1][:2],
+        "bytes": size,
+        "component": component.str,
+        "fill": np.asarray(data.fillvalue, data.dtype).tobytes().hex(),
+        "contiguous": data.chunks is None,
+        "chunk_shape": [*chunk_shape, 1][:2],
+        "chunks": _chunks(data),
+        "rate": [rate.numerator, rate.denominator] if rate and rate > 0 else None,
+        "starts": [[int(since), int(row)] for since, row in index[()]] if rate and index else [[None, 0]],
+    }
+
+
+def _chunks(data: Any) -> list[list[Any]]:
+    if data.chunks is None:
+        offset = data.id.get_offset()
+        if offset is None and data.id.get_storage_size():
+            raise ValueError("Digital RF with its samples in a header: unpack it with h5repack -l CONTI")
+        return [] if offset is None else [[0, 0, offset, data.nbytes, []]]
+    properties = data.id.get_create_plist()
+    stored: list[Any] = []
+    filters = [properties.get_filter(index)[0] for index in range(properties.get_nfilters())]
+    data.id.chunk_iter(stored.append)
+    return [
+        [
+            *[*one.chunk_offset, 0][:2],
+            one.byte_offset,
+            one.size,
+            [number for bit, number in enumerate(filters) if not one.filter_mask >> bit & 1],
+        ]
+        for one in stored
+    ]
+
+
+def _tunings(file: Any) -> dict[str, Any]:
+    """The centre frequencies of the subchannels, from each sample since 1970 that states them."""
+    import h5py  # noqa: PLC0415 - an extra
+
+    tunings = []
+    for name in file:
+        if name.isdecimal() and isinstance(file.get(name, getlink=True), h5py.HardLink):
+            stated = _dataset(file[name], "center_frequencies")
+            if stated is not None and stated.size <= _MAX_SUBCHANNELS:
+                tunings.append([int(name), [float(one) for one in np.ravel(stated[()]) if np.isfinite(one)]])
+    return {"tunings": tunings}
 
 
 def _rate(attributes: Any) -> Fraction | None:
@@ -142,31 +178,6 @@ def _rate(attributes: Any) -> Fraction | None:
     if "sample_rate_numerator" in stated:
         return Fraction(int(stated["sample_rate_numerator"]), int(stated["sample_rate_denominator"]))
     return Fraction(stated["samples_per_second"]) if "samples_per_second" in stated else None
-
-
-def _scaled(stored: Any) -> tuple[Any, Any]:
-    """Samples (N, subchannels) with full scale 1, and (N,) whether each is the value that fills gaps."""
-    if stored.dtype.kind != "c" and stored.dtype.names != ("r", "i"):
-        raise ValueError("Digital RF with real-valued samples, not IQ")
-    real, imag = (stored.real, stored.imag) if stored.dtype.kind == "c" else (stored["r"], stored["i"])
-    samples = np.empty(stored.shape, np.complex64)
-    samples.real, samples.imag = real, imag
-    if real.dtype.kind == "f":
-        return samples, np.isnan(real).all(axis=1)
-    limits = np.iinfo(real.dtype)
-    centre = limits.max / 2 if limits.min == 0 else 0.0
-    samples -= centre * (1 + 1j)
-    samples /= centre - limits.min
-    return samples, ((real == limits.min) & (imag == limits.min)).all(axis=1)
-
-
-def _without_gaps(filled: Any) -> list[tuple[int, int]]:
-    """Start and length of each run between the gaps."""
-    edges = np.flatnonzero(np.diff(filled, prepend=False, append=False)).reshape(-1, 2)
-    at_an_end = (edges[:, 0] == 0) | (edges[:, 1] == len(filled))
-    gaps = edges[(edges[:, 1] - edges[:, 0] >= _SHORTEST_GAP) | at_an_end]
-    bounds = [0, *gaps.ravel().tolist(), len(filled)]
-    return [(begin, end - begin) for begin, end in zip(bounds[::2], bounds[1::2], strict=True) if begin < end]
 
 
 def _value(item: Any, unpacked_bytes: int) -> Any:
@@ -186,6 +197,10 @@ def _complex(value: Any) -> Any:
 
 
 READERS: Final[dict[str, Callable[[str, int], dict[str, Any]]]] = {"mat": _read_mat, "hdf5": _read_hdf5}
+
+
+def _reason(error: Exception) -> str:
+    return f"{type(error).__name__}: {' '.join(str(error).split())}"[:200]
 
 
 def _check_size(sizes: Iterable[int], limit: int) -> None:
@@ -208,15 +223,16 @@ def _limit_resources(unpacked_bytes: int) -> None:
 
 def main(kind: str, path: str, folder: Path, unpacked_bytes: int) -> int:
     """Read a file and write its content to `folder`; returns the exit code."""
+    if kind == "digital_rf":
+        (folder / "files.json").write_text(json.dumps(_describe_digital_rf(json.load(sys.stdin), unpacked_bytes)))
+        return 0
     try:
         named = READERS[kind](path, unpacked_bytes)
-        blocks = named.pop(_BLOCKS) if isinstance(named.get(_BLOCKS), list) else []
         arrays = arrays_of(named)
         _check_size((named[name].nbytes for name in arrays), unpacked_bytes)
     except Exception as error:  # The parsers do not document what they raise on damaged files.
-        sys.stderr.write(f"{type(error).__name__}: {' '.join(str(error).split())}\n")
+        sys.stderr.write(f"{_reason(error)}\n")
         return 1
-    (folder / "blocks.json").write_text(json.dumps(blocks))
     (folder / "names.json").write_text(json.dumps([arrays, names_of(named)]))
     (folder / "numbers.json").write_text(json.dumps(numbers_of(named)))
     if len(arrays) == 1:

@@ -133,10 +133,10 @@ def _format(whole: FileBytes, found: Sequence[Chunk], order: str, title: str) ->
 
 
 def _samples(whole: FileBytes, data: Sequence[Chunk], form: FmtChunk) -> Interleaved:
-    empty = Interleaved(FileBytes(whole.path, ()), form.datatype, form.channels, packed=form.packed)
+    empty = Interleaved(FileBytes(whole.path, extents=()), form.datatype, form.channels, packed=form.packed)
     # Drop partial samples at the end of a chunk; they would swap I and Q in all later chunks.
     extents = tuple((one.first, one.size - one.size % empty.frame_bytes) for one in data)
-    return replace(empty, data=FileBytes(whole.path, extents))
+    return replace(empty, data=FileBytes(whole.path, extents=extents))
 
 
 def _refuse_sound(samples: Interleaved, title: str) -> None:

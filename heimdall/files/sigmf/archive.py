@@ -7,21 +7,23 @@ import tarfile
 import zipfile
 import zlib
 from collections.abc import Iterator, Mapping
+from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path, PurePosixPath
+from typing import IO
 
 from heimdall.errors import CaptureError, reason_of
 from heimdall.files.documents import parse_as
 from heimdall.files.reading import ReadOptions
 from heimdall.files.recording import StoredCapture, with_notes
-from heimdall.files.samples import Bytes, HeldBytes, whole_file
+from heimdall.files.samples import Bytes, HeldBytes, Spool, pieces_of, whole_file
+from heimdall.files.sidecars import is_apple_double
 from heimdall.files.sigmf.metadata import COLLECTION_SUFFIX, DATA_SUFFIX, META_SUFFIX, MetadataOnDisk
 from heimdall.files.sigmf.recording import SigmfPair, captures_of
 from heimdall.wire.text import printable
 
 _MAX_META_BYTES = 64 * 1024 * 1024
 _MAX_MEMBERS = 10_000
-_READ_BYTES = 1 << 22
 _DAMAGED = (
     tarfile.TarError,
     zipfile.BadZipFile,
@@ -30,6 +32,7 @@ _DAMAGED = (
     OSError,
     ValueError,
     EOFError,
+    MemoryError,
     OverflowError,
     RuntimeError,
 )
@@ -43,6 +46,7 @@ def open_archive(path: Path, options: ReadOptions) -> list[StoredCapture]:
     """
     try:
         members = {PurePosixPath(name): data for name, data in _members(path, options.unpacked_bytes)}
+        members = {name: data for name, data in members.items() if not is_apple_double(name)}
     except CaptureError:
         raise
     except _DAMAGED as error:
@@ -63,7 +67,7 @@ def _members(path: Path, limit: int) -> Iterator[tuple[str, Bytes]]:
         yield from _zip_members(path, limit)
         return
     whole = _unpacked(path, limit) if suffix in {".gz", ".xz"} else whole_file(path)
-    with tarfile.open(path, "r:", io.BytesIO(whole.body) if isinstance(whole, HeldBytes) else None) as archive:
+    with tarfile.open(path, "r:", _rewound(whole) if isinstance(whole, HeldBytes) else None) as archive:
         for count, member in enumerate(archive):
             if count >= _MAX_MEMBERS:
                 raise CaptureError(f"{path}: more than {_MAX_MEMBERS} files in it")
@@ -72,12 +76,35 @@ def _members(path: Path, limit: int) -> Iterator[tuple[str, Bytes]]:
 
 
 def _unpacked(path: Path, limit: int) -> HeldBytes:
-    body = io.BytesIO()
     with gzip.open(path) if path.suffix.lower() == ".gz" else lzma.open(path) as file:
-        while body.write(file.read(_READ_BYTES)):
-            if body.tell() > limit:
-                raise CaptureError(f"{path}: at least {body.tell()} bytes when unpacked; the limit is {limit}")
-    return HeldBytes(body.getvalue())
+        return Spool().append(_within_limit(path, pieces_of(file), limit), str(path))
+
+
+def _within_limit(path: Path, pieces: Iterator[bytes], limit: int) -> Iterator[bytes]:
+    """Pass on a tar file. Most that are too large say so in their first headers, and are refused at once."""
+    size = 0
+    for piece in pieces:
+        stated = 0 if size else _stated_size(piece)
+        size += len(piece)
+        if max(size, stated or 0) > limit:
+            raise CaptureError(f"{path}: at least {max(size, stated or 0)} bytes when unpacked; the limit is {limit}")
+        if stated is None:
+            raise CaptureError(f"{path}: not a SigMF archive: it must unpack to a tar file; the limit is {limit} bytes")
+        yield piece
+
+
+def _stated_size(beginning: bytes) -> int | None:
+    """Where the last member ends that the beginning of a tar file names; None if it names none."""
+    end = None
+    with suppress(*_DAMAGED), tarfile.open(mode="r:", fileobj=io.BytesIO(beginning)) as archive:
+        for member in archive:
+            end = member.offset_data + member.size
+    return end
+
+
+def _rewound(whole: HeldBytes) -> IO[bytes]:
+    whole.spool.file.seek(0)
+    return whole.spool.file
 
 
 def _zip_members(path: Path, limit: int) -> Iterator[tuple[str, Bytes]]:
@@ -87,11 +114,12 @@ def _zip_members(path: Path, limit: int) -> Iterator[tuple[str, Bytes]]:
             raise CaptureError(f"{path}: more than {_MAX_MEMBERS} files in it")
         if (size := sum(one.file_size for one in members)) > limit:
             raise CaptureError(f"{path}: {size} bytes when unpacked; the limit is {limit}")
+        spool = Spool()
         for member in members:
             if member.compress_type not in {zipfile.ZIP_STORED, zipfile.ZIP_DEFLATED}:  # Others ignore the size.
                 raise CaptureError(f"{path}: it is not compressed with deflate: unpack it")
             with archive.open(member) as file:
-                yield member.filename, HeldBytes(file.read(member.file_size))
+                yield member.filename, spool.append(pieces_of(file), str(path))
 
 
 def _found(path: Path, name: PurePosixPath, members: Mapping[PurePosixPath, Bytes]) -> SigmfPair:

@@ -328,7 +328,7 @@ def check_hash(data: Bytes, expected: Any, where: str, *, verify: bool) -> str |
         return f"{where} is missing: nothing to verify" if verify else None
     if not verify and data.size > ALWAYS_VERIFIED_BYTES:
         return Routine(f"{where}: not checked ({data.size / 2**20:.0f} MiB): --verify checks it")
-    digest = _sha512(data, data.changed_ns()) if isinstance(data, FileBytes) else hashlib.sha512(data.body).hexdigest()
+    digest = _known_sha512(data, data.changed_ns()) if isinstance(data, FileBytes) else _sha512(data)
     if isinstance(expected, str) and digest == expected.strip().lower():
         return None
     what = data.path if isinstance(data, FileBytes) else "the dataset"
@@ -339,7 +339,11 @@ def check_hash(data: Bytes, expected: Any, where: str, *, verify: bool) -> str |
 
 
 @lru_cache(maxsize=4096)  # Watched folders are checked twice a second.
-def _sha512(data: FileBytes, changed_ns: int) -> str:  # noqa: ARG001 - part of the key
+def _known_sha512(data: FileBytes, changed_ns: int) -> str:  # noqa: ARG001 - part of the key
+    return _sha512(data)
+
+
+def _sha512(data: Bytes) -> str:
     digest = hashlib.sha512()
     for first in range(0, data.size, _CHUNK):
         digest.update(data.read(first, min(_CHUNK, data.size - first)))

@@ -1,7 +1,8 @@
 """Asking a worker for its sample rate before a recording is published."""
 
+import asyncio
 import json
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -128,3 +129,13 @@ async def test_publishing_carries_on_after_a_silent_first_window(tmp_path):
     """Silence says nothing about the other windows."""
     silence = Problem.model_validate(NoCommonSignal("only Torino hears a signal").problem("j"))
     assert await Desk([LocalizationError(silence)]).publish(recording(tmp_path, "one")) == [RATE] * 5
+
+
+async def test_a_growing_recording_gives_each_window_once(tmp_path: Path) -> None:
+    """Also if it comes again before the broker has confirmed anything."""
+    desk = Desk([None])
+    desk.sender.submit = lambda job, _: asyncio.sleep(0, desk.sender.sent.append(job))  # type: ignore[method-assign]
+    first = replace(recording(tmp_path, "roof"), start_ns=10**18, growing=True)
+    assert len(await desk.publish(first)) == 4
+    assert len(await desk.publish(replace(first, start_ns=10**18 + 200_000_000))) == 2
+    assert [job.job_id[-2:] for job in desk.sender.sent] == ["01", "02", "03", "04", "05", "06"]

@@ -1,4 +1,4 @@
-"""Small recordings that once went wrong, kept beside the project: each gives what its README says."""
+"""Small recordings with the oddities of real writers: each is read, or refused by name."""
 
 from pathlib import Path
 
@@ -10,18 +10,15 @@ from heimdall.files.folders import files_in
 from heimdall.files.receivers import read_receivers
 from heimdall.files.sources import check, open_sources
 from heimdall.files.windows import Windows
-from tests.support.real_data import real_data
+from tests.support.odd_recordings import write_odd_recordings
 
 NOON = "2024-01-01T00:00:00.000000000Z"
 
 
 @pytest.fixture(scope="module")
-def cases() -> Path:
+def cases(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """The folder of these recordings."""
-    folder = real_data("cases/radio")
-    if not folder.is_dir():
-        pytest.skip(f"the recordings are not here: {folder} does not exist")
-    return folder
+    return write_odd_recordings(tmp_path_factory.mktemp("odd"))
 
 
 @pytest.mark.parametrize(

@@ -57,6 +57,36 @@ def test_segments_of_gnu_radio(tmp_path, later, captures, detached):
     assert files_in(tmp_path).note(tmp_path) is None
 
 
+def gnu_radio(folder: Path, *segments: tuple[int, dict]) -> Path:
+    """A file of segments, each with its number of samples and the arguments of its header."""
+    return written(
+        folder / "x.cfile", b"".join(gr_header(8 * count, **tags) + bytes(8 * count) for count, tags in segments)
+    )
+
+
+def test_tags_of_gnu_radio_behind_a_filter(tmp_path):
+    """They come 24 samples late, and hold for those too."""
+    path = gnu_radio(tmp_path, (24, {"dated": False, "frequency": None}), (960, {"after_s": 0.5}))
+    assert captures_in(path) == [(984, 499_500, FREQUENCY)]
+    assert load(path, ReadOptions(capture_time=TIME)).capture.capture_time == TIME
+
+
+@pytest.mark.parametrize("floats", [3, 5000])
+def test_a_vector_among_the_tags_of_gnu_radio(tmp_path, floats):
+    """The frequency is found beside it."""
+    assert captures_in(gnu_radio(tmp_path, (480, {"vector": floats}))) == [(480, 0, FREQUENCY)]
+
+
+def test_a_sink_with_a_relative_rate(tmp_path):
+    """Its times tell the rate. With time tags they might be those of regular bursts, so the user decides."""
+    loaded = load(gnu_radio(tmp_path, *((1200, {"dated": False, "after_s": index / 10}) for index in range(4))))
+    assert (loaded.capture.length, loaded.capture.sample_rate) == (4800, 12_000)
+    assert "give 12000 S/s, as with relative_rate" in loaded.notes[0]
+    path = gnu_radio(tmp_path, *((1200, {"after_s": index / 10}) for index in range(4)))
+    assert len(captures_in(path)) == 4
+    assert load(path, ReadOptions(sample_rate=12_000)).capture.length == 4800
+
+
 def test_gnu_radio_states_the_type(tmp_path, monkeypatch):
     """The header goes before the suffix; a damaged one, or one in a pipe, is refused."""
     content = gr_header(4 * LENGTH, kind=(1, 4)) + made.components("<i2")

@@ -1,8 +1,10 @@
-"""Simulated recordings that are easily located wrongly (`cases/locating`), and what `heimdall locate` must give."""
+"""Simulated recordings that are easily located wrongly, and what `heimdall locate` must give."""
 
 import json
 import math
+import tempfile
 from dataclasses import dataclass
+from pathlib import Path
 
 import numpy as np
 import pytest
@@ -10,7 +12,7 @@ from geographiclib.geodesic import Geodesic
 from typer.testing import CliRunner
 
 from heimdall.cli import app
-from tests.support.real_data import real_data
+from tests.support.hard_scenes import write_scene
 
 CHI_SQUARED_95 = 5.991
 
@@ -26,6 +28,7 @@ class LocatingCase:
     inside_or_warned: bool = False
     warning: str | None = None
     ignored: tuple[str, ...] = ()
+    at_least_s: float = 0.0
     exit_code: int = 0
     words: str = ""
 
@@ -45,14 +48,18 @@ CASES = [
     LocatingCase("split_files", 1000),
     LocatingCase("no_gps", 1000, ignored=("Paris",)),
     LocatingCase("geolocation", 500, table=None),
-    LocatingCase("lost_block", inside=True, words="share 1.152 s"),
+    LocatingCase("lost_block", inside=True, at_least_s=1.1),
     *(LocatingCase(name, 200) for name in ("rates", "seconds_apart")),
 ]
 
 
 def check_case(case, *backend):
     """Run the command with these options for its backend, and assert the right answer."""
-    folder = real_data("cases/locating") / case.folder
+    with tempfile.TemporaryDirectory() as name:
+        _check(case, Path(name), write_scene(case.folder, Path(name)), backend)
+
+
+def _check(case, folder, truths, backend):
     files = sorted(folder.glob("*.wav")) or [*sorted(folder.glob("*.sigmf-meta")), "--time-sigma", "100ns"]
     table = ["--receivers", folder / case.table] if case.table else []
     ran = CliRunner().invoke(app, ["locate", "--json", *backend, *map(str, [*table, *files])])
@@ -61,17 +68,18 @@ def check_case(case, *backend):
     if case.exit_code:
         return
     (fix,) = map(json.loads, ran.stdout.splitlines())
-    errors_m = [_east_north_m(fix["position"], line) for line in (folder / "truth.txt").read_text().splitlines()]
+    errors_m = [_east_north_m(fix["position"], truth) for truth in truths]
     inside = any(one @ np.linalg.solve(fix["covariance_m2"], one) <= CHI_SQUARED_95 for one in errors_m)
     assert min(map(np.linalg.norm, errors_m)) <= case.within_m
     assert inside or not case.inside
+    assert fix["signal"]["duration_s"] >= case.at_least_s
     assert inside or (set(fix["flags"]) - {"stale"} and fix["warnings"]) or not case.inside_or_warned
     assert case.warning in [None, *(one["code"] for one in fix["warnings"])]
     assert tuple(one["id"] for one in fix["receivers_ignored"]) == case.ignored
 
 
 def _east_north_m(position, truth):
-    way = Geodesic.WGS84.Inverse(position["latitude"], position["longitude"], *map(float, truth.split()))
+    way = Geodesic.WGS84.Inverse(position["latitude"], position["longitude"], *truth)
     return way["s12"] * np.array([math.sin(math.radians(way["azi1"])), math.cos(math.radians(way["azi1"]))])
 
 

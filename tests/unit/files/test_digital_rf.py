@@ -1,0 +1,121 @@
+"""Channels of Digital RF: however they are stored, tuned or extended, the right samples are read, and no others."""
+
+import tracemalloc
+
+import numpy as np
+import pytest
+
+from heimdall import CaptureError, ReadOptions, Window, load
+from heimdall.files.folders import WatchedFolder
+from heimdall.files.readers import digital_rf
+from heimdall.files.sources import open_sources
+from heimdall.files.windows import Windows
+
+h5py = pytest.importorskip("h5py")
+
+RATE, NOON_S = 1000, 1_704_110_400
+PAIR = np.dtype([("r", "<i2"), ("i", "<i2")])
+CODES = np.random.default_rng(1).integers(-9000, 9000, (6 * RATE, 3, 2)).astype("<i2")
+SAMPLES = (CODES / 32768).view(complex)[..., 0].T
+
+
+def write(channel, second, codes=None, rate=RATE, **storage):
+    """The file of one second since noon; returns the file that stands for the channel."""
+    (channel / "2024-01-01T12-00-00").mkdir(parents=True, exist_ok=True)
+    codes = CODES[second * RATE :][:RATE] if codes is None else codes
+    with h5py.File(channel / f"2024-01-01T12-00-00/rf@{NOON_S + second}.000.h5", "w") as file:
+        data = file.create_dataset("rf_data", data=codes.view(PAIR)[..., 0], **storage)
+        data.attrs.update(sample_rate_numerator=np.uint64(rate), sample_rate_denominator=np.uint64(1))
+        file["rf_data_index"] = np.array([((NOON_S + second) * rate, 0)], np.uint64)
+    if not (channel / "drf_properties.h5").exists():
+        (channel / "drf_properties.h5").touch()
+    return channel / "drf_properties.h5"
+
+
+def tune(channel, frequencies):
+    """Digital Metadata, from samples since noon to the frequencies of the subchannels."""
+    (channel / "metadata/2024-01-01T12-00-00").mkdir(parents=True)
+    with h5py.File(channel / f"metadata/2024-01-01T12-00-00/metadata@{NOON_S}.h5", "w") as file:
+        for sample, values in frequencies.items():
+            file[f"{NOON_S * RATE + sample}/center_frequencies"] = np.array(values, float)
+
+
+def spans(captures):
+    """Milliseconds since noon, length and frequency of each."""
+    return [(one.start_ns // 10**6 - NOON_S * 1000, one.length, one.center_frequency) for one in captures]
+
+
+def test_every_kind_of_storage_is_read(tmp_path):
+    """Plain, in chunks, with checksums and compressed, in one channel; a damaged file is a gap with a note."""
+    kinds = [
+        {},
+        {"chunks": (300, 3)},
+        {"chunks": (300, 2), "fletcher32": True},
+        {"chunks": (999, 3), "compression": 1, "fletcher32": True},
+        {"compression": 9, "shuffle": True},
+    ]
+    for second, storage in enumerate(kinds):
+        channel = write(tmp_path, second, **storage)
+    assert np.array_equal(load(channel).capture.array(), SAMPLES[:, :5000])
+    assert np.array_equal(load(channel, ReadOptions(window=Window(2.25, 2.0))).capture.array(), SAMPLES[:, 2250:4250])
+    next(tmp_path.glob(f"*/rf@{NOON_S + 1}*")).write_bytes(b"half a file")
+    captures = open_sources(channel, ReadOptions())
+    assert spans(captures) == [(0, 1000, None), (2000, 3000, None)]
+    assert "not a readable HDF5 file" in captures[0].notes[0]
+
+
+def test_only_what_is_asked_for_is_read(tmp_path, monkeypatch):
+    """The channel exceeds the limit for what is unpacked. Long gaps are still found, and short ones are silent."""
+    monkeypatch.setattr(digital_rf, "_SCANNED_BYTES", 0)
+    rate = 200_000
+    for second in range(12):
+        codes = np.ones((rate, 1, 2), "<i2")
+        codes[{0: slice(10, 30), 11: slice(50_000, 150_000)}.get(second, slice(0))] = -32768
+        channel = write(tmp_path, second, codes, rate)
+    options = ReadOptions(unpacked_bytes=1 << 20, window=Window(duration_s=0.01))
+    tracemalloc.start()
+    try:
+        (samples,) = load(channel, options).capture.array()
+        peak = tracemalloc.get_traced_memory()[1]
+    finally:
+        tracemalloc.stop()
+    assert (len(samples), np.flatnonzero(samples == 0).tolist()) == (2000, list(range(10, 30)))
+    assert peak < 4 << 20
+    assert spans(open_sources(channel, options)) == [(0, 2_250_000, None), (11_750, 50_000, None)]
+
+
+def test_a_retune_begins_another_capture(tmp_path):
+    """Repeated metadata do not; a single file has its channel's frequency, and the user's goes first."""
+    for second in range(3):
+        channel = write(tmp_path, second)
+    tune(tmp_path, {0: [7e6] * 3, 500: [7e6] * 3, 1500: [9e6] * 3, 2500: [1e6, 2e6, 3e6]})
+    captures = open_sources(channel, ReadOptions())
+    assert spans(captures) == [(0, 1500, 7e6), (1500, 1000, 9e6), (2500, 500, None)]
+    assert np.array_equal(captures[1].samples.read(0, 1000), SAMPLES[:, 1500:2500].astype(np.complex64))
+    assert "1000000, 2000000, 3000000 Hz for its subchannels" in captures[0].notes[0]
+    loaded = load(next(tmp_path.glob(f"*/rf@{NOON_S}*")), ReadOptions(center_frequency=5e6))
+    assert loaded.capture.center_frequency == 5e6
+    assert "states 7000000 Hz; --freq replaces that" in loaded.notes[0]
+
+
+def test_a_growing_channel_gives_each_window_under_one_number(tmp_path):
+    """Also across files, after a gap, and when a ring buffer deletes the oldest file."""
+    folder, found = WatchedFolder(tmp_path, ReadOptions(), settled_s=1000), {}
+    for second in (0, 1, 2, 4):
+        write(tmp_path, second)
+        if second == 2:
+            next(tmp_path.glob(f"*/rf@{NOON_S}*")).unlink()
+        (captures,) = folder.look().values()
+        assert not folder.look()
+        for one in captures:
+            for stretch in Windows(0.4).on_the_clock(one.start_ns, one.duration_s):
+                samples = one.read(stretch, None).array()
+                assert np.array_equal(found.setdefault(stretch.index - round(NOON_S / 0.4), samples), samples)
+    assert list(found) == [*range(7), *range(10, 12)]
+    assert all(np.array_equal(samples, SAMPLES[:, 400 * index :][:, :400]) for index, samples in found.items())
+
+
+def test_samples_of_another_filter_are_refused_by_name(tmp_path):
+    """They are never read as if they were plain."""
+    with pytest.raises(CaptureError, match="not compressed with gzip"):
+        load(write(tmp_path, 0, np.ones_like(CODES), compression="lzf"))

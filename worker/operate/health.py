@@ -31,7 +31,7 @@ class Readiness:
 
     Attributes:
         flow: controls the broker's consumer.
-        started: whether the worker was ever ready.
+        started: whether the worker was ever ready, or kept from it only by a pause.
         cleared_at: when a reason to stop was last removed, monotonic seconds.
     """
 
@@ -98,7 +98,7 @@ class Readiness:
             found.append(DISCONNECTED)
         elif not found and not consuming:
             found.append("about to consume")
-        self.started = self.started or not found
+        self.started = self.started or set(found) <= {OBSTACLES["paused"], OBSTACLES["fleet_paused"]}
         return found
 
     def _set(self, reason: str, *, stands: bool) -> None:
@@ -142,7 +142,7 @@ class Probes:
         busy: whether there is work that no external problem prevents from making progress.
         obstacles: why no jobs are taken; empty if they are.
         troubles: cause of each obstacle, if known.
-        started: whether the worker was ever ready.
+        started: whether the worker was ever ready, or kept from it only by a pause.
         live_timeout_s: time without progress after which a busy worker counts as stuck, seconds.
     """
 

@@ -86,7 +86,7 @@ async def test_every_reason_is_reported_in_words(parts, reason, text):
     """Operators see them in replies and at the health page."""
     parts.flow.stop(reason)
     assert parts.operations.state() == text
-    assert not parts.readiness.started
+    assert parts.readiness.started == ("paused" in reason), "a worker that starts during a pause completes its start"
 
 
 async def test_several_obstacles_are_all_named(parts):

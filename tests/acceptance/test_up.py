@@ -8,11 +8,14 @@ from pathlib import Path
 
 import psutil
 import pytest
+from yarl import URL
 
 from heimdall.demo import TORINO_MODEL
 from tests.support.own_servers import given_by_url
 from tests.support.up import heimdall_up, terminal
 from tests.support.waiting import wait_until
+from worker.stack import store
+from worker.stack.kept.folder import open_folder
 from worker.stack.service import read_page
 
 pytestmark = [
@@ -60,6 +63,7 @@ def test_it_serves_ends_cleanly_and_keeps_its_data(tmp_path):
     """One run is ended by Ctrl-C and the next by SIGKILL; the second has the first's model, data and addresses."""
     interrupted = tmp_path / "up/data"  # What an earlier Ctrl-C left of a new registry.
     interrupted.mkdir(parents=True)
+    open_folder(interrupted)
     (interrupted / "registry.unfinished").touch()
     (interrupted / "mlflow.db").write_text("half a database")
     with heimdall_up(tmp_path, "--model", str(TORINO_MODEL)) as up:
@@ -90,6 +94,37 @@ def test_it_serves_ends_cleanly_and_keeps_its_data(tmp_path):
         children = psutil.Process(up.pid).children(recursive=True)
         up.kill()
         wait_until(lambda: not alive(children), "the end of all processes")
+
+
+def child_named(up, *names):
+    """The process of one of `up`'s servers."""
+    return next(child for child in alive(psutil.Process(up.pid).children()) if child.name() in names)
+
+
+def test_it_survives_a_pause_a_power_cut_and_the_end_of_its_servers(tmp_path):
+    """In a folder with a space in its name. Its servers refuse those who lack the password."""
+    folder = tmp_path / "Ada Lovelace"
+    folder.mkdir()
+    with heimdall_up(folder, "--model", str(TORINO_MODEL)) as up:
+        urls = json.loads((folder / "up/state.json").read_text())["urls"]
+        assert not store.answers(str(URL(urls["redis"]).with_user(None)))
+        stranger = heimdall(folder, "locate", SCENE, "--amqp-url", str(URL(urls["rabbitmq"]).with_password("guest")))
+        assert "refused the login" in " ".join(stranger.stderr.split())
+        assert heimdall(folder, "locate", SCENE, "--job-id", "kept").returncode == 0
+        assert heimdall(folder, "ctl", "pause").returncode == 0
+    for file in folder.rglob("*.incr.aof"):
+        file.write_bytes(file.read_bytes() + bytes(4096))
+
+    with heimdall_up(folder) as up:
+        assert "the workers are paused" in up.log.read_text()
+        assert heimdall(folder, "ctl", "resume").returncode == 0
+        if (folder / "up/data/redis/source").read_text() == "containers":
+            return
+        child_named(up, "redis-server", "valkey-server").kill()
+        child_named(up, "beam.smp").kill()
+        wait_until(lambda: up.log.read_text().count("is running again") == 2, "both restarts", timeout=600)
+        assert heimdall(folder, "result", "kept").returncode == 0
+        assert heimdall(folder, "locate", SCENE, "--timeout", "300").returncode == 0
 
 
 def test_the_demo_locates_all_through_a_broker(tmp_path):

@@ -41,11 +41,6 @@ class Member(RabbitNode):
         """The node's name in the cluster."""
         return f"heimdall-{self.port}@localhost"
 
-    @property
-    def url(self) -> str:
-        """URL of this node."""
-        return f"amqp://guest:guest@127.0.0.1:{self.port}/"
-
     def join(self, other: "Member") -> None:
         """Join another node's cluster."""
         for words in (["stop_app"], ["join_cluster", other.name], ["start_app"]):

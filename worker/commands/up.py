@@ -51,14 +51,16 @@ Model = Annotated[
 ]
 Temporary = Annotated[bool, typer.Option("--temporary", help="Start with an empty registry, and keep nothing.")]
 Servers = Annotated[
-    Source | None, typer.Option(help="Where RabbitMQ and Redis come from. Default: the first that is available.")
+    Source | None,
+    typer.Option(help="Where RabbitMQ and Redis come from. Default: the last run's, or the first that is available."),
 ]
 
 app = command_app()
 
 
 @app.command(
-    epilog="Everything listens on 127.0.0.1 only, without a login. Your other heimdall commands find it when no URL "
+    epilog="Everything listens on 127.0.0.1 only. RabbitMQ and Redis get a password; gateway, map and worker have no "
+    "login. Your other heimdall commands find it when no URL "
     f"is given. Registry, queues and results are kept in ~/.local/share/heimdall/up, or {up_state.DIRECTORY_VARIABLE}. "
     "Servers that are missing are downloaded from conda-forge to ~/.cache/heimdall. The worker reads its usual "
     "settings from the environment."
@@ -76,9 +78,7 @@ def up(*, model: Model = None, temporary: Temporary = False, servers: Servers = 
         signal.signal(number, signal.default_int_handler)
     folder = up_state.directory()
     try:
-        with running(
-            folder, file, temporary=temporary, source=servers, say=lambda step: messages.print(f"{step} …")
-        ) as installation:
+        with running(folder, file, temporary=temporary, source=servers, say=messages.print) as installation:
             typer.echo(_guide(installation, folder, file, temporary=temporary))
             while True:
                 installation.check()

@@ -1,17 +1,21 @@
 """`rabbitmq()`: a running broker, from any source available on this machine."""
 
 import os
+import re
 import socket
 from collections.abc import Iterator, Mapping
-from contextlib import AbstractContextManager, contextmanager, suppress
+from contextlib import AbstractContextManager, closing, contextmanager, suppress
 from functools import partial
+from pathlib import Path
 from urllib.parse import urlsplit
 
 from worker.stack import containers, rabbit_node
 from worker.stack.errors import LocalStackError, NotControllable
+from worker.stack.kept.queues import kept_queues, series, with_queues
 from worker.stack.ports import PortLease
+from worker.stack.rabbit_node import Programs, RabbitNode
 from worker.stack.server import Controls, Home, NoControls, Server
-from worker.stack.source import Source, choose
+from worker.stack.source import Source, choose, last_source, remember
 
 URL_VARIABLE = "HEIMDALL_TEST_AMQP_URL"
 MANAGEMENT_VARIABLE = "HEIMDALL_TEST_MANAGEMENT_URL"
@@ -22,6 +26,9 @@ AMQP_HEADER = b"AMQP\x00\x00\x09\x01"
 PROBE_TIMEOUT_S = 2.0
 ALONE = {"raft.wal_max_size_bytes": "64000000"}
 """Settings of a node outside a cluster, as in deploy/rabbitmq/rabbitmq.conf, so that benchmarks match deployments."""
+_FIRST_DOWNLOADED = "4.2.5"
+"""The version that 0.3.0 took from conda-forge."""
+_ALARM = re.compile(r"(disk|memory) resource limit alarm (set|cleared) on node")
 
 
 class BrokerServer(Server):
@@ -42,6 +49,10 @@ class BrokerServer(Server):
             raise NotControllable("this broker has no management API; ask for it: rabbitmq(management=True)")
         return self._management_url
 
+    def alarm_changes(self) -> list[tuple[str, bool]]:
+        """The resource, `disk` or `memory`, of each alarm that was raised (True) or cleared since the last call."""
+        return [(resource, change == "set") for resource, change in _ALARM.findall(self._controls.news())]
+
     def ctl(self, *arguments: str) -> str:
         """Run `rabbitmqctl` on this node, and return its output. Takes about half a second.
 
@@ -58,6 +69,7 @@ def rabbitmq(
     config: Mapping[str, str] | None = None,
     home: Home | None = None,
     source: Source | None = None,
+    password: str | None = None,
 ) -> AbstractContextManager[BrokerServer]:
     """Provide a running broker. If it was started here, it is stopped at the end of the block.
 
@@ -66,7 +78,8 @@ def rabbitmq(
         config: additional lines of rabbitmq.conf for a private node, e.g. `{"vm_memory_high_watermark.absolute":
             "80MB"}`.
         home: keeps the queues for the next run; without it, they are deleted.
-        source: of the programs; by default the first that is available.
+        source: of the programs; by default the home's last, or else the first that is available.
+        password: of the user `guest`, instead of `guest`. Kept data has the password of its first start.
 
     Raises:
         NotControllable: there is a `config`, but the broker is given by URL or runs in a container.
@@ -74,12 +87,14 @@ def rabbitmq(
         StartFailed: the broker was started, but does not respond.
     """
     config = config or {}
-    if url := os.environ.get(URL_VARIABLE):
+    if source is None and (url := os.environ.get(URL_VARIABLE)):
         return _external(config, url)
-    source = choose(rabbit_node.PACKAGE, installed=rabbit_node.scripts() is not None, forced=source)
+    installed = rabbit_node.scripts() is not None
+    source = choose(rabbit_node.PACKAGE, installed=installed, forced=source, preferred=_preferred(home))
     if source is Source.CONTAINERS:
-        return _container(config, home)
-    return _private(config, home, management=management, download=source is Source.CONDA_FORGE)
+        return _container(config, home, password)
+    login = {"default_pass": password} if password else {}
+    return _private({**login, **config}, home, source, management=management)
 
 
 @contextmanager
@@ -95,30 +110,55 @@ def _external(config: Mapping[str, str], url: str) -> Iterator[BrokerServer]:
     yield BrokerServer(url, controls, management.rstrip("/"))
 
 
+def _preferred(home: Home | None) -> Source | None:
+    """The last run's source. A folder of format 1 does not name it, but its queues show whether it was conda-forge."""
+    if last := last_source(home):
+        return last
+    kept = kept_queues(home.directory) if home else []
+    if not kept or (rabbit_node.scripts() and series(Programs.find().version) == series(kept[0].version)):
+        return None
+    return Source.CONDA_FORGE if kept[0].version == _FIRST_DOWNLOADED else None
+
+
 @contextmanager
 def _private(
-    config: Mapping[str, str], home: Home | None, *, management: bool, download: bool
+    config: Mapping[str, str], home: Home | None, source: Source, *, management: bool
 ) -> Iterator[BrokerServer]:
-    node = rabbit_node.RabbitNode(
-        management=management, config={**ALONE, **config}, answers=answers, home=home, download=download
-    )
-    try:
-        node.start()
-        yield BrokerServer(f"amqp://guest:guest@127.0.0.1:{node.port}/", node, node.management_url)
-    finally:
-        node.close()
+    programs = Programs.find(download=source is Source.CONDA_FORGE)
+
+    @contextmanager
+    def node_in(folder: Path | None) -> Iterator[RabbitNode]:
+        port = home.port if home else None
+        node = RabbitNode(
+            management=management,
+            config={**ALONE, **config},
+            answers=answers,
+            programs=programs,
+            folder=folder,
+            port=port,
+        )
+        with closing(node):
+            node.start()
+            yield node
+
+    with node_in(None) if home is None else with_queues(home, programs.version, node_in) as node:
+        remember(home, source, rabbit_node.PACKAGE)
+        yield BrokerServer(node.url, node, node.management_url)
 
 
 @contextmanager
-def _container(config: Mapping[str, str], home: Home | None) -> Iterator[BrokerServer]:
+def _container(config: Mapping[str, str], home: Home | None, password: str | None) -> Iterator[BrokerServer]:
     if config:
         raise NotControllable("RabbitMQ in a container keeps its own configuration; install rabbitmq-server instead")
-    kept = (home.directory, "/var/lib/rabbitmq") if home else None
+    kept = (containers.volume_name(home.directory, password), "/var/lib/rabbitmq") if home else None
+    env = {"RABBITMQ_DEFAULT_USER": "guest", "RABBITMQ_DEFAULT_PASS": password} if password else {}
+    login = f"guest:{password or 'guest'}"
     with PortLease.take(home.port if home else None) as amqp, PortLease.take() as http:
         ready = partial(answers, "127.0.0.1", amqp.port)
-        with containers.running(IMAGE, {5672: amqp.port, 15672: http.port}, ready, kept=kept) as controls:
-            management_url = f"http://guest:guest@127.0.0.1:{http.port}"
-            yield BrokerServer(f"amqp://guest:guest@127.0.0.1:{amqp.port}/", controls, management_url)
+        with containers.running(IMAGE, {5672: amqp.port, 15672: http.port}, ready, env=env, kept=kept) as controls:
+            remember(home, Source.CONTAINERS, rabbit_node.PACKAGE)
+            management_url = f"http://{login}@127.0.0.1:{http.port}"
+            yield BrokerServer(f"amqp://{login}@127.0.0.1:{amqp.port}/", controls, management_url)
 
 
 def answers(host: str, port: int) -> bool:

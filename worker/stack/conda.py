@@ -3,9 +3,11 @@
 import asyncio
 import fcntl
 import os
+import re
 import shutil
+import signal
+import subprocess
 import sys
-import tempfile
 from pathlib import Path
 from typing import Final
 
@@ -14,6 +16,15 @@ from worker.stack.errors import MissingProgram
 CHANNEL: Final = "conda-forge"
 VERSIONS: Final = {"rabbitmq-server": "4.2.5", "redis-server": "8.8.0"}
 _COMPLETE: Final = ".complete"
+_CHILD: Final = (sys.executable, "-P", "-c", f"import sys, {__name__} as conda; conda.download(*sys.argv[1:])")
+_UNQUOTED: Final = {
+    "rabbitmq-env": {
+        r"`dirname \$SCRIPT_PATH`": '$(dirname "$SCRIPT_PATH")',
+        r"^\. (\$\{RABBITMQ_SCRIPTS_DIR\}/rabbitmq-defaults)": r'. "\1"',
+    },
+    "rabbitmq-defaults": {r"^SYS_PREFIX=/.*": 'SYS_PREFIX="$RABBITMQ_HOME/../.."'},
+}
+"""Where RabbitMQ's scripts break on a path with a space, and what mends them."""
 
 
 def programs(package: str) -> Path:
@@ -27,22 +38,60 @@ def programs(package: str) -> Path:
     if not (prefix / _COMPLETE).exists():
         try:
             _install_once(package, prefix)
-        except Exception as error:  # rattler's exceptions have no common base.
-            cause = " ".join(str(error).rpartition("Caused by:")[2].split())  # The first cause of a chain.
-            raise MissingProgram(f"{package} could not be downloaded from {CHANNEL} to {prefix}: {cause}") from error
+        except OSError as error:
+            raise MissingProgram(f"{package} could not be downloaded from {CHANNEL} to {prefix}: {error}") from error
     return prefix / "bin"
 
 
+def rabbitmq_scripts(programs: Path) -> Path:
+    """RabbitMQ's own scripts, made to work in any folder. Conda's wrappers break if the cache is moved."""
+    scripts = programs.parent / "lib/rabbitmq/sbin"
+    for name, mends in _UNQUOTED.items():
+        text = mended = (scripts / name).read_text()
+        for pattern, replacement in mends.items():
+            mended = re.sub(pattern, replacement, mended, flags=re.MULTILINE)
+        if mended != text:  # Replaced in one step, because another process may be running it.
+            draft = Path(shutil.copy(scripts / name, scripts / f"{name}.{os.getpid()}"))
+            draft.write_text(mended)
+            draft.replace(scripts / name)
+    return scripts
+
+
 def _install_once(package: str, prefix: Path) -> None:
+    """Download in a child process: after Ctrl-C, rattler's threads would go on writing into the deleted folders."""
     prefix.parent.mkdir(parents=True, exist_ok=True)
     with (prefix.parent / "lock").open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
         if (prefix / _COMPLETE).exists():
             return
-        shutil.rmtree(prefix, ignore_errors=True)  # What an interrupted download left.
-        with tempfile.TemporaryDirectory(dir=prefix.parent, ignore_cleanup_errors=True) as downloads:
-            asyncio.run(_install(package, prefix, Path(downloads)))
-        (prefix / _COMPLETE).touch()
+        _remove_unfinished(prefix)  # What a power cut has left.
+        command = [*_CHILD, package, str(prefix)]
+        with subprocess.Popen(command, stdout=subprocess.PIPE, text=True, pass_fds=[lock.fileno()]) as child:
+            try:
+                cause = child.communicate()[0].strip()
+                if child.returncode != 0:
+                    raise OSError(cause or f"the download ended with code {child.returncode}")
+                (prefix / _COMPLETE).touch()
+            finally:
+                child.kill()
+                child.wait()
+                _remove_unfinished(prefix)
+
+
+def _remove_unfinished(prefix: Path) -> None:
+    for folder in (*prefix.parent.glob("tmp*"), prefix):
+        if not (folder / _COMPLETE).exists():
+            shutil.rmtree(folder, ignore_errors=True)
+
+
+def download(package: str, prefix: str) -> None:
+    """Run in the child: install a package, or print the cause and exit with code 1."""
+    signal.signal(signal.SIGINT, signal.SIG_IGN)  # The parent ends it.
+    try:
+        asyncio.run(_install(package, Path(prefix), Path(prefix).with_name("tmp")))
+    except Exception as error:  # rattler's exceptions have no common base.
+        print(*str(error).rpartition("Caused by:")[2].split())  # The first cause of a chain.
+        raise SystemExit(1) from error
 
 
 async def _install(package: str, prefix: Path, downloads: Path) -> None:

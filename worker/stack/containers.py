@@ -1,6 +1,8 @@
 """RabbitMQ and Redis as containers, for machines with a Docker engine but without these servers."""
 
 import hashlib
+import secrets
+import subprocess
 import sys
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -19,6 +21,12 @@ if TYPE_CHECKING:
 ENGINE_TIMEOUT_S = 5
 START_TIMEOUT_S = 120.0
 STOP_TIMEOUT_S = 30
+
+_GUARD = "import sys, docker; sys.stdin.read(); docker.from_env().api.remove_container(sys.argv[1], v=True, force=True)"
+"""Waits for the end of its input, a pipe from this process, and then removes a container.
+
+It replaces testcontainers' reaper, which listens on all interfaces and has Docker's socket mounted.
+"""
 
 
 @cache
@@ -44,6 +52,7 @@ class ContainerControls:
     def __init__(self, container: "DockerContainer", answers: Callable[[], bool]) -> None:
         self._container = container
         self._answers = answers
+        self._read_until_s = 1  # Unix time; Docker refuses 0.
 
     @property
     def pid(self) -> int:
@@ -51,6 +60,21 @@ class ContainerControls:
         container = self._wrapped()
         container.reload()
         return int(container.attrs["State"]["Pid"])
+
+    @property
+    def running(self) -> bool:
+        """Whether the container is running or paused. If the engine does not answer, Docker's `OSError` is raised."""
+        container = self._wrapped()
+        container.reload()
+        return bool(container.attrs["State"]["Running"])
+
+    def news(self) -> str:
+        """What the container has logged since the last call, up to the last whole second."""
+        since, now = self._read_until_s, int(time.time())
+        if now <= since:
+            return ""
+        self._read_until_s = now
+        return bytes(self._wrapped().logs(since=since, until=now)).decode(errors="replace")
 
     def start(self) -> None:
         """Start the container, and wait until the server responds."""
@@ -106,36 +130,54 @@ class ContainerControls:
         return self._container.get_wrapped_container()
 
 
+def volume_name(directory: Path, password: str | None) -> str:
+    """The volume that stands for a server's folder, in which the files would belong to another user.
+
+    A volume outlives its folder. With the password in its name, a new folder does not get data that it cannot open.
+    """
+    return f"heimdall-{directory.name}-{hashlib.sha256(bytes(directory) + (password or '').encode()).hexdigest()[:12]}"
+
+
 @contextmanager
-def running(
+def running(  # noqa: PLR0913 - half of them are optional
     image: str,
     ports: Mapping[int, int],
     answers: Callable[[], bool],
     command: Sequence[str] = (),
     *,
-    kept: tuple[Path, str] | None = None,
+    env: Mapping[str, str] | None = None,
+    kept: tuple[str, str] | None = None,
 ) -> Iterator[Controls]:
-    """Run an image until the end of the block. If this process is killed, testcontainers' reaper removes it.
+    """Run an image until the end of the block. If this process is killed, a guard removes the container.
 
     Args:
         image: name and tag.
         ports: from ports of the container to ports on 127.0.0.1.
         answers: whether the server is ready.
         command: replaces the image's own.
-        kept: a folder that gives a volume its name, and the volume's place in the container. In the folder itself,
-            the files would belong to another user.
+        env: variables in the container.
+        kept: the name of a volume, and its place in the container.
     """
+    from testcontainers.core.config import testcontainers_config  # noqa: PLC0415 - slow, and of the extra `up`
     from testcontainers.core.container import DockerContainer  # noqa: PLC0415 - slow, and of the extra `up`
 
+    testcontainers_config.ryuk_disabled = True
     print(f"starting {image} with Docker, which downloads the image if it is missing", file=sys.stderr, flush=True)
     # RabbitMQ finds its data by the host's name.
     container = DockerContainer(image).with_command(list(command)).with_kwargs(hostname="heimdall")
     published = cast("dict[str, Any]", container.ports)
     published.update({f"{inside}/tcp": ("127.0.0.1", outside) for inside, outside in ports.items()})
+    for variable, value in (env or {}).items():
+        container.with_env(variable, value)
     if kept is not None:
-        volume = f"heimdall-{kept[0].name}-{hashlib.sha256(bytes(kept[0])).hexdigest()[:12]}"
-        container.with_volume_mapping(volume, kept[1], "rw")
+        container.with_volume_mapping(*kept, "rw")
+    name = f"heimdall-{secrets.token_hex(6)}"
+    container.with_name(name)
     with ExitStack() as exits:
+        guard = [sys.executable, "-P", "-c", _GUARD, name]
+        exits.enter_context(
+            subprocess.Popen(guard, stdin=subprocess.PIPE, stderr=subprocess.DEVNULL, start_new_session=True)
+        )
         try:
             exits.enter_context(container)
         except Exception as error:  # Of Docker's client, of its HTTP library or of testcontainers.

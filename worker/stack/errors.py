@@ -12,6 +12,11 @@ class MissingProgram(LocalStackError):
 class StartFailed(LocalStackError):
     """A process ended or did not become ready in time; the message ends with its log."""
 
+    @property
+    def headline(self) -> str:
+        """The message without the log."""
+        return str(self).partition("\n")[0]
+
 
 class NotControllable(LocalStackError):
     """The server was given by URL, or runs in a container: it cannot be stopped, paused or configured as requested."""

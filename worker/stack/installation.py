@@ -2,13 +2,14 @@
 
 import fcntl
 import json
+import math
 import os
 import shutil
 import sys
 import time
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import ExitStack, contextmanager, suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final
 from urllib.parse import urlsplit
@@ -21,7 +22,8 @@ from worker.rollout.plan import VersionRecord, plan_rollout
 from worker.rollout.registry.client import Registry
 from worker.stack.broker import rabbitmq
 from worker.stack.errors import AlreadyRunning, LocalStackError
-from worker.stack.server import Home
+from worker.stack.kept.folder import open_folder, write_whole
+from worker.stack.server import Home, Server
 from worker.stack.service import WORKER, ServiceProcess
 from worker.stack.source import Source
 from worker.stack.stack import MODEL_NAME, Stack, contract_file
@@ -31,6 +33,9 @@ _HEIMDALL: Final = (sys.executable, "-P", "-m", "heimdall.cli")
 _SHARED: Final = ("HEIMDALL_AMQP_URL", "HEIMDALL_REDIS_URL", "HEIMDALL_MLFLOW_TRACKING_URI")
 _LOCK_PATIENCE_S: Final = 0.5
 """Other commands hold the lock for a moment, to see whether it is free."""
+_STAYS_UP_S: Final = 60.0
+"""A server that ends again sooner after a restart is given up; chosen so that a lasting cause gives no endless loop."""
+_FREE: Final = {"disk": "disk space", "memory": "memory"}
 
 
 @dataclass(frozen=True)
@@ -40,11 +45,14 @@ class Installation:
     Attributes:
         services: worker, gateway and map by these names.
         version: of the model in production at the start.
+        tell: called with what the user should know.
     """
 
     stack: Stack
     services: Mapping[str, ServiceProcess]
     version: str
+    tell: Callable[[str], object]
+    _restarted_at: dict[str, float] = field(default_factory=dict)
 
     @property
     def variables(self) -> dict[str, str]:
@@ -53,11 +61,35 @@ class Installation:
         return {name: self.stack.worker_env()[name].removesuffix("/") for name in _SHARED}
 
     def check(self) -> None:
-        """Raise `LocalStackError` with the end of its log if a service has ended."""
+        """Restart a server that has ended, and tell of the broker's alarms.
+
+        Raises:
+            LocalStackError: a service has ended, or a server does not stay up.
+        """
+        for name, server in (("Redis", self.stack.store), ("RabbitMQ", self.stack.broker)):
+            if not server.running:
+                self._restart(name, server)
+        for resource, raised in self.stack.broker.alarm_changes():
+            alarm = f"RabbitMQ's {resource} alarm"
+            self.tell(
+                f"{alarm} is on: it takes no jobs until more {_FREE[resource]} is free"
+                if raised
+                else f"{alarm} is over"
+            )
         for name, service in self.services.items():
             if not service.running:
                 tail = "\n".join(service.log_text().splitlines()[-20:])
                 raise LocalStackError(f"the {name} ended with code {service.returncode}; see {service.log}\n{tail}")
+
+    def _restart(self, name: str, server: Server) -> None:
+        if time.monotonic() < self._restarted_at.get(name, -math.inf) + _STAYS_UP_S:
+            home = self.stack.directory / name.lower()
+            where = f"; its log is below {home}" if any(home.rglob("*.log")) else ""
+            raise LocalStackError(f"{name} has ended twice within {_STAYS_UP_S:g} s{where}")
+        self.tell(f"{name} has ended, and is started again")
+        server.start()
+        self._restarted_at[name] = time.monotonic()
+        self.tell(f"{name} is running again")
 
 
 @contextmanager
@@ -70,8 +102,8 @@ def running(
         folder: for the data, the logs and the state file.
         model: to put into production; see `serve_model`.
         temporary: neither use the folder's data nor keep any.
-        source: of the servers; by default the first that is available.
-        say: called before each step.
+        source: of the servers; by default the last run's, or else the first that is available.
+        say: called before each step, and with what the user should know.
 
     Raises:
         AlreadyRunning: another process uses the folder.
@@ -84,21 +116,29 @@ def running(
         if temporary:
             data = folder / "temporary"
             exits.callback(shutil.rmtree, data, ignore_errors=True)
-        data.mkdir(mode=0o700, exist_ok=True)
+        password = open_folder(data)
+        if password is None:
+            say(
+                "note: this folder is from Heimdall 0.3.0, so its servers have no password, and other users of this "
+                f"machine can use them. A new folder gets one: to begin anew, move {data} aside."
+            )
 
         def home(name: str) -> Home | None:
-            return None if temporary else Home(data / name, ports.get(name))
+            return None if temporary else Home(data / name, ports.get(name), lambda text: say(f"note: {text}"))
 
-        say("starting Redis and RabbitMQ")
-        store = exits.enter_context(redis(home=home("redis"), source=source))
-        broker = exits.enter_context(rabbitmq(home=home("rabbitmq"), source=source))
+        say("starting Redis and RabbitMQ …")
+        store = exits.enter_context(redis(home=home("redis"), source=source, password=password))
+        broker = exits.enter_context(rabbitmq(home=home("rabbitmq"), source=source, password=password))
         stack = Stack(broker, store, data)
-        say("opening the model registry")
+        say("opening the model registry …")
         with _opened_registry(stack, say) as registry:
             version = serve_model(registry, model, data)
-        say("starting the worker, the gateway and the map")
-        installation = Installation(stack, _start_services(stack, folder / "logs", ports, exits), version)
+            paused_by = registry.view().paused
+        say("starting the worker, the gateway and the map …")
+        installation = Installation(stack, _start_services(stack, folder / "logs", ports, exits), version, say)
         _write_state(folder, installation)
+        if paused_by is not None:
+            say(f"note: the workers are paused ({paused_by}); jobs wait until you run `heimdall ctl resume`")
         yield installation
 
 
@@ -210,7 +250,4 @@ def _write_state(folder: Path, installation: Installation) -> None:
     urls |= {"rabbitmq": installation.stack.broker.url, "redis": installation.stack.store.url}
     if installation.stack.directory == folder / "data":
         (folder / "ports.json").write_text(json.dumps({name: urlsplit(url).port for name, url in urls.items()}))
-    draft = folder / f"{STATE}.new"
-    draft.touch(0o600)
-    draft.write_text(json.dumps({"variables": installation.variables, "urls": urls}, indent=2))
-    draft.replace(folder / STATE)
+    write_whole(folder / STATE, json.dumps({"variables": installation.variables, "urls": urls}, indent=2))

@@ -31,6 +31,7 @@ class OwnedProcess:
         self._env = dict(env)
         self._popen: subprocess.Popen[bytes] | None = None
         self._guard: subprocess.Popen[bytes] | None = None
+        self._read_bytes = 0
 
     def start(self) -> None:
         """Start the process, and return immediately; see `wait_ready`.
@@ -153,6 +154,15 @@ class OwnedProcess:
         text = self.log.read_text(errors="replace") if self.log.exists() else ""
         return "\n".join([f"--- last lines of {self.log.name} ---", *text.splitlines()[-lines:]])
 
+    def news(self) -> str:
+        """Return the whole lines that were logged since the last call."""
+        with suppress(FileNotFoundError), self.log.open("rb") as log:
+            log.seek(self._read_bytes)
+            lines = b"".join(log.read().rpartition(b"\n")[:2])
+            self._read_bytes += len(lines)
+            return lines.decode(errors="replace")
+        return ""
+
     def _started(self) -> subprocess.Popen[bytes]:
         if self._popen is None:
             raise LocalStackError(f"{self.name} was never started; call start() first")
@@ -168,6 +178,15 @@ class SignalledProcess:
     def pid(self) -> int:
         """Process id; changes after a restart."""
         return self._process.pid
+
+    @property
+    def running(self) -> bool:
+        """Whether the process is running or paused."""
+        return self._process.running
+
+    def news(self) -> str:
+        """What the process has logged since the last call."""
+        return self._process.news()
 
     def kill(self) -> None:
         """Send SIGKILL to the process alone, and wait for its end."""

@@ -1,7 +1,7 @@
 """A private RabbitMQ node with its own ports, data, cookie and epmd."""
 
-import hashlib
 import os
+import re
 import secrets
 import shutil
 import socket
@@ -9,13 +9,15 @@ import subprocess
 import tempfile
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
+from dataclasses import dataclass
 from pathlib import Path
+from typing import Self
 
 from worker.stack import conda
 from worker.stack.errors import LocalStackError
+from worker.stack.kept.queues import LOG
 from worker.stack.ports import PortLease
 from worker.stack.process import OwnedProcess, SignalledProcess
-from worker.stack.server import Home
 
 START_TIMEOUT_S = 300.0
 STOP_TIMEOUT_S = 20.0
@@ -39,6 +41,40 @@ def scripts() -> Path | None:
     return Path(found).resolve().parent if found else None
 
 
+@dataclass(frozen=True)
+class Programs:
+    """RabbitMQ's scripts, and a PATH with the Erlang that they need."""
+
+    scripts: Path
+    path: str
+
+    @classmethod
+    def find(cls, *, download: bool = False) -> Self:
+        """The installed programs. If there are none, or with `download`, those of conda-forge."""
+        path = os.environ.get("PATH", os.defpath)
+        if not download and (installed := scripts()):
+            return cls(installed, path)
+        downloaded = conda.programs(PACKAGE)
+        return cls(conda.rabbitmq_scripts(downloaded), f"{downloaded}{os.pathsep}{path}")
+
+    @property
+    def version(self) -> str:
+        """Such as `4.2.5`.
+
+        Raises:
+            LocalStackError: it cannot be found out.
+        """
+        for plugin in (self.scripts / PACKAGE).resolve().parents[1].glob("plugins/rabbit-[0-9]*"):
+            return plugin.name.removeprefix("rabbit-").removesuffix(".ez")
+        tool = [str(self.scripts / "rabbitmqctl"), "version"]  # Slower, but it works behind any wrapper.
+        printed = subprocess.run(
+            tool, env=os.environ | {"PATH": self.path}, check=False, capture_output=True, text=True
+        )
+        if found := re.search(r"^\d+\.\d+\S*", printed.stdout, re.MULTILINE):
+            return found[0]
+        raise LocalStackError(f"the RabbitMQ in {self.scripts} does not tell its version; try --servers conda-forge")
+
+
 class RabbitNode(SignalledProcess):
     """A private node and the epmd where it registers. Implements `Controls` for a broker.
 
@@ -48,42 +84,35 @@ class RabbitNode(SignalledProcess):
         management: enable the HTTP API.
         config: further lines of rabbitmq.conf.
         answers: whether a broker is ready at a host and port.
-        home: keeps the queues for the next node; without it, `close` deletes them.
-        download: use conda-forge's RabbitMQ even if one is installed.
+        programs: by default the installed ones, or else those of conda-forge.
+        folder: keeps the queues for the next node; without it, `close` deletes them.
+        port: for AMQP, if it is free.
     """
 
-    def __init__(
+    def __init__(  # noqa: PLR0913 - all by keyword
         self,
         *,
         management: bool,
         config: Mapping[str, str],
         answers: Callable[[str, int], bool],
-        home: Home | None = None,
-        download: bool = False,
+        programs: Programs | None = None,
+        folder: Path | None = None,
+        port: int | None = None,
     ) -> None:
         self._answers = answers
-        self._path = os.environ.get("PATH", os.defpath)
-        installed = None if download else scripts()
-        self._scripts = installed or conda.programs(PACKAGE)
-        if installed is None:
-            self._path = f"{self._scripts}{os.pathsep}{self._path}"
-        self._kept = home is not None
-        if home is None:
-            self._home = Path(tempfile.mkdtemp(prefix="heimdall-rabbitmq-"))
-        else:  # One folder per installation, because RabbitMQ cannot read the data of most other versions.
-            self._home = home.directory / hashlib.sha256(bytes(self._scripts)).hexdigest()[:12]
-            self._home.mkdir(parents=True, exist_ok=True)
-            (self._home / "rabbitmq.log").unlink(missing_ok=True)
-        self._leases = {"amqp": PortLease.take(home.port if home else None)}
+        self._programs = programs or Programs.find()
+        self._login = f"guest:{config.get('default_pass', 'guest')}"
+        self._kept = folder is not None
+        self._home = folder or Path(tempfile.mkdtemp(prefix="heimdall-rabbitmq-"))
+        (self._home / LOG).unlink(missing_ok=True)
+        self._leases = {"amqp": PortLease.take(port)}
         self._leases |= {role: PortLease.take() for role in ("dist", "epmd", "http")}
         self._management = management
         self._write_files(config)
         self._env = self._environment()
         epmd = ["epmd", "-address", LOOPBACK, "-port", str(self._leases["epmd"].port)]
         self._epmd = OwnedProcess("epmd", epmd, self._env, self._home / "epmd.log")
-        self._process = OwnedProcess(
-            "RabbitMQ", [str(self._scripts / "rabbitmq-server")], self._env, self._home / "rabbitmq.log"
-        )
+        self._process = OwnedProcess("RabbitMQ", [str(self._programs.scripts / PACKAGE)], self._env, self._home / LOG)
 
     @property
     def port(self) -> int:
@@ -91,9 +120,14 @@ class RabbitNode(SignalledProcess):
         return self._leases["amqp"].port
 
     @property
+    def url(self) -> str:
+        """AMQP URL, with the login."""
+        return f"amqp://{self._login}@{LOOPBACK}:{self.port}/"
+
+    @property
     def management_url(self) -> str | None:
         """URL of the HTTP API; None without management."""
-        return f"http://guest:guest@{LOOPBACK}:{self._leases['http'].port}" if self._management else None
+        return f"http://{self._login}@{LOOPBACK}:{self._leases['http'].port}" if self._management else None
 
     def start(self) -> None:
         """Start the node, and epmd if necessary. Returns when the broker accepts AMQP connections."""
@@ -113,7 +147,7 @@ class RabbitNode(SignalledProcess):
         Raises:
             LocalStackError: it failed or did not respond; the message contains its output.
         """
-        command = [str(self._scripts / argv[0]), *argv[1:]]
+        command = [str(self._programs.scripts / argv[0]), *argv[1:]]
         try:
             done = subprocess.run(
                 command, env=self._env, check=False, capture_output=True, text=True, timeout=TOOL_TIMEOUT_S
@@ -162,7 +196,7 @@ class RabbitNode(SignalledProcess):
         """The complete environment, so that the configuration of an installed RabbitMQ has no effect."""
         home, port = self._home, {role: str(lease.port) for role, lease in self._leases.items()}
         return {
-            "PATH": self._path,
+            "PATH": self._programs.path,
             "LANG": "C.UTF-8",
             "HOME": str(home),
             "ERL_EPMD_ADDRESS": LOOPBACK,

@@ -1,6 +1,6 @@
 """Operations common to all servers of the stack, whatever their source."""
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import NoReturn, Protocol, Self
@@ -15,10 +15,12 @@ class Home:
     Attributes:
         directory: for its data; a container has a volume that is named after it.
         port: where it listens, if that is free.
+        tell: called with what the user should know about the data.
     """
 
     directory: Path
     port: int | None = None
+    tell: Callable[[str], object] = print
 
 
 class Controls(Protocol):
@@ -27,6 +29,13 @@ class Controls(Protocol):
     @property
     def pid(self) -> int:
         """Process id of the server; changes after a restart."""
+
+    @property
+    def running(self) -> bool:
+        """Whether the server is running or paused."""
+
+    def news(self) -> str:
+        """What the server has logged since the last call."""
 
     def start(self) -> None:
         """Start a stopped or killed server with the same port and data. Returns when it responds."""
@@ -62,6 +71,15 @@ class NoControls:
     def pid(self) -> int:
         """Raise `NotControllable`."""
         self._refuse()
+
+    @property
+    def running(self) -> bool:
+        """True: its owner watches it."""
+        return True
+
+    def news(self) -> str:
+        """Nothing: its log is elsewhere."""
+        return ""
 
     def configure(self, config: Mapping[str, str]) -> None:
         """Raise `NotControllable` if there are any settings: the server would ignore them."""
@@ -108,6 +126,11 @@ class Server:
     def pid(self) -> int:
         """Process id of the server; in a container, the one on the host."""
         return self._controls.pid
+
+    @property
+    def running(self) -> bool:
+        """Whether the server is running or paused."""
+        return self._controls.running
 
     def start(self) -> None:
         """Restart after `stop` or `kill`, with the same data and port. Returns when the server is ready."""

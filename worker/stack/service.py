@@ -68,11 +68,6 @@ class ServiceProcess(SignalledProcess):
         self.close()
 
     @property
-    def running(self) -> bool:
-        """Whether the process is running or paused."""
-        return self._process.running
-
-    @property
     def returncode(self) -> int | None:
         """Exit code, or None while the process is running."""
         return self._process.returncode

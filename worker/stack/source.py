@@ -1,13 +1,16 @@
 """Choose where a server comes from: installed programs, a container, or conda-forge, in this order."""
 
 import os
+from contextlib import suppress
 from enum import StrEnum
 from typing import Final
 
 from worker.stack import containers
 from worker.stack.errors import LocalStackError, MissingProgram
+from worker.stack.server import Home
 
 SOURCE_VARIABLE: Final = "HEIMDALL_TEST_SERVERS"
+_LAST: Final = "source"
 
 
 class Source(StrEnum):
@@ -18,14 +21,16 @@ class Source(StrEnum):
     CONDA_FORGE = "conda-forge"
 
 
-def choose(package: str, *, installed: bool, forced: Source | None = None) -> Source:
-    """The first source that is available, unless the caller or `HEIMDALL_TEST_SERVERS` forces one.
+def choose(package: str, *, installed: bool, forced: Source | None = None, preferred: Source | None = None) -> Source:
+    """The preferred or the first available source, unless the caller or `HEIMDALL_TEST_SERVERS` forces one.
 
     Raises:
         MissingProgram: the forced source is not available.
     """
     forced = forced or _of_environment()
     if forced is None:
+        if preferred is Source.CONDA_FORGE or (preferred is Source.CONTAINERS and containers.engine_answers()):
+            return preferred
         if installed:
             return Source.INSTALLED
         return Source.CONTAINERS if containers.engine_answers() else Source.CONDA_FORGE
@@ -34,6 +39,24 @@ def choose(package: str, *, installed: bool, forced: Source | None = None) -> So
     if forced is Source.CONTAINERS and not containers.engine_answers():
         raise MissingProgram("containers were asked for, but no Docker engine answers this user")
     return forced
+
+
+def last_source(home: Home | None) -> Source | None:
+    """The source that a server last started from. It can open the kept data, so it is preferred."""
+    with suppress(OSError, ValueError):
+        return Source((home.directory / _LAST).read_text()) if home else None
+    return None
+
+
+def remember(home: Home | None, source: Source, package: str) -> None:
+    """Note the source that a server has started from, and say so if its data stayed with the last one."""
+    if home is None or (last := last_source(home)) is source:
+        return
+    if last is not None and Source.CONTAINERS in {last, source}:
+        place = "a Docker volume" if last is Source.CONTAINERS else home.directory
+        home.tell(f"the earlier data of {package} is in {place}; to get it back, start with --servers {last}")
+    home.directory.mkdir(parents=True, exist_ok=True)
+    (home.directory / _LAST).write_text(source)
 
 
 def _of_environment() -> Source | None:

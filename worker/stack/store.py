@@ -13,11 +13,13 @@ from urllib.parse import urlsplit
 import redis as redis_client
 
 from worker.stack import conda, containers
-from worker.stack.errors import LocalStackError, NotControllable
+from worker.stack.errors import LocalStackError, NotControllable, StartFailed
+from worker.stack.kept.folder import write_whole
+from worker.stack.kept.results import trim_zeros
 from worker.stack.ports import PortLease
 from worker.stack.process import OwnedProcess, SignalledProcess
 from worker.stack.server import Home, NoControls, Server
-from worker.stack.source import Source, choose
+from worker.stack.source import Source, choose, last_source, remember
 
 URL_VARIABLE = "HEIMDALL_TEST_REDIS_URL"
 PROGRAM_VARIABLE = "HEIMDALL_TEST_REDIS_PROGRAM"
@@ -48,7 +50,11 @@ class RedisServer(Server):
 
 
 def redis(
-    config: Mapping[str, str] | None = None, *, home: Home | None = None, source: Source | None = None
+    config: Mapping[str, str] | None = None,
+    *,
+    home: Home | None = None,
+    source: Source | None = None,
+    password: str | None = None,
 ) -> AbstractContextManager[RedisServer]:
     """Provide a running Redis. If it was started here, it is stopped at the end of the block.
 
@@ -56,22 +62,23 @@ def redis(
         config: directives in addition to `SETTINGS` (no persistence, no eviction), e.g. `{"appendonly": "yes"}` to keep
             data after a restart, or `{"maxmemory": "64mb"}`.
         home: keeps the data for the next run; without it, it is deleted.
-        source: of the program; by default the first that is available.
+        source: of the program; by default the home's last, or else the first that is available.
+        password: that clients must give; letters and digits.
 
     Raises:
         NotControllable: there is a `config`, but the server is given by URL.
         MissingProgram: no source of a server is available here.
         StartFailed: the server was started, but does not respond.
     """
-    if url := os.environ.get(URL_VARIABLE):
+    if source is None and (url := os.environ.get(URL_VARIABLE)):
         return _external(config or {}, url)
     settings = {**SETTINGS, **(KEEPING if home else {}), **(config or {})}
     installed = shutil.which(program())
-    source = choose(program(), installed=installed is not None, forced=source)
+    source = choose(program(), installed=installed is not None, forced=source, preferred=last_source(home))
     if source is Source.CONTAINERS:
-        return _container(settings, home)
+        return _container(settings, home, password)
     path = installed if installed and source is Source.INSTALLED else str(conda.programs(PACKAGE) / PACKAGE)
-    return _private(path, settings, home)
+    return _private(RedisProcess(path, settings, home, password), home, source)
 
 
 @contextmanager
@@ -87,34 +94,42 @@ def _external(config: Mapping[str, str], url: str) -> Iterator[RedisServer]:
 
 
 @contextmanager
-def _private(path: str, settings: Mapping[str, str], home: Home | None) -> Iterator[RedisServer]:
-    with RedisProcess(path, settings, home) as process:
+def _private(process: "RedisProcess", home: Home | None, source: Source) -> Iterator[RedisServer]:
+    with process:
         process.start()
+        remember(home, source, PACKAGE)
         yield RedisServer(process.url, process)
 
 
 @contextmanager
-def _container(settings: Mapping[str, str], home: Home | None) -> Iterator[RedisServer]:
-    command = [PACKAGE, *arguments(settings)]
-    kept = (home.directory, "/data") if home else None
+def _container(settings: Mapping[str, str], home: Home | None, password: str | None) -> Iterator[RedisServer]:
+    command = [PACKAGE, *arguments({**settings, "requirepass": password} if password else settings)]
+    kept = (containers.volume_name(home.directory, password), "/data") if home else None
     with PortLease.take(home.port if home else None) as lease:
-        url = f"redis://127.0.0.1:{lease.port}/0"
+        url = _url(lease.port, password)
         with containers.running(IMAGE, {6379: lease.port}, partial(answers, url), command, kept=kept) as controls:
+            remember(home, Source.CONTAINERS, PACKAGE)
             yield RedisServer(url, controls)
+
+
+def _url(port: int, password: str | None) -> str:
+    return f"redis://{f'default:{password}@' if password else ''}127.0.0.1:{port}/0"
 
 
 class RedisProcess(SignalledProcess):
     """A private redis-server. Implements `Controls` for a `RedisServer`."""
 
-    def __init__(self, path: str, settings: Mapping[str, str], home: Home | None) -> None:
+    def __init__(self, path: str, settings: Mapping[str, str], home: Home | None, password: str | None = None) -> None:
         self._kept = home is not None
         self._home = home.directory if home else Path(tempfile.mkdtemp(prefix="heimdall-redis-"))
         self._home.mkdir(parents=True, exist_ok=True)
         (self._home / "redis.log").unlink(missing_ok=True)
         self._lease = PortLease.take(home.port if home else None)
-        self.url = f"redis://127.0.0.1:{self._lease.port}/0"
+        self.url = _url(self._lease.port, password)
         own = {"bind": "127.0.0.1", "port": str(self._lease.port), "dir": str(self._home)}
-        command = [path, *arguments({**settings, **own})]
+        secret = self._home / "redis.conf"  # Other users can read a command line.
+        write_whole(secret, f"requirepass {password}\n" if password else "")
+        command = [path, str(secret), *arguments({**settings, **own})]
         self._process = OwnedProcess("Redis", command, {"PATH": os.defpath}, self._home / "redis.log")
 
     def __enter__(self) -> Self:
@@ -128,8 +143,18 @@ class RedisProcess(SignalledProcess):
 
     def start(self) -> None:
         """Start the server. Returns when it answers PING, which is after loading its append-only file, if any."""
+        trim_zeros(self._home)
+        used = self._kept and any(self._home.glob("appendonly*"))
         self._process.start()
-        self._process.wait_ready(partial(answers, self.url), START_TIMEOUT_S, "an answer to PING")
+        try:
+            self._process.wait_ready(partial(answers, self.url), START_TIMEOUT_S, "an answer to PING")
+        except StartFailed as error:
+            if not used:
+                raise
+            raise StartFailed(
+                f"{error.headline}; see {self._process.log}\nIf its data is damaged, as after a power cut or a full "
+                f"disk, move {self._home} aside. That loses the stored results, but no jobs, dead letters or models."
+            ) from error
 
     def stop(self) -> None:
         """Send SIGTERM, which shuts Redis down gracefully."""

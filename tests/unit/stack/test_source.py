@@ -1,16 +1,18 @@
+import os
 import shutil
+import signal
+import subprocess
 from pathlib import Path
-from types import SimpleNamespace
+from unittest.mock import MagicMock
 
 import pytest
-import rattler
 
 from tests.support.stack import skipped_without_control
 from worker.stack import conda, containers, rabbit_node
 from worker.stack.broker import rabbitmq
 from worker.stack.errors import LocalStackError, MissingProgram, NotControllable
-from worker.stack.server import NoControls, Server
-from worker.stack.source import SOURCE_VARIABLE, choose
+from worker.stack.server import Home, NoControls, Server
+from worker.stack.source import SOURCE_VARIABLE, Source, choose, last_source, remember
 from worker.stack.store import redis
 
 
@@ -48,27 +50,115 @@ def test_a_forced_source_is_never_replaced(source, forced: str, message: str) ->
         source(installed=True, forced=forced)
 
 
-def test_a_download_is_announced_and_counts_only_when_complete(tmp_path: Path, monkeypatch, capsys) -> None:
-    """The first attempt breaks off, the second begins anew, and the third call downloads nothing."""
-    attempts = []
+RATTLER = """
+import os, pathlib, signal, types
+Gateway, VirtualPackage = dict, types.SimpleNamespace(detect=list)
+async def solve(channels, specs, **_):
+    assert (channels, specs) == (["conda-forge"], ["redis-server =={version}"])
+    return [types.SimpleNamespace(size=7_000_000)] * 2
+async def install(records, prefix, cache_dir, **_):
+    (prefix / "bin").mkdir(parents=True)
+    cache_dir.mkdir(parents=True)
+    {then}
+"""
 
-    async def solve(channels, specs, **_):
-        attempts.append((channels, specs))
-        return [SimpleNamespace(size=7_000_000)] * 2
 
-    async def install(_records, prefix, **_):
-        (prefix / "bin").mkdir(parents=True)
-        if len(attempts) == 1:
-            raise RuntimeError("connection reset")
-
+@pytest.fixture
+def downloading(tmp_path: Path, monkeypatch):
+    """Ask for Redis, with a library for downloads that runs a statement when it has made its folders."""
     monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path))
-    monkeypatch.setattr(rattler, "solve", solve)
-    monkeypatch.setattr(rattler, "install", install)
+    monkeypatch.setenv("PYTHONPATH", str(tmp_path), prepend=os.pathsep)
+    monkeypatch.setenv("PYTHONDONTWRITEBYTECODE", "1")
+
+    def download(then: str) -> Path:
+        (tmp_path / "rattler.py").write_text(RATTLER.format(version=conda.VERSIONS["redis-server"], then=then))
+        return conda.programs("redis-server")
+
+    return download
+
+
+def test_a_download_is_announced_and_counts_only_when_complete(downloading, tmp_path: Path, capfd) -> None:
+    """The first attempt breaks off and leaves nothing, the second begins anew, and the third downloads nothing."""
     with pytest.raises(MissingProgram, match=r"redis-server could not be downloaded .*: connection reset"):
-        conda.programs("redis-server")
-    assert conda.programs("redis-server") == conda.programs("redis-server")
-    assert attempts == [(["conda-forge"], [f"redis-server =={conda.VERSIONS['redis-server']}"])] * 2
-    assert "2 packages, 14 MB" in capsys.readouterr().err
+        downloading("raise RuntimeError('connection reset')")
+    assert [one.name for one in tmp_path.glob("heimdall/servers/*")] == ["lock"]
+    assert downloading("pass") == downloading("raise RuntimeError('again')")
+    assert capfd.readouterr().err.count("2 packages, 14 MB") == 2
+
+
+def test_an_interrupted_download_leaves_no_folder(downloading, tmp_path: Path) -> None:
+    """Ctrl-C comes while the library is still at work."""
+    before = signal.signal(signal.SIGUSR1, signal.default_int_handler)
+    try:
+        with pytest.raises(KeyboardInterrupt):
+            downloading(f"os.kill({os.getpid()}, signal.SIGUSR1); signal.pause()")
+    finally:
+        signal.signal(signal.SIGUSR1, before)
+    assert [one.name for one in tmp_path.glob("heimdall/servers/*")] == ["lock"]
+
+
+def test_downloaded_scripts_work_in_a_folder_with_a_space(tmp_path: Path) -> None:
+    """These lines stand for those of RabbitMQ that leave a path unquoted."""
+    scripts = tmp_path / "Ada Lovelace/lib/rabbitmq/sbin"
+    scripts.mkdir(parents=True)
+    (scripts / "rabbitmq-defaults").write_text(f"SYS_PREFIX={tmp_path}/Ada Lovelace\n")
+    (scripts / "rabbitmq-env").write_text(
+        'SCRIPT_PATH="$0"\nRABBITMQ_SCRIPTS_DIR=`dirname $SCRIPT_PATH`\nRABBITMQ_HOME="$RABBITMQ_SCRIPTS_DIR/.."\n'
+        '. ${RABBITMQ_SCRIPTS_DIR}/rabbitmq-defaults\ncd "$SYS_PREFIX"; pwd\n'
+    )
+    for _ in range(2):
+        script = conda.rabbitmq_scripts(tmp_path / "Ada Lovelace/bin") / "rabbitmq-env"
+        assert subprocess.check_output(["sh", "-e", script], text=True) == f"{tmp_path}/Ada Lovelace\n"
+
+
+@pytest.mark.parametrize("opened", [rabbitmq, redis])
+def test_a_named_source_comes_before_a_url_for_tests(monkeypatch, opened) -> None:
+    """Otherwise `up --servers containers` would use whatever server such a variable names."""
+    for variable in ("HEIMDALL_TEST_AMQP_URL", "HEIMDALL_TEST_REDIS_URL"):
+        monkeypatch.setenv(variable, "amqp://127.0.0.1:1/")
+    monkeypatch.setattr(containers, "engine_answers", lambda: False)
+    with pytest.raises(MissingProgram, match="no Docker engine"), opened(source=Source.CONTAINERS):
+        pass
+
+
+def test_the_last_source_is_kept_while_it_is_there(tmp_path: Path, monkeypatch) -> None:
+    """A server that is installed later does not know the data; a change to or from a volume is told."""
+    told = []
+    home = Home(tmp_path, tell=told.append)
+    monkeypatch.setattr(containers, "engine_answers", lambda: True)
+    for source in (Source.INSTALLED, Source.CONDA_FORGE, Source.CONTAINERS):
+        remember(home, source, "redis-server")
+        assert choose("redis-server", installed=True, preferred=last_source(home)) is source
+    assert told == [
+        f"the earlier data of redis-server is in {tmp_path}; to get it back, start with --servers conda-forge"
+    ]
+    monkeypatch.setattr(containers, "engine_answers", lambda: False)
+    assert choose("redis-server", installed=True, preferred=last_source(home)) is Source.INSTALLED
+
+
+def test_a_container_is_removed_by_a_guard_without_a_port(tmp_path: Path, monkeypatch) -> None:
+    """Testcontainers' reaper would listen on all interfaces. Docker's client is replaced here, and in the guard."""
+    from testcontainers.core import config, container  # noqa: PLC0415 - slow
+
+    removed = tmp_path / "removed"
+    (tmp_path / "docker.py").write_text(
+        f"import types\ndef remove(name, **_): open({str(removed)!r}, 'w').write(name)\n"
+        "def from_env(): return types.SimpleNamespace(api=types.SimpleNamespace(remove_container=remove))"
+    )
+    monkeypatch.setenv("PYTHONPATH", str(tmp_path))
+    monkeypatch.setattr(config.testcontainers_config, "ryuk_disabled", False)
+    monkeypatch.setattr(container, "Reaper", reaper := MagicMock())
+    monkeypatch.setattr(container, "DockerClient", client := MagicMock())
+    with containers.running("image", {1: 2}, lambda: True, env={"A": "b"}, kept=("volume", "/data")):
+        assert not removed.exists()
+    made = next(call.kwargs for call in client().mock_calls if "ports" in call.kwargs)
+    assert (made["ports"], made["environment"], list(made["volumes"])) == (
+        {"1/tcp": ("127.0.0.1", 2)},
+        {"A": "b"},
+        ["volume"],
+    )
+    assert removed.read_text() == made["name"]
+    assert not reaper.mock_calls
 
 
 def test_a_server_by_url_refuses_control() -> None:

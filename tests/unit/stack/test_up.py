@@ -5,6 +5,7 @@ import json
 import os
 import shutil
 import signal
+from unittest.mock import Mock
 
 import pytest
 from typer.testing import CliRunner
@@ -17,7 +18,8 @@ from heimdall.solver import BUILTIN
 from tests.support.worlds import copied_registry
 from worker.rollout.registry.client import Registry
 from worker.stack import installation
-from worker.stack.stack import contract_file
+from worker.stack.errors import LocalStackError
+from worker.stack.stack import Stack, contract_file
 
 VARIABLES = {"HEIMDALL_AMQP_URL": "amqp://guest:guest@127.0.0.1:1", "HEIMDALL_REDIS_URL": "redis://127.0.0.1:2/0"}
 
@@ -100,6 +102,23 @@ def test_a_source_that_is_not_there_is_an_error_and_leaves_no_state(folder, monk
     assert ran.exit_code == 1
     assert "-server is not installed" in ran.output
     assert not (folder / up_state.STATE).exists()
+
+
+def test_a_server_is_restarted_once_and_alarms_are_told(tmp_path):
+    """One that ends again at once ends `up`, which names it."""
+    told, store = [], Mock(running=False)
+    broker = Mock(running=True, alarm_changes=Mock(side_effect=[[("disk", True), ("disk", False)], []]))
+    running = installation.Installation(Stack(broker, store, tmp_path), {}, "1", told.append)
+    running.check()
+    assert told == [
+        "Redis has ended, and is started again",
+        "Redis is running again",
+        "RabbitMQ's disk alarm is on: it takes no jobs until more disk space is free",
+        "RabbitMQ's disk alarm is over",
+    ]
+    with pytest.raises(LocalStackError, match="Redis has ended twice"):
+        running.check()
+    store.start.assert_called_once_with()
 
 
 def test_which_model_is_served(registry_file, tmp_path, monkeypatch):

@@ -1,0 +1,186 @@
+"""What `heimdall up` keeps survives other programs, other versions and a power cut."""
+
+import asyncio
+import os
+import shutil
+from contextlib import contextmanager
+
+import aio_pika
+import pytest
+import redis as redis_client
+
+from tests.support.waiting import wait_until
+from worker.stack import LocalStackError, StartFailed, broker, conda, rabbit_node, rabbitmq, redis, store
+from worker.stack.kept.folder import open_folder
+from worker.stack.kept.queues import with_queues
+from worker.stack.server import Home
+from worker.stack.source import Source
+
+HASH = "0123456789ab"
+needs_rabbitmq = pytest.mark.skipif(rabbit_node.scripts() is None, reason="RabbitMQ is not installed")
+needs_redis = pytest.mark.skipif(shutil.which(store.program()) is None, reason="Redis is not installed")
+
+
+def test_a_new_folder_gets_a_password_of_its_own(tmp_path):
+    """It is kept, and only the owner can read it."""
+    first, second = open_folder(tmp_path / "first"), open_folder(tmp_path / "second")
+    assert len(first) == 32
+    assert first == open_folder(tmp_path / "first") != second
+    assert (tmp_path / "first/format.json").stat().st_mode & 0o077 == 0
+
+
+@pytest.mark.parametrize(
+    ("marker", "message"), [('{"format_version": 3}', "format version 3, from a later release"), ("\0\0", "is damaged")]
+)
+def test_a_folder_that_is_not_understood_is_left_alone(tmp_path, marker, message):
+    """A new password would lock its data away."""
+    (tmp_path / "format.json").write_text(marker)
+    with pytest.raises(LocalStackError, match=message):
+        open_folder(tmp_path)
+    assert (tmp_path / "format.json").read_text() == marker
+
+
+def first_format(directory, version, name=HASH):
+    """RabbitMQ's folder as 0.3.0 left it."""
+    (directory / name / "data").mkdir(parents=True)
+    (directory / name / "data/letter").write_text(name)
+    (directory / name / "rabbitmq.log").write_text(f"[info] <0.216.0>  Starting RabbitMQ {version} on Erlang 27\n")
+    return directory / name
+
+
+def started(directory, version, *, opens=True):
+    """Start a stand-in for a node. Returns the dead letter that it finds, and what the user is told."""
+
+    @contextmanager
+    def node_in(folder):
+        (folder / "rabbitmq.log").write_text("")
+        (letter := folder / "data/letter").parent.mkdir(exist_ok=True)
+        if letter.exists() and not opens:
+            letter.write_text("half upgraded")
+            raise StartFailed("RabbitMQ ended with code 1\nsixty lines of Erlang")
+        yield [letter.read_text() if letter.exists() else None]
+
+    told = []
+    with with_queues(Home(directory, tell=told.append), version, node_in) as node:
+        return node[0], " ".join(told)
+
+
+@pytest.mark.parametrize(("version", "told"), [("4.2.5", ""), ("4.2.9", ""), ("4.3.0", "has taken over the queues")])
+def test_queues_follow_the_version_and_not_the_path(tmp_path, version, told):
+    """The next start finds them too, and has nothing to say."""
+    first_format(tmp_path, "4.2.5")
+    letter, said = started(tmp_path, version)
+    assert (letter, bool(said), told in said) == (HASH, bool(told), True)
+    assert started(tmp_path, version) == (HASH, "")
+
+
+@pytest.mark.parametrize("version", ["3.10.8", "5.0.0"])
+def test_queues_that_cannot_be_opened_are_named_and_come_back(tmp_path, version):
+    """An earlier version never touches them, and the failed attempt of a later one is undone."""
+    folder = first_format(tmp_path, "4.2.5")
+    for _ in range(2):
+        letter, said = started(tmp_path, version, opens=False)
+        assert letter is None
+        assert f"{folder} holds" in said
+        assert "the --servers that gives RabbitMQ 4.2.5" in said
+    assert started(tmp_path, "4.2.5")[0] == HASH
+
+
+def test_queues_that_vanished_under_an_earlier_release_can_be_had_back(tmp_path):
+    """That release has made a second folder for the same version."""
+    vanished, last = first_format(tmp_path, "4.2.5"), first_format(tmp_path, "4.2.5", "ffffffffffff")
+    os.utime(vanished / "rabbitmq.log", (0, 0))
+    letter, said = started(tmp_path, "4.2.5")
+    assert (letter, f"move {last} aside" in said) == (last.name, True)
+    last.rename(last.with_suffix(".aside"))
+    assert started(tmp_path, "4.2.5") == (HASH, "")
+
+
+def test_an_upgrade_that_a_power_cut_ended_is_undone(tmp_path):
+    """Before any version opens the data."""
+    folder = first_format(tmp_path, "4.2.5")
+    shutil.copytree(folder / "data", folder / "data.before-upgrade")
+    (folder / "data/letter").write_text("half upgraded")
+    assert started(tmp_path, "4.2.5") == (HASH, "")
+
+
+def test_moved_queues_name_the_path_that_opens_them(tmp_path):
+    """RabbitMQ would start, and then close the connection of whoever uses one of them."""
+    folder, first = first_format(tmp_path / "now", "4.2.5"), tmp_path / "first"
+    config = folder / "data/heimdall@localhost/quorum/heimdall@localhost/2F_DEAD/config"
+    config.parent.mkdir(parents=True)
+    config.write_text(f'#{{data_dir =>\n    "{first}/data/heimdall@localhost/quorum/heimdall@localhost",')
+    with pytest.raises(StartFailed, match=f"where they were made, {first}. Make that path a symbolic link"):
+        started(folder.parent, "4.2.5")
+    first.symlink_to(folder)
+    assert started(folder.parent, "4.2.5") == (HASH, "")
+
+
+def test_damaged_queues_are_named_without_the_log(tmp_path):
+    """Moving the folder aside, even within its parent, lets the broker start."""
+    folder = first_format(tmp_path, "4.2.5")
+    with pytest.raises(StartFailed, match=f"move {folder} aside. That loses waiting jobs and dead letters") as raised:
+        started(tmp_path, "4.2.5", opens=False)
+    assert "Erlang" not in str(raised.value)
+    folder.rename(folder.with_suffix(".damaged"))
+    assert started(tmp_path, "4.2.5", opens=False) == (None, "")
+
+
+@needs_rabbitmq
+def test_an_installed_rabbitmq_does_not_displace_the_downloaded_one(tmp_path, monkeypatch):
+    """Also in a folder that does not name its source."""
+    first_format(tmp_path, "4.2.5")
+    monkeypatch.setattr(rabbit_node.Programs, "version", "3.10.8")
+    monkeypatch.setattr(conda, "programs", lambda _: pytest.fail("conda-forge was chosen"))
+    for variable in (broker.URL_VARIABLE, "HEIMDALL_TEST_SERVERS"):
+        monkeypatch.delenv(variable, raising=False)
+    with pytest.raises(pytest.fail.Exception, match="conda-forge"), rabbitmq(home=Home(tmp_path)):
+        pass
+
+
+async def letter_in(url, *, put=None):
+    """The message in a quorum queue, which stays there."""
+    async with await aio_pika.connect(url) as connection:
+        channel = await connection.channel()
+        queue = await channel.declare_queue("dead", durable=True, arguments={"x-queue-type": "quorum"})
+        if put:
+            await channel.default_exchange.publish(aio_pika.Message(put), "dead")
+        return (await queue.get(timeout=120)).body
+
+
+@needs_rabbitmq
+@pytest.mark.slow
+def test_a_real_broker_keeps_a_message_and_tells_of_alarms(tmp_path, monkeypatch):
+    """Between the two runs, its folder becomes one of the first format, and the path of its programs changes."""
+    home = Home(tmp_path / "rabbitmq")
+    with rabbitmq(home=home, source=Source.INSTALLED) as server:
+        asyncio.run(letter_in(server.url, put=b"letter"))
+    next(home.directory.glob("*/version")).unlink()
+    (tmp_path / "moved").symlink_to(rabbit_node.scripts())
+    monkeypatch.setattr(rabbit_node, "scripts", lambda: tmp_path / "moved")
+    with rabbitmq(home=home, source=Source.INSTALLED) as server:
+        assert asyncio.run(letter_in(server.url)) == b"letter"
+        assert not list(home.directory.glob("*/before-*"))
+        changes = []
+        for limit, change in (("1000000GB", ("disk", True)), ("1MB", ("disk", False))):
+            server.ctl("set_disk_free_limit", limit)
+            wait_until(lambda change=change: changes.extend(server.alarm_changes()) or change in changes, "the alarm")
+
+
+@needs_redis
+def test_redis_starts_after_a_power_cut_and_names_worse_damage(tmp_path):
+    """Zeros at the end of its file lose no result, even one that ends in zeros."""
+    with redis(home=Home(tmp_path), source=Source.INSTALLED, password="1a2b") as server:
+        redis_client.Redis.from_url(server.url).set("result", b"a\0\0")
+        assert not store.answers(server.url.replace("default:1a2b@", ""))
+    file = max(tmp_path.rglob("*.aof"), key=lambda one: one.stat().st_size)
+    whole = file.read_bytes()
+    file.write_bytes(whole + bytes(3 << 20))
+    with redis(home=Home(tmp_path), source=Source.INSTALLED) as server:
+        assert redis_client.Redis.from_url(server.url).get("result") == b"a\0\0"
+    file.write_bytes(bytes(9) + whole)
+    with (
+        pytest.raises(StartFailed, match=f"move {tmp_path} aside. That loses the stored results"),
+        redis(home=Home(tmp_path), source=Source.INSTALLED),
+    ):
+        pass

@@ -1,0 +1,57 @@
+"""The format of `up`'s data folder, and the password of its servers.
+
+| version | marker | password | RabbitMQ's data |
+|---|---|---|---|
+| 1 | none | none | found by a hash of its programs' path |
+| 2 | `format.json` | random, or null if the folder began as version 1 | found by its version |
+"""
+
+import json
+import os
+import secrets
+from pathlib import Path
+from typing import Final
+
+from worker.stack.errors import LocalStackError
+
+FORMAT_VERSION: Final = 2
+MARKER: Final = "format.json"
+
+
+def open_folder(data: Path) -> str | None:
+    """Create or migrate a data folder, and return the password of its servers; None if they have none.
+
+    A folder of version 1 stays without a password, because its user's programs have its URLs.
+
+    Raises:
+        LocalStackError: a later release wrote the folder, or its marker is damaged.
+    """
+    data.mkdir(mode=0o700, exist_ok=True)
+    marker = data / MARKER
+    if not marker.exists():
+        used = any(entry.is_dir() or entry.name == "mlflow.db" for entry in data.iterdir())
+        password = None if used else secrets.token_hex(16)
+        write_whole(marker, json.dumps({"format_version": FORMAT_VERSION, "password": password}))
+    try:
+        stored = json.loads(marker.read_bytes())
+        if stored["format_version"] > FORMAT_VERSION:
+            raise LocalStackError(
+                f"{data} has format version {stored['format_version']}, from a later release: update Heimdall"
+            )
+        return None if stored["password"] is None else str(stored["password"])
+    except (ValueError, LookupError, TypeError) as error:
+        raise LocalStackError(
+            f"{marker} is damaged, and holds the servers' password. Restore it, or move {data} aside: "
+            "that loses the models, results, waiting jobs and dead letters"
+        ) from error
+
+
+def write_whole(file: Path, text: str) -> None:
+    """Write a file that only its owner may read. After a power cut, it has the old text or the new."""
+    draft = file.with_name(f"{file.name}.new")
+    draft.touch(0o600)
+    with draft.open("w") as opened:
+        opened.write(text)
+        opened.flush()
+        os.fsync(opened.fileno())
+    draft.replace(file)

@@ -1,0 +1,156 @@
+"""Which folder holds RabbitMQ's queues.
+
+A release series of RabbitMQ, such as 4.2, opens its own data and upgrades that of some earlier series. It may damage
+any other. So each folder has a file that names the version of its data, and a failed upgrade is undone from a copy.
+"""
+
+import re
+import secrets
+import shutil
+from collections.abc import Callable, Iterator
+from contextlib import AbstractContextManager, ExitStack, contextmanager
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Final, TypeVar
+
+from worker.stack.errors import StartFailed
+from worker.stack.kept.folder import write_whole
+from worker.stack.server import Home
+
+LOG: Final = "rabbitmq.log"
+_VERSION: Final = "version"
+_NAME: Final = re.compile(r"[0-9a-f]{12}")
+"""Of a node's folder. One that the user has renamed is left alone."""
+_BEFORE_UPGRADE: Final = "data.before-upgrade"
+_DATA_DIRECTORY: Final = re.compile(r'\bdata_dir =>\s*"(/[ -~]*)/data/heimdall@localhost/')
+_LOSS: Final = "That loses waiting jobs and dead letters, but no results or models."
+_STARTING: Final = re.compile(r"Starting RabbitMQ (\d+\.\d+\S*)")
+_UNKNOWN: Final = "0.0"
+"""Counts as earlier than any version, so that a copy is made before it is opened."""
+
+Node = TypeVar("Node")
+
+
+def series(version: str) -> tuple[int, ...]:
+    """Major and minor number of a version."""
+    return tuple(map(int, re.findall(r"\d+", version)[:2]))
+
+
+@dataclass(frozen=True)
+class Queues:
+    """A folder with a node's data, and the version of RabbitMQ that last opened it."""
+
+    folder: Path
+    version: str
+
+
+def kept_queues(directory: Path) -> list[Queues]:
+    """The folders that a node has run in, the last used first."""
+    folders = sorted({data.parent for data in directory.glob("*/data*") if _NAME.fullmatch(data.parent.name)})
+    folders.sort(key=lambda folder: (folder / LOG if (folder / LOG).exists() else folder).stat().st_mtime, reverse=True)
+    return [Queues(folder, _version(folder)) for folder in folders]
+
+
+def _version(folder: Path) -> str:
+    if (folder / _VERSION).exists():
+        return (folder / _VERSION).read_text()
+    found = _STARTING.search((folder / LOG).read_text(errors="replace")) if (folder / LOG).exists() else None
+    return found[1] if found else _UNKNOWN
+
+
+@contextmanager
+def with_queues(home: Home, version: str, node_in: Callable[[Path], AbstractContextManager[Node]]) -> Iterator[Node]:
+    """Run a node with the queues that its version can open, and tell where any others are.
+
+    Args:
+        home: of the broker.
+        version: of RabbitMQ's programs.
+        node_in: runs a node in a folder.
+
+    Raises:
+        StartFailed: the message says what to do if the data is the cause.
+    """
+    kept = kept_queues(home.directory)
+    for one in kept:
+        _restore(one.folder)  # After a power cut during an upgrade.
+        write_whole(one.folder / _VERSION, one.version)  # A start replaces the log, which may have told it so far.
+    folder = next((one.folder for one in kept if series(one.version) == series(version)), None)
+    earlier = next((one for one in kept if series(one.version) < series(version)), None)
+    with ExitStack() as exits:
+        if folder is not None:
+            _check_place(folder)
+            node = _reopened(exits, node_in(folder), folder)
+        elif earlier is not None and (upgraded := _upgraded(exits, node_in(earlier.folder), earlier, version)):
+            (node, backup), folder = upgraded, earlier.folder
+            home.tell(f"RabbitMQ {version} has taken over the queues; their backup {backup} can be deleted")
+        else:
+            folder = home.directory / secrets.token_hex(6)
+            (folder / "data").mkdir(parents=True)
+            write_whole(folder / _VERSION, version)
+            node = exits.enter_context(node_in(folder))
+        write_whole(folder / _VERSION, version)
+        for other in kept:
+            if other.folder != folder:
+                home.tell(_left_behind(other, folder, version))
+        yield node
+
+
+def _reopened(exits: ExitStack, node: AbstractContextManager[Node], folder: Path) -> Node:
+    try:
+        return exits.enter_context(node)
+    except StartFailed as error:
+        raise StartFailed(
+            f"{error.headline}; see {folder / LOG}\n"
+            f"If its data is damaged, as after a power cut or a full disk, move {folder} aside. {_LOSS}"
+        ) from error
+
+
+def _upgraded(
+    exits: ExitStack, node: AbstractContextManager[Node], earlier: Queues, version: str
+) -> tuple[Node, Path] | None:
+    """A node on an earlier version's data, and that data's backup. None if it fails; the data is then as before."""
+    folder = earlier.folder
+    _check_place(folder)
+    shutil.rmtree(folder / "copying", ignore_errors=True)
+    shutil.copytree(folder / "data", folder / "copying").rename(folder / _BEFORE_UPGRADE)
+    try:
+        started = exits.enter_context(node)
+    except BaseException as error:
+        _restore(folder)
+        if isinstance(error, StartFailed):
+            return None
+        raise
+    backup = (folder / _BEFORE_UPGRADE).rename(folder / f"before-{version}")
+    return started, backup
+
+
+def _restore(folder: Path) -> None:
+    if (folder / _BEFORE_UPGRADE).exists():
+        shutil.rmtree(folder / "data", ignore_errors=True)
+        (folder / _BEFORE_UPGRADE).rename(folder / "data")
+
+
+def _check_place(folder: Path) -> None:
+    """Refuse a moved or copied folder whose quorum queues have stored their path, as those of RabbitMQ 3.10 do.
+
+    The node would start, and then close the connection of whoever uses one of them.
+    """
+    for config in folder.glob("data/*/quorum/*/*/config"):
+        found = _DATA_DIRECTORY.search(config.read_text(errors="replace"))
+        if found and not (Path(found[1]).exists() and folder.samefile(found[1])):
+            raise StartFailed(
+                f"RabbitMQ's queues in {folder} only open at the path where they were made, {found[1]}. "
+                f"Make that path a symbolic link to them, or move them aside. {_LOSS}"
+            )
+
+
+def _left_behind(other: Queues, used: Path, version: str) -> str:
+    if series(other.version) == series(version):
+        remedy = f"move {used} aside"
+    else:
+        named = "the RabbitMQ that wrote them" if other.version == _UNKNOWN else f"RabbitMQ {other.version}"
+        remedy = f"start with the --servers that gives {named}"
+    return (
+        f"{other.folder} holds waiting jobs and dead letters that this RabbitMQ {version} does not use. "
+        f"To get them back, {remedy}. If you do not need them, delete that folder."
+    )

@@ -1,5 +1,14 @@
 """Put measured results into pages."""
 
+import tomllib
+from pathlib import Path
+
+
+def release() -> str:
+    """The version of this checkout, by which pages name what was measured."""
+    project = tomllib.loads((Path(__file__).parents[1] / "pyproject.toml").read_text("utf-8"))["project"]
+    return str(project["version"])
+
 
 def replaced(page: str, begin: str, end: str, text: str) -> str:
     """Replace what is between two markers.

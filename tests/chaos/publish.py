@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Any, Final
 
-from docs.markers import replaced
+from docs.markers import release, replaced
 from tests.chaos.report import overview, read_row, summary
 
 PAGE: Final = Path("docs/reliability.md")
@@ -21,14 +21,14 @@ def section(reports: Sequence[dict[str, Any]]) -> str:
     Raises:
         ValueError: they are of several commits.
     """
-    commit, *others = sorted({report["commit"] for report in reports})
-    if others:
-        raise ValueError(f"the reports must be of one commit, not of {commit}, {', '.join(others)}")
+    commits = sorted({report["commit"] for report in reports})
+    if len(commits) > 1:
+        raise ValueError(f"the reports must be of one commit, not of {', '.join(commits)}")
     runs = [read_row(found) for report in reports for found in report["scenarios"]]
     rows = [row for _, row in sorted({row.number: row for row in runs}.items())]
     repeated = ", ".join(map(str, sorted({row.number for row in runs if not row.clean and row not in rows})))
     remark = f"Repeated after a failure: {repeated}.\n\n" if repeated else ""
-    made = f"From commit `{commit}`; the scenarios took {sum(row.took_s for row in rows) / 60:.0f} minutes in total:"
+    made = f"Measured with {release()}; the scenarios took {sum(row.took_s for row in rows) / 60:.0f} minutes in total:"
     commands = "\n".join(f"$ {report['command']}" for report in reports)
     return f"{made}\n\n```text\n{commands}\n{summary(rows)}\n```\n\n{remark}{overview(rows)}"
 

@@ -135,10 +135,8 @@ def table(rows: Sequence[Row]) -> str:
 
 def overview(rows: Sequence[Row]) -> str:
     """One line for each scenario."""
-    lines = [
-        (row.number, row.name, f"{row.confirmed:,}", row.lost, "passed" if row.clean else "**failed**") for row in rows
-    ]
-    return _markdown(("", "fault", "jobs", "lost", "checks"), lines)
+    lines = [(row.number, row.name, f"{row.confirmed:,}", "passed" if row.clean else "**failed**") for row in rows]
+    return _markdown(("", "fault", "jobs", "checks"), lines)
 
 
 def _counts(found: Row) -> Sequence[object]:

@@ -7,7 +7,7 @@ from typing import Final
 
 from deploy.local.matrix.results import TIMED_OUT, RowResult, StepResult
 from deploy.local.matrix.rows import OUT, ROWS
-from docs.markers import replaced
+from docs.markers import release, replaced
 
 ROOT: Final = Path(__file__).resolve().parents[3]
 PAGE: Final = ROOT / "docs/compatibility.md"
@@ -23,7 +23,7 @@ _HEAD: Final = (
     "tests",
     "AMQP 1.0",
     "faults of a cluster",
-    "commit",
+    "Heimdall",
 )
 _NOT_RUN: Final = "not run"
 
@@ -55,7 +55,7 @@ def _cells(result: RowResult) -> list[str]:
     cells = [_outcome(result.step.get(name)) for name in ("demo", "test", "amqp10", "cluster")]
     if result.partial:
         cells[1] += f"; only `{result.partial}`"
-    return [result.row, *versions, *cells, f"`{result.commit[:10]}`"]
+    return [result.row, *versions, *cells, release()]
 
 
 def _outcome(step: StepResult | None) -> str:

@@ -8,6 +8,7 @@ from typing import Any
 
 import pytest
 
+from docs.markers import release
 from tests.chaos import report
 from tests.chaos.publish import section
 from tests.chaos.report import Row, finished, row, summary, table, write
@@ -90,9 +91,9 @@ def part(number: int, commit: str = "abc") -> dict[str, Any]:
 
 
 def test_its_part_of_the_page() -> None:
-    """It starts with the commit, the time that the scenarios took, the commands and their sum."""
+    """It starts with the release, the time that the scenarios took, the commands and their sum."""
     text = section([part(2), part(1)])
-    assert text.startswith("From commit `abc`; the scenarios took 2 minutes in total:\n")
+    assert text.startswith(f"Measured with {release()}; the scenarios took 2 minutes in total:\n")
     assert "$ run 2\n$ run 1\nchaos: scenarios=2 confirmed=200 " in text
 
 

@@ -22,6 +22,8 @@ _OVERSAMPLING: Final = 1.5
 _TAPER_SHARE: Final = 0.25
 _SLOWEST_HZ: Final = 8000.0
 """At lower rates, the search for frequency offsets would have too few samples in a segment."""
+_FEWEST: Final = 160
+"""Samples of a short emission, which is oversampled for it: the built-in model takes 128 plus the greatest delay."""
 _GUARD: Final = 16
 """Samples at the new rate on either side of a span, in which the taper's response dies away."""
 
@@ -40,7 +42,7 @@ class Cutter:
     def cut(self, band_hz: tuple[float, float], start: int, stop: int) -> Capture:
         """A band, in hertz from the centre, between two samples; with its own centre frequency, time and band."""
         wide = self._capture
-        share = narrow_rate_hz(band_hz, wide.sample_rate) / wide.sample_rate
+        share = max(narrow_rate_hz(band_hz, wide.sample_rate) / wide.sample_rate, _FEWEST / (stop - start))
         if stop - start > share * wide.length:  # Transforming the span would cost more than all of the band.
             first, spectrum = 0, self._spectrum
         else:

@@ -45,7 +45,9 @@ _STEEP_BINS: Final = 8
 """The edge of a channel lies within so many bins. Echoes change a wide signal's spectrum more slowly."""
 _VALLEY, _DEEP_VALLEY = 3.0, 10.0
 """A band ends in a valley after which the spectrum rises steeply by the first factor, or at all by the second."""
-_HULL, _ALIKE_DB = 1.5, 10.0
+_SYLLABLE_PRODUCT: Final = 1000
+"""Bandwidth times duration up to which a box is also joined across a pause, because it gives a poor fix alone."""
+_HULL, _ALIKE_DB = 2.0, 10.0
 """Boxes are joined only if that enlarges them by at most this factor, and their levels differ by less than this."""
 _SKIRT_RISE: Final = 2.0
 """Where the spectrum has risen again by this factor, a neighbour begins."""
@@ -225,8 +227,8 @@ def _joined(power: Levels, boxes: Iterable[Box]) -> list[Box]:
     joined: list[Box] = []
     running: list[Box] = []
     for first in sorted(boxes, key=lambda box: box.rows.start):
-        joined += [one for one in running if one.rows.stop + _DIP_ROWS < first.rows.start]
-        running = [one for one in running if one.rows.stop + _DIP_ROWS >= first.rows.start]
+        joined += [one for one in running if one.rows.stop + _LASTING_ROWS < first.rows.start]
+        running = [one for one in running if one.rows.stop + _LASTING_ROWS >= first.rows.start]
         box = first
         while (other := next((one for one in running if _are_alike(power, one, box)), None)) is not None:
             running.remove(other)
@@ -236,6 +238,9 @@ def _joined(power: Levels, boxes: Iterable[Box]) -> list[Box]:
 
 
 def _are_alike(power: Levels, one: Box, other: Box) -> bool:
+    gap = max(one.rows.start, other.rows.start) - min(one.rows.stop, other.rows.stop)
+    if gap > _DIP_ROWS and min(one.product, other.product) > _SYLLABLE_PRODUCT:
+        return False
     if not _within(one, other.bins).product or _hull(one, other).product > _HULL * (one.product + other.product):
         return False
     before, after = (power[:, box.rows, box.bins].mean(axis=(1, 2)) for box in (one, other))

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Unpack
 from heimdall.capture import Capture
 from heimdall.errors import LocalizationError
 from heimdall.files.reading import ReadOptions
-from heimdall.locating.inputs import Files, GivenReceivers, read_scene
+from heimdall.locating.inputs import Files, GivenReceivers, Scene, read_scene
 from heimdall.locating.local import Locator, ModelPath
 from heimdall.options import JobOptions, check_options
 
@@ -49,13 +49,14 @@ def locate_all(  # noqa: PLR0913
     locator = Locator(model)
     from heimdall.band.search import BandSearch  # noqa: PLC0415 - `Locator` has checked for the extra that it needs
 
-    if isinstance(capture, Capture):
-        if any(one is not None for one in (receivers, time_sigma_ns, reading)):
-            raise TypeError("receivers, time_sigma_ns and reading describe files; a Capture has its own")
-        search = BandSearch(capture, options, min_snr_db)
-    else:
-        loaded = read_scene(capture, receivers, time_sigma_ns, reading)
-        search = BandSearch(loaded.capture, options, min_snr_db, loaded.ignored)
+    if isinstance(capture, Capture) and any(one is not None for one in (receivers, time_sigma_ns, reading)):
+        raise TypeError("receivers, time_sigma_ns and reading describe files; a Capture has its own")
+    scene = (
+        Scene(capture, (), None)
+        if isinstance(capture, Capture)
+        else read_scene(capture, receivers, time_sigma_ns, reading)
+    )
+    search = BandSearch(scene.capture, options, min_snr_db, scene.ignored)
     for jobs in search.batches():
         for job in jobs:
             own: JobOptions = {"job_id": job.emission.job_id, "compact": True, "resample": True}
@@ -66,4 +67,7 @@ def locate_all(  # noqa: PLR0913
                     raise
         if progress is not None:
             progress(search.searched)
-    return search.transmitters()
+    found = search.transmitters()
+    if scene.frame is not None:
+        found[:] = [one.model_validate(scene.frame.added_to(one.model_dump())) for one in found]
+    return found

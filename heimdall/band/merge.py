@@ -27,8 +27,8 @@ _SAME: Final = 0.5
 """Bands or spans are the same if they share this much of the smaller."""
 _SPLATTER_DB, _IMAGE_DB = 6.0, 15.0
 """By-products are at least so much weaker than their cause: beside it, or mirrored by a receiver's IQ imbalance."""
-_USUAL_IMAGE_DB: Final = 25.0
-"""Receivers with 5 % and 6° of imbalance reach this. An emission as much weaker than its mirror is suspect anywhere."""
+_USUAL_SPLATTER_DB, _USUAL_IMAGE_DB = 35.0, 25.0
+"""What is so much weaker is suspect wherever its fix lies: a by-product of several causes has the place of none."""
 _SLACK_S: Final = 0.005
 """The clicks of keying lie a row or two outside their emission."""
 _LONGEST_HOP_S: Final = 0.45
@@ -70,7 +70,7 @@ class Sighting:
         mixed: whether it seems to hold two transmitters.
         doubtful: whether it does, or the receivers disagree about it.
         answer: its result as JSON, which takes a tenth of the memory.
-        mirrored: whether much stronger emissions lie opposite it, across the centre frequency.
+        overshadowed: whether far stronger emissions lie beside it, or opposite it across the centre frequency.
     """
 
     emission: Emission
@@ -78,7 +78,7 @@ class Sighting:
     mixed: bool
     doubtful: bool
     answer: str
-    mirrored: bool = False
+    overshadowed: bool = False
 
     @classmethod
     def of(cls, emission: Emission, fix: LocalizationResult) -> Self:
@@ -199,7 +199,7 @@ def _distrust(sighting: Sighting) -> tuple[bool, float]:
 
 
 def _without_by_products(sightings: Sequence[Sighting]) -> Iterator[Sighting]:
-    """Leave out splatter and IQ images, which have their cause's delays, and mark what may be an image of several."""
+    """Leave out splatter and IQ images, which have their cause's delays, and mark what else may be such."""
     in_time = sorted(sightings, key=lambda one: one.emission.start_s)
     starts_s, ends_s = np.array([one.emission.span_s for one in in_time]).reshape(-1, 2).T
     longest_s = (ends_s - starts_s).max(initial=0) + _SLACK_S
@@ -207,17 +207,18 @@ def _without_by_products(sightings: Sequence[Sighting]) -> Iterator[Sighting]:
         emission, (start_s, end_s) = sighting.emission, sighting.emission.span_s
         near = slice(*np.searchsorted(starts_s, [start_s - longest_s, end_s + _SLACK_S]))
         common_s = np.minimum(ends_s[near] + _SLACK_S, end_s) - np.maximum(starts_s[near] - _SLACK_S, start_s)
-        caused_s = mirrored_s = 0.0
+        caused_s = overshadowed_s = 0.0
         for index in np.flatnonzero(common_s > 0):
             other = in_time[near.start + index]
             weaker_db, (low_hz, high_hz) = other.emission.snr_db - emission.snr_db, other.emission.band_hz
             is_mirrored = weaker_db > _IMAGE_DB and shared(emission.band_hz, (-high_hz, -low_hz)) > _SAME
             is_beside = weaker_db > _SPLATTER_DB and _adjoin(emission, other.emission)
-            mirrored_s += (is_mirrored and weaker_db > _USUAL_IMAGE_DB) * common_s[index]
+            if (is_mirrored and weaker_db > _USUAL_IMAGE_DB) or (is_beside and weaker_db > _USUAL_SPLATTER_DB):
+                overshadowed_s += common_s[index]
             if (is_mirrored or is_beside) and other.estimate.distance(sighting.estimate) < _LOOSE * _GATE:
                 caused_s += common_s[index]
         if caused_s < _SAME * emission.duration_s:
-            yield replace(sighting, mirrored=mirrored_s > _SAME * emission.duration_s)
+            yield replace(sighting, overshadowed=overshadowed_s > _SAME * emission.duration_s)
 
 
 def _is_part(one: Emission, other: Emission) -> bool:

@@ -169,8 +169,8 @@ def _doubts(group: Group) -> tuple[list[str], list[FixWarning]]:
 
 def _unconfirmed(group: Group) -> str | None:
     """Why a group may be a mixture or a by-product of other transmitters; None if it is not suspect."""
-    if all(one.mirrored for one in group.sightings):
-        return "it is only heard opposite much stronger signals, where receivers make images of them"
+    if all(one.overshadowed for one in group.sightings):
+        return "it is only heard where far stronger signals leave splatter or IQ images"
     emissions = [one.emission for one in group.used]
     product = sum(one.duration_s * (one.band_hz[1] - one.band_hz[0]) for one in emissions)
     if len(emissions) == 1 and emissions[0].snr_db < _FAINT_DB and product < _FRAGMENT_PRODUCT:

@@ -1,0 +1,197 @@
+"""Go through a recording piece by piece, and make a job of each emission. Memory does not grow with its length."""
+
+import hashlib
+import math
+from collections.abc import Iterator
+from dataclasses import replace
+from itertools import pairwise
+from typing import Final, NamedTuple
+
+import numpy as np
+import orjson
+
+from heimdall.band.cut import Cutter, narrow_rate_hz
+from heimdall.band.detect import Box, Detection, detect
+from heimdall.band.emission import Emission
+from heimdall.band.spectrogram import RECEIVERS_NEEDED, Grid, Spectrograms
+from heimdall.capture import Capture
+from heimdall.dsp.datatypes import full_scale_fraction
+from heimdall.errors import CaptureError
+from heimdall.files.load import JOB_BYTES
+from heimdall.iq import sample_bytes
+from heimdall.jobs.recording import CLIPPED_FRACTION
+from heimdall.options import JobOptions
+from heimdall.wire.sigmf import Datatype
+from heimdall.wire.time import NANOSECONDS
+
+_WEAKEST_DB: Final = -5.0
+"""About the weakest long signal that the detector finds. What is weaker is heard by fewer than three."""
+_PIECE_SAMPLES: Final = 1 << 23
+"""Of all receivers: 64 MiB, of which about four copies exist at a time."""
+_MARGIN_ROWS: Final = 24
+"""Neighbouring pieces both see so many rows on either side of their border, which keeps a packet there whole."""
+_MOST_PER_PIECE: Final = 2000
+"""Bounds the time that a band full of crackle takes."""
+_JOB_SAMPLES: Final = int(0.95 * JOB_BYTES / sample_bytes("cf32_le"))
+"""Of all receivers. The rest of a message is for rounding the sample rate up."""
+_JOBS_PER_BOX: Final = 2
+"""Of an emission that would fill more messages, samples are left out: its error is then that of the clocks."""
+_KEPT_OF_ID: Final = 112
+"""Leaves room for the emission's number in a job id."""
+
+
+class EmissionJob(NamedTuple):
+    """An emission with its samples.
+
+    Attributes:
+        clipped: whether the recording is clipped there, which the narrow samples no longer show.
+        seen: whether it was detected. The whole band is also tried, where nothing stands out of it; its
+            signal-to-noise ratio is then unknown.
+    """
+
+    emission: Emission
+    capture: Capture
+    clipped: bool
+    seen: bool
+
+
+class EmissionJobs:
+    """The jobs of a recording's emissions.
+
+    Args:
+        capture: of three or more receivers. The band of its `transmitter` limits the search.
+        options: of the whole search. `job_id` begins the id of each job; without it, ids follow from the jobs.
+        min_snr_db: emissions that are weaker at the third best receiver are left out; None = none that is detected.
+
+    Attributes:
+        notes: what has been left out so far, in words.
+        searched: share of the recording whose jobs have been given.
+
+    Raises:
+        CaptureError: the capture or an option does not suit a search.
+    """
+
+    def __init__(self, capture: Capture, options: JobOptions, min_snr_db: float | None = None) -> None:
+        self._capture, self._options = capture, options
+        self._min_snr_db = _WEAKEST_DB if min_snr_db is None else min_snr_db
+        _check(capture, options, self._min_snr_db)
+        self._grid = Grid.of(capture.sample_rate)
+        band_hz = capture.transmitter.band_hz if capture.transmitter else None
+        self._bins = self._grid.bins_within(band_hz) if band_hz else slice(0, self._grid.bins)
+        errors_ns = np.array([one.time_error_ns or 0.0 for one in capture.receivers])
+        self._skipped = np.rint((errors_ns - errors_ns.min()) * capture.sample_rate / NANOSECONDS).astype(int).tolist()
+        self._rows = self._grid.rows(capture.length - max(self._skipped))
+        if not self._rows:
+            raise CaptureError(
+                f"the receivers' common {capture.length - max(self._skipped)} samples are too few to search"
+            )
+        self._count = 0
+        self.notes: list[str] = []
+        self.searched = 0.0
+
+    def pieces(self) -> Iterator[list[EmissionJob]]:
+        """The jobs of each piece, in the order of time.
+
+        Raises:
+            CaptureError: a piece cannot be read, or is not finite.
+        """
+        most_rows = max(_PIECE_SAMPLES // (self._capture.num_channels * self._grid.row_samples), 4 * _MARGIN_ROWS)
+        for first, last in _evenly(0, self._rows, most_rows):
+            self.searched = last / self._rows
+            yield list(self._jobs_of(first, last))
+
+    def _jobs_of(self, first: int, last: int) -> Iterator[EmissionJob]:
+        """The jobs of the piece between two rows."""
+        grid, origin, end = self._grid, max(first - _MARGIN_ROWS, 0), min(last + _MARGIN_ROWS, self._rows)
+        piece = self._read(origin * grid.row_samples, end * grid.row_samples + grid.bins // 2)
+        clipped = full_scale_fraction(piece.array(), Datatype.parse(self._capture.datatype)) > CLIPPED_FRACTION
+        own = slice(first - origin, last - origin)
+        detections = self._detect(piece, own, first)
+        whole_band = [] if detections else [Detection(Box(own, self._bins), 0.0)]
+        cutter, offset_s = Cutter(piece), origin * grid.row_samples / grid.rate_hz
+        for box, snr_db in detections or whole_band:
+            band_hz = grid.edge_hz(box.bins.start), grid.edge_hz(box.bins.stop)
+            longest = int(_JOB_SAMPLES / piece.num_channels * grid.rate_hz / narrow_rate_hz(band_hz, grid.rate_hz))
+            span = grid.sample(box.rows.start), grid.sample(box.rows.stop)
+            for start, stop in _evenly(*span, max(longest, math.ceil((span[1] - span[0]) / _JOBS_PER_BOX))):
+                spare = max(stop - start - longest, 0) // 2
+                capture = cutter.cut(band_hz, start + spare, stop - spare)
+                emission = Emission(
+                    job_id=self._next_id(capture),
+                    band_hz=band_hz,
+                    start_s=round(offset_s + start / grid.rate_hz, 6),
+                    duration_s=round((stop - start) / grid.rate_hz, 6),
+                    snr_db=round(snr_db, 1),
+                )
+                yield EmissionJob(emission, capture, clipped, seen=not whole_band)
+
+    def _detect(self, piece: Capture, own: slice, first: int) -> list[Detection]:
+        """What belongs to a piece's own rows, in the order of time. They begin at the recording's row `first`."""
+        heard = Spectrograms.of(piece.array(), self._grid)
+        found = detect(heard, self._bins, _MOST_PER_PIECE)
+        if len(found) == _MOST_PER_PIECE:
+            self.notes.append(
+                f"only the {_MOST_PER_PIECE} strongest emissions of the {piece.duration_s:.3g} s from "
+                f"{self._grid.sample(first) / self._grid.rate_hz:.3g} s were taken; a narrower band shows others"
+            )
+        kept = [
+            Detection(Box(rows, box.bins), snr_db)
+            for box, snr_db in found
+            if snr_db >= self._min_snr_db and (rows := _owned(box.rows, own, heard.power.shape[1]))
+        ]
+        return sorted(kept, key=lambda one: (one.box.rows.start, one.box.bins.start))
+
+    def _read(self, start: int, stop: int) -> Capture:
+        """A span in which equal indices are equal true times, to the nearest sample."""
+        capture, rate_hz = self._capture, self._grid.rate_hz
+        iq = np.array(capture.read(start, stop), order="C")
+        for skipped in set(self._skipped) - {0}:
+            rows = [index for index, own in enumerate(self._skipped) if own == skipped]
+            iq[rows] = capture.read(start + skipped, stop + skipped)[rows]
+        for one, samples in zip(capture.receivers, iq, strict=True):
+            if not np.isfinite(samples.view(np.float32)).all():
+                raise CaptureError(f"the samples of {one.id} contain NaN or infinity after {start / rate_hz:.3g} s")
+        receivers = [
+            one.model_copy(update={"time_error_ns": (one.time_error_ns or 0.0) - skipped * NANOSECONDS / rate_hz})
+            if skipped
+            else one
+            for one, skipped in zip(capture.receivers, self._skipped, strict=True)
+        ]
+        return replace(capture.part(start, stop), samples=iq, channels=None, receivers=receivers, description={})
+
+    def _next_id(self, capture: Capture) -> str:
+        """An id that follows from the job, so that a repeated search is answered from the workers' store."""
+        self._count += 1
+        if (stem := self._options.get("job_id")) is None:
+            digest = hashlib.sha256(orjson.dumps([capture.metadata(), self._options.get("confidence")]))
+            digest.update(capture.array().data)
+            stem = digest.hexdigest()[:16]
+        return f"{stem[:_KEPT_OF_ID]}-e{self._count}"
+
+
+def _check(capture: Capture, options: JobOptions, min_snr_db: float) -> None:
+    if len(capture.receivers) < RECEIVERS_NEEDED:
+        raise CaptureError(
+            f"finding all transmitters needs the recordings of at least {RECEIVERS_NEEDED} receivers with their "
+            f"positions, not {len(capture.receivers)}: name them with --receivers"
+        )
+    if options.get("session_id") is not None:
+        raise CaptureError("a session is one transmitter's: give none when finding all transmitters")
+    if math.isnan(min_snr_db):
+        raise CaptureError("the least signal-to-noise ratio must be a number of decibels, such as 10")
+    if capture.windows:
+        raise CaptureError("the capture names samples to locate; all transmitters are searched in a whole recording")
+    capture.metadata()
+
+
+def _evenly(start: int, stop: int, most: int) -> Iterator[tuple[int, int]]:
+    """Divide a range into the fewest equal parts of at most that length."""
+    count = -(-(stop - start) // most)
+    return pairwise(start + (stop - start) * index // count for index in range(count + 1))
+
+
+def _owned(rows: slice, own: slice, seen: int) -> slice | None:
+    """A box belongs to the piece that has its middle. If it goes on beyond the `seen` rows, it ends at the border."""
+    if not own.start <= (rows.start + rows.stop) // 2 < own.stop:
+        return None
+    return slice(rows.start or own.start, own.stop if rows.stop == seen else rows.stop)

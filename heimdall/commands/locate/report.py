@@ -1,8 +1,6 @@
 """The outputs of `heimdall locate`."""
 
-import time
 from collections.abc import Sequence
-from statistics import median_low
 from typing import Any, Final
 
 import orjson
@@ -20,6 +18,7 @@ from heimdall.output.entries import Entry, Failed, Found, entries_of
 from heimdall.output.places import swap_hint
 from heimdall.output.problems import describe_error, format_cause, format_problem
 from heimdall.output.terminal import describe_fix, fix_line
+from heimdall.stamps.dates import date_of, stamp_ns
 from heimdall.tracking.tracks import Tracks
 from heimdall.wire.events import SampleResult
 from heimdall.wire.job import Arrivals
@@ -29,8 +28,6 @@ from heimdall.wire.time import NANOSECONDS, format_datetime_ns, parse_datetime_n
 
 __all__ = ["OutputOptions", "Report"]
 
-_YEAR_2000_NS: Final = 946_684_800 * NANOSECONDS
-_DAY_NS: Final = 86_400 * NANOSECONDS
 _WIDEST_NAME: Final = 32
 _NOT_ON_EARTH: Final = (
     "the receivers have local coordinates: for marks and for formats in degrees, their frame lies at 0° N 0° E"
@@ -160,22 +157,18 @@ def _problem(error: HeimdallError) -> Problem:
 def _place_in_time(found: Found, job: Job) -> None:
     """Give a fix the time of its stamps, or of its part of the recording."""
     fix, content = found.fix, job.content
-    time_ns = None
-    if isinstance(content, Capture):
-        offset_s = 0.0
-        if isinstance(fix, SampleResult):
-            offset_s = content.windows[fix.sample].sample_start / content.sample_rate if content.windows else 0.0
-            time_ns = fix.capture_time and parse_datetime_ns(fix.capture_time) + round(offset_s * NANOSECONDS)
+    date = fix.capture_time
+    if isinstance(content, Arrivals):
+        date = date or date_of(content)
+        found.time_s = None if date else stamp_ns(content) / NANOSECONDS
+    elif isinstance(content, Capture):
+        found.start_s = job.start_s
+        if isinstance(fix, SampleResult) and content.windows:
+            offset_s = content.windows[fix.sample].sample_start / content.sample_rate
+            found.start_s += offset_s
+            date = date and format_datetime_ns(parse_datetime_ns(date) + round(offset_s * NANOSECONDS))
         else:
             found.capture = content
-        found.start_s = job.start_s + offset_s
-        found.time_s = None if fix.capture_time else found.start_s
-    elif isinstance(content, Arrivals) and fix.capture_time is None:
-        # The median, because one stamp may be absurd.
-        stamp_ns = median_low([int(one.arrival_ns) - int(one.time_error_ns or 0) for one in content.receivers])
-        if _YEAR_2000_NS < stamp_ns < time.time_ns() + _DAY_NS:
-            time_ns = stamp_ns
-        else:
-            found.time_s = stamp_ns / NANOSECONDS
-    if time_ns:
-        found.fix = fix.model_copy(update={"capture_time": format_datetime_ns(time_ns)})
+        found.time_s = None if date else found.start_s
+    if date != fix.capture_time:
+        found.fix = fix.model_copy(update={"capture_time": date})

@@ -76,7 +76,7 @@ class PairSearch(NamedTuple):
 def spectrogram(capture: Capture, channel: int, band_hz: Band) -> Spectrogram:
     """The whole length of one channel within a band."""
     rate, length = capture.sample_rate, capture.length
-    frame = min(_power_of_two(_LEAST_ROWS * rate / (band_hz[1] - band_hz[0])), _LONGEST_FRAME, max(2, length // 8))
+    frame = min(_power_of_two(_LEAST_ROWS * rate / (band_hz[1] - band_hz[0])), _LONGEST_FRAME, max(1, length // 8))
     bins, frequencies = _bins(frame, rate, band_hz)
     frames, window = length // frame, _hann(frame)
     columns = min(_COLUMNS, frames)

@@ -15,7 +15,7 @@ from heimdall.output.page.svg_map import text
 from heimdall.output.wording import format_frequency
 from heimdall.wire.result import Signal
 
-_VIEW_OVER_BAND: Final = 8
+_VIEW_OVER_BAND: Final = 4
 """A spectrogram is zoomed so that the located band takes at least this part of it."""
 _RANGE_DB: Final = (20.0, 70.0)
 """From black to white: so much that noise alone stays dark, and so little that a filter's stopband takes no shades."""

@@ -139,3 +139,29 @@ def test_no_extra_is_needed() -> None:
     extras = "{'nicegui', 'pyproj', 'shapely', 'onnxruntime', 'antimeridian'}"
     check = f"import sys, heimdall.output.static_map; assert not {extras} & set(sys.modules)"
     subprocess.run([sys.executable, "-c", check], check=True)
+
+
+@pytest.mark.parametrize(
+    ("at", "beneath", "words"),
+    [((44.1, 8.8), "sea", "at sea, 35 km SE of Savona, IT"), ((45.07, 7.685), "land", "in Turin, IT")],
+)
+def test_a_close_up_says_where_it_is(tmp_path: Path, at, beneath: str, words: str) -> None:
+    """It is too small for coasts and towns, but the sea is not drawn as land."""
+    page = Page(tmp_path, ("a", timed((at, *EUROPE[1:]))))
+    assert [one["class"] for one in page.elements if one["tag"] == "svg"][1] == f"map on-{beneath}"
+    assert f"|{words}|" in page.text
+    assert any(f"mlat={at[0]:.6f}&mlon={at[1]:.6f}" in one.get("href", "") for one in page.elements)
+
+
+def test_each_hyperbola_has_its_name_in_both_maps(tmp_path: Path) -> None:
+    """Written beside it, because a phone shows no tooltips."""
+    assert len(Page(tmp_path, ("a", timed(EUROPE))).of("hyperbola c1 name")) == 2
+
+
+def test_many_fixes_are_dots_on_a_page_of_bounded_size(tmp_path: Path) -> None:
+    """Outlines would cover their neighbours."""
+    fixes = [result("a", position={"latitude": 45 + n / 1e4, "longitude": 7.5}) for n in range(2000)]
+    page = Page(tmp_path, *((str(n), fix) for n, fix in enumerate(fixes)))
+    assert "2,000 of 2,000 located" in page.text
+    assert page.of("dots")[0]["d"].count("M") > 200
+    assert (tmp_path / "map.html").stat().st_size < 1e6

@@ -1,5 +1,6 @@
 """`heimdall follow --tracks` in each format."""
 
+import csv
 import json
 from xml.etree import ElementTree as ET
 
@@ -74,3 +75,13 @@ def test_shared_errors_widen_the_ellipse() -> None:
     """They are not averaged away."""
     none, whole = (json.loads(lines("--tracks", "--json", "--shared-error", share)[-2])["data"] for share in "01")
     assert whole["covariance_m2"][0][0] - none["covariance_m2"][0][0] == pytest.approx(400, rel=1e-3)
+
+
+def test_follow_has_the_formats_and_the_page_of_locate(tmp_path) -> None:
+    """Those that need an end get it when the command stops."""
+    rows = list(csv.DictReader(lines("--tracks", "--csv")))
+    assert (len(rows), rows[0]["source"]) == (FIXES + 1, "a<b")
+    assert float(rows[-2]["speed_m_s"]) == pytest.approx(100, abs=2)
+    document = ET.fromstring("\n".join(lines("--tracks", "--kml", "--map", str(tmp_path / "all.html"))))
+    assert len(document.findtext(".//{*}LineString/{*}coordinates").split()) == FIXES
+    assert f"{FIXES + 1} of {FIXES + 1} located" in (tmp_path / "all.html").read_text("utf-8")

@@ -1,0 +1,223 @@
+"""The outputs of `heimdall locate`, as the programs that they are for read them."""
+
+import io
+import json
+import re
+import shutil
+from pathlib import Path
+from xml.etree import ElementTree as ET
+
+import numpy as np
+import pandas as pd
+import pytest
+import shapely
+from geographiclib.geodesic import Geodesic
+from pyogrio import list_layers, raw
+from typer.testing import CliRunner
+
+from heimdall.cli import app
+from heimdall.exports.export import ExportOptions
+from heimdall.exports.geojson import GeojsonCollection
+from heimdall.exports.kml import Kml
+from heimdall.exports.table import CsvTable
+from heimdall.output.entries import Failed, Found
+from heimdall.wire.problems import ErrorCode
+from tests.support.answers import EUROPE, MARKUP, second_position, timed
+from tests.support.stamps import DEVICE, NOON_NS, RECEIVERS, stamps
+from tests.unit.client.fakes import problem, result
+
+EXAMPLES = Path(__file__).parents[3] / "examples"
+TABLE = "--local --time-sigma 30ns --receivers receivers.csv --arrivals arrivals.csv"
+FIXES = 12
+FORMULA = "=1+1"
+
+
+def write_table(start_ns=NOON_NS):
+    """A car that drives east at 20 m/s and a buoy at rest; then a fix whose stamps disagree, and one that fails."""
+    heard = []
+    for second in range(FIXES):
+        at = Geodesic.WGS84.Direct(*DEVICE, 90, 20 * second)
+        heard.append((f"c{second}", "car", stamps(start_ns + second * 10**9, (at["lat2"], at["lon2"]))))
+        heard.append((f"b{second}", "bøje", stamps(start_ns + second * 10**9, (52.0, 5.0))))
+    wrong = dict(list(stamps(start_ns).items())[:4])
+    heard += [(FORMULA, "", wrong | {"g1": wrong["g1"] + 3000}), ("lone", "", {"g1": start_ns})]
+    rows = [f"{name},{source},{gateway},{stamp}\n" for name, source, of in heard for gateway, stamp in of.items()]
+    Path("arrivals.csv").write_text("transmission,source,receiver,arrival_ns\n" + "".join(rows), "utf-8")
+
+
+@pytest.fixture(autouse=True)
+def folder(tmp_path, monkeypatch):
+    """A working directory with the tables."""
+    monkeypatch.chdir(tmp_path)
+    Path("receivers.csv").write_text(RECEIVERS)
+    write_table()
+
+
+def locate(line, code=1):
+    """Run the command, and keep its output in the file `out`."""
+    ran = CliRunner().invoke(app, ["locate", *line.split()], env={"COLUMNS": "300"})
+    assert ran.exit_code == code, ran.output
+    Path("out").write_bytes(ran.stdout_bytes)
+    return ran
+
+
+def by_gdal(suffix, **options):
+    """The shapes and the fields of a layer of the file `out`."""
+    shutil.copy("out", f"out.{suffix}")
+    about, _, shapes, fields = raw.read(f"out.{suffix}", **options)
+    return shapely.from_wkb(shapes), dict(zip(about["fields"], fields, strict=True))
+
+
+@pytest.mark.parametrize("form", ["", "--csv", "--kml", "--geojson", "--geojson-seq", "--cot", "--map fix.html"])
+def test_doubts_travel_with_the_fix(form):
+    """In words, and only with the fix that they concern; an old date is none."""
+    written = locate(f"{TABLE} {form}").stdout
+    written = Path("fix.html").read_text("utf-8") if "map" in form else written
+    assert 0 < written.count("the receivers disagree") <= 4
+    assert not re.search("stale(?!=)", written)
+
+
+def test_csv_in_pandas_and_gdal():
+    """A row for each transmission in the table's order, numbers as numbers, and a formula as text."""
+    locate(f"{TABLE} --csv --tracks")
+    table = pd.read_csv("out", parse_dates=["time"]).set_index("transmission")
+    assert list(table.index[[0, 1, -2, -1]]) == ["c0", "b0", f"'{FORMULA}", "lone"]
+    assert tuple(table.loc["c0", ["latitude", "longitude"]]) == pytest.approx(DEVICE, abs=1e-4)
+    assert table.time["c3"].round("s") == pd.Timestamp("2026-01-01T12:00:03Z")
+    assert (table.source["b0"], table.receivers["b0"]) == ("bøje", "g1; g2; g3; g4; g5")
+    assert (table.speed_m_s["c11"], table.course_deg["c11"]) == pytest.approx((20, 90), abs=3)
+    assert table.speed_m_s["b11"] < 1
+    assert table["flags"].iloc[-2] == "inconsistent"
+    assert np.isnan(table.speed_m_s.iloc[-2])
+    assert "receiver_mismatch" in table.error["lone"]
+    points, _ = by_gdal("csv", X_POSSIBLE_NAMES="longitude", Y_POSSIBLE_NAMES="latitude")
+    assert points[0].coords[0] == pytest.approx(DEVICE[::-1], abs=1e-4)
+    assert points[-1] is None
+
+
+def test_kml_in_gdal():
+    """A layer for each kind; ellipses hold their fixes, and tracks follow them."""
+    locate(f"{TABLE} --kml --tracks --mark home=52.0,5.1")
+    fixes, fields = by_gdal("kml", layer="Fixes")
+    assert list(list_layers("out.kml")[:, 0]) == ["Fixes", "Ellipses", "Receivers", "Tracks", "Marks"]
+    assert (fields["Name"][-2], fields["flags"][-2]) == (FORMULA, "inconsistent")
+    ellipses, _ = by_gdal("kml", layer="Ellipses")
+    assert shapely.is_valid(ellipses).all()
+    assert shapely.contains(ellipses[: 2 * FIXES], fixes[: 2 * FIXES]).all()
+    assert list(by_gdal("kml", layer="Receivers")[1]["Name"]) == ["g1", "g2", "g3", "g4", "g5"]
+    tracks, fields = by_gdal("kml", layer="Tracks")
+    assert list(fields["Name"]) == ["car", "bøje"]
+    assert tracks[0].coords[-1][:2] == pytest.approx(fixes[2 * FIXES - 2].coords[0][:2], abs=2e-4)
+
+
+def test_geojson_in_gdal():
+    """Ellipses carry the flags too, so that a layer can be coloured by them."""
+    locate(f"{TABLE} --geojson")
+    shapes, fields = by_gdal("geojson")
+    assert [shape.geom_type for shape in shapes[fields["flags"] == "inconsistent"]] == ["Polygon", "Polygon", "Point"]
+
+
+def test_text_has_a_line_for_each_fix():
+    """With its town and locator; --verbose has the details of each."""
+    lines = locate(TABLE).stdout.splitlines()
+    assert len(lines) == 2 * FIXES + 1
+    assert re.fullmatch(r"c0 \(car\) +52\.0\d+° N 5\.0\d+° E ±\d+ m \(95 %\)  in IJsselstein, NL \(JO22ma\)", lines[0])
+    assert locate(f"{TABLE} --verbose").stdout.count("  took  ") == 2 * FIXES + 1
+
+
+def test_tracks_of_stamps_without_a_date():
+    """Their seconds give the speed, and no date is made up. JSON gains the source and the track."""
+    write_table(start_ns=5 * 10**9)
+    last = json.loads(locate(f"{TABLE} --json --tracks --map track.html").stdout.splitlines()[2 * FIXES - 2])
+    assert (last["transmission"], last["source"], last["track"]["fixes"]) == ("c11", "car", FIXES)
+    assert last["track"]["speed_m_s"] == pytest.approx(20, abs=3)
+    assert last["capture_time"] is last["track"]["capture_time"] is None
+    assert {*re.findall(r'class="track (c\d)"', Path("track.html").read_text("utf-8"))} == {"c0", "c1"}
+
+
+def test_a_recording_in_windows():
+    """--tracks cuts it, and times count from the start of the file; routine facts need --verbose."""
+    scene = f"--local {EXAMPLES / 'scene.sigmf-meta'} --start 0.02"
+    locate(f"{scene} --csv --tracks --window-ms 20", code=0)
+    table = pd.read_csv("out")
+    assert list(table.transmission[:2]) == ["at 0.02 s", "at 0.04 s"]
+    assert (table.track_latitude.iloc[-1], table.track_longitude.iloc[-1]) == pytest.approx((45.111, 7.5295), abs=2e-3)
+    plain, verbose = locate(scene, code=0).stdout, locate(f"{scene} --verbose", code=0).stdout
+    assert plain.startswith("45.11")
+    assert "from 0.02 s" in plain
+    assert [(word in plain, word in verbose) for word in ("sha256", "took")] == [(False, True)] * 2
+
+
+def test_local_metres():
+    """Text, table and page speak of x and y, and of no town."""
+    anchors = {"a": (0, 0), "b": (12, 0), "c": (12, 8), "d": (0, 8)}
+    Path("receivers.csv").write_text("name,x_m,y_m\n" + "".join(f"{n},{x},{y}\n" for n, (x, y) in anchors.items()))
+    rows = [f"t,{name},{1000 + np.hypot(x - 3, y - 5) / 0.2997:.3f}\n" for name, (x, y) in anchors.items()]
+    Path("arrivals.csv").write_text("transmission,receiver,arrival_ns\n" + "".join(rows))
+    hall = TABLE.replace("30ns", "0.1ns")
+    assert re.match(r"x (3\.00|2\.99)\d m, y (5\.00|4\.99)\d m.* ±[\d.]+ cm", locate(f"{hall} --map a.html", 0).stdout)
+    assert not re.search("° [NE]|openstreetmap|km", Path("a.html").read_text("utf-8").partition("<footer")[0])
+    [row] = pd.read_csv(io.StringIO(locate(f"{hall} --csv", 0).stdout)).itertuples()
+    assert (row.x_m, row.y_m, row.latitude) == pytest.approx((3, 5, np.nan), abs=0.01, nan_ok=True)
+    assert "0° N 0° E" in locate(f"{hall} --kml", 0).stderr
+
+
+@pytest.mark.parametrize(
+    ("line", "words"),
+    [
+        (f"{TABLE} --csv --kml", "--csv and --kml: choose one"),
+        (f"{TABLE} --mark 52,5", "NAME=LAT,LON"),
+        (f"{TABLE} --mark home=95,5", "--mark"),
+        (f"{TABLE} --window-ms 10", "cuts recordings"),
+        ("--local a.wav --csv fixes.csv", "--csv > fixes.csv"),
+        (f"--local {EXAMPLES / 'scene.sigmf-meta'} --window-ms 5000", "less than --window-ms"),
+    ],
+)
+def test_wrong_options_are_named(line, words):
+    """Before anything is printed."""
+    ran = locate(line, code=2)
+    assert (words in ran.stderr, ran.stdout) == (True, "")
+
+
+def test_help_shows_what_to_type():
+    """No types of Python."""
+    assert not re.search(r"<(bool|str|list|float|int)", locate("--help", code=0).stdout)
+
+
+def exported(kind, *batches):
+    """What an export has written after each batch, and after its end."""
+    pieces, so_far = [], []
+    export = kind(pieces.append, ExportOptions())
+    for batch in batches:
+        export.add(batch)
+        so_far.append(b"".join(pieces).decode())
+    export.end()
+    return [*so_far, b"".join(pieces).decode()]
+
+
+@pytest.mark.parametrize(("kind", "read"), [(GeojsonCollection, json.loads), (Kml, ET.fromstring), (CsvTable, str)])
+def test_exports_write_as_they_go_and_end_whole(kind, read):
+    """Also with no fix at all, and with names that are markup or no UTF-8."""
+    second = timed(EUROPE, ids=MARKUP, second_position=second_position(49, 5))
+    first, _, whole = exported(kind, [Found("first", result("a"))], [Found(f"{MARKUP}\udcfc", second)])
+    assert "first" in first
+    assert read(whole) is not None
+    assert read(exported(kind)[0]) is not None
+
+
+def test_kml_descriptions_stay_text():
+    """Google Earth reads them as HTML."""
+    document = ET.fromstring(exported(Kml, [Found("a", timed(EUROPE, ids=MARKUP))])[-1])
+    assert not any("<img" in one.text for one in document.iterfind(".//{*}description"))
+
+
+@pytest.mark.parametrize("name", ["=a", "+a", "-a", "@a", " =a"])
+def test_no_cell_is_a_formula(name):
+    """Negative numbers stay numbers, and an error before the first fix does not cost that its columns."""
+    south = result("a", position={"latitude": -33.5, "longitude": -70.5}, local_position=None)
+    hall = result("b", local_position={"x_m": -1, "y_m": 2})
+    written = exported(
+        CsvTable, [Failed(name, problem("j", ErrorCode.INTERNAL))], [Found("a", south), Found("b", hall)]
+    )
+    table = pd.read_csv(io.StringIO(written[-1]))
+    assert (table.transmission[0], table.latitude[1], table.x_m[2]) == (f"'{name}", -33.5, -1)

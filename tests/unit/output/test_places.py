@@ -1,0 +1,28 @@
+import pytest
+
+from heimdall.output.places import nearest_town, surface, swap_hint
+from tests.support.answers import EUROPE, FIJI, timed
+
+
+@pytest.mark.parametrize(
+    ("at", "words", "beneath"),
+    [
+        ((45.07, 7.685), "in Turin, IT", "land"),
+        ((50.0155, 9.0108), "9 km E of Rodgau, DE", "land"),
+        ((44.1, 8.8), "35 km SE of Savona, IT", "sea"),
+        ((44.405, 8.94), "in Genoa, IT", "coast"),
+        ((-17.5, -179.5), "km E of Suva, FJ", "sea"),
+    ],
+)
+def test_towns_land_and_sea(at, words, beneath):
+    """The direction is that from the town, also across the antimeridian."""
+    assert nearest_town(at).endswith(words)
+    assert surface(at) == beneath
+
+
+def test_swapped_coordinates_get_a_hint():
+    """Three receivers in Europe would stand off Somalia; those on small islands get no hint."""
+    swapped = [at[::-1] for at in EUROPE]
+    assert "swapped" in swap_hint(timed(swapped))
+    assert swap_hint(timed(EUROPE)) is None
+    assert swap_hint(timed(FIJI)) is None

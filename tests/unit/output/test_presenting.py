@@ -1,0 +1,84 @@
+"""What a result offers in Python."""
+
+import pandas as pd
+import pytest
+import shapely
+
+from heimdall.output.rows import COLUMNS
+from heimdall.wire.result import LocalizationResult
+from tests.support.answers import EUROPE, MARKUP, timed
+from tests.unit.client.fakes import ELLIPSE, batch_result, result
+
+DOUBTFUL = timed(EUROPE, flags=["inconsistent", "stale"])
+
+
+def test_every_view_has_the_doubts_and_none_calls_an_old_recording_doubtful():
+    """Text, notebook, row and feature."""
+    assert DOUBTFUL.doubts == ["the receivers disagree"]
+    for view in (repr(DOUBTFUL), str(DOUBTFUL), DOUBTFUL._repr_html_(), DOUBTFUL.row(), DOUBTFUL.__geo_interface__):
+        assert "the receivers disagree" in str(view)
+        assert "stale" not in str(view)
+
+
+def test_the_repr_is_a_few_lines():
+    """Also that of a large batch."""
+    assert repr(DOUBTFUL).splitlines() == [
+        "<LocalizationResult: 50.015500° N 9.010800° E, 9 km E of Rodgau, DE (JO40ma)",
+        "  95 % ellipse ±40 m by ±15 m, long axis at 31°, 6.4 km²; 3 receivers",
+        "  ! the receivers disagree>",
+    ]
+    assert repr(batch_result("b", 100)).startswith("<BatchResult: 99 of 100 located\n  [0] 45.044000° N")
+    assert len(repr(batch_result("b", 100)).splitlines()) == 7
+
+
+def test_rows_make_a_data_frame():
+    """The ellipse is that of 95 %, whichever was asked for; a failed sample has a row too."""
+    half = ELLIPSE | {"confidence": 0.5, "semi_major_m": 1177.4}
+    table = pd.DataFrame([result("a", ellipse=half, ellipses=[half]).row("=first"), *batch_result("b", 2).rows()])
+    assert tuple(table.columns) == COLUMNS
+    assert list(table.transmission) == ["=first", "b[0]", "b[1]"]
+    assert table.semi_major_95_m[0] == pytest.approx(2447.7, abs=0.1)
+    assert list(table.error.notna()) == list(table.latitude.isna()) == [False, False, True]
+
+
+def test_a_sky_wave_has_no_height():
+    """That of its reflection is not the transmitter's."""
+    assert timed(EUROPE, propagation="sky", height_m=2.6e5).row()["height_m"] is None
+    assert timed(EUROPE, propagation="line_of_sight", height_m=1e4).row()["height_m"] == 1e4
+
+
+def test_shapely_takes_a_result():
+    """Longitude comes first."""
+    assert shapely.geometry.shape(DOUBTFUL.__geo_interface__["geometry"]).coords[0] == EUROPE[0][::-1]
+    assert [one["geometry"] is None for one in batch_result("b", 2).__geo_interface__["features"]] == [False, True]
+
+
+def test_the_page_compares_with_known_sites(tmp_path):
+    """The ellipse is 40 m long towards 31°, and 15 m wide."""
+    (latitude, longitude), page = EUROPE[0], tmp_path / "fix.html"
+    marks = {"along": (latitude + 2.31e-4, longitude + 2.16e-4), MARKUP: (latitude - 1.39e-4, longitude + 3.59e-4)}
+    DOUBTFUL.write_map(str(page), marks=marks)
+    html = page.read_text("utf-8")
+    assert "along is 30 m from the fix, inside the 95 % ellipse" in html
+    assert "&gt; is 30 m from the fix, outside the 95 % ellipse" in html
+    assert MARKUP not in html
+
+
+def test_a_kind_of_result_adds_to_every_view():
+    """By overriding two methods."""
+
+    class Beacon(LocalizationResult):
+        def caption(self):
+            return "a beacon"
+
+        def further_columns(self):
+            return {"kind": "beacon"}
+
+    beacon = Beacon.model_validate(DOUBTFUL.model_dump())
+    assert all("a beacon" in view for view in (repr(beacon), beacon._repr_html_()))
+    assert beacon.row()["kind"] == beacon.__geo_interface__["properties"]["kind"] == "beacon"
+
+
+def test_the_json_of_a_fix_on_earth_has_no_local_position():
+    """So what clients pass on is what they got."""
+    assert "local_position" not in DOUBTFUL.model_dump()

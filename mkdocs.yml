@@ -66,6 +66,7 @@ nav:
       - Dead letters: docs/dead-letters.md
       - Runbook: docs/runbook.md
       - Logins and permissions: docs/permissions.md
+      - Use the answers: docs/outputs.md
       - Watch the map: docs/map.md
       - Evaluate a model: docs/evaluation.md
       - Real data: docs/data.md

@@ -45,7 +45,7 @@ PARTS: Final = {
     ),
     "situations": Part("docs/builtin-model.md", ("examples.timing.situations",)),
     "powder": Part("examples/models/powder.card.md", ("examples.powder", "examples.powder.card")),
-    "map": Part("docs/map.md", ("examples.map.pictures",)),
+    "map": Part("docs/map.md", ("examples.map.pictures", "examples.kiwi.picture")),
     "fuzz": Part(None, ("tests.fuzz",)),
 }
 

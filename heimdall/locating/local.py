@@ -17,6 +17,7 @@ from heimdall.geo.local_frame import LocalFrame
 from heimdall.locating.members import Members, add_ignored, parse_members
 from heimdall.options import JobOptions, check_options
 from heimdall.solver import BUILTIN
+from heimdall.stamps.dates import date_of
 from heimdall.stamps.transmission import Transmission
 from heimdall.wire.job import JOB_ID, Arrivals, JobHeaders
 from heimdall.wire.problems import model_rate
@@ -112,6 +113,8 @@ class Locator:
                 if isinstance(answer, HeimdallError):
                     yield answer
                 elif isinstance(job, Transmission):
+                    assert isinstance(content, Arrivals)
+                    answer["capture_time"] = date_of(content)
                     yield _completed(answer, job.ignored, job.frame)
                 else:
                     yield _completed(answer)

@@ -312,7 +312,7 @@ def _as_samples(given: Any) -> CaptureSamples:
     if isinstance(given, str | os.PathLike):
         raise CaptureError("the samples must be an array or bytes; heimdall.load reads a file")
     try:
-        samples = np.asanyarray(given)
+        samples: NDArray[Any] = np.asanyarray(given)
     except ValueError:
         lengths = ", ".join(str(np.size(row)) for row in given)
         raise CaptureError(

@@ -30,7 +30,7 @@ def expanded(names: Iterable[str | os.PathLike[str]]) -> list[str]:
         CaptureError: a pattern matches nothing.
     """
     found = []
-    for name in map(os.fspath, names):
+    for name in (os.fspath(one) for one in names):
         matches = sorted(glob.glob(name)) if is_pattern(name) else [name]  # noqa: PTH207 - it may be absolute
         if not matches:
             raise CaptureError(f"{name}: no such file or folder, and no name matches it as a pattern")

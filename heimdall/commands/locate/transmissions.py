@@ -56,6 +56,8 @@ class Transmissions:
         self.count: int | None = None
         """Number of jobs; None for a stream."""
         if str(stamps.arrivals) == STDIN:
+            if sys.stdin is None:
+                raise CaptureError("--arrivals -: standard input is closed")
             # Unbuffered, it returns what has come, and holds no lock that would keep Python from ending.
             stdin = getattr(sys.stdin.buffer, "raw", sys.stdin.buffer)
             self._source = ArrivalsStream(pieces_of(stdin.read, "standard input"), given)

@@ -22,7 +22,9 @@ class _Aliases(MetaPathFinder, Loader):
         if successor := self._moved[module.__name__]:
             found = sys.modules[module.__name__] = import_module(successor)
             for old, new in self._renamed.get(module.__name__, {}).items():
-                vars(found).setdefault(old, getattr(found, new))
+                within, _, name = old.rpartition(".")
+                owner = getattr(found, within) if within else found
+                setattr(owner, name, getattr(owner, new))
 
 
 def alias_modules(moved: Mapping[str, str | None], renamed: Mapping[str, Mapping[str, str]] | None = None) -> None:
@@ -30,6 +32,6 @@ def alias_modules(moved: Mapping[str, str | None], renamed: Mapping[str, Mapping
 
     Args:
         moved: from old to new names of modules. None stands for a package that only holds such old names.
-        renamed: for the old name of a module, the old and new names of its members.
+        renamed: for the old name of a module, the old and new names of its members; `Class.old` maps to `new`.
     """
     sys.meta_path.insert(0, _Aliases(moved, renamed or {}))

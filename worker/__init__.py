@@ -26,5 +26,10 @@ alias_modules(
         "worker.model.contract_inputs": "heimdall.model.contract.inputs",
         "worker.model.items": "heimdall.model.receiver_rows",
     },
-    renamed={"worker.model.outputs": {"Fix": "Estimate"}},
+    renamed={
+        "worker.model.features": {"FeaturePlan.seat": "item"},
+        "worker.model.items": {"Item.seats": "rows"},
+        "worker.model.model": {"Model.seat": "item", "Item.seats": "rows"},
+        "worker.model.outputs": {"Fix": "Estimate"},
+    },
 )

@@ -117,6 +117,25 @@ def test_a_released_command_runs_its_successor(old, new, monkeypatch):
     successor.main.assert_called_once_with()
 
 
+def test_the_steps_of_a_released_example_locate_a_scene():
+    """Its methods and fields have other names today. Both of its ways give the same features."""
+    old = {name: import_module(f"worker.model.{name}") for name in ("contract", "features", "model", "session")}
+    session = old["session"].OnnxSession(surface.ROOT / "examples/models/torino.onnx", old["session"].SessionOptions())
+    contract = old["contract"].ModelContract.model_validate_json(session.metadata[old["contract"].METADATA_KEY])
+    model, plan = old["model"].Model.of(contract, session), old["features"].FeaturePlan(contract)
+    meta, data = ((surface.ROOT / f"examples/scene.sigmf-{part}").read_bytes() for part in ("meta", "data"))
+    recording = import_module("worker.jobs.reading").read_sigmf(meta.decode(), data)
+    model.admission.check(recording)
+    item = model.seat(recording)
+    fix = model.read(model.run(model.features(item)), [item.seats.origin]).items[0]
+    assert (fix.latitude_deg, fix.longitude_deg) == pytest.approx((45.111, 7.530), abs=0.05)
+    again = plan.seat(import_module("worker.jobs.recording").decode_capture(recording, 0, contract.level))
+    tensors = plan.allocate(1, again.capture.samples.shape[-1])
+    plan.fill(tensors, 0, again)
+    for name, tensor in plan.feed(tensors).items():
+        assert (tensor == plan.feed(model.features(item))[name]).all()
+
+
 def test_the_library_imports_beside_a_users_modules(tmp_path):
     """Most web projects have a module `schemas`."""
     for name in ("client", "schemas", "worker"):

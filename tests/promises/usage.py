@@ -6,7 +6,7 @@ import textwrap
 from collections.abc import Iterator
 from pathlib import Path
 
-PACKAGES = {"heimdall", "worker", "client", "schemas"}
+PACKAGES = {"heimdall", "worker", "client", "schemas", "deploy"}
 
 
 def pages(root: Path) -> list[str]:
@@ -20,7 +20,7 @@ def examples(root: Path) -> list[str]:
 
 
 def imported_names(root: Path) -> Iterator[str]:
-    """`module:name` of each import from the installed packages, and of each name that is read from such a module."""
+    """`module:name` of each import from the project, and of each name that is read from such a module."""
     blocks = [block for page in pages(root) for block in re.findall(r"```python\n(.*?)```", page, re.DOTALL)]
     for source in (*examples(root), *map(textwrap.dedent, blocks)):
         nodes = list(ast.walk(ast.parse(source)))

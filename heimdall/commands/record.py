@@ -1,0 +1,94 @@
+"""`heimdall record`: record KiwiSDRs at the same time, with their GNSS stamps.
+
+Exit codes: 0 all rounds are written; 2 wrong input, or a file cannot be written; 3 fewer than three receivers are left.
+"""
+
+import asyncio
+import shlex
+from pathlib import Path
+from typing import Annotated, Final
+
+import typer
+
+from heimdall.commands.common.exits import INTERRUPTED, ExitCode, command_app, error_exit, reporting_errors
+from heimdall.commands.common.messages import stderr
+from heimdall.errors import CaptureError
+from heimdall.quantities import parse_quantity
+from heimdall.recorder.connection import Address
+from heimdall.recorder.folder import Folder
+from heimdall.recorder.recording import FEWEST_RECEIVERS, Plan, Recorder, TooFewReceivers
+from heimdall.wire.sigmf import MAX_CHANNELS
+
+_FREQUENCIES_HZ: Final = (5e3, 1e11)
+"""Below, the passband would reach past 0 Hz, and the unit was probably forgotten. Converters reach microwaves."""
+
+Kiwis = Annotated[
+    list[str],
+    typer.Option(
+        "--kiwi",
+        metavar="HOST:PORT",
+        help="A receiver; give three or more. NAME=HOST:PORT names it, and :PASSWORD@HOST:PORT logs in.",
+    ),
+]
+Frequency = Annotated[str, typer.Option("--freq", metavar="FREQ", help="Centre frequency: 77.5k, 9.996M.")]
+Out = Annotated[Path, typer.Option("--out", metavar="FOLDER", help="For the WAV files and receivers.csv.")]
+# A file's name has whole seconds, and a round is held in memory: 24 MB per receiver at most.
+Duration = Annotated[int, typer.Option("--duration", min=1, max=300, metavar="SECONDS", help="Length of each file.")]
+Repeat = Annotated[
+    int, typer.Option("--repeat", min=1, metavar="N", help="Files per receiver, without a pause, for a watched folder.")
+]
+Ident = Annotated[
+    str, typer.Option("--ident", metavar="TEXT", help="What the receivers show as our name, such as your call sign.")
+]
+
+app = command_app()
+
+
+@app.command(
+    epilog="These are other people's receivers: record briefly, and none is tried twice. Exit codes: 0 written; 2 "
+    "wrong input; 3 fewer than three receivers are left. Example: heimdall record --kiwi a.example:8073 --kiwi "
+    "b.example:8073 --kiwi c.example:8073 --freq 77.5k --out dcf77",
+)
+def record(  # noqa: PLR0913 - a command's options
+    *, kiwi: Kiwis, freq: Frequency, out: Out, duration: Duration = 30, repeat: Repeat = 1, ident: Ident = "Heimdall"
+) -> None:
+    """Record KiwiSDRs at the same time, and print the command that locates the files."""
+    messages = stderr(soft_wrap=True)
+
+    def warn(doubt: str) -> None:
+        messages.print(f"! {doubt}", style="yellow")
+
+    def written(files: list[Path]) -> None:
+        typer.echo(shlex.join(map(str, ["heimdall", "locate", "--local", "--receivers", folder.table, *files])))
+
+    with reporting_errors(messages):
+        frequency_hz = _frequency_hz(freq)
+        plan = Plan(
+            addresses=_addresses(kiwi), frequency_hz=frequency_hz, duration_s=duration, rounds=repeat, ident=ident
+        )
+        folder = Folder(out, frequency_hz)
+        rounds = f"{repeat} times " if repeat > 1 else ""
+        messages.print(f"recording {len(kiwi)} receivers for {rounds}{duration} s; Ctrl-C ends", style="dim")
+        try:
+            asyncio.run(Recorder(plan, folder, warn, written).run())
+        except TooFewReceivers as error:
+            raise error_exit("record", error, ExitCode.UNREACHABLE) from None
+        except KeyboardInterrupt:
+            raise typer.Exit(INTERRUPTED) from None
+
+
+def _frequency_hz(text: str) -> int:
+    """In whole hertz, as the files' names state it."""
+    frequency_hz = parse_quantity(text, "--freq")
+    if not _FREQUENCIES_HZ[0] <= frequency_hz <= _FREQUENCIES_HZ[1]:
+        raise CaptureError(f"--freq {text}: no KiwiSDR receives {frequency_hz:g} Hz; write it as 77.5k or 9.996M")
+    return round(frequency_hz)
+
+
+def _addresses(texts: list[str]) -> tuple[Address, ...]:
+    addresses = tuple(map(Address.parse, texts))
+    if twice := [one for one in addresses if addresses.count(one) > 1]:
+        raise CaptureError(f"--kiwi {twice[0]} is given twice")
+    if not FEWEST_RECEIVERS <= len(addresses) <= MAX_CHANNELS:
+        raise CaptureError(f"a fix needs {FEWEST_RECEIVERS} to {MAX_CHANNELS} receivers: give --kiwi for each")
+    return addresses

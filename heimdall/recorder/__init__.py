@@ -1,0 +1,1 @@
+"""Record running receivers at the same time. So far these are KiwiSDRs."""

@@ -1,0 +1,92 @@
+"""The folder of a recording: a WAV file for each receiver and round, and the receivers' table."""
+
+import re
+import struct
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from datetime import UTC, datetime
+from pathlib import Path
+from typing import Final
+
+from heimdall.calibration.table import receivers_table
+from heimdall.capture import receiver
+from heimdall.errors import CaptureError
+from heimdall.files.receivers import named_in, read_receivers
+from heimdall.recorder.protocol import SAMPLE_BYTES, Block
+from heimdall.wire.geo import Receiver
+
+_NOT_IN_NAMES: Final = re.compile(r"[^A-Za-z0-9]+")
+_LONGEST_NAME: Final = 40
+"""A receiver's id may have 64 characters; this leaves room for a number."""
+
+
+class Folder:
+    """Where files are written. Each appears whole, so the folder can be watched.
+
+    Attributes:
+        listed: the receivers in its table. Those that are already there stay as they are, since a user may have
+            corrected them.
+
+    Raises:
+        CaptureError: it cannot be made, or its table is not valid.
+    """
+
+    def __init__(self, path: Path, frequency_hz: float) -> None:
+        self.path, self.table, self._frequency_hz = path, path / "receivers.csv", frequency_hz
+        with self._writing():
+            path.mkdir(parents=True, exist_ok=True)
+        self.listed = {one.id: one for one in read_receivers(self.table)} if self.table.exists() else {}
+
+    def name(self, wishes: Sequence[str], taken: Sequence[str]) -> str:
+        """A name that is safe in a file's name, and tells its files from all others: the first such wish, if any."""
+        safe = [_NOT_IN_NAMES.sub("-", wish)[:_LONGEST_NAME].strip("-") for wish in wishes]
+        known = [*self.listed, *(name for name in taken if name not in self.listed)]
+        spare = (f"kiwi{number}" for number in range(1, len(known) + 2))
+        candidates = [name for name in (*safe, *spare) if name and name not in taken]
+        return next((name for name in candidates if self._told_apart({*known, name})), candidates[-1])
+
+    def add(self, receivers: Sequence[Receiver]) -> None:
+        """List those of the receivers that are not in the table yet."""
+        if new := {one.id: one for one in receivers if one.id not in self.listed}:
+            self.listed |= new
+            self._write(self.table, receivers_table(list(self.listed.values()), {}).encode())
+
+    def store(self, name: str, time_s: float, rate_hz: float, blocks: Sequence[Block]) -> Path:
+        """Write a receiver's blocks, which began at about this Unix time."""
+        path = self.path / self._file(name, time_s)
+        self._write(path, wav(rate_hz, blocks))
+        return path
+
+    def _file(self, name: str, time_s: float) -> str:
+        """As kiwirecorder names it. The time tells the GPS week, which the stamps lack."""
+        return f"{datetime.fromtimestamp(time_s, UTC):%Y%m%dT%H%M%SZ}_{self._frequency_hz:.0f}_{name}_iq.wav"
+
+    def _told_apart(self, names: set[str]) -> bool:
+        receivers = [receiver(name, latitude=0, longitude=0) for name in names]
+        *found, nobody = named_in([*(self._file(name, 0) for name in names), self._file("", 0)], receivers)
+        return found == receivers and nobody is None
+
+    def _write(self, path: Path, content: bytes) -> None:
+        unfinished = path.with_name(f".{path.name}.part")
+        with self._writing():
+            unfinished.write_bytes(content)
+            unfinished.replace(path)
+
+    @contextmanager
+    def _writing(self) -> Iterator[None]:
+        try:
+            yield
+        except OSError as error:
+            raise CaptureError(f"--out {self.path}: {error.strerror}") from None
+
+
+def wav(rate_hz: float, blocks: Sequence[Block]) -> bytes:
+    """A WAV file of 16-bit IQ, with a chunk `kiwi` before each block."""
+    rate = round(rate_hz)
+    pcm = struct.pack("<HHIIHH", 1, 2, rate, rate * SAMPLE_BYTES, SAMPLE_BYTES, 16)
+    stamped = (_chunk(b"kiwi", one.stamp) + _chunk(b"data", one.samples) for one in blocks)
+    return _chunk(b"RIFF", b"".join([b"WAVE", _chunk(b"fmt ", pcm), *stamped]))
+
+
+def _chunk(name: bytes, content: bytes) -> bytes:
+    return name + struct.pack("<I", len(content)) + content

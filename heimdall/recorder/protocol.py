@@ -1,0 +1,235 @@
+"""The protocol of a KiwiSDR, without I/O. Nothing that a receiver sends is trusted.
+
+A client reads the page `/status`, opens a WebSocket, and sends commands as text. The receiver's frames begin with three
+letters. `MSG` is followed by percent-encoded `name=value` pairs, and `SND` by a block of samples:
+
+| byte | 3     | 4        | 8     | 10                | 12                     | 16          | 20                  |
+|------|-------|----------|-------|-------------------|------------------------|-------------|---------------------|
+|      | flags | sequence | level | age of a GNSS fix | second of the GPS week | nanoseconds | I and Q, big-endian |
+
+Source: rx_server.cpp, rx_server_ajax.cpp and rx_sound.cpp in https://github.com/jks-prv/KiwiSDR/tree/master/rx
+"""
+
+import math
+import re
+import struct
+from collections.abc import Mapping
+from dataclasses import dataclass
+from typing import Final, Self
+from urllib.parse import quote, unquote
+
+import numpy as np
+import orjson
+
+from heimdall.errors import HeimdallError
+from heimdall.wire.time import NANOSECONDS
+
+WEEK_NS: Final = 604_800 * NANOSECONDS
+SAMPLE_BYTES: Final = 4
+KEEPALIVE: Final = "SET keepalive"
+REFERRAL: Final = "it refers us to another receiver, which was not named"
+_HEADER: Final = struct.Struct("<3sB6xBxII")
+_STAMP: Final = slice(10, _HEADER.size)
+_OVERLOAD: Final = 0x02
+_IQ: Final = 0x08
+_LITTLE_ENDIAN: Final = 0x80
+_NO_FIX_S: Final = 252
+"""The age of a fix is counted up to here; 255 = never."""
+_BLOCK_SAMPLES: Final = range(64, 4097)
+"""Receivers send 512. Chosen to allow an eighth to eight times that."""
+_RATES_HZ: Final = (10_000, 50_000)
+"""Receivers have 12 or 20.25 kS/s. The least holds the passband, and the greatest bounds a file's size."""
+_PASSBAND_HZ: Final = 5000
+"""On each side. It is the same for all receivers, since the filter delays the signal."""
+_GAIN: Final = "SET agc=1 hang=0 thresh=-100 slope=6 decay=1000 manGain=50"
+_POSITION: Final = re.compile(r"\(?\s*([+-]?\d{1,2}(?:\.\d+)?)\s*,\s*([+-]?\d{1,3}(?:\.\d+)?)\s*\)?", re.ASCII)
+_NOT_SET: Final = ((0.0, 0.0), (-37.63112, 176.17221), (-69.0, 90.0))
+"""Positions of receivers whose owners have entered none: empty, the factory's, and the status page's stand-in."""
+_BUSY: Final = "all its channels are in use"
+_DOWN: Final = "it is out of service"
+_REFUSALS: Final = {
+    "too_busy": f"{_BUSY}, or those for programs are",
+    "down": _DOWN,
+    "redirect": REFERRAL,
+    "ip_limit": "this address has used up its minutes for the day",
+    "inactivity_timeout": "its time limit for a connection is reached",
+    "kiwi_kick": "its owner has ended the connection",
+    "exclusive_use": "it is reserved for another user",
+    "monitor": _BUSY,
+    "wb_only": "it serves only wideband clients",
+}
+_BAD_LOGINS: Final = {
+    "1": "it needs another password, or its open channels are in use",
+    "5": "it allows only one connection from this address",
+}
+
+Position = tuple[float, float]
+"""Latitude and longitude in degrees."""
+
+
+class ReceiverLost(HeimdallError):
+    """A receiver cannot be recorded, or no longer; the message says why."""
+
+
+@dataclass(frozen=True, slots=True)
+class Status:
+    """What a receiver's status page states. Older receivers state less.
+
+    Attributes:
+        name: by which its owner wants it known in TDOA; any text.
+        offset_khz: of a converter in front of it.
+    """
+
+    name: str = ""
+    position: Position | None = None
+    offset_khz: float = 0.0
+
+    @classmethod
+    def of(cls, page: bytes, *, with_password: bool = False) -> Self:
+        """Read a status page.
+
+        Raises:
+            ReceiverLost: by this page, the receiver should not be connected to.
+        """
+        stated = dict(line.strip().partition("=")[::2] for line in page.decode(errors="replace").split("\n"))
+        numbers = {name: _number(value) for name, value in stated.items()}
+        # Channels of background tasks give way to a user, and those behind a password are not counted.
+        in_use = numbers.get("users", math.nan) - numbers.get("preempt", 0)
+        obstacles = {
+            _DOWN: stated.get("offline") == "yes",
+            "its owner does not allow programs to connect": numbers.get("ext_api") == 0,
+            "its owner does not allow TDOA": numbers.get("tdoa_ch", 1) <= 0,
+            "it needs a password": stated.get("auth") == "password" and not with_password,
+            _BUSY: in_use >= numbers.get("users_max", math.nan) and not with_password,
+            "it has had no GNSS fix for a minute": numbers.get("fixes_min") == 0,
+        }
+        if reason := next((reason for reason, applies in obstacles.items() if applies), None):
+            raise ReceiverLost(reason)
+        offset_khz = numbers.get("freq_offset", 0.0)
+        return cls(stated.get("tdoa_id", ""), _position(stated.get("gps")), 0 if math.isnan(offset_khz) else offset_khz)
+
+
+@dataclass(frozen=True, slots=True)
+class Block:
+    """Consecutive samples.
+
+    Attributes:
+        stamp: the ten bytes of its GNSS time, as a WAV file holds them.
+        week_ns: that time in the GPS week; None without a recent fix.
+        samples: I and Q, 16 bits each, little-endian.
+    """
+
+    stamp: bytes
+    week_ns: int | None
+    samples: bytes
+    overloaded: bool
+
+    @property
+    def constant(self) -> bool:
+        """Whether all samples are equal, as on a frequency that the owner has masked."""
+        return self.samples[SAMPLE_BYTES:] == self.samples[:-SAMPLE_BYTES]
+
+    @classmethod
+    def of(cls, frame: bytes) -> Self | None:
+        """Read a frame `SND`; None if it holds sound instead of IQ, as the first ones may.
+
+        Raises:
+            ReceiverLost: it is not valid.
+        """
+        if len(frame) > len("SND") and not frame[len("SND")] & _IQ:
+            return None
+        count, rest = divmod(len(frame) - _HEADER.size, SAMPLE_BYTES)
+        if rest or count not in _BLOCK_SAMPLES:
+            raise ReceiverLost(f"it sent a block of {len(frame):,} bytes, as no KiwiSDR does")
+        _, flags, age_s, seconds, nanoseconds = _HEADER.unpack_from(frame)
+        week_ns = seconds * NANOSECONDS + nanoseconds
+        samples = np.frombuffer(frame, "<i2" if flags & _LITTLE_ENDIAN else ">i2", offset=_HEADER.size).astype("<i2")
+        # A receiver that withholds its stamps sends zeros.
+        known = age_s < _NO_FIX_S and week_ns > 0
+        return cls(frame[_STAMP], week_ns % WEEK_NS if known else None, samples.tobytes(), bool(flags & _OVERLOAD))
+
+
+class Dialogue:
+    """One connection's side of the protocol: it takes frames, and collects the commands that answer them.
+
+    Attributes:
+        commands: to be sent; the caller removes them.
+        rate_hz: nominal sample rate; 0 until the receiver has stated it.
+        position: as the receiver states it; None if it does not.
+    """
+
+    def __init__(self, status: Status, frequency_hz: float, ident: str, password: str = "") -> None:
+        self.commands = [f"SET auth t=kiwi p={quote(password, safe='')}"]
+        self.rate_hz = 0.0
+        self.position = status.position
+        self._frequency_hz, self._ident = frequency_hz, ident
+        self._offset_khz, self._bandwidth_hz = status.offset_khz, math.inf
+
+    def receive(self, frame: bytes) -> Block | None:
+        """Take a frame, and return its samples if it has any.
+
+        Raises:
+            ReceiverLost: the receiver refuses us, or breaks the protocol.
+        """
+        if frame.startswith(b"MSG "):
+            self._message(dict(pair.partition("=")[::2] for pair in frame[4:].decode(errors="replace").split()))
+        return Block.of(frame) if frame.startswith(b"SND") and self.rate_hz else None
+
+    def _message(self, stated: Mapping[str, str]) -> None:
+        if refusals := [reason for name, reason in _REFUSALS.items() if name in stated]:
+            raise ReceiverLost(refusals[0])
+        if stated.get("badp", "0") != "0":
+            raise ReceiverLost(_BAD_LOGINS.get(stated["badp"], "it refuses the login"))
+        if "load_cfg" in stated:
+            self._settings(stated["load_cfg"])
+        if "audio_rate" in stated:
+            self.commands.append(f"SET AR OK in={_rate_hz(stated['audio_rate']):.0f} out=44100")
+        before = bool(self.rate_hz), self._offset_khz, self._bandwidth_hz
+        if "bandwidth" in stated:
+            self._bandwidth_hz = _number(stated["bandwidth"])
+        if "freq_offset" in stated:
+            self._offset_khz = _number(stated["freq_offset"])
+        if "sample_rate" in stated and not self.rate_hz:
+            self.rate_hz = _rate_hz(stated["sample_rate"])
+            self.commands += [f"SET ident_user={quote(self._ident, safe='')}", _GAIN]
+        if self.rate_hz and before != (True, self._offset_khz, self._bandwidth_hz):
+            self._tune()
+
+    def _settings(self, encoded: str) -> None:
+        """They overrule the status page, which guesses a position from the address if none is set."""
+        try:
+            settings = orjson.loads(unquote(encoded))
+        except orjson.JSONDecodeError:
+            return
+        if isinstance(settings, dict) and "rx_gps" in settings:
+            self.position = _position(settings["rx_gps"])
+
+    def _tune(self) -> None:
+        tuned_khz = self._frequency_hz / 1000 - self._offset_khz
+        if not 0 <= tuned_khz * 1000 <= self._bandwidth_hz:
+            raise ReceiverLost(f"it does not cover {self._frequency_hz / 1000:,g} kHz")
+        self.commands.append(f"SET mod=iq low_cut={-_PASSBAND_HZ} high_cut={_PASSBAND_HZ} freq={tuned_khz:.3f}")
+
+
+def _number(text: str) -> float:
+    """NaN unless it is a finite number, so that every comparison fails."""
+    try:
+        number = float(text)
+    except ValueError:
+        return math.nan
+    return number if math.isfinite(number) else math.nan
+
+
+def _rate_hz(text: str) -> float:
+    if not _RATES_HZ[0] <= (rate_hz := _number(text)) <= _RATES_HZ[1]:
+        raise ReceiverLost(f"it states a sample rate of {rate_hz:g}, as no KiwiSDR does")
+    return rate_hz
+
+
+def _position(stated: object) -> Position | None:
+    match = _POSITION.fullmatch(unquote(stated).strip()) if isinstance(stated, str) else None
+    if match is None:
+        return None
+    latitude, longitude = position = float(match[1]), float(match[2])
+    on_earth = abs(latitude) <= 90 and abs(longitude) <= 180  # noqa: PLR2004 - degrees
+    return position if on_earth and position not in _NOT_SET else None

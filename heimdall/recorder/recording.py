@@ -1,0 +1,190 @@
+"""Record several KiwiSDRs at once. One that fails is named and left out, and the others go on while three remain."""
+
+import asyncio
+import time
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass, field
+from functools import partial
+from pathlib import Path
+from typing import Final
+
+from heimdall.capture import receiver
+from heimdall.errors import HeimdallError
+from heimdall.geo.paths import path_length_m
+from heimdall.recorder.connection import PATIENCE_S, Address, Connection, read_status
+from heimdall.recorder.folder import Folder
+from heimdall.recorder.protocol import Block, Dialogue, ReceiverLost, Status
+from heimdall.recorder.takes import MOST_APART_S, Takes, after_s
+from heimdall.wire.time import NANOSECONDS
+
+FEWEST_RECEIVERS: Final = 3
+"""Two coordinates and the time of transmission are unknown."""
+_STEPS_OF_START: Final = 3
+"""A receiver has the patience for each: connecting, its first samples, and good stamps."""
+_SAME_PLACE_M: Final = 100.0
+"""A stated position within this of the listed one is the same, rounded to three decimals."""
+_OVERLOADED_SHARE: Final = 0.1
+"""Of the blocks. Chosen so that lightning, which overloads single ones, is not reported."""
+
+
+class TooFewReceivers(HeimdallError):
+    """Fewer than three receivers are left."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Plan:
+    """What to record.
+
+    Attributes:
+        rounds: number of files of `duration_s` for each receiver; they follow each other in one connection.
+        ident: by which the receivers list us among their users.
+    """
+
+    addresses: tuple[Address, ...]
+    frequency_hz: float
+    duration_s: float
+    rounds: int
+    ident: str
+    patience_s: float = PATIENCE_S
+
+
+@dataclass(slots=True, eq=False)
+class _Kiwi:
+    address: Address
+    name: str = ""
+    status: Status = field(default_factory=Status)
+    connection: Connection | None = None
+    takes: Takes = field(init=False)
+
+    def __str__(self) -> str:
+        return f"{self.name} ({self.address})" if self.name else str(self.address)
+
+
+class Recorder:
+    """Carries out a plan, once.
+
+    Args:
+        plan: what to record.
+        folder: where to.
+        warn: is told of each receiver that fails or is doubtful.
+        written: is given the files of each round.
+    """
+
+    def __init__(
+        self, plan: Plan, folder: Folder, warn: Callable[[str], None], written: Callable[[list[Path]], None]
+    ) -> None:
+        self._plan, self._folder, self._warn, self._written = plan, folder, warn, written
+        self._kiwis = [_Kiwi(address, address.name) for address in plan.addresses]
+
+    async def run(self) -> None:
+        """Record. If that ends early, what three receivers have recorded is still written.
+
+        Raises:
+            TooFewReceivers: it has ended for that reason.
+            CaptureError: a file cannot be written.
+        """
+        plan, everyone = self._plan, list(self._kiwis)
+        try:
+            await self._each(self._ask)
+            self._name()
+            await self._each(self._connect, _STEPS_OF_START * plan.patience_s)
+            start_ns, began_s = await self._common_start_ns(), time.time()
+            self._list()
+            for done in range(plan.rounds):
+                await self._round(
+                    start_ns + round(done * plan.duration_s * NANOSECONDS), began_s + done * plan.duration_s
+                )
+        finally:
+            await asyncio.gather(*(one.connection.close() for one in everyone if one.connection))
+
+    async def _each(self, step: Callable[[_Kiwi], Awaitable[None]], within_s: float | None = None) -> None:
+        """Take a step with all receivers at once, and stop as soon as too few are left."""
+
+        async def attempt(kiwi: _Kiwi) -> None:
+            try:
+                await asyncio.wait_for(step(kiwi), within_s)
+            except TimeoutError:
+                await self._leave_out(kiwi, "its samples come too slowly")
+            except ReceiverLost as error:
+                await self._leave_out(kiwi, str(error))
+
+        tasks = [asyncio.create_task(attempt(kiwi)) for kiwi in self._kiwis]
+        try:
+            await asyncio.gather(*tasks)
+        finally:
+            for task in tasks:
+                task.cancel()
+
+    async def _leave_out(self, kiwi: _Kiwi, reason: str) -> None:
+        self._warn(f"{kiwi} is left out: {reason}")
+        if len(self._kiwis) <= FEWEST_RECEIVERS:  # It stays listed, so that what it has recorded is kept.
+            raise TooFewReceivers("fewer than three receivers are left")
+        self._kiwis.remove(kiwi)
+        if kiwi.connection:
+            await kiwi.connection.close()
+
+    async def _ask(self, kiwi: _Kiwi) -> None:
+        kiwi.status = await read_status(kiwi.address, self._plan.patience_s)
+
+    def _name(self) -> None:
+        """The user's names go first, so that no receiver can claim one of them."""
+        taken: list[str] = []
+        for kiwi in sorted(self._kiwis, key=lambda one: not one.name):
+            address = kiwi.address
+            kiwi.name = self._folder.name([address.name, kiwi.status.name, str(address)], taken)
+            taken.append(kiwi.name)
+
+    async def _connect(self, kiwi: _Kiwi) -> None:
+        dialogue = Dialogue(kiwi.status, self._plan.frequency_hz, self._plan.ident, kiwi.address.password)
+        kiwi.connection = Connection(kiwi.address, dialogue, self._plan.patience_s)
+        first = await kiwi.connection.block()
+        kiwi.takes = Takes(dialogue.rate_hz)
+        kiwi.takes.add(first)
+        while kiwi.takes.end_ns is None:
+            kiwi.takes.add(await kiwi.connection.block())
+        if dialogue.position is None and kiwi.name not in self._folder.listed:
+            raise ReceiverLost(f"it states no position: add a row for {kiwi.name} to {self._folder.table}")
+
+    async def _common_start_ns(self) -> int:
+        """The time of the GPS week from which all have samples. One whose time is far from most others' is left out."""
+        times_ns = {kiwi: kiwi.takes.end_ns or 0 for kiwi in self._kiwis}
+        middle_ns = min(times_ns.values(), key=lambda one: sum(abs(after_s(one, other)) for other in times_ns.values()))
+        for kiwi, time_ns in times_ns.items():
+            if abs(apart_s := after_s(time_ns, middle_ns)) > MOST_APART_S:
+                await self._leave_out(kiwi, f"its GNSS time is {apart_s:+,.0f} s from that of the others")
+        return max((times_ns[kiwi] for kiwi in self._kiwis), key=lambda one: after_s(one, middle_ns))
+
+    def _list(self) -> None:
+        stated = {kiwi: kiwi.connection.dialogue.position for kiwi in self._kiwis if kiwi.connection}
+        placed = {kiwi: position for kiwi, position in stated.items() if position}
+        self._folder.add([receiver(one.name, latitude=north, longitude=east) for one, (north, east) in placed.items()])
+        for kiwi, position in placed.items():
+            listed = self._folder.listed[kiwi.name].geolocation
+            apart_m = float(path_length_m((*position, 0), (listed.latitude, listed.longitude, 0)))
+            if apart_m > _SAME_PLACE_M:
+                self._warn(f"{kiwi} states a position {apart_m / 1000:,.1f} km from that in {self._folder.table}")
+
+    async def _round(self, start_ns: int, began_s: float) -> None:
+        duration_s = self._plan.duration_s
+        try:
+            within_s = duration_s + _STEPS_OF_START * self._plan.patience_s
+            await self._each(partial(self._receive, start_ns=start_ns), within_s)
+        finally:
+            taken = {kiwi: kiwi.takes.take(start_ns, duration_s) for kiwi in self._kiwis}
+            useful = {kiwi: blocks for kiwi, blocks in taken.items() if len(blocks) > 1}
+            if len(useful) >= FEWEST_RECEIVERS:
+                self._written([self._store(kiwi, blocks, began_s) for kiwi, blocks in useful.items()])
+
+    async def _receive(self, kiwi: _Kiwi, start_ns: int) -> None:
+        assert kiwi.connection is not None
+        while after_s(kiwi.takes.end_ns or 0, start_ns) < self._plan.duration_s:
+            kiwi.takes.add(await kiwi.connection.block())
+        if all(one.constant for one in kiwi.takes.blocks):
+            raise ReceiverLost("it sends silence: its owner may have masked this frequency")
+
+    def _store(self, kiwi: _Kiwi, blocks: list[Block], began_s: float) -> Path:
+        if gaps := kiwi.takes.gaps(blocks):
+            self._warn(f"{kiwi} has lost samples at {gaps} place(s)")
+        if sum(one.overloaded for one in blocks) > _OVERLOADED_SHARE * len(blocks):
+            self._warn(f"{kiwi} is overloaded")
+        return self._folder.store(kiwi.name, began_s, kiwi.takes.rate_hz, blocks)

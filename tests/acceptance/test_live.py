@@ -1,0 +1,42 @@
+"""From running receivers to a follower."""
+
+import json
+
+import pytest
+from geographiclib.geodesic import Geodesic
+from typer.testing import CliRunner
+
+from heimdall.cli import app
+from heimdall.solver.export import write_solver
+from tests.acceptance.test_publish_follow import heimdall
+from tests.support import kiwis
+from tests.support.real_data import real_data
+from tests.support.station import PATIENCE_S
+
+ROUNDS = 2
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("signal", ["generated", "real"])
+def test_recorded_rounds_become_fixes_at_a_follower(own_station, tmp_path, signal):
+    """Simulated KiwiSDRs, `record --repeat`, `publish --watch --together` and a worker: each round is near DCF77."""
+    network = kiwis.network(29) if signal == "generated" else kiwis.replaying(real_data("iq/kiwi-dcf77-2020-wav"))
+    own_station.registry.register(write_solver(tmp_path / "solver.onnx"))
+    own_station.worker()
+    url, folder = own_station.amqp_url, tmp_path / "dcf77"
+    folder.mkdir()
+    following = ("follow", "--session", "dcf77", "--json", "--count", ROUNDS, "--timeout", 2 * PATIENCE_S)
+    with (
+        kiwis.serving(network) as named,
+        heimdall(tmp_path, url, *following) as follow,
+        heimdall(tmp_path, url, "publish", "--watch", "--together", "--session", "dcf77", folder) as publish,
+    ):
+        follow.wait_ready(lambda: "Ctrl-C ends" in follow.log.read_text(), PATIENCE_S, "following")
+        options = ["--freq", "77.5k", "--duration", "14", "--repeat", str(ROUNDS), "--out", str(folder)]
+        recorded = CliRunner().invoke(app, ["record", *named, *options])
+        assert recorded.exit_code == 0, recorded.output
+        assert follow.wait(2 * PATIENCE_S) == 0, follow.log_tail() + publish.log_tail()
+    fixes = [json.loads(line)["data"] for line in follow.log.read_text().splitlines() if line.startswith("{")]
+    assert len({one["capture_time"] for one in fixes}) == ROUNDS
+    for fix in fixes:
+        assert Geodesic.WGS84.Inverse(*fix["position"].values(), *kiwis.DCF77)["s12"] < 4000

@@ -1,0 +1,184 @@
+"""Simulated KiwiSDRs on loopback. They replay WAV files, or a generated transmitter at DCF77's place.
+
+As the real server does, one sends no samples until it has a login, a rate, a gain and a frequency.
+"""
+
+import asyncio
+import json
+import struct
+import threading
+from collections.abc import Iterator, Sequence
+from contextlib import AsyncExitStack, contextmanager, suppress
+from dataclasses import dataclass, field
+from http import HTTPStatus
+from pathlib import Path
+from urllib.parse import quote
+
+import numpy as np
+from scipy import fft
+from websockets.asyncio.server import ServerConnection, serve
+from websockets.exceptions import ConnectionClosed
+
+from heimdall.geo.paths import travel_time_s
+
+DCF77 = (50.0152, 9.0112)
+PLACES = {
+    "HB9ODP": (46.499351, 8.798828),
+    "JO51xl": (51.466044, 11.977189),
+    "pa0rdt": (51.5005, 3.60069),
+    "Metz": (49.12, 6.18),
+}
+RATE = 12_000
+BLOCK = 512
+WEEK_S = 604_800
+
+Blocks = list[tuple[bytes, bytes]]
+"""Stamps and little-endian samples."""
+
+
+def stamp(week_s: float, age_s: int = 1) -> bytes:
+    """The ten bytes of a block's time."""
+    return struct.pack("<BxII", age_s, *divmod(round(week_s % WEEK_S * 1e9), 10**9))
+
+
+def generated(place: tuple[float, float], seconds: float, start_s: float = 370_000.0, late_blocks: int = 0) -> Blocks:
+    """What a receiver hears of noise from DCF77's place. Its first two stamps are stale, as real ones are."""
+    count = round(seconds * RATE / BLOCK) * BLOCK
+    frequency_hz = fft.fftfreq(count, 1 / RATE)
+    sent = np.random.default_rng(0).normal(size=(count, 2)) @ [1, 1j] * (np.abs(frequency_hz) < 2000)
+    heard = fft.ifft(sent * np.exp(-2j * np.pi * frequency_hz * travel_time_s((*DCF77, 0), (*place, 0))))
+    noise = np.random.default_rng(round(abs(place[0]) * 1e6)).normal(0, 100, (count, 2))
+    samples = (3000 * (heard / heard.std()).view(float).reshape(-1, 2) + noise).astype("<i2").reshape(-1, 2 * BLOCK)
+    blocks = [(stamp(start_s + index * BLOCK / RATE), one.tobytes()) for index, one in enumerate(samples)][late_blocks:]
+    return [(bytes(10), blocks[0][1]), (stamp(start_s - 900), blocks[1][1]), *blocks[2:]]
+
+
+def recorded(path: Path) -> Blocks:
+    """The blocks of a KiwiSDR's WAV file."""
+    content, at, chunks = path.read_bytes(), 12, {b"fmt ": [], b"kiwi": [], b"data": []}
+    while at < len(content):
+        name, size = struct.unpack_from("<4sI", content, at)
+        chunks[name].append(content[at + 8 : at + 8 + size])
+        at += 8 + size
+    return list(zip(chunks[b"kiwi"], chunks[b"data"], strict=True))
+
+
+def sound(sequence: int, block: tuple[bytes, bytes], flags: int = 8) -> bytes:
+    """The frame of a block."""
+    samples = np.frombuffer(block[1], "<i2").astype(">i2").tobytes()
+    return b"SND" + struct.pack("<BI", flags, sequence) + struct.pack(">H", 600) + block[0] + samples
+
+
+@dataclass
+class Kiwi:
+    """How a simulated receiver behaves, and what it was asked.
+
+    Attributes:
+        status: lines of its status page beyond the usual ones; None = it has no such page.
+        greeting: messages after the login, instead of `badp=0`.
+        then: after its blocks it is "silent", or it does "close"; bytes are a last frame.
+        moved_to: the address to which it redirects the WebSocket.
+        pause_s: between blocks.
+    """
+
+    name: str
+    place: tuple[float, float]
+    blocks: Blocks
+    rate_hz: float = RATE
+    status: dict[str, object] | None = field(default_factory=dict)
+    greeting: Sequence[str] = ("badp=0",)
+    then: str | bytes = "silent"
+    moved_to: str = ""
+    pause_s: float = 0.0
+    address: str = ""
+    paths: list[str] = field(default_factory=list)
+    commands: list[str] = field(default_factory=list)
+    listeners: int = 0
+
+    def page(self) -> str:
+        """Its status page."""
+        usual = {"status": "active", "offline": "no", "users": 1, "users_max": 4, "fixes_min": 29, "tdoa_ch": 4}
+        lines = usual | {"gps": self.place, "tdoa_id": self.name} | (self.status or {})
+        return "".join(f"{name}={value}\n" for name, value in lines.items())
+
+    def messages(self) -> list[bytes]:
+        """What it sends after the login."""
+        settings = quote(json.dumps({"rx_gps": quote(str(self.place)), "rx_name": self.name}))
+        texts = [
+            "center_freq=15000000 bandwidth=30000000 adc_clk_nom=66666600",
+            f"audio_init=0 audio_rate={RATE}",
+            *self.greeting,
+            f"load_cfg={settings}",
+            f"sample_rate={self.rate_hz:.6f}",
+        ]
+        return [f"MSG {text}".encode() for text in texts]
+
+    def _request(self, connection, request):
+        self.paths.append(request.path)
+        if request.path == "/status":
+            return connection.respond(HTTPStatus.NOT_FOUND if self.status is None else HTTPStatus.OK, self.page())
+        if self.moved_to:
+            response = connection.respond(HTTPStatus.TEMPORARY_REDIRECT, "")
+            response.headers["Location"] = f"ws://{self.moved_to}{request.path}"
+            return response
+        return None
+
+    async def _serve(self, websocket: ServerConnection) -> None:
+        self.listeners += 1
+        sending, needed = None, {"auth", "AR", "agc", "mod"}
+        with suppress(ConnectionClosed):
+            async for command in websocket:
+                self.commands.append(command)
+                needed.discard(command.split()[1].partition("=")[0])
+                if command.startswith("SET auth"):
+                    for message in self.messages():
+                        await websocket.send(message)
+                if not needed and sending is None:
+                    sending = asyncio.create_task(self._send(websocket))
+        if sending:
+            sending.cancel()
+        self.listeners -= 1
+
+    async def _send(self, websocket: ServerConnection) -> None:
+        with suppress(ConnectionClosed):
+            for sequence, block in enumerate(self.blocks, 1):
+                await websocket.send(sound(sequence, block))
+                await asyncio.sleep(self.pause_s)
+            if self.then == "close":
+                await websocket.close()
+            elif isinstance(self.then, bytes):
+                await websocket.send(self.then)
+
+
+def network(seconds: float, count: int = 3, start_s: float = 370_000.0) -> list[Kiwi]:
+    """Receivers that hear the generated transmitter, and begin at different times."""
+    places = list(PLACES.items())[:count]
+    return [Kiwi(name, at, generated(at, seconds, start_s, 3 * index)) for index, (name, at) in enumerate(places)]
+
+
+def replaying(folder: Path) -> list[Kiwi]:
+    """The three receivers of the real recording of DCF77."""
+    files = {path.name.split("_")[2]: path for path in sorted(folder.glob("*.wav"))}
+    return [Kiwi(name, PLACES[name], recorded(path), rate_hz=12_001.1) for name, path in files.items()]
+
+
+@contextmanager
+def serving(kiwis: Sequence[Kiwi]) -> Iterator[list[str]]:
+    """Run the receivers on free ports, and give the options that name them."""
+    loop, servers = asyncio.new_event_loop(), AsyncExitStack()
+    thread = threading.Thread(target=loop.run_forever)
+
+    async def start() -> None:
+        for kiwi in kiwis:
+            server = serve(kiwi._serve, "127.0.0.1", 0, process_request=kiwi._request, close_timeout=1)
+            kiwi.address = f"127.0.0.1:{(await servers.enter_async_context(server)).sockets[0].getsockname()[1]}"
+
+    thread.start()
+    try:
+        asyncio.run_coroutine_threadsafe(start(), loop).result()
+        yield [word for kiwi in kiwis for word in ("--kiwi", kiwi.address)]
+    finally:
+        asyncio.run_coroutine_threadsafe(servers.aclose(), loop).result()
+        loop.call_soon_threadsafe(loop.stop)
+        thread.join()
+        loop.close()

@@ -1,0 +1,277 @@
+"""`heimdall record` against simulated KiwiSDRs."""
+
+import asyncio
+import json
+import re
+import shlex
+import signal
+import socket
+import subprocess
+import sys
+import threading
+from contextlib import suppress
+from functools import partial
+
+import pytest
+from geographiclib.geodesic import Geodesic
+from typer.testing import CliRunner
+
+from heimdall import read_receivers
+from heimdall.cli import app
+from heimdall.commands import record as command
+from heimdall.recorder.connection import Address, read_status
+from heimdall.recorder.protocol import Dialogue, ReceiverLost, Status
+from tests.support import kiwis
+from tests.support.real_data import real_data
+from tests.support.waiting import wait_until
+
+
+def heimdall(*words):
+    """Run a command."""
+    return CliRunner().invoke(app, list(map(str, words)), env={"COLUMNS": "300"})
+
+
+@pytest.fixture
+def out(tmp_path):
+    """The folder to record into."""
+    return tmp_path / "my out"
+
+
+@pytest.fixture
+def record(out):
+    """Record these receivers; afterwards none is still connected, and none was connected to twice."""
+
+    def run(network, *options):
+        with kiwis.serving(network) as named:
+            ran = heimdall("record", *named, "--freq", "77.5k", "--duration", 1, "--out", out, *options)
+            wait_until(lambda: not any(one.listeners for one in network), "the channels are given back")
+        assert all(len(one.paths) <= 2 for one in network)
+        return ran
+
+    return run
+
+
+def errors_m(ran):
+    """Run the commands that `record` has printed; the distances of their fixes from DCF77."""
+    located = [heimdall(*shlex.split(line)[1:], "--json") for line in ran.stdout.splitlines()]
+    assert all(one.exit_code == 0 for one in located), located[0].output
+    positions = [json.loads(one.stdout)["position"] for one in located]
+    return [Geodesic.WGS84.Inverse(one["latitude"], one["longitude"], *kiwis.DCF77)["s12"] for one in positions]
+
+
+def recorded_names(out):
+    """Of the receivers that have a file."""
+    return sorted(path.name.split("_")[2] for path in out.glob("*.wav"))
+
+
+def test_the_printed_command_locates_each_round(record, out):
+    """Also across the end of the GPS week, in which the stamps count."""
+    network = kiwis.network(6, start_s=kiwis.WEEK_S - 3.5)
+    ran = record(network, "--duration", 2, "--repeat", 2, "--ident", "DL0 ABC")
+    assert (ran.exit_code, "!" in ran.stderr) == (0, False), ran.output
+    assert errors_m(ran) == pytest.approx([0, 0], abs=500)
+    listed = {one.id: one.geolocation.coordinates[::-1] for one in read_receivers(out / "receivers.csv")}
+    assert listed == {one.name: one.place for one in network}
+    assert len(list(out.iterdir())) == 7
+    assert re.fullmatch(r"/status /\d+/SND", " ".join(network[0].paths))
+    said = {"SET ident_user=DL0%20ABC", "SET mod=iq low_cut=-5000 high_cut=5000 freq=77.500"}
+    assert said <= set(network[0].commands)
+
+
+def test_real_recordings_come_through_unchanged(record, out):
+    """Block for block, and they give DCF77."""
+    network = kiwis.replaying(real_data("iq/kiwi-dcf77-2020-wav"))
+    ran = record(network, "--duration", 28)
+    assert (ran.exit_code, "!" in ran.stderr) == (0, False), ran.output
+    blocks = kiwis.recorded(next(out.glob("*HB9ODP*")))
+    assert blocks == network[0].blocks[network[0].blocks.index(blocks[0]) :][: len(blocks)]
+    assert errors_m(ran)[0] < 4000
+
+
+def restamped(stamp):
+    """Blocks whose stamps are a function of their number."""
+    return [(stamp(index), samples) for index, (_, samples) in enumerate(SPARE)]
+
+
+SPARE = kiwis.generated(kiwis.PLACES["Metz"], 4)
+STEP_S = kiwis.BLOCK / kiwis.RATE
+
+
+@pytest.mark.parametrize(
+    ("fault", "cause"),
+    [
+        ({"status": {"users": 4}}, "channels are in use"),
+        ({"status": {"ext_api": 0}}, "does not allow programs"),
+        ({"status": {"tdoa_ch": -1}}, "does not allow TDOA"),
+        ({"status": {"fixes_min": 0}}, "no GNSS fix"),
+        ({"greeting": ["too_busy=4"]}, "channels are in use"),
+        ({"greeting": ["badp=1"]}, "another password"),
+        ({"greeting": ["ip_limit=60,x"]}, "used up its minutes"),
+        ({"greeting": ["badp=0", "freq_offset=116000"]}, "does not cover 77.5 kHz"),
+        ({"rate_hz": 1e9}, "sample rate of 1e+09"),
+        ({"place": (0, 0)}, "states no position"),
+        ({"blocks": SPARE[:20], "then": "close"}, "connection has ended"),
+        ({"blocks": SPARE[:20], "then": b"SND\x08" + bytes(100_000)}, "block of 100,004 bytes"),
+        ({"blocks": SPARE[:20], "then": b"MSG " + bytes(2 << 20)}, "connection has ended"),
+        ({"blocks": SPARE[:20] + SPARE[19:20] * 50}, "time has jumped"),
+        ({"blocks": restamped(lambda index: kiwis.stamp(370_000 + index * STEP_S, 255))}, "no valid GNSS time"),
+        ({"blocks": restamped(lambda index: kiwis.stamp(373_600 + index * STEP_S))}, "+3,600 s from"),
+        ({"blocks": [(stamp, b"\1\0" * 1024) for stamp, _ in SPARE]}, "sends silence"),
+    ],
+)
+def test_a_failing_receiver_is_named_and_the_others_go_on(record, out, fault, cause):
+    """One whose status page forbids it is not connected to."""
+    failing = kiwis.Kiwi(**{"name": "Metz", "place": kiwis.PLACES["Metz"], "blocks": SPARE} | fault)
+    ran = record([failing, *kiwis.network(2)])
+    assert ran.exit_code == 0, ran.output
+    assert re.search(rf"{failing.address}\)? is left out: .*{re.escape(cause)}", ran.stderr), ran.stderr
+    assert recorded_names(out) == ["HB9ODP", "JO51xl", "pa0rdt"]
+    assert "status" not in fault or failing.paths == ["/status"]
+
+
+@pytest.mark.slow
+def test_a_silent_receiver_is_not_waited_for(record, monkeypatch):
+    """Meanwhile, the others are kept alive."""
+    monkeypatch.setattr(command, "Plan", partial(command.Plan, patience_s=3))
+    network = kiwis.network(8, count=4)
+    network[0].pause_s, network[3].blocks = STEP_S, []
+    ran = record(network)
+    assert (ran.exit_code, "is left out: it is silent" in ran.stderr) == (0, True), ran.output
+    assert "SET keepalive" in network[0].commands
+
+
+def test_a_redirect_is_not_followed(record):
+    """Neither one of HTTP nor the protocol's own."""
+    network, (other,) = kiwis.network(2, count=4), kiwis.network(2, count=1)
+    with kiwis.serving([other]):
+        network[3].moved_to = other.address
+        network.append(kiwis.Kiwi("moved", (50, 8), SPARE, greeting=[f"redirect=http://{other.address}"]))
+        ran = record(network)
+    assert (ran.exit_code, ran.stderr.count("refers us to another receiver"), other.paths) == (0, 2, [])
+
+
+def test_no_channel_is_taken_if_too_few_are_free(record, out):
+    """The status pages show that."""
+    network = kiwis.network(2)
+    network[1].status = {"users": 4}
+    ran = record(network)
+    assert (ran.exit_code, "fewer than three" in ran.stderr) == (3, True)
+    assert not any(one.commands for one in network)
+    assert list(out.iterdir()) == []
+
+
+def test_what_three_have_recorded_is_kept_when_one_drops(record):
+    """The exit code still says that the plan was not carried out."""
+    network = kiwis.network(6)
+    network[1].blocks, network[1].then, network[1].pause_s = network[1].blocks[:60], "close", 0.005
+    ran = record(network, "--duration", 5, "--repeat", 3)
+    assert ran.exit_code == 3
+    assert errors_m(ran) == pytest.approx([0], abs=500)
+
+
+def test_lost_samples_are_named_and_the_files_can_be_located(record):
+    """A busy receiver drops blocks."""
+    network = kiwis.network(6)
+    del network[1].blocks[90:93]
+    ran = record(network, "--duration", 5)
+    assert (ran.exit_code, "has lost samples at 1 place" in ran.stderr) == (0, True)
+    assert errors_m(ran) == pytest.approx([0], abs=500)
+
+
+@pytest.mark.parametrize("names", [["../../x\x1b[2J", "=cmd|a", "A" * 999], ["same", "SAME", "iq"], ["", "77500", "-"]])
+def test_any_names_give_safe_files_that_are_told_apart(record, out, names):
+    """The receivers choose them."""
+    network = kiwis.network(2)
+    for kiwi, name in zip(network, names, strict=True):
+        kiwi.name = name
+    ran = record(network)
+    assert list(out.parent.iterdir()) == [out]
+    assert all(re.fullmatch(r"[A-Za-z0-9][\w.-]{,80}", path.name) for path in out.iterdir())
+    assert errors_m(ran) == pytest.approx([0], abs=500)
+
+
+def test_positions_in_the_table_overrule_stated_ones(record, out):
+    """So a user can correct one, or supply one. A receiver without a status page is added by its address."""
+    network = kiwis.network(2)
+    out.mkdir()
+    (out / "receivers.csv").write_text("name,lat,lon\nHB9ODP,46.499351,8.798828\nJO51xl,51.466044,11.977189\n")
+    network[0].place, network[1].place, network[2].status = (46.6, 8.798828), (0, 0), None
+    ran = record(network)
+    assert "states a position 11.2 km from" in ran.stderr
+    assert errors_m(ran) == pytest.approx([0], abs=500)
+
+
+def test_a_converter_s_offset_is_subtracted_and_a_password_cannot_add_commands():
+    """Also if the offset is stated after the rate."""
+    dialogue = Dialogue(Status(), 144.3e6, "Heimdall", "a b")
+    for frame in (b"MSG sample_rate=12001.1", b"MSG freq_offset=116000.000"):
+        dialogue.receive(frame)
+    assert (dialogue.commands[0], dialogue.commands[-1][-14:]) == ("SET auth t=kiwi p=a%20b", "freq=28300.000")
+
+
+def test_a_status_page_that_drips_is_given_up():
+    """Although a byte always comes in time."""
+
+    def drip():
+        with suppress(OSError), server.accept()[0] as client:
+            client.sendall(b"HTTP/1.0 200 OK\r\n\r\n")
+            while not done.wait(0.05):
+                client.sendall(b"x")
+
+    done = threading.Event()
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        threading.Thread(target=drip).start()
+        try:
+            with pytest.raises(ReceiverLost, match="silent"):
+                asyncio.run(read_status(Address.parse(f"127.0.0.1:{server.getsockname()[1]}"), 0.5))
+        finally:
+            done.set()
+
+
+@pytest.mark.slow
+def test_ctrl_c_keeps_the_files_and_gives_the_channels_back(out):
+    """Here during the second round."""
+    network = kiwis.network(4)
+    with kiwis.serving(network) as named:
+        line = [sys.executable, "-m", "heimdall.cli", "record", *named, "--freq", "77.5k", "--out", out]
+        with subprocess.Popen([*line, "--duration", "2", "--repeat", "9"], stdout=subprocess.PIPE) as process:
+            process.stdout.readline()
+            process.send_signal(signal.SIGINT)
+            assert process.wait() == 130
+        wait_until(lambda: not any(one.listeners for one in network), "the channels are given back")
+    assert len(recorded_names(out)) in {3, 6}
+
+
+@pytest.mark.parametrize(
+    ("text", "parts"),
+    [
+        ("kiwi.example", ("kiwi.example:8073", "", "")),
+        ("home=:p%40ss@[::1]:8074", ("[::1]:8074", "home", "p@ss")),
+        ("http://Kiwi.example:8075/?f=77.5iq", ("kiwi.example:8075", "", "")),
+        ("http://kiwi.example/", ("kiwi.example:80", "", "")),
+    ],
+)
+def test_addresses_as_people_write_them(text, parts):
+    """Without a scheme, the port is the KiwiSDR's usual one."""
+    address = Address.parse(text)
+    assert (str(address), address.name, address.password) == parts
+
+
+@pytest.mark.parametrize(
+    ("options", "cause"),
+    [
+        ("--freq 77.5", "write it as 77.5k"),
+        ("--kiwi :secret@127.0.0.1:port", "--kiwi 127.0.0.1:port: it must be HOST:PORT"),
+        ("--kiwi again={first}", "given twice"),
+        ("--out {file}", "File exists"),
+    ],
+)
+def test_wrong_input_is_refused_before_any_receiver_is_asked(out, options, cause):
+    """With its cause."""
+    network = kiwis.network(1)
+    with kiwis.serving(network) as named:
+        wrong = options.format(first=network[0].address, file=__file__).split()
+        ran = heimdall("record", *named, "--freq", "77.5k", "--out", out, *wrong)
+        assert "give --kiwi for each" in heimdall("record", *named[:4], "--freq", "77.5k", "--out", out).stderr
+    assert (ran.exit_code, cause in ran.stderr) == (2, True), ran.output
+    assert not any(one.paths for one in network)

@@ -60,6 +60,8 @@ nav:
       - Time stamps instead of IQ: docs/arrivals.md
       - Receivers without GPS: docs/clocks.md
       - Tracks: docs/tracks.md
+      - Every transmitter in a band: docs/band.md
+      - Receivers that are running: docs/live.md
       - Deploy: docs/deployment.md
       - Operate: docs/operations.md
       - Roll out a model: docs/rollout.md
@@ -87,6 +89,7 @@ nav:
       - Compatibility: docs/compatibility.md
       - Changes: CHANGELOG.md
   - Explanation:
+      - Methods: docs/methods.md
       - Architecture: docs/architecture.md
       - Reliability: docs/reliability.md
       - Security: docs/security.md

@@ -32,6 +32,7 @@ _OWN: Final = (
     "locate",
     "map",
     "publish",
+    "record",
     "result",
 )
 PLUGINS: Final = "heimdall.commands"
@@ -110,7 +111,8 @@ def _lean_process() -> Iterator[None]:
 
 def _sources() -> Iterator[tuple[str, EntryPoint]]:
     for name in _OWN:
-        yield name, EntryPoint(name, f"heimdall.commands.{name}:app", PLUGINS)
+        extra = " [record]" if name == "record" else ""  # The one that cannot be imported without its extra.
+        yield name, EntryPoint(name, f"heimdall.commands.{name}:app{extra}", PLUGINS)
     for point in sorted(entry_points(group=PLUGINS)):
         yield point.name, point
 

@@ -140,5 +140,6 @@ def test_altitude_source_and_a_row_of_units(read):
 @pytest.mark.parametrize(("column", "warned"), [("Altitude (ft)", True), ("height", True), ("rssi_dbm", False)])
 def test_an_ignored_column_that_may_matter_is_a_warning(read, caplog, column, warned):
     """Other notes need --verbose."""
+    caplog.set_level("WARNING")
     read(TABLE.replace(HEADER, f"{HEADER},{column}"))
     assert (f"columns ignored: {column}" in caplog.text) == warned

@@ -3,7 +3,7 @@
 from typing import Final
 
 from tests.fuzz.target import Target
-from tests.fuzz.targets import amqp, commands, contracts, files, iq, letters, recordings, stamps
+from tests.fuzz.targets import amqp, commands, contracts, files, iq, kiwi, letters, recordings, stamps
 
 TARGETS: Final[dict[str, Target]] = {
     target.name: target
@@ -17,5 +17,6 @@ TARGETS: Final[dict[str, Target]] = {
         contracts.TARGET,
         files.TARGET,
         stamps.TARGET,
+        kiwi.TARGET,
     )
 }

@@ -250,11 +250,7 @@ def with_time_sigma(capture: Capture, sigma_ns: float | None) -> Capture:
     """
     if sigma_ns is None:
         return capture
-    receivers = [
-        one.model_copy(update={"time_sigma_ns": sigma_ns}) if one.time_sigma_ns is None else one
-        for one in capture.receivers
-    ]
-    return replace(capture, receivers=receivers)
+    return replace(capture, receivers=[one.with_time_sigma(sigma_ns) for one in capture.receivers])
 
 
 def as_ci16(capture: Capture) -> Capture:

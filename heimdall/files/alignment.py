@@ -87,7 +87,7 @@ class Aligned:
     @property
     def receivers(self) -> tuple[Receiver, ...]:
         """One per stream, with the uncertainty of its clock."""
-        return tuple(_with_sigma(stream.receivers[0], stream) for stream in self.streams)
+        return tuple(stream.receivers[0].with_time_sigma(stream.time_sigma_ns) for stream in self.streams)
 
     @property
     def channels(self) -> int:
@@ -349,13 +349,6 @@ def _from_instant(
         late_ns.append(since_ns - first * NANOSECONDS / rate if whole else 0.0)
         rows.append(stream.streams(first, (centre_hz or 0.0) - (stream.center_frequency or 0.0))[0])
     return StreamedSamples(tuple(rows), rate, count), late_ns
-
-
-def _with_sigma(receiver: Receiver, stream: StoredCapture) -> Receiver:
-    """Copy the clock's uncertainty from the recording, unless the receiver already states one."""
-    if stream.time_sigma_ns is None or receiver.time_sigma_ns is not None:
-        return receiver
-    return receiver.model_copy(update={"time_sigma_ns": stream.time_sigma_ns})
 
 
 def _late_by(receiver: Receiver, late_ns: float) -> Receiver:

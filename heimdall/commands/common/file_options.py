@@ -102,14 +102,17 @@ class FileOptions:
         typer.Option(
             "--propagation",
             metavar="PATH",
-            help="ground, sky or line_of_sight; default: by frequency and distance.",
+            help="ground, sky or line_of_sight; default: by frequency, distances and heights.",
             rich_help_panel=_TRANSMITTER,
         ),
     ] = None
     height: Annotated[
         str | None,
         typer.Option(
-            "--height", metavar="LENGTH", help="Height above the ellipsoid: 10km, 300m.", rich_help_panel=_TRANSMITTER
+            "--height",
+            metavar="LENGTH",
+            help="Above the ellipsoid: 10km, 300m. With --propagation sky, of the reflection: 100km.",
+            rich_help_panel=_TRANSMITTER,
         ),
     ] = None
     height_sigma: Annotated[

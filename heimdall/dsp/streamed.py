@@ -87,6 +87,11 @@ class StreamedSamples:
         """Samples of all receivers."""
         return len(self.streams) * self.length
 
+    @property
+    def is_converted(self) -> bool:
+        """Whether reading resamples or retunes, which takes far longer than to decode."""
+        return any(one.rate_hz != self.rate_hz or one.shift_hz or one.first % 1 for one in self.streams)
+
     def __len__(self) -> int:
         """Number of receivers."""
         return len(self.streams)

@@ -26,7 +26,8 @@ from heimdall.wire.sigmf import Datatype
 _PACKED_BYTES: Final = 3
 """Size of a 24-bit component. SigMF has no datatype for it."""
 _READ_BYTES: Final = 1 << 22
-_HELD_BYTES: Final = 32 * 1024**2
+_HELD_BYTES: Final = 8 * 1024**2
+"""Of a spool in memory; chosen so that what fits a job never touches the disk."""
 _LOUD: Final = 10.0
 """20 dB above full scale."""
 _NO_CONVERTER: Final = 2.0**32

@@ -1,5 +1,6 @@
 """Read a capture as a worker reads the job that is made of it."""
 
+from dataclasses import replace
 from typing import Final
 
 import numpy as np
@@ -7,7 +8,8 @@ import orjson
 from blake3 import blake3
 
 from heimdall.capture import Capture
-from heimdall.dsp.streamed import HELD_SAMPLES, StreamedSamples
+from heimdall.dsp.streamed import HELD_SAMPLES, Stream, StreamedSamples
+from heimdall.files.samples import Interleaved, Spool
 from heimdall.iq import sample_bytes
 from heimdall.jobs.digests import input_digest
 from heimdall.jobs.reading import read_sigmf
@@ -16,6 +18,9 @@ from heimdall.wire.job import SIGMF_CONTENT_TYPE
 
 _DIGEST_PART: Final = 1 << 16
 """Samples per receiver that are interleaved at once for the digest."""
+_SPOOLED_SAMPLES: Final = 1 << 27
+"""1 GiB, chosen to fit any folder for temporary files. More are converted each time that they are read."""
+_SPOOLED_PART: Final = 1 << 18
 _REUSED_BYTES: Final = 31 * 1024 * 1024
 """Just below the largest block that glibc learns from (M_MMAP_THRESHOLD in mallopt(3))."""
 
@@ -28,6 +33,8 @@ def read_capture(capture: Capture) -> tuple[JobDataset, str]:
     digest, samples = blake3(), capture.samples
     if isinstance(samples, StreamedSamples):
         _keep_freed_memory()
+        if samples.is_converted and samples.size <= _SPOOLED_SAMPLES:
+            samples = _spooled(samples)
         # Decoding and interleaving only for the digest would cost as much as the first pass of the search.
         digest.update(repr([(one.rate_hz, one.first, one.shift_hz) for one in samples.streams]).encode())
         for piece in samples.pieces():
@@ -47,6 +54,20 @@ def read_capture(capture: Capture) -> tuple[JobDataset, str]:
         recording = _without_body(header, capture)
         recording = recording._replace(body=tuple(iq[:, at : at + count] for at, count in recording.ranges))
     return recording, input_digest(None, SIGMF_CONTENT_TYPE, header, digest.digest())
+
+
+def _spooled(samples: StreamedSamples) -> StreamedSamples:
+    """Convert the samples once, into a temporary file: the search reads them several times."""
+    spool, streams = Spool(), []
+    for row in range(len(samples)):
+        one = samples.rows([row])
+        pieces = (
+            one.read(at, at + _SPOOLED_PART).astype("<c8").tobytes() for at in range(0, one.length, _SPOOLED_PART)
+        )
+        streams.append(
+            Stream(Interleaved(spool.append(pieces, "the resampled recording"), "cf32_le", 1), 0, one.rate_hz)
+        )
+    return replace(samples, streams=tuple(streams))
 
 
 def _keep_freed_memory() -> None:

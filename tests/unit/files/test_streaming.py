@@ -19,6 +19,7 @@ from heimdall.dsp.datatypes import decode
 from heimdall.dsp.streamed import StreamedSamples
 from heimdall.files import samples
 from heimdall.files.load import load_scenes
+from heimdall.locating.captures import read_capture
 from heimdall.wire.sigmf import Datatype
 from tests.support.captures import simulated
 from tests.unit.files.test_formats import write_sigmf
@@ -140,6 +141,16 @@ def test_a_streamed_recording_gives_the_same_fix_and_is_never_read_whole(tmp_pat
     assert (found.position, found.covariance_m2) == (expected.position, expected.covariance_m2)
     (tmp_path / "iq.cs16").write_bytes(scene.body()[:-2] + b"\x55\x01")
     assert locate(long).input_digest != found.input_digest
+
+
+def test_a_resampled_recording_is_converted_once(tmp_path, both):
+    """What the search then reads needs neither the files nor a filter."""
+    _, long = both([kiwi(tmp_path, name, rate=12_001.1 + index / 9) for index, name in enumerate(NAMES)], LISTED)
+    expected, (part,) = long.array(), read_capture(long)[0].body
+    for file in tmp_path.iterdir():
+        file.unlink()
+    assert (long.samples.is_converted, part.is_converted) == (True, False)
+    assert np.array_equal(part.read(), expected)
 
 
 def test_a_sample_that_is_not_finite_is_named(tmp_path, both):

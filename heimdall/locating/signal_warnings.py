@@ -6,27 +6,83 @@ from typing import Final
 import numpy as np
 from numpy.typing import NDArray
 
-from heimdall.model.measures import SIGNAL
+from heimdall.dsp.arrival.searching.faults import Fault
+from heimdall.model.measures import FAULTS, HEARD, SIGNAL
+from heimdall.model.receiver_rows import UNAMBIGUOUS_RECEIVERS
 
-SIGNAL_WARNING_FLAGS: Final = {"two_transmitters": "inconsistent"}
+Row = Mapping[str, NDArray[np.generic]]
+
+SIGNAL_WARNING_FLAGS: Final = {
+    "identical_recordings": "inconsistent",
+    "clipped_recording": "clipped",
+    "iq_swapped": "inconsistent",
+    "lost_samples": "inconsistent",
+    "ambiguous_delay": "poor_geometry",
+    "two_transmitters": "inconsistent",
+}
 """The code of each warning, and the flag that is raised with it for clients that know no warnings."""
+_RECORDING_FAULTS: Final = {
+    Fault.IDENTICAL: (
+        "identical_recordings",
+        "the recordings of {} are identical, so their times of arrival say nothing: give each receiver its own",
+    ),
+    Fault.CLIPPED: ("clipped_recording", "the samples of {} are clipped, which distorts the signal: reduce the gain"),
+    Fault.MIRRORED: (
+        "iq_swapped",
+        "I and Q seem to be swapped at {}, where the spectrum is a mirror image of the others': swap them back",
+    ),
+}
+_AMBIGUOUS: Final = (
+    "the correlation has several peaks at {}, as when a signal repeats or sweeps, and the fix may be at the wrong one: "
+    "record a longer or less regular part of the signal"
+)
+_TWO_TRANSMITTERS: Final = (
+    "the receivers seem to hear more than one transmitter, and the fix may be neither: "
+    "state the band of one, choose another time, or try `heimdall locate --all`"
+)
 
 
-def signal_warnings(
-    row: Mapping[str, NDArray[np.generic]],
-    names: Mapping[int, str],  # noqa: ARG001
-) -> Iterator[tuple[str, str]]:
+def recording_faults(row: Row, names: Mapping[int, str]) -> Iterator[tuple[str, str]]:
+    """Code and text of each fault of the recordings themselves, which may also be why there is no fix."""
+    if FAULTS in row:
+        for fault, (code, text) in _RECORDING_FAULTS.items():
+            if faulty := _having(fault, row, names):
+                yield code, text.format(", ".join(faulty))
+
+
+def signal_warnings(row: Row, names: Mapping[int, str]) -> Iterator[tuple[str, str]]:
     """Code and text of each doubt about a sample of IQ.
 
     Args:
         row: the sample's measures. Rows that an earlier release has cached lack later ones.
         names: the id of the receiver in each occupied row of the tensors.
     """
-    if SIGNAL in row and row[SIGNAL][-1] == 1:
-        yield (
-            "two_transmitters",
-            (
-                "the receivers seem to hear more than one transmitter, and the fix may be neither: "
-                "state the band of one, or choose another time"
-            ),
-        )
+    faults: dict[str, str] = {}
+    if FAULTS in row and row[FAULTS].any():
+        faults = dict(recording_faults(row, names))
+        yield from faults.items()
+        yield from _lost_samples(row, names)
+        # The sigmas of ambiguous arrivals are wide, which is enough if the others can check the fix.
+        ambiguous = _having(Fault.AMBIGUOUS, row, names)
+        if ambiguous and np.count_nonzero(row[HEARD]) - len(ambiguous) <= UNAMBIGUOUS_RECEIVERS:
+            yield "ambiguous_delay", _AMBIGUOUS.format(", ".join(ambiguous))
+    # The distortion of clipped recordings is a second signal that they have in common.
+    if SIGNAL in row and row[SIGNAL][-1] == 1 and "clipped_recording" not in faults:
+        yield "two_transmitters", _TWO_TRANSMITTERS
+
+
+def _having(fault: Fault, row: Row, names: Mapping[int, str]) -> list[str]:
+    return [name for index, name in names.items() if int(row[FAULTS][0, index]) & fault]
+
+
+def _lost_samples(row: Row, names: Mapping[int, str]) -> Iterator[tuple[str, str]]:
+    for index, name in names.items():
+        _, samples, at_s = row[FAULTS][:, index].tolist()
+        if samples:
+            yield (
+                "lost_samples",
+                (
+                    f"{name} seems to have {'lost' if samples < 0 else 'gained'} {abs(samples):.1f} samples before "
+                    f"{at_s:.3g} s, so only the earlier signal was used: check its connection, load and clock"
+                ),
+            )

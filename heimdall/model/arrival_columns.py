@@ -2,8 +2,8 @@
 
 import math
 from collections import defaultdict
-from collections.abc import Sequence
-from dataclasses import dataclass
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
 from functools import lru_cache
 from typing import Final
 
@@ -12,9 +12,13 @@ from numpy.typing import NDArray
 
 from heimdall.dsp.arrival.fixed_band.correlator import arrivals_in_parts, arrivals_together
 from heimdall.dsp.arrival.recordings import AlignedRecordings
-from heimdall.dsp.arrival.searching.search import FoundSignal, SearchSpec, find_signal
+from heimdall.dsp.arrival.searching.comparison import SearchSpec
+from heimdall.dsp.arrival.searching.faults import Fault
+from heimdall.dsp.arrival.searching.search import FoundSignal, find_signal
+from heimdall.dsp.arrival.searching.segments import Jump
 from heimdall.dsp.arrival.spec import ArrivalSpec, Band
 from heimdall.dsp.progress import report_progress
+from heimdall.dsp.streamed import StreamedSamples
 from heimdall.geo.receiver_geometry import longest_baseline_m
 from heimdall.job_errors import NonFiniteIq
 from heimdall.model.contract.timing import Timing
@@ -51,11 +55,11 @@ class TimingJob:
     """Recordings of one transmission, and what is known about them.
 
     Attributes:
-        samples: complex64 (R, N), with equal time stamps of the first samples.
+        samples: (R, N), in memory or in files, with equal time stamps of the first samples.
         receivers: one for each row.
     """
 
-    samples: NDArray[np.complex64]
+    samples: NDArray[np.complex64] | StreamedSamples
     sample_rate_hz: float
     receivers: Sequence[Receiver]
     center_frequency_hz: float | None = None
@@ -71,12 +75,16 @@ class ArrivalMeasurement:
         signal: the band and the time span that were used.
         second_transmitter: whether the receivers seem to hear more than one transmitter there.
         echo_ns: typical error of an arrival due to echoes; `arrival_sigma_ns` includes it. 0 = none seen.
+        faults: what is wrong with recordings, by their rows.
+        jump: where a receiver has lost samples.
     """
 
     columns: Columns
     signal: Signal
     second_transmitter: bool = False
     echo_ns: float = 0.0
+    faults: Mapping[int, Fault] = field(default_factory=dict)
+    jump: Jump | None = None
 
 
 def measure_arrivals(jobs: Sequence[TimingJob], timing: Timing) -> list[ArrivalMeasurement]:
@@ -97,7 +105,7 @@ def measure_arrivals(jobs: Sequence[TimingJob], timing: Timing) -> list[ArrivalM
         step = _TOGETHER_SAMPLES // (count * length)
         for group in (indices[first : first + step] for first in range(0, len(indices), step)):
             errors_s = np.array([_time_errors_s(jobs[index].receivers) for index in group])
-            estimates = arrivals_together([jobs[index].samples for index in group], rate, spec, errors_s)
+            estimates = arrivals_together([np.asarray(jobs[index].samples) for index in group], rate, spec, errors_s)
             found |= {i: FoundSignal(one, spec.edges_hz, (0, length)) for i, one in zip(group, estimates, strict=True)}
     measured = [_measurement(job, timing, found[index], chosen[index][1]) for index, job in enumerate(jobs)]
     report_progress(1.0)
@@ -140,7 +148,7 @@ def _measurement(job: TimingJob, timing: Timing, found: FoundSignal, source: str
     }
     start, stop = found.span
     signal = Signal(band_hz=found.band, start_s=start / rate, duration_s=(stop - start) / rate, source=source)
-    return ArrivalMeasurement(columns, signal, found.second_transmitter, found.echo_s * _NS)
+    return ArrivalMeasurement(columns, signal, found.second_transmitter, found.echo_s * _NS, found.faults, found.jump)
 
 
 def _bands(job: TimingJob, timing: Timing) -> tuple[tuple[Band, ...] | None, str]:

@@ -28,6 +28,8 @@ SIGNAL: Final = "heimdall.signal"
 """(B, 6): edges of the band, start, duration, index into `SIGNAL_SOURCES`, and 1 if there seems to be a second
 transmitter; NaN for a job without IQ."""
 SIGNAL_SOURCES: Final = ("found", "stated", "contract")
+FAULTS: Final = "heimdall.faults"
+"""(B, 3, R): each receiver's `Fault`; and, if its lag jumps, by how many samples and after how many seconds, else 0."""
 SHRINKAGE: Final = 0.02
 """Shrinkage of correlations towards 0, because those estimated from few jobs are mostly chance."""
 _DIGITS: Final = 6
@@ -53,6 +55,7 @@ class Measures:
         if contract.needs_arrivals:
             self._layout[ARRIVALS] = (len(ARRIVAL_FIGURES), contract.capacity), np.nan, np.float64
             self._layout[SIGNAL] = (6,), np.nan, np.float64
+            self._layout[FAULTS] = (3, contract.capacity), 0.0, np.float32
         self.names = tuple(self._layout)
         """Names of the tensors."""
 
@@ -91,6 +94,10 @@ def _write_arrivals(row: Mapping[str, NDArray[np.generic]], rows: NDArray[np.int
         signal = found.signal
         where = (*signal.band_hz, signal.start_s, signal.duration_s, SIGNAL_SOURCES.index(signal.source))
         row[SIGNAL][:] = (*where, found.second_transmitter)
+        for index, fault in found.faults.items():
+            row[FAULTS][0, rows[index]] = fault
+        if found.jump:
+            row[FAULTS][1:, rows[found.jump.row]] = found.jump.samples, found.jump.at_s
 
 
 class Familiarity:

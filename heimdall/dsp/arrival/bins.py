@@ -100,10 +100,12 @@ def bins_within(
     return np.arange(low, low + count), inside
 
 
-def take_bins(spectra: npt.NDArray[np.complex64], numbers: npt.NDArray[np.intp]) -> npt.NDArray[np.complex64]:
+def take_bins(
+    spectra: npt.NDArray[np.complex64], numbers: npt.NDArray[np.intp], out: npt.NDArray[np.complex64] | None = None
+) -> npt.NDArray[np.complex64]:
     """Copy consecutive bins from DFTs along the last axis."""
     parts = bin_slices(int(numbers[0]), int(numbers[-1]) + 1, spectra.shape[-1])
-    return np.concatenate([spectra[..., part] for part in parts], axis=-1)
+    return np.concatenate([spectra[..., part] for part in parts], axis=-1, out=out)
 
 
 def bin_span(band: Band, n_fft: int, spacing_hz: float) -> tuple[int, int] | None:

@@ -37,7 +37,7 @@ from heimdall.dsp.arrival.fixed_band.frequency_offset import OffsetSearch, take_
 from heimdall.dsp.arrival.fixed_band.reference import REFERENCES, SignalToNoise, own_sigma
 from heimdall.dsp.arrival.recordings import PART_SAMPLES, AlignedRecordings
 from heimdall.dsp.arrival.spec import ArrivalSpec, ArrivalWindow
-from heimdall.dsp.progress import report_progress
+from heimdall.dsp.parallel import map_parts
 
 Spectra = npt.NDArray[np.complex64]
 Indices = npt.NDArray[np.intp]
@@ -102,10 +102,8 @@ def arrivals_in_parts(recordings: AlignedRecordings, spec: ArrivalSpec) -> Arriv
     spans = [(0, recordings.length)]
     if len(recordings) * recordings.length > 2 * PART_SAMPLES:
         spans = recordings.parts(spans[0], math.ceil(spec.required_s * recordings.rate_hz))
-    parts = []
-    for span in spans:
-        parts.append(arrivals(recordings.cut(*span), recordings.rate_hz, spec, recordings.time_error_s))
-        report_progress(len(parts) / len(spans))
+    rate_hz, errors_s = recordings.rate_hz, recordings.time_error_s
+    parts = map_parts(lambda span: arrivals(recordings.cut(*span), rate_hz, spec, errors_s), spans, (0.0, 1.0))
     if len(parts) == 1:
         return parts[0]
     heard = max((part.heard for part in parts), key=np.sum)

@@ -33,10 +33,14 @@ _MIN_SEGMENTS: Final = 4
 """With fewer, the DFT over the segments would be too coarse to interpolate an offset."""
 _MAX_CELLS: Final = 1 << 19
 """Bounds time and memory: the points of all segments' DFTs."""
-_MAIN_LOBE: Final = 3
-"""Lags, in steps of half the reciprocal bandwidth, that belong to a peak."""
+_MAIN_LOBE: Final = 0.5
+"""Height relative to a peak down to which the lags around it belong to it."""
 _RIVAL: Final = 0.8
 """Height relative to the peak from which another lag may be the right one. Chosen above any side lobe."""
+_RIVAL_SIGMAS: Final = 3
+"""A lower peak is a rival too if noise of this many sigmas would close the gap,"""
+_RIVAL_CHANCE: Final = 1e-3
+"""unless noise alone has more than this probability of making such a peak."""
 
 
 @dataclass(frozen=True, eq=False, slots=True)
@@ -64,6 +68,11 @@ class Detection:
         """Number of receivers that hear the signal."""
         return int(np.count_nonzero(self.heard))
 
+    @property
+    def clear(self) -> int:
+        """Number of receivers that hear the signal at only one lag."""
+        return int(np.count_nonzero(self.heard & (self.ambiguity_s2 == 0)))
+
     def with_rows(self, rows: list[int], other: "Detection") -> "Detection":
         """Replace some receivers' figures by those of another detection, which has the reference first, then these."""
         changed = {
@@ -72,6 +81,12 @@ class Detection:
         for name, values in changed.items():
             values[rows] = getattr(other, name)[1:]
         return replace(self, bins=other.bins, **changed)
+
+    def moved(self, rows: list[int], lag_s: Floats, offset_hz: Floats) -> "Detection":
+        """The same with better lags and offsets of some receivers."""
+        lags_s, offsets_hz = self.lag_s.copy(), self.offset_hz.copy()
+        lags_s[rows], offsets_hz[rows] = lag_s, offset_hz
+        return replace(self, lag_s=lags_s, offset_hz=offsets_hz)
 
 
 class Ambiguity:
@@ -136,10 +151,13 @@ class Ambiguity:
         heard[reference] = heard.any()
         lag[reference] = offset_hz[reference] = 0.0
 
-        distance = np.abs(np.arange(lags) - column[:, None])
-        rivals = (profile > _RIVAL * peak[:, None]) & (distance > _MAIN_LOBE)
-        mean_square_steps = (np.square(distance) * rivals).sum(axis=-1) / (rivals.sum(axis=-1) + 1)
-        ambiguity_s2 = mean_square_steps / (2 * self._rate_hz) ** 2
+        # The difference of two peaks has the sigma peak/√score.
+        within_noise = 1 - _RIVAL_SIGMAS / np.sqrt(score + TINY)
+        above_noise = np.sqrt(math.log(cells / _RIVAL_CHANCE) / (score + TINY))
+        rival = peak * np.minimum(np.maximum(within_noise, above_noise), _RIVAL)
+        lobe = surface[rows, turn] > np.minimum(_MAIN_LOBE * peak, rival)[:, None]
+        ambiguity_s2 = _rival_variance(profile > rival[:, None], lobe, column) * heard / (2 * self._rate_hz) ** 2
+        ambiguity_s2[reference] = 0.0
         bins = round(len(self._times) * self._filled[reference])
         return Detection(reference, lag / self._rate_hz, offset_hz, ambiguity_s2, coherence, heard, bins)
 
@@ -152,6 +170,23 @@ class Ambiguity:
             by_lag = scipy.fft.fft(by_lag, scipy.fft.next_fast_len(2 * len(times)), axis=1)
         magnitude: npt.NDArray[np.float32] = np.abs(by_lag)
         return magnitude
+
+
+def _rival_variance(high: npt.NDArray[np.bool_], lobe: npt.NDArray[np.bool_], column: npt.NDArray[np.intp]) -> Floats:
+    """Mean squared distance (R,) from each peak to the lags that may be right, in steps; 0 if it has no rival.
+
+    Args:
+        high: lags that are nearly as high as the peak, at any offset (R, L).
+        lobe: lags that are high enough for the peak's main lobe, at its own offset (R, L).
+        column: the lag of the peak (R,).
+    """
+    dips = (~lobe).cumsum(axis=-1)
+    rivals = high & ~(lobe & (dips == dips[np.arange(len(dips)), column, None]))
+    if not rivals.any():
+        return np.zeros(len(high))
+    squares = np.square(np.arange(high.shape[-1]) - column[:, None])
+    found: Floats = (squares * rivals).sum(axis=-1) / (rivals.sum(axis=-1) + 1)
+    return found
 
 
 def _vertex(peak: Floats, neighbours: npt.NDArray[np.float32]) -> Floats:

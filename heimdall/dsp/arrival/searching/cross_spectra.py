@@ -1,10 +1,11 @@
 """Cross-spectra of recordings whose rough lags and frequency offsets are known.
 
-The recordings are aligned and cut into blocks. Each block gets its own phase, so that oscillators may wander and
-signals may fade. The cross-spectra are summed over the blocks and over a few groups of neighbouring bins.
+The recordings are aligned and cut into blocks. `phase_track` follows their phases, so that oscillators may wander and
+signals may fade. The cross-spectra are then summed over the blocks and over a few groups of neighbouring bins.
 See "Delay and its sigma" in docs/methods.md.
 """
 
+import itertools
 import math
 from dataclasses import dataclass
 from typing import Final
@@ -16,9 +17,12 @@ import scipy.fft
 from heimdall.dsp.arrival.bins import TINY, Floats, bins_within, phasor, phasors, take_bins, tukey
 from heimdall.dsp.arrival.recordings import AlignedRecordings, Samples, Span
 from heimdall.dsp.arrival.searching.ambiguity import Detection
+from heimdall.dsp.arrival.searching.phase_track import Cells, PhaseTrack, track_phases
+from heimdall.dsp.arrival.searching.steadiness import Steadiness, steadiness
 from heimdall.dsp.arrival.spec import Band
 
 Reals = npt.NDArray[np.float32]
+Indices = npt.NDArray[np.intp]
 
 MAX_SNR: Final = 1e5
 """Of a group; single precision does not resolve more."""
@@ -42,12 +46,20 @@ _MIN_BINS: Final = 24
 """Least bandwidth times duration: eight values for each of three groups."""
 _LINE: Final = 12.0
 """A bin with this multiple of its group's median power is a line. Noise reaches it in 1 of 2¹² bins of one block."""
+_STEADY_LINE: Final = 0.4
+"""A line that is on for less than this share of the time is a hop. Chosen at half of what noise seems to be, π/4."""
 _EVEN: Final = 2.0
 """Mean square of the powers of an even spectrum's bins in a single block, over their squared mean."""
 _PRESENT: Final = 0.25
 """A block holds the signal if its squared coherence is at least this share of the best block's."""
 _CRASH: Final = 2
 """A block with more than this many times the usual incoherent power is weighted down in proportion."""
+_LOUD: Final = 0.5
+"""A block's coherence is watched for a change if it has this share of the signal's mean power; a pause has less."""
+_CACHED_SAMPLES: Final = 1 << 17
+"""Samples that are transformed at once: 1 MiB, which stays in the processor's cache."""
+_LANES: Final = 4
+"""DFTs that scipy computes together in one vector register."""
 
 
 @dataclass(frozen=True, eq=False, slots=True)
@@ -57,20 +69,30 @@ class CrossSpectra:
     Attributes:
         coherence: complex (J, H, H).
         log_amplitude: of each recording (J, H).
-        by_block: with the reference, complex (H, blocks, J).
         values: number of independent values in each group (J,).
         frequency_hz: centroid of each group (J,).
         edges_hz: of the groups (J + 1,).
-        offset_hz: what remained of the frequency offsets (H,).
+        lag_s: the lags by which the recordings were aligned in the end (H,).
+        offset_hz: likewise, their frequency offsets (H,).
+        coupling: factor on the variance of each lag, because phases and offsets had to be fitted too (H,).
+        scatter_s2: variance of each lag against the reference, by the scatter of its blocks (H,).
+        drift_s2: variance of each lag over time, beyond its noise (H,).
+        moved: greatest rotation across a cell that the rough lags and offsets had left, in cycles.
+        change: the samples within which a receiver's lag or coherence seems to change, if there are any.
     """
 
     coherence: npt.NDArray[np.complex128]
     log_amplitude: Floats
-    by_block: Samples
     values: Floats
     frequency_hz: Floats
     edges_hz: Floats
+    lag_s: Floats
     offset_hz: Floats
+    coupling: Floats
+    scatter_s2: Floats
+    drift_s2: Floats
+    moved: float
+    change: Span | None
 
 
 @dataclass(frozen=True, slots=True)
@@ -96,7 +118,9 @@ class _Blocks:
         size = scipy.fft.prev_fast_len(min(math.ceil(bins / bandwidth), length))
         count = 1 + math.ceil((length - size) / (_HOP * size) - _HOP_SLACK)
         groups = int(bandwidth * min(size / _GROUP_BINS, weakest * length / _GROUP_SCORE))
-        return cls(count, size, (length - size) // max(count - 1, 1), min(max(groups, _GROUPS[0]), _GROUPS[1]))
+        return cls(
+            count, size, (length - size) // (count - 1) if count > 1 else size, min(max(groups, _GROUPS[0]), _GROUPS[1])
+        )
 
     @property
     def independent(self) -> float:
@@ -104,14 +128,26 @@ class _Blocks:
         return self.hop * (self.count - 1) / self.size + _HOP
 
     def transform(
-        self, recordings: AlignedRecordings, rows: list[int], starts: npt.NDArray[np.intp], step: Floats
+        self, recordings: AlignedRecordings, rows: list[int], starts: list[int], step: Floats, numbers: Indices
     ) -> Samples:
-        """DFTs (H, count, size) of tapered blocks; each recording has its own start, and turns by its `step`."""
-        windows = phasors(np.zeros(len(rows)), step, self.size) * tukey(self.size, _TAPER)
-        found = np.empty((len(rows), self.count, self.size), np.complex64)
-        for target, row, start, window in zip(found, rows, starts.tolist(), windows, strict=True):
-            np.multiply(recordings.frames(row, start, (self.count, self.size), self.hop), window, out=target)
-        return np.asarray(scipy.fft.fft(found, overwrite_x=True))
+        """Some bins (H + 1, count, K) of the tapered blocks; each recording has its own start, and turns by its `step`.
+
+        The last row is the first once more, times the time from the middle of the block, in blocks.
+        """
+        rows, starts = [*rows, rows[0]], [*starts, starts[0]]
+        windows = phasors(np.zeros(len(rows)), np.append(step, step[0]), self.size) * tukey(self.size, _TAPER)
+        windows[-1] *= (np.arange(self.size, dtype=np.float32) - (self.size - 1) / 2) / self.size
+        found = np.empty((len(rows), self.count, len(numbers)), np.complex64)
+        row_step = max(1, _CACHED_SAMPLES // (self.count * self.size))
+        block_step = _LANES * max(1, _CACHED_SAMPLES // (_LANES * self.size)) if row_step == 1 else self.count
+        for top, first in itertools.product(range(0, len(rows), row_step), range(0, self.count, block_step)):
+            target = found[top : top + row_step, first : first + block_step]
+            blocks = np.empty((*target.shape[:2], self.size), np.complex64)
+            for index, out in enumerate(blocks, top):
+                frames = recordings.frames(rows[index], starts[index] + first * self.hop, out.shape, self.hop)
+                np.multiply(frames, windows[index], out=out)
+            take_bins(scipy.fft.fft(blocks, overwrite_x=True), numbers, out=target)
+        return found
 
 
 def cross_spectra(
@@ -119,59 +155,114 @@ def cross_spectra(
 ) -> CrossSpectra | None:
     """Cross-spectra of these rows, of which the first is the reference. None if they share too few samples."""
     rate_hz, width_hz = recordings.rate_hz, bands[-1][1] - bands[0][0]
-    shift = np.rint(found.lag_s[rows] * rate_hz).astype(np.intp)
+    lag_s, step = found.lag_s[rows], -found.offset_hz[rows] / rate_hz
+    shift = np.rint(lag_s * rate_hz).astype(np.intp)
     start = max(span[0], -int(shift.min()))
     length = min(span[1], recordings.length - int(shift.max())) - start
     if length * width_hz / rate_hz < _MIN_BINS:
         return None
     blocks = _Blocks.of(length, width_hz / rate_hz, float(found.coherence[rows].min()) ** 2, found.bins)
-    step = -found.offset_hz[rows] / rate_hz
     numbers, inside = bins_within(bands, blocks.size, rate_hz, multiple=blocks.groups)
-    spectra = take_bins(blocks.transform(recordings, rows, start + shift, step), numbers)
+    spectra = blocks.transform(recordings, rows, (start + shift).tolist(), step, numbers)
+    frequency_hz = numbers * (rate_hz / blocks.size)
 
-    spacing_hz = rate_hz / blocks.size
-    frequency_hz = numbers * spacing_hz
-    power, kept = _power_without_lines(spectra, inside, blocks.groups)
-    total = power.sum(axis=-1) + np.float32(TINY)
     # Take out the fraction of a sample that is left of each lag, and scale each group to the power 1.
-    turn = phasor((found.lag_s[rows] - shift / rate_hz)[:, None] * frequency_hz)
-    spectra *= (turn * (kept / np.sqrt(total)[:, :, None]).reshape(turn.shape))[:, None]
+    power, kept = _power_without_lines(spectra[:-1], inside, blocks.groups)
+    total = power.sum(axis=-1) + np.float32(TINY)
+    turn = phasor((lag_s - shift / rate_hz)[:, None] * frequency_hz)
+    turn *= (kept / np.sqrt(total)[:, :, None]).reshape(turn.shape)
+    spectra[:-1] *= turn[:, None]
+    spectra[-1] *= turn[0]
+    grouped = spectra.reshape(len(spectra), blocks.count, blocks.groups, -1)
+    values = _effective_bins(power, total, kept) * blocks.independent
+    rotation, track, steady, used = _align(grouped, values, step * blocks.hop, blocks.size / blocks.hop)
 
-    # Turn each block to the phase of the reference, then sum all pairs over the blocks.
-    grouped = spectra.reshape(len(rows), blocks.count, blocks.groups, -1)
-    by_block = np.vecdot(grouped[0], grouped)
-    sums = by_block.sum(axis=-1)
-    weight = _block_weights(np.abs(sums), np.vecdot(spectra.view(np.float32), spectra.view(np.float32)))
-    rotation = sums.conj() / (np.abs(sums) + np.float32(TINY))
-    spectra *= (rotation * np.sqrt(weight))[:, :, None]
-    by_group = grouped.transpose(2, 0, 1, 3).reshape(blocks.groups, len(rows), -1)
+    by_group = np.multiply(grouped[:-1].transpose(2, 0, 1, 3), rotation.transpose(2, 0, 1)[..., None], order="C")
+    by_group = by_group.reshape(blocks.groups, len(rows), -1)
     covariance = np.vecdot(by_group[:, None], by_group[:, :, None]).astype(np.complex128)
     amplitude = np.sqrt(covariance.diagonal(axis1=1, axis2=2).real + TINY)
-
     share = power[0] + np.float32(TINY)
-    # The mean rotation from one block to the next is what remains of the frequency offset.
-    turned = np.vecdot(sums[:, :-1], sums[:, 1:] * (weight[:-1] * weight[1:])) * phasor(step * blocks.hop)
+    lag_unit_s, offset_unit_hz = blocks.size / (2 * np.pi * len(numbers) * rate_hz), rate_hz / (2 * np.pi * blocks.hop)
+    changed = start + (steady.change or 0) * blocks.hop
     return CrossSpectra(
         coherence=covariance / (amplitude[:, :, None] * amplitude[:, None, :]),
         log_amplitude=np.log(amplitude) + 0.5 * np.log(total.T),
-        by_block=by_block * (rotation * weight)[:, :, None],
-        values=_effective_bins(power, total, kept) * (blocks.independent * float(weight.mean())),
+        values=values * used,
         frequency_hz=np.vecdot(share, frequency_hz.reshape(share.shape)) / share.sum(axis=-1),
-        edges_hz=(numbers[0] - 0.5 + np.arange(blocks.groups + 1) * kept.shape[-1]) * spacing_hz,
-        offset_hz=np.angle(turned) * (rate_hz / (2 * np.pi * blocks.hop) if blocks.count > 1 else 0.0),
+        edges_hz=(numbers[0] - 0.5 + np.arange(blocks.groups + 1) * kept.shape[-1]) * (rate_hz / blocks.size),
+        lag_s=lag_s + track.lag * lag_unit_s,
+        offset_hz=found.offset_hz[rows] + track.offset * offset_unit_hz,
+        coupling=track.coupling,
+        scatter_s2=track.variance * steady.scatter * lag_unit_s**2,
+        drift_s2=steady.drift * lag_unit_s**2,
+        moved=max(np.abs(track.lag).max() / blocks.groups, np.abs(track.offset).max()) / (2 * np.pi),
+        change=(changed - blocks.hop, changed + blocks.size) if steady.change else None,
     )
+
+
+def _align(
+    grouped: Samples, values: Floats, turns: Floats, block_hops: float
+) -> tuple[Samples, PhaseTrack, Steadiness, float]:
+    """Find the factors (H, B, J) that turn all cells to the phase of the reference, and weight their blocks.
+
+    Args:
+        grouped: spectra (H + 1, B, J, bins), as from `_Blocks.transform`.
+        values: number of independent values in each group (J,).
+        turns: rotation from block to block that takes out the rough frequency offsets (H,).
+        block_hops: length of a block in hops.
+
+    Returns:
+        These factors, the phases that they take out, how steady the blocks are, and their mean weight.
+    """
+    _, blocks, groups, bins = grouped.shape
+    reference, parts = grouped[0], grouped[:-1].view(np.float32)
+    products, power = np.vecdot(reference, grouped), np.vecdot(parts, parts) + np.float32(TINY)
+    cross, timed = products[:-1], products[-1].real
+    place = np.arange(groups * bins, dtype=np.float32).reshape(groups, bins) / (groups * bins) - 0.5
+    block_power = power.sum(axis=-1)
+    coherence = np.square(np.abs(cross.sum(axis=-1)) / np.sqrt(block_power[0])) / block_power
+    weight = _block_weights(coherence[1:], block_power[1:])
+    present, used = np.flatnonzero(weight), float(weight.sum()) / blocks
+
+    # Hannan and Thomson's weights, from the cells' magnitudes because their phases are not known yet.
+    group_amplitude = np.sqrt(weight @ power, dtype=np.float64)
+    norm = group_amplitude[0] * group_amplitude
+    magnitude = (weight @ np.abs(cross)) / norm
+    gain = 2 * used * values * magnitude / (np.maximum(1 - np.square(magnitude), 1 / MAX_SNR) * norm)
+    advance = phasor(turns[:, None] * present)[:, :, None]
+    track = track_phases(
+        Cells(
+            cross=cross[:, present] * (advance * weight[present, None]) * gain[:, None],
+            floor=np.square(magnitude) * (values / (2 * blocks)),
+            frequency=(np.vecdot(reference, reference * place).real / power[0])[present].astype(np.float64),
+            time=(timed / power[0])[present] * np.float64(block_hops),
+            number=present.astype(np.float64),
+        )
+    )
+    rotation = np.zeros(power.shape, np.complex64)
+    rotation[:, present] = track.rotation * (advance * np.sqrt(weight[present, None]))
+
+    score, information = np.zeros((2, *coherence.shape))
+    score[:, present], information[:, present] = track.score, track.information
+    loud = block_power > _LOUD * (block_power @ weight)[:, None] / (used * blocks)
+    return rotation, track, steadiness(score, information, coherence, 1.0 * (loud[0] & loud)), used
 
 
 def _power_without_lines(spectra: Samples, inside: Reals, groups: int) -> tuple[Reals, Reals]:
     """Power (H, J, size) of spectra (H, blocks, K) at the bins to keep; and 1 for these bins (J, size), else 0.
 
-    They are `inside` the bands (K,), and not at a line in any of the spectra.
+    They are `inside` the bands (K,), and not at a line in any of the spectra, unless it comes and goes in all.
     """
     parts = spectra.view(np.float32)
     squares = np.einsum("rbk,rbk->rk", parts, parts)
     power = (squares[:, ::2] + squares[:, 1::2]).reshape(len(spectra), groups, -1)
     median = np.sort(power, axis=-1)[:, :, power.shape[-1] // 2, None]
     lines = (power > _LINE * median).any(axis=0).ravel()
+    if lines.any():
+        blocks_on = np.square(np.abs(spectra[:, :, lines]).sum(axis=1)) / (
+            power.reshape(len(power), -1)[:, lines] + TINY
+        )
+        lines[lines] = blocks_on.max(axis=0) >= _STEADY_LINE * spectra.shape[1]
     near = lines.copy()
     near[1:] |= lines[:-1]
     near[:-1] |= lines[1:]
@@ -186,17 +277,16 @@ def _effective_bins(power: Reals, total: Reals, kept: Reals) -> Floats:
     return found
 
 
-def _block_weights(cross: Reals, power: Reals) -> Reals:
+def _block_weights(coherence: Reals, power: Reals) -> Reals:
     """Weight of each block: none without the signal, and little if a crash of noise or another signal is in it.
 
     Args:
-        cross: magnitude of the sum with the reference, which is the first (H, blocks).
-        power: of each recording (H, blocks).
+        coherence: squared coherence of the others with the reference (H - 1, blocks).
+        power: their power (H - 1, blocks).
     """
-    explained = np.square(cross[1:]) / (power[0] + np.float32(TINY))
-    coherence = (explained / (power[1:] + np.float32(TINY))).sum(axis=0)
-    present = coherence >= _PRESENT * coherence.max()
-    rest = np.maximum((power[1:] - explained).sum(axis=0), np.float32(TINY))
+    total = coherence.sum(axis=0)
+    present = total >= _PRESENT * total.max()
+    rest = np.maximum((power * (1 - coherence)).sum(axis=0), np.float32(TINY))
     usual = np.sort(rest[present])[np.count_nonzero(present) // 2]
     weight: Reals = np.minimum(_CRASH * usual / rest, 1) * present
     return weight

@@ -34,10 +34,10 @@ _MIN_OWN_SHARE: Final = 0.3
 """Least part of another receiver in its pair with the best. Chosen below 0.5, which holds without noise."""
 _RIDGE: Final = 1e-12
 """Keeps the normal equations solvable if a receiver has no weight."""
-_QUARTERS: Final = 4
-"""Parts of the span whose lags are compared."""
-_DRIFT_MARGIN: Final = 5
-"""Their χ² counts beyond five times its three degrees of freedom, which noise exceeds in 1 of 500."""
+_LINEAR_CYCLES: Final = 0.05
+"""If rough lags or offsets turn a cell by more, it loses 1 % of its squared coherence, and is computed again."""
+_PASSES: Final = 3
+"""Bounds that repetition, which does not end where lag and offset cannot be told apart."""
 _COHERENT: Final = 12.0
 """Weight of a group that chance does not explain: noise reaches it in about 1 of 5,000."""
 
@@ -49,22 +49,31 @@ class Delays:
     Attributes:
         rows: which receivers these are.
         noise_s2: variance of each lag that a longer recording would reduce.
-        bias_s2: variance that it would not: echoes, drift, and ambiguous peaks.
+        bias_s2: variance that it would not: echoes and drift.
+        ambiguity_s2: variance because another peak of the correlation may be the right one.
         coherence: with the receiver that hears best.
         echo_s: standard deviation of the lags due to echoes.
         band: where the receivers are coherent.
+        change: the samples within which a lag may have jumped, if there are any.
     """
 
     rows: list[int]
     lag_s: Floats
     noise_s2: Floats
     bias_s2: Floats
+    ambiguity_s2: Floats
     tilt_s: Floats
     offset_hz: Floats
     coherence: Floats
     echo_s: float
     second_transmitter: bool
     band: Band
+    change: Span | None
+
+    @property
+    def variance_s2(self) -> Floats:
+        """The whole variance of each lag."""
+        return self.noise_s2 + self.bias_s2 + self.ambiguity_s2
 
 
 def measure_delays(
@@ -72,9 +81,19 @@ def measure_delays(
 ) -> Delays | None:
     """Measure the three or more receivers that hear a signal. None if they have too few samples in common."""
     rows = [found.reference, *(row for row in np.flatnonzero(found.heard).tolist() if row != found.reference)]
-    spectra = cross_spectra(recordings, span, bands, found, rows)
-    if spectra is None:
-        return None
+    for _ in range(_PASSES):
+        spectra = cross_spectra(recordings, span, bands, found, rows)
+        if spectra is None:
+            return None
+        delays = _fitted(spectra, rows, found)
+        # What is left of an offset shifts the spectrum, whose slopes then look like a small echo.
+        if spectra.moved < _LINEAR_CYCLES and not 0 < delays.echo_s * (bands[-1][1] - bands[0][0]) < spectra.moved:
+            break
+        found = found.moved(rows, spectra.lag_s, spectra.offset_hz)
+    return delays
+
+
+def _fitted(spectra: CrossSpectra, rows: list[int], found: Detection) -> Delays:
     magnitude = np.abs(spectra.coherence)
     direction = spectra.coherence / (magnitude + TINY)
     weight = _weights(magnitude, spectra.values)
@@ -89,23 +108,30 @@ def measure_delays(
     noise_s2 = _own_variances(variance, best)
     tilt_s, tilt_s2 = tilts(spectra, magnitude, weight, best)
     echo_s2, echoes_s2 = echo_variances(tilt_s, own_tilt_variances(tilt_s2, noise_s2, best[0]))
-    drift_s2 = _drift(spectra, pairs, variance)
     coherent = np.flatnonzero(weight[:, best[0], best[2]] > _COHERENT).tolist() or [0, len(weight) - 1]
     power = np.exp(spectra.log_amplitude - spectra.log_amplitude.max(axis=0))
     cross = (spectra.coherence[:, :, best[0]] * power * power[:, best[0], None]).sum(axis=0)
     norm = np.sqrt(np.square(power).sum(axis=0))
+    # The fit over frequency takes the phases of the blocks as known, and their noise as steady.
+    widening = np.maximum(spectra.coupling, spectra.scatter_s2 / variance[0])
+    drift_s2 = spectra.drift_s2.copy()
+    # What all others share may be the reference's.
+    widening[0], drift_s2[0] = widening[1:].min(), drift_s2[1:].min()
     step_s = _least_squares(-slope, precision)
     return Delays(
         rows=rows,
-        lag_s=found.lag_s[rows] + step_s,
-        noise_s2=noise_s2 + np.square(_STEP_ERROR * step_s),
-        bias_s2=echoes_s2 + drift_s2 + found.ambiguity_s2[rows],
+        lag_s=spectra.lag_s + step_s,
+        noise_s2=_own_variances(variance * np.maximum.outer(widening, widening), best)
+        + np.square(_STEP_ERROR * step_s),
+        bias_s2=echoes_s2 + drift_s2,
+        ambiguity_s2=found.ambiguity_s2[rows],
         tilt_s=tilt_s,
-        offset_hz=found.offset_hz[rows] + spectra.offset_hz,
+        offset_hz=spectra.offset_hz,
         coherence=np.minimum(np.abs(cross) / (norm * norm[best[0]]), 1.0),
         echo_s=math.sqrt(echo_s2),
         second_transmitter=has_second_transmitter(spectra, magnitude, misfit, weight),
         band=(float(spectra.edges_hz[coherent[0]]), float(spectra.edges_hz[coherent[-1] + 1])),
+        change=spectra.change,
     )
 
 
@@ -135,18 +161,3 @@ def _own_variances(variance: Floats, best: list[int]) -> Floats:
     own: Floats = np.maximum(variance[a] - hub, _MIN_OWN_SHARE * variance[a])
     own[a] = hub
     return own
-
-
-def _drift(spectra: CrossSpectra, pairs: LineFit, variance: Floats) -> Floats:
-    """Variance of each lag between the quarters of the span, beyond its noise (H,)."""
-    count, blocks, _ = spectra.by_block.shape
-    if blocks < _QUARTERS:
-        return np.zeros(count)
-    quarters = np.add.reduceat(spectra.by_block, np.arange(_QUARTERS) * blocks // _QUARTERS, axis=1)
-    whole = quarters.sum(axis=1, keepdims=True)
-    turned = (quarters * whole.conj()).imag / (np.square(np.abs(whole)) + TINY)
-    deviation = turned @ (pairs.weight[:, 0] * pairs.lever[:, 0] * pairs.variance[0]).T[:, :, None]
-    scatter = _QUARTERS * np.square(deviation[:, :, 0]).sum(axis=-1)
-    found: Floats = np.maximum(scatter - _DRIFT_MARGIN * (_QUARTERS - 1) * variance[0], 0.0)
-    found[0] = found[1:].min()  # What all share may be the reference's.
-    return found

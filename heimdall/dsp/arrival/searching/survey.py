@@ -5,10 +5,11 @@ receivers, so that nothing is proposed for what only one or two hear, however st
 hear the same signal: `search` tests each proposal by correlation. See "Detection" in docs/methods.md.
 """
 
+import itertools
 import math
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
-from typing import Final
+from typing import Final, NamedTuple
 
 import numpy as np
 import numpy.typing as npt
@@ -17,7 +18,7 @@ import scipy.fft
 from heimdall.dsp.arrival.bins import TINY, tapered, tukey
 from heimdall.dsp.arrival.recordings import AlignedRecordings, Span
 from heimdall.dsp.arrival.spec import Band
-from heimdall.dsp.progress import report_progress
+from heimdall.dsp.parallel import map_parts
 
 Levels = npt.NDArray[np.float32]
 
@@ -36,7 +37,9 @@ _MIN_FRAMES: Final = 32
 _MAX_ROWS: Final = 256
 """Bounds the memory: 2 MiB per receiver."""
 _CHUNK_SAMPLES: Final = 1 << 19
-"""Samples that are transformed at once: 4 MiB."""
+"""Recordings with this many samples in all, 4 MiB, are transformed at once."""
+_CACHED_SAMPLES: Final = 1 << 16
+"""Longer ones are transformed in pieces of 512 KiB, which stay in the processor's cache."""
 _MAX_POWER: Final = 1e22
 """Leaves room for the sums of the later steps in single precision."""
 _FLOOR_QUANTILE: Final = 0.15
@@ -61,6 +64,8 @@ _LINE_REACH: Final = 2
 """Bins on either side of a line that belong to it: the main lobe of the Hann window."""
 _EDGE_LEVEL: Final = 2
 """A band ends at this multiple of the floor, where the signal is as strong as the noise."""
+_CLEAR_LEVEL: Final = 4
+"""A band with this many times the power of the noise has a coherence of 0.75 between two receivers."""
 _DYNAMIC_RANGE: Final = 1e3
 """A band ends this far below its peak: beyond, a receiver's filter shapes the spectrum more than the signal does."""
 _VALLEY: Final = 10.0
@@ -94,6 +99,14 @@ _ACTIVE_LEVEL: Final = 4
 """A row with this many times the power of the noise is active, however strong the strongest is."""
 _PAUSE_COST: Final = 0.25
 """A pause is part of a burst if it is less than four times as long as what it connects."""
+_MAX_BURSTS: Final = 32
+"""Further bursts that are measured, the longest first. Bounds the time; each costs as much as a short job."""
+_HOP_RANGE: Final = 30.0
+"""A transmitter's other hops are at least 1/30 as strong. Chosen to allow for fading, and to leave out splatter."""
+_HOP_PAUSE: Final = 0.25
+"""The level of a hop's channel is that of its quietest quarter of the time; a steady signal has no such pauses."""
+_WIDER: Final = 1.1
+"""A band is measured again if its hops widen it by more than this factor."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -105,17 +118,36 @@ class Proposal:
         span: in samples.
         strongest: the sample around which it is strongest.
         receivers: all, the one with the most power above its noise first.
+        clear: whether every receiver has it well above the noise.
+        steady: whether its power is about the same all the time.
+        bursts: other spans in which the bands have power.
     """
 
     bands: tuple[Band, ...]
     span: Span
     strongest: int
     receivers: list[int]
+    clear: bool
+    steady: bool
+    bursts: tuple[Span, ...]
+
+    @property
+    def edges_hz(self) -> Band:
+        """The lowest and the highest frequency."""
+        return _edges(self.bands)
 
     @property
     def width_hz(self) -> float:
         """Distance from the lowest to the highest frequency."""
         return self.bands[-1][1] - self.bands[0][0]
+
+
+class _Activity(NamedTuple):
+    """The rows of the longest burst, its strongest row, and all runs of active rows; none for a steady signal."""
+
+    rows: Span
+    strongest: int
+    runs: Sequence[Span] = ()
 
 
 class SignalSurvey:
@@ -137,6 +169,7 @@ class SignalSurvey:
         self._n_fft: int = min(max(2 ** round(math.log2(wanted)), _N_FFT[0]), _N_FFT[1])
         self._pooled = -(-(self._length // self._n_fft) // _MAX_ROWS)
         """Frames in each row."""
+        self._burst_level = 1 + _BURST_SIGMAS / math.sqrt(_BURST_BINS * self._pooled)
         self._power = _spectrograms(recordings, self._n_fft, self._pooled)
         self._rows: int = self._power.shape[1]
         mean = self._power.sum(axis=1) / self._rows
@@ -157,13 +190,37 @@ class SignalSurvey:
 
     def within(self, bands: tuple[Band, ...]) -> Iterator[Proposal]:
         """Proposals for given bands: the strongest burst, then all of the recording, which may hold more of them."""
-        low, high = (round(edge / self._rate_hz * self._n_fft) + self._n_fft // 2 for edge in _edges(bands))
-        low = min(max(low, 0), self._n_fft - 1)
-        bins = (low, min(max(high, low) + 1, self._n_fft))
-        burst = self._described(bands, bins, *self._active_rows(bins))
+        bins = self._bins(_edges(bands))
+        burst = self._described(bands, bins, self._activity(bins))
         yield burst
         if burst.span != (0, self._length):
-            yield replace(burst, span=(0, self._length))
+            yield replace(burst, span=(0, self._length), bursts=())
+
+    def with_hops(self, proposal: Proposal, reach_hz: float) -> Proposal | None:
+        """A proposal that adds the channels within reach where power comes and goes; None if there are none.
+
+        Steady signals between them are left out.
+        """
+        level = _common(_cells(self._power * self._gain[:, None]))
+        low, high = self._bins(proposal.edges_hz)
+        own = slice(low // _BURST_BINS, -(-high // _BURST_BINS))
+        weakest = max(float(level[:, own].max()) / _HOP_RANGE, self._burst_level)
+        quiet = _quantile(level.T, _HOP_PAUSE)
+        steady = quiet > weakest
+        steady[own] = False
+        active = (level > np.maximum(weakest, self._burst_level * quiet)) & ~steady
+        first, last = self._bins((proposal.edges_hz[0] - reach_hz, proposal.edges_hz[1] + reach_hz))
+        active[:, : first // _BURST_BINS] = active[:, -(-last // _BURST_BINS) :] = False
+        columns, rows = np.flatnonzero(active.any(axis=0)).tolist(), np.flatnonzero(active.any(axis=1)).tolist()
+        if not columns:
+            return None
+        first, last = min(columns[0], own.start), max(columns[-1] + 1, own.stop)
+        if last - first <= _WIDER * (own.stop - own.start):
+            return None
+        runs = [(_BURST_BINS * (first + a), _BURST_BINS * (first + b)) for a, b in _runs(~steady[first:last])]
+        start, stop = self._span((rows[0], rows[-1] + 1))
+        span = (min(start, proposal.span[0]), max(stop, proposal.span[1]))
+        return replace(proposal, bands=tuple(self._band(run, 0.0) for run in runs), span=span, bursts=())
 
     def _regions(self, steady: "_Spectrum") -> Iterator[tuple[Span, Span | None]]:
         """Bins of each proposal, and its rows if they are known."""
@@ -184,45 +241,59 @@ class SignalSurvey:
     def _burst(self) -> tuple[Span, Span] | None:
         """The strongest burst, which may be too short to show in the mean spectrum."""
         relative = self._power * (self._gain / np.maximum(self._mean, 1.0))[:, None]
-        cells = (relative.reshape(-1, _BURST_BINS) @ _BURST_MEAN).reshape(len(relative), self._rows, -1)
-        least = 1 + _BURST_SIGMAS / math.sqrt(_BURST_BINS * self._pooled)
-        if (cells > least).sum(axis=0, dtype=np.int16).max() < min(NEEDED, len(cells)):
+        cells = _cells(relative)
+        if (cells > self._burst_level).sum(axis=0, dtype=np.int16).max() < min(NEEDED, len(cells)):
             return None
         row = int(_common(cells).max(axis=-1).argmax())
         bins = _Spectrum(_common(relative[:, row]), self._pooled).take_band()
-        return (bins, self._active_rows(bins)[0]) if bins else None
+        return (bins, self._activity(bins).rows) if bins else None
 
     def _proposal(self, bins: Span, known_rows: Span | None) -> Proposal:
-        rows, strongest = self._active_rows(bins)
+        activity = self._activity(bins)
+        rows = activity.rows
         if known_rows is None and 2 * (rows[1] - rows[0]) < self._rows:
             # The mean over all rows shows only the top of a burst's spectrum.
             during = self._power[:, rows[0] : rows[1]].mean(axis=1) * self._gain
             wider = _Spectrum(_common(during), (rows[1] - rows[0]) * self._pooled).take_band(bins) or bins
             bins = (min(bins[0], wider[0]), max(bins[1], wider[1]))
-        low, high = ((edge - 0.5 - self._n_fft // 2) * self._rate_hz / self._n_fft for edge in bins)
-        band = (max(low - self._margin_hz, -self._rate_hz / 2), min(high + self._margin_hz, self._rate_hz / 2))
-        return self._described((band,), bins, rows, strongest)
+        return self._described((self._band(bins, self._margin_hz),), bins, activity)
 
-    def _described(self, bands: tuple[Band, ...], bins: Span, rows: Span, strongest: int) -> Proposal:
-        step = self._n_fft * self._pooled
-        margin = self._margin + step // 2
-        start = max(rows[0] * step - margin, 0)
-        stop = self._length if rows[1] == self._rows else min(rows[1] * step + margin, self._length)
+    def _described(self, bands: tuple[Band, ...], bins: Span, activity: _Activity) -> Proposal:
+        step, span = self._n_fft * self._pooled, self._span(activity.rows)
         # The logarithm keeps one strong line from deciding.
         level = np.log1p(self._mean[:, bins[0] : bins[1]]).sum(axis=-1)
-        return Proposal(bands, (start, stop), strongest * step + step // 2, (-level).argsort(kind="stable").tolist())
+        receivers = (-level).argsort(kind="stable").tolist()
+        others = [one for one in _merged(map(self._span, activity.runs)) if one[1] <= span[0] or one[0] >= span[1]]
+        bursts = tuple(sorted(others, key=lambda one: one[0] - one[1])[:_MAX_BURSTS])
+        clear = bool(level.min() > (bins[1] - bins[0]) * math.log1p(_CLEAR_LEVEL))
+        return Proposal(bands, span, activity.strongest * step + step // 2, receivers, clear, not activity.runs, bursts)
 
-    def _active_rows(self, bins: Span) -> tuple[Span, int]:
-        """The rows in which there is power in these bins, and the row where it is strongest."""
+    def _bins(self, band: Band) -> Span:
+        low, high = (round(edge / self._rate_hz * self._n_fft) + self._n_fft // 2 for edge in band)
+        low = min(max(low, 0), self._n_fft - 1)
+        return low, min(max(high, low) + 1, self._n_fft)
+
+    def _band(self, bins: Span, margin_hz: float) -> Band:
+        low, high = ((edge - 0.5 - self._n_fft // 2) * self._rate_hz / self._n_fft for edge in bins)
+        return max(low - margin_hz, -self._rate_hz / 2), min(high + margin_hz, self._rate_hz / 2)
+
+    def _span(self, rows: Span) -> Span:
+        step = self._n_fft * self._pooled
+        margin = self._margin + step // 2
+        stop = self._length if rows[1] == self._rows else min(rows[1] * step + margin, self._length)
+        return max(rows[0] * step - margin, 0), stop
+
+    def _activity(self, bins: Span) -> _Activity:
+        """When there is power in these bins."""
         # Steady lines count no more than other bins: they would hide a burst.
         mean = self._mean[:, bins[0] : bins[1]]
         weight = 1 / np.maximum(mean, np.maximum(_STEADY_LINE * _quantile(mean, 0.5), 1.0)[:, None])
         weight *= self._gain / weight.sum(axis=-1, keepdims=True)
         level = _common((self._power[:, :, bins[0] : bins[1]] @ weight[:, :, None])[:, :, 0])
         quiet, peak = float(_quantile(level, _QUIET_QUANTILE)), float(level.max())
-        scatter = math.exp(_ROW_SIGMAS / math.sqrt((bins[1] - bins[0]) * self._pooled))
-        if peak <= quiet * max(_BURST, scatter):
-            return (0, self._rows), self._rows // 2
+        least = quiet * max(_BURST, math.exp(_ROW_SIGMAS / math.sqrt((bins[1] - bins[0]) * self._pooled)))
+        if peak <= least:
+            return _Activity((0, self._rows), self._rows // 2)
         # Noise has level 1, or less if a burst that fills the band has raised the floor.
         noise = min(quiet, 1.0)
         active = level > max(min(math.sqrt(peak * noise), _ACTIVE_LEVEL * noise), peak / _DYNAMIC_RANGE)
@@ -231,7 +302,8 @@ class SignalSurvey:
         stop = int((total - np.minimum.accumulate(total)).argmax())
         start = int(total[:stop].argmin())
         strong = np.flatnonzero(level[start:stop] >= level[start:stop].max() / 2)
-        return (start, stop), start + int(strong[len(strong) // 2])
+        runs = [run for run in _runs(active) if level[run[0] : run[1]].max() > least]
+        return _Activity((start, stop), start + int(strong[len(strong) // 2]), runs)
 
 
 class _Spectrum:
@@ -316,20 +388,46 @@ def _spectrograms(recordings: AlignedRecordings, n_fft: int, pooled: int) -> Lev
     window = tukey(n_fft, 1.0).copy()
     window[1::2] *= -1  # Moves 0 Hz to the middle.
 
-    def frames(first: int, last: int) -> Levels:
-        iq = recordings.cut(first * n_fft, last * n_fft).reshape(count, -1, n_fft)
+    if pooled == 1 and count * rows * n_fft <= _CHUNK_SAMPLES:
+        iq = recordings.cut(0, rows * n_fft).reshape(count, rows, n_fft)
         power: Levels = np.abs(scipy.fft.fft(tapered(iq, window), axis=-1, overwrite_x=True))
         return np.square(power, out=power)
 
-    if pooled == 1 and count * rows * n_fft <= _CHUNK_SAMPLES:
-        return frames(0, rows)
     found = np.zeros((count, rows, n_fft), np.float32)
-    step = max(1, _CHUNK_SAMPLES // (count * n_fft))
-    for row in range(rows):
-        for first in range(row * pooled, (row + 1) * pooled, step):
-            found[:, row] += frames(first, min(first + step, (row + 1) * pooled)).sum(axis=1)
-        report_progress(SHARE_OF_WORK * (row + 1) / rows)
+    both_parts, step = window.repeat(2), max(1, _CACHED_SAMPLES // n_fft)
+    frames, together = min(pooled, step), max(1, step // pooled)
+
+    def add_rows(top: int) -> None:
+        bottom = min(top + together, rows)
+        for receiver, first in itertools.product(range(count), range(0, pooled, frames)):
+            shape = ((bottom - top) * min(frames, pooled - first), n_fft)
+            iq = recordings.frames(receiver, (top * pooled + first) * n_fft, shape, n_fft)
+            spectra = scipy.fft.fft((iq.view(np.float32) * both_parts).view(np.complex64), overwrite_x=True)
+            parts = spectra.view(np.float32).reshape(bottom - top, -1, 2 * n_fft)
+            squares = np.einsum("rfk,rfk->rk", parts, parts)
+            found[receiver, top:bottom] += squares[:, ::2] + squares[:, 1::2]
+
+    map_parts(np.errstate(over="ignore", invalid="ignore")(add_rows), range(0, rows, together), (0.0, SHARE_OF_WORK))
     return found
+
+
+def _cells(power: Levels) -> Levels:
+    """The mean of neighbouring bins: (R, rows, n_fft) to (R, rows, n_fft / 4)."""
+    return (power.reshape(-1, _BURST_BINS) @ _BURST_MEAN).reshape(*power.shape[:2], -1)
+
+
+def _runs(active: npt.NDArray[np.bool_]) -> list[Span]:
+    """The ranges in which the values are true."""
+    edges = np.flatnonzero(np.diff(active, prepend=False, append=False)).tolist()
+    return list(zip(edges[::2], edges[1::2], strict=True))
+
+
+def _merged(spans: Iterable[Span]) -> list[Span]:
+    """Join ascending spans that touch."""
+    merged: list[Span] = []
+    for start, stop in spans:
+        merged.append((merged.pop()[0] if merged and start <= merged[-1][1] else start, stop))
+    return merged
 
 
 def _common(levels: Levels, receivers: int = NEEDED) -> Levels:

@@ -1,0 +1,186 @@
+"""Follow each receiver's phase against the reference through the blocks of a span.
+
+In the cell of block b and group j, whose power is centred at the time t and the angular frequency ω, it is
+
+    θ = φ_b + δ·t - τ·ω + noise
+
+with the remaining frequency offset δ and lag τ. The oscillators' phase φ is a random walk whose step is estimated. If
+it stands still, blocks at different frequencies measure τ together, as the hops of a transmitter do. If it wanders,
+only the slope within each block counts. Where ω rises with t, as in a chirp, δ and τ look alike, and their joint
+information says how much less is known of τ. See "Delay and its sigma" in docs/methods.md.
+"""
+
+import math
+from dataclasses import dataclass
+from typing import Final, NamedTuple
+
+import numpy as np
+import numpy.typing as npt
+from scipy.linalg.lapack import dptsv
+
+from heimdall.dsp.arrival.bins import TINY, Floats, phasor
+from heimdall.dsp.arrival.recordings import Samples
+
+_OFFSET_SIGMA_RAD: Final = 0.3
+"""Prior of δ, per block: the error of a detection whose score is 60. It matters if there is only one block."""
+_LAG_SIGMA_RAD: Final = 2 * math.pi
+"""Prior of τ, across the band: one cycle, the width of the peak that the detection has found."""
+_MAX_STEP: Final = np.array([_LAG_SIGMA_RAD, math.pi])
+"""Of τ and δ. Beyond these, phases wrap around, and the fit means nothing."""
+_WANDER_SIGMAS: Final = 3
+"""The blocks' phases wander if their χ² about a line is this many of its standard deviations too high."""
+_WALK_ABOUT_LINE: Final = 15
+"""A random walk of n steps with variance 1 has the mean square n/15 about the line that fits it best."""
+_STEPS_IN_BLOCK: Final = 2
+"""Over half a block, the slope of a random walk has twice the variance of its step."""
+_STILL: Final = 1e-3
+"""Least variance of the whole walk, relative to a block's noise. Chosen to keep its equations well conditioned."""
+
+
+@dataclass(frozen=True, eq=False, slots=True)
+class Cells:
+    """Cross-spectra of H receivers with the reference, in B blocks and J groups of bins.
+
+    Attributes:
+        cross: (H, B, J), scaled so that the real part is the reciprocal variance of a cell's phase.
+        floor: variance of the imaginary part of a cell without the signal (H, J).
+        frequency: centroid of the reference's power (B, J), in band widths from the middle.
+        time: its centroid in time (B, J), in hops from the middle of its block.
+        number: position of each block (B,), in hops. Blocks without the signal are missing.
+    """
+
+    cross: Samples
+    floor: Floats
+    frequency: Floats
+    time: Floats
+    number: Floats
+
+
+@dataclass(frozen=True, eq=False, slots=True)
+class PhaseTrack:
+    """The fit to the cells of H receivers.
+
+    Attributes:
+        rotation: takes the fitted phase out of each cell (H, B, J).
+        lag: τ in radians per band width (H,).
+        offset: δ in radians per hop (H,).
+        coupling: variance of τ over what it would be with φ and δ known (H,); at least 1.
+        variance: variance of τ if the cells have only the noise that their weights say (H,).
+        score: each block's own estimate of what is left of τ, times its `information` (H, B).
+        information: the reciprocal variance of that estimate (H, B).
+    """
+
+    rotation: Samples
+    lag: Floats
+    offset: Floats
+    coupling: Floats
+    variance: Floats
+    score: Floats
+    information: Floats
+
+
+class _Slopes(NamedTuple):
+    """Normal equations for (τ, δ) within each block: matrices (H, B, 2, 2) and right sides (H, B, 2)."""
+
+    normal: Floats
+    right: Floats
+
+    @property
+    def information(self) -> Floats:
+        return self.normal[..., 0, 0]
+
+    def weighted(self, trust: Floats) -> "_Slopes":
+        return _Slopes(self.normal * trust[..., None, None], self.right * trust[..., None])
+
+    def solve(self, between: Floats) -> tuple[Floats, Floats]:
+        """(τ, δ) of each receiver (H, 2) and the variance of τ, with the products (H, 3, 3) of the blocks' series."""
+        (lag, both), (_, offset) = (self.normal.sum(axis=1) + between[:, :2, :2]).transpose(1, 2, 0)
+        by_lag, by_offset = (self.right.sum(axis=1) + between[:, :2, 2]).T
+        lag = lag + _LAG_SIGMA_RAD**-2
+        # Eliminate τ. What is left of the information on δ may be negative through noise.
+        ratio = both / lag
+        offset_variance = 1 / (np.maximum(offset - ratio * both, 0.0) + _OFFSET_SIGMA_RAD**-2)
+        delta = (by_offset - ratio * by_lag) * offset_variance
+        fitted = np.array([by_lag / lag - ratio * delta, delta]).T
+        return np.minimum(np.maximum(fitted, -_MAX_STEP), _MAX_STEP), 1 / lag + ratio * ratio * offset_variance
+
+
+def track_phases(cells: Cells) -> PhaseTrack:
+    """Fit φ, δ and τ by generalised least squares."""
+    sums = cells.cross.sum(axis=-1, dtype=np.complex128)
+    weight = np.abs(sums) + TINY
+    # Turned to the phase of its block, a cell's real part is its weight, and its imaginary part weight times phase.
+    turned = cells.cross * (sums.conj() / weight)[:, :, None]
+    by_lag, by_offset = -cells.frequency, cells.time
+    terms = np.array([by_lag, by_offset, by_lag * by_lag, by_lag * by_offset, by_lag * by_offset, by_offset**2])
+    moments = (turned.swapaxes(0, 1) @ terms.transpose(1, 2, 0)).swapaxes(0, 1)
+
+    # The normal equations for (τ, δ) within each block, about its centroid.
+    centroid = moments.real[..., :2] / weight[..., None]
+    within = moments.real[..., 2:].reshape(*weight.shape, 2, 2) - moments.real[..., :2, None] * centroid[..., None, :]
+    # Empty cells add noise but no information. The slope of a block that has one hop is mostly such noise.
+    slope_information = np.maximum(within[..., 0, 0], 0.0)
+    empty = np.vecdot(np.square(by_lag - centroid[..., :1]), cells.floor[:, None])
+    trust = slope_information / (slope_information + empty + TINY)
+    blocks = _Slopes(within, moments.imag[..., :2]).weighted(trust)
+
+    # Those between the blocks are added: first for steady oscillators, then for the wander that is left.
+    series = np.concatenate([centroid, _unwrapped(sums, cells.number)[..., None]], axis=-1)
+    series[..., 1] += cells.number
+    mean = (weight[:, None] @ series) / weight.sum(axis=-1)[:, None, None]
+    series -= mean
+    weighted = (series * weight[..., None]).mT
+    between = weighted @ series
+    steady_information = blocks.information.sum(axis=-1) + between[:, 0, 0]
+    fitted, variance = blocks.solve(between)
+    step = _wander(series[..., 2] - np.vecdot(series[..., :2], fitted[:, None]), weight, cells.number)
+    if step is not None:
+        # Within a block, the walk is an offset of its own, which moves the slope as far as the two are coupled.
+        moved = _STEPS_IN_BLOCK * step[:, None] * np.square(blocks.normal[..., 0, 1])
+        blocks = blocks.weighted(blocks.information / (blocks.information + moved + TINY))
+        walk = _smoothed(series, weight, step, cells.number)
+        fitted, variance = blocks.solve(weighted @ (series - walk))
+        mean = mean + walk
+    phase = mean[..., 2] - np.vecdot(mean[..., :2], fitted[:, None])
+
+    lag, offset = fitted.T
+    phase = phase + offset[:, None] * cells.number
+    phase = phase[..., None] + lag[:, None, None] * by_lag + offset[:, None, None] * by_offset
+    score = blocks.right[..., 0] - np.vecdot(blocks.normal[..., 0, :], fitted[:, None])
+    coupling = np.maximum(variance * steady_information, 1.0)
+    return PhaseTrack(phasor(phase / (-2 * np.pi)), lag, offset, coupling, variance, score, blocks.information)
+
+
+def _unwrapped(sums: npt.NDArray[np.complex128], number: Floats) -> Floats:
+    """Phase of each block (H, B), continued along the mean rotation between neighbouring blocks."""
+    steps, gaps = sums.copy(), number[1:] - number[:-1]
+    steps[:, 1:] *= sums[:, :-1].conj()
+    phase = np.angle(steps)
+    expected = np.angle(steps[:, 1:] @ (gaps == 1))[:, None] * gaps
+    phase[:, 1:] += 2 * np.pi * np.rint((expected - phase[:, 1:]) / (2 * np.pi))
+    return phase.cumsum(axis=-1)
+
+
+def _wander(residual: Floats, weight: Floats, number: Floats) -> Floats | None:
+    """Variance of the walk's step per hop (H,), from the phases about their line (H, B); None if all stand still."""
+    blocks = len(number)
+    excess = np.vecdot(weight * residual, residual) - blocks - _WANDER_SIGMAS * math.sqrt(2 * blocks)
+    if excess.max() <= 0:
+        return None
+    slow = _WALK_ABOUT_LINE * excess / (weight.sum(axis=-1) * (number[-1] - number[0] + 1))
+    # Jitter from block to block counts as a fast walk.
+    pair = 1 / (1 / weight[:, 1:] + 1 / weight[:, :-1])
+    fast = (np.vecdot(pair, np.square(np.diff(residual))) - blocks) / (pair @ np.diff(number) + TINY)
+    step: Floats = np.maximum(slow, fast) * (excess > 0)
+    return step
+
+
+def _smoothed(series: Floats, weight: Floats, step: Floats, number: Floats) -> Floats:
+    """The random walks (H, B, n) that best explain n noisy series: one tridiagonal system for all receivers."""
+    step = np.maximum(step, _STILL / weight.sum(axis=-1))
+    link = np.zeros_like(weight)
+    link[:, :-1] = 1 / (step[:, None] * np.diff(number))
+    links = link.ravel()
+    diagonal = weight.ravel() + links + np.roll(links, 1)
+    walk: Floats = dptsv(diagonal, -links[:-1], (series * weight[..., None]).reshape(len(links), -1))[2]
+    return walk.reshape(series.shape)

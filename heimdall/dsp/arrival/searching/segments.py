@@ -1,0 +1,106 @@
+"""Compare the delays of a signal's parts and bursts, and combine those that belong together.
+
+If one receiver's lag jumps while the others' stay, it has lost samples. A recording's time stamp is that of its first
+sample, so only what lies before the jump is used. If several lags change, another transmitter has taken over.
+"""
+
+from collections.abc import Iterable, Sequence
+from dataclasses import replace
+from itertools import pairwise
+from typing import Final, NamedTuple
+
+import numpy as np
+
+from heimdall.dsp.arrival.bins import Floats
+from heimdall.dsp.arrival.recordings import Span
+from heimdall.dsp.arrival.searching.delays import Delays
+
+_AGREE_SIGMAS: Final = 6
+"""Lags that differ by more have changed. Chosen so that chance never does this."""
+_AGREE_LOBE: Final = 0.05
+"""Share of the reciprocal bandwidth by which one transmitter's lags may differ in addition, as fading moves them."""
+_JUMP_SAMPLES: Final = 0.5
+"""A jump exceeds the noise by half a sample, or by that share if it is less: a recording may have been resampled."""
+_SCATTER_MARGIN: Final = 2
+"""Parts scatter by their own noise. Chosen so that only scatter beyond twice that variance widens the sigma."""
+_SECOND_SHARE: Final = 1 / 4
+"""Share of the parts' weight that must show a second transmitter. Chosen so that one odd part of many does not."""
+
+
+class Segment(NamedTuple):
+    """What was measured in a span."""
+
+    span: Span
+    delays: Delays
+
+
+class Jump(NamedTuple):
+    """A receiver's lag grows by so many samples just before the time `at_s`; lost samples make it negative."""
+
+    row: int
+    samples: float
+    at_s: float
+
+
+def agree(first: Delays, other: Delays, width_hz: float) -> bool:
+    """Whether two measurements are of the same transmitter."""
+    return not _changes(first, other, _AGREE_LOBE / width_hz).any()
+
+
+def differ(sides: Sequence[Segment], width_hz: float, rate_hz: float) -> bool:
+    """Whether segments are parted by a jump or hold different transmitters."""
+    changed = any(not agree(before.delays, after.delays, width_hz) for before, after in pairwise(sides))
+    return changed or first_jump(sides, width_hz, rate_hz) is not None
+
+
+def first_jump(segments: Sequence[Segment], width_hz: float, rate_hz: float) -> Jump | None:
+    """The first jump of a single receiver between segments, which are in the order of time."""
+    for before, after in pairwise(segments):
+        steps_s = _changes(before.delays, after.delays, min(_AGREE_LOBE / width_hz, _JUMP_SAMPLES / rate_hz))
+        changed = np.flatnonzero(steps_s)
+        if len(changed) == 1 and _others_stay(before.delays, after.delays, changed[0]):
+            return Jump(before.delays.rows[changed[0]], float(steps_s[changed[0]]) * rate_hz, after.span[0] / rate_hz)
+    return None
+
+
+def _changes(first: Delays, other: Delays, tolerance_s: float) -> Floats:
+    """How each lag has moved against the median receiver's; 0 where noise and the tolerance explain it."""
+    step_s = other.lag_s - first.lag_s
+    variance_s2 = first.variance_s2 + other.variance_s2
+    middle = step_s.argsort()[len(step_s) // 2]
+    step_s -= step_s[middle]
+    return np.where(
+        np.abs(step_s) < _AGREE_SIGMAS * np.sqrt(variance_s2 + variance_s2[middle]) + tolerance_s, 0.0, step_s
+    )
+
+
+def _others_stay(first: Delays, other: Delays, index: int) -> bool:
+    """Whether the lags of all receivers but one differ only by noise."""
+    return not np.delete(_changes(first, other, 0.0), index).any()
+
+
+def combined(parts: Sequence[Delays]) -> Delays:
+    """The weighted mean of parts. Their noise averages out; their bias and their scatter beyond the noise do not."""
+    if len(parts) == 1:
+        return parts[0]
+    weight = 1 / np.array([part.noise_s2.sum() for part in parts])
+    weight /= weight.sum()
+
+    def mean(values: Iterable[Floats | float]) -> Floats:
+        return np.asarray(weight @ np.array(list(values)))
+
+    lags_s = [part.lag_s - part.lag_s.mean() for part in parts]
+    lag_s, noise_s2 = mean(lags_s), mean(part.noise_s2 for part in parts)
+    scatter_s2 = np.maximum(mean(np.square(one - lag_s) for one in lags_s) - _SCATTER_MARGIN * noise_s2, 0.0)
+    return replace(
+        parts[0],
+        lag_s=lag_s,
+        noise_s2=mean(share * part.noise_s2 for share, part in zip(weight, parts, strict=True)),
+        bias_s2=np.median([part.bias_s2 for part in parts], axis=0) + scatter_s2,
+        ambiguity_s2=np.min([part.ambiguity_s2 for part in parts], axis=0),
+        tilt_s=mean(part.tilt_s - part.tilt_s.mean() for part in parts),
+        offset_hz=mean(part.offset_hz for part in parts),
+        coherence=mean(part.coherence for part in parts),
+        echo_s=float(np.median([part.echo_s for part in parts])),
+        second_transmitter=bool(mean(float(part.second_transmitter) for part in parts) > _SECOND_SHARE),
+    )

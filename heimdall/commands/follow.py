@@ -26,7 +26,7 @@ from heimdall.options import DEFAULT_TIMEOUT_S
 from heimdall.output.entries import Failed, Found
 from heimdall.output.event_data import fix_id, problem_id
 from heimdall.output.streams import failure_row, fix_row, header, track_row
-from heimdall.output.terminal import describe_fix
+from heimdall.output.terminal import describe_entry
 from heimdall.tracking.tracks import Tracks
 from heimdall.wire.events import CompleteEvent
 from heimdall.wire.text import printable
@@ -67,7 +67,7 @@ class _Writer:
             event = {"event": "track", "timestamp": found.fix.timestamp, "data": track_members(found)}
             write_out(orjson.dumps(event) + b"\n")
         elif self._options.form == "text" and self._options.verbose:
-            self._results.print(describe_fix(found, self.outputs.marks, verbose=True), soft_wrap=True)
+            self._results.print(describe_entry(found, self.outputs.marks, verbose=True), soft_wrap=True)
         elif self._options.form == "text":
             self._print_rows(found)
 

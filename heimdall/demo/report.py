@@ -1,6 +1,5 @@
 """The demo's table, files and last line."""
 
-import json
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
@@ -9,6 +8,9 @@ import numpy as np
 from rich.table import Table
 
 from heimdall.demo.locating import CONFIDENCES, Located
+from heimdall.exports.export import ExportOptions
+from heimdall.exports.geojson import GeojsonCollection
+from heimdall.output.entries import Found
 from heimdall.output.static_map import write_map
 
 SHOWN: Final = 12
@@ -42,10 +44,12 @@ def _length(metres: float) -> str:
 
 def write_outputs(located: Sequence[Located], out: Path) -> list[Path]:
     """Write the fixes as GeoJSON and as a map, and return the files."""
-    features = [feature for item in located for feature in item.result.geojson["features"]]
     geojson, page = out / "results.geojson", out / "map.html"
-    geojson.write_text(json.dumps({"type": "FeatureCollection", "features": features}, separators=(",", ":")))
     named = [(f"simulated scene {number}", item.result) for number, item in enumerate(located, 1)]
+    with geojson.open("wb") as file:
+        collection = GeojsonCollection(file.write, ExportOptions())
+        collection.add([Found(name, result) for name, result in named])
+        collection.end()
     write_map(page, named, [item.truth for item in located])
     return [geojson, page]
 

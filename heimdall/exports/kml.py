@@ -10,7 +10,7 @@ from typing import Final
 from heimdall.exports.export import Export, ExportOptions
 from heimdall.geo.wgs84 import wrap_longitude
 from heimdall.output.entries import Entry, Found
-from heimdall.output.event_data import ellipse_ring, fix_rows, format_motion, largest_ellipse
+from heimdall.output.event_data import Receivers, ellipse_ring, fix_rows, format_motion, largest_ellipse, receivers_of
 from heimdall.output.places import Position
 from heimdall.output.rows import Row, row
 from heimdall.output.wording import doubts, format_level, is_doubtful
@@ -45,7 +45,7 @@ class Kml(Export):
         super().__init__(write, options)
         self._opening = _OPENING
         self._ellipses = SpooledTemporaryFile(_IN_MEMORY_BYTES)  # noqa: SIM115 - `end` closes it
-        self._receivers: dict[tuple[str, Position], None] = {}
+        self._receivers: Receivers = {}
         self._tracks: dict[tuple[str | None, str], list[Position]] = defaultdict(list)
         self._motions: dict[tuple[str | None, str], str] = {}
 
@@ -54,9 +54,7 @@ class Kml(Export):
         self._text(_fix(one) if isinstance(one, Found) else _error(row(one)) for one in entries)
         for found in (one for one in entries if isinstance(one, Found)):
             self._ellipses.write(_ellipses(found).encode())
-            for receiver in (*found.fix.receivers_used, *found.fix.arrivals):
-                if place := receiver.geolocation:
-                    self._receivers[receiver.id, (place.latitude, place.longitude)] = None
+            self._receivers |= receivers_of(found.fix)
             if track := found.track:
                 key = found.fix.publisher, found.track_name
                 self._tracks[key].append((track.latitude, track.longitude))

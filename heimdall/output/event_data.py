@@ -6,7 +6,7 @@ import numpy as np
 
 from heimdall.geo.ellipse import ErrorEllipse, chi_square_scale, principal_axes
 from heimdall.geo.paths import MEAN_RADIUS_M
-from heimdall.output.places import whereabouts
+from heimdall.output.places import Position, whereabouts
 from heimdall.output.problems import format_cause
 from heimdall.output.wording import (
     details,
@@ -27,6 +27,8 @@ from heimdall.wire.time import format_datetime_ns
 
 Located = LocalizationResult | SampleResult
 """A fix of a job, or of one sample of a batch job."""
+Receivers = dict[tuple[str, Position], bool]
+"""Whether each receiver heard the signal, by id and position."""
 
 
 def fix_id(fix: Located) -> str:
@@ -38,6 +40,13 @@ def problem_id(problem: Problem) -> str:
     """Like `fix_id`, for a job or sample without a fix."""
     job = problem.job_id or "a job without an id"
     return job if problem.sample is None else f"{job}/{problem.sample}"
+
+
+def receivers_of(fix: Fix) -> Receivers:
+    """The receivers whose positions are known."""
+    known = [(one.id, one.geolocation, one.heard) for one in fix.arrivals]
+    known = known or [(one.id, one.geolocation, True) for one in fix.receivers_used if one.geolocation]
+    return {(name, (place.latitude, place.longitude)): heard for name, place, heard in known}
 
 
 def largest_ellipse(fix: Fix | SecondPosition) -> Ellipse:

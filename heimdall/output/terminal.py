@@ -7,10 +7,10 @@ from rich.console import Group, RenderableType
 from rich.text import Text
 
 from heimdall.errors import LocalizationError
-from heimdall.output.entries import Failed, Found, Mark, entries_of
+from heimdall.output.entries import Entry, Failed, Found, Mark, entries_of
 from heimdall.output.event_data import ellipse_rows, format_track, largest_ellipse
 from heimdall.output.places import surface, whereabouts
-from heimdall.output.problems import describe_error
+from heimdall.output.problems import describe_error, format_problem
 from heimdall.output.wording import (
     details,
     doubts,
@@ -30,18 +30,13 @@ _LABEL_WIDTH: Final = 15
 
 def describe_result(name: str, answer: JobResult, *, verbose: bool = False) -> RenderableType:
     """Format a result in full; of a batch job, each sample."""
-    return Group(
-        *(
-            describe_error(one.name, LocalizationError(one.problem))
-            if isinstance(one, Failed)
-            else describe_fix(one, verbose=verbose)
-            for one in entries_of(name, answer)
-        )
-    )
+    return Group(*(describe_entry(one, verbose=verbose) for one in entries_of(name, answer)))
 
 
-def describe_fix(found: Found, marks: Sequence[Mark] = (), *, verbose: bool = False) -> RenderableType:
-    """Format a fix in full: the answer, its doubts, and then how it came about."""
+def describe_entry(found: Entry, marks: Sequence[Mark] = (), *, verbose: bool = False) -> RenderableType:
+    """Format a fix in full: the answer, its doubts, and then how it came about. Or an error with its remedy."""
+    if isinstance(found, Failed):
+        return describe_error(found.name, LocalizationError(found.problem))
     fix, place = found.fix, whereabouts(found.fix)
     at_sea = "at sea, " if place and surface(found.at) == "sea" else ""
     return Group(
@@ -57,8 +52,10 @@ def describe_fix(found: Found, marks: Sequence[Mark] = (), *, verbose: bool = Fa
     )
 
 
-def fix_line(found: Found, marks: Sequence[Mark] = (), name_width: int = 0) -> Text:
-    """Format a fix as one line."""
+def entry_line(found: Entry, marks: Sequence[Mark] = (), name_width: int = 0) -> Text:
+    """Format a fix or an error as one line."""
+    if isinstance(found, Failed):
+        return Text(printable(f"{found.name}: {format_problem(found.problem)}"), style="red")
     fix = found.fix
     facts = [whereabouts(fix), fix.caption(), *(mark.compared_with(fix) for mark in marks)]
     if fix.path and fix.path.height_m is not None and fix.path.propagation != "sky" and not fix.local_position:
@@ -83,7 +80,7 @@ def _facts(found: Found, marks: Sequence[Mark], *, verbose: bool) -> Iterator[tu
     yield from (("mark", mark.compared_with(fix)) for mark in marks)
     yield "in degrees", None if fix.local_position else format_dms(fix.position)
     yield from ellipse_rows(fix)
-    yield "track", found.track and format_track(fix, found.track)
+    yield "track", format_track(fix, found.track) if found.track else None
     yield from details(fix, found.start_s)
     yield "input", found.name
     yield "source", None if found.source == fix.session_id else found.source
@@ -92,8 +89,9 @@ def _facts(found: Found, marks: Sequence[Mark], *, verbose: bool) -> Iterator[tu
     if verbose or fix.model.alias != "local":  # Whoever locates here has chosen the model.
         yield "model", format_model(fix.model, with_digest=verbose)
     if verbose:
-        yield "quality", fix.quality and format_quality(fix.quality)
+        yield "quality", format_quality(fix.quality) if fix.quality else None
         yield "job", fix.job_id
     if verbose and isinstance(fix, LocalizationResult):
         stages = ", ".join(f"{stage} {ms:.1f}" for stage, ms in fix.timings_ms if stage != "total")
-        yield "took", f"{fix.timings_ms.total:.1f} ms: {stages}"
+        yield "took", f"{fix.timings_ms.total:.1f} ms"
+        yield "of these", stages

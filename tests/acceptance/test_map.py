@@ -434,6 +434,7 @@ async def test_what_is_seen_is_saved(page: Page, jobs: Publisher, tmp_path: Path
     assert [one["properties"]["job_id"] for one in collection["features"]] == 3 * [result["job_id"]]
     head, row = csv.reader((tmp_path / "heimdall.csv").read_text().splitlines())
     assert dict(zip(head, row, strict=True))["job"] == result["job_id"]
+    assert dict(zip(head, row, strict=True))["warnings"] == collection["features"][-1]["properties"]["warnings"]
     event = ET.fromstring((tmp_path / "heimdall.cot.xml").read_text())
     assert event.get("uid") == "heimdall.saved"
     largest_m = max(ellipse["semi_major_m"] for ellipse in result["ellipses"])

@@ -114,8 +114,9 @@ def _follow(console: Console) -> None:
 
 
 def _locate(console: Console) -> None:
+    console.print(describe_result("drive.sigmf-meta", result(IDS[0])), soft_wrap=True)
     for job_id in IDS[1:]:
-        console.print(describe_result("drive.sigmf-meta", result(job_id)), soft_wrap=True)
+        console.print(describe_result("drive.sigmf-meta", result(job_id), verbose=True), soft_wrap=True)
 
 
 SHOWN: Final[dict[str, Callable[[Console], None]]] = {

@@ -80,7 +80,9 @@ async def test_geojson_text_sequence(followed: Run, teller: Teller) -> None:
     begin, *texts = ran.stdout_bytes.split(b"\x1e")
     assert begin == b""
     assert [text.endswith(b"\n") for text in texts] == [True] * 3
-    assert [json.loads(text) for text in texts] == FIX["geojson"]["features"] * 3
+    features = [json.loads(text) for text in texts]
+    assert [one | {"properties": {}} for one in features] == FIX["geojson"]["features"] * 3
+    assert features[0]["properties"]["warnings"] == "few receivers took part"
 
 
 async def test_cursor_on_target(followed: Run, teller: Teller) -> None:

@@ -126,7 +126,7 @@ class Outputs:
         self._path, self._messages = options.map_file, messages
         self.marks = options.marks()
         export = _EXPORTS.get(options.form)
-        self._export = export and export(write_out, ExportOptions(options.tracks, self.marks, options.stale))
+        self._export = export(write_out, ExportOptions(options.tracks, self.marks, options.stale)) if export else None
         self._page = Page(self.marks)
 
     def add(self, entries: Sequence[Entry]) -> None:

@@ -21,14 +21,6 @@ Files = Annotated[
         help="WAV (KiwiSDR, SDR#, …), SigMF, .npy, raw IQ and all that `heimdall formats` lists; - for stdin.",
     ),
 ]
-ArrivalsFile = Annotated[
-    Path | None,
-    typer.Option(
-        "--arrivals",
-        metavar="FILE",
-        help="Instead of recordings: a table (CSV) with the columns transmission, receiver and arrival_ns.",
-    ),
-]
 Url = Annotated[
     str,
     typer.Option("--amqp-url", "--url", envvar="HEIMDALL_AMQP_URL", help="URL of RabbitMQ.", rich_help_panel=_BROKER),

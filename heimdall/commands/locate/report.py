@@ -16,14 +16,13 @@ from heimdall.exports.geojson import track_members
 from heimdall.job_errors import Expired, MalformedMetadata
 from heimdall.output.entries import Entry, Failed, Found, entries_of
 from heimdall.output.places import swap_hint
-from heimdall.output.problems import describe_error, format_cause, format_problem
-from heimdall.output.terminal import describe_fix, fix_line
+from heimdall.output.problems import describe_error, format_cause
+from heimdall.output.terminal import describe_entry, entry_line
 from heimdall.stamps.dates import date_of, stamp_ns
 from heimdall.tracking.tracks import Tracks
 from heimdall.wire.events import SampleResult
 from heimdall.wire.job import Arrivals
 from heimdall.wire.problems import Problem
-from heimdall.wire.text import printable
 from heimdall.wire.time import NANOSECONDS, format_datetime_ns, parse_datetime_ns
 
 __all__ = ["OutputOptions", "Report"]
@@ -65,7 +64,8 @@ class Report:
         if self._form == "json":
             write_out(b"".join(map(self._json_line, outcomes, entries_of_each)))
         elif self._form == "text":
-            self._print_text(entries)
+            answered = (of_one for one, of_one in zip(outcomes, entries_of_each, strict=True) if one.error is None)
+            self._print_text([entry for of_one in answered for entry in of_one])
         self._outputs.add(entries)
         self._hint(entries)
 
@@ -86,8 +86,6 @@ class Report:
             if isinstance(one, Found):
                 _place_in_time(one, job)
                 self._follow(one)
-            elif self._form == "text":
-                self._print_error(one.name, LocalizationError(one.problem))
         return entries
 
     def _follow(self, found: Found) -> None:
@@ -114,14 +112,14 @@ class Report:
         return b""
 
     def _print_text(self, entries: Sequence[Entry]) -> None:
-        fixes = [one for one in entries if isinstance(one, Found)]
         marks, verbose = self._outputs.marks, self._options.verbose
         if verbose or self._count == len(entries) == 1:
-            for found in fixes:
-                self._text.print(describe_fix(found, marks, verbose=verbose), soft_wrap=True)
-        elif fixes:
-            self._name_width = max(self._name_width, *(min(len(one.label), _WIDEST_NAME) for one in fixes))
-            lines = [fix_line(one, marks, self._name_width) for one in fixes]
+            for one in entries:
+                self._text.print(describe_entry(one, marks, verbose=verbose), soft_wrap=True)
+        elif entries:
+            widths = (min(len(one.label), _WIDEST_NAME) for one in entries if isinstance(one, Found))
+            self._name_width = max([self._name_width, *widths])
+            lines = [entry_line(one, marks, self._name_width) for one in entries]
             if self._text.is_terminal:
                 self._text.print(Text("\n").join(lines), soft_wrap=True)
             else:
@@ -131,7 +129,7 @@ class Report:
         """The first error of each cause is explained in full, and the others get a line."""
         if isinstance(error, LocalizationError):
             if (cause := format_cause(error.problem)) in self._explained and not self._options.verbose:
-                self._messages.print(printable(f"{name}: {format_problem(error.problem)}"), style="red", soft_wrap=True)
+                self._messages.print(entry_line(Failed(name, error.problem)), soft_wrap=True)
                 return
             self._explained.add(cause)
         self._messages.print(describe_error(name, error), soft_wrap=True)

@@ -184,7 +184,8 @@ def _correlation(cross: Spectra, bin_hz: float, reach_s: float, times_s: Array) 
         vertex = (before - after) / (2 * min(before - 2 * peak + after, -np.finfo(np.float64).tiny))
         peaks.append((lags[best] + np.clip(vertex, -1, 1)) * step_s)
         heights.append(peak)
-    return Correlation(lags * step_s, total, times_s, np.array(peaks), np.array(heights) / (max(heights) or 1.0))
+    delays_s = np.multiply(lags, step_s, dtype=np.float64)
+    return Correlation(delays_s, total, times_s, np.array(peaks), np.array(heights) / (max(heights) or 1.0))
 
 
 def _bins(frame: int, rate: float, band_hz: Band) -> tuple[NDArray[np.intp], Array]:
@@ -192,7 +193,7 @@ def _bins(frame: int, rate: float, band_hz: Band) -> tuple[NDArray[np.intp], Arr
     low = max(math.floor(band_hz[0] * frame / rate), -(frame // 2))
     high = min(math.ceil(band_hz[1] * frame / rate), (frame - 1) // 2)
     bins = np.arange(low, max(low, high) + 1)
-    return bins, bins * (rate / frame)
+    return bins, np.multiply(bins, rate / frame, dtype=np.float64)
 
 
 def _pieces(first: int, stop: int, samples_each: int) -> Iterator[tuple[int, int]]:

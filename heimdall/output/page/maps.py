@@ -2,7 +2,7 @@
 
 from array import array
 from collections import defaultdict
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from functools import partial
 from itertools import combinations
 from typing import Final, NamedTuple
@@ -12,15 +12,12 @@ from numpy.typing import ArrayLike
 
 from heimdall.geo.paths import travel_time_s
 from heimdall.output.entries import Found, Mark
-from heimdall.output.event_data import ellipse_ring, format_motion, largest_ellipse
+from heimdall.output.event_data import Receivers, ellipse_ring, format_motion, largest_ellipse, receivers_of
 from heimdall.output.page.svg_map import Frame, SvgMap, text
 from heimdall.output.places import Array, Position
 from heimdall.output.wording import format_level, is_doubtful, local_xy_m
 from heimdall.wire.geo import Point
 from heimdall.wire.result import Fix, MeasuredArrival, SecondPosition, SignalPath
-
-Receivers = dict[tuple[str, Position], bool]
-"""Whether each receiver heard the signal, by id and position."""
 
 _COLOURS: Final = 10
 """Number of the classes `c0`, `c1`, … in page.css."""
@@ -79,7 +76,7 @@ def pairs_of(fix: Fix, *, with_deaf: bool = False) -> list[Pair]:
 def fix_maps(found: Found, marks: Sequence[Mark], colour: str) -> str:
     """The whole network, and a close-up of the ellipses, which are often too small to be seen in it."""
     fix, frame = found.fix, _frame(found.fix)
-    receivers, axis_m = _receivers(fix), largest_ellipse(fix).semi_major_m
+    receivers, axis_m = receivers_of(fix), largest_ellipse(fix).semi_major_m
     near = [found.at, *_outline(fix), *([found.truth] if found.truth else [])]
     far = [*(at for _, at in receivers), *(_outline(fix.second_position) if fix.second_position else ())]
     network = SvgMap([*near, *far, *(mark.at for mark in marks)], 0 if receivers else 20 * axis_m, frame)
@@ -103,8 +100,8 @@ class Overview:
     def __init__(self, marks: Sequence[Mark]) -> None:
         self._marks = marks
         self._symbols: list[_Symbol] = []
-        self._dots: dict[str, array[float]] = defaultdict(partial(array, "d"))
-        self._tracks: dict[tuple[str, str], array[float]] = defaultdict(partial(array, "d"))
+        self._dots: dict[str, array[float]] = defaultdict(lambda: array("d"))
+        self._tracks: dict[tuple[str, str], array[float]] = defaultdict(lambda: array("d"))
         self._motions: dict[str, str] = {}
         self._colours: dict[str, str] = {}
         self._latest: dict[str, Position] = {}
@@ -122,7 +119,7 @@ class Overview:
         if track := found.track:
             self._tracks[found.track_name, colour].extend((track.latitude, track.longitude))
             self._motions[found.track_name] = format_motion(track)
-        for key, heard in _receivers(fix).items():
+        for key, heard in receivers_of(fix).items():
             self._receivers[key] = heard or self._receivers.get(key, False)
         return colour
 
@@ -203,7 +200,7 @@ def _figures(figures: Sequence[tuple[SvgMap, str, str]]) -> str:
     return f'<div class="maps">{content}</div>'
 
 
-def _legend(symbols: Sequence[_Symbol], receivers: Mapping[tuple[str, Position], bool], marks: Sequence[Mark]) -> str:
+def _legend(symbols: Sequence[_Symbol], receivers: Receivers, marks: Sequence[Mark]) -> str:
     many = len(symbols) > _SYMBOLS_UP_TO
     signs = {
         "● fix": many or not all(is_doubtful(one.fix) for one in symbols),
@@ -232,11 +229,6 @@ def _at(place: Fix | SecondPosition | Point) -> Position:
 
 def _outline(place: Fix | SecondPosition) -> list[Position]:
     return ellipse_ring(place.position, largest_ellipse(place))
-
-
-def _receivers(fix: Fix) -> Receivers:
-    measured = {(one.id, _at(one.geolocation)): one.heard for one in fix.arrivals}
-    return measured or {(one.id, _at(one.geolocation)): True for one in fix.receivers_used if one.geolocation}
 
 
 def _misfit_s(fix: Fix, pair: Pair, latitudes: Array, longitudes: Array) -> Array:

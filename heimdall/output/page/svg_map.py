@@ -34,6 +34,7 @@ _LONGEST_LABEL: Final = 26
 _LABELS_BEGIN: Final = 60
 """Distance of the grid's labels from the corners."""
 _LONG_LINE: Final = 1000
+"""Points; more of them are a track, not an ellipse."""
 _KILOMETRE_M: Final = 1000.0
 
 
@@ -253,9 +254,8 @@ def _degree_ticks(low: float, high: float, hemispheres: str) -> list[tuple[float
 def _thinned(pixels: Array) -> Array:
     """A line without the points that stay in the same tenth of a pixel, or pixel if it is a long one."""
     cells = np.floor(pixels if len(pixels) > _LONG_LINE else 10 * pixels)
-    needed = np.diff(cells, axis=0, prepend=np.inf).any(axis=1)
-    needed[-1] = True
-    return np.asarray(pixels[needed])
+    moves = np.diff(cells[:-1], axis=0, prepend=np.inf).any(axis=1)
+    return np.asarray(pixels[np.append(moves, True)])
 
 
 def _path(pixels: Array) -> str:

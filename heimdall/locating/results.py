@@ -55,10 +55,20 @@ class _Deferred:
             fixes, *arguments = zip(*self.drawings, strict=True)
             for fix, collection in zip(fixes, feature_collections(*arguments), strict=True):
                 fix["geojson"] = collection
+                if fix["flags"] and fix["flags"][0] != "stale":  # It comes last, and is no doubt.
+                    _add_doubts(fix)
         if self.unrated:
             fixes, sigmas_m = zip(*self.unrated, strict=True)
             for fix, confidence in zip(fixes, default_confidences(sigmas_m).tolist(), strict=True):
                 fix["confidence"] = confidence
+
+
+def _add_doubts(fix: Members) -> None:
+    """Let a fix's features carry its doubts, because they are often passed on alone."""
+    flags = "; ".join(flag for flag in fix["flags"] if flag != "stale")
+    warnings = "; ".join(warning["detail"] for warning in fix.get("warnings", ()))
+    for feature in fix["geojson"]["features"]:
+        feature["properties"] |= {"flags": flags, "warnings": warnings}
 
 
 def fatal_error(samples: Sequence[LocatedSample | JobError], headers: JobHeaders) -> JobError | None:

@@ -48,10 +48,19 @@ def bound_m2(network: Network, truth_m: Array, received_dbm: Array, clock_sigma_
     """
     present = np.isfinite(received_dbm)
     snr = 10.0 ** ((received_dbm[present] - thermal_noise_dbm(SAMPLE_RATE_HZ)) / 10.0)
-    noise_s2 = 1.0 / (2.0 * SAMPLES * snr * (2.0 * np.pi * bandwidth_hz) ** 2)
-    weight = 1.0 / (SPEED_IN_AIR_M_S**2 * (noise_s2 + clock_sigma_s**2))
     offset = truth_m - network.site_positions_m[present, :2]
     slope = offset / distances_m(network, truth_m[np.newaxis])[0, present][:, np.newaxis]
+    return position_bound_m2(slope, delay_bound_s2(SAMPLES * snr, bandwidth_hz) + clock_sigma_s**2)
+
+
+def delay_bound_s2(energy: Array, bandwidth_hz: float) -> Array:
+    """Least variance of each receiver's delay, given its number of samples times its SNR, and the rms bandwidth."""
+    return np.asarray(1.0 / (2.0 * energy * (2.0 * np.pi * bandwidth_hz) ** 2))
+
+
+def position_bound_m2(slope: Array, variance_s2: Array) -> Array:
+    """Least covariance of a position (2, 2), given the slope of each path (R, 2) and each arrival's variance (R,)."""
+    weight = 1.0 / (SPEED_IN_AIR_M_S**2 * variance_s2)
     centred = slope - weight @ slope / weight.sum()
     return np.asarray(np.linalg.inv((centred * weight[:, np.newaxis]).T @ centred))
 

@@ -77,7 +77,7 @@ def rtty(time_s: Array, rate_hz: float, rng: np.random.Generator) -> Signal:
 
     def half_bits(count: int) -> Array:
         bits = np.column_stack([np.zeros(count), rng.integers(2, size=(count, 5)), np.ones(count)])
-        return np.repeat(bits, [2] * 6 + [3], axis=1).ravel() - 0.5
+        return np.asarray(np.repeat(bits, [2] * 6 + [3], axis=1).ravel() - 0.5, np.float64)
 
     return _swept(170 * _held(half_bits, time_s, 2 * _RTTY_BAUD, rng), rate_hz)
 

@@ -9,6 +9,7 @@ import onnx
 import pytest
 
 from examples.demo import MODELS
+from examples.timing import efficiency
 from examples.timing.bound import rms_bandwidth_hz
 from examples.timing.faults import FAULTS, clocks
 from examples.timing.locating import load, locate
@@ -101,3 +102,11 @@ def test_every_fault_makes_a_job_that_the_model_takes(fault: Any) -> None:
     read.admission.check(recording)
     item = read.item(recording)
     assert read.read(read.run(read.features(item)), [item.rows.origin]).faults == (None,)
+
+
+def test_the_built_in_model_is_drawn_beside_a_bound_that_it_nearly_reaches(tmp_path: Path) -> None:
+    """At 20 dB its median error is that of the bound, as far as 20 scenes can tell."""
+    medians = efficiency.measure(efficiency.SITUATION, 20)
+    assert 0.6 < medians.measured_m / medians.bound_m < 1.7
+    efficiency.draw({clock: [medians] * len(efficiency.SNRS_DB) for clock in efficiency.CLOCKS_NS}, tmp_path / "b.png")
+    assert (tmp_path / "b.png").read_bytes().startswith(b"\x89PNG")

@@ -22,7 +22,7 @@ from heimdall.files.reduction import read_best
 from heimdall.files.sources import Source, is_growing
 from heimdall.files.windows import Stretch, Windows
 from heimdall.journal import Journal
-from heimdall.options import PublishOptions
+from heimdall.options import JobOptions, PublishOptions
 from heimdall.wire.problems import ErrorCode, Reason, model_rate
 from heimdall.wire.time import NANOSECONDS
 
@@ -45,12 +45,13 @@ _OF_THE_JOB_ALONE: Final = frozenset(
 
 @dataclass(frozen=True, slots=True)
 class Confirmed:
-    """A confirmed window."""
+    """A confirmed window, or one of its emissions. A window that was searched for emissions is no job itself."""
 
     source: str
-    session_id: str
-    job_id: str
+    session_id: str | None
+    job_id: str | None
     stretch: Stretch
+    is_window: bool = True
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -67,6 +68,8 @@ class RecordingOptions:
         realtime: publish no faster than the recording.
         calibration: of the receivers' clocks, applied to each window.
         limit_bytes: a recording that is not cut into windows is reduced to this size, as `load` does; None = never.
+        all_transmitters: publish each emission of a window as a job of its own, without a session.
+        min_snr_db: with that, leave out weaker emissions.
     """
 
     windows: Windows
@@ -78,6 +81,8 @@ class RecordingOptions:
     realtime: bool = False
     calibration: Calibration = field(default_factory=Calibration)
     limit_bytes: int | None = None
+    all_transmitters: bool = False
+    min_snr_db: float | None = None
 
 
 class Publishing:
@@ -144,7 +149,7 @@ class Publishing:
             if self._how.realtime:
                 due = began + (stretch.start_ns - todo[0].start_ns) / NANOSECONDS + (stretch.duration_s or 0.0)
                 await asyncio.sleep(max(0.0, due - time.monotonic()))
-            await self._submit(source, key, stretch, rate)
+            await (self._submit_emissions if self._how.all_transmitters else self._submit)(source, key, stretch, rate)
 
     async def _submit(self, source: Source, key: str, stretch: Stretch, rate: float) -> None:
         capture = await asyncio.to_thread(self._read, source, stretch, rate)
@@ -152,6 +157,31 @@ class Publishing:
         job = await self._client.prepared(capture, job_id, {**self._how.options, "session_id": self._session(source)})
         self._under_way.add((key, stretch.index))
         await self._sender.submit(job, partial(self._on_confirm, source, key, stretch, job_id))
+
+    async def _submit_emissions(self, source: Source, key: str, stretch: Stretch, rate: float) -> None:
+        """The window counts as published once all its emissions are confirmed."""
+        from heimdall.band.jobs import EmissionJobs  # noqa: PLC0415 - other commands start sooner without scipy
+
+        how = self._how
+        capture = how.calibration.correct(with_time_sigma(source.read(stretch, rate, streamed=True), how.time_sigma_ns))
+        stated: JobOptions = {
+            "job_id": self._job_id(source, key, stretch, rate),
+            "session_id": how.options.get("session_id"),
+        }
+        emissions = EmissionJobs(capture, stated, how.min_snr_db)
+        pieces = emissions.pieces()
+        while (jobs := await asyncio.to_thread(lambda: next(pieces, None))) is not None:
+            for emission, narrow, *_ in jobs:
+                span = Stretch(
+                    stretch.index, stretch.start_ns + round(emission.start_s * NANOSECONDS), emission.duration_s
+                )
+                confirmed = Confirmed(source.name, None, emission.job_id, span, is_window=False)
+                job = await self._client.prepared(narrow, emission.job_id, how.options)
+                await self._sender.submit(job, partial(self._confirmed, confirmed))
+        log_notes(logger, emissions.notes)
+        await self._sender.drain()
+        self._journal.add(key, stretch.index)
+        self._confirmed(Confirmed(source.name, None, None, stretch))
 
     async def _rate(self, source: Source, first: Stretch) -> float:
         """The rate that the workers accept for a recording; its own rate if unknown."""

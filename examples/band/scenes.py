@@ -3,6 +3,7 @@
 Each receiver has its own gain, filter, clock and oscillator error, DC, spurs and IQ imbalance, and 16 bits.
 """
 
+from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Final, Literal, NamedTuple
 
@@ -57,15 +58,16 @@ class Scene(NamedTuple):
     transmitters: list[Placed]
 
 
-def simulate(setting: Setting, rng: np.random.Generator) -> Scene:
-    """Draw receivers on a ring of about 18 km, stations within it, and what they record."""
+def simulate(setting: Setting, rng: np.random.Generator, chosen: Sequence[Station] | None = None) -> Scene:
+    """Draw receivers on a ring of about 18 km, places within it, and stations unless they are chosen."""
     count, size = setting.receivers, round(setting.rate_hz * setting.duration_s)
     origin = setting.origin or (rng.uniform(-60, 60), rng.uniform(-180, 180))
     sites_m = rng.uniform(14e3, 22e3, count) * phasor((np.arange(count) + rng.uniform(-0.25, 0.25, count)) / count)
     latitude, longitude = enu_to_wgs84(*origin, sites_m.real, sites_m.imag)
     clocks_s = rng.normal(0, 1e-9 * _CLOCK_SIGMA_NS, count)
     spectrum, placed = _noise((count, size), rng), []
-    for station in stations(setting.rate_hz, setting.duration_s, rng, decoys_only=setting.decoys_only):
+    drawn = stations(setting.rate_hz, setting.duration_s, rng, decoys_only=setting.decoys_only)
+    for station in drawn if chosen is None else chosen:
         place_m = 13e3 * np.sqrt(rng.uniform()) * np.exp(2j * np.pi * rng.uniform())
         north, east = map(float, enu_to_wgs84(*origin, place_m.real, place_m.imag))
         delays_s = travel_time_s((north, east, 0.0), (latitude, longitude, 0.0)) + clocks_s

@@ -26,6 +26,8 @@ from heimdall.wire.time import NANOSECONDS
 
 _WEAKEST_DB: Final = -5.0
 """About the weakest long signal that the detector finds. What is weaker is heard by fewer than three."""
+_EVIDENT_DB: Final = 6.0
+"""Weaker emissions may be no more than spurs or ripples on a signal that fills the band."""
 _PIECE_SAMPLES: Final = 1 << 23
 """Of all receivers: 64 MiB, of which about four copies exist at a time."""
 _MARGIN_ROWS: Final = 24
@@ -64,6 +66,7 @@ class EmissionJobs:
         min_snr_db: emissions that are weaker at the third best receiver are left out; None = none that is detected.
 
     Attributes:
+        min_snr_db: as given, or the default.
         notes: what has been left out so far, in words.
         searched: share of the recording whose jobs have been given.
 
@@ -73,8 +76,8 @@ class EmissionJobs:
 
     def __init__(self, capture: Capture, options: JobOptions, min_snr_db: float | None = None) -> None:
         self._capture, self._options = capture, options
-        self._min_snr_db = _WEAKEST_DB if min_snr_db is None else min_snr_db
-        _check(capture, options, self._min_snr_db)
+        self.min_snr_db = _WEAKEST_DB if min_snr_db is None else min_snr_db
+        _check(capture, options, self.min_snr_db)
         self._grid = Grid.of(capture.sample_rate)
         band_hz = capture.transmitter.band_hz if capture.transmitter else None
         self._bins = self._grid.bins_within(band_hz) if band_hz else slice(0, self._grid.bins)
@@ -107,9 +110,12 @@ class EmissionJobs:
         clipped = full_scale_fraction(piece.array(), Datatype.parse(self._capture.datatype)) > CLIPPED_FRACTION
         own = slice(first - origin, last - origin)
         detections = self._detect(piece, own, first)
-        whole_band = [] if detections else [Detection(Box(own, self._bins), 0.0)]
+        # A signal that fills the band looks like the noise floor.
+        whole_band = Detection(Box(own, self._bins), 0.0)
+        if all(one.snr_db < _EVIDENT_DB for one in detections):
+            detections.append(whole_band)
         cutter, offset_s = Cutter(piece), origin * grid.row_samples / grid.rate_hz
-        for box, snr_db in detections or whole_band:
+        for box, snr_db in detections:
             band_hz = grid.edge_hz(box.bins.start), grid.edge_hz(box.bins.stop)
             longest = int(_JOB_SAMPLES / piece.num_channels * grid.rate_hz / narrow_rate_hz(band_hz, grid.rate_hz))
             span = grid.sample(box.rows.start), grid.sample(box.rows.stop)
@@ -123,7 +129,7 @@ class EmissionJobs:
                     duration_s=round((stop - start) / grid.rate_hz, 6),
                     snr_db=round(snr_db, 1),
                 )
-                yield EmissionJob(emission, capture, clipped, seen=not whole_band)
+                yield EmissionJob(emission, capture, clipped, seen=box is not whole_band.box)
 
     def _detect(self, piece: Capture, own: slice, first: int) -> list[Detection]:
         """What belongs to a piece's own rows, in the order of time. They begin at the recording's row `first`."""
@@ -137,7 +143,7 @@ class EmissionJobs:
         kept = [
             Detection(Box(rows, box.bins), snr_db)
             for box, snr_db in found
-            if snr_db >= self._min_snr_db and (rows := _owned(box.rows, own, heard.power.shape[1]))
+            if snr_db >= self.min_snr_db and (rows := _owned(box.rows, own, heard.power.shape[1]))
         ]
         return sorted(kept, key=lambda one: (one.box.rows.start, one.box.bins.start))
 

@@ -38,7 +38,6 @@ class BandSearch:
     ) -> None:
         self._jobs = EmissionJobs(capture, options, min_snr_db)
         self._capture, self._ignored, self._compact = capture, ignored, bool(options.get("compact"))
-        self._min_snr_db = -math.inf if min_snr_db is None else min_snr_db
         self._sightings: dict[str, Sighting] = {}
         self._unlocated: Counter[str] = Counter()
         self._mixed: list[EmissionJob] = []
@@ -82,7 +81,7 @@ class BandSearch:
             "receivers_ignored": [*fix.receivers_ignored, *self._ignored],
         }
         sighting, whole = Sighting.of(emission, fix.model_copy(update=known)), self._whole_of.get(emission.job_id)
-        if emission.snr_db < self._min_snr_db or (whole is not None and sighting.mixed):
+        if emission.snr_db < self._jobs.min_snr_db or (whole is not None and sighting.mixed):
             return
         self._sightings[emission.job_id] = sighting
         if sighting.mixed and job.capture.length >= _PARTS * _PART_SAMPLES:

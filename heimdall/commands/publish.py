@@ -21,6 +21,7 @@ from heimdall.calibration.clocks import Calibration
 from heimdall.claim_store import ClaimStore
 from heimdall.client import HeimdallClient
 from heimdall.commands.common import parameters as p
+from heimdall.commands.common.band_options import BandOptions
 from heimdall.commands.common.exits import INTERRUPTED, ExitCode, command_app, reporting_errors
 from heimdall.commands.common.file_options import FileOptions
 from heimdall.commands.common.messages import showing_log, stderr
@@ -116,6 +117,7 @@ def publish(  # noqa: PLR0913 - a command's options
     window_ms: p.WindowMs = None,
     windows_per_s: p.WindowRate = None,
     described: FileOptions,
+    band: BandOptions,
     resample: p.PublishResample = None,
     ci16: p.PublishCompact = False,
     ask: p.Ask = DEFAULT_ASK_S,
@@ -129,10 +131,12 @@ def publish(  # noqa: PLR0913 - a command's options
     claims: p.Claims = None,
     claims_above: p.ClaimsAbove = DEFAULT_CLAIMS_ABOVE,
     json: p.ConfirmedAsJson = False,
+    verbose: p.Verbose = False,
 ) -> None:
     """Publish recordings window by window. See the results with `heimdall follow`."""
     messages = stderr()
-    with reporting_errors(messages), showing_log(messages):
+    with reporting_errors(messages), showing_log(messages, verbose=verbose):
+        band.check(has_recordings=True)
         rate = described.rate
         if rate is not None and window_ms is not None and windows_per_s is None and _meant_as_windows(rate):
             described, windows_per_s = replace(described, rate=None), rate
@@ -146,12 +150,14 @@ def publish(  # noqa: PLR0913 - a command's options
             windows=Windows(None if window_ms is None else window_ms / _MS_PER_S, _hop_s(windows_per_s)),
             options=options,
             resample=None if resample is None else parse_rate(resample, "--resample"),
-            ask_s=ask,
+            ask_s=0.0 if band.all_transmitters else ask,  # Each emission has a rate of its own.
             compact=ci16,
             time_sigma_ns=described.time_sigma_ns(),
             realtime=realtime,
             calibration=Calibration.read(described.receivers),
             limit_bytes=JOB_BYTES if together and claims is None else None,
+            all_transmitters=band.all_transmitters,
+            min_snr_db=band.min_snr_db,
         )
         paths = [Path(name) for name in expanded(recordings)]
         task = _Task(url, paths, described.reading(), how, outstanding, watch, together, wait)

@@ -36,7 +36,7 @@ class Progress:
         self._messages = messages
         self._windows = windows
         self._by_line = by_line
-        self._expected = self._before = self._done = 0
+        self._expected = self._before = self._done = self._jobs = 0
         self._sessions: dict[str, None] = {}
         self._began = time.monotonic()
         self._bar = bars.Progress(
@@ -81,12 +81,14 @@ class Progress:
             )
 
     def confirmed(self, one: Confirmed) -> None:
-        """Count a confirmed window."""
-        self._done += 1
-        self._sessions[one.session_id] = None
+        """Count a confirmed window or emission."""
+        self._done += one.is_window
+        self._jobs += one.job_id is not None
+        if one.session_id is not None:
+            self._sessions[one.session_id] = None
         speed = self._done / max(time.monotonic() - self._began, 1e-6)
         self._bar.update(self._task, completed=self._done, description=one.source, speed=f"{speed:.0f}/s")
-        if self._by_line:
+        if self._by_line and one.job_id is not None:
             typer.echo(orjson.dumps(_line(one)))
 
     def summarise(self, journal: Path | None, *, interrupted: bool) -> None:
@@ -97,6 +99,8 @@ class Progress:
         before = f", {self._before} confirmed before" if self._before else ""
         sessions = ", ".join(self._sessions) or "none"
         whole = f"{self._done} of {self._expected}" if interrupted else f"{self._done}"
+        if self._jobs != self._done:
+            whole = f"{self._jobs} from windows={whole}"
         self._messages.print(f"published: jobs={whole}{before} in {took_s:.1f} s; session {sessions}", soft_wrap=True)
         if interrupted and self._done < self._expected:
             again = "repeat the command to continue" if journal else "with --journal FILE, a restart could continue"

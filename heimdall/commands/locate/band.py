@@ -1,14 +1,13 @@
 """`heimdall locate --all`: every transmitter in the recordings."""
 
 from collections.abc import Callable, Iterator, Sequence
-from dataclasses import dataclass
-from typing import TYPE_CHECKING, Annotated, Final
+from typing import TYPE_CHECKING
 
-import typer
 from rich.console import Console
 
 from heimdall.capture import Capture
 from heimdall.commands.common.backend import Backend
+from heimdall.commands.common.band_options import BandOptions
 from heimdall.commands.common.messages import progress_bar
 from heimdall.commands.locate.jobs import Job, Outcome
 from heimdall.commands.locate.running import locate_batches
@@ -16,35 +15,9 @@ from heimdall.errors import CaptureError, HeimdallError
 from heimdall.options import JobOptions
 
 if TYPE_CHECKING:
-    from heimdall.band.search import BandSearch, EmissionJob
+    from heimdall.band.jobs import EmissionJob
+    from heimdall.band.search import BandSearch
     from heimdall.band.transmitters import Transmitters
-
-_PANEL: Final = "Every transmitter"
-
-
-@dataclass(frozen=True, slots=True)
-class BandOptions:
-    """The options of the search for every transmitter."""
-
-    all_transmitters: Annotated[
-        bool,
-        typer.Option(
-            "--all",
-            help="Locate every transmitter, not only the strongest. --band limits the search.",
-            rich_help_panel=_PANEL,
-        ),
-    ] = False
-    min_snr_db: Annotated[
-        float | None,
-        typer.Option("--min-snr", metavar="DB", help="With --all: leave out weaker emissions.", rich_help_panel=_PANEL),
-    ] = None
-
-    def check(self, *, has_recordings: bool) -> None:
-        """Raise CaptureError if they contradict each other or the input."""
-        if self.min_snr_db is not None and not self.all_transmitters:
-            raise CaptureError("--min-snr applies to --all: give both")
-        if self.all_transmitters and not has_recordings:
-            raise CaptureError("--all searches recordings (FILE…); a table of times of arrival has no band")
 
 
 def locate_transmitters(

@@ -1,0 +1,149 @@
+"""`heimdall.locate_all` and `heimdall locate --all`, from samples to outputs."""
+
+import csv
+import json
+from dataclasses import replace
+from pathlib import Path
+
+import numpy as np
+import pytest
+from typer.testing import CliRunner
+
+from examples.band import __main__ as figures
+from examples.band.scoring import match
+from examples.band.stations import FOUR_FSK, QPSK, WIDE_QPSK, Station
+from heimdall import LocalizationError, locate_all, receiver
+from heimdall.cli import app
+from heimdall.geo.wgs84 import distance_m
+from heimdall.simulation.situations import Situation, simulate
+from tests.support.bands import ALWAYS, DECOYS, SETTING, STATIONS, busy, scene, write
+from tests.support.real_data import real_data
+
+
+def assert_found(truth, found):
+    """Every transmitter is found within 300 m, and no other."""
+    matches, false = match(truth, found)
+    assert [one.error_m < 300 for one in matches] == [True] * len(truth.transmitters)
+    assert false == []
+
+
+def heimdall(folder, capture, *options):
+    """Run the command on a recording."""
+    return CliRunner().invoke(app, ["locate", "--local", str(write(folder, capture)), *map(str, options)])
+
+
+def test_each_transmitter_is_found_once_and_described():
+    """Decoys, spurs and the strong station's image give none."""
+    shares = []
+    found = locate_all(busy().capture, confidence=0.9, progress=shares.append)
+    assert_found(busy(), found)
+    assert [(one.transmitter, one.kind) for one in found] == [(f"t{n}", s.kind) for n, s in enumerate(STATIONS, 1)]
+    assert [one.active_s for one in found] == pytest.approx([1, 0.35, 0.4, 0.12], abs=0.02)
+    hopper = found[-1]
+    assert [part.start_s for part in hopper.parts()] == pytest.approx([0.1, 0.2, 0.5, 0.7], abs=0.004)
+    assert [one.confidence for one in hopper.ellipses] == [0.9]
+    point = hopper.geojson["features"][-1]["geometry"]["coordinates"]
+    assert point == pytest.approx([hopper.position.longitude, hopper.position.latitude], abs=1e-6)
+    assert (hopper.center_frequency_hz, hopper.capture_time) == (145.4e6, busy().capture.capture_time)
+    assert shares[-1] == 1
+
+
+def test_stated_clock_errors_are_taken_out_before_the_search():
+    """They are longer than the hops."""
+    capture, late = busy().capture, [0, 7000, 0, 9001, 300]
+    receivers = [
+        one.model_copy(update={"time_error_ns": 1e9 * by / capture.sample_rate})
+        for one, by in zip(capture.receivers, late, strict=True)
+    ]
+    samples = np.array([np.roll(row, by) for row, by in zip(capture.array(), late, strict=True)])
+    assert_found(busy(), locate_all(replace(capture, samples=samples, receivers=receivers)))
+
+
+@pytest.mark.parametrize("rate_hz", [400e3, 200e3], ids=["half of the band", "all of it"])
+def test_a_wide_steady_signal_is_not_taken_for_the_noise_floor(rate_hz):
+    """Its level is found too."""
+    mode = WIDE_QPSK._replace(rate_hz=min(rate_hz, 300e3))
+    truth = scene(Station("", mode, {0.0: [(0, 0.2)]}, 15), setting=replace(SETTING, rate_hz=rate_hz, duration_s=0.2))
+    found = locate_all(truth.capture)
+    assert_found(truth, found)
+    assert found[0].snr_db == pytest.approx(15, abs=5)
+
+
+def test_a_collision_is_left_out_of_a_position():
+    """A station is located from the time before and after another one covers it."""
+    truth = scene(Station("", QPSK, {30e3: ALWAYS}, 25), Station("", FOUR_FSK, {30e3: [(0.3, 0.45)]}, 23))
+    found = locate_all(truth.capture)
+    (steady, _), _ = match(truth, found)
+    assert (steady.error_m < 100, steady.found.warnings) == (True, [])
+
+
+def test_two_transmitters_at_once_on_one_channel_keep_their_warning():
+    """Trying the emission in parts does not hide it."""
+    found = locate_all(simulate(Situation(second_transmitter=True), np.random.default_rng(0)).capture)
+    assert [["two_transmitters" in {warning.code for warning in one.warnings}] for one in found] == [[True]]
+
+
+def test_clipping_is_flagged():
+    """The narrow jobs do not show it."""
+    capture = scene(Station("", QPSK, {30e3: ALWAYS}, 25)).capture
+    samples = (10 * capture.array()).view(np.float32).clip(-1, 1).view(np.complex64)
+    assert "clipped" in locate_all(replace(capture, samples=samples))[0].flags
+
+
+def test_what_the_model_refuses_is_an_error(tmp_path):
+    """It is told once, and not counted as an emission without a fix."""
+    unsure = [one.model_copy(update={"time_sigma_ns": None}) for one in busy().capture.receivers]
+    capture = replace(busy().capture, receivers=unsure)
+    with pytest.raises(LocalizationError, match="time_sigma_ns"):
+        locate_all(capture)
+    ran = heimdall(tmp_path, capture, "--all")
+    assert (ran.exit_code, ran.stderr.count("states no time_sigma_ns")) == (1, 1)
+
+
+def test_the_command_prints_a_line_per_transmitter(tmp_path):
+    """The summary goes to standard error, and the function reads the same file."""
+    ran = heimdall(tmp_path, busy().capture, "--all", "--json")
+    lines, found = list(map(json.loads, ran.stdout.splitlines())), locate_all(write(tmp_path, busy().capture))
+    assert (ran.exit_code, len(lines)) == (0, len(STATIONS))
+    for key in ("transmitter", "position", "covariance_m2", "ellipses", "flags", "warnings", "emissions"):
+        assert [line[key] for line in lines] == [one.model_dump(mode="json")[key] for one in found]
+    assert "4 transmitters" in ran.stderr
+
+
+def test_tables_and_pages_describe_each_transmitter(tmp_path):
+    """The least level leaves out the hopper."""
+    ran = heimdall(tmp_path, busy().capture, "--all", "--min-snr=19", "--csv", "--map", tmp_path / "band.html")
+    rows = list(csv.DictReader(ran.stdout.splitlines()))
+    assert [row["activity"] for row in rows] == [one.kind for one in STATIONS[:3]]
+    assert [float(row["frequency_hz"]) for row in rows] == pytest.approx([145.373e6, 145.385e6, 145.385e6], abs=1e3)
+    assert "dB, continuous" in (tmp_path / "band.html").read_text()
+
+
+def test_finding_nothing_is_no_error(tmp_path):
+    """It is said on standard error."""
+    ran = heimdall(tmp_path, scene(*DECOYS).capture, "--all", "--json")
+    assert (ran.exit_code, ran.stdout) == (0, "")
+    assert "no transmitter found" in ran.stderr
+
+
+def test_a_least_level_without_the_search_is_refused(tmp_path):
+    """It would have no effect."""
+    ran = heimdall(tmp_path, busy().capture, "--min-snr=10")
+    assert (ran.exit_code, "--min-snr applies to --all" in ran.stderr) == (2, True)
+
+
+def test_dcf77_is_one_transmitter():
+    """Its second marks, and the crackle of long waves, give no others."""
+    places = {"HB9ODP": (46.4994, 8.7988), "JO51xl": (51.4660, 11.9772), "pa0rdt": (51.5005, 3.6007)}
+    receivers = [receiver(name, latitude=north, longitude=east) for name, (north, east) in places.items()]
+    (found,) = locate_all(sorted(Path(real_data("iq/kiwi-dcf77-2020-wav")).glob("*.wav")), receivers=receivers)
+    assert distance_m(50.0152, 9.0112, found.position.latitude, found.position.longitude) < 4000
+
+
+@pytest.mark.slow
+def test_the_table_of_figures_is_printed(capsys):
+    """One busy scene, and one of decoys."""
+    figures.main(["--scenes=1", "--decoy-scenes=1"])
+    *_, busy_row, decoys = (line.split("|") for line in capsys.readouterr().out.splitlines())
+    assert float(busy_row[4].rstrip("%")) >= 90
+    assert decoys[-3:] == ["0", "0", ""]

@@ -88,4 +88,4 @@ def _transform(iq: Samples) -> Samples:
 def _taper(frequency: NDArray[np.floating]) -> NDArray[np.float32]:
     """A Tukey window over frequencies from -0.5 to 0.5."""
     from_edge = np.minimum((1 - 2 * np.abs(frequency)) / _TAPER_SHARE, 1).astype(np.float32)
-    return np.square(np.sin(np.float32(np.pi / 2) * from_edge))
+    return np.asarray(np.sin(np.float32(np.pi / 2) * from_edge) ** 2)

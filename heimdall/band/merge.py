@@ -125,7 +125,7 @@ class Group:
         offset_m = self.best.estimate.offset_m(sighting.estimate)
         self._information += weight
         self._weighted_m += weight @ offset_m
-        self._squares += offset_m @ weight @ offset_m
+        self._squares += float(offset_m @ weight @ offset_m)
         self.estimate = self._mean()
 
     def misfit(self, sighting: Sighting) -> float:
@@ -165,7 +165,9 @@ class Group:
         """
         best, averaged_m2 = self.best.estimate, np.linalg.inv(self._information)
         mean_m = averaged_m2 @ self._weighted_m
-        scatter = max(self._squares - mean_m @ self._weighted_m, 0.0) / (2 * (len(self.used) - 1) + _PRIOR_FREEDOM)
+        scatter = max(self._squares - float(mean_m @ self._weighted_m), 0.0) / (
+            2 * (len(self.used) - 1) + _PRIOR_FREEDOM
+        )
         independent = min(scatter, _MOST_INDEPENDENT)
         covariance_m2 = max(scatter, 1.0) * (independent * averaged_m2 + (1 - independent) * best.covariance_m2)
         return Estimate(*destination(best.latitude, best.longitude, *mean_m), (covariance_m2 + covariance_m2.T) / 2)

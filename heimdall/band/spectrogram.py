@@ -154,7 +154,7 @@ def _quiet_level(power: Levels) -> Levels:
         recorded = np.ones_like(blocks)
     low, median = np.quantile(recorded, [_QUIET_SHARE, 0.5], axis=0)
     lowest = max(recorded.max() / _DYNAMIC_RANGE, np.finfo(np.float32).tiny)
-    return np.maximum(np.minimum(median, _QUIET_MARGIN * low), lowest).astype(np.float32)
+    return np.asarray(np.maximum(np.minimum(median, _QUIET_MARGIN * low), lowest), np.float32)
 
 
 def _floor(quiet: Levels, share: float) -> Levels:
@@ -176,7 +176,7 @@ def _remove_lines(power: Levels, quiet: Levels) -> None:
     peaks = np.flatnonzero((quiet == ndimage.maximum_filter1d(quiet, 3, mode="wrap")) & (quiet > _LINE_HEIGHT))
     if len(power) < _BLOCK_ROWS:
         return
-    around = power.take(peaks[:, None] + [-1, 0, 1], axis=1, mode="wrap")
+    around = power.take(np.add.outer(peaks, np.arange(-1, 2)), axis=1, mode="wrap")
     variance = np.median(np.square(np.diff(around, axis=0)), axis=0) / (2 * _MEDIAN_SQUARE)
     is_bare = variance < _LINE_UNREST * (2 * np.median(around, axis=0) - 1) / _FRAMES_PER_ROW
     is_line = np.isin(np.arange(len(quiet)), peaks[is_bare.all(axis=1)])

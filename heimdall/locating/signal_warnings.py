@@ -36,13 +36,20 @@ _AMBIGUOUS: Final = (
     "the correlation has several peaks at {}, as when a signal repeats or sweeps, and the fix may be at the wrong one: "
     "record a longer or less regular part of the signal"
 )
+_NOT_SEARCHED: Final = "the search ended early, because a job's windows share its budget: send fewer in one job"
 _TWO_TRANSMITTERS: Final = (
     "the receivers seem to hear more than one transmitter, and the fix may be neither: "
     "state the band of one, choose another time, or try `heimdall locate --all`"
 )
 
 
-def recording_faults(row: Row, names: Mapping[int, str]) -> Iterator[tuple[str, str]]:
+def causes_of_no_signal(row: Row, names: Mapping[int, str]) -> list[str]:
+    """What is known of why too few receivers hear a signal."""
+    causes = [text for _, text in _recording_faults(row, names)]
+    return [*causes, _NOT_SEARCHED] if FAULTS in row and _having(Fault.NOT_SEARCHED, row, names) else causes
+
+
+def _recording_faults(row: Row, names: Mapping[int, str]) -> Iterator[tuple[str, str]]:
     """Code and text of each fault of the recordings themselves, which may also be why there is no fix."""
     if FAULTS in row:
         for fault, (code, text) in _RECORDING_FAULTS.items():
@@ -59,7 +66,7 @@ def signal_warnings(row: Row, names: Mapping[int, str]) -> Iterator[tuple[str, s
     """
     faults: dict[str, str] = {}
     if FAULTS in row and row[FAULTS].any():
-        faults = dict(recording_faults(row, names))
+        faults = dict(_recording_faults(row, names))
         yield from faults.items()
         yield from _lost_samples(row, names)
         # The sigmas of ambiguous arrivals are wide, which is enough if the others can check the fix.

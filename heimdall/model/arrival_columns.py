@@ -57,6 +57,7 @@ class TimingJob:
     Attributes:
         samples: (R, N), in memory or in files, with equal time stamps of the first samples.
         receivers: one for each row.
+        windows: number of windows in the job that these are cut from; they share the budget of the search.
     """
 
     samples: NDArray[np.complex64] | StreamedSamples
@@ -64,6 +65,7 @@ class TimingJob:
     receivers: Sequence[Receiver]
     center_frequency_hz: float | None = None
     transmitter: Transmitter | None = None
+    windows: int = 1
 
 
 @dataclass(frozen=True, slots=True)
@@ -167,6 +169,7 @@ def _searched(job: TimingJob, timing: Timing, bands: tuple[Band, ...] | None) ->
         max_lag_s=_max_lag_s(timing, job.receivers, job.center_frequency_hz, job.transmitter),
         max_offset_hz=_max_offset_hz(timing, job.center_frequency_hz),
         false_alarm=timing.false_alarm,
+        windows=job.windows,
     )
     recordings = AlignedRecordings.aligned(job.samples, job.sample_rate_hz, np.array(_time_errors_s(job.receivers)))
     try:

@@ -31,8 +31,6 @@ _CYCLES: Final = 0.4
 """Rotation by the greatest offset in one segment. It aliases at 0.5, and its peak loses 1 - sinc(0.4) = 24 %."""
 _MIN_SEGMENTS: Final = 4
 """With fewer, the DFT over the segments would be too coarse to interpolate an offset."""
-_MAX_CELLS: Final = 1 << 19
-"""Bounds time and memory: the points of all segments' DFTs."""
 _MAIN_LOBE: Final = 0.5
 """Height relative to a peak down to which the lags around it belong to it."""
 _RIVAL: Final = 0.8
@@ -98,10 +96,20 @@ class Ambiguity:
         bands: what lies outside is ignored.
         max_lag_s: greatest lag to search.
         max_offset_hz: greatest frequency offset to search.
+        max_cells: limit of `cells`, beyond which only the middle of the piece is used.
+
+    Attributes:
+        cells: points of all segments' DFTs, to which the time of a test is proportional.
     """
 
-    def __init__(
-        self, iq: Samples, rate_hz: float, bands: tuple[Band, ...], max_lag_s: float, max_offset_hz: float
+    def __init__(  # noqa: PLR0913, PLR0917
+        self,
+        iq: Samples,
+        rate_hz: float,
+        bands: tuple[Band, ...],
+        max_lag_s: float,
+        max_offset_hz: float,
+        max_cells: int,
     ) -> None:
         count, n_samples = iq.shape
         numbers, inside = bins_within(bands, n_samples, rate_hz)
@@ -120,7 +128,8 @@ class Ambiguity:
         self._reach = min(math.ceil(max_lag_s * self._rate_hz) + 1, size // 2)
         self._segment = max(size // segments, 1)
         self._n_fft = scipy.fft.next_fast_len(self._segment + 2 * self._reach)
-        segments = max(1, min(size // self._segment, _MAX_CELLS // (count * self._n_fft)))
+        segments = max(1, min(size // self._segment, max_cells // (count * self._n_fft)))
+        self.cells = count * segments * self._n_fft
         self._times = (size - segments * self._segment) // 2 + np.arange(segments * self._segment)
         used = self._baseband[:, self._times[0] : self._times[-1] + 1]
         self._power = np.square(np.abs(used))

@@ -7,7 +7,7 @@ from typing import Final
 import numpy as np
 import scipy.fft
 
-from heimdall.dsp.arrival.recordings import AlignedRecordings, Span, around
+from heimdall.dsp.arrival.recordings import AlignedRecordings, Samples, Span, around
 from heimdall.dsp.arrival.searching.ambiguity import Ambiguity, Detection
 from heimdall.dsp.arrival.searching.delays import Delays, measure_delays
 from heimdall.dsp.arrival.searching.survey import NEEDED, Proposal
@@ -27,6 +27,14 @@ _WHOLE_PART: Final = 1.5
 """A part that is less than this many times as long as a piece is tested whole, which saves a later test."""
 _TESTS: Final = 45
 """Greatest number of tests in a search: nine proposals, five times each. They share the false alarms."""
+_TEST_CELLS: Final = 1 << 19
+"""Bounds the memory and the time of a test, to about 40 ms: the points of all its DFTs."""
+_JOB_CELLS: Final = 64 * _TEST_CELLS
+"""The budget of a job, which its windows share. Chosen above the 45 tests that a single window can take."""
+_MIN_TESTS: Final = 4
+"""Tests are made smaller until a window can afford so many: one proposal on a short piece and with three references."""
+_MEASUREMENT_CELLS: Final = 1 << 13
+"""Cells per receiver that take as long as measuring a short span."""
 _ZOOM: Final = 3.0
 """A band is measured again if the receivers are coherent in less than a third of it."""
 _ZOOMS: Final = 2
@@ -52,22 +60,36 @@ class SearchSpec:
         max_lag_s: greatest difference of two arrivals, after the stated clock errors are taken out.
         max_offset_hz: greatest difference of two receivers' frequencies.
         false_alarm: probability, per receiver, that noise is taken for the signal.
+        windows: number of windows in the job, of which these recordings are one.
     """
 
     bands: tuple[Band, ...] | None
     max_lag_s: float
     max_offset_hz: float
     false_alarm: float = 1e-4
+    windows: int = 1
 
 
 class Comparison:
-    """Compares recordings. It has no state that changes, so several threads may use it."""
+    """Compares recordings. Only `detect` spends the budget; several threads may use the other methods at once."""
 
     def __init__(self, recordings: AlignedRecordings, spec: SearchSpec) -> None:
         self._recordings = recordings
         self._spec = spec
         self._max_lag_s = spec.max_lag_s + 1 / recordings.rate_hz  # Clocks are aligned to the nearest sample.
         self._min_piece = math.ceil(_LAGS_IN_PIECE * self._max_lag_s * recordings.rate_hz)
+        self._cells_left = _JOB_CELLS // spec.windows
+        self._test_cells = min(_TEST_CELLS, self._cells_left // _MIN_TESTS)
+
+    @property
+    def exhausted(self) -> bool:
+        """Whether the budget is spent."""
+        return self._cells_left <= 0
+
+    @property
+    def affordable(self) -> int:
+        """Number of further measurements that the budget allows."""
+        return max(self._cells_left, 0) // (_MEASUREMENT_CELLS * len(self._recordings))
 
     def parts(self, span: Span) -> list[Span]:
         """Divide a span into parts that are measured at once."""
@@ -83,10 +105,9 @@ class Comparison:
 
         The receiver with the most power is not the first reference, because it may have an interferer of its own.
         """
-        false_alarm = self._spec.false_alarm / _TESTS
         short = self._piece(proposal, part, _CLEAR_BINS if proposal.clear else _SHORT_BINS)
         ambiguity = self._ambiguity(proposal, short)
-        best = ambiguity.detect(proposal.receivers[1], false_alarm)
+        best = self._test(ambiguity, proposal.receivers[1])
         if best.clear == len(self._recordings):
             return best
         medium, long = (self._piece(proposal, part, bins) for bins in (_MEDIUM_BINS, _LONG_BINS))
@@ -94,18 +115,24 @@ class Comparison:
             # Most often only the farthest receivers are missing.
             missing = np.flatnonzero(~best.heard | (best.ambiguity_s2 > 0)).tolist()
             few = self._ambiguity(proposal, medium, [best.reference, *missing])
-            best = max(best.with_rows(missing, few.detect(0, false_alarm)), best, key=lambda one: one.count)
+            best = max(best.with_rows(missing, self._test(few, 0)), best, key=lambda one: one.count)
             if best.clear == len(self._recordings):
                 return best
         if long != short:
             ambiguity = self._ambiguity(proposal, long)
         for reference in proposal.receivers[: min(NEEDED, len(self._recordings) - 1)]:
-            found = ambiguity.detect(reference, false_alarm)
+            if self.exhausted:
+                break
+            found = self._test(ambiguity, reference)
             if found.count >= best.count:
                 best = found
                 if found.count >= NEEDED:
                     break
         return best
+
+    def _test(self, ambiguity: Ambiguity, reference: int) -> Detection:
+        self._cells_left -= ambiguity.cells
+        return ambiguity.detect(reference, self._spec.false_alarm / _TESTS)
 
     def _piece(self, proposal: Proposal, part: Span, bins: int) -> Span:
         wanted = max(math.ceil(bins * self._recordings.rate_hz / proposal.width_hz), self._min_piece)
@@ -117,9 +144,12 @@ class Comparison:
         )
 
     def _ambiguity(self, proposal: Proposal, piece: Span, rows: list[int] | None = None) -> Ambiguity:
-        iq, rate_hz = self._recordings.cut(*piece), self._recordings.rate_hz
-        iq = iq if rows is None else iq[rows]
-        return Ambiguity(iq, rate_hz, proposal.bands, self._max_lag_s, self._spec.max_offset_hz)
+        iq = self._recordings.cut(*piece)
+        return self._prepared(proposal, iq if rows is None else iq[rows])
+
+    def _prepared(self, proposal: Proposal, iq: Samples) -> Ambiguity:
+        rate_hz, max_offset_hz = self._recordings.rate_hz, self._spec.max_offset_hz
+        return Ambiguity(iq, rate_hz, proposal.bands, self._max_lag_s, max_offset_hz, self._test_cells)
 
     def delays(self, proposal: Proposal, part: Span, detection: Detection) -> Delays | None:
         """Measure what three or more receivers were found to hear."""
@@ -133,7 +163,7 @@ class Comparison:
         """Narrow a band that is mostly noise, as the pass band of the receivers' filters may be."""
         for _ in range(_ZOOMS):
             low, high = delays.band
-            if _ZOOM * (high - low) > proposal.width_hz:
+            if _ZOOM * (high - low) > proposal.width_hz or self.exhausted:
                 break
             margin_hz, (lowest, highest) = proposal.width_hz * _ZOOM_MARGIN, proposal.edges_hz
             narrow = replace(proposal, bands=((max(low - margin_hz, lowest), min(high + margin_hz, highest)),))
@@ -179,9 +209,8 @@ class Comparison:
     def mirrored(self, proposal: Proposal, reference: int, rows: list[int]) -> list[int]:
         """Those of the rows that match the reference better once their spectrum is mirrored, as by swapping I and Q."""
         iq = self._recordings.cut(*self._piece(proposal, self.anchor(proposal), _MEDIUM_BINS))
-        iq = np.concatenate([iq[[reference, *rows]], iq[rows].conj()])
-        ambiguity = Ambiguity(iq, self._recordings.rate_hz, proposal.bands, self._max_lag_s, self._spec.max_offset_hz)
-        found = ambiguity.detect(0, self._spec.false_alarm)
+        both = np.concatenate([iq[[reference, *rows]], iq[rows].conj()])
+        found = self._prepared(proposal, both).detect(0, self._spec.false_alarm)
         plain, mirrored = found.coherence[1:].reshape(2, -1)
         better = found.heard[1 + len(rows) :] & (mirrored > _MIRROR_GAIN * plain)
         return [row for row, is_better in zip(rows, better, strict=True) if is_better]

@@ -177,9 +177,7 @@ def cross_spectra(
     values = _effective_bins(power, total, kept) * blocks.independent
     rotation, track, steady, used = _align(grouped, values, step * blocks.hop, blocks.size / blocks.hop)
 
-    by_group = np.multiply(grouped[:-1].transpose(2, 0, 1, 3), rotation.transpose(2, 0, 1)[..., None], order="C")
-    by_group = by_group.reshape(blocks.groups, len(rows), -1)
-    covariance = np.vecdot(by_group[:, None], by_group[:, :, None]).astype(np.complex128)
+    covariance = _covariance(grouped[:-1], rotation)
     amplitude = np.sqrt(covariance.diagonal(axis1=1, axis2=2).real + TINY)
     share = power[0] + np.float32(TINY)
     lag_unit_s, offset_unit_hz = blocks.size / (2 * np.pi * len(numbers) * rate_hz), rate_hz / (2 * np.pi * blocks.hop)
@@ -246,6 +244,17 @@ def _align(
     score[:, present], information[:, present] = track.score, track.information
     loud = block_power > _LOUD * (block_power @ weight)[:, None] / (used * blocks)
     return rotation, track, steadiness(score, information, coherence, 1.0 * (loud[0] & loud)), used
+
+
+def _covariance(grouped: Samples, rotation: Samples) -> npt.NDArray[np.complex128]:
+    """Products (J, H, H) of all pairs of spectra (H, B, J, bins), after each cell is multiplied by its rotation."""
+    receivers, _, groups, _ = grouped.shape
+    by_group, factors = grouped.transpose(2, 0, 1, 3), rotation.transpose(2, 0, 1)[..., None]
+    found, step = np.empty((groups, receivers, receivers), np.complex128), max(1, _CACHED_SAMPLES // by_group[0].size)
+    for some in (slice(first, first + step) for first in range(0, groups, step)):
+        turned = np.multiply(by_group[some], factors[some], order="C").reshape(len(found[some]), receivers, -1)
+        found[some] = np.vecdot(turned[:, None], turned[:, :, None])
+    return found
 
 
 def _power_without_lines(spectra: Samples, inside: Reals, groups: int) -> tuple[Reals, Reals]:

@@ -26,6 +26,7 @@ class Fault(IntFlag):
     IDENTICAL = 2
     MIRRORED = 4
     AMBIGUOUS = 8
+    NOT_SEARCHED = 16
 
 
 def sample_faults(recordings: AlignedRecordings, sample: int) -> dict[Fault, list[int]]:

@@ -73,8 +73,12 @@ def find_signal(recordings: AlignedRecordings, spec: SearchSpec) -> FoundSignal:
         return best
     with np.errstate(over="ignore", invalid="ignore"):
         survey = SignalSurvey(recordings, spec.max_lag_s, spec.max_offset_hz)
-    search, chosen = _Search(recordings, spec, survey), None
+    compare = Comparison(recordings, spec)
+    search, chosen = _Search(recordings, spec, survey, compare), None
     for proposal in survey.within(spec.bands) if spec.bands else survey.proposals():
+        if compare.exhausted:
+            best = replace(best, faults=dict.fromkeys(range(len(recordings)), Fault.NOT_SEARCHED))
+            break
         found = search.measure(proposal)
         if chosen is None or found.arrivals.heard.sum() > best.arrivals.heard.sum():
             best, chosen = found if found.arrivals.heard.any() else best, proposal
@@ -85,9 +89,10 @@ def find_signal(recordings: AlignedRecordings, spec: SearchSpec) -> FoundSignal:
 
 
 class _Search:
-    def __init__(self, recordings: AlignedRecordings, spec: SearchSpec, survey: SignalSurvey) -> None:
-        self._recordings, self._spec, self._survey = recordings, spec, survey
-        self._compare = Comparison(recordings, spec)
+    def __init__(
+        self, recordings: AlignedRecordings, spec: SearchSpec, survey: SignalSurvey, compare: Comparison
+    ) -> None:
+        self._recordings, self._spec, self._survey, self._compare = recordings, spec, survey, compare
 
     def measure(self, proposal: Proposal) -> FoundSignal:
         """Test a proposal where it is strongest, and measure all of it if three receivers hear it."""
@@ -138,7 +143,7 @@ class _Search:
 
     def _with_hops(self, proposal: Proposal, detection: Detection, delays: Delays) -> tuple[Proposal, Delays]:
         """Widen the band to other channels on which a signal comes and goes, if one transmitter explains them all."""
-        for _ in range(0 if proposal.steady else _WIDENINGS):
+        for _ in range(0 if proposal.steady else min(_WIDENINGS, self._compare.affordable)):
             # Lags that are in doubt predict no phase; all hops are then searched at once.
             in_doubt = delays.ambiguity_s2.any() or delays.change is not None
             reach_hz = self._recordings.rate_hz if in_doubt else _PREDICTED_CYCLES / math.sqrt(delays.variance_s2.max())
@@ -167,9 +172,11 @@ class _Search:
 
     def _segments(self, proposal: Proposal, detection: Detection, known: Delays) -> list[Segment]:
         """Measure all parts and bursts, in the order of time; `known` is the measurement of the anchor."""
-        anchor = self._compare.anchor(proposal)
+        anchor, affordable = self._compare.anchor(proposal), self._compare.affordable
+        bursts = proposal.bursts[:affordable]
+        allowed_splits = min(_SPLITS, affordable // (1 + len(bursts)))
 
-        def measure(span: Span, splits: int = _SPLITS) -> list[Segment]:
+        def measure(span: Span, splits: int = allowed_splits) -> list[Segment]:
             delays = known if span == anchor else self._compare.follow(proposal, span, detection, known)
             if delays is None:
                 return []
@@ -180,7 +187,7 @@ class _Search:
                     return (before or sides[:1]) + (after or sides[1:])
             return [Segment(span, delays)]
 
-        parts = [part for span in sorted([proposal.span, *proposal.bursts]) for part in self._compare.parts(span)]
+        parts = [part for span in sorted([proposal.span, *bursts]) for part in self._compare.parts(span)]
         return [segment for found in map_parts(measure, parts, (SHARE_OF_WORK, 1.0)) for segment in found]
 
     def _without_delays(self, detection: Detection) -> ArrivalEstimates:

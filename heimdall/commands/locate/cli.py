@@ -12,12 +12,13 @@ from heimdall.calibration.clocks import Calibration
 from heimdall.capture import Capture
 from heimdall.commands.common import parameters as p
 from heimdall.commands.common.backend import Backend
+from heimdall.commands.common.band_options import BandOptions
 from heimdall.commands.common.exits import ExitCode, command_app, exit_code_of, reporting_errors
 from heimdall.commands.common.file_options import FileOptions
 from heimdall.commands.common.messages import progress_bar, showing_log, stderr
 from heimdall.commands.common.option_groups import grouped
 from heimdall.commands.common.outputs import OutputOptions
-from heimdall.commands.locate.band import BandOptions, locate_transmitters
+from heimdall.commands.locate.band import locate_transmitters
 from heimdall.commands.locate.jobs import Job, Outcome
 from heimdall.commands.locate.local_metres import in_frame
 from heimdall.commands.locate.recordings import PartOptions, RecordingFiles

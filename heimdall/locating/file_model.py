@@ -16,6 +16,7 @@ from heimdall.jobs.digests import input_digest
 from heimdall.jobs.reading import read_arrivals_job
 from heimdall.jobs.recording import JobDataset
 from heimdall.locating.captures import read_capture
+from heimdall.locating.cores import using_all_cores
 from heimdall.locating.fixes import JobSpec, LocatedSample, read_fixes
 from heimdall.locating.loading import check_golden, file_digest, load_model
 from heimdall.locating.members import Members
@@ -67,7 +68,8 @@ class FileModel:
         started = time.monotonic()
         admitted = [self._admit(job, headers) for job in jobs]
         samples = [sample for one in admitted if isinstance(one, list) for sample in one]
-        located = self._locate_all(samples, progress or (lambda _: None))
+        with using_all_cores():
+            located = self._locate_all(samples, progress or (lambda _: None))
         outcomes = [self._outcome(one, located) if isinstance(one, list) else one for one in admitted]
         drawing = time.perf_counter()
         results = result_members([one for one in outcomes if isinstance(one, LocatedJob)], STALE_AFTER_S)

@@ -23,7 +23,7 @@ from heimdall.jobs.recording import JobDataset
 from heimdall.locating.members import Members
 from heimdall.locating.path_warnings import PATH_WARNING_FLAGS, ignored_statement, path_warnings
 from heimdall.locating.receivers import geolocation_json, receiver_json
-from heimdall.locating.signal_warnings import SIGNAL_WARNING_FLAGS, signal_warnings
+from heimdall.locating.signal_warnings import SIGNAL_WARNING_FLAGS, causes_of_no_signal, signal_warnings
 from heimdall.model.contract.checks import Check, CheckFlag
 from heimdall.model.hops import allowing_for_hops
 from heimdall.model.measures import ARRIVAL_FIGURES, ARRIVALS, HEARD, SIGNAL, SIGNAL_SOURCES, UNFAMILIARITY
@@ -167,6 +167,8 @@ class _Evidence:
             found = f"only {heard_by} hear a common signal; it is not heard by {deaf}"
         else:
             found = f"no two of {self._names([True] * len(self._heard))} hear the same signal"
+        if causes := causes_of_no_signal(self._row, self._names_by_row()):
+            raise NoCommonSignal("; ".join([found, *causes]))
         band = self.signal_members().get("signal", {}).get("band_hz")
         timing = self._contract.timing
         fixed = band is not None and timing is not None and timing.bands != "auto"
@@ -266,8 +268,7 @@ class _Evidence:
         if not all(self._used) and (left_out := "; ".join(self._left_out())):
             yield "receiver_left_out", left_out
         if self._recording.arrivals is None:
-            names = {row: one.id for row, one in zip(self._occupied.tolist(), self._receivers, strict=True)}
-            yield from signal_warnings(self._row, names)
+            yield from signal_warnings(self._row, self._names_by_row())
         yield from path_warnings(self._model, self._recording, self._prior, fix, self._in_use)
 
     def checked(self, fix: Estimate, warnings: Sequence[str]) -> tuple[dict[str, str], Members]:
@@ -331,6 +332,9 @@ class _Evidence:
 
     def _per_receiver(self, output: str | None) -> list[float] | None:
         return None if output is None else list(self._row[output].take(self._occupied).tolist())
+
+    def _names_by_row(self) -> dict[int, str]:
+        return {row: one.id for row, one in zip(self._occupied.tolist(), self._receivers, strict=True)}
 
     def _names(self, chosen: Iterable[bool]) -> str:
         return ", ".join(one.id for one in compress(self._receivers, chosen))

@@ -1,6 +1,17 @@
-"""An emission: a box in time and frequency that becomes one job."""
+"""Emissions, which are boxes in time and frequency, and how they lie to each other. Pure."""
+
+from collections.abc import Sequence
+from statistics import fmean, median
+from typing import Final
 
 from pydantic import BaseModel, ConfigDict, Field
+
+SAME: Final = 0.5
+"""Bands or spans are the same if they share this much."""
+_LONGEST_HOP_S: Final = 0.45
+"""Rules for hopping allow 0.4 s on a channel (47 CFR 15.247)."""
+_HOP_RATIO: Final = 1.5
+"""Hops of one transmitter are equally long, within this factor."""
 
 
 class Emission(BaseModel):
@@ -19,7 +30,37 @@ class Emission(BaseModel):
         """Start and end."""
         return self.start_s, self.start_s + self.duration_s
 
+    @property
+    def width_hz(self) -> float:
+        """Its bandwidth."""
+        return self.band_hz[1] - self.band_hz[0]
+
+    def gap_hz(self, other: "Emission") -> float:
+        """The distance between two bands; minus their overlap if they have one."""
+        return max(self.band_hz[0], other.band_hz[0]) - min(self.band_hz[1], other.band_hz[1])
+
+    def is_beside(self, other: "Emission") -> bool:
+        """Whether the gap between two bands is narrower than the wider of them."""
+        return self.gap_hz(other) < max(self.width_hz, other.width_hz)
+
+    def is_during(self, other: "Emission") -> bool:
+        """Whether most of the shorter one lies in the time of the other."""
+        return shared(self.span_s, other.span_s) > SAME
+
 
 def shared(one: tuple[float, float], other: tuple[float, float]) -> float:
     """The overlap of two bands or spans as a share of the smaller; negative if they are apart."""
     return (min(one[1], other[1]) - max(one[0], other[0])) / min(one[1] - one[0], other[1] - other[0])
+
+
+def share_of_hops(own: Sequence[Emission], others: Sequence[Emission]) -> float:
+    """The lesser share of two groups' emissions that are short, equally long, and not at the time of the other's."""
+    dwell_s = median(one.duration_s for one in (*own, *others))
+    if dwell_s > _LONGEST_HOP_S:
+        return 0.0
+
+    def is_hop(one: Emission, rest: Sequence[Emission]) -> bool:
+        alone = not any(map(one.is_during, rest))
+        return alone and 1 / _HOP_RATIO < one.duration_s / dwell_s < _HOP_RATIO
+
+    return min(fmean(is_hop(one, rest) for one in group) for group, rest in ((own, others), (others, own)))

@@ -10,8 +10,9 @@ from typing import Final, NamedTuple
 import numpy as np
 import orjson
 
+from heimdall.band.box import Box
 from heimdall.band.cut import Cutter, narrow_rate_hz
-from heimdall.band.detect import Box, Detection, detect
+from heimdall.band.detect import Detection, detect
 from heimdall.band.emission import Emission
 from heimdall.band.spectrogram import RECEIVERS_NEEDED, Grid, Spectrograms
 from heimdall.capture import Capture

@@ -5,15 +5,14 @@ Unless derived, the numbers were chosen on the scenes of `examples.band`.
 """
 
 import math
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
-from statistics import fmean, median
 from typing import Final, NamedTuple, Self
 
 import numpy as np
 from numpy.typing import NDArray
 
-from heimdall.band.emission import Emission, shared
+from heimdall.band.emission import SAME, Emission, share_of_hops, shared
 from heimdall.geo.wgs84 import destination, wgs84_to_enu
 from heimdall.wire.result import LocalizationResult
 
@@ -23,18 +22,12 @@ _GATE: Final = -2 * math.log(1e-4)
 """Squared Mahalanobis distance that two fixes of one place exceed once in 10,000 times."""
 _LOOSE: Final = 4.0
 """Widens the gate for fixes whose ellipses cannot be trusted, to twice their size."""
-_SAME: Final = 0.5
-"""Bands or spans are the same if they share this much of the smaller."""
 _SPLATTER_DB, _IMAGE_DB = 6.0, 15.0
 """By-products are at least so much weaker than their cause: beside it, or mirrored by a receiver's IQ imbalance."""
 _USUAL_SPLATTER_DB, _USUAL_IMAGE_DB = 35.0, 25.0
 """What is so much weaker is suspect wherever its fix lies: a by-product of several causes has the place of none."""
 _SLACK_S: Final = 0.005
 """The clicks of keying lie a row or two outside their emission."""
-_LONGEST_HOP_S: Final = 0.45
-"""Rules for hopping allow 0.4 s on a channel (47 CFR 15.247)."""
-_HOP_RATIO: Final = 1.5
-"""Hops of one transmitter are equally long, within this factor."""
 _REGULAR: Final = 0.6
 """If more than this share of two groups' emissions are hops, that is evidence enough for the wider gate."""
 _COMPARED: Final = 16
@@ -69,7 +62,7 @@ class Sighting:
     Attributes:
         mixed: whether it seems to hold two transmitters.
         doubtful: whether it does, or the receivers disagree about it.
-        answer: its result as JSON, which takes a tenth of the memory.
+        answer: its result as JSON, which takes far less memory.
         overshadowed: whether far stronger emissions lie beside it, or opposite it across the centre frequency.
     """
 
@@ -130,32 +123,14 @@ class Group:
 
     def misfit(self, sighting: Sighting) -> float:
         """A sighting's distance over the greatest at which it is this transmitter's; infinite on another channel."""
-        if not any(shared(sighting.emission.band_hz, band_hz) > _SAME for band_hz in self._bands_hz):
+        if not any(shared(sighting.emission.band_hz, band_hz) > SAME for band_hz in self._bands_hz):
             return math.inf
         return self.estimate.distance(sighting.estimate) / (_GATE * (_LOOSE if sighting.doubtful else 1))
 
     def misfit_of_group(self, other: "Group") -> float:
         """The same for another group, which may be a further part of the signal, or further hops."""
         misfit = self.estimate.distance(other.estimate) / _GATE
-        if misfit > _LOOSE:
-            return math.inf
-        own, others = self.typical(), other.typical()
-        if _same_channel(self.best.emission.band_hz, other.best.emission.band_hz):
-            return misfit
-        # Echoes shift a fix differently at each frequency, so the ellipses of parts and hops agree less.
-        regular_hops = _hops(own, others)
-        if self._has_parts(others) or regular_hops > _REGULAR:
-            return misfit / _LOOSE
-        return misfit if regular_hops else math.inf
-
-    def typical(self) -> list[Emission]:
-        """The emissions of its best sightings."""
-        return [one.emission for one in self.sightings[:_COMPARED]]
-
-    def _has_parts(self, emissions: Sequence[Emission]) -> bool:
-        """Whether most emissions lie within this transmitter's bands, or beside one of its own."""
-        own = [one.emission for one in self.sightings]
-        return 2 * sum(any(_is_part(emission, one) for one in own) for emission in emissions) > len(emissions)
+        return misfit / gate if misfit < _LOOSE and (gate := _gate(self.sightings, other.sightings)) else math.inf
 
     def _mean(self) -> Estimate:
         """The weighted mean.
@@ -165,9 +140,8 @@ class Group:
         """
         best, averaged_m2 = self.best.estimate, np.linalg.inv(self._information)
         mean_m = averaged_m2 @ self._weighted_m
-        scatter = max(self._squares - float(mean_m @ self._weighted_m), 0.0) / (
-            2 * (len(self.used) - 1) + _PRIOR_FREEDOM
-        )
+        chi_square = max(self._squares - float(mean_m @ self._weighted_m), 0.0)
+        scatter = chi_square / (2 * (len(self.used) - 1) + _PRIOR_FREEDOM)
         independent = min(scatter, _MOST_INDEPENDENT)
         covariance_m2 = max(scatter, 1.0) * (independent * averaged_m2 + (1 - independent) * best.covariance_m2)
         return Estimate(*destination(best.latitude, best.longitude, *mean_m), (covariance_m2 + covariance_m2.T) / 2)
@@ -192,6 +166,29 @@ def merge(sightings: Sequence[Sighting]) -> list[Group]:
     return settled
 
 
+def _gate(group: Sequence[Sighting], other: Sequence[Sighting]) -> float:
+    """The factor on `_GATE` within which two groups are one transmitter; 0 if their emissions do not suit one.
+
+    Echoes shift a fix differently at each frequency. So the gate is wider for what is evidently one signal or hopper.
+    """
+    own, others = [one.emission for one in group], [one.emission for one in other[:_COMPARED]]
+    if -own[0].gap_hz(others[0]) > SAME * max(own[0].width_hz, others[0].width_hz):  # One channel.
+        return 1.0
+
+    def mostly(relation: Callable[[Emission, Emission], bool]) -> bool:
+        return 2 * sum(any(relation(emission, one) for one in own) for emission in others) > len(others)
+
+    hops = share_of_hops(own[:_COMPARED], others)
+    if hops > _REGULAR or mostly(_is_part):
+        return _LOOSE
+    return float(hops > 0 or mostly(lambda one, another: one.is_during(another) and one.is_beside(another)))
+
+
+def _is_part(one: Emission, other: Emission) -> bool:
+    touches = one.gap_hz(other) < SAME * min(one.width_hz, other.width_hz)
+    return shared(one.band_hz, other.band_hz) > SAME or (touches and one.is_during(other))
+
+
 def _best_fitting(misfits: Mapping[Group, float]) -> Group | None:
     return min((group for group in misfits if misfits[group] < 1), key=misfits.__getitem__, default=None)
 
@@ -213,41 +210,12 @@ def _without_by_products(sightings: Sequence[Sighting]) -> Iterator[Sighting]:
         for index in np.flatnonzero(common_s > 0):
             other = in_time[near.start + index]
             weaker_db, (low_hz, high_hz) = other.emission.snr_db - emission.snr_db, other.emission.band_hz
-            is_mirrored = weaker_db > _IMAGE_DB and shared(emission.band_hz, (-high_hz, -low_hz)) > _SAME
-            is_beside = weaker_db > _SPLATTER_DB and _adjoin(emission, other.emission)
+            is_mirrored = weaker_db > _IMAGE_DB and shared(emission.band_hz, (-high_hz, -low_hz)) > SAME
+            is_beside = weaker_db > _SPLATTER_DB and emission.is_beside(other.emission)
             if (is_mirrored and weaker_db > _USUAL_IMAGE_DB) or (is_beside and weaker_db > _USUAL_SPLATTER_DB):
                 overshadowed_s += common_s[index]
-            if (is_mirrored or is_beside) and other.estimate.distance(sighting.estimate) < _LOOSE * _GATE:
+            gate = _GATE * (_LOOSE if is_mirrored or sighting.doubtful or weaker_db > _IMAGE_DB else 1)
+            if (is_mirrored or is_beside) and other.estimate.distance(sighting.estimate) < gate:
                 caused_s += common_s[index]
-        if caused_s < _SAME * emission.duration_s:
-            yield replace(sighting, overshadowed=overshadowed_s > _SAME * emission.duration_s)
-
-
-def _is_part(one: Emission, other: Emission) -> bool:
-    return shared(one.band_hz, other.band_hz) > _SAME or (
-        shared(one.span_s, other.span_s) > _SAME and _adjoin(one, other)
-    )
-
-
-def _hops(own: Sequence[Emission], others: Sequence[Emission]) -> float:
-    """The lesser share of two groups' emissions that are short, equally long, and not at the time of the other's."""
-    dwell_s = median(one.duration_s for one in (*own, *others))
-    if dwell_s > _LONGEST_HOP_S:
-        return 0.0
-
-    def is_hop(one: Emission, rest: Sequence[Emission]) -> bool:
-        alone = all(shared(one.span_s, other.span_s) < _SAME for other in rest)
-        return alone and 1 / _HOP_RATIO < one.duration_s / dwell_s < _HOP_RATIO
-
-    return min(fmean(is_hop(one, rest) for one in group) for group, rest in ((own, others), (others, own)))
-
-
-def _same_channel(one: tuple[float, float], other: tuple[float, float]) -> bool:
-    """Whether two bands share more than half of the wider."""
-    return min(one[1], other[1]) - max(one[0], other[0]) > _SAME * max(one[1] - one[0], other[1] - other[0])
-
-
-def _adjoin(one: Emission, other: Emission) -> bool:
-    """Whether the gap between two bands is narrower than the wider of them."""
-    (low, high), (other_low, other_high) = one.band_hz, other.band_hz
-    return max(low, other_low) - min(high, other_high) < max(high - low, other_high - other_low)
+        if caused_s < SAME * emission.duration_s:
+            yield replace(sighting, overshadowed=overshadowed_s > SAME * emission.duration_s)

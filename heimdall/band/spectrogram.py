@@ -134,6 +134,11 @@ def third_highest(levels: Levels) -> Levels:
     return np.asarray(highest[-1])
 
 
+def snr_db(levels: Levels) -> float:
+    """The third best signal-to-noise ratio, from each receiver's level (R,); at least -30 dB."""
+    return 10 * math.log10(max(float(third_highest(levels)) - 1, 1e-3))
+
+
 def _transform(samples: Samples, grid: Grid, out: Levels) -> None:
     turns = np.arange(grid.bins) / grid.bins
     window = sum(term * np.cos(2 * np.pi * order * turns) for order, term in enumerate(_BLACKMAN_HARRIS))

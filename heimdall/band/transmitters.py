@@ -172,7 +172,7 @@ def _unconfirmed(group: Group) -> str | None:
     if all(one.overshadowed for one in group.sightings):
         return "it is only heard where far stronger signals leave splatter or IQ images"
     emissions = [one.emission for one in group.used]
-    product = sum(one.duration_s * (one.band_hz[1] - one.band_hz[0]) for one in emissions)
+    product = sum(one.duration_s * one.width_hz for one in emissions)
     if len(emissions) == 1 and emissions[0].snr_db < _FAINT_DB and product < _FRAGMENT_PRODUCT:
         return f"it rests on one short emission of {emissions[0].snr_db:.0f} dB"
     return None

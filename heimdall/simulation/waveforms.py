@@ -89,7 +89,8 @@ def ft8(time_s: Array, rate_hz: float, rng: np.random.Generator) -> Signal:
     start_s = rng.uniform() * (time_s[-1] - _FT8_SYMBOLS / _FT8_BAUD)
     symbol = np.floor((time_s - start_s) * _FT8_BAUD).astype(int)
     frequency_hz = _FT8_BAUD * (tones.take(symbol, mode="clip") - 3.5)
-    return _swept(_gaussian(frequency_hz, 2.0 * _FT8_BAUD, rate_hz), rate_hz) * (symbol >= 0) * (symbol < _FT8_SYMBOLS)
+    on = (symbol >= 0) & (symbol < _FT8_SYMBOLS)
+    return np.asarray(_swept(_gaussian(frequency_hz, 2.0 * _FT8_BAUD, rate_hz), rate_hz) * on)
 
 
 def ofdm(time_s: Array, rate_hz: float, rng: np.random.Generator) -> Signal:
@@ -105,7 +106,7 @@ def ofdm(time_s: Array, rate_hz: float, rng: np.random.Generator) -> Signal:
 
 def hopping(time_s: Array, rate_hz: float, rng: np.random.Generator) -> Signal:
     """GFSK at 4,800 baud that hops 200 times a second among 15 channels 12.5 kHz apart: 187.5 kHz."""
-    hops = _held(lambda count: rng.integers(_HOP_CHANNELS, size=count) * 1.0, time_s, 1 / _HOP_S, rng)
+    hops = _held(lambda count: rng.integers(_HOP_CHANNELS, size=count), time_s, 1 / _HOP_S, rng)
     bits = _held(lambda count: rng.choice([-1.0, 1.0], count), time_s, 4800, rng)
     # A synthesiser starts each hop at any phase.
     jumps = np.diff(hops, prepend=hops[0]).astype(bool).cumsum()
@@ -144,10 +145,10 @@ def phasor(turns: Array) -> npt.NDArray[np.complex64]:
     return np.asarray(np.cos(angle) + np.complex64(1j) * np.sin(angle))
 
 
-def _held(draw: Callable[[int], Array], time_s: Array, baud: float, rng: np.random.Generator) -> Array:
+def _held(draw: Callable[[int], npt.ArrayLike], time_s: Array, baud: float, rng: np.random.Generator) -> Array:
     """The symbol at each time. `draw` gives at least as many symbols as it is asked for."""
     symbol = ((time_s - time_s[0]) * baud + rng.uniform()).astype(int)
-    return np.asarray(draw(int(symbol[-1]) + 1)[symbol])
+    return np.asarray(draw(int(symbol[-1]) + 1), np.float64)[symbol]
 
 
 def _gaussian(values: Array, bandwidth_hz: float, rate_hz: float) -> Array:

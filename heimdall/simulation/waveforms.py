@@ -148,7 +148,7 @@ def phasor(turns: Array) -> npt.NDArray[np.complex64]:
 def _held(draw: Callable[[int], npt.ArrayLike], time_s: Array, baud: float, rng: np.random.Generator) -> Array:
     """The symbol at each time. `draw` gives at least as many symbols as it is asked for."""
     symbol = ((time_s - time_s[0]) * baud + rng.uniform()).astype(int)
-    return np.asarray(draw(int(symbol[-1]) + 1), np.float64)[symbol]
+    return np.asarray(np.take(draw(int(symbol[-1]) + 1), symbol), np.float64)
 
 
 def _gaussian(values: Array, bandwidth_hz: float, rate_hz: float) -> Array:

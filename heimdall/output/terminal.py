@@ -25,7 +25,7 @@ from heimdall.output.wording import (
 from heimdall.wire.result import JobResult, LocalizationResult
 from heimdall.wire.text import printable
 
-_LABEL_WIDTH: Final = 15
+_LABEL_WIDTH: Final = 14
 
 
 def describe_result(name: str, answer: JobResult, *, verbose: bool = False) -> RenderableType:
@@ -60,6 +60,8 @@ def entry_line(found: Entry, marks: Sequence[Mark] = (), name_width: int = 0) ->
     facts = [whereabouts(fix), fix.caption(), *(mark.compared_with(fix) for mark in marks)]
     if fix.path and fix.path.height_m is not None and fix.path.propagation != "sky" and not fix.local_position:
         facts.insert(1, f"height {format_length(fix.path.height_m)}")
+    if fix.receivers_ignored:
+        facts.append(f"without {', '.join(one.id for one in fix.receivers_ignored)}")
     if found.track:
         facts.append(f"track {format_track(fix, found.track)}")
     line = Text.assemble((printable(found.label).ljust(name_width), "bold"), "  ", _answer(found))

@@ -125,6 +125,13 @@ def test_text_has_a_line_for_each_fix():
     assert locate(f"{TABLE} --verbose").stdout.count("  took  ") == 2 * FIXES + 1
 
 
+def test_a_receiver_that_was_left_out_is_named():
+    """Such as one that the table of receivers lacks."""
+    Path("receivers.csv").write_text(RECEIVERS.replace("g5", "gate5"))
+    assert "  without g5" in locate(TABLE).stdout.splitlines()[0]
+    assert pd.read_csv(io.StringIO(locate(f"{TABLE} --csv").stdout)).ignored[0].startswith("g5 (")
+
+
 def test_tracks_of_stamps_without_a_date():
     """Their seconds give the speed, and no date is made up. JSON gains the source and the track."""
     write_table(start_ns=5 * 10**9)

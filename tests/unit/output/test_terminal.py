@@ -111,7 +111,7 @@ def test_full_answer_of_a_batch() -> None:
     console.print(describe_result("bare", result("k", session_id=None, capture_time=None, confidence=0.8, flags=[])))
     shown = console.file.getvalue()
     assert "iq[1]: The IQ contains NaN" in shown
-    assert "confidence     80% as the model states" in shown
+    assert "confidence    80% as the model states" in shown
     assert "confidence" not in printed(describe_result("a", result("j", confidence=0.3935)))
     assert shown.count("captured") == 1
 
@@ -127,10 +127,10 @@ def test_signal_path_and_second_position() -> None:
     """What was assumed is shown beside what was found."""
     answer = timed(EUROPE, propagation="sky", height_m=260e3, second_position=second_position(49.0, -5.0))
     shown = printed(describe_result("a", answer))
-    assert "band           -1,500 to +2,500 Hz from the centre, found in the recording" in shown
-    assert "span           20 s from 0.5 s" in shown
-    assert "path           sky wave, reflected at a height of 260 km ± 26.0 km" in shown
-    assert "also fits      49.000000° N 5.000000° W, 95% 2.41 km x 850 m @31°" in shown
+    assert "band          -1,500 to +2,500 Hz from the centre, found in the recording" in shown
+    assert "span          20 s from 0.5 s" in shown
+    assert "path          sky wave, reflected at a height of 260 km ± 26.0 km" in shown
+    assert "also fits     49.000000° N 5.000000° W, 95% 2.41 km x 850 m @31°" in shown
 
 
 @pytest.mark.parametrize(
@@ -170,7 +170,7 @@ def test_the_reason_of_an_unknown_code_is_shown() -> None:
 def test_only_a_registered_model_has_a_version(version: str, alias: str, shown: str) -> None:
     """A local one is called local once."""
     model = {"name": "builtin", "version": version, "alias": alias, "digest": f"sha256:{'0123456789abcdef' * 4}"}
-    assert f"  model          {shown}\n" in printed(describe_result("a", result("j", model=model), verbose=True))
+    assert f"  model         {shown}\n" in printed(describe_result("a", result("j", model=model), verbose=True))
 
 
 @pytest.mark.parametrize(

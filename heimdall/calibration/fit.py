@@ -189,11 +189,12 @@ class _Fit:
 
     def _steady(self, index: int, heard_s: Floats, hidden_drift: float) -> _Sampled:
         """A clock that seems to follow GNSS: no wander, but the variance of a free one that would have seemed so."""
-        span_s, drift_ppb = max(heard_s[-1] - heard_s[0], 1 / NANOSECONDS), hidden_drift * NANOSECONDS
+        first_s, last_s = self._times_s.min(), self._times_s.max()
+        span_s, drift_ppb = max(last_s - first_s, 1 / NANOSECONDS), hidden_drift * NANOSECONDS
         times_s = sample_times(np.array([heard_s[0], heard_s.mean(), heard_s[-1]]), _NEAREST_S, self._ages_s[index])
         # A random walk from rest has the mean frequency √(q·span/3), which is no more than the hidden drift.
         strength = min(3 * drift_ppb**2 / span_s, self._wander_ppb**2)
-        beyond_s = np.abs(times_s - np.clip(times_s, heard_s[0], heard_s[-1]))
+        beyond_s = np.abs(times_s - np.clip(times_s, first_s, last_s))
         grown_ns2 = (drift_ppb * (times_s - heard_s.mean())) ** 2 + strength * beyond_s**3 / 3
         return _Sampled(times_s, np.zeros(len(times_s)), self._offset_variances_ns2[index] + grown_ns2)
 

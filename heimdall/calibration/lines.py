@@ -19,7 +19,11 @@ _GNSS_WITHIN_NS: Final = 5000.0
 _GNSS_PRIOR_NS: Final = 300.0
 """Chosen as the delay of 60 m of cable."""
 _DRIFT_SIGMAS: Final = 3.5
-"""A drift beyond this is real: noise reaches it in one receiver of 2,000."""
+"""A drift beyond this is significant: noise reaches it in one receiver of 2,000."""
+_GNSS_DRIFT: Final = 1e-8
+_GNSS_MOVE_SIGMAS: Final = 50.0
+"""A clock may follow GNSS up to this drift, if that moves it by no more expected sigmas. The errors of references are
+not independent: in `python -m examples.aircraft`, clocks on GNSS seem to move by up to 20 sigmas."""
 _UNSEEN_DRIFT: Final = 1e-6
 """Assumed where the references are too close in time to show one: the tolerance of a TCXO."""
 _SEARCHING_ROUNDS: Final = 10
@@ -96,16 +100,18 @@ def like_gnss(seen: Observations, lines: Lines) -> tuple[Mask, Floats]:
         seen: the references.
         lines: fitted to them with all clocks free.
     """
-    count = seen.receivers
-    near = np.abs(lines.offsets_ns - np.median(lines.offsets_ns)) <= _GNSS_WITHIN_NS
-    if not near.any():
-        return near, np.zeros(count)
-    drifts = np.abs(lines.drifts - np.median(lines.drifts[near]))
+    count, middle_drift = seen.receivers, np.median(lines.drifts)
+    # Each is compared while it heard references, since its line may be far off at other times.
+    apart_ns = lines.errors_ns - np.median(lines.offsets_ns) - middle_drift * (lines.times_ns - lines.epoch_ns)
+    near = seen.totals(np.abs(apart_ns)) <= _GNSS_WITHIN_NS * np.bincount(seen.receiver)
+    drifts = np.abs(lines.drifts - middle_drift)
     # In ns/s, since `own_variances` takes less than 1e-12 for nothing.
     sigmas = np.sqrt(own_variances(lines.covariance[count:, count:] * NANOSECONDS**2)) / NANOSECONDS
-    spans_ns = lines.spans_ns
-    # Many references make any drift significant, so it must also move the clock by more than its scatter.
-    drifting = (drifts > _DRIFT_SIGMAS * sigmas) & (drifts * spans_ns > np.sqrt(lines.scatter.variance_ns2))
-    steady = near & ~drifting
-    possible = np.where(spans_ns >= 1, np.minimum(np.hypot(drifts, sigmas), _UNSEEN_DRIFT), _UNSEEN_DRIFT)
-    return steady & (2 * steady.sum() > count), possible
+    significant = (drifts > _DRIFT_SIGMAS * sigmas) & (lines.spans_ns >= 1)
+    large = (drifts > _GNSS_DRIFT) | (drifts * lines.spans_ns > _GNSS_MOVE_SIGMAS * seen.expected_ns)
+    steady = near & ~(significant & large)
+    if 2 * steady.sum() <= count:
+        return np.zeros(count, bool), np.zeros(count)
+    possible = np.where(lines.spans_ns >= 1, np.minimum(np.hypot(drifts, sigmas), _UNSEEN_DRIFT), _UNSEEN_DRIFT)
+    # A clock that was hardly heard, but agrees with clocks that have been shown to be steady, is one of them.
+    return steady, np.where(significant, possible, np.minimum(possible, _DRIFT_SIGMAS * possible[steady].min()))

@@ -107,7 +107,7 @@ def doubts(fitted: Mapping[str, FittedClock], references: Sequence[Reference], s
         yield f"some references do not fit. {advice}"
     for name, one in fitted.items():
         if one.jump_ns or one.wander_ppb >= MOST_WANDER_PPB:
-            yield f"the clock of {name} does not run evenly: it may have restarted or lost samples"
+            yield f"the clock of {name} does not run evenly: suspect a restart, lost samples or misplaced references"
         elif one.outliers > _DOUBTFUL_OUTLIERS * one.references:
             yield f"{one.outliers} of the {one.references} references of {name} do not fit, and were ignored"
     worst = max(fitted, key=lambda name: fitted[name].residual_ns)

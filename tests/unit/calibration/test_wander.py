@@ -72,6 +72,15 @@ def test_a_small_drift_is_not_taken_for_gnss():
     assert all(one.free_running for one in fitted.values())
 
 
+def test_references_whose_errors_creep_leave_gnss_clocks_alone():
+    """A microsecond in an hour, as aircraft's positions cause. A receiver heard only once is trusted too."""
+    found = references([0, 200, -100], [3e-4, 0, 0], range(0, 3600, 20), noise_ns=100, names="BCD")
+    found[5].sent_ns["A"], found[5].sigma_ns["A"] = 50.0, 0.0
+    fitted = fit_clocks(found)
+    assert not any(one.free_running for one in fitted.values())
+    assert sigma_ns(fitted, 3000) < 1000  # The creep itself.
+
+
 def test_a_drift_that_the_references_cannot_show_is_allowed_for_unless_gnss_is_stated():
     """0.01 ppm hides in their noise, and adds up to 15 µs in 25 minutes."""
     found = references([0, 200, -100], [0.01, 0, 0], range(12), noise_ns=100, names="ABC")

@@ -48,6 +48,7 @@ class IqCapture(NamedTuple):
         transmitter: what the job states about it.
         arrivals: of a job without IQ, whose `samples` have the length 0.
         streamed: the samples of a long recording that stays in its files; `samples` then have the length 0.
+        windows: number of samples to locate in its job, which share the budget of the search.
     """
 
     samples: NDArray[np.complex64]
@@ -59,6 +60,7 @@ class IqCapture(NamedTuple):
     transmitter: Transmitter | None = None
     arrivals: StatedArrivals | None = None
     streamed: StreamedSamples | None = None
+    windows: int = 1
 
 
 class JobDataset(NamedTuple):
@@ -96,7 +98,8 @@ class JobDataset(NamedTuple):
         datatype = self.datatype.name if self.datatype else "json"
         head = orjson.dumps([datatype, self.channels, self.sample_rate, self.center_frequency_hz])
         stated = self.transmitter.model_dump_json().encode() if self.transmitter else b""
-        return head + _RECEIVERS.dump_json(self.receivers) + stated
+        windows = b"%d" % len(self.ranges) if len(self.ranges) > 1 else b""  # They share the budget of the search.
+        return head + _RECEIVERS.dump_json(self.receivers) + stated + windows
 
 
 def decode_capture(recording: JobDataset, index: int, level: Level = "dbfs", *, may_stream: bool = False) -> IqCapture:
@@ -129,6 +132,7 @@ def decode_capture(recording: JobDataset, index: int, level: Level = "dbfs", *, 
         recording.transmitter,
         recording.arrivals,
         streamed,
+        len(recording.ranges),
     )
 
 

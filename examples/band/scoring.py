@@ -19,7 +19,7 @@ from heimdall.wire.result import LocalizationResult
 from heimdall.wire.transmitter import Transmitter
 
 FOUND_WITHIN_M: Final = 1000.0
-_TOLD_EMISSIONS: Final = 8
+_TOLD_EMISSIONS: Final = 5
 
 
 class Match(NamedTuple):

@@ -104,6 +104,7 @@ class Group:
         self._bands_hz: set[tuple[float, float]] = set()
         # Sums over the fixes of W, W·x and x'·W·x: W is the inverse covariance, x the offset from the best fix.
         self._information, self._weighted_m, self._squares = np.zeros((2, 2)), np.zeros(2), 0.0
+        self._weight_squares = 0.0
         for sighting in sightings:
             self.add(sighting)
 
@@ -117,6 +118,7 @@ class Group:
         weight = np.linalg.inv(sighting.estimate.covariance_m2)
         offset_m = self.best.estimate.offset_m(sighting.estimate)
         self._information += weight
+        self._weight_squares += float(np.trace(weight)) ** 2
         self._weighted_m += weight @ offset_m
         self._squares += float(offset_m @ weight @ offset_m)
         self.estimate = self._mean()
@@ -136,14 +138,15 @@ class Group:
         """The weighted mean.
 
         Errors of clocks and echoes are common to all fixes: they neither average out nor show as scatter. So the share
-        of the variance that shows as scatter is averaged, and the rest remains that of the best fix.
+        of the variance that shows as scatter is averaged, and the rest remains that of a fix that weighs in the mean.
         """
         best, averaged_m2 = self.best.estimate, np.linalg.inv(self._information)
         mean_m = averaged_m2 @ self._weighted_m
         chi_square = max(self._squares - float(mean_m @ self._weighted_m), 0.0)
         scatter = chi_square / (2 * (len(self.used) - 1) + _PRIOR_FREEDOM)
         independent = min(scatter, _MOST_INDEPENDENT)
-        covariance_m2 = max(scatter, 1.0) * (independent * averaged_m2 + (1 - independent) * best.covariance_m2)
+        weighing = float(np.trace(self._information)) ** 2 / self._weight_squares  # Kish's effective number of fixes.
+        covariance_m2 = max(scatter, 1.0) * (independent + (1 - independent) * weighing) * averaged_m2
         return Estimate(*destination(best.latitude, best.longitude, *mean_m), (covariance_m2 + covariance_m2.T) / 2)
 
 

@@ -27,8 +27,8 @@ CHANGE_DB, _CHANGE_OVER_USUAL = 3.0, 4.0
 """A change of ratios must exceed both 3 dB and four times the box's usual one, which noise and fading cause."""
 _LASTING_ROWS: Final = 100
 """0.2 s or more: longer than a syllable or a dash of Morse code."""
-_SYLLABLE_PRODUCT: Final = 1000
-"""Bandwidth times duration up to which a box is also joined across a pause, because it gives a poor fix alone."""
+_DASH_PRODUCT: Final = 150
+"""Bandwidth times duration up to which a box is also joined across a pause: a dash of Morse code gives no fix."""
 _TOUCHING_ROWS: Final = 4
 """Growth leaves gaps of up to so many rows between the boxes of one signal."""
 _HULL, _ALIKE_DB = 2.0, 10.0
@@ -45,7 +45,7 @@ def ratio_change_db(before: Levels, after: Levels, cells: int, rising: int = 1) 
 
 
 def joined(power: Levels, boxes: Iterable[Box]) -> list[Box]:
-    """Join boxes that follow each other in one band and are alike: growth stalls in chirps, and in pauses of speech."""
+    """Join boxes that follow each other in one band and are alike: growth stalls in chirps, and in the pauses of keying."""
     done: list[Box] = []
     running: list[Box] = []
     for first in sorted(boxes, key=lambda box: box.rows.start):
@@ -61,7 +61,7 @@ def joined(power: Levels, boxes: Iterable[Box]) -> list[Box]:
 
 def _are_alike(power: Levels, one: Box, other: Box) -> bool:
     gap = max(one.rows.start, other.rows.start) - min(one.rows.stop, other.rows.stop)
-    if gap > _TOUCHING_ROWS and min(one.product, other.product) > _SYLLABLE_PRODUCT:
+    if gap > _TOUCHING_ROWS and min(one.product, other.product) > _DASH_PRODUCT:
         return False
     if not one.within(other.bins).product or one.hull(other).product > _HULL * (one.product + other.product):
         return False

@@ -10,8 +10,12 @@ from scipy import ndimage
 from heimdall.band.box import LEAST_PRODUCT, Box
 from heimdall.band.grow import grown
 from heimdall.band.ratios import HEARD, divided, joined
-from heimdall.band.spectrogram import Spectrograms, snr_db, third_highest
+from heimdall.band.spectrogram import Levels, Spectrograms, snr_db, third_highest
 
+USUAL_IMAGE_DB: Final = 25.0
+"""Receivers' IQ imbalance mirrors a signal about the centre frequency, at least this much weaker as a rule."""
+_FAINT_DB: Final = 3.0
+"""A transmitter that is weaker, and lies just where an image is expected, is lost."""
 _PLATEAU: Final = 2.5
 """A floor that is raised by this factor may be a wide signal; receivers' passbands droop by less."""
 
@@ -29,8 +33,20 @@ def detect(heard: Spectrograms, bins: slice, most: int) -> list[Detection]:
     common[:, : bins.start] = common[:, bins.stop :] = 1
     whole = joined(heard.power, (box.within(bins) for box in islice(grown(heard.power, common), most)))
     boxes = (part for box in whole for part in divided(heard.power, box) if part.product >= LEAST_PRODUCT)
-    found = [Detection(box, snr_db(heard.power[:, box.rows, box.bins].mean(axis=(1, 2)))) for box in boxes]
+    measured = (Detection(box, _snr_db(heard.power, box)) for box in boxes)
+    found = [one for one in measured if not _is_faint_image(heard.power, one)]
     return sorted([*found, *_plateaus(heard, bins)], key=lambda one: -one.snr_db)[:most]
+
+
+def _is_faint_image(power: Levels, found: Detection) -> bool:
+    """Whether it is not worth a job. Stronger images are located, and recognised by their cause's position."""
+    (rows, bins), count = found.box, power.shape[2]
+    mirrored = Box(rows, slice(count + 1 - bins.stop, count + 1 - bins.start))
+    return found.snr_db < _FAINT_DB and _snr_db(power, mirrored) > found.snr_db + USUAL_IMAGE_DB
+
+
+def _snr_db(power: Levels, box: Box) -> float:
+    return snr_db(power[:, box.rows, box.bins].mean(axis=(1, 2)))
 
 
 def _plateaus(heard: Spectrograms, bins: slice) -> Iterator[Detection]:

@@ -12,6 +12,7 @@ from typing import Final, NamedTuple, Self
 import numpy as np
 from numpy.typing import NDArray
 
+from heimdall.band.detect import USUAL_IMAGE_DB
 from heimdall.band.emission import SAME, Emission, share_of_hops, shared
 from heimdall.geo.wgs84 import destination, wgs84_to_enu
 from heimdall.wire.result import LocalizationResult
@@ -24,8 +25,8 @@ _LOOSE: Final = 4.0
 """Widens the gate for fixes whose ellipses cannot be trusted, to twice their size."""
 _SPLATTER_DB, _IMAGE_DB = 6.0, 15.0
 """By-products are at least so much weaker than their cause: beside it, or mirrored by a receiver's IQ imbalance."""
-_USUAL_SPLATTER_DB, _USUAL_IMAGE_DB = 35.0, 25.0
-"""What is so much weaker is suspect wherever its fix lies: a by-product of several causes has the place of none."""
+_USUAL_SPLATTER_DB: Final = 35.0
+"""What is so much weaker, or a usual image, is suspect anywhere: a by-product of several causes lies at none."""
 _SLACK_S: Final = 0.005
 """The clicks of keying lie a row or two outside their emission."""
 _REGULAR: Final = 0.6
@@ -215,7 +216,7 @@ def _without_by_products(sightings: Sequence[Sighting]) -> Iterator[Sighting]:
             weaker_db, (low_hz, high_hz) = other.emission.snr_db - emission.snr_db, other.emission.band_hz
             is_mirrored = weaker_db > _IMAGE_DB and shared(emission.band_hz, (-high_hz, -low_hz)) > SAME
             is_beside = weaker_db > _SPLATTER_DB and emission.is_beside(other.emission)
-            if (is_mirrored and weaker_db > _USUAL_IMAGE_DB) or (is_beside and weaker_db > _USUAL_SPLATTER_DB):
+            if (is_mirrored and weaker_db > USUAL_IMAGE_DB) or (is_beside and weaker_db > _USUAL_SPLATTER_DB):
                 overshadowed_s += common_s[index]
             gate = _GATE * (_LOOSE if is_mirrored or sighting.doubtful or weaker_db > _IMAGE_DB else 1)
             if (is_mirrored or is_beside) and other.estimate.distance(sighting.estimate) < gate:

@@ -45,7 +45,7 @@ def ratio_change_db(before: Levels, after: Levels, cells: int, rising: int = 1) 
 
 
 def joined(power: Levels, boxes: Iterable[Box]) -> list[Box]:
-    """Join boxes that follow each other in one band and are alike: growth stalls in chirps, and in the pauses of keying."""
+    """Join boxes that follow each other in one band and are alike: growth stalls in chirps and in keying."""
     done: list[Box] = []
     running: list[Box] = []
     for first in sorted(boxes, key=lambda box: box.rows.start):

@@ -89,6 +89,12 @@ class MalformedMetadata(JobError):
     code = ErrorCode.MALFORMED_METADATA
 
 
+class FaultyRow(MalformedMetadata):
+    """A transmission of a table cannot become a job. Only the client reports this."""
+
+    reason = Reason.FAULTY_ROW
+
+
 class MalformedIq(JobError):
     """The body's length does not match its metadata."""
 

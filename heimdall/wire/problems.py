@@ -54,6 +54,7 @@ class Reason(StrEnum):
 
     NO_COMMON_SIGNAL = "no_common_signal"
     NEEDS_IQ = "needs_iq"
+    FAULTY_ROW = "faulty_row"
 
 
 class Disposition(StrEnum):
@@ -190,6 +191,11 @@ REASON_TABLE: Final[dict[str, ErrorRow]] = {
         ErrorCode.RECEIVER_MISMATCH,
         "The model needs IQ, and the job has only times of arrival",
         "Send recordings, or use a model that takes times of arrival, such as the built-in one.",
+    ),
+    Reason.FAULTY_ROW: ErrorRow(
+        ErrorCode.MALFORMED_METADATA,
+        "The transmission's rows are not valid",
+        "Correct or remove the line that the message names. Other transmissions are not affected.",
     ),
 }
 """Rows that replace the row of their code."""

@@ -2,7 +2,9 @@
 
 import io
 import logging
+import signal
 import sys
+import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
@@ -66,9 +68,35 @@ def progress_bar(console: Console, label: str, total: int) -> Iterator[Callable[
     shown = console.is_terminal
     # Results for the same terminal must appear above the bar; those for a file must stay out of it.
     above = sys.stdout.isatty()
-    with Progress(*columns, console=console, transient=True, redirect_stdout=above, disable=not shown) as progress:
-        task = progress.add_task(label, total=total)
-        yield lambda done: progress.update(task, completed=done)
+    wrapping, console.soft_wrap = console.soft_wrap, True  # They pass through this console, and must stay whole lines.
+    try:
+        with Progress(*columns, console=console, transient=True, redirect_stdout=above, disable=not shown) as progress:
+            task = progress.add_task(label, total=total)
+            yield lambda done: progress.update(task, completed=done)
+    finally:
+        console.soft_wrap = wrapping
+
+
+@contextmanager
+def uninterrupted() -> Iterator[None]:
+    """Put Ctrl-C off until the block has ended, so that no output is cut short. A second one acts at once."""
+    if threading.current_thread() is not threading.main_thread():
+        yield
+        return
+    pressed = False
+
+    def put_off(*_: object) -> None:
+        nonlocal pressed
+        pressed = True
+        signal.signal(signal.SIGINT, usual)
+
+    usual = signal.signal(signal.SIGINT, put_off)
+    try:
+        yield
+    finally:
+        signal.signal(signal.SIGINT, usual)
+    if pressed:
+        signal.raise_signal(signal.SIGINT)
 
 
 def silence_amqp() -> None:

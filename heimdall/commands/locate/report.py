@@ -4,11 +4,11 @@ from collections.abc import Sequence
 from typing import Any, Final
 
 import orjson
-from rich.console import Console
+from rich.console import Console, RenderableType
 from rich.text import Text
 
 from heimdall.capture import Capture
-from heimdall.commands.common.messages import stdout, write_out
+from heimdall.commands.common.messages import stdout, uninterrupted, write_out
 from heimdall.commands.common.outputs import OutputOptions, Outputs
 from heimdall.commands.locate.jobs import Job, Outcome
 from heimdall.errors import CaptureError, HeimdallError, LocalizationError
@@ -53,6 +53,7 @@ class Report:
         self._explained: set[str] = set()
         self._name_width = 0
 
+    @uninterrupted()
     def add(self, outcomes: Sequence[Outcome]) -> None:
         """Write the next outcomes."""
         self._has_sources |= any(one.job.source is not None for one in outcomes)
@@ -115,15 +116,21 @@ class Report:
         marks, verbose = self._outputs.marks, self._options.verbose
         if verbose or self._count == len(entries) == 1:
             for one in entries:
-                self._text.print(describe_entry(one, marks, verbose=verbose), soft_wrap=True)
+                self._print(describe_entry(one, marks, verbose=verbose))
         elif entries:
             widths = (min(len(one.label), _WIDEST_NAME) for one in entries if isinstance(one, Found))
             self._name_width = max([self._name_width, *widths])
             lines = [entry_line(one, marks, self._name_width) for one in entries]
             if self._text.is_terminal:
-                self._text.print(Text("\n").join(lines), soft_wrap=True)
+                self._print(Text("\n").join(lines))
             else:
                 write_out("".join(f"{line.plain}\n" for line in lines).encode())
+
+    def _print(self, text: RenderableType) -> None:
+        """By `write_out`, because a console of its own would write into the progress bar."""
+        with self._text.capture() as captured:
+            self._text.print(text, soft_wrap=True)
+        write_out(captured.get().encode())
 
     def _print_error(self, name: str, error: HeimdallError) -> None:
         """The first error of each cause is explained in full, and the others get a line."""

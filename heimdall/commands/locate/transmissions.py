@@ -16,7 +16,7 @@ from heimdall.errors import CaptureError, LocalizationError
 from heimdall.files.folders import slug
 from heimdall.files.readers.raw_iq import STDIN
 from heimdall.files.receivers import frame_of
-from heimdall.job_errors import MalformedMetadata
+from heimdall.job_errors import FaultyRow
 from heimdall.quantities import given_receivers
 from heimdall.stamps.lines import pieces_of
 from heimdall.stamps.resolution import duration
@@ -111,7 +111,7 @@ class Transmissions:
     def _job(self, one: Transmission) -> Job:
         job_id = self._job_id or f"{slug(one.name)}-{self._run}-{next(self._numbers)}"
         if isinstance(one.job, CaptureError):
-            problem = Problem.model_validate(MalformedMetadata(str(one.job)).problem(job_id))
+            problem = Problem.model_validate(FaultyRow(str(one.job)).problem(job_id))
             return Job(one.name, LocalizationError(problem), source=one.source)
         if one.ignored:
             self._left_out += len(one.ignored)

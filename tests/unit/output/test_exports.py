@@ -4,6 +4,7 @@ import io
 import json
 import re
 import shutil
+import signal
 from pathlib import Path
 from xml.etree import ElementTree as ET
 
@@ -16,6 +17,8 @@ from pyogrio import list_layers, raw
 from typer.testing import CliRunner
 
 from heimdall.cli import app
+from heimdall.commands.common import outputs
+from heimdall.commands.common.messages import write_out
 from heimdall.exports.export import ExportOptions
 from heimdall.exports.geojson import GeojsonCollection
 from heimdall.exports.kml import Kml
@@ -184,6 +187,32 @@ def test_wrong_options_are_named(line, words):
     """Before anything is printed."""
     ran = locate(line, code=2)
     assert (words in ran.stderr, ran.stdout) == (True, "")
+
+
+def test_a_faulty_cell_is_blamed_on_its_row():
+    """And not on SigMF, which the user of a table has never heard of."""
+    Path("arrivals.csv").write_text("transmission,receiver,arrival_ns\nt,g1,#DIV/0!\nt,g2,5\nt,g3,7\n")
+    ran = locate(f"{TABLE} --csv")
+    assert "line 2" in pd.read_csv("out").error[0]
+    assert "sigmf" not in (ran.stdout + ran.stderr).lower()
+
+
+def test_ctrl_c_while_writing_leaves_a_whole_document(monkeypatch):
+    """The batch is completed, and then the command stops."""
+
+    def interrupted(data):
+        write_out(data[:10])
+        if data.startswith(b"{"):
+            signal.raise_signal(signal.SIGINT)
+        write_out(data[10:])
+
+    monkeypatch.setattr(outputs, "write_out", interrupted)
+    usual = signal.signal(signal.SIGINT, signal.default_int_handler)  # A shell's background job ignores it.
+    try:
+        ran = locate(f"{TABLE} --geojson", code=130)
+    finally:
+        signal.signal(signal.SIGINT, usual)
+    assert len(json.loads(ran.stdout)["features"]) == 3 * (2 * FIXES + 1)
 
 
 def test_help_shows_what_to_type():

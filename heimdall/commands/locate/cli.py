@@ -181,11 +181,11 @@ class _Run:
         report = Report(self._output, self._messages, of_table=of_table, count=count)
 
         def add(outcomes: list[Outcome]) -> None:
-            report.add(outcomes)
             for error in {one.error for one in outcomes}:
                 self._codes.add(error.problem.code if isinstance(error, LocalizationError) else None)
                 if error is not None:
                     self.exit_code = max(self.exit_code, exit_code_of(error))
+            report.add(outcomes)  # Last, because it ends with a Ctrl-C that came while it wrote.
 
         try:
             yield add

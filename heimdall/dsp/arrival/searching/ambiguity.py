@@ -37,8 +37,10 @@ _RIVAL: Final = 0.8
 """Height relative to the peak from which another lag may be the right one. Chosen above any side lobe."""
 _RIVAL_SIGMAS: Final = 3
 """A lower peak is a rival too if noise of this many sigmas would close the gap,"""
-_RIVAL_CHANCE: Final = 1e-3
-"""unless noise alone has more than this probability of making such a peak."""
+_FAINT_BY_CHANCE: Final = 0.3
+"""but not if noise alone would make more than this many such peaks,"""
+_FAINT_RIVALS: Final = 3
+"""and only at so many lags, as a weak signal that repeats has them."""
 
 
 @dataclass(frozen=True, eq=False, slots=True)
@@ -162,10 +164,11 @@ class Ambiguity:
 
         # The difference of two peaks has the sigma peak/√score.
         within_noise = 1 - _RIVAL_SIGMAS / np.sqrt(score + TINY)
-        above_noise = np.sqrt(math.log(cells / _RIVAL_CHANCE) / (score + TINY))
-        rival = peak * np.minimum(np.maximum(within_noise, above_noise), _RIVAL)
-        lobe = surface[rows, turn] > np.minimum(_MAIN_LOBE * peak, rival)[:, None]
-        ambiguity_s2 = _rival_variance(profile > rival[:, None], lobe, column) * heard / (2 * self._rate_hz) ** 2
+        above_noise = np.sqrt(math.log(cells / _FAINT_BY_CHANCE) / (score + TINY))
+        least = np.minimum(np.maximum(within_noise, above_noise), _RIVAL)[:, None]
+        scale = 1 / (peak[:, None] + TINY)
+        steps2 = _rival_variance(profile * scale, surface[rows, turn] * scale, column, least)
+        ambiguity_s2 = steps2 * heard / (2 * self._rate_hz) ** 2
         ambiguity_s2[reference] = 0.0
         bins = round(len(self._times) * self._filled[reference])
         return Detection(reference, lag / self._rate_hz, offset_hz, ambiguity_s2, coherence, heard, bins)
@@ -181,20 +184,24 @@ class Ambiguity:
         return magnitude
 
 
-def _rival_variance(high: npt.NDArray[np.bool_], lobe: npt.NDArray[np.bool_], column: npt.NDArray[np.intp]) -> Floats:
+def _rival_variance(profile: Floats, own: Floats, column: npt.NDArray[np.intp], least: Floats) -> Floats:
     """Mean squared distance (R,) from each peak to the lags that may be right, in steps; 0 if it has no rival.
 
     Args:
-        high: lags that are nearly as high as the peak, at any offset (R, L).
-        lobe: lags that are high enough for the peak's main lobe, at its own offset (R, L).
+        profile: greatest height of each lag at any offset, relative to the peak (R, L).
+        own: its height at the offset of the peak (R, L).
         column: the lag of the peak (R,).
+        least: least height of a rival (R, 1).
     """
+    lobe = own > _MAIN_LOBE
     dips = (~lobe).cumsum(axis=-1)
-    rivals = high & ~(lobe & (dips == dips[np.arange(len(dips)), column, None]))
+    rivals = (profile > least) & ~(lobe & (dips == dips[np.arange(len(dips)), column, None]))
     if not rivals.any():
-        return np.zeros(len(high))
-    squares = np.square(np.arange(high.shape[-1]) - column[:, None])
-    found: Floats = (squares * rivals).sum(axis=-1) / (rivals.sum(axis=-1) + 1)
+        return np.zeros(len(profile))
+    count = rivals.sum(axis=-1)
+    real = (count >= _FAINT_RIVALS) | ((profile * rivals).max(axis=-1) > _RIVAL)
+    squares = np.square(np.arange(profile.shape[-1]) - column[:, None])
+    found: Floats = real * (squares * rivals).sum(axis=-1) / (count + 1)
     return found
 
 

@@ -115,7 +115,9 @@ class _Blocks:
             coherent_bins: number of bins over which the phase is known to be steady.
         """
         bins = max(_BLOCK_BINS, min(_BLOCK_SCORE / weakest, coherent_bins))
-        size = scipy.fft.prev_fast_len(min(math.ceil(bins / bandwidth), length))
+        wanted = min(math.ceil(bins / bandwidth), length)
+        # Factors of 7 and 11 are slower, and only needed to fit a short span closely.
+        size = scipy.fft.prev_fast_len(wanted, real=wanted < length // 4)
         count = 1 + math.ceil((length - size) / (_HOP * size) - _HOP_SLACK)
         groups = int(bandwidth * min(size / _GROUP_BINS, weakest * length / _GROUP_SCORE))
         return cls(
@@ -134,19 +136,25 @@ class _Blocks:
 
         The last row is the first once more, times the time from the middle of the block, in blocks.
         """
-        rows, starts = [*rows, rows[0]], [*starts, starts[0]]
-        windows = phasors(np.zeros(len(rows)), np.append(step, step[0]), self.size) * tukey(self.size, _TAPER)
-        windows[-1] *= (np.arange(self.size, dtype=np.float32) - (self.size - 1) / 2) / self.size
-        found = np.empty((len(rows), self.count, len(numbers)), np.complex64)
+        windows = phasors(np.zeros(len(rows)), step, self.size) * tukey(self.size, _TAPER)
+        timed = windows[0] * (np.arange(self.size, dtype=np.float32) / self.size - 0.5)
+        found = np.empty((len(rows) + 1, self.count, len(numbers)), np.complex64)
         row_step = max(1, _CACHED_SAMPLES // (self.count * self.size))
         block_step = _LANES * max(1, _CACHED_SAMPLES // (_LANES * self.size)) if row_step == 1 else self.count
-        for top, first in itertools.product(range(0, len(rows), row_step), range(0, self.count, block_step)):
-            target = found[top : top + row_step, first : first + block_step]
-            blocks = np.empty((*target.shape[:2], self.size), np.complex64)
-            for index, out in enumerate(blocks, top):
-                frames = recordings.frames(rows[index], starts[index] + first * self.hop, out.shape, self.hop)
-                np.multiply(frames, windows[index], out=out)
-            take_bins(scipy.fft.fft(blocks, overwrite_x=True), numbers, out=target)
+        for first in range(0, self.count, block_step):
+            shape = (min(block_step, self.count - first), self.size)
+            frames = (
+                recordings.frames(row, at + first * self.hop, shape, self.hop)
+                for row, at in zip(rows, starts, strict=True)
+            )
+            reference = next(frames)
+            factors = zip(itertools.chain([reference], frames, [reference]), [*windows, timed], strict=True)
+            for top in range(0, len(found), row_step):
+                target = found[top : top + row_step, first : first + block_step]
+                blocks = np.empty((len(target), *shape), np.complex64)
+                for out in blocks:
+                    np.multiply(*next(factors), out=out)
+                take_bins(scipy.fft.fft(blocks, overwrite_x=True), numbers, out=target)
         return found
 
 

@@ -38,8 +38,8 @@ _MAX_ROWS: Final = 256
 """Bounds the memory: 2 MiB per receiver."""
 _CHUNK_SAMPLES: Final = 1 << 19
 """Recordings with this many samples in all, 4 MiB, are transformed at once."""
-_CACHED_SAMPLES: Final = 1 << 16
-"""Longer ones are transformed in pieces of 512 KiB, which stay in the processor's cache."""
+_CACHED_SAMPLES: Final = 1 << 17
+"""Longer ones are transformed in pieces of 1 MiB, which stay in the processor's cache."""
 _MAX_POWER: Final = 1e22
 """Leaves room for the sums of the later steps in single precision."""
 _FLOOR_QUANTILE: Final = 0.15

@@ -21,10 +21,20 @@ _PLATEAU: Final = 2.5
 
 
 class Detection(NamedTuple):
-    """A box, and the signal-to-noise ratio in it at the third best receiver."""
+    """A box, and each receiver's level in it (R,), in units of the noise."""
 
     box: Box
-    snr_db: float
+    levels: Levels
+
+    @classmethod
+    def measured(cls, power: Levels, box: Box) -> "Detection":
+        """A box in spectrograms (R, rows, bins)."""
+        return cls(box, power[:, box.rows, box.bins].mean(axis=(1, 2)))
+
+    @property
+    def snr_db(self) -> float:
+        """At the third best receiver."""
+        return snr_db(self.levels)
 
 
 def detect(heard: Spectrograms, bins: slice, most: int) -> list[Detection]:
@@ -33,7 +43,7 @@ def detect(heard: Spectrograms, bins: slice, most: int) -> list[Detection]:
     common[:, : bins.start] = common[:, bins.stop :] = 1
     whole = joined(heard.power, (box.within(bins) for box in islice(grown(heard.power, common), most)))
     boxes = (part for box in whole for part in divided(heard.power, box) if part.product >= LEAST_PRODUCT)
-    measured = (Detection(box, _snr_db(heard.power, box)) for box in boxes)
+    measured = (Detection.measured(heard.power, box) for box in boxes)
     found = [one for one in measured if not _is_faint_image(heard.power, one)]
     return sorted([*found, *_plateaus(heard, bins)], key=lambda one: -one.snr_db)[:most]
 
@@ -42,11 +52,7 @@ def _is_faint_image(power: Levels, found: Detection) -> bool:
     """Whether it is not worth a job. Stronger images are located, and recognised by their cause's position."""
     (rows, bins), count = found.box, power.shape[2]
     mirrored = Box(rows, slice(count + 1 - bins.stop, count + 1 - bins.start))
-    return found.snr_db < _FAINT_DB and _snr_db(power, mirrored) > found.snr_db + USUAL_IMAGE_DB
-
-
-def _snr_db(power: Levels, box: Box) -> float:
-    return snr_db(power[:, box.rows, box.bins].mean(axis=(1, 2)))
+    return found.snr_db < _FAINT_DB and Detection.measured(power, mirrored).snr_db > found.snr_db + USUAL_IMAGE_DB
 
 
 def _plateaus(heard: Spectrograms, bins: slice) -> Iterator[Detection]:
@@ -56,4 +62,4 @@ def _plateaus(heard: Spectrograms, bins: slice) -> Iterator[Detection]:
     for (band,) in ndimage.find_objects(ndimage.label(raised)[0]):
         # If narrower signals carry most of the power, the plateau is made of their skirts.
         if third_highest(heard.power[:, :, band].mean(axis=(1, 2))) < HEARD:
-            yield Detection(Box(slice(0, heard.power.shape[1]), band), snr_db(heard.plateau[:, band].mean(axis=1)))
+            yield Detection(Box(slice(0, heard.power.shape[1]), band), heard.plateau[:, band].mean(axis=1))

@@ -10,6 +10,8 @@ SAME: Final = 0.5
 """Bands or spans are the same if they share this much."""
 _LONGEST_HOP_S: Final = 0.45
 """Rules for hopping allow 0.4 s on a channel (47 CFR 15.247)."""
+_TOGETHER: Final = 0.25
+"""Share of a packet's length by which the ends of its parts may be detected differently."""
 _HOP_RATIO: Final = 1.5
 """Hops of one transmitter are equally long, within this factor."""
 
@@ -46,6 +48,15 @@ class Emission(BaseModel):
     def is_during(self, other: "Emission") -> bool:
         """Whether most of the shorter one lies in the time of the other."""
         return shared(self.span_s, other.span_s) > SAME
+
+    def may_be_part_of(self, other: "Emission") -> bool:
+        """Whether one band lies within the other, or they are side by side at the same time."""
+        return shared(self.band_hz, other.band_hz) > SAME or (self.is_during(other) and self.is_beside(other))
+
+    def is_keyed_with(self, other: "Emission") -> bool:
+        """Whether both are short, side by side, and on and off together, as the two tones of a packet in FSK."""
+        apart_s = max(abs(own - its) for own, its in zip(self.span_s, other.span_s, strict=True))
+        return self.is_beside(other) and apart_s < self.duration_s * _TOGETHER and self.duration_s < _LONGEST_HOP_S
 
 
 def shared(one: tuple[float, float], other: tuple[float, float]) -> float:

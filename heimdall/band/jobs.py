@@ -14,7 +14,7 @@ from heimdall.band.box import Box
 from heimdall.band.cut import Cutter, narrow_rate_hz
 from heimdall.band.detect import Detection, detect
 from heimdall.band.emission import Emission
-from heimdall.band.spectrogram import RECEIVERS_NEEDED, Grid, Spectrograms
+from heimdall.band.spectrogram import RECEIVERS_NEEDED, Grid, Levels, Spectrograms
 from heimdall.capture import Capture
 from heimdall.dsp.datatypes import full_scale_fraction
 from heimdall.errors import CaptureError
@@ -47,6 +47,7 @@ class EmissionJob(NamedTuple):
     """An emission with its samples.
 
     Attributes:
+        levels: each receiver's power in it (R,), in units of the noise.
         clipped: whether the recording is clipped there, which the narrow samples no longer show.
         seen: whether it was detected. The whole band is also tried, where nothing stands out of it; its
             signal-to-noise ratio is then unknown.
@@ -54,6 +55,7 @@ class EmissionJob(NamedTuple):
 
     emission: Emission
     capture: Capture
+    levels: Levels
     clipped: bool
     seen: bool
 
@@ -112,11 +114,12 @@ class EmissionJobs:
         own = slice(first - origin, last - origin)
         detections = self._detect(piece, own, first)
         # A signal that fills the band looks like the noise floor.
-        whole_band = Detection(Box(own, self._bins), 0.0)
+        whole_band = Detection(Box(own, self._bins), np.ones(piece.num_channels, np.float32))
         if all(one.snr_db < _EVIDENT_DB for one in detections):
             detections.append(whole_band)
         cutter, offset_s = Cutter(piece), origin * grid.row_samples / grid.rate_hz
-        for box, snr_db in detections:
+        for found in detections:
+            box = found.box
             band_hz = grid.edge_hz(box.bins.start), grid.edge_hz(box.bins.stop)
             longest = int(_JOB_SAMPLES / piece.num_channels * grid.rate_hz / narrow_rate_hz(band_hz, grid.rate_hz))
             span = grid.sample(box.rows.start), grid.sample(box.rows.stop)
@@ -128,9 +131,9 @@ class EmissionJobs:
                     band_hz=band_hz,
                     start_s=round(offset_s + start / grid.rate_hz, 6),
                     duration_s=round((stop - start) / grid.rate_hz, 6),
-                    snr_db=round(snr_db, 1),
+                    snr_db=round(found.snr_db, 1),
                 )
-                yield EmissionJob(emission, capture, clipped, seen=box is not whole_band.box)
+                yield EmissionJob(emission, capture, found.levels, clipped, seen=found is not whole_band)
 
     def _detect(self, piece: Capture, own: slice, first: int) -> list[Detection]:
         """What belongs to a piece's own rows, in the order of time. They begin at the recording's row `first`."""
@@ -142,9 +145,9 @@ class EmissionJobs:
                 f"{self._grid.sample(first) / self._grid.rate_hz:.3g} s were taken; a narrower band shows others"
             )
         kept = [
-            Detection(Box(rows, box.bins), snr_db)
-            for box, snr_db in found
-            if snr_db >= self.min_snr_db and (rows := _owned(box.rows, own, heard.power.shape[1]))
+            Detection(Box(rows, one.box.bins), one.levels)
+            for one in found
+            if one.snr_db >= self.min_snr_db and (rows := _owned(one.box.rows, own, heard.power.shape[1]))
         ]
         return sorted(kept, key=lambda one: (one.box.rows.start, one.box.bins.start))
 

@@ -14,6 +14,8 @@ from numpy.typing import NDArray
 
 from heimdall.band.detect import USUAL_IMAGE_DB
 from heimdall.band.emission import SAME, Emission, share_of_hops, shared
+from heimdall.band.ratios import ratio_change_db
+from heimdall.band.spectrogram import Levels
 from heimdall.geo.wgs84 import destination, wgs84_to_enu
 from heimdall.wire.result import LocalizationResult
 
@@ -23,6 +25,12 @@ _GATE: Final = -2 * math.log(1e-4)
 """Squared Mahalanobis distance that two fixes of one place exceed once in 10,000 times."""
 _LOOSE: Final = 4.0
 """Widens the gate for fixes whose ellipses cannot be trusted, to twice their size."""
+_TIGHT: Final = 0.5
+"""Narrows the gate to once in 100 times, for fixes whose levels suggest different transmitters."""
+_UNLIKE_DB: Final = 4.0
+"""Ratios of levels that differ by this suggest different transmitters."""
+_STEADY_S, _STEADY_COUNT = 0.25, 3
+"""The ratios of a group of such a length or number are no accident of fading."""
 _SPLATTER_DB, _IMAGE_DB = 6.0, 15.0
 """By-products are at least so much weaker than their cause: beside it, or mirrored by a receiver's IQ imbalance."""
 _USUAL_SPLATTER_DB: Final = 35.0
@@ -61,6 +69,7 @@ class Sighting:
     """A located emission.
 
     Attributes:
+        levels: each receiver's power in it (R,), in units of the noise.
         mixed: whether it seems to hold two transmitters.
         doubtful: whether it does, or the receivers disagree about it.
         answer: its result as JSON, which takes far less memory.
@@ -68,6 +77,7 @@ class Sighting:
     """
 
     emission: Emission
+    levels: Levels
     estimate: Estimate
     mixed: bool
     doubtful: bool
@@ -75,14 +85,18 @@ class Sighting:
     overshadowed: bool = False
 
     @classmethod
-    def of(cls, emission: Emission, fix: LocalizationResult) -> Self:
+    def of(cls, emission: Emission, levels: Levels, fix: LocalizationResult) -> Self:
         """Keep an emission with its fix."""
         estimate = Estimate(fix.position.latitude, fix.position.longitude, np.array(fix.covariance_m2))
         codes = {warning.code for warning in fix.warnings}
         mixed = "two_transmitters" in codes
         # A fix without a faulty receiver is better than one that was too coarse to notice the fault.
         doubtful = mixed or ("inconsistent" in fix.flags and "receiver_left_out" not in codes)
-        return cls(emission, estimate, mixed, doubtful, fix.model_dump_json())
+        return cls(emission, levels, estimate, mixed, doubtful, fix.model_dump_json())
+
+    def is_like(self, other: "Sighting") -> bool:
+        """Whether both have the same ratios between their levels. One transmitter has, unless its paths fade."""
+        return bool(ratio_change_db(self.levels, other.levels) < _UNLIKE_DB)
 
     def fix(self) -> LocalizationResult:
         """Its result."""
@@ -128,7 +142,8 @@ class Group:
         """A sighting's distance over the greatest at which it is this transmitter's; infinite on another channel."""
         if not any(shared(sighting.emission.band_hz, band_hz) > SAME for band_hz in self._bands_hz):
             return math.inf
-        return self.estimate.distance(sighting.estimate) / (_GATE * (_LOOSE if sighting.doubtful else 1))
+        like, unlike = (_LOOSE, 1.0) if sighting.doubtful else (1.0, _TIGHT)
+        return self.estimate.distance(sighting.estimate) / (_GATE * (like if sighting.is_like(self.best) else unlike))
 
     def misfit_of_group(self, other: "Group") -> float:
         """The same for another group, which may be a further part of the signal, or further hops."""
@@ -176,21 +191,24 @@ def _gate(group: Sequence[Sighting], other: Sequence[Sighting]) -> float:
     Echoes shift a fix differently at each frequency. So the gate is wider for what is evidently one signal or hopper.
     """
     own, others = [one.emission for one in group], [one.emission for one in other[:_COMPARED]]
+    is_like = group[0].is_like(other[0])
+    usual = _TIGHT if not is_like and _is_steady(group) and _is_steady(other) else 1.0
     if -own[0].gap_hz(others[0]) > SAME * max(own[0].width_hz, others[0].width_hz):  # One channel.
-        return 1.0
+        return usual
 
     def mostly(relation: Callable[[Emission, Emission], bool]) -> bool:
         return 2 * sum(any(relation(emission, one) for one in own) for emission in others) > len(others)
 
     hops = share_of_hops(own[:_COMPARED], others)
-    if hops > _REGULAR or mostly(_is_part):
+    if hops > _REGULAR or mostly(Emission.is_keyed_with):
         return _LOOSE
-    return float(hops > 0 or mostly(lambda one, another: one.is_during(another) and one.is_beside(another)))
+    if mostly(Emission.may_be_part_of):
+        return _LOOSE if is_like else usual
+    return usual if hops else 0.0
 
 
-def _is_part(one: Emission, other: Emission) -> bool:
-    touches = one.gap_hz(other) < SAME * min(one.width_hz, other.width_hz)
-    return shared(one.band_hz, other.band_hz) > SAME or (touches and one.is_during(other))
+def _is_steady(group: Sequence[Sighting]) -> bool:
+    return len(group) >= _STEADY_COUNT or sum(one.emission.duration_s for one in group) >= _STEADY_S
 
 
 def _best_fitting(misfits: Mapping[Group, float]) -> Group | None:
@@ -218,8 +236,13 @@ def _without_by_products(sightings: Sequence[Sighting]) -> Iterator[Sighting]:
             is_beside = weaker_db > _SPLATTER_DB and emission.is_beside(other.emission)
             if (is_mirrored and weaker_db > USUAL_IMAGE_DB) or (is_beside and weaker_db > _USUAL_SPLATTER_DB):
                 overshadowed_s += common_s[index]
-            gate = _GATE * (_LOOSE if is_mirrored or sighting.doubtful or weaker_db > _IMAGE_DB else 1)
-            if (is_mirrored or is_beside) and other.estimate.distance(sighting.estimate) < gate:
+            if (is_mirrored or is_beside) and _is_caused(sighting, other, is_mirrored=is_mirrored):
                 caused_s += common_s[index]
         if caused_s < SAME * emission.duration_s:
             yield replace(sighting, overshadowed=overshadowed_s > SAME * emission.duration_s)
+
+
+def _is_caused(sighting: Sighting, cause: Sighting, *, is_mirrored: bool) -> bool:
+    """Splatter has its cause's ratios. An image has not, because each receiver has its own imbalance."""
+    gate = _LOOSE if sighting.is_like(cause) or (is_mirrored and sighting.doubtful) else 1.0 if is_mirrored else _TIGHT
+    return cause.estimate.distance(sighting.estimate) < gate * _GATE

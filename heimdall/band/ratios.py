@@ -35,7 +35,7 @@ _HULL, _ALIKE_DB = 2.0, 10.0
 """Boxes are joined only if that enlarges them by at most this factor, and their levels differ by less than this."""
 
 
-def ratio_change_db(before: Levels, after: Levels, cells: int, rising: int = 1) -> Levels:
+def ratio_change_db(before: Levels, after: Levels, cells: float = math.inf, rising: int = 1) -> Levels:
     """By how much `rising` receivers have gained on the one that gained least. Levels (R, …) are means of `cells`."""
     least = max(HEARD - 1, _SIGNIFICANT / math.sqrt(cells))
     steps_db = 10 * np.log10(np.maximum(after - 1, least) / np.maximum(before - 1, least))

@@ -80,7 +80,10 @@ class BandSearch:
             "flags": list(dict.fromkeys([*fix.flags, *["clipped"] * job.clipped])),
             "receivers_ignored": [*fix.receivers_ignored, *self._ignored],
         }
-        sighting, whole = Sighting.of(emission, fix.model_copy(update=known)), self._whole_of.get(emission.job_id)
+        sighting, whole = (
+            Sighting.of(emission, job.levels, fix.model_copy(update=known)),
+            self._whole_of.get(emission.job_id),
+        )
         if emission.snr_db < self._jobs.min_snr_db or (whole is not None and sighting.mixed):
             return
         self._sightings[emission.job_id] = sighting

@@ -1,7 +1,8 @@
 """`heimdall locate --all`: every transmitter in the recordings."""
 
 from collections.abc import Callable, Iterator, Sequence
-from typing import TYPE_CHECKING
+from itertools import islice
+from typing import TYPE_CHECKING, Final
 
 from rich.console import Console
 
@@ -18,6 +19,9 @@ if TYPE_CHECKING:
     from heimdall.band.jobs import EmissionJob
     from heimdall.band.search import BandSearch
     from heimdall.band.transmitters import Transmitters
+
+_BATCH_JOBS: Final = 64
+"""Enough to keep workers busy, and few enough to end soon if they stop."""
 
 
 def locate_transmitters(
@@ -40,7 +44,7 @@ def locate_transmitters(
         found = search.transmitters()
         for one in found:
             name = prefix + one.transmitter
-            outcomes.append(Outcome(Job(name, recording.content, source=name), one))
+            outcomes.append(Outcome(Job(name, recording.content, source=name, start_s=recording.start_s), one))
         if error is None:
             summaries += [prefix + line for line in (*found.notes, _summary(found))]
         else:
@@ -63,16 +67,19 @@ def _search_of(recording: Job, band: BandOptions, options: JobOptions) -> "BandS
 def _run(
     search: "BandSearch", backend: Backend, options: JobOptions, advance: Callable[[float], None]
 ) -> HeimdallError | None:
-    """Have the jobs of a search located. It ends after the piece with the first error, which is returned."""
+    """Have the jobs of a search located. It ends after the batch with the first error, which is returned."""
     waiting: dict[str | None, EmissionJob] = {}
     errors: list[HeimdallError] = []
 
     def batches() -> Iterator[list[Job]]:
-        for jobs in search.batches():
-            waiting.update((job.emission.job_id, job) for job in jobs)
-            yield [Job(job.emission.job_id, job.capture, job.emission.job_id) for job in jobs]
-            if errors:
-                return
+        size = 1  # If no worker answers, one timeout tells so.
+        for jobs in map(iter, search.batches()):
+            while batch := list(islice(jobs, size)):
+                waiting.update((job.emission.job_id, job) for job in batch)
+                yield [Job(job.emission.job_id, job.capture, job.emission.job_id) for job in batch]
+                if errors:
+                    return
+                size = _BATCH_JOBS
 
     def deliver(outcomes: list[Outcome]) -> None:
         for one in outcomes:
@@ -81,7 +88,8 @@ def _run(
                 errors.append(error)
         advance(search.searched)
 
-    locate_batches(backend, batches(), options | {"compact": True}, deliver, advance=lambda _: None)
+    # An expired job would be stored as such, and fail a repeated search, whose ids are the same.
+    locate_batches(backend, batches(), options | {"compact": True, "expire": False}, deliver, advance=lambda _: None)
     return errors[0] if errors else None
 
 

@@ -23,7 +23,9 @@ def template():
     return locate(busy().capture, compact=True).model_copy(update={"flags": [], "warnings": []})
 
 
-def seen(east_m=0.0, north_m=0.0, *, khz=20.0, span_s=(0.0, 0.5), snr_db=20.0, sigma_m=50.0, **members):
+def seen(
+    east_m=0.0, north_m=0.0, *, khz=20.0, span_s=(0.0, 0.5), snr_db=20.0, sigma_m=50.0, levels=(9, 9, 9), **members
+):
     """A located emission, 10 kHz wide."""
     latitude, longitude = destination(*ORIGIN, east_m, north_m)
     place = {
@@ -32,7 +34,7 @@ def seen(east_m=0.0, north_m=0.0, *, khz=20.0, span_s=(0.0, 0.5), snr_db=20.0, s
     }
     band_hz, (start_s, end_s) = (1e3 * khz - 5e3, 1e3 * khz + 5e3), span_s
     emission = Emission(job_id="e", band_hz=band_hz, start_s=start_s, duration_s=end_s - start_s, snr_db=snr_db)
-    return Sighting.of(emission, template().model_copy(update=place | members))
+    return Sighting.of(emission, np.float32(levels), template().model_copy(update=place | members))
 
 
 def transmitters(*sightings):
@@ -45,6 +47,9 @@ def transmitters(*sightings):
     [
         pytest.param({"east_m": 100, "span_s": (0.6, 0.9)}, [2], id="later on the channel"),
         pytest.param({"east_m": 500, "span_s": (0.6, 0.9)}, [1, 1], id="from another place"),
+        pytest.param({"east_m": 250, "span_s": (0.6, 0.9)}, [2], id="near, with the same levels"),
+        pytest.param({"east_m": 250, "span_s": (0.6, 0.9), "levels": (9, 90, 9)}, [1, 1], id="near, with others"),
+        pytest.param({"east_m": 250, "span_s": (0.6, 0.65), "levels": (9, 90, 9)}, [2], id="a moment of fading"),
         pytest.param({"khz": 70}, [1, 1], id="another channel of one site"),
         pytest.param({"khz": 31}, [2], id="the other tone"),
         pytest.param({"khz": 31, "snr_db": 5}, [1], id="splatter"),

@@ -134,9 +134,9 @@ def table(rows: Sequence[Row]) -> str:
 
 
 def overview(rows: Sequence[Row]) -> str:
-    """One line for each scenario."""
-    lines = [(row.number, row.name, f"{row.confirmed:,}", "passed" if row.clean else "**failed**") for row in rows]
-    return _markdown(("", "fault", "jobs", "checks"), lines)
+    """One line for each scenario. Only a failure is marked."""
+    lines = [(row.number, row.name + ("" if row.clean else ": **failed**"), f"{row.confirmed:,}") for row in rows]
+    return _markdown(("", "fault", "jobs"), lines)
 
 
 def _counts(found: Row) -> Sequence[object]:

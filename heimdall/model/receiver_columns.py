@@ -71,6 +71,7 @@ class ReceiverColumns:
                 [one.receivers[c] for c in channels],
                 one.center_frequency_hz,
                 one.transmitter,
+                one.windows,
             )
             for one, iq in zip(captures, group.samples, strict=True)
         ]

@@ -50,8 +50,10 @@ class Emission(BaseModel):
         return shared(self.span_s, other.span_s) > SAME
 
     def may_be_part_of(self, other: "Emission") -> bool:
-        """Whether one band lies within the other, or they are side by side at the same time."""
-        return shared(self.band_hz, other.band_hz) > SAME or (self.is_during(other) and self.is_beside(other))
+        """Whether one band lies within the other, or they are side by side for most of the longer one."""
+        common_s = shared(self.span_s, other.span_s) * min(self.duration_s, other.duration_s)
+        side_by_side = self.is_beside(other) and common_s > SAME * max(self.duration_s, other.duration_s)
+        return side_by_side or shared(self.band_hz, other.band_hz) > SAME
 
     def is_keyed_with(self, other: "Emission") -> bool:
         """Whether both are short, side by side, and on and off together, as the two tones of a packet in FSK."""

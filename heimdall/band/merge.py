@@ -27,6 +27,8 @@ _LOOSE: Final = 4.0
 """Widens the gate for fixes whose ellipses cannot be trusted, to twice their size."""
 _TIGHT: Final = 0.5
 """Narrows the gate to once in 100 times, for fixes whose levels suggest different transmitters."""
+_NEAR_M: Final = 500.0
+"""Echoes that are microseconds late scatter the parts of a wide signal this far, beyond their small ellipses."""
 _UNLIKE_DB: Final = 4.0
 """Ratios of levels that differ by this suggest different transmitters."""
 _STEADY_S, _STEADY_COUNT = 0.25, 3
@@ -148,7 +150,11 @@ class Group:
     def misfit_of_group(self, other: "Group") -> float:
         """The same for another group, which may be a further part of the signal, or further hops."""
         misfit = self.estimate.distance(other.estimate) / _GATE
-        return misfit / gate if misfit < _LOOSE and (gate := _gate(self.sightings, other.sightings)) else math.inf
+        is_near = math.hypot(*self.estimate.offset_m(other.estimate)) < _NEAR_M
+        if misfit > _LOOSE and not is_near:
+            return math.inf
+        gate = _gate(self.sightings, other.sightings, is_near=is_near)
+        return misfit / gate if gate else math.inf
 
     def _mean(self) -> Estimate:
         """The weighted mean.
@@ -185,7 +191,7 @@ def merge(sightings: Sequence[Sighting]) -> list[Group]:
     return settled
 
 
-def _gate(group: Sequence[Sighting], other: Sequence[Sighting]) -> float:
+def _gate(group: Sequence[Sighting], other: Sequence[Sighting], *, is_near: bool) -> float:
     """The factor on `_GATE` within which two groups are one transmitter; 0 if their emissions do not suit one.
 
     Echoes shift a fix differently at each frequency. So the gate is wider for what is evidently one signal or hopper.
@@ -199,12 +205,15 @@ def _gate(group: Sequence[Sighting], other: Sequence[Sighting]) -> float:
     def mostly(relation: Callable[[Emission, Emission], bool]) -> bool:
         return 2 * sum(any(relation(emission, one) for one in own) for emission in others) > len(others)
 
+    side_by_side = mostly(lambda one, another: one.is_during(another) and one.is_beside(another))
+    if side_by_side and is_near:
+        return math.inf
     hops = share_of_hops(own[:_COMPARED], others)
     if hops > _REGULAR or mostly(Emission.is_keyed_with):
         return _LOOSE
-    if mostly(Emission.may_be_part_of):
-        return _LOOSE if is_like else usual
-    return usual if hops else 0.0
+    if hops or mostly(Emission.may_be_part_of):
+        return usual
+    return float(is_like and side_by_side)
 
 
 def _is_steady(group: Sequence[Sighting]) -> bool:
@@ -244,5 +253,10 @@ def _without_by_products(sightings: Sequence[Sighting]) -> Iterator[Sighting]:
 
 def _is_caused(sighting: Sighting, cause: Sighting, *, is_mirrored: bool) -> bool:
     """Splatter has its cause's ratios. An image has not, because each receiver has its own imbalance."""
-    gate = _LOOSE if sighting.is_like(cause) or (is_mirrored and sighting.doubtful) else 1.0 if is_mirrored else _TIGHT
+    if is_mirrored:
+        gate = _LOOSE if sighting.doubtful else 1.0
+    elif sighting.is_like(cause):  # Far out in the skirts, fixes are biased.
+        gate = _LOOSE if cause.emission.snr_db - sighting.emission.snr_db > _IMAGE_DB else 1.0
+    else:
+        gate = float(sighting.doubtful)
     return cause.estimate.distance(sighting.estimate) < gate * _GATE

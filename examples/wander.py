@@ -18,7 +18,7 @@ import numpy as np
 from numpy.typing import NDArray
 from scipy.interpolate import CubicSpline
 
-from heimdall import Arrival, Arrivals, Calibration, Point, Transmitter, locate
+from heimdall import Arrival, Arrivals, Calibration, LocalizationResult, Locator, Point, Transmitter
 from heimdall.calibration.fit import fit_clocks
 from heimdall.calibration.references import from_arrivals
 from heimdall.evaluation.geodesic import offset_m
@@ -42,24 +42,30 @@ Errors = Callable[[Floats], Floats]
 
 
 def random_walk(random: np.random.Generator, wander_ppb: float) -> Errors:
-    """Clocks that are up to 2 ms and some ppm off, and whose frequency changes by so much in a second."""
+    """Clocks that are some ppm off, and whose frequency changes by so much in a second."""
     step_s = _TIMES_S[1] - _TIMES_S[0]
     changes_ppb = random.normal(0, wander_ppb * np.sqrt(step_s), (len(_TIMES_S), len(PLACES)))
     drifts_ppb = random.normal(0, 5000, len(PLACES)) + np.cumsum(changes_ppb, axis=0)
-    return CubicSpline(_TIMES_S, random.uniform(-2e6, 2e6, len(PLACES)) + np.cumsum(drifts_ppb * step_s, axis=0))
+    return _set_roughly(random, _TIMES_S, np.cumsum(drifts_ppb * step_s, axis=0))
 
 
 def real_clocks(random: np.random.Generator, table: Floats) -> Errors:
-    """Three columns of a table of seconds and errors, from any time on; they are up to 2 ms off besides."""
+    """Three columns of a table of seconds and errors, from any time on."""
     columns = random.choice(np.arange(1, table.shape[1]), len(PLACES), replace=False)
     start_s = random.uniform(table[0, 0] + 1, table[-1, 0] - _TIMES_S[-1])
-    return CubicSpline(table[:, 0] - start_s, table[:, columns] + random.uniform(-2e6, 2e6, len(PLACES)))
+    return _set_roughly(random, table[:, 0] - start_s, table[:, columns])
+
+
+def _set_roughly(random: np.random.Generator, times_s: Floats, errors_ns: Floats) -> Errors:
+    """The clocks through these errors, each up to 2 ms off besides."""
+    errors: Errors = CubicSpline(times_s, errors_ns + random.uniform(-2e6, 2e6, len(PLACES)))
+    return errors
 
 
 def transmit(random: np.random.Generator, time_s: float, errors: Errors) -> tuple[Point, Arrivals]:
     """An aircraft between the receivers, and their stamps of its transmission."""
     latitude, longitude = random.dirichlet([4, 4, 4]) @ PLACES
-    heard_s = time_s + travel_time_s((latitude, longitude, HEIGHT_M), (*PLACES.T, 0), "line_of_sight")
+    heard_s = time_s + travel_time_s((latitude, longitude, HEIGHT_M), (PLACES[:, 0], PLACES[:, 1], 0), "line_of_sight")
     stamps_ns = heard_s * NANOSECONDS + np.diagonal(errors(heard_s)) + random.normal(0, SIGMA_NS, len(PLACES))
     heard = [
         Arrival(id=f"rx{index}", geolocation=Point(coordinates=(east, north, 0)), arrival_ns=START_NS + round(stamp_ns))
@@ -78,7 +84,8 @@ def calibrate(random: np.random.Generator, errors: Errors, interval_s: float) ->
 
 def scores(jobs: list[tuple[Point, Arrivals]]) -> Scores:
     """Of the fixes of these jobs against their true places."""
-    fixes = [locate(job) for _, job in jobs]
+    fixes = [one for one in Locator().locate_many(job for _, job in jobs) if isinstance(one, LocalizationResult)]
+    assert len(fixes) == len(jobs), "every job is located"
     found = np.array([(one.position.latitude, one.position.longitude) for one in fixes])
     true = np.array([(place.latitude, place.longitude) for place, _ in jobs])
     return Scores(np.column_stack(offset_m(*found.T, *true.T)), np.array([one.covariance_m2 for one in fixes]))
@@ -114,7 +121,7 @@ def against_perfect(clocks: Callable[[np.random.Generator], Errors], scenes: int
 def main() -> None:
     """Print a table: the coverage at each age, and the error with frequent references."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--scenes", type=int, default=300)
+    parser.add_argument("--scenes", type=int, default=200)
     parser.add_argument("--interval", type=float, default=1.0, help="seconds between the references")
     options = parser.parse_args()
     rows = {f"{name}, {ppb:g} ppb": partial(random_walk, wander_ppb=ppb) for name, ppb in WANDERS_PPB.items()}
@@ -126,7 +133,7 @@ def main() -> None:
     print("| clocks |", *(f"{age_s:g} s |" for age_s in AGES_S), "error |\n|---|" + "---|" * (len(AGES_S) + 1))
     for name, clocks in rows.items():
         covered = (f"{share:.2f} |" for share in coverage_by_age(clocks, options.scenes, options.interval))
-        print(f"| {name} |", *covered, f"{against_perfect(clocks, max(options.scenes // 30, 1)):.2f} |", flush=True)
+        print(f"| {name} |", *covered, f"{against_perfect(clocks, max(options.scenes // 20, 1)):.2f} |", flush=True)
 
 
 if __name__ == "__main__":

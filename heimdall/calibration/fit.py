@@ -33,8 +33,6 @@ SIGMA_NS: Final = 100.0
 """Of an arrival, unless stated. Chosen as an echo that is 30 m longer than the direct path."""
 WANDER_PPB: Final = 10.0
 """Change of frequency in a second, until references show it: a crystal of 1 ppm/K in air that changes by 0.01 K."""
-_LEAST_SIGMA_NS: Final = 1e-3
-"""Stands for a sigma of 0, which has no weight. No stamp is finer than a picosecond."""
 _RUN: Final = 5
 """If most of so many references in a row miss a clock, the clock is at fault. One or two may be outliers."""
 _NEAREST_S: Final = 0.01
@@ -66,7 +64,8 @@ def fit_clocks(  # noqa: PLR0913 - independent options
 
     Args:
         references: of any transmitters and times.
-        sigma_ns: standard deviation of a reference's arrival beyond its noise, mostly from echoes.
+        sigma_ns: standard deviation of a reference's arrival beyond its noise, mostly from echoes. No clock's
+            scatter is stated as less; with 0, it is stated as measured.
         max_age_s: how long before and after the references the clocks hold; default: `GNSS_AGE_S` or `FREE_AGE_S`.
         max_drift_ppm: greatest plausible drift.
         wander_ppb: by how much a free clock's frequency changes in a second, where the references do not show it.
@@ -80,8 +79,8 @@ def fit_clocks(  # noqa: PLR0913 - independent options
         raise CaptureError("no reference was heard by two receivers")
     ids = list(dict.fromkeys(name for one in references for name in one.sent_ns))
     origin_ns = sorted(one.time_ns for one in references)[len(references) // 2]
-    sigma_ns = max(sigma_ns, _LEAST_SIGMA_NS)
-    seen = Observations.of(references, ids, origin_ns, sigma_ns)
+    expected_ns = sigma_ns or SIGMA_NS
+    seen = Observations.of(references, ids, origin_ns, expected_ns)
     lines = fit_lines(seen, np.ones(len(ids), bool))
     steady, hidden_drifts = like_gnss(seen, lines)
     fitted = {
@@ -93,14 +92,14 @@ def fit_clocks(  # noqa: PLR0913 - independent options
     if not any(len(one.sent_ns.keys() & ids) > 1 for one in references):
         raise CaptureError("no clock can be estimated: the drifts need references at two times or more")
     if steady.any() or not usable.all():
-        seen = Observations.of(references, ids, origin_ns, sigma_ns)
+        seen = Observations.of(references, ids, origin_ns, expected_ns)
         lines = fit_lines(seen, ~steady[usable])
     hidden_drifts = np.where([name in gnss for name in ids], 0.0, hidden_drifts[usable])
     fit = _Fit(seen, lines, ~steady[usable], wander_ppb, max_age_s)
     for index, (name, frequency_ppm) in enumerate(zip(ids, _frequencies_ppm(references, ids), strict=True)):
-        clock = fit.clock(index, origin_ns, hidden_drifts[index])
+        clock = fit.clock(index, origin_ns, hidden_drifts[index], sigma_ns)
         fitted[name] = fit.judged(index, replace(clock, frequency_ppm=frequency_ppm))
-    refuse_misfit(fitted, references, sigma_ns, max_drift_ppm)
+    refuse_misfit(fitted, references, expected_ns, max_drift_ppm)
     return fitted
 
 
@@ -130,7 +129,7 @@ class _Fit:
             self._offset_variances_ns2[steady] = own_variances(lines.covariance[np.ix_(steady, steady)])
         self._sigmas = seen.sigmas(self._residuals_ns, self._variance_ns2)
 
-    def clock(self, index: int, origin_ns: int, hidden_drift: float) -> Clock:
+    def clock(self, index: int, origin_ns: int, hidden_drift: float, least_scatter_ns: float) -> Clock:
         """A receiver's clock. If it seems to follow GNSS, its sigma allows for the drift that may be hidden."""
         heard_s, age_s = self._times_s[self._rows(index)], self._ages_s[index]
         first_s, last_s = heard_s[0] - age_s, heard_s[-1] + age_s
@@ -149,7 +148,7 @@ class _Fit:
             far = _distances_s(times_s, heard_s - first_s) > age_s
             sigma_ns[far & (sigma_ns > sigma_ns[[0, -1]].max())] = np.inf
         sigma_ns = np.hypot(sigma_ns, np.interp(times_s, heard_s - first_s, self._missed_ns(index)))
-        scatter_ns = max(self._seen.expected_ns, float(np.sqrt(self._variance_ns2[index])))
+        scatter_ns = max(least_scatter_ns, float(np.sqrt(self._variance_ns2[index])))
         epoch_ns = origin_ns + round(self._lines.epoch_ns)
         return Clock(
             offset_ns=float(self._lines.offsets_ns[index]),
@@ -185,7 +184,7 @@ class _Fit:
         """By how much the fit misses a clock at each of its references, where it does so in a run of them."""
         rows = self._rows(index)
         outliers_ns = np.where(self._sigmas[rows] >= OUTLIER_SIGMAS, self._residuals_ns[rows], 0.0)
-        return np.abs(ndimage.median_filter(outliers_ns, _RUN, mode="mirror"))
+        return np.asarray(np.abs(ndimage.median_filter(outliers_ns, _RUN, mode="mirror")))
 
     def _steady(self, index: int, heard_s: Floats, hidden_drift: float) -> _Sampled:
         """A clock that seems to follow GNSS: no wander, but the variance of a free one that would have seemed so."""

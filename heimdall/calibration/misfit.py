@@ -111,7 +111,7 @@ def doubts(fitted: Mapping[str, FittedClock], references: Sequence[Reference], s
         elif one.outliers > _DOUBTFUL_OUTLIERS * one.references:
             yield f"{one.outliers} of the {one.references} references of {name} do not fit, and were ignored"
     worst = max(fitted, key=lambda name: fitted[name].residual_ns)
-    if fitted[worst].residual_ns > _DOUBTFUL_SCATTER * sigma_ns:
+    if sigma_ns and fitted[worst].residual_ns > _DOUBTFUL_SCATTER * sigma_ns:
         yield f"{_scatters(worst, fitted[worst], sigma_ns)}; the table states what was measured"
     for name, ppm in _mistuned(fitted).items():
         yield f"the drift of {name} is {ppm:+.2f} ppm from its tuning error: it may have lost samples"

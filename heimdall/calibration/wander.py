@@ -83,7 +83,9 @@ class Wander:
         nearest_s = np.minimum(after_s, before_s)
         unseen_s3 = np.where(nearest_s < 0, -nearest_s, after_s * before_s / (after_s + before_s)) ** 3 / 3
         spread += np.multiply.outer(unseen_s3, np.diag(self.strengths))
-        return phases_ns, own_variances(spread) * allowance(self.freedom)
+        # Only the part that wander causes depends on the estimate of q; a line has two degrees of freedom.
+        of_wander = self.freedom / (self.freedom + 2)
+        return phases_ns, own_variances(spread) * (1 + of_wander * (allowance(self.freedom) - 1))
 
 
 def fit_wander(seen: Observations, lines: Lines, free: Mask, expected_ppb: float) -> Wander:
@@ -124,8 +126,8 @@ class _Walk:
     def __init__(self, knots_s: Floats, strengths: Floats, moving: Indices) -> None:
         steps_s = np.diff(knots_s)
         one, zero = np.ones_like(steps_s), np.zeros_like(steps_s)
-        leaving = np.moveaxis([[-one, -steps_s, one, zero], [zero, -one, zero, one]], -1, 0)
-        spread = np.moveaxis([[steps_s**3 / 3, steps_s**2 / 2], [steps_s**2 / 2, steps_s]], -1, 0)
+        leaving = np.array([[-one, -steps_s, one, zero], [zero, -one, zero, one]]).transpose(2, 0, 1)
+        spread = np.array([[steps_s**3 / 3, steps_s**2 / 2], [steps_s**2 / 2, steps_s]]).transpose(2, 0, 1)
         # (K - 1, 4, 4): the cost of an interval for q = 1, in phase and frequency at its two knots.
         self._bending = leaving.swapaxes(1, 2) @ np.linalg.inv(spread) @ leaving
         # Common wander cannot be seen, so each clock's is counted from the weighted mean of all: (R, M).

@@ -120,7 +120,7 @@ def calibrate(  # noqa: PLR0913 - a command's options
         if described.propagation == "sky":
             raise CaptureError("a sky wave's path is not known well enough: choose a nearer reference")
         # Only a receiver's own sigma says that it follows GNSS, so --time-sigma is not filled in.
-        reading = replace(described.reading(), time_sigma_ns=None)
+        reading = replace(described, time_sigma=None, height_sigma=None).reading()
         place = None if at is None else parse_place(at, "--at", frame_of(reading.receivers))
         if files:
             heard = _of_recordings(files, _readings(reading, part, capture), place)

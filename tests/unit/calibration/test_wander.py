@@ -118,6 +118,13 @@ def test_the_scatter_allows_for_each_reference_s_own_time():
     assert [one.clock.scatter_ns for one in fitted.values()] == pytest.approx([2700] * 3, rel=0.1)
 
 
+def test_a_stated_sigma_is_the_least_and_zero_means_as_measured():
+    """The echoes of a reference that stays in one place do not show in its residuals."""
+    found = references(*FREE, range(200), noise_ns=20, names="ABC")
+    assert fit_clocks(found, sigma_ns=50)["A"].clock.scatter_ns == 50
+    assert fit_clocks(found, sigma_ns=0)["A"].clock.scatter_ns == pytest.approx(20, rel=0.2)
+
+
 def test_an_error_that_all_clocks_share_is_not_stated():
     """Independent variances are recovered from under it."""
     assert own_variances(np.diag([1.0, 4.0, 9.0]) + 1000) == pytest.approx([1, 4, 9], rel=0.05)

@@ -63,7 +63,7 @@ def test_a_long_gap_is_refused_and_a_short_one_bridged():
         sigma_ns(fitted, 600)
     assert sigma_ns(fitted, 1) < 500
     bridged_ns = sigma_ns(fit_clocks(references(*FREE, [0, 70], names="ABC")), 35)
-    assert 1 < bridged_ns / (100 * 70**3 / 48) ** 0.5 < 1.5
+    assert bridged_ns == pytest.approx((100 * 70**3 / 48) ** 0.5, rel=0.02)
 
 
 def test_a_small_drift_is_not_taken_for_gnss():

@@ -49,6 +49,10 @@ class Emission(BaseModel):
         """Whether most of the shorter one lies in the time of the other."""
         return shared(self.span_s, other.span_s) > SAME
 
+    def is_next_to(self, other: "Emission") -> bool:
+        """Whether it is both beside and during the other."""
+        return self.is_beside(other) and self.is_during(other)
+
     def may_be_part_of(self, other: "Emission") -> bool:
         """Whether one band lies within the other, or they are side by side for most of the longer one."""
         common_s = shared(self.span_s, other.span_s) * min(self.duration_s, other.duration_s)

@@ -205,15 +205,14 @@ def _gate(group: Sequence[Sighting], other: Sequence[Sighting], *, is_near: bool
     def mostly(relation: Callable[[Emission, Emission], bool]) -> bool:
         return 2 * sum(any(relation(emission, one) for one in own) for emission in others) > len(others)
 
-    side_by_side = mostly(lambda one, another: one.is_during(another) and one.is_beside(another))
-    if side_by_side and is_near:
+    if is_near and any(emission.is_next_to(one) for emission in others for one in own):
         return math.inf
     hops = share_of_hops(own[:_COMPARED], others)
     if hops > _REGULAR or mostly(Emission.is_keyed_with):
         return _LOOSE
     if hops or mostly(Emission.may_be_part_of):
         return usual
-    return float(is_like and side_by_side)
+    return float(is_like and mostly(Emission.is_next_to))
 
 
 def _is_steady(group: Sequence[Sighting]) -> bool:

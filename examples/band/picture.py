@@ -16,7 +16,8 @@ from examples.map.browser import browser, emulate, screenshot
 
 _SETTING: Final = Setting(duration_s=3.0, origin=(45.07, 7.68))
 _SEED: Final = 1
-_PAGE: Final = (900, 1060)
+_PAGE: Final = (784, 1085)
+"""Pixels that show the map and the spectrogram."""
 
 
 def main(argv: Sequence[str] | None = None) -> None:
@@ -33,6 +34,7 @@ def main(argv: Sequence[str] | None = None) -> None:
         subprocess.run(command, check=True)  # noqa: S603 - the project's own command
         emulate(driver, *_PAGE)
         driver.get(page.as_uri())
+        driver.execute_script("document.documentElement.style.overflow = 'hidden'")
         screenshot(driver, picture)
 
 

@@ -8,6 +8,8 @@ Band = tuple[float, float]
 ArrivalWindow = Literal["hann", "tukey", "boxcar"]
 Weighting = Literal["none", "phat"]
 
+FALSE_ALARM: Final = 1e-4
+"""Default probability that noise passes for the signal. Chosen small; a tenth of it would cost only 0.5 dB."""
 MIN_SEGMENT: Final = 32
 """Minimum length of a segment in samples; shorter ones do not resolve any band."""
 _CYCLES: Final = 0.45
@@ -36,7 +38,7 @@ class ArrivalSpec:
     max_offset_hz: float = 0.0
     window: ArrivalWindow = "hann"
     weighting: Weighting = "none"
-    false_alarm: float = 1e-4
+    false_alarm: float = FALSE_ALARM
 
     @property
     def bandwidth_hz(self) -> float:

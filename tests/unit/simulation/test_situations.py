@@ -6,14 +6,14 @@ import numpy as np
 import pytest
 
 from examples.timing import situations
-from examples.timing.situations import CONDITIONS, SituationFigures, SituationTargets, main, measure
+from examples.timing.situations import ROWS, SituationFigures, SituationTargets, main, measure
 from heimdall.geo.wgs84 import geodesic_distance_m
 from heimdall.simulation.situations import Situation, simulate
 
 SCENES = 10
 
 
-@pytest.mark.parametrize("row", CONDITIONS, ids=lambda row: f"{row.name}, {row.situation.receivers}")
+@pytest.mark.parametrize("row", ROWS, ids=lambda row: f"{row.name}, {row.situation.receivers}")
 def test_the_built_in_model_meets_its_targets(row):
     """Medians and refusals as in the card. Ten scenes cannot resolve the other shares: one more scene may miss."""
     figures = measure(row, SCENES)

@@ -33,8 +33,8 @@ _MIN_SEGMENTS: Final = 4
 """With fewer, the DFT over the segments would be too coarse to interpolate an offset."""
 _MAIN_LOBE: Final = 0.5
 """Height relative to a peak down to which the lags around it belong to it."""
-_RIVAL: Final = 0.8
-"""Height relative to the peak from which another lag may be the right one. Chosen above any side lobe."""
+_RIVAL: Final = 0.7
+"""Height relative to the peak from which another lag may be right. The grid and the segments may cost it 30 %."""
 _RIVAL_SIGMAS: Final = 3
 """A lower peak is a rival too if noise of this many sigmas would close the gap,"""
 _FAINT_BY_CHANCE: Final = 0.3

@@ -13,7 +13,9 @@ from heimdall.dsp.arrival.searching.cross_spectra import MAX_SNR, CrossSpectra
 
 _CHI2_PER_GROUP: Final = 2
 _CHI2_MARGIN: Final = 20
-"""By chance, the closures of J groups are χ² with J degrees of freedom, and exceed 2J + 20 in about 1 of 10⁵ tests."""
+"""By chance, the closures of J groups are χ² with J degrees of freedom, and exceed 2J + 20 in under 2 of 10⁵ tests."""
+_FITTED_VALUES: Final = 2
+"""The determinant of three receivers, estimated from n values, is too low. Chosen to make up for that."""
 _MIN_CLOSURE_RAD: Final = 0.03
 """Closure phases of this size come from a second transmitter that is about 15 dB weaker."""
 _MIN_RIPPLE_RAD: Final = 0.1
@@ -44,10 +46,11 @@ def has_second_transmitter(spectra: CrossSpectra, magnitude: Floats, misfit: Flo
     first, second, between = square[:, 0, 1:, None], square[:, None, 0, 1:], square[:, 1:, 1:]
     both = first * second
 
-    # The variance of the closure's imaginary part by chance vanishes with the determinant of the three's coherences.
+    # Chance gives the closure an imaginary part only as far as the three's matrix of coherences has full rank, hence
+    # its determinant. This variance is an upper estimate: Gaussian signals in noise reach about 0.7 of it.
     determinant = np.maximum(1 - first - second - between + 2 * closure.real, 1 / MAX_SNR**2)
     sensitivity = both + between * (first + second - 2 * both)
-    chance = determinant * sensitivity / np.maximum(2 * values - 4, 1) + TINY
+    chance = determinant * sensitivity / np.maximum(2 * (values - _FITTED_VALUES), 1) + TINY
     imaginary = np.square(closure.imag)
     significant = (imaginary / chance).sum(axis=0) > _CHI2_PER_GROUP * groups + _CHI2_MARGIN
     large = (imaginary - chance).sum(axis=0) > _MIN_CLOSURE_RAD**2 * (both * between).sum(axis=0)

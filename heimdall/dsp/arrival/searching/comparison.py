@@ -11,7 +11,7 @@ from heimdall.dsp.arrival.recordings import AlignedRecordings, Samples, Span, ar
 from heimdall.dsp.arrival.searching.ambiguity import Ambiguity, Detection
 from heimdall.dsp.arrival.searching.delays import Delays, measure_delays
 from heimdall.dsp.arrival.searching.survey import NEEDED, Proposal
-from heimdall.dsp.arrival.spec import Band
+from heimdall.dsp.arrival.spec import FALSE_ALARM, Band
 
 _SHORT_BINS: Final = 768
 """Bandwidth times duration of the first piece. With a threshold near 20, it detects a coherence of 0.16."""
@@ -66,7 +66,7 @@ class SearchSpec:
     bands: tuple[Band, ...] | None
     max_lag_s: float
     max_offset_hz: float
-    false_alarm: float = 1e-4
+    false_alarm: float = FALSE_ALARM
     windows: int = 1
 
 

@@ -36,6 +36,8 @@ _HOP: Final = 1 - _TAPER / 2
 """Blocks overlap by one taper, so that their windows add up to 1."""
 _HOP_SLACK: Final = 0.1
 """Share of a hop that does not get a block of its own; the other blocks move apart instead."""
+_MANY_BLOCKS: Final = 4
+"""Fewer blocks must fit their span closely, so their length may have the slower factors 7 and 11."""
 _GROUPS: Final = (3, 16)
 """Least and greatest number of groups. Three test a line; more than 16 cost time and show little more."""
 _GROUP_BINS: Final = 14
@@ -116,8 +118,7 @@ class _Blocks:
         """
         bins = max(_BLOCK_BINS, min(_BLOCK_SCORE / weakest, coherent_bins))
         wanted = min(math.ceil(bins / bandwidth), length)
-        # Factors of 7 and 11 are slower, and only needed to fit a short span closely.
-        size = scipy.fft.prev_fast_len(wanted, real=wanted < length // 4)
+        size = scipy.fft.prev_fast_len(wanted, real=_MANY_BLOCKS * wanted < length)
         count = 1 + math.ceil((length - size) / (_HOP * size) - _HOP_SLACK)
         groups = int(bandwidth * min(size / _GROUP_BINS, weakest * length / _GROUP_SCORE))
         return cls(

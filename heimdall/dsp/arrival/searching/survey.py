@@ -16,7 +16,7 @@ import numpy.typing as npt
 import scipy.fft
 
 from heimdall.dsp.arrival.bins import TINY, tapered, tukey
-from heimdall.dsp.arrival.recordings import AlignedRecordings, Span
+from heimdall.dsp.arrival.recordings import AlignedRecordings, Samples, Span
 from heimdall.dsp.arrival.spec import Band
 from heimdall.dsp.parallel import map_parts
 
@@ -38,8 +38,8 @@ _MAX_ROWS: Final = 256
 """Bounds the memory: 2 MiB per receiver."""
 _CHUNK_SAMPLES: Final = 1 << 19
 """Recordings with this many samples in all, 4 MiB, are transformed at once."""
-_CACHED_SAMPLES: Final = 1 << 17
-"""Longer ones are transformed in pieces of 1 MiB, which stay in the processor's cache."""
+_CACHED_SAMPLES: Final = 3 << 15
+"""Longer ones are transformed in pieces of 768 KiB, which stay in the processor's cache."""
 _MAX_POWER: Final = 1e22
 """Leaves room for the sums of the later steps in single precision."""
 _FLOOR_QUANTILE: Final = 0.15
@@ -99,6 +99,10 @@ _ACTIVE_LEVEL: Final = 4
 """A row with this many times the power of the noise is active, however strong the strongest is."""
 _PAUSE_COST: Final = 0.25
 """A pause is part of a burst if it is less than four times as long as what it connects."""
+_SHORT_BURST: Final = 0.5
+"""A burst shorter than this share of the recording is over 3 dB lower in the mean spectrum, and gets its own."""
+_STRONG: Final = 0.5
+"""A burst is tested in the middle of its rows within 3 dB of the highest, which itself may lie at its edge."""
 _MAX_BURSTS: Final = 32
 """Further bursts that are measured, the longest first. Bounds the time; each costs as much as a short job."""
 _HOP_RANGE: Final = 30.0
@@ -251,7 +255,7 @@ class SignalSurvey:
     def _proposal(self, bins: Span, known_rows: Span | None) -> Proposal:
         activity = self._activity(bins)
         rows = activity.rows
-        if known_rows is None and 2 * (rows[1] - rows[0]) < self._rows:
+        if known_rows is None and rows[1] - rows[0] < _SHORT_BURST * self._rows:
             # The mean over all rows shows only the top of a burst's spectrum.
             during = self._power[:, rows[0] : rows[1]].mean(axis=1) * self._gain
             wider = _Spectrum(_common(during), (rows[1] - rows[0]) * self._pooled).take_band(bins) or bins
@@ -289,19 +293,21 @@ class SignalSurvey:
         mean = self._mean[:, bins[0] : bins[1]]
         weight = 1 / np.maximum(mean, np.maximum(_STEADY_LINE * _quantile(mean, 0.5), 1.0)[:, None])
         weight *= self._gain / weight.sum(axis=-1, keepdims=True)
-        level = _common((self._power[:, :, bins[0] : bins[1]] @ weight[:, :, None])[:, :, 0])
+        power = self._power[:, :, bins[0] : bins[1]]
+        level = _common((power @ weight[:, :, None])[:, :, 0])
         quiet, peak = float(_quantile(level, _QUIET_QUANTILE)), float(level.max())
         least = quiet * max(_BURST, math.exp(_ROW_SIGMAS / math.sqrt((bins[1] - bins[0]) * self._pooled)))
         if peak <= least:
             return _Activity((0, self._rows), self._rows // 2)
-        # Noise has level 1, or less if a burst that fills the band has raised the floor.
-        noise = min(quiet, 1.0)
+        # A pause has level 1 plus that of spurs, or less if a burst that fills the band has raised the floor.
+        spurs = float(_common(np.vecdot(weight, power.min(axis=1))))
+        noise = min(quiet, 1.0 + spurs)
         active = level > max(min(math.sqrt(peak * noise), _ACTIVE_LEVEL * noise), peak / _DYNAMIC_RANGE)
         # The burst is the run of rows with the greatest sum, where active rows gain and pauses cost.
         total = np.concatenate([[0.0], np.where(active, 1.0, -_PAUSE_COST).cumsum()])
         stop = int((total - np.minimum.accumulate(total)).argmax())
         start = int(total[:stop].argmin())
-        strong = np.flatnonzero(level[start:stop] >= level[start:stop].max() / 2)
+        strong = np.flatnonzero(level[start:stop] >= _STRONG * level[start:stop].max())
         runs = [run for run in _runs(active) if level[run[0] : run[1]].max() > least]
         return _Activity((start, stop), start + int(strong[len(strong) // 2]), runs)
 
@@ -397,15 +403,19 @@ def _spectrograms(recordings: AlignedRecordings, n_fft: int, pooled: int) -> Lev
     both_parts, step = window.repeat(2), max(1, _CACHED_SAMPLES // n_fft)
     frames, together = min(pooled, step), max(1, step // pooled)
 
+    def summed(iq: Samples, count: int) -> Levels:
+        """Power of frames, summed into so many rows."""
+        spectra = scipy.fft.fft((iq.view(np.float32) * both_parts).view(np.complex64), overwrite_x=True)
+        parts = spectra.view(np.float32).reshape(count, -1, 2 * n_fft)
+        squares: Levels = np.einsum("rfk,rfk->rk", parts, parts)
+        return squares[:, ::2] + squares[:, 1::2]
+
     def add_rows(top: int) -> None:
         bottom = min(top + together, rows)
         for receiver, first in itertools.product(range(count), range(0, pooled, frames)):
             shape = ((bottom - top) * min(frames, pooled - first), n_fft)
             iq = recordings.frames(receiver, (top * pooled + first) * n_fft, shape, n_fft)
-            spectra = scipy.fft.fft((iq.view(np.float32) * both_parts).view(np.complex64), overwrite_x=True)
-            parts = spectra.view(np.float32).reshape(bottom - top, -1, 2 * n_fft)
-            squares = np.einsum("rfk,rfk->rk", parts, parts)
-            found[receiver, top:bottom] += squares[:, ::2] + squares[:, 1::2]
+            found[receiver, top:bottom] += summed(iq, bottom - top)
 
     map_parts(np.errstate(over="ignore", invalid="ignore")(add_rows), range(0, rows, together), (0.0, SHARE_OF_WORK))
     return found

@@ -41,6 +41,14 @@ _PLACES: Final = ((0.0, 0.0), (1.0, 0.3), (0.3, 1.1), (-0.7, 0.5), (0.2, -0.8))
 """East and north of the golden vectors' receivers, in units of their reach."""
 _TRANSMITTER: Final = (0.2, 0.4)
 _REACH_M: Final = 60e3
+_MIN_SAMPLES: Final = 64
+"""Two frames of the search's shortest spectrogram."""
+_LOWEST_RATE_HZ, _RATE_PER_EDGE, _RATE_PER_OFFSET = 12_000.0, 2.5, 80
+"""The golden recording has a KiwiSDR's rate, or a quarter more than its bands and the search for offsets need."""
+_GOLDEN_BINS, _GOLDEN_SAMPLES = 400, 1024
+"""Its least size: several times what detection needs, and small enough to travel inside the model's file."""
+_GOLDEN_PEAK: Final = 90
+"""Of its 8-bit samples, which leaves room for the noise."""
 _GUARD: Final = 64
 """Samples that are cut from each end of the golden recording, because its delays are circular."""
 
@@ -84,7 +92,7 @@ def write_solver(  # noqa: PLR0913 - the options of `heimdall model solver`
     }
     document = {
         "version": "1",
-        "min_samples": 64,
+        "min_samples": _MIN_SAMPLES,
         "receivers": {"set": {"max": receivers, "keep": "strongest"}, "min_present": 3},
         "timing": timing,
         **({"transmitter": transmitter.model_dump(exclude_none=True)} if transmitter else {}),
@@ -172,11 +180,11 @@ def _golden_recording(timing: Timing, count: int) -> dict[str, Any]:
     reach_m = _REACH_M if timing.max_lag_s == "auto" else min(_REACH_M, timing.max_lag_s * 1e12 / NS_PER_KM / 2)
     receivers, delay_ns = _network(min(count, 4), reach_m)
     offset_hz = 0.0 if timing.max_offset_hz == "auto" else timing.max_offset_hz
-    rate = max(12_000.0, 2.5 * max(abs(edge) for band in bands for edge in band), 80 * offset_hz)
+    rate = max(_LOWEST_RATE_HZ, _RATE_PER_EDGE * float(np.abs(bands).max()), _RATE_PER_OFFSET * offset_hz)
     if refused := timing.refuse_rate(rate):
         raise ValueError(refused)
     minimum = required_samples(timing, rate, [Receiver(**one) for one in receivers])
-    samples = max(2 * minimum, math.ceil(400 * rate / sum(high - low for low, high in bands)), 1024)
+    samples = max(2 * minimum, math.ceil(_GOLDEN_BINS * rate / sum(high - low for low, high in bands)), _GOLDEN_SAMPLES)
     described = {
         "core:datatype": "ci8",
         "core:sample_rate": rate,
@@ -202,7 +210,7 @@ def _noise(bands: Sequence[Band], delay_s: NDArray[np.float64], samples: int, ra
     inside = np.any([(frequency_hz >= low) & (frequency_hz <= high) for low, high in bands], axis=0)
     sent = np.fft.fft(rng.standard_normal((whole, 2)) @ [1, 1j]) * inside
     heard = np.fft.ifft(sent * np.exp(-2j * np.pi * frequency_hz * delay_s[:, np.newaxis]))[:, _GUARD:-_GUARD]
-    heard = heard / np.abs(heard).max() * 90 + rng.standard_normal((*heard.shape, 2)) @ [0.5, 0.5j]
+    heard = heard / np.abs(heard).max() * _GOLDEN_PEAK + rng.standard_normal((*heard.shape, 2)) @ [0.5, 0.5j]
     return bytes(np.rint(np.stack([heard.T.real, heard.T.imag], axis=-1)).astype(np.int8).tobytes())
 
 

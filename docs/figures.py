@@ -32,7 +32,7 @@ class Part:
 
 PARTS: Final = {
     "benchmarks": Part(
-        "docs/benchmarks.md", ("bench --against eab9504 --under-load timing network --publish", "bench.local")
+        "docs/benchmarks.md", ("bench --under-load timing network --publish", "bench.local")
     ),
     "reliability": Part("docs/reliability.md", ("tests.chaos --quick --scenarios all", "tests.chaos.publish")),
     "evaluation": Part(
@@ -44,6 +44,7 @@ PARTS: Final = {
         ),
     ),
     "situations": Part("docs/builtin-model.md", ("examples.timing.situations",)),
+    "bound": Part("docs/methods.md", ("examples.timing.efficiency",)),
     "powder": Part("examples/models/powder.card.md", ("examples.powder", "examples.powder.card")),
     "map": Part("docs/map.md", ("examples.map.pictures", "examples.kiwi.picture")),
     "fuzz": Part(None, ("tests.fuzz",)),

@@ -10,4 +10,4 @@ resources:
   - networkpolicy.yaml
 images:
   - name: heimdall-worker
-    newTag: 0.3.0
+    newTag: 0.4.0

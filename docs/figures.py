@@ -31,9 +31,7 @@ class Part:
 
 
 PARTS: Final = {
-    "benchmarks": Part(
-        "docs/benchmarks.md", ("bench --under-load timing network --publish", "bench.local")
-    ),
+    "benchmarks": Part("docs/benchmarks.md", ("bench --under-load timing network --publish", "bench.local")),
     "reliability": Part("docs/reliability.md", ("tests.chaos --quick --scenarios all", "tests.chaos.publish")),
     "evaluation": Part(
         "examples/models/torino.card.md",
@@ -45,6 +43,8 @@ PARTS: Final = {
     ),
     "situations": Part("docs/builtin-model.md", ("examples.timing.situations",)),
     "bound": Part("docs/methods.md", ("examples.timing.efficiency",)),
+    "band": Part("docs/band.md", ("examples.band", "examples.band.picture")),
+    "clocks": Part("docs/clocks.md", ("examples.clocks", "examples.wander")),
     "powder": Part("examples/models/powder.card.md", ("examples.powder", "examples.powder.card")),
     "map": Part("docs/map.md", ("examples.map.pictures", "examples.kiwi.picture")),
     "fuzz": Part(None, ("tests.fuzz",)),

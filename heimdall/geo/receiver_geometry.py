@@ -14,8 +14,8 @@ import numpy as np
 from numpy.typing import NDArray
 
 from heimdall.geo.ellipse import Covariance
-from heimdall.geo.paths import ECCENTRICITY_SQUARED, SEMI_MAJOR_AXIS_M
-from heimdall.geo.wgs84 import enu_to_wgs84, geodesic_distance_m, wgs84_to_enu
+from heimdall.geo.paths import SEMI_MAJOR_AXIS_M
+from heimdall.geo.wgs84 import degree_lengths_m, enu_to_wgs84, geodesic_distance_m, wgs84_to_enu
 
 Floats = NDArray[np.float64]
 Pairs = Sequence[Sequence[float]] | Floats
@@ -40,9 +40,8 @@ def unit_vectors(latitude_deg: float, longitude_deg: float, places_deg: Pairs) -
 
     Computed in the tangent plane at the fix, which is within a degree of the true azimuth up to 300 km.
     """
-    # A degree of longitude is this many degrees of latitude long: N·cos φ / M, with the radii of curvature N and M.
-    sine, cosine = math.sin(math.radians(latitude_deg)), math.cos(math.radians(latitude_deg))
-    aspect = cosine * (1 - ECCENTRICITY_SQUARED * sine * sine) / (1 - ECCENTRICITY_SQUARED)
+    north_m, east_m = degree_lengths_m(latitude_deg)
+    aspect = east_m / north_m
     units = []
     for latitude, longitude in places_deg:
         east, north = ((longitude - longitude_deg + 180.0) % 360.0 - 180.0) * aspect, latitude - latitude_deg

@@ -21,14 +21,16 @@ _LARGEST_SITE_M: Final = 30.0
 """…unless the gap is wider than a roof: then the clocks are at fault, and the ellipse says so."""
 
 
-def separations_m(receivers: Sequence[Receiver]) -> list[float]:
+@lru_cache(maxsize=512)  # A job needs them before its run and after it.
+def separations_m(receivers: tuple[Receiver, ...]) -> tuple[float, ...]:
     """The straight distance of each pair of receivers, in the order of `itertools.combinations`."""
-    return list(starmap(math.dist, combinations([_point_m(one.geolocation.coordinates) for one in receivers], 2)))
+    return tuple(starmap(math.dist, combinations([_point_m(one.geolocation.coordinates) for one in receivers], 2)))
 
 
-def shared_sites(receivers: Sequence[Receiver], apart_m: Sequence[float] | None = None) -> list[list[int]]:
-    """The indices of the receivers at each site that has more than one. `apart_m` are their `separations_m`."""
-    apart_m = separations_m(receivers) if apart_m is None else apart_m
+@lru_cache(maxsize=512)
+def shared_sites(receivers: tuple[Receiver, ...]) -> Sequence[Sequence[int]]:
+    """The indices of the receivers at each site that has more than one."""
+    apart_m = separations_m(receivers)
     near_m = _SITE_SHARE * max(apart_m, default=0.0)
     if min(apart_m, default=math.inf) > max(near_m, _LARGEST_SITE_M):
         return []

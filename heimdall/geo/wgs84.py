@@ -179,6 +179,15 @@ def metres_per_degree(latitude_deg: ArrayLike) -> tuple[NDArray[np.float64], NDA
     return np.radians(meridian_m), np.radians(prime_vertical_m * np.cos(latitude))
 
 
+def degree_lengths_m(latitude_deg: float) -> tuple[float, float]:
+    """`metres_per_degree` for a single latitude."""
+    latitude = math.radians(latitude_deg)
+    w_squared = 1 - ECCENTRICITY_SQUARED * math.sin(latitude) ** 2
+    prime_vertical_m = SEMI_MAJOR_AXIS_M / math.sqrt(w_squared)
+    meridian_m = prime_vertical_m * (1 - ECCENTRICITY_SQUARED) / w_squared
+    return math.radians(meridian_m), math.radians(prime_vertical_m * math.cos(latitude))
+
+
 def plane_to_wgs84(
     latitude_deg: float,
     longitude_deg: float,

@@ -31,6 +31,8 @@ def path_warnings(
     """Code and text of each doubt about the path from a fix to the receivers that were used. Runs for every fix."""
     frequency_hz = recording.center_frequency_hz
     uses_path = model.plan.uses_path
+    if prior.stated and prior.propagation != "sky":
+        return
     apart = f"receivers up to {prior.baseline_m / 1e3:,.0f} km apart"
     tuned = f"{(frequency_hz or 0.0) / 1e6:g} MHz"
     if uses_path and prior.propagation == "sky":

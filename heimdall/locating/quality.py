@@ -138,11 +138,11 @@ class _Evidence:
         self._occupied = rows.occupied[0]
         self._receivers = rows.of(recording.receivers) if recording.receivers else ()
         self._heard = self._used = list(map(bool, row[HEARD].take(self._occupied).tolist()))
-        self._in_use: Sequence[Receiver] = self._receivers
+        self._in_use: tuple[Receiver, ...] = self._receivers
         details = self._contract.details
         if any(left_out := self._per_receiver(details.left_out) or ()) or not all(self._heard):
             self._used = [heard and not out for heard, out in zip(self._heard, left_out or repeat(0), strict=False)]
-            self._in_use = list(compress(self._receivers, self._used))
+            self._in_use = tuple(compress(self._receivers, self._used))
         self._places = [one.geolocation.coordinates[1::-1] for one in self._in_use]
         self._residual_ns = self._per_receiver(details.residuals)
         self._height = details.height

@@ -13,7 +13,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from heimdall.geo.ellipse import Covariance, is_positive_definite
-from heimdall.geo.wgs84 import POLE_DEG, destination, metres_per_degree, plane_to_wgs84, wrap_longitude
+from heimdall.geo.wgs84 import POLE_DEG, degree_lengths_m, destination, plane_to_wgs84, wrap_longitude
 from heimdall.model.contract.document import ModelContract, Position, Uncertainty
 
 Outputs = Mapping[str, NDArray[np.generic]]
@@ -94,7 +94,7 @@ def read_outputs(contract: ModelContract, outputs: Outputs, origins: Sequence[tu
 
 def read_second_position(contract: ModelContract, row: Outputs, origin: tuple[float, float] | None) -> Estimate | None:
     """Read `details/second_position` of one item; None if there is none, or it is not valid."""
-    raw = np.asarray(row[contract.details.second_position or ""], np.float64).reshape(-1).tolist()
+    raw = row[contract.details.second_position or ""].ravel().tolist()
     if not any(raw):
         return None
     latitude, longitude = _position(contract.position, raw[:2], origin or (0.0, 0.0))
@@ -138,8 +138,7 @@ def _metres(position: Position, latitude_deg: float) -> tuple[float, float]:
         return 1.0, 1.0
     if position.metres_per_degree is not None:
         return position.metres_per_degree
-    north_m, east_m = metres_per_degree(latitude_deg if abs(latitude_deg) <= POLE_DEG else 0.0)  # Else a fault anyway.
-    return float(north_m), float(east_m)
+    return degree_lengths_m(latitude_deg if abs(latitude_deg) <= POLE_DEG else 0.0)  # Else a fault anyway.
 
 
 def _raw_covariance(uncertainty: Uncertainty, raw: Sequence[float]) -> tuple[float, float, float]:

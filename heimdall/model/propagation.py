@@ -94,7 +94,7 @@ def path_prior(
         contract: the model's default.
     """
     used = [receivers[channel] for channel in channels if channel >= 0]
-    baseline_m = longest_baseline_m([(one.geolocation.latitude, one.geolocation.longitude) for one in used])
+    baseline_m = longest_baseline_m([one.geolocation.coordinates[1::-1] for one in used])
     stated = stated_propagation(job) or stated_propagation(contract)
     for given in (job, contract):
         if given is None or given.height_m is None or stated_propagation(given) != stated:

@@ -63,7 +63,7 @@ class ReceiverColumns:
         assert timing is not None, "the contract has it where a column needs it"
         captures = [item.capture for item in group.items]
         if captures[0].arrivals is not None:
-            return GroupArrivals(stated_columns(captures, channels, timing), None)
+            return GroupArrivals(stated_columns(group.items, channels, timing), None)
         jobs = [
             TimingJob(
                 iq if one.streamed is None else one.streamed.rows(channels),

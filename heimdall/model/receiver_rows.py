@@ -43,10 +43,10 @@ class ReceiverRows:
         """The occupied rows, and the channel in each; read-only."""
         return _occupied(self.channels)
 
-    def of(self, receivers: Sequence[Receiver]) -> Sequence[Receiver]:
+    def of(self, receivers: tuple[Receiver, ...]) -> tuple[Receiver, ...]:
         """The job's receivers in the order of the occupied rows."""
         order = _order(self.channels, len(receivers))
-        return receivers if order is None else [receivers[channel] for channel in order]
+        return receivers if order is None else tuple(receivers[channel] for channel in order)
 
     @property
     def used(self) -> tuple[int, ...]:

@@ -15,6 +15,7 @@ from heimdall.jobs.recording import IqCapture
 from heimdall.model.arrival_columns import Columns, clock_sigma_ns
 from heimdall.model.contract.timing import Timing
 from heimdall.model.propagation import SHORT_WAVE_HZ
+from heimdall.model.receiver_rows import Item
 
 _NAMES: Final = ("arrival_ns", "arrival_sigma_ns", "time_sigma_ns", "arrival_heard")
 STATED_DELAY: Final = "stated_delay_ns"
@@ -31,20 +32,21 @@ _FLATTENING_ALLOWANCE: Final = 1.01
 """Arcs on the ellipsoid differ from those on a sphere by less than this factor."""
 
 
-def stated_columns(captures: Sequence[IqCapture], channels: Sequence[int], timing: Timing) -> Columns:
+def stated_columns(items: Sequence[Item], channels: Sequence[int], timing: Timing) -> Columns:
     """The columns (B, R) of jobs whose receivers have the same channels. No echo is known, so tilts are 0."""
-    values = np.array([_figures(capture, channels, timing) for capture in captures]).transpose(1, 0, 2)
+    values = np.array([_figures(item, channels, timing) for item in items]).transpose(1, 0, 2)
     columns = dict(zip(_NAMES, values, strict=True))
     delay_ns, heard = columns["arrival_ns"], columns["arrival_heard"]
     delay_ns -= (delay_ns * heard).sum(axis=1, keepdims=True) / np.maximum(heard.sum(axis=1, keepdims=True), 1.0)
     return columns | {"arrival_ns": delay_ns * heard, "arrival_tilt_ns": 0.0 * heard, STATED_DELAY: delay_ns}
 
 
-def _figures(capture: IqCapture, channels: Sequence[int], timing: Timing) -> list[list[float]]:
+def _figures(item: Item, channels: Sequence[int], timing: Timing) -> list[list[float]]:
     """The values of `_NAMES` for each receiver of one job."""
+    capture = item.capture
     stated = capture.arrivals
     assert stated is not None, "items of one group have the same number of samples: all have IQ, or none"
-    receivers = [capture.receivers[channel] for channel in channels]
+    receivers = item.rows.of(capture.receivers)
     delay_ns = [stated.delay_ns[channel] - (capture.receivers[channel].time_error_ns or 0.0) for channel in channels]
     sigma_ns = [stated.sigma_ns[channel] for channel in channels]
     clock_ns = [clock_sigma_ns(receiver, timing) for receiver in receivers]
@@ -56,7 +58,7 @@ def _figures(capture: IqCapture, channels: Sequence[int], timing: Timing) -> lis
         for index in _impossible(delay_ns, errors_ns, apart_m, _detour_ns(capture)):
             # A model that does not read `arrival_heard` sees a stamp that says nothing, as for IQ without the signal.
             heard[index], sigma_ns[index] = 0.0, max(apart_m) * _NS_PER_M + _ECHO_NS
-    for site in shared_sites(receivers, apart_m):
+    for site in shared_sites(receivers):
         # They share their echoes, and often their clock: together they weigh as much as one.
         widening = math.sqrt(max(sum(heard[index] for index in site), 1.0))
         for index in site:

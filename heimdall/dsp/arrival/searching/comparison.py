@@ -178,7 +178,8 @@ class Comparison:
         """Measure another span or band from lags that are known, without a search."""
         heard = np.isin(np.arange(len(self._recordings)), known.rows)
         start = replace(detection.moved(known.rows, known.lag_s, known.offset_hz), reference=known.rows[0], heard=heard)
-        return self.delays(proposal, part, start)
+        delays = self.delays(proposal, part, start)
+        return None if delays is None else replace(delays, ambiguity_s2=known.ambiguity_s2)
 
     def follow(self, proposal: Proposal, part: Span, detection: Detection, known: Delays) -> Delays | None:
         """Measure another span with the same receivers, if they all hear a signal there, at whatever lags."""

@@ -80,8 +80,9 @@ def find_signal(recordings: AlignedRecordings, spec: SearchSpec) -> FoundSignal:
             best = replace(best, faults=dict.fromkeys(range(len(recordings)), Fault.NOT_SEARCHED))
             break
         found = search.measure(proposal)
-        if chosen is None or found.arrivals.heard.sum() > best.arrivals.heard.sum():
-            best, chosen = found if found.arrivals.heard.any() else best, proposal
+        chosen = chosen or proposal
+        if found.arrivals.heard.sum() > best.arrivals.heard.sum():
+            best, chosen = found, proposal
         if found.arrivals.heard.sum() >= NEEDED:
             break
     assert chosen is not None, "the whole band is always proposed"
@@ -104,7 +105,10 @@ class _Search:
         if self._spec.bands is None:
             proposal, detection, delays = self._compare.zoomed(proposal, anchor, detection, delays)
             proposal, delays = self._with_hops(proposal, detection, delays)
-        segments = self._segments(proposal, detection, delays)
+        return self._found(proposal, detection, self._segments(proposal, detection, delays))
+
+    def _found(self, proposal: Proposal, detection: Detection, segments: list[Segment]) -> FoundSignal:
+        """Combine the segments that lie before any jump and are of one transmitter."""
         jump = first_jump(segments, proposal.width_hz, self._recordings.rate_hz)
         segments = [one for one in segments if jump is None or one.span[0] / self._recordings.rate_hz < jump.at_s]
         # Of transmitters that take turns, the one is located that was detected.
@@ -158,6 +162,7 @@ class _Search:
                 break
             better = more.variance_s2.sum() < delays.variance_s2.sum()
             if not (better and agree(delays, more, wide.width_hz) and not more.second_transmitter):
+                # Lost samples spoil the fit too, and can only be placed with all hops.
                 sides = self._sides(wide, Segment(part, more), detection, more)
                 if not first_jump(sides, wide.width_hz, self._recordings.rate_hz):
                     break

@@ -97,7 +97,7 @@ def combined(parts: Sequence[Delays]) -> Delays:
         lag_s=lag_s,
         noise_s2=mean(share * part.noise_s2 for share, part in zip(weight, parts, strict=True)),
         bias_s2=np.median([part.bias_s2 for part in parts], axis=0) + scatter_s2,
-        ambiguity_s2=np.min([part.ambiguity_s2 for part in parts], axis=0),
+        ambiguity_s2=np.median([part.ambiguity_s2 for part in parts], axis=0),
         tilt_s=mean(part.tilt_s - part.tilt_s.mean() for part in parts),
         offset_hz=mean(part.offset_hz for part in parts),
         coherence=mean(part.coherence for part in parts),

@@ -16,7 +16,7 @@ from examples.map.browser import browser, emulate, screenshot
 
 _SETTING: Final = Setting(duration_s=3.0, origin=(45.07, 7.68))
 _SEED: Final = 1
-_PAGE: Final = (784, 1085)
+_PAGE: Final = (784, 1122)
 """Pixels that show the map and the spectrogram."""
 
 

@@ -5,6 +5,7 @@ import math
 from collections.abc import Iterator
 from dataclasses import replace
 from itertools import pairwise
+from statistics import fmean
 from typing import Final, NamedTuple
 
 import numpy as np
@@ -110,7 +111,8 @@ class EmissionJobs:
         """The jobs of the piece between two rows."""
         grid, origin, end = self._grid, max(first - _MARGIN_ROWS, 0), min(last + _MARGIN_ROWS, self._rows)
         piece = self._read(origin * grid.row_samples, end * grid.row_samples + grid.bins // 2)
-        clipped = full_scale_fraction(piece.array(), Datatype.parse(self._capture.datatype)) > CLIPPED_FRACTION
+        datatype = Datatype.parse(self._capture.datatype)
+        clipped = fmean(full_scale_fraction(row[None], datatype) for row in piece.array()) > CLIPPED_FRACTION
         own = slice(first - origin, last - origin)
         detections = self._detect(piece, own, first)
         # A signal that fills the band looks like the noise floor.
@@ -154,7 +156,7 @@ class EmissionJobs:
     def _read(self, start: int, stop: int) -> Capture:
         """A span in which equal indices are equal true times, to the nearest sample."""
         capture, rate_hz = self._capture, self._grid.rate_hz
-        iq = np.array(capture.read(start, stop), order="C")
+        iq = np.array(capture.read(start, stop), order="C", copy=any(self._skipped) or None)
         for skipped in set(self._skipped) - {0}:
             rows = [index for index, own in enumerate(self._skipped) if own == skipped]
             iq[rows] = capture.read(start + skipped, stop + skipped)[rows]

@@ -24,12 +24,17 @@ _GNSS_DRIFT: Final = 1e-8
 _GNSS_MOVE_SIGMAS: Final = 50.0
 """A clock may follow GNSS up to this drift, if that moves it by no more expected sigmas. The errors of references are
 not independent: in `python -m examples.aircraft`, clocks on GNSS seem to move by up to 20 sigmas."""
+_MOST_UNSTEADY: Final = 3.5
+"""Times the possible drift of the steadiest clock. Chosen so that it never limits a clock that was heard as well."""
 _UNSEEN_DRIFT: Final = 1e-6
 """Assumed where the references are too close in time to show one: the tolerance of a TCXO."""
-_SEARCHING_ROUNDS: Final = 10
+_FITTING_ROUNDS: Final = 12
 """With one robust scatter for all, until outliers have lost their weight; chosen generously, since rounds are cheap."""
 _SETTLING_ROUNDS: Final = 6
-"""Then with each receiver's own scatter."""
+"""Then each receiver's own scatter, and the covariance, are found. The lines stay: weighting them by that scatter makes
+`python -m examples.aircraft` worse, because much of it is the error of the references' places."""
+_DEGREES: Final = 4
+"""Of Student's t, by which the lines are weighted: a usual choice for robust fits."""
 _SIGMA_PER_MEDIAN: Final = 1.4826
 """A normal distribution's sigma over its median absolute value."""
 _UNDETERMINED: Final = 1e-10
@@ -65,7 +70,7 @@ def fit_lines(seen: Observations, free: Mask) -> Lines:
     places = np.tile(rows, 2), np.concatenate([seen.receiver, count + seen.receiver])
     unknowns, errors_ns = np.zeros(2 * count), np.zeros(len(rows))
     scatter = seen.weighted(errors_ns, np.full(count, seen.expected_ns**2))
-    for done in range(_SEARCHING_ROUNDS + _SETTLING_ROUNDS):
+    for done in range(_FITTING_ROUNDS + _SETTLING_ROUNDS):
         corrected_ns = seen.sent_ns - errors_ns
         times_ns = seen.time_ns + corrected_ns - seen.centred(corrected_ns, scatter.weights)
         epoch_ns, span_ns = float(times_ns.mean()), float(np.ptp(times_ns))
@@ -76,13 +81,16 @@ def fit_lines(seen: Observations, free: Mask) -> Lines:
         design = sparse.csr_array((np.concatenate([np.ones(len(rows)), slopes]), places), (len(rows), 2 * count))
         normal = seen.normal_matrix(design, scatter.weights).toarray()
         covariance = np.linalg.pinv(normal + np.diag(prior), _UNDETERMINED, hermitian=True)
-        left_ns = seen.centred(seen.sent_ns - design @ unknowns, scatter.weights)
-        unknowns += covariance @ (design.T @ (scatter.weights * left_ns) - prior * unknowns)
+        if done < _FITTING_ROUNDS:
+            left_ns = seen.centred(seen.sent_ns - design @ unknowns, scatter.weights)
+            unknowns += covariance @ (design.T @ (scatter.weights * left_ns) - prior * unknowns)
         errors_ns = design @ unknowns
         residuals_ns = seen.centred(seen.sent_ns - errors_ns, scatter.weights)
-        if done < _SEARCHING_ROUNDS:
+        if done < _FITTING_ROUNDS:
             typical_ns = max(seen.expected_ns, _SIGMA_PER_MEDIAN * float(np.median(np.abs(residuals_ns))))
-            scatter = seen.weighted(residuals_ns, np.full(count, typical_ns**2))
+            variances_ns2 = typical_ns**2 + seen.sigma_ns**2
+            weights = (_DEGREES + 1) / (_DEGREES * variances_ns2 + residuals_ns**2)
+            scatter = Scatter(np.full(count, typical_ns**2), weights)
         else:
             spent = np.diagonal(covariance @ normal).reshape(2, count).sum(axis=0)
             scatter = seen.rescattered(scatter, residuals_ns, spent)
@@ -114,4 +122,4 @@ def like_gnss(seen: Observations, lines: Lines) -> tuple[Mask, Floats]:
         return np.zeros(count, bool), np.zeros(count)
     possible = np.where(lines.spans_ns >= 1, np.minimum(np.hypot(drifts, sigmas), _UNSEEN_DRIFT), _UNSEEN_DRIFT)
     # A clock that was hardly heard, but agrees with clocks that have been shown to be steady, is one of them.
-    return steady, np.where(significant, possible, np.minimum(possible, _DRIFT_SIGMAS * possible[steady].min()))
+    return steady, np.where(significant, possible, np.minimum(possible, _MOST_UNSTEADY * possible[steady].min()))

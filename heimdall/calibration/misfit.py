@@ -19,6 +19,8 @@ _UNEVEN_SIGMAS: Final = 8.0
 """Chosen so that noise never reaches it, even if its sigma is understated by half."""
 _ONE_CRYSTAL_PPM: Final = 0.3
 """Chosen as ten times the error of a drift in `examples.clocks`; one lost sample there is 5 ppm."""
+_ODD_SHARE: Final = 1 / 3
+"""If so many receivers differ, they probably tune by another crystal. Chosen so that one among four is still named."""
 _MOST_SCATTER: Final = 100.0
 """In expected sigmas. Chosen so that LoRaWAN's echoes of 3 µs pass with the default of 100 ns, with room to spare."""
 _DOUBTFUL_SCATTER: Final = 3.0
@@ -173,4 +175,4 @@ def _mistuned(fitted: Mapping[str, FittedClock]) -> dict[str, float]:
     apart = {name: one.drift_ppm - one.frequency_ppm for name, one in clocks.items() if one.frequency_ppm is not None}
     middle = float(np.median(list(apart.values()) or [0.0]))
     odd = {name: ppm - middle for name, ppm in apart.items() if abs(ppm - middle) > _ONE_CRYSTAL_PPM}
-    return odd if 3 * len(odd) < len(apart) else {}  # More than two thirds agree.
+    return odd if len(odd) < _ODD_SHARE * len(apart) else {}

@@ -25,6 +25,8 @@ _BETWEEN_KNOTS: Final = 0.1
 """q·h³ for the least distance h of knots, in variances of an arrival. The cubic then misses 1/192 of that."""
 _STIFFEST: Final = 1e-8
 """The least q·h³, likewise. A stiffer clock would leave the normal matrix less than half of float64's digits."""
+_ON_GNSS: Final = 1e-8
+"""The q of a clock on GNSS, as a share of that least one. It stands for 0, which cannot be inverted."""
 _RIDGE: Final = 1e-14
 """Added to the diagonal, as a share of it, so that what no reference determines gets a huge variance."""
 _MOST_KNOTS: Final = 30_000
@@ -101,7 +103,7 @@ def fit_wander(seen: Observations, lines: Lines, free: Mask, expected_ppb: float
     strengths = np.full(seen.receivers, expected_ppb**2)
     for _ in range(_MOST_ROUNDS):
         least = _STIFFEST * scatter.variance_ns2.max() / spacing_s**3
-        strengths = np.where(free, np.maximum(np.minimum(strengths, MOST_WANDER_PPB**2), least), _STIFFEST * least)
+        strengths = np.where(free, np.maximum(np.minimum(strengths, MOST_WANDER_PPB**2), least), _ON_GNSS * least)
         walk = _Walk(knots_s, strengths, moving)
         blocks = _blocks(seen.normal_matrix(design, scatter.weights), len(knots_s))
         gradient = design.T @ (scatter.weights * seen.centred(off_line_ns, scatter.weights))

@@ -9,6 +9,8 @@ from heimdall.tracking.track import Track, TrackPoint
 from heimdall.wire.events import SampleResult
 from heimdall.wire.result import LocalizationResult
 
+_MOST_TRACKS: Final = 1000
+"""Chosen to bound the memory that publishers can occupy with ever new sessions, at some tens of megabytes."""
 _REMEMBERED_JOBS: Final = 128
 """Per source, to know a redelivered result. Chosen as four batches of 32, which one worker may have in flight."""
 
@@ -28,7 +30,7 @@ class Tracks:
         shared_error: see `Track`.
     """
 
-    def __init__(self, *, limit: int = 1000, shared_error: float = 0.5) -> None:
+    def __init__(self, *, limit: int = _MOST_TRACKS, shared_error: float = 0.5) -> None:
         self._limit = limit
         self._shared_error = shared_error
         self._sources: OrderedDict[tuple[str | None, str], _Source] = OrderedDict()

@@ -47,7 +47,7 @@ async def ask_all(
 async def _ask(client: Requester, recording: Labelled, options: JobOptions) -> tuple[list[Scene], Sequence[str]]:
     notes: Sequence[str] = ()
     try:
-        loaded = await asyncio.to_thread(load, recording.path, recording.options)
+        loaded = await asyncio.to_thread(load, recording.path, recording.options, warn=False)
         notes = loaded.notes
         answer = await client.request(loaded.capture, **options)
     except HeimdallError as error:

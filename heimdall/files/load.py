@@ -33,14 +33,13 @@ _PAUSE_NS: Final = 60 * NANOSECONDS
 """Files that follow others after a longer pause are a scene of their own."""
 
 
-def load(file: str | Path, options: ReadOptions | None = None) -> Loaded:
+def load(file: str | Path, options: ReadOptions | None = None, *, warn: bool = True) -> Loaded:
     """Read IQ from a file: `options.window`, or else as much as a worker accepts by default.
-
-    If that changes the recording, a warning is logged.
 
     Args:
         file: in any format that `heimdall formats` lists, or `-` for raw IQ from standard input.
         options: what the file itself does not say.
+        warn: log a warning if the recording had to be reduced; the result's notes say so in any case.
 
     Raises:
         CaptureError: the file cannot be read as IQ; the message says what would be right.
@@ -52,15 +51,18 @@ def load(file: str | Path, options: ReadOptions | None = None) -> Loaded:
     first, *others = expanded([file])
     if others:
         raise CaptureError(f"{file} matches {1 + len(others)} files; for one file per receiver, use load_together")
-    return _load_for_a_job(_open(first, options), options)
+    return _load_for_a_job(_open(first, options), options, warn=warn)
 
 
-def load_together(files: Iterable[str | Path] | str, options: ReadOptions | None = None) -> Loaded:
+def load_together(
+    files: Iterable[str | Path] | str, options: ReadOptions | None = None, *, warn: bool = True
+) -> Loaded:
     """Like `load`, for the files that several receivers recorded at the same time, each with one channel.
 
     Args:
         files: names, or patterns such as `*.wav`; matched to `options.receivers` by their names, or else by order.
         options: what the files themselves do not say.
+        warn: as for `load`.
 
     Raises:
         CaptureError: a file cannot be read as IQ, or the files do not form one scene.
@@ -73,7 +75,7 @@ def load_together(files: Iterable[str | Path] | str, options: ReadOptions | None
     options, paths = options or ReadOptions(), [Path(file) for file in expanded(files)]
     if not paths:
         raise CaptureError("no files are given: load_together needs one for each receiver")
-    return _load_for_a_job(open_together(paths, options), options)
+    return _load_for_a_job(open_together(paths, options), options, warn=warn)
 
 
 def load_scenes(
@@ -131,10 +133,10 @@ def _sessions(spans: Sequence[Aligned]) -> list[list[Aligned]]:
     return sessions
 
 
-def _load_for_a_job(sources: Sequence[Source], options: ReadOptions) -> Loaded:
+def _load_for_a_job(sources: Sequence[Source], options: ReadOptions, *, warn: bool) -> Loaded:
     loaded = _load(sources, options, JOB_BYTES if options.window.is_open else None)
     for note in loaded.notes:
-        if isinstance(note, Reduced):
+        if warn and isinstance(note, Reduced):
             logger.warning("%s (heimdall.locate, given the files, uses all of the recording)", printable(note))
     return loaded
 

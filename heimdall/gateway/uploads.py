@@ -121,11 +121,11 @@ def _recording(paths: Sequence[Path], reading: ReadOptions) -> Loaded:
     for suffix in (COLLECTION_SUFFIX, META_SUFFIX):
         found = [path for path in paths if path.name.endswith(suffix)]
         if len(found) == 1:
-            return load(found[0], reading)
+            return load(found[0], reading, warn=False)
     if len(paths) == 1 and not paths[0].name.endswith(DATA_SUFFIX):
-        return load(paths[0], reading)
+        return load(paths[0], reading, warn=False)
     if is_one_scene(paths, reading):
-        return load_together(paths, reading)
+        return load_together(paths, reading, warn=False)
     raise GatewayProblem(
         "malformed_request",
         f"the files belong to one recording: {META_SUFFIX} and {DATA_SUFFIX}, all of a {COLLECTION_SUFFIX}, one file "

@@ -19,11 +19,13 @@ class ExportOptions:
         tracks: whether fixes may come with tracks.
         marks: known sites.
         stale_s: seconds after which clients of Cursor on Target may grey an event out.
+        begins_file: whether the output is the beginning of a file, and not read by another program at once.
     """
 
     tracks: bool = False
     marks: Sequence[Mark] = ()
     stale_s: float = DEFAULT_STALE_S
+    begins_file: bool = False
 
 
 class Export(ABC):

@@ -7,7 +7,7 @@ from typing import Final
 
 from heimdall.exports.export import Export
 from heimdall.output.entries import Entry, Found
-from heimdall.output.rows import COLUMNS, LOCAL_COLUMNS, TRACK_COLUMNS, Row, row
+from heimdall.output.rows import COLUMNS, LOCAL_COLUMNS, LOCAL_TRACK_COLUMNS, TRACK_COLUMNS, Row, row
 from heimdall.wire.result import Cell
 from heimdall.wire.text import printable
 
@@ -34,6 +34,8 @@ class CsvTable(Export):
         writer = csv.writer(text)
         if not self._columns:
             self._columns = self._header()
+            if self._options.begins_file:  # Without the mark, Excel reads UTF-8 as the system's code page.
+                text.write("\N{BYTE ORDER MARK}")
             writer.writerow(self._columns)
         writer.writerows([_cell(one.get(column)) for column in self._columns] for one in self._held)
         self._held = ()
@@ -43,8 +45,8 @@ class CsvTable(Export):
         columns = dict.fromkeys([*COLUMNS, *(column for one in self._held for column in one)])
         if LOCAL_COLUMNS[0] in columns:
             columns |= dict.fromkeys(("second_x_m", "second_y_m"))
-        elif self._options.tracks:
-            columns |= dict.fromkeys(TRACK_COLUMNS)
+        if self._options.tracks:
+            columns |= dict.fromkeys(LOCAL_TRACK_COLUMNS if LOCAL_COLUMNS[0] in columns else TRACK_COLUMNS)
         return list(columns)
 
 

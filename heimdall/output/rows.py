@@ -40,6 +40,7 @@ COLUMNS: Final = (
 """The columns that every row has."""
 LOCAL_COLUMNS: Final = ("x_m", "y_m", "z_m")
 TRACK_COLUMNS: Final = ("track_latitude", "track_longitude", "speed_m_s", "course_deg")
+LOCAL_TRACK_COLUMNS: Final = ("track_x_m", "track_y_m", *TRACK_COLUMNS[2:])
 _EMPTY: Final[Row] = dict.fromkeys(COLUMNS)
 _DEGREE_DECIMALS: Final = 8
 """A millimetre, like the decimals of lengths."""

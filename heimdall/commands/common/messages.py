@@ -2,7 +2,9 @@
 
 import io
 import logging
+import os
 import signal
+import stat
 import sys
 import threading
 from collections.abc import Callable, Iterator
@@ -40,6 +42,15 @@ def write_out(data: bytes) -> None:
         sys.stdout.write(data.decode().replace("\r\n", "\n"))
     else:
         typer.echo(data, nl=False)
+
+
+def begins_a_file() -> bool:
+    """Whether standard output is a file that is still empty, and not a pipe or a terminal."""
+    try:
+        status = os.fstat(sys.stdout.fileno())
+    except (OSError, ValueError):
+        return False
+    return stat.S_ISREG(status.st_mode) and not status.st_size
 
 
 def _console(*, stderr: bool, soft_wrap: bool) -> Console:

@@ -9,7 +9,7 @@ import typer
 from rich.console import Console
 
 from heimdall.commands.common import parameters as p
-from heimdall.commands.common.messages import write_out
+from heimdall.commands.common.messages import begins_a_file, write_out
 from heimdall.errors import CaptureError
 from heimdall.exports.cot import CotEvents
 from heimdall.exports.export import DEFAULT_STALE_S, Export, ExportOptions
@@ -126,7 +126,8 @@ class Outputs:
         self._path, self._messages = options.map_file, messages
         self.marks = options.marks()
         export = _EXPORTS.get(options.form)
-        self._export = export(write_out, ExportOptions(options.tracks, self.marks, options.stale)) if export else None
+        known = ExportOptions(options.tracks, self.marks, options.stale, begins_a_file())
+        self._export = export(write_out, known) if export else None
         self._page = Page(self.marks)
 
     def add(self, entries: Sequence[Entry]) -> None:
@@ -144,7 +145,10 @@ class Outputs:
         """
         if self._export:
             self._export.end()
-        if self._path is None or not self._page:
+        if self._path is None:
+            return
+        if not self._page:
+            self._messages.print(f"{self._path} was not written: there is nothing to show", soft_wrap=True)
             return
         try:
             self._page.write(self._path)

@@ -1,5 +1,6 @@
 """The outputs of `heimdall locate`, as the programs that they are for read them."""
 
+import codecs
 import io
 import json
 import re
@@ -23,6 +24,7 @@ from heimdall.exports.export import ExportOptions
 from heimdall.exports.geojson import GeojsonCollection
 from heimdall.exports.kml import Kml
 from heimdall.exports.table import CsvTable
+from heimdall.geo.local_frame import LocalFrame
 from heimdall.output.entries import Failed, Found
 from heimdall.wire.problems import ErrorCode
 from tests.support.answers import EUROPE, MARKUP, second_position, timed
@@ -187,6 +189,35 @@ def test_wrong_options_are_named(line, words):
     """Before anything is printed."""
     ran = locate(line, code=2)
     assert (words in ran.stderr, ran.stdout) == (True, "")
+
+
+def test_a_file_of_csv_says_that_it_is_utf8(monkeypatch):
+    """Once, for Excel; pandas and GDAL still find the first column. A pipe gets no mark."""
+    assert locate(f"{TABLE} --csv").stdout_bytes.startswith(b"transmission,")
+    for mode in "wa":
+        with Path("out").open(mode) as file, monkeypatch.context() as patch:
+            patch.setattr("sys.stdout", file)
+            app(["locate", *TABLE.split(), "--csv"], standalone_mode=False)
+    written = Path("out").read_bytes()
+    assert (written.startswith(codecs.BOM_UTF8), written.count(codecs.BOM_UTF8)) == (True, 1)
+    assert pd.read_csv("out").set_index("transmission").source.iloc[1] == "bøje"
+    assert by_gdal("csv")[1]["transmission"][0] == "c0"
+
+
+def test_local_tracks_have_columns_before_their_first_fix():
+    """The header is written with the first fix, which may have no source."""
+    written = []
+    table = CsvTable(written.append, ExportOptions(tracks=True))
+    fix = result("t")
+    table.add([Found("t", fix.model_validate(LocalFrame().added_to(fix.model_dump())))])
+    assert b"track_x_m,track_y_m,speed_m_s,course_deg" in written[0]
+
+
+def test_a_page_without_anything_to_show_is_named():
+    """Or the page of an earlier run would be taken for this one's."""
+    line = TABLE.replace("arrivals.csv", "- --map fix.html")
+    ran = CliRunner().invoke(app, ["locate", *line.split()], input="transmission,receiver,arrival_ns\n")
+    assert "fix.html was not written" in ran.stderr
 
 
 def test_a_faulty_cell_is_blamed_on_its_row():

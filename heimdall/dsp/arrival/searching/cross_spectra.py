@@ -7,6 +7,7 @@ See "Delay and its sigma" in docs/methods.md.
 
 import itertools
 import math
+from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Final
 
@@ -17,7 +18,7 @@ import scipy.fft
 from heimdall.dsp.arrival.bins import TINY, Floats, bins_within, phasor, phasors, take_bins, tukey
 from heimdall.dsp.arrival.recordings import AlignedRecordings, Samples, Span
 from heimdall.dsp.arrival.searching.ambiguity import Detection
-from heimdall.dsp.arrival.searching.phase_track import Cells, PhaseTrack, track_phases
+from heimdall.dsp.arrival.searching.phase_track import Cells, PhaseTrack, free_phases, track_phases
 from heimdall.dsp.arrival.searching.steadiness import Steadiness, steadiness
 from heimdall.dsp.arrival.spec import Band
 
@@ -56,6 +57,10 @@ _PRESENT: Final = 0.25
 """A block holds the signal if its squared coherence is at least this share of the best block's."""
 _CRASH: Final = 2
 """A block with more than this many times the usual incoherent power is weighted down in proportion."""
+_CLEAR: Final = 0.5
+"""Least squared coherence of a block whose own phase is good enough: with 256 bins, it is known to 0.05 rad."""
+_SWEEPING: Final = 0.15
+"""Rms of sin(2π·t) over the groups' times t in a block from which a signal may be a chirp. Noise has about 0.06."""
 _LOUD: Final = 0.5
 """A block's coherence is watched for a change if it has this share of the signal's mean power; a pause has less."""
 _CACHED_SAMPLES: Final = 1 << 17
@@ -131,31 +136,19 @@ class _Blocks:
         return self.hop * (self.count - 1) / self.size + _HOP
 
     def transform(
-        self, recordings: AlignedRecordings, rows: list[int], starts: list[int], step: Floats, numbers: Indices
+        self, recordings: AlignedRecordings, rows: list[int], starts: list[int], windows: Samples, numbers: Indices
     ) -> Samples:
-        """Some bins (H + 1, count, K) of the tapered blocks; each recording has its own start, and turns by its `step`.
-
-        The last row is the first once more, times the time from the middle of the block, in blocks.
-        """
-        windows = phasors(np.zeros(len(rows)), step, self.size) * tukey(self.size, _TAPER)
-        timed = windows[0] * (np.arange(self.size, dtype=np.float32) / self.size - 0.5)
-        found = np.empty((len(rows) + 1, self.count, len(numbers)), np.complex64)
+        """Some bins (H, count, K) of the blocks of these rows; each has its own start and its own window."""
+        found = np.empty((len(rows), self.count, len(numbers)), np.complex64)
         row_step = max(1, _CACHED_SAMPLES // (self.count * self.size))
         block_step = _LANES * max(1, _CACHED_SAMPLES // (_LANES * self.size)) if row_step == 1 else self.count
-        for first in range(0, self.count, block_step):
-            shape = (min(block_step, self.count - first), self.size)
-            frames = (
-                recordings.frames(row, at + first * self.hop, shape, self.hop)
-                for row, at in zip(rows, starts, strict=True)
-            )
-            reference = next(frames)
-            factors = zip(itertools.chain([reference], frames, [reference]), [*windows, timed], strict=True)
-            for top in range(0, len(found), row_step):
-                target = found[top : top + row_step, first : first + block_step]
-                blocks = np.empty((len(target), *shape), np.complex64)
-                for out in blocks:
-                    np.multiply(*next(factors), out=out)
-                take_bins(scipy.fft.fft(blocks, overwrite_x=True), numbers, out=target)
+        for top, first in itertools.product(range(0, len(rows), row_step), range(0, self.count, block_step)):
+            target = found[top : top + row_step, first : first + block_step]
+            blocks = np.empty((*target.shape[:2], self.size), np.complex64)
+            for index, out in enumerate(blocks, top):
+                frames = recordings.frames(rows[index], starts[index] + first * self.hop, out.shape, self.hop)
+                np.multiply(frames, windows[index], out=out)
+            take_bins(scipy.fft.fft(blocks, overwrite_x=True), numbers, out=target)
         return found
 
 
@@ -172,30 +165,38 @@ def cross_spectra(
         return None
     blocks = _Blocks.of(length, width_hz / rate_hz, float(found.coherence[rows].min()) ** 2, found.bins)
     numbers, inside = bins_within(bands, blocks.size, rate_hz, multiple=blocks.groups)
-    spectra = blocks.transform(recordings, rows, (start + shift).tolist(), step, numbers)
+    starts = (start + shift).tolist()
+    windows = phasors(np.zeros(len(rows)), step, blocks.size) * tukey(blocks.size, _TAPER)
+    spectra = blocks.transform(recordings, rows, starts, windows, numbers)
     frequency_hz = numbers * (rate_hz / blocks.size)
 
     # Take out the fraction of a sample that is left of each lag, and scale each group to the power 1.
-    power, kept = _power_without_lines(spectra[:-1], inside, blocks.groups)
+    power, kept = _power_without_lines(spectra, inside, blocks.groups)
     total = power.sum(axis=-1) + np.float32(TINY)
     turn = phasor((lag_s - shift / rate_hz)[:, None] * frequency_hz)
     turn *= (kept / np.sqrt(total)[:, :, None]).reshape(turn.shape)
-    spectra[:-1] *= turn[:, None]
-    spectra[-1] *= turn[0]
+    spectra *= turn[:, None]
     grouped = spectra.reshape(len(spectra), blocks.count, blocks.groups, -1)
     values = _effective_bins(power, total, kept) * blocks.independent
-    rotation, track, steady, used = _align(grouped, values, step * blocks.hop, blocks.size / blocks.hop)
-
-    covariance = _covariance(grouped[:-1], rotation)
-    amplitude = np.sqrt(covariance.diagonal(axis1=1, axis2=2).real + TINY)
     share = power[0] + np.float32(TINY)
+    centroid_hz = np.vecdot(share, frequency_hz.reshape(share.shape)) / share.sum(axis=-1)
+
+    def timed() -> Samples:
+        time = (np.arange(blocks.size, dtype=np.float32) - blocks.size / 2) / blocks.hop
+        return blocks.transform(recordings, rows[:1], starts, windows[:1] * time, numbers)[0] * turn[0]
+
+    centroid = (centroid_hz - frequency_hz[0]) * (blocks.size / (rate_hz * len(numbers))) - 0.5
+    rotation, track, steady, used = _align(grouped, values, step * blocks.hop, centroid, timed)
+
+    covariance = _covariance(grouped, rotation)
+    amplitude = np.sqrt(covariance.diagonal(axis1=1, axis2=2).real + TINY)
     lag_unit_s, offset_unit_hz = blocks.size / (2 * np.pi * len(numbers) * rate_hz), rate_hz / (2 * np.pi * blocks.hop)
     changed = start + (steady.change or 0) * blocks.hop
     return CrossSpectra(
         coherence=covariance / (amplitude[:, :, None] * amplitude[:, None, :]),
         log_amplitude=np.log(amplitude) + 0.5 * np.log(total.T),
         values=values * used,
-        frequency_hz=np.vecdot(share, frequency_hz.reshape(share.shape)) / share.sum(axis=-1),
+        frequency_hz=centroid_hz,
         edges_hz=(numbers[0] - 0.5 + np.arange(blocks.groups + 1) * kept.shape[-1]) * (rate_hz / blocks.size),
         lag_s=lag_s + track.lag * lag_unit_s,
         offset_hz=found.offset_hz[rows] + track.offset * offset_unit_hz,
@@ -208,44 +209,48 @@ def cross_spectra(
 
 
 def _align(
-    grouped: Samples, values: Floats, turns: Floats, block_hops: float
+    grouped: Samples, values: Floats, turns: Floats, centroid: Floats, timed: Callable[[], Samples]
 ) -> tuple[Samples, PhaseTrack, Steadiness, float]:
     """Find the factors (H, B, J) that turn all cells to the phase of the reference, and weight their blocks.
 
     Args:
-        grouped: spectra (H + 1, B, J, bins), as from `_Blocks.transform`.
+        grouped: spectra (H, B, J, bins), each group with the power 1.
         values: number of independent values in each group (J,).
         turns: rotation from block to block that takes out the rough frequency offsets (H,).
-        block_hops: length of a block in hops.
+        centroid: frequency of each group (J,), in band widths from the middle.
+        timed: computes the spectra (B, K) of the reference times the time from the middle of its block, in hops.
 
     Returns:
         These factors, the phases that they take out, how steady the blocks are, and their mean weight.
     """
     _, blocks, groups, bins = grouped.shape
-    reference, parts = grouped[0], grouped[:-1].view(np.float32)
-    products, power = np.vecdot(reference, grouped), np.vecdot(parts, parts) + np.float32(TINY)
-    cross, timed = products[:-1], products[-1].real
-    place = np.arange(groups * bins, dtype=np.float32).reshape(groups, bins) / (groups * bins) - 0.5
+    reference, parts = grouped[0], grouped.view(np.float32)
+    cross, power = np.vecdot(reference, grouped), np.vecdot(parts, parts) + np.float32(TINY)
     block_power = power.sum(axis=-1)
     coherence = np.square(np.abs(cross.sum(axis=-1)) / np.sqrt(block_power[0])) / block_power
     weight = _block_weights(coherence[1:], block_power[1:])
-    present, used = np.flatnonzero(weight), float(weight.sum()) / blocks
+    number, used = weight.nonzero()[0], float(weight.sum()) / blocks
+    present = number if len(number) < blocks else slice(None)  # A slice copies nothing.
 
     # Hannan and Thomson's weights, from the cells' magnitudes because their phases are not known yet.
     group_amplitude = np.sqrt(weight @ power, dtype=np.float64)
     norm = group_amplitude[0] * group_amplitude
     magnitude = (weight @ np.abs(cross)) / norm
     gain = 2 * used * values * magnitude / (np.maximum(1 - np.square(magnitude), 1 / MAX_SNR) * norm)
-    advance = phasor(turns[:, None] * present)[:, :, None]
-    track = track_phases(
-        Cells(
-            cross=cross[:, present] * (advance * weight[present, None]) * gain[:, None],
-            floor=np.square(magnitude) * (values / (2 * blocks)),
-            frequency=(np.vecdot(reference, reference * place).real / power[0])[present].astype(np.float64),
-            time=(timed / power[0])[present] * np.float64(block_hops),
-            number=present.astype(np.float64),
-        )
+    advance = phasor(turns[:, None] * number)[:, :, None]
+    cross = cross[:, present] * (advance * weight[present, None]) * gain[:, None]
+    # The phase between neighbouring bins tells when in a block their power comes.
+    sweep = np.vecdot(reference[..., :-1], reference[..., 1:]).imag.sum(axis=0)
+    is_plain = (
+        len(number) == blocks >= _MANY_BLOCKS and coherence.min() > _CLEAR and sweep @ sweep < groups * _SWEEPING**2
     )
+    track = free_phases(cross, centroid) if is_plain else None
+    if track is None:
+        place = np.arange(groups * bins, dtype=np.float32).reshape(groups, bins) / (groups * bins) - 0.5
+        moments = np.vecdot(reference, np.array([reference * place, timed().reshape(reference.shape)])).real
+        frequency, time = (moments / power[0])[:, present].astype(np.float64)
+        floor = np.square(magnitude) * (values / (2 * blocks))
+        track = track_phases(Cells(cross, floor, frequency, time, number.astype(np.float64)))
     rotation = np.zeros(power.shape, np.complex64)
     rotation[:, present] = track.rotation * (advance * np.sqrt(weight[present, None]))
 

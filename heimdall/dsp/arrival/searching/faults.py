@@ -32,7 +32,8 @@ class Fault(IntFlag):
 def sample_faults(recordings: AlignedRecordings, sample: int) -> dict[Fault, list[int]]:
     """The rows that are clipped, and those that equal another, around a sample."""
     # A copy may be stated with another clock error, so the samples are taken where they lie in their files.
-    piece = replace(recordings, skipped=(0,) * len(recordings)).cut(*around(sample, _SAMPLES, (0, recordings.length)))
+    stored = replace(recordings, skipped=(0,) * len(recordings)) if any(recordings.skipped) else recordings
+    piece = stored.cut(*around(sample, _SAMPLES, (0, recordings.length)))
     return {Fault.CLIPPED: _clipped(piece), Fault.IDENTICAL: _identical(piece)}
 
 

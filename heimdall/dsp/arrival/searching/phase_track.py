@@ -33,6 +33,8 @@ _WALK_ABOUT_LINE: Final = 15
 """A random walk of n steps with variance 1 has the mean square n/15 about the line that fits it best."""
 _STEPS_IN_BLOCK: Final = 2
 """Over half a block, the slope of a random walk has twice the variance of its step."""
+_MOVING: Final = 0.03
+"""Information on τ between the blocks, relative to that within them, below which it is not worth the whole fit."""
 _STILL: Final = 1e-3
 """Least variance of the whole walk, relative to a block's noise. Chosen to keep its equations well conditioned."""
 
@@ -149,6 +151,30 @@ def track_phases(cells: Cells) -> PhaseTrack:
     score = blocks.right[..., 0] - np.vecdot(blocks.normal[..., 0, :], fitted[:, None])
     coupling = np.maximum(variance * steady_information, 1.0)
     return PhaseTrack(phasor(phase / (-2 * np.pi)), lag, offset, coupling, variance, score, blocks.information)
+
+
+def free_phases(cross: Samples, frequency: Floats) -> PhaseTrack | None:
+    """The much shorter fit for a signal whose spectrum stays in place, with a free φ for each block; else None.
+
+    Args:
+        cross: as in `Cells`, of consecutive blocks.
+        frequency: centroid of each group (J,), in band widths.
+    """
+    sums = cross.sum(axis=-1)
+    weight = np.abs(sums) + TINY
+    rotation = sums.conj() / weight
+    first, second = (cross @ frequency) * rotation, (cross @ np.square(frequency)) * rotation
+    centroid = first.real / weight
+    information = np.maximum(second.real - first.real * centroid, TINY)
+    within = information.sum(axis=-1)
+    between = np.vecdot(first.real, centroid) - np.square(first.real.sum(axis=-1)) / weight.sum(axis=-1)
+    if (between > _MOVING * within).any():
+        return None
+    lag = -first.imag.sum(axis=-1) / within
+    turn = phasor((frequency - centroid[..., None]) * (lag / (2 * np.pi))[:, None, None])
+    offset = np.angle(np.vecdot(sums[:, :-1], sums[:, 1:]))
+    score = -first.imag - information * lag[:, None]
+    return PhaseTrack(rotation[..., None] * turn, lag, offset, 1 + between / within, 1 / within, score, information)
 
 
 def _unwrapped(sums: npt.NDArray[np.complex128], number: Floats) -> Floats:

@@ -183,7 +183,7 @@ def cross_spectra(
 
     def timed() -> Samples:
         time = (np.arange(blocks.size, dtype=np.float32) - blocks.size / 2) / blocks.hop
-        return blocks.transform(recordings, rows[:1], starts, windows[:1] * time, numbers)[0] * turn[0]
+        return np.asarray(blocks.transform(recordings, rows[:1], starts, windows[:1] * time, numbers)[0] * turn[0])
 
     centroid = (centroid_hz - frequency_hz[0]) * (blocks.size / (rate_hz * len(numbers))) - 0.5
     rotation, track, steady, used = _align(grouped, values, step * blocks.hop, centroid, timed)
@@ -239,11 +239,7 @@ def _align(
     gain = 2 * used * values * magnitude / (np.maximum(1 - np.square(magnitude), 1 / MAX_SNR) * norm)
     advance = phasor(turns[:, None] * number)[:, :, None]
     cross = cross[:, present] * (advance * weight[present, None]) * gain[:, None]
-    # The phase between neighbouring bins tells when in a block their power comes.
-    sweep = np.vecdot(reference[..., :-1], reference[..., 1:]).imag.sum(axis=0)
-    is_plain = (
-        len(number) == blocks >= _MANY_BLOCKS and coherence.min() > _CLEAR and sweep @ sweep < groups * _SWEEPING**2
-    )
+    is_plain = len(number) == blocks >= _MANY_BLOCKS and coherence.min() > _CLEAR and not _sweeps(reference)
     track = free_phases(cross, centroid) if is_plain else None
     if track is None:
         place = np.arange(groups * bins, dtype=np.float32).reshape(groups, bins) / (groups * bins) - 0.5
@@ -258,6 +254,13 @@ def _align(
     score[:, present], information[:, present] = track.score, track.information
     loud = block_power > _LOUD * (block_power @ weight)[:, None] / (used * blocks)
     return rotation, track, steadiness(score, information, coherence, 1.0 * (loud[0] & loud)), used
+
+
+def _sweeps(spectra: Samples) -> bool:
+    """Whether the groups of spectra (B, J, bins) get their power at fixed times in a block, as from a chirp."""
+    # The phase from one bin to the next is the time at which their power comes.
+    sines = np.vecdot(spectra[..., :-1], spectra[..., 1:]).imag.sum(axis=0)
+    return bool(sines @ sines > len(sines) * _SWEEPING**2)
 
 
 def _covariance(grouped: Samples, rotation: Samples) -> npt.NDArray[np.complex128]:

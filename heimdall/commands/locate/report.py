@@ -1,5 +1,6 @@
 """The outputs of `heimdall locate`."""
 
+import math
 from collections.abc import Sequence
 from typing import Any, Final
 
@@ -19,6 +20,7 @@ from heimdall.output.places import swap_hint
 from heimdall.output.problems import describe_error, format_cause
 from heimdall.output.terminal import describe_entry, entry_line
 from heimdall.stamps.dates import date_of, stamp_ns
+from heimdall.tracking.track import TrackPoint
 from heimdall.tracking.tracks import Tracks
 from heimdall.wire.events import SampleResult
 from heimdall.wire.job import Arrivals
@@ -31,6 +33,33 @@ _WIDEST_NAME: Final = 32
 _NOT_ON_EARTH: Final = (
     "the receivers have local coordinates: for marks and for formats in degrees, their frame lies at 0° N 0° E"
 )
+_SAME_TIME_S: Final = 1e-5
+"""Chosen to be shorter than any packet, so that no two transmissions which were both heard follow so closely."""
+_FEWEST_UNTIMELY, _UNTIMELY_SHARE = 3, 1 / 3
+"""Chosen so that a live stream's few late fixes pass. Of stamps that tell no time, at least half go backwards."""
+_UNTIMELY: Final = (
+    "warning: the tracks may be wrong, because the stamps do not advance: --tracks needs the transmissions in order of "
+    "time, and stamps of a running clock, not differences; for a clock that wraps, give --counter-period"
+)
+
+
+class _Timeline:
+    """Notices fixes whose times cannot carry a track."""
+
+    def __init__(self) -> None:
+        self._last_s = -math.inf
+        self._fixes = self._untimely = 0
+
+    def add(self, time_s: float, track: TrackPoint) -> None:
+        """Count a fix, given its track after it."""
+        self._fixes += 1
+        self._untimely += track.time_s > time_s or abs(time_s - self._last_s) < _SAME_TIME_S
+        self._last_s = time_s
+
+    @property
+    def is_doubtful(self) -> bool:
+        """Whether many came late, or at the same time as the one before."""
+        return self._untimely >= max(_FEWEST_UNTIMELY, _UNTIMELY_SHARE * self._fixes)
 
 
 class Report:
@@ -50,6 +79,8 @@ class Report:
         # Parsing a result costs a good part of what locating time stamps does, and plain JSON can do without.
         self._parses = self._form != "json" or options.tracks or options.map_file is not None
         self._has_sources = self._has_fix = False
+        self._timeline = _Timeline() if of_table else None
+        """Until its warning has been given."""
         self._explained: set[str] = set()
         self._name_width = 0
 
@@ -97,6 +128,11 @@ class Report:
         found.track = self._tracks.update(
             found.fix.model_copy(update={"session_id": found.track_name, "capture_time": seen_at})
         )
+        if self._timeline and found.track:
+            self._timeline.add(parse_datetime_ns(seen_at) / NANOSECONDS, found.track)
+            if self._timeline.is_doubtful:
+                self._messages.print(_UNTIMELY, style="yellow", soft_wrap=True)
+                self._timeline = None
 
     def _json_line(self, outcome: Outcome, entries: Sequence[Entry]) -> bytes:
         """A table gets a line for each transmission, with its name, even if no worker has answered."""

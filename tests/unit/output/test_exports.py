@@ -213,6 +213,15 @@ def test_local_tracks_have_columns_before_their_first_fix():
     assert b"track_x_m,track_y_m,speed_m_s,course_deg" in written[0]
 
 
+@pytest.mark.parametrize(("step_ns", "warnings"), [(10**9, 0), (-(10**9), 1), (0, 1)])
+def test_tracks_need_stamps_that_advance(step_ns, warnings):
+    """With the newest first, or with differences as stamps, each row would show a track of another time."""
+    heard = [stamps(NOON_NS + index * step_ns, (DEVICE[0] + index * 1e-4, DEVICE[1])) for index in range(FIXES)]
+    rows = [f"t{index},{gateway},{stamp}\n" for index, of in enumerate(heard) for gateway, stamp in of.items()]
+    Path("arrivals.csv").write_text("transmission,receiver,arrival_ns\n" + "".join(rows))
+    assert locate(f"{TABLE} --tracks", 0).stderr.count("the stamps do not advance") == warnings
+
+
 def test_a_page_without_anything_to_show_is_named():
     """Or the page of an earlier run would be taken for this one's."""
     line = TABLE.replace("arrivals.csv", "- --map fix.html")

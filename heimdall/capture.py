@@ -228,9 +228,9 @@ def normalise_receivers_and_time(frozen: Any) -> None:
     """
     receivers, time = frozen.receivers, frozen.capture_time
     if isinstance(receivers, str | os.PathLike):
-        from heimdall.files.receivers import read_receivers  # noqa: PLC0415 - it imports this module
+        from heimdall.files.receivers import read_without_clocks  # noqa: PLC0415 - it imports this module
 
-        object.__setattr__(frozen, "receivers", read_receivers(Path(receivers)))
+        object.__setattr__(frozen, "receivers", read_without_clocks(Path(receivers)))
     elif not all(isinstance(one, Receiver) for one in receivers or ()):
         raise CaptureError("receivers: give the path of their table, or a list of heimdall.receiver(…)")
     if isinstance(time, datetime):

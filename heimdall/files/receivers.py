@@ -106,6 +106,18 @@ def read_receivers(path: str | Path) -> tuple[Receiver, ...]:
     return found
 
 
+def read_without_clocks(path: Path) -> tuple[Receiver, ...]:
+    """Like `read_receivers`, for callers that cannot apply a table's calibrated clocks; it warns if there are any."""
+    found = read_receivers(path)
+    if "clock_offset_ns" in read_text(path, f"--receivers {path}").lower():
+        logger.warning(
+            "%s: its calibrated clocks are not applied: give the table as --receivers, or as `receivers` to "
+            "heimdall.locate, or correct each capture with heimdall.Calibration",
+            path,
+        )
+    return found
+
+
 def names_of(listed: Receiver) -> tuple[str, ...]:
     """A receiver's id, then its further names."""
     return (listed.id, *listed.aliases) if isinstance(listed, ListedReceiver) else (listed.id,)

@@ -13,7 +13,7 @@ from heimdall.errors import CaptureError
 from heimdall.files.load import load_scenes
 from heimdall.files.notes import Routine
 from heimdall.files.reading import ReadOptions
-from heimdall.files.receivers import frame_of
+from heimdall.files.receivers import frame_of, read_receivers
 from heimdall.geo.local_frame import LocalFrame
 from heimdall.wire.geo import Receiver
 from heimdall.wire.result import IgnoredReceiver
@@ -53,6 +53,9 @@ def read_scene(
             raise TypeError(f"give a Capture, Arrivals or the paths of recordings, not {type(one).__name__}")
     if not named:
         raise CaptureError("no files are given")
+    calibration = Calibration()
+    if isinstance(receivers, str | PathLike):
+        calibration, receivers = Calibration.read(receivers), read_receivers(Path(receivers))
     given: dict[str, Any] = {"receivers": receivers, "time_sigma_ns": time_sigma_ns}
     options = replace(reading or ReadOptions(), **{name: value for name, value in given.items() if value is not None})
     scenes = load_scenes([Path(one) for one in named], options, limit_bytes=None)
@@ -62,5 +65,4 @@ def read_scene(
         raise CaptureError(f"{loaded.name} and {other.name} are separate recordings: {remedy}")
     for note in loaded.notes:
         logger.log(logging.DEBUG if isinstance(note, Routine) else logging.WARNING, "%s", note)
-    calibration = Calibration.read(receivers if isinstance(receivers, str | PathLike) else None)
     return Scene(calibration.correct(loaded.capture), loaded.ignored, frame_of(options.receivers))

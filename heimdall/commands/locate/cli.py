@@ -136,7 +136,7 @@ class _Run:
     def transmitters(self, recordings: RecordingFiles, band: BandOptions) -> None:
         outcomes, summaries = locate_transmitters(recordings.read(), band, self._backend, self._options, self._messages)
         with self._reporting(len(outcomes), of_table=False) as add:
-            add(outcomes)
+            add(in_frame(outcomes, self.frame))
         for line in summaries:
             self._messages.print(line, soft_wrap=True)
 

@@ -16,7 +16,7 @@ from heimdall.geo.ellipse import ellipse_members, error_ellipses, principal_axes
 from heimdall.geo.geojson import FixIdentity, feature_collections
 from heimdall.locating.confidence import default_confidence
 from heimdall.output.wording import format_frequency
-from heimdall.wire.result import Cell, FixWarning, LocalizationResult, Signal
+from heimdall.wire.result import Cell, FixWarning, LocalizationResult, Quality, Signal
 
 Kind = Literal["continuous", "intermittent", "hopping"]
 
@@ -25,6 +25,8 @@ _CONTINUOUS: Final = 0.85
 _HOPPING_CHANNELS: Final = 3
 _TELLING_WEIGHT, _TELLING_TIME = 1 / 3, 2 / 3
 """A doubt applies to a transmitter if the fixes that have it make up these shares of its position or of its time."""
+_MIXED: Final = "another transmitter seems to be on at the same time and frequency, and the fix may be neither"
+"""In place of a single fix's words, which recommend the search that has just been made."""
 _FAINT_DB: Final = 6.0
 _FRAGMENT_PRODUCT: Final = 1000.0
 """Bandwidth times duration. A faint emission below it may be a piece of another transmitter's skirts."""
@@ -103,6 +105,7 @@ def _transmitter(name: str, group: Group, capture: Capture, *, compact: bool) ->
             "capture_time": capture.capture_time,
             "center_frequency_hz": capture.center_frequency,
             "signal": Signal(band_hz=box.band_hz, start_s=box.start_s, duration_s=box.duration_s, source="found"),
+            "quality": _reworded(best),
             "flags": flags,
             "warnings": warnings,
             "transmitter": name,
@@ -161,10 +164,20 @@ def _doubts(group: Group) -> tuple[list[str], list[FixWarning]]:
             of_weight[doubt] += 1.0 if one is group.best else weights.get(one, 0.0) / weight
             of_time[doubt] += one.emission.duration_s / duration_s
     applying = {doubt for doubt in of_time if of_weight[doubt] > _TELLING_WEIGHT or of_time[doubt] > _TELLING_TIME}
+    if "two_transmitters" in warnings:
+        warnings["two_transmitters"] = FixWarning(code="two_transmitters", detail=_MIXED)
     kept = [warning for code, warning in warnings.items() if code in applying]
     if (why := _unconfirmed(group)) is not None:
         kept.append(FixWarning(code="unconfirmed", detail=f"{why}: it may be no transmitter of its own"))
     return [flag for flag in flags if flag in applying], kept
+
+
+def _reworded(fix: LocalizationResult) -> Quality | None:
+    """A fix's quality, whose notes repeat its warnings."""
+    if fix.quality is None:
+        return None
+    words = {one.detail: _MIXED for one in fix.warnings if one.code == "two_transmitters"}
+    return fix.quality.model_copy(update={"notes": [words.get(note, note) for note in fix.quality.notes]})
 
 
 def _unconfirmed(group: Group) -> str | None:

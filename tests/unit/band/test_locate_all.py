@@ -78,9 +78,10 @@ def test_a_collision_is_left_out_of_a_position():
 
 
 def test_two_transmitters_at_once_on_one_channel_keep_their_warning():
-    """Trying the emission in parts does not hide it."""
+    """Trying the emission in parts does not hide it, and its words do not recommend the search again."""
     found = locate_all(simulate(Situation(second_transmitter=True), np.random.default_rng(0)).capture)
     assert [["two_transmitters" in {warning.code for warning in one.warnings}] for one in found] == [[True]]
+    assert "--all" not in found[0].model_dump_json()
 
 
 def test_clipping_is_flagged():

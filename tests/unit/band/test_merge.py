@@ -87,7 +87,7 @@ def test_a_doubt_applies_if_it_concerns_the_position_or_most_of_the_time():
     (clean,) = transmitters(seen(), seen(300, span_s=(0.5, 0.6), sigma_m=20, **MIXED))
     assert (clean.flags, clean.warnings, abs(clean.position.longitude)) == ([], [], pytest.approx(180, abs=1e-6))
     (mostly_mixed,) = transmitters(seen(), seen(300, span_s=(0.5, 5), **MIXED))
-    assert (mostly_mixed.flags, mostly_mixed.warnings) == (MIXED["flags"], MIXED["warnings"])
+    assert (mostly_mixed.flags, [one.code for one in mostly_mixed.warnings]) == (["inconsistent"], ["two_transmitters"])
     (clipped,) = transmitters(seen(flags=["clipped"], sigma_m=20), seen(span_s=(1, 9)))
     assert clipped.flags == ["clipped"]
 

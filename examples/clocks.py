@@ -23,6 +23,7 @@ from heimdall import Calibration, Capture, LocalizationResult, Point, locate, re
 from heimdall.calibration.fit import fit_clocks
 from heimdall.calibration.references import from_capture
 from heimdall.dsp.resampling import resample
+from heimdall.geo.paths import SPEED_IN_AIR_M_S
 from heimdall.wire.time import NANOSECONDS, format_datetime_ns
 
 RATE: Final = 200_000.0
@@ -35,7 +36,6 @@ STARTS_S: Final = (0.0, 0.5, 1.0)
 REFERENCE: Final = (45.04, 7.74)
 PLACES: Final = ((45.21, 7.52), (45.18, 7.80), (45.05, 7.90), (44.93, 7.77), (44.95, 7.52), (45.08, 7.45))
 GNSS_SIGMA_NS: Final = 100.0
-_LIGHT_M_S: Final = 299_792_458.0
 _MARGIN_S: Final = 0.01
 
 
@@ -66,7 +66,7 @@ def record(source: Sequence[float], start_s: float, clocks: Clocks, seed: int, *
     for place, offset_s, drift in zip(PLACES, *clocks, strict=True):
         echo = 0.3 * np.exp(2j * np.pi * (random.random() - frequency_hz * random.exponential(0.3e-6)))
         heard = fft.ifft(spectrum * (1 + echo)).astype(np.complex64)
-        early_s = offset_s + drift * start_s + Geodesic.WGS84.Inverse(*source, *place)["s12"] / _LIGHT_M_S
+        early_s = offset_s + drift * start_s + Geodesic.WGS84.Inverse(*source, *place)["s12"] / SPEED_IN_AIR_M_S
         row = resample(heard[None], RATE, RATE * (1 + drift), first=(_MARGIN_S - early_s) * RATE, count=count)[0]
         tuned = row / row.std() * np.exp(-2j * np.pi * drift * CENTRE_HZ / RATE * np.arange(count))
         rows.append(0.1 * (tuned + (random.normal(size=count) + 1j * random.normal(size=count)) * 0.1 / np.sqrt(2)))

@@ -8,18 +8,27 @@ PROJ.
 """
 
 import math
+from functools import cache
+from typing import TYPE_CHECKING
 
 import numpy as np
 from numpy.typing import ArrayLike, NDArray
-from pyproj import Geod
 
 from heimdall.geo.paths import ECCENTRICITY_SQUARED, FLATTENING, SEMI_MAJOR_AXIS_M
+
+if TYPE_CHECKING:
+    from pyproj import Geod
 
 POLE_DEG = 90.0
 NEAR_M = 50_000.0
 NEAR_LATITUDE_DEG = 70.0
 
-_GEOD = Geod(a=SEMI_MAJOR_AXIS_M, f=FLATTENING)
+
+@cache
+def _geod() -> "Geod":
+    from pyproj import Geod  # noqa: PLC0415 - the plain client lacks it, and uses only the closed formulas here
+
+    return Geod(a=SEMI_MAJOR_AXIS_M, f=FLATTENING)
 
 
 def normalise_longitude(longitude_deg: ArrayLike) -> NDArray[np.float64]:
@@ -50,7 +59,7 @@ def wrap_longitude(longitude_deg: float) -> float:
 def destination(latitude_deg: float, longitude_deg: float, east_m: float, north_m: float) -> tuple[float, float]:
     """`enu_to_wgs84` for a single point. Returns latitude and longitude in degrees."""
     azimuth_deg, length_m = math.degrees(math.atan2(east_m, north_m)), math.hypot(east_m, north_m)
-    longitude, latitude, _ = _GEOD.fwd(longitude_deg, latitude_deg, azimuth_deg, length_m, return_back_azimuth=False)
+    longitude, latitude, _ = _geod().fwd(longitude_deg, latitude_deg, azimuth_deg, length_m, return_back_azimuth=False)
     return latitude, wrap_longitude(longitude)
 
 
@@ -71,7 +80,7 @@ def enu_to_wgs84(
     latitude, longitude, azimuth_deg, length_m = np.broadcast_arrays(
         latitude_deg, longitude_deg, np.degrees(np.arctan2(east_m, north_m)), np.hypot(east_m, north_m)
     )
-    moved_longitude, moved_latitude, _ = _GEOD.fwd(
+    moved_longitude, moved_latitude, _ = _geod().fwd(
         longitude, latitude, azimuth_deg, length_m, return_back_azimuth=False
     )
     return np.asarray(moved_latitude, dtype=np.float64), normalise_longitude(moved_longitude)
@@ -132,7 +141,7 @@ def wgs84_to_enu(
         East and north in metres, float64 of the broadcast shape.
     """
     lat1, lon1, lat2, lon2 = np.broadcast_arrays(origin_latitude_deg, origin_longitude_deg, latitude_deg, longitude_deg)
-    azimuth_deg, _, length_m = _GEOD.inv(lon1, lat1, lon2, lat2)
+    azimuth_deg, _, length_m = _geod().inv(lon1, lat1, lon2, lat2)
     azimuth = np.radians(azimuth_deg)
     return np.asarray(length_m * np.sin(azimuth)), np.asarray(length_m * np.cos(azimuth))
 
@@ -152,12 +161,12 @@ def geodesic_distance_m(
         Metres, float64 of the broadcast shape.
     """
     lat1, lon1, lat2, lon2 = np.broadcast_arrays(latitude1_deg, longitude1_deg, latitude2_deg, longitude2_deg)
-    return np.asarray(_GEOD.inv(lon1, lat1, lon2, lat2)[2], dtype=np.float64)
+    return np.asarray(_geod().inv(lon1, lat1, lon2, lat2)[2], dtype=np.float64)
 
 
 def distance_m(latitude1_deg: float, longitude1_deg: float, latitude2_deg: float, longitude2_deg: float) -> float:
     """`geodesic_distance_m` for a single pair of points, in metres."""
-    return float(_GEOD.inv(longitude1_deg, latitude1_deg, longitude2_deg, latitude2_deg)[2])
+    return float(_geod().inv(longitude1_deg, latitude1_deg, longitude2_deg, latitude2_deg)[2])
 
 
 def metres_per_degree(latitude_deg: ArrayLike) -> tuple[NDArray[np.float64], NDArray[np.float64]]:

@@ -38,6 +38,14 @@ def test_without_the_extras_the_client_works_and_the_others_name_theirs() -> Non
         assert f'pip install ".[{extras}]"' in ran.stderr
 
 
+def test_the_clients_commands_load_without_the_extras() -> None:
+    """None of them imports a library of the worker on its way."""
+    absent = f"sys.modules.update(dict.fromkeys({WORKER_ONLY!r}))"
+    commands = [[name, "--help"] for name in ("calibrate", "follow", "formats", "publish", "result")]
+    ran = in_a_new_interpreter(absent, commands)
+    assert [line for line in ran.stdout.splitlines() if line.startswith("exit ")] == ["exit 0"] * len(commands)
+
+
 def test_a_plugin_that_is_absent_is_marked_in_the_list(monkeypatch: pytest.MonkeyPatch) -> None:
     """The other commands are listed as usual."""
     monkeypatch.setitem(sys.modules, "worker.commands.top.cli", None)

@@ -6,7 +6,7 @@ from typing import Final
 import numpy as np
 import orjson
 
-from bench.local.command import locate, positions
+from bench.local.command import Cost, locate, positions
 from bench.report import estimate, markdown
 from examples.band.scenes import Setting, simulate
 
@@ -22,7 +22,8 @@ def compare(folder: Path, rounds: int, scale: float = 1.0) -> str:
         (folder / f"{times}.sigmf-meta").write_bytes(orjson.dumps(scene.capture.metadata()))
         with (folder / f"{times}.sigmf-data").open("wb") as data:
             data.writelines([scene.capture.body()] * times)
-    costs, found = {times: [] for times in _TIMES}, {}
+    costs: dict[int, list[Cost]] = {times: [] for times in _TIMES}
+    found = {}
     for _ in range(rounds):
         for times in _TIMES:
             costs[times].append(locate(["--all", "--json", folder / f"{times}.sigmf-meta"], output))

@@ -33,7 +33,7 @@ def test_a_run_is_announced_and_recorded(runs, capsys):
         return True
 
     assert figures.main(["fuzz", "map"], run) == 0
-    assert [module for module, _ in shown] == ["tests.fuzz", "examples.map.pictures"]
+    assert [module for module, _ in shown] == ["tests.fuzz", "examples.map.pictures", "examples.kiwi.picture"]
     assert "7 min, last run on abc1234" in shown[0][1]
     assert "duration not known yet" in shown[0][1]
     assert json.loads(runs.read_text())["map"]["minutes"] == 1

@@ -19,6 +19,7 @@ from heimdall.dsp.arrival.searching.segments import Jump
 from heimdall.dsp.arrival.spec import ArrivalSpec, Band
 from heimdall.dsp.progress import report_progress
 from heimdall.dsp.streamed import StreamedSamples
+from heimdall.geo.paths import SPEED_OF_LIGHT_M_S
 from heimdall.geo.receiver_geometry import longest_baseline_m
 from heimdall.job_errors import NonFiniteIq
 from heimdall.model.contract.timing import Timing
@@ -27,7 +28,6 @@ from heimdall.wire.result import Signal
 from heimdall.wire.transmitter import Transmitter
 
 _NS: Final = 1e9
-_LIGHT_M_S: Final = 299_792_458.0
 _SPHERE_ERROR: Final = 1.005
 """Distances on the ellipsoid exceed those on a sphere by up to this factor."""
 _CLOCK_SIGMAS: Final = 4.0
@@ -226,7 +226,7 @@ def _max_offset_hz(timing: Timing, center_frequency_hz: float | None) -> float:
 def _crossing_s(receivers: Sequence[Receiver]) -> float:
     """Time that a signal takes between the two receivers that are farthest apart."""
     places = tuple((receiver.geolocation.latitude, receiver.geolocation.longitude) for receiver in receivers)
-    return _SPHERE_ERROR * _longest_baseline_m(places) / _LIGHT_M_S if places else 0.0
+    return _SPHERE_ERROR * _longest_baseline_m(places) / SPEED_OF_LIGHT_M_S if places else 0.0
 
 
 _longest_baseline_m = lru_cache(maxsize=256)(longest_baseline_m)

@@ -7,6 +7,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, Final
 
+import pyproj  # noqa: F401 - the library imports it late; here it precedes the fork, so processes share it
 import structlog
 
 from heimdall.errors import HeimdallError

@@ -16,7 +16,7 @@ from typing import Final, NamedTuple
 
 import numpy as np
 import numpy.typing as npt
-from scipy.linalg.lapack import dptsv
+import scipy  # It imports `linalg` at first use, which spares workers of other models 5 MiB.
 
 from heimdall.dsp.arrival.bins import TINY, Floats, phasor
 from heimdall.dsp.arrival.recordings import Samples
@@ -208,5 +208,7 @@ def _smoothed(series: Floats, weight: Floats, step: Floats, number: Floats) -> F
     link[:, :-1] = 1 / (step[:, None] * np.diff(number))
     links = link.ravel()
     diagonal = weight.ravel() + links + np.roll(links, 1)
-    walk: Floats = dptsv(diagonal, -links[:-1], (series * weight[..., None]).reshape(len(links), -1))[2]
+    walk: Floats = scipy.linalg.lapack.dptsv(
+        diagonal, -links[:-1], (series * weight[..., None]).reshape(len(links), -1)
+    )[2]
     return walk.reshape(series.shape)

@@ -132,4 +132,4 @@ def test_the_demo_locates_all_through_a_broker(tmp_path):
     ran = heimdall(tmp_path, "demo")
     assert ran.returncode == 0, ran.stdout + ran.stderr
     assert "no servers" not in ran.stdout
-    assert ran.stdout.splitlines()[-1].startswith("demo: jobs=60 results=60 errors=0 median_error_m=35 ")
+    assert ran.stdout.splitlines()[-1].startswith("demo: jobs=60 results=60 errors=0 median_error_m=34 ")

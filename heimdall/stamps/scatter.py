@@ -14,6 +14,7 @@ from typing import Final, NamedTuple
 import numpy as np
 
 from heimdall.geo.paths import earth_centred_m
+from heimdall.model.propagation import path_prior
 from heimdall.stamps.transmission import FEWEST_STAMPS
 from heimdall.wire.job import Arrivals
 from heimdall.wire.result import LocalizationResult
@@ -138,11 +139,14 @@ def _residuals(job: Arrivals, result: LocalizationResult, ids: Collection[str]) 
 
 def _spent_on_height(job: Arrivals, result: LocalizationResult) -> float:
     """The share of a degree of freedom that the height took: that by which the stamps reduced its variance."""
-    fitted_m = result.path.height_sigma_m if result.path else None
-    stated_m = job.transmitter.height_sigma_m if job.transmitter else None
-    if not fitted_m or (result.path and result.path.propagation == "ground"):
+    path = result.path
+    if path is None or not path.height_sigma_m or path.propagation == "ground":
         return 0.0
-    return max(0.0, 1 - (fitted_m / stated_m) ** 2) if stated_m else 1.0
+    channels = tuple(range(len(job.receivers)))
+    prior = path_prior(tuple(job.receivers), channels, job.center_frequency, job.transmitter, None)
+    if prior.propagation != path.propagation:  # The model has a prior of its own.
+        return 1.0
+    return max(0.0, 1 - (path.height_sigma_m / prior.height_sigma_m) ** 2)
 
 
 def _ratio(residuals: Collection[_Residuals]) -> float:

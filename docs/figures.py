@@ -31,7 +31,9 @@ class Part:
 
 
 PARTS: Final = {
-    "benchmarks": Part("docs/benchmarks.md", ("bench --under-load timing network --publish", "bench.local")),
+    "benchmarks": Part(
+        "docs/benchmarks.md", ("bench --rounds 6 --workloads builtin arrivals timing --publish", "bench.local")
+    ),
     "reliability": Part("docs/reliability.md", ("tests.chaos --quick --scenarios all", "tests.chaos.publish")),
     "evaluation": Part(
         "examples/models/torino.card.md",

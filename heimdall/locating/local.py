@@ -89,12 +89,12 @@ class Locator:
     ) -> Iterator[LocalizationResult | HeimdallError]:
         """Locate many jobs, and yield each one's result or error in their order.
 
-        Time stamps are solved hundreds at once, which is about ten times as fast as one by one. So `jobs` is read that
+        Time stamps are solved hundreds at once, which is several times as fast as one by one. So `jobs` is read that
         far ahead; for a live stream, call this with what has arrived.
 
         Args:
             jobs: captures without `windows`, times of arrival, or the transmissions of `read_arrivals`.
-            **options: as for `request`, but each job gets a new id. `compact=True` saves a third of the time.
+            **options: as for `request`, but each job gets a new id. `compact=True` saves drawing their GeoJSON.
 
         Raises:
             CaptureError: an option is not valid.

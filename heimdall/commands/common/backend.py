@@ -1,7 +1,7 @@
 """Where a command's jobs are located: by workers, or in this process."""
 
 import asyncio
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from pathlib import Path
@@ -55,15 +55,15 @@ class Backend:
             raise CaptureError(f"{'the built-in model' if self.model is None else '--model'} {error}") from None
 
     @asynccontextmanager
-    async def open(self, timeout: float, progress: Callable[[float], None] | None = None) -> AsyncIterator[Requester]:
-        """Load the model, or connect within `timeout` seconds. `progress` gets the done part of a local job.
+    async def open(self, timeout: float) -> AsyncIterator[Requester]:
+        """Load the model, or connect within `timeout` seconds.
 
         Raises:
             CaptureError: the model cannot be used, or the URL is not valid.
             BrokerUnreachable: no connection.
         """
         if self.is_local:
-            yield _InProcess(self.locator(), progress)
+            yield _InProcess(self.locator())
             return
         from heimdall.client import HeimdallClient  # noqa: PLC0415 - a local command starts sooner without it
 
@@ -82,9 +82,8 @@ class Backend:
 @dataclass(frozen=True, slots=True)
 class _InProcess:
     locator: Locator
-    progress: Callable[[float], None] | None
 
     async def request(self, capture: Capture | Arrivals, **options: Unpack[JobOptions]) -> JobResult:
         """Locate one job; the command has nothing else to do meanwhile."""
         await asyncio.sleep(0)  # Ctrl-C cancels a command only where it waits.
-        return self.locator.request(capture, progress=self.progress, **options)
+        return self.locator.request(capture, **options)

@@ -18,9 +18,11 @@ import os
 from importlib import import_module
 from typing import TYPE_CHECKING, Any, Final
 
+from heimdall.aliases import alias_modules
+from heimdall.wire import presenter
+
 if TYPE_CHECKING:
     from heimdall.amqp.subscriber import follow
-    from heimdall.band.local import locate_all
     from heimdall.band.transmitters import LocatedTransmitter, Transmitters
     from heimdall.calibration.clocks import Calibration
     from heimdall.capture import Capture, receiver
@@ -40,13 +42,13 @@ if TYPE_CHECKING:
     )
     from heimdall.files.load import load, load_together
     from heimdall.files.reading import Loaded, ReadOptions, Window
-    from heimdall.files.receivers import read_receivers
     from heimdall.files.windows import cut
-    from heimdall.locating.local import Locator, locate
+    from heimdall.local import Locator, locate, locate_all
     from heimdall.options import JobOptions, PublishOptions
-    from heimdall.stamps.table import read_arrivals
-    from heimdall.stamps.transmission import Transmission
+    from heimdall.receivers.table import read_receivers
+    from heimdall.stamps.stream import read_arrivals
     from heimdall.tracking.track import Track, TrackPoint
+    from heimdall.transmission import Transmission
     from heimdall.wire.geo import Point, Receiver
     from heimdall.wire.job import Arrival, Arrivals
     from heimdall.wire.problems import ErrorCode, Problem
@@ -105,10 +107,20 @@ __all__ = [
 # read this variable once, when they are imported.
 os.environ["ORT_DISABLE_TELEMETRY"] = "1"
 
+alias_modules({"heimdall.locating.local": "heimdall.local", "heimdall.band.local": "heimdall.local"})
+
+
+def _presenter() -> presenter.Presenter:
+    from heimdall.output import presenting  # noqa: PLC0415 - programs that only read the wire need no numpy
+
+    return presenting
+
+
+presenter.provide(_presenter)
+
 # Names are imported when they are first used, so that `heimdall.wire` and the worker do not load the whole client.
 _MODULES: Final = {
     "amqp.subscriber": ("follow",),
-    "band.local": ("locate_all",),
     "band.transmitters": ("LocatedTransmitter", "Transmitters"),
     "calibration.clocks": ("Calibration",),
     "capture": ("Capture", "receiver"),
@@ -128,12 +140,12 @@ _MODULES: Final = {
     ),
     "files.load": ("load", "load_together"),
     "files.reading": ("Loaded", "ReadOptions", "Window"),
-    "files.receivers": ("read_receivers",),
+    "receivers.table": ("read_receivers",),
     "files.windows": ("cut",),
-    "locating.local": ("Locator", "locate"),
+    "local": ("Locator", "locate", "locate_all"),
     "options": ("JobOptions", "PublishOptions"),
-    "stamps.table": ("read_arrivals",),
-    "stamps.transmission": ("Transmission",),
+    "stamps.stream": ("read_arrivals",),
+    "transmission": ("Transmission",),
     "tracking.track": ("Track", "TrackPoint"),
     "wire.geo": ("Point", "Receiver"),
     "wire.job": ("Arrival", "Arrivals"),

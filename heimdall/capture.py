@@ -13,59 +13,26 @@ from numpy.typing import NDArray
 from pydantic import JsonValue, ValidationError
 
 from heimdall.dsp.resampling import resample
-from heimdall.dsp.streamed import StreamedSamples
+from heimdall.dsp.streamed import Oscillator, StreamedSamples
 from heimdall.errors import CaptureError
 from heimdall.iq import decode, encode, sample_bytes
-from heimdall.wire.geo import Point, Receiver
+from heimdall.receivers.listed import clock_of, listed
+from heimdall.receivers.listed import receiver as receiver  # noqa: PLC0414 - its released place
+from heimdall.receivers.steadying import oscillators_of
+from heimdall.receivers.table import read_receivers
+from heimdall.wire.geo import Receiver
 from heimdall.wire.sigmf import EXTENSION_NAME, EXTENSION_VERSION, SampleRange, SigmfMetadata
 from heimdall.wire.time import NANOSECONDS, format_datetime_ns, parse_datetime_ns
 from heimdall.wire.transmitter import Transmitter
 from heimdall.wire.validation import explain
 
 SIGMF_VERSION: Final = "1.2.0"
+_HEADROOM: Final = 1.001
+"""Keeps the largest sample below full scale after rounding to 16 bits."""
 _DIMENSIONS: Final = (1, 2)  # (N,) or (R, N)
 _EXTENSION: Final = {"name": EXTENSION_NAME, "version": EXTENSION_VERSION, "optional": False}
 
 CaptureSamples = NDArray[np.complexfloating[Any, Any]] | bytes | StreamedSamples
-
-
-def receiver(  # noqa: PLR0913 - the properties of a receiver
-    name: str,
-    *,
-    latitude: float,
-    longitude: float,
-    altitude_m: float | None = None,
-    time_error_ns: float | None = None,
-    time_sigma_ns: float | None = None,
-    full_scale_dbm: float | None = None,
-) -> Receiver:
-    """Describe a receiver.
-
-    Args:
-        name: the receiver's id, as the model knows it.
-        latitude: of the antenna, degrees north, WGS84.
-        longitude: of the antenna, degrees east.
-        altitude_m: metres above the ellipsoid.
-        time_error_ns: known clock error, nanoseconds: true time = stamp - error; positive if stamps are late.
-        time_sigma_ns: standard deviation of the remaining clock error, nanoseconds.
-        full_scale_dbm: power at the antenna of a full-scale tone, dBm.
-
-    Raises:
-        CaptureError: the position does not exist on Earth, or the name is not valid.
-    """
-    place = (longitude, latitude) if altitude_m is None else (longitude, latitude, altitude_m)
-    try:
-        return Receiver(
-            id=name,
-            geolocation=Point(coordinates=place),
-            time_error_ns=time_error_ns,
-            time_sigma_ns=time_sigma_ns,
-            full_scale_dbm=full_scale_dbm,
-        )
-    except ValidationError as error:
-        raise CaptureError(
-            f"receiver {name!r} at latitude {latitude:g}, longitude {longitude:g}: {explain(error)}"
-        ) from None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True, eq=False)
@@ -78,6 +45,7 @@ class Capture:
         sample_rate: of all channels, hertz.
         center_frequency: hertz; None if unknown.
         receivers: one per channel, or the path of their table; may be empty if the model does not need them.
+            A table's calibrated clocks are applied when the capture, or a part of it, is located or sent.
         capture_time: time of the first sample, RFC 3339 with up to nine decimal places, or a `datetime`. Without a
             zone it is UTC.
         datatype: SigMF datatype of the bytes; arrays are sent as `cf32_le` or `ci16_le`.
@@ -131,12 +99,13 @@ class Capture:
         return self.length / self.sample_rate
 
     def body(self) -> bytes:
-        """The SigMF dataset, with interleaved channels.
+        """The SigMF dataset of the `corrected` capture, with interleaved channels.
 
         Raises:
             CaptureError: arrays cannot be sent with this datatype.
         """
-        return self.samples if isinstance(self.samples, bytes) else encode(self.array(), self.datatype)
+        sent = self.corrected()
+        return sent.samples if isinstance(sent.samples, bytes) else encode(sent.array(), sent.datatype)
 
     def array(self) -> NDArray[np.complex64]:
         """The samples as (R, N) complex64, full scale = 1.
@@ -187,17 +156,27 @@ class Capture:
         return replace(self, samples=self.array()) if isinstance(self.samples, StreamedSamples) else self
 
     def metadata(self) -> dict[str, Any]:
-        """SigMF metadata in the form used in messages.
+        """SigMF metadata of the `corrected` capture, in the form used in messages.
 
         Raises:
             CaptureError: they are not valid.
         """
-        document = {"global": _global(self), "captures": [_capture(self)], "annotations": []}
-        try:
-            SigmfMetadata.model_validate(document)
-        except ValidationError as error:
-            raise CaptureError(f"the metadata is not valid: {explain(error)}") from None
-        return document
+        return checked_metadata(self.corrected())
+
+    def corrected(self) -> "Capture":
+        """The capture with its receivers' calibrated clocks applied, once: see `Calibration.correct`.
+
+        Raises:
+            CaptureError: it has no time, or the calibration does not hold at its middle.
+        """
+        if not any(map(clock_of, self.receivers)):
+            return self
+        capture = steadied(self)
+        receivers = [
+            listed(one, clock=None, **clock.stated(one, middle_ns(self))) if (clock := clock_of(one)) else one
+            for one in capture.receivers
+        ]
+        return replace(capture, receivers=receivers)
 
     def resampled(self, sample_rate: float) -> "Capture":
         """Resample the capture. Bytes become `cf32_le`.
@@ -220,6 +199,47 @@ class Capture:
         )
 
 
+def checked_metadata(capture: Capture) -> dict[str, Any]:
+    """The metadata without the calibrated clocks. Raises CaptureError if they are not valid."""
+    document = {"global": _global(capture), "captures": [_capture(capture)], "annotations": []}
+    try:
+        SigmfMetadata.model_validate(document)
+    except ValidationError as error:
+        raise CaptureError(f"the metadata is not valid: {explain(error)}") from None
+    return document
+
+
+def middle_ns(capture: Capture) -> int:
+    """The stamp of the middle sample, at which calibrated clocks are read. Raises CaptureError without a time."""
+    if capture.capture_time is None:
+        raise CaptureError("the calibrated clocks need the time of the recording's first sample: give --time")
+    return parse_datetime_ns(capture.capture_time) + round(capture.duration_s * NANOSECONDS) // 2
+
+
+def steadied(capture: Capture) -> Capture:
+    """The samples at their true rate and frequency; the middle one keeps its time. The clocks stay to be applied.
+
+    Raises:
+        CaptureError: there are calibrated clocks, but no time.
+    """
+    if not any(map(clock_of, capture.receivers)):
+        return capture
+    rate = capture.sample_rate
+    oscillators, receivers = oscillators_of(
+        capture.receivers, middle_ns(capture), capture.length, rate, capture.center_frequency
+    )
+    if all(one == Oscillator() for one in oscillators):
+        return capture
+    if isinstance(capture.samples, StreamedSamples):
+        return replace(capture, samples=capture.samples.steadied(oscillators), receivers=receivers)
+    samples = np.array([one.taken_out_of(row, rate) for one, row in zip(oscillators, capture.array(), strict=True)])
+    # Integers stay as compact as they were; turned by 45°, a sample in a corner would clip.
+    if is_compact := sample_bytes(capture.datatype) <= sample_bytes("ci16_le"):
+        samples /= max(1.0, _HEADROOM * float(np.abs(samples.view(np.float32)).max()))
+    datatype = "ci16_le" if is_compact else "cf32_le"
+    return replace(capture, samples=samples, datatype=datatype, channels=None, receivers=receivers)
+
+
 def normalise_receivers_and_time(frozen: Any) -> None:
     """In a new dataclass, replace a path as `receivers` by the receivers, and a `datetime` as `capture_time` by text.
 
@@ -228,9 +248,7 @@ def normalise_receivers_and_time(frozen: Any) -> None:
     """
     receivers, time = frozen.receivers, frozen.capture_time
     if isinstance(receivers, str | os.PathLike):
-        from heimdall.files.receivers import read_without_clocks  # noqa: PLC0415 - it imports this module
-
-        object.__setattr__(frozen, "receivers", read_without_clocks(Path(receivers)))
+        object.__setattr__(frozen, "receivers", read_receivers(Path(receivers)))
     elif not all(isinstance(one, Receiver) for one in receivers or ()):
         raise CaptureError("receivers: give the path of their table, or a list of heimdall.receiver(…)")
     if isinstance(time, datetime):

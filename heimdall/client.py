@@ -7,8 +7,9 @@ import sys
 import time
 from collections.abc import AsyncIterable, Callable, Iterable
 from functools import partial
+from itertools import chain
 from types import TracebackType
-from typing import Self, Unpack
+from typing import Self, Unpack, cast
 
 from heimdall.amqp.job_message import MAX_BODY_BYTES, JobMessage, make_job, resampled_id, with_claim
 from heimdall.amqp.publisher import Sender
@@ -28,6 +29,12 @@ from heimdall.options import (
     check_options,
     places,
 )
+from heimdall.receivers.listed import clock_of
+from heimdall.steps.complete import Outcome
+from heimdall.steps.cut import batches_of
+from heimdall.steps.prepare import Locatable, job_of, prepared, transmission_of
+from heimdall.steps.review import Review
+from heimdall.transmission import Transmission
 from heimdall.wire.job import Arrivals
 from heimdall.wire.problems import ErrorCode, model_rate
 from heimdall.wire.result import BatchResult, JobResult, LocalizationResult
@@ -69,7 +76,7 @@ class HeimdallClient:
     ) -> None:
         await self._connection.close()
 
-    async def locate(self, capture: Capture | Arrivals, **options: Unpack[JobOptions]) -> LocalizationResult:
+    async def locate(self, capture: Locatable, **options: Unpack[JobOptions]) -> LocalizationResult:
         """Locate the transmitter in a capture, or from its times of arrival.
 
         Args:
@@ -84,7 +91,7 @@ class HeimdallClient:
             BrokerUnreachable: the connection was lost and not restored.
             BadReply: the reply is not valid.
         """
-        if _is_batch(capture):
+        if _is_batch(transmission_of(capture).job):
             raise CaptureError("the capture names several samples to locate: use locate_batch")
         answer = await self.request(capture, **options)
         assert isinstance(answer, LocalizationResult)
@@ -103,40 +110,51 @@ class HeimdallClient:
         return answer
 
     async def locate_many(
-        self, captures: Iterable[Capture | Arrivals], *, concurrency: int = 32, **options: Unpack[JobOptions]
+        self, captures: Iterable[Locatable], *, concurrency: int = 32, **options: Unpack[JobOptions]
     ) -> list[LocalizationResult | HeimdallError]:
         """Locate many captures concurrently, each as a job.
 
         Args:
-            captures: any iterable, consumed as jobs end.
+            captures: any iterable, consumed as jobs end; time stamps some hundred ahead, and checked together.
             concurrency: maximum number of jobs at a time.
             **options: for each job, see `JobOptions`; do not use `job_id`.
 
         Returns:
             For each capture, in order, its result or the error that `locate` would raise.
         """
-        free, tasks = places(concurrency), []
+        free, review = places(concurrency), Review()
+        tasks: list[list[asyncio.Task[Outcome]]] = []
 
-        async def one(capture: Capture | Arrivals) -> LocalizationResult | HeimdallError:
+        async def outcome(one: Transmission) -> Outcome:
             try:
-                return await self.locate(capture, **options)
+                answer = one.job if isinstance(one.job, HeimdallError) else await self.locate(one.job, **options)
+                return Outcome(one, answer).complete()
             except HeimdallError as error:
-                return error
+                return Outcome(one, error)
             finally:
                 free.release()
 
         try:
-            for capture in captures:
-                await free.acquire()
-                tasks.append(asyncio.create_task(one(capture)))
-            return await asyncio.gather(*tasks)
+            for batch in batches_of(map(transmission_of, captures), ahead=False):
+                tasks.append([])
+                for one in review.before(batch):
+                    await free.acquire()
+                    tasks[-1].append(asyncio.create_task(outcome(one)))
+            outcomes = [one for of_batch in tasks for one in review.after(await asyncio.gather(*of_batch))]
         finally:
-            for task in tasks:  # Only if there was an error, some have not ended.
+            for task in chain(*tasks):  # Only if there was an error, some have not ended.
                 task.cancel()
+        for note in review.notes():
+            logger.warning("%s", note)
+        return [one.error or cast(LocalizationResult, one.result) for one in outcomes]
 
-    async def request(self, capture: Capture | Arrivals, **options: Unpack[JobOptions]) -> JobResult:
+    async def request(self, capture: Locatable, **options: Unpack[JobOptions]) -> JobResult:
         """Locate a capture, as a single or batch job. Raises the same errors as `locate`."""
         check_options(options, JobOptions.__annotations__)
+        one = await _prepared(capture)
+        return cast(JobResult, Outcome(one, await self._request(job_of(one), options)).complete().result)
+
+    async def _request(self, capture: Capture | Arrivals, options: JobOptions) -> JobResult:
         timeout = options.get("timeout", DEFAULT_TIMEOUT_S)
         ends = time.monotonic() + timeout
         try:
@@ -167,9 +185,7 @@ class HeimdallClient:
         """
         return await self._asker.ask(self._connection, job, timeout=timeout, attempt_timeout=attempt_timeout)
 
-    async def publish(
-        self, capture: Capture | Arrivals, *, job_id: str | None = None, **options: Unpack[PublishOptions]
-    ) -> str:
+    async def publish(self, capture: Locatable, *, job_id: str | None = None, **options: Unpack[PublishOptions]) -> str:
         """Publish a capture, and return once the broker has it. Its outcome will be stored and published as an event.
 
         Waits up to `patience_s` for a full queue or a lost connection.
@@ -194,7 +210,7 @@ class HeimdallClient:
 
     async def publish_many(
         self,
-        captures: Iterable[Capture | Arrivals] | AsyncIterable[Capture | Arrivals],
+        captures: Iterable[Locatable] | AsyncIterable[Locatable],
         *,
         outstanding: int = DEFAULT_OUTSTANDING,
         confirmed: Callable[[str], None] | None = None,
@@ -259,10 +275,10 @@ class HeimdallClient:
             )
         return answer
 
-    async def prepared(self, capture: Capture | Arrivals, job_id: str | None, options: PublishOptions) -> JobMessage:
+    async def prepared(self, capture: Locatable, job_id: str | None, options: PublishOptions) -> JobMessage:
         """Make a job without a reply address. Stores the body first if it is too large for a message."""
         check_options(options, PublishOptions.__annotations__)
-        store = options.get("store")
+        store, capture = options.get("store"), job_of(await _prepared(capture))
         job = make_job(
             capture,
             user_id=self._connection.user,
@@ -281,9 +297,16 @@ class HeimdallClient:
         return with_claim(job, await store.deposit(job.body))
 
 
+async def _prepared(given: Locatable) -> Transmission:
+    """Steadying samples takes long, so it leaves the event loop."""
+    one = transmission_of(given)
+    has_clocks = isinstance(one.job, Capture) and any(map(clock_of, one.job.receivers))
+    return await asyncio.to_thread(prepared, one) if has_clocks else one
+
+
 async def _each(
-    captures: Iterable[Capture | Arrivals] | AsyncIterable[Capture | Arrivals],
-) -> AsyncIterable[Capture | Arrivals]:
+    captures: Iterable[Locatable] | AsyncIterable[Locatable],
+) -> AsyncIterable[Locatable]:
     if isinstance(captures, AsyncIterable):
         async for capture in captures:
             yield capture
@@ -302,7 +325,7 @@ def _resampled(capture: Capture, rate: float) -> Capture:
     return fitted
 
 
-def _is_batch(capture: Capture | Arrivals) -> bool:
+def _is_batch(capture: object) -> bool:
     return isinstance(capture, Capture) and bool(capture.windows)
 
 

@@ -1,8 +1,17 @@
 """A file that records confirmed jobs, so that an interrupted publisher can continue.
 
-The first line identifies the run and determines the job ids; every other line is a key and a number: a confirmed
-window, or a watched file and its scene. If a crash loses a line, that window is published again under the same id, and
-the workers answer it from the store.
+The first line has the format and identifies the run, which determines the job ids. Every other line is a key and a
+number. If a crash loses a line, that window is published again under the same id, and the workers answer it from the
+store.
+
+| key | number |
+|---|---|
+| 16 hexadecimal digits: a recording and how it is cut | a confirmed window; of a growing recording, counted from 1970 |
+| `renumbered-…`: such a key | 0, once its windows that were counted from the first sample have been read |
+| `file-…`: a watched file | its scene |
+| `located-…`: a scene | 0, once its fix has been written |
+
+Format 1 has the same lines or fewer. Such a file is given the present number when it is opened for writing.
 """
 
 import json
@@ -15,8 +24,10 @@ from typing import IO, Final, Self
 
 from heimdall.errors import CaptureError, HeimdallError
 from heimdall.files.sidecars import is_file
+from heimdall.whole_files import write_whole
 
-_FORMAT: Final = "heimdall publish journal 1"
+_NAME: Final = "heimdall publish journal"
+_FORMATS: Final = (f"{_NAME} 1", f"{_NAME} 2")
 
 
 class Journal:
@@ -32,6 +43,8 @@ class Journal:
     def __init__(self, path: Path | None) -> None:
         self.run = uuid.uuid4().hex
         """Id shared by all runs with the same file."""
+        self.written_ns = 0
+        """Unix time at which an earlier run last wrote to it."""
         self._path = path
         self._done: dict[str, set[int]] = {}
         self._file: IO[str] | None = None
@@ -50,7 +63,7 @@ class Journal:
         try:
             fresh = not self._path.exists() or not self._path.stat().st_size
             if not fresh:
-                _end_last_line(self._path)
+                self._bring_up_to_date(self._path)
             self._file = self._path.open("a", encoding="utf-8")
         except OSError as error:
             raise CaptureError(f"--journal {self._path}: {error.strerror}") from None
@@ -84,9 +97,20 @@ class Journal:
         self._done.setdefault(key, set()).add(index)
         self._write(f"{key} {index}")
 
+    @property
+    def _head(self) -> str:
+        return json.dumps({"format": _FORMATS[-1], "run": self.run})
+
+    def _bring_up_to_date(self, path: Path) -> None:
+        """Also remove a truncated last line, which could be mistaken for another window."""
+        text = path.read_bytes()
+        lines = text[text.find(b"\n") + 1 : text.rfind(b"\n") + 1]
+        if (whole := f"{self._head}\n".encode() + lines) != text:
+            write_whole(path, whole)
+
     def _begin(self) -> None:
         try:
-            self._write(json.dumps({"format": _FORMAT, "run": self.run}))
+            self._write(self._head)
         except HeimdallError:  # `__exit__` is not called if `__enter__` fails.
             self._close()
             raise
@@ -109,7 +133,7 @@ class Journal:
     def _read(self, path: Path) -> None:
         try:
             head, *lines = path.read_text(encoding="utf-8").splitlines(keepends=True)
-            self.run = _run_of(json.loads(head))
+            self.run, self.written_ns = _run_of(json.loads(head)), path.stat().st_mtime_ns
         except OSError as error:
             raise CaptureError(f"--journal {path}: {error.strerror}") from None
         except CaptureError as error:
@@ -122,17 +146,9 @@ class Journal:
                 self._done.setdefault(key, set()).add(int(index))
 
 
-def _end_last_line(path: Path) -> None:
-    """Remove a truncated last line, which could be mistaken for another window."""
-    text = path.read_bytes()
-    whole = text[: text.rfind(b"\n") + 1] or text + b"\n"
-    if whole != text:
-        path.write_bytes(whole)
-
-
 def _run_of(head: dict[str, str]) -> str:
-    if head["format"] != _FORMAT:
-        if str(head["format"]).startswith(_FORMAT.removesuffix("1")):
+    if head["format"] not in _FORMATS:
+        if str(head["format"]).startswith(_NAME):
             raise CaptureError("a later release wrote it, in a format that this one cannot read: update this one")
         raise ValueError(head)
     return head["run"]

@@ -3,15 +3,15 @@
 import asyncio
 import hashlib
 import logging
+import math
 import time
 from collections.abc import Callable, Iterator
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, replace
 from functools import partial
-from typing import Final
+from typing import Final, cast
 
 from heimdall.amqp.publisher import Sender
-from heimdall.calibration.clocks import Calibration
-from heimdall.capture import Capture, as_ci16, with_time_sigma
+from heimdall.capture import Capture, with_time_sigma
 from heimdall.client import HeimdallClient
 from heimdall.errors import BrokerUnreachable, LocalizationError, LocalizationTimeout, PublishRefused
 from heimdall.files.alignment import Aligned
@@ -23,6 +23,8 @@ from heimdall.files.sources import Source, is_growing
 from heimdall.files.windows import Stretch, Windows
 from heimdall.journal import Journal
 from heimdall.options import JobOptions, PublishOptions
+from heimdall.steps.prepare import job_of, prepared
+from heimdall.transmission import Transmission
 from heimdall.wire.problems import ErrorCode, Reason, model_rate
 from heimdall.wire.time import NANOSECONDS
 
@@ -66,7 +68,6 @@ class RecordingOptions:
         compact: send 16-bit integers.
         time_sigma_ns: for receivers that do not state it; None = unknown.
         realtime: publish no faster than the recording.
-        calibration: of the receivers' clocks, applied to each window.
         limit_bytes: a recording that is not cut into windows is reduced to this size, as `load` does; None = never.
         all_transmitters: publish each emission of a window as a job of its own, without a session.
         min_snr_db: with that, leave out weaker emissions.
@@ -79,7 +80,6 @@ class RecordingOptions:
     compact: bool = False
     time_sigma_ns: float | None = None
     realtime: bool = False
-    calibration: Calibration = field(default_factory=Calibration)
     limit_bytes: int | None = None
     all_transmitters: bool = False
     min_snr_db: float | None = None
@@ -118,10 +118,28 @@ class Publishing:
     def todo(self, source: Source) -> list[Stretch]:
         """The windows of a recording that have not been published yet."""
         key = self._key(source)
+        if is_growing(source):
+            self._renumber(source, key)
         stretches, under_way = self._stretches(source), self._under_way
         return [
             one for one in stretches if not self._journal.holds(key, one.index) and (key, one.index) not in under_way
         ]
+
+    def _renumber(self, source: Source, key: str) -> None:
+        """Take over, once, the windows that release 0.3.0 has counted from the first sample of each capture."""
+        journal, windows = self._journal, self._how.windows
+        hop_ns = (windows.hop_s or windows.window_s or math.inf) * NANOSECONDS
+        names = [f"{source.title}.{source.index}", *[source.title] * (not source.index)]
+        for old in (self._key(replace(source, name=name)) for name in names):
+            if not (source.start_ns and journal.holds(old, 0)) or journal.holds(f"renumbered-{old}", 0):
+                continue
+            for one in self._stretches(source):
+                # Between two old windows, both must be there. What was recorded later cannot have been published.
+                number = round(one.start_ns / hop_ns, 3)
+                is_held = journal.holds(old, math.floor(number)) and journal.holds(old, math.ceil(number))
+                if is_held and source.start_ns + one.start_ns < journal.written_ns:
+                    journal.add(key, one.index)
+            journal.add(f"renumbered-{old}", 0)
 
     def _stretches(self, source: Source) -> Iterator[Stretch]:
         windows = self._how.windows
@@ -163,7 +181,7 @@ class Publishing:
         from heimdall.band.jobs import EmissionJobs  # noqa: PLC0415 - other commands start sooner without scipy
 
         how = self._how
-        capture = how.calibration.correct(with_time_sigma(source.read(stretch, rate, streamed=True), how.time_sigma_ns))
+        capture = with_time_sigma(source.read(stretch, rate, streamed=True), how.time_sigma_ns)
         stated: JobOptions = {
             "job_id": self._job_id(source, key, stretch, rate),
             "session_id": how.options.get("session_id"),
@@ -261,10 +279,8 @@ class Publishing:
             capture = loaded.capture
         else:
             capture = source.read(stretch, rate)
-        capture = how.calibration.correct(with_time_sigma(capture, how.time_sigma_ns))
-        if not how.compact or capture.datatype == "ci16_le":
-            return capture
-        return as_ci16(capture)
+        window = Transmission("", with_time_sigma(capture, how.time_sigma_ns))
+        return cast(Capture, job_of(prepared(window, ci16=how.compact)))
 
     def _key(self, source: Source) -> str:
         """Identify a recording's current content and how it is cut; the same in every run."""

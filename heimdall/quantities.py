@@ -7,9 +7,9 @@ from typing import Final
 
 from heimdall.capture import receiver
 from heimdall.errors import CaptureError
-from heimdall.files.receivers import read_receivers
 from heimdall.geo.degrees import Axis, parse_degrees
 from heimdall.geo.local_frame import LocalFrame
+from heimdall.receivers.table import read_receivers
 from heimdall.wire.geo import Point, Receiver
 
 _NUMBER: Final = re.compile(r"([+-]?(?:\d+\.?\d*|\.\d+)(?:[eE][+-]?\d+)?)\s*([kKMG]?)(?:Hz|S/s|s)?", re.ASCII)
@@ -95,6 +95,15 @@ def parse_place(text: str, what: str, frame: LocalFrame | None = None) -> Point:
         return Point.model_validate({"coordinates": [longitude, latitude, *altitude]})
     except ValueError:
         raise CaptureError(form) from None
+
+
+def parse_mark(text: str, frame: LocalFrame | None) -> tuple[str, tuple[float, float]]:
+    """Parse `NAME=LAT,LON`, or `NAME=X,Y` in a frame, into the name and the degrees. Raises as `parse_receiver`."""
+    name, _, place = text.rpartition("=")
+    if not name.strip():
+        raise CaptureError(f"--mark {text!r}: it must be NAME=LAT,LON, such as DCF77=50.0155,9.0108")
+    point = parse_place(place, "--mark", frame)
+    return name.strip(), (point.latitude, point.longitude)
 
 
 def _coordinates(text: str, form: str, frame: LocalFrame | None = None) -> list[float]:

@@ -13,7 +13,7 @@ from heimdall.band.transmitters import LocatedTransmitter
 from heimdall.errors import LocalizationError
 from heimdall.geo.ellipse import chi_square_scale
 from heimdall.geo.wgs84 import wgs84_to_enu
-from heimdall.locating.local import locate
+from heimdall.local import locate
 from heimdall.simulation.network import Array
 from heimdall.wire.result import LocalizationResult
 from heimdall.wire.transmitter import Transmitter

@@ -12,6 +12,7 @@ from pydantic import ValidationError
 
 from heimdall.capture import Capture
 from heimdall.errors import CaptureError
+from heimdall.transmission import frame_of_job
 from heimdall.wire.claim import Claim
 from heimdall.wire.job import (
     JOB_ID,
@@ -122,9 +123,11 @@ def make_job(  # noqa: PLR0913 - the options of a job
     Raises:
         CaptureError: an argument is not valid, or the body is too large.
     """
+    frame = frame_of_job(capture)
     if isinstance(capture, Arrivals):
         body, content_type, sigmf = capture.model_dump_json(exclude_none=True).encode(), JSON_CONTENT_TYPE, None
     else:
+        capture = capture.corrected()
         body, content_type, sigmf = _body(capture, max_body_bytes), SIGMF_CONTENT_TYPE, _metadata(capture)
     return make_raw_job(
         body,
@@ -138,6 +141,7 @@ def make_job(  # noqa: PLR0913 - the options of a job
         cache_enabled=None if cache_enabled else False,
         continue_on_error=None if continue_on_error else False,
         answer="compact" if compact else None,
+        frame=frame and orjson.dumps([frame.origin_x_m, frame.origin_y_m]).decode(),
         sigmf=sigmf,
     )
 

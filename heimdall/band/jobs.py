@@ -16,7 +16,7 @@ from heimdall.band.cut import Cutter, narrow_rate_hz
 from heimdall.band.detect import Detection, detect
 from heimdall.band.emission import Emission
 from heimdall.band.spectrogram import RECEIVERS_NEEDED, Grid, Levels, Spectrograms
-from heimdall.capture import Capture
+from heimdall.capture import Capture, steadied
 from heimdall.dsp.datatypes import full_scale_fraction
 from heimdall.errors import CaptureError
 from heimdall.files.load import JOB_BYTES
@@ -70,6 +70,7 @@ class EmissionJobs:
         min_snr_db: emissions that are weaker at the third best receiver are left out; None = none that is detected.
 
     Attributes:
+        steadied: the capture without its clocks' drift. What is left of them is applied to each emission, at its time.
         min_snr_db: as given, or the default.
         notes: what has been left out so far, in words.
         searched: share of the recording whose jobs have been given.
@@ -79,20 +80,21 @@ class EmissionJobs:
     """
 
     def __init__(self, capture: Capture, options: JobOptions, min_snr_db: float | None = None) -> None:
-        self._capture, self._options = capture, options
+        self.steadied, self._options = steadied(capture), options
         self.min_snr_db = _WEAKEST_DB if min_snr_db is None else min_snr_db
-        _check(capture, options, self.min_snr_db)
+        whole = self.steadied.corrected()
+        _check(whole, options, self.min_snr_db)
         self._grid = Grid.of(capture.sample_rate)
         band_hz = capture.transmitter.band_hz if capture.transmitter else None
         self._bins = self._grid.bins_within(band_hz) if band_hz else slice(0, self._grid.bins)
-        errors_ns = np.array([one.time_error_ns or 0.0 for one in capture.receivers])
+        errors_ns = np.array([one.time_error_ns or 0.0 for one in whole.receivers])
         self._skipped = np.rint((errors_ns - errors_ns.min()) * capture.sample_rate / NANOSECONDS).astype(int).tolist()
         self._rows = self._grid.rows(capture.length - max(self._skipped))
         if not self._rows:
             raise CaptureError(
                 f"the receivers' common {capture.length - max(self._skipped)} samples are too few to search"
             )
-        self._count = 0
+        self._count = self._uncalibrated = 0
         self.notes: list[str] = []
         self.searched = 0.0
 
@@ -102,7 +104,7 @@ class EmissionJobs:
         Raises:
             CaptureError: a piece cannot be read, or is not finite.
         """
-        most_rows = max(_PIECE_SAMPLES // (self._capture.num_channels * self._grid.row_samples), 4 * _MARGIN_ROWS)
+        most_rows = max(_PIECE_SAMPLES // (self.steadied.num_channels * self._grid.row_samples), 4 * _MARGIN_ROWS)
         for first, last in _evenly(0, self._rows, most_rows):
             self.searched = last / self._rows
             yield list(self._jobs_of(first, last))
@@ -111,7 +113,7 @@ class EmissionJobs:
         """The jobs of the piece between two rows."""
         grid, origin, end = self._grid, max(first - _MARGIN_ROWS, 0), min(last + _MARGIN_ROWS, self._rows)
         piece = self._read(origin * grid.row_samples, end * grid.row_samples + grid.bins // 2)
-        datatype = Datatype.parse(self._capture.datatype)
+        datatype = Datatype.parse(self.steadied.datatype)
         clipped = fmean(full_scale_fraction(row[None], datatype) for row in piece.array()) > CLIPPED_FRACTION
         own = slice(first - origin, last - origin)
         detections = self._detect(piece, own, first)
@@ -127,7 +129,12 @@ class EmissionJobs:
             span = grid.sample(box.rows.start), grid.sample(box.rows.stop)
             for start, stop in _evenly(*span, max(longest, math.ceil((span[1] - span[0]) / _JOBS_PER_BOX))):
                 spare = max(stop - start - longest, 0) // 2
-                capture = cutter.cut(band_hz, start + spare, stop - spare)
+                try:
+                    capture = cutter.cut(band_hz, start + spare, stop - spare).corrected()
+                except CaptureError as error:
+                    self._uncalibrated += 1
+                    self.notes += [f"emissions are left out; of the first, {error}"] * (self._uncalibrated == 1)
+                    continue
                 emission = Emission(
                     job_id=self._next_id(capture),
                     band_hz=band_hz,
@@ -155,7 +162,7 @@ class EmissionJobs:
 
     def _read(self, start: int, stop: int) -> Capture:
         """A span in which equal indices are equal true times, to the nearest sample."""
-        capture, rate_hz = self._capture, self._grid.rate_hz
+        capture, rate_hz = self.steadied, self._grid.rate_hz
         iq = np.array(capture.read(start, stop), order="C", copy=any(self._skipped) or None)
         for skipped in set(self._skipped) - {0}:
             rows = [index for index, own in enumerate(self._skipped) if own == skipped]

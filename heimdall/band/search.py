@@ -2,7 +2,7 @@
 
 import math
 from collections import Counter
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from typing import Final
 
 from heimdall.band.jobs import EmissionJob, EmissionJobs
@@ -13,7 +13,7 @@ from heimdall.capture import Capture
 from heimdall.errors import HeimdallError, LocalizationError
 from heimdall.options import JobOptions
 from heimdall.wire.problems import ErrorCode, Reason
-from heimdall.wire.result import IgnoredReceiver, JobResult, LocalizationResult
+from heimdall.wire.result import LocalizationResult
 
 _PARTS, _PART_SAMPLES = 4, 512
 """An emission of two transmitters is divided into so many parts, if each has the samples for a fair fix."""
@@ -26,18 +26,12 @@ _NOT_LOCATABLE: Final = (Reason.NO_COMMON_SIGNAL, ErrorCode.TOO_FEW_SAMPLES, Err
 class BandSearch:
     """Gives the jobs of a recording, takes their outcomes, and merges them. The caller has them located.
 
-    The arguments are those of `EmissionJobs`, and the receivers that the reader of the files has left out.
+    The arguments are those of `EmissionJobs`, and so is `steadied`.
     """
 
-    def __init__(
-        self,
-        capture: Capture,
-        options: JobOptions,
-        min_snr_db: float | None = None,
-        ignored: Sequence[IgnoredReceiver] = (),
-    ) -> None:
+    def __init__(self, capture: Capture, options: JobOptions, min_snr_db: float | None = None) -> None:
         self._jobs = EmissionJobs(capture, options, min_snr_db)
-        self._capture, self._ignored, self._compact = capture, ignored, bool(options.get("compact"))
+        self.steadied, self._compact = self._jobs.steadied, bool(options.get("compact"))
         self._sightings: dict[str, Sighting] = {}
         self._unlocated: Counter[str] = Counter()
         self._mixed: list[EmissionJob] = []
@@ -57,7 +51,7 @@ class BandSearch:
             mixed, self._mixed = self._mixed, []
             yield [part for job in mixed for part in self._parts_of(job)]
 
-    def add(self, job: EmissionJob, outcome: JobResult | HeimdallError) -> HeimdallError | None:
+    def add(self, job: EmissionJob, outcome: object) -> HeimdallError | None:
         """Take the outcome of a job. An error that is not the emission's own is returned, and should end the search."""
         if isinstance(outcome, LocalizationResult):
             self._add_fix(job, outcome)
@@ -70,16 +64,13 @@ class BandSearch:
 
     def transmitters(self) -> Transmitters:
         """Merge the outcomes that have been added."""
-        found = describe(merge(list(self._sightings.values())), self._capture, compact=self._compact)
+        found = describe(merge(list(self._sightings.values())), self.steadied, compact=self._compact)
         return Transmitters(found, dict(+self._unlocated), self._jobs.notes)
 
     def _add_fix(self, job: EmissionJob, fix: LocalizationResult) -> None:
         """An emission that holds two transmitters may do so for only some of its time. It is tried again in parts."""
         emission = job.emission if job.seen else job.emission.model_copy(update={"snr_db": _coherent_snr_db(fix)})
-        known = {
-            "flags": list(dict.fromkeys([*fix.flags, *["clipped"] * job.clipped])),
-            "receivers_ignored": [*fix.receivers_ignored, *self._ignored],
-        }
+        known = {"flags": list(dict.fromkeys([*fix.flags, *["clipped"] * job.clipped]))}
         sighting, whole = (
             Sighting.of(emission, job.levels, fix.model_copy(update=known)),
             self._whole_of.get(emission.job_id),

@@ -12,15 +12,15 @@ import numpy as np
 from scipy import ndimage, sparse
 from scipy.sparse.csgraph import connected_components
 
-from heimdall.calibration.curves import Curve, sample_times
 from heimdall.calibration.lines import Lines, fit_lines, like_gnss
 from heimdall.calibration.misfit import FittedClock, refuse_misfit
-from heimdall.calibration.model import Clock
 from heimdall.calibration.observations import OUTLIER_SIGMAS, Indices, Mask, Observations
 from heimdall.calibration.references import Reference
 from heimdall.calibration.variances import Floats, own_variances
 from heimdall.calibration.wander import fit_wander
 from heimdall.errors import CaptureError
+from heimdall.receivers.clock import Clock
+from heimdall.receivers.curves import Curve, sample_times
 from heimdall.wire.time import NANOSECONDS
 
 GNSS_AGE_S: Final = 3600.0

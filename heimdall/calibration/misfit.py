@@ -8,11 +8,11 @@ from typing import Final
 import numpy as np
 from numpy.typing import ArrayLike, NDArray
 
-from heimdall.calibration.model import Clock
 from heimdall.calibration.references import Reference
 from heimdall.calibration.wander import MOST_WANDER_PPB
 from heimdall.errors import CaptureError
 from heimdall.geo.paths import MEAN_RADIUS_M, path_length_m
+from heimdall.receivers.clock import Clock
 from heimdall.wire.geo import Point, Receiver
 
 _UNEVEN_SIGMAS: Final = 8.0

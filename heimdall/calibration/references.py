@@ -12,12 +12,12 @@ import numpy as np
 from numpy.typing import NDArray
 from scipy import fft
 
-from heimdall.calibration.model import MOST_ERROR_NS
 from heimdall.capture import Capture
 from heimdall.errors import CaptureError
 from heimdall.geo.paths import travel_time_s
 from heimdall.model.arrival_columns import TimingJob, measure_arrivals
 from heimdall.model.contract.timing import Timing
+from heimdall.receivers.clock import MOST_ERROR_NS
 from heimdall.wire.geo import Point, Receiver
 from heimdall.wire.job import Arrival
 from heimdall.wire.time import NANOSECONDS, parse_datetime_ns

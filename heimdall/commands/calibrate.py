@@ -18,7 +18,6 @@ from rich.table import Table
 from heimdall.calibration.fit import MAX_DRIFT_PPM, SIGMA_NS, WANDER_PPB, fit_clocks
 from heimdall.calibration.misfit import FittedClock, doubts, out_of_reach, refuse_uneven
 from heimdall.calibration.references import Reference, from_arrivals, from_capture
-from heimdall.calibration.table import receivers_table
 from heimdall.calibration.wander import MOST_WANDER_PPB
 from heimdall.commands.common import parameters as p
 from heimdall.commands.common.exits import command_app, reporting_errors
@@ -30,10 +29,14 @@ from heimdall.errors import CaptureError
 from heimdall.files.load import load_scenes
 from heimdall.files.notes import log_notes
 from heimdall.files.reading import ReadOptions, Window
-from heimdall.files.receivers import frame_of
 from heimdall.quantities import parse_place
-from heimdall.stamps.transmission import Transmission
+from heimdall.receivers.listed import frame_of, listed
+from heimdall.receivers.table import receivers_table
+from heimdall.stamps.stream import open_arrivals
+from heimdall.transmission import Transmission
+from heimdall.whole_files import write_whole
 from heimdall.wire.geo import Point, Receiver
+from heimdall.wire.job import Arrivals
 from heimdall.wire.text import printable
 
 logger = logging.getLogger(__name__)
@@ -120,12 +123,18 @@ def calibrate(  # noqa: PLR0913 - a command's options
         if described.propagation == "sky":
             raise CaptureError("a sky wave's path is not known well enough: choose a nearer reference")
         # Only a receiver's own sigma says that it follows GNSS, so --time-sigma is not filled in.
-        reading = replace(described, time_sigma=None, height_sigma=None).reading()
+        unstated = replace(described, time_sigma=None, height=None, height_sigma=None)
+        reading = unstated.reading()
+        # The table of an earlier calibration may be given for its positions.
+        reading = replace(reading, receivers=tuple(listed(one, clock=None) for one in reading.receivers))
         place = None if at is None else parse_place(at, "--at", frame_of(reading.receivers))
         if files:
             heard = _of_recordings(files, _readings(reading, part, capture), place)
         else:
-            heard = _of_table(stamps.table(reading.receivers), reading, place)
+            assert stamps.arrivals is not None
+            given = stamps.given(replace(unstated, rx=None, receivers=None, propagation=None))
+            table = open_arrivals(stamps.arrivals, replace(given, receivers=reading.receivers))
+            heard = _of_table((one for batch in table.batches() for one in batch), reading, place)
         if doubt := out_of_reach(heard.place, heard.receivers, heard.frequency_hz):
             _warn(doubt)
         stated_ns = described.time_sigma_ns()
@@ -161,7 +170,7 @@ def _of_table(table: Iterable[Transmission], reading: ReadOptions, place: Point 
     """A transmission that is faulty or has no place is left out, unless none remains."""
     references, places, faults, unplaced = [], [], [], 0
     for transmission in table:
-        if isinstance(transmission.job, CaptureError):
+        if not isinstance(transmission.job, Arrivals):
             faults.append(transmission.job)
         elif known := transmission.place or place:
             references.append(from_arrivals(transmission.job.receivers, known))
@@ -170,7 +179,7 @@ def _of_table(table: Iterable[Transmission], reading: ReadOptions, place: Point 
             unplaced += 1
     if not references:
         advice = "the transmissions have no place: give --at, or the columns latitude and longitude"
-        raise CaptureError(advice) if unplaced else faults[0]
+        raise CaptureError(advice if unplaced or not faults else str(faults[0]))
     if faults:
         _warn(f"faulty transmissions are left out: {len(faults)}; the first: {faults[0]}")
     if unplaced:
@@ -220,7 +229,7 @@ def _write(out: Path, receivers: Sequence[Receiver], fitted: Mapping[str, Fitted
             logger.info("%s is left out: %s", receiver.id, found.note if found else "it heard no reference")
     clocks = {name: one.clock for name, one in fitted.items() if one.clock}
     try:
-        out.write_text(receivers_table(kept, clocks), encoding="utf-8")
+        write_whole(out, receivers_table(kept, clocks).encode())
     except OSError as error:
         raise CaptureError(f"--out {out}: {error.strerror}") from None
 

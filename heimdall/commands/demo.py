@@ -3,7 +3,6 @@
 Exit codes: 0 every job has a fix; 1 one has none; 2 wrong option or model, or an extra is absent; 3 a server failed.
 """
 
-import signal
 from enum import StrEnum
 from pathlib import Path
 from typing import Annotated
@@ -55,8 +54,6 @@ def demo(  # noqa: PLR0913 - a command's options
     except ImportError as error:
         remedy = 'in Heimdall\'s folder, run pip install ".[local]", or ".[up]" for real servers'
         raise error_exit("demo", f"it needs more than the client ({error}): {remedy}", ExitCode.USAGE) from None
-    if not local:  # So that the servers' files are deleted.
-        signal.signal(signal.SIGTERM, signal.default_int_handler)
     console, conditions = stdout(), WITH_ECHOES if echoes else Conditions()
     model = model or (TORINO_MODEL if network is NetworkName.TORINO else BUILTIN)
     try:

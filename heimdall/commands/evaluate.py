@@ -14,7 +14,7 @@ import typer
 from rich.console import Console
 from rich.table import Table
 
-from heimdall.commands.common.backend import Backend
+from heimdall.commands.common.backend import BackendOptions
 from heimdall.commands.common.exits import ExitCode, command_app, reporting_errors
 from heimdall.commands.common.messages import progress_bar, silence_amqp, stderr, stdout
 from heimdall.commands.common.option_groups import grouped
@@ -59,7 +59,7 @@ app = command_app()
 def evaluate_command(  # noqa: PLR0913 - a command's options
     datasets: Datasets,
     *,
-    backend: Backend,
+    backend: BackendOptions,
     fail_if: FailIf = None,
     out: Out = None,
     timeout: Timeout = _TIMEOUT_S,
@@ -89,7 +89,7 @@ def _make(out: Path | None) -> None:
 
 
 def _ask(
-    backend: Backend, labelled: list[Labelled], timeout: float, concurrency: int, messages: Console
+    backend: BackendOptions, labelled: list[Labelled], timeout: float, concurrency: int, messages: Console
 ) -> list[Scene]:
     silence_amqp()
     notes: list[Sequence[str]] = []

@@ -6,7 +6,9 @@ or `--timeout` passed before `--count` was reached.
 """
 
 import asyncio
+from collections.abc import Sequence
 from contextlib import aclosing
+from dataclasses import replace
 from typing import Final
 
 import orjson
@@ -18,68 +20,71 @@ from heimdall.amqp.connect import without_password
 from heimdall.amqp.subscriber import Event, follow
 from heimdall.commands.common import parameters as p
 from heimdall.commands.common.exits import ExitCode, command_app, reporting_errors
-from heimdall.commands.common.messages import showing_log, stderr, stdout, write_out
+from heimdall.commands.common.interrupts import uninterrupted
+from heimdall.commands.common.messages import showing_log, stderr, write_out
 from heimdall.commands.common.option_groups import grouped
-from heimdall.commands.common.outputs import OutputOptions, Outputs
+from heimdall.commands.common.outputs import OutputOptions
+from heimdall.commands.common.report import Report
+from heimdall.errors import HeimdallError
 from heimdall.exports.geojson import track_members
 from heimdall.options import DEFAULT_TIMEOUT_S
-from heimdall.output.entries import Failed, Found
+from heimdall.output.entries import Entry, Found
 from heimdall.output.event_data import fix_id, problem_id
 from heimdall.output.streams import failure_row, fix_row, header, track_row
-from heimdall.output.terminal import describe_entry
-from heimdall.tracking.tracks import Tracks
-from heimdall.wire.events import CompleteEvent
+from heimdall.steps.complete import answered
+from heimdall.wire.events import FailedEvent
+from heimdall.wire.problems import Problem
 from heimdall.wire.text import printable
 
 ROWS_PER_HEADER: Final = 40
 
 
-class _Writer:
-    """Writes events as the options say, and counts them."""
+class _Events(Report):
+    """Reports events, and counts them. Text is a table, and JSON is the events themselves."""
 
-    def __init__(self, options: OutputOptions, messages: Console, results: Console) -> None:
-        self._options, self.messages, self._results = options, messages, results
-        self._tracks = Tracks(shared_error=options.shared_error) if options.tracks else None
-        self._untracked = False
-        self.outputs = Outputs(options, messages)
+    def __init__(self, options: OutputOptions, messages: Console) -> None:
+        writing = replace(options.writing(), is_live=True, form="events" if options.json else options.form)
+        super().__init__(writing, messages, verbose=options.verbose)
+        self._as_json = options.json
         self.fixes = self.failures = 0
 
+    @uninterrupted()
     def write(self, event: Event) -> None:
-        """Write one event."""
-        if self._options.json:
-            write_out(f"{event.model_dump_json()}\n".encode())
-        if isinstance(event, CompleteEvent):
-            self._write_fix(Found(fix_id(event.data), event.data, event.data.session_id))
-            self.fixes += 1
-        else:
-            self.messages.print(failure_row(event), style="red", soft_wrap=True)
-            self.outputs.add([Failed(problem_id(event.data), event.data, event.data.session_id)])
+        """Report one event."""
+        self._event, data = event, event.data
+        if isinstance(data, Problem):
             self.failures += 1
+            self.add([answered(problem_id(data), data)])
+        else:
+            self.fixes += 1
+            self.add([answered(fix_id(data), data)])
 
-    def _write_fix(self, found: Found) -> None:
-        if self._tracks is not None:
-            found.track = self._tracks.update(found.fix)
-            if found.source is None and not self._untracked:
-                self.messages.print("fixes without a session have no track: publish them with --session")
-                self._untracked = True
-        self.outputs.add([found])
-        if self._options.json and found.track:
-            event = {"event": "track", "timestamp": found.fix.timestamp, "data": track_members(found)}
-            write_out(orjson.dumps(event) + b"\n")
-        elif self._options.form == "text" and self._options.verbose:
-            self._results.print(describe_entry(found, self.outputs.marks, verbose=True), soft_wrap=True)
-        elif self._options.form == "text":
+    def _print_error(self, name: str, error: HeimdallError) -> None:  # noqa: ARG002 - the event has both
+        assert isinstance(self._event, FailedEvent)
+        self._messages.print(failure_row(self._event), style="red", soft_wrap=True)
+
+    def _print_answers(self, entries: Sequence[Entry]) -> None:
+        found = next((one for one in entries if isinstance(one, Found)), None)
+        if self._as_json:
+            marks = {"marks": found.mark_members()} if found and found.marks else {}
+            write_out(orjson.dumps(self._event.model_dump(mode="json") | marks) + b"\n")
+            if found and found.track:
+                event = {"event": "track", "timestamp": found.fix.timestamp, "data": track_members(found)}
+                write_out(orjson.dumps(event) + b"\n")
+        elif found and self._is_text and not self._verbose:
             self._print_rows(found)
+        else:
+            super()._print_answers(entries)
 
     def _print_rows(self, found: Found) -> None:
-        width = self._results.width if self._results.is_terminal else None
-        if self.fixes % ROWS_PER_HEADER == 0:
-            self._results.print(header(width), style="bold", soft_wrap=True)
-        self._results.print(fix_row(found.fix, width), soft_wrap=True)
-        for mark in self.outputs.marks:
-            self._results.print(printable(f"    {mark.compared_with(found.fix)}"), soft_wrap=True)
+        width = self._text.width if self._text.is_terminal else None
+        if self.fixes % ROWS_PER_HEADER == 1:
+            self._text.print(header(width), style="bold", soft_wrap=True)
+        self._text.print(fix_row(found.fix, width), soft_wrap=True)
+        for mark in found.marks:
+            self._text.print(printable(f"    {mark.compared_with(found.fix)}"), soft_wrap=True)
         if found.track:
-            self._results.print(track_row(found.fix, found.track, width), style="cyan", soft_wrap=True)
+            self._text.print(track_row(found.fix, found.track, width), style="cyan", soft_wrap=True)
 
 
 app = command_app()
@@ -102,13 +107,11 @@ def follow_command(
     messages = stderr()
     with reporting_errors(messages), showing_log(messages, verbose=output.verbose):
         output.check()
-        writer = _Writer(output, messages, stdout())
-        try:
-            asyncio.run(_follow(url, session, count, timeout, writer))
-        except KeyboardInterrupt:
-            count = None
-        finally:
-            writer.outputs.finish()
+        with _Events(output, messages) as writer:
+            try:
+                asyncio.run(_follow(url, session, count, timeout, writer))
+            except KeyboardInterrupt:
+                count = None
     results = writer.fixes + writer.failures
     messages.print(f"followed: fixes={writer.fixes} failures={writer.failures}")
     if count is not None and results < count:
@@ -117,7 +120,7 @@ def follow_command(
     raise typer.Exit(ExitCode.FAILED if count is not None and writer.failures else ExitCode.DONE)
 
 
-async def _follow(url: str, session: str | None, count: int | None, timeout: float | None, writer: _Writer) -> None:
+async def _follow(url: str, session: str | None, count: int | None, timeout: float | None, writer: _Events) -> None:
     where = without_password(check_url(url))
     ends = None if timeout is None else asyncio.get_running_loop().time() + timeout
     limit = asyncio.timeout(None)
@@ -125,7 +128,7 @@ async def _follow(url: str, session: str | None, count: int | None, timeout: flo
     def ready() -> None:
         limit.reschedule(ends)
         of = f" of session {session}" if session else ""
-        writer.messages.print(f"following results{of} at {where}; Ctrl-C ends", style="dim", soft_wrap=True)
+        stderr().print(f"following results{of} at {where}; Ctrl-C ends", style="dim", soft_wrap=True)
 
     # Before the connection is open, its own timeout applies, with a better error.
     connect_timeout = DEFAULT_TIMEOUT_S if timeout is None else min(timeout, DEFAULT_TIMEOUT_S)

@@ -17,9 +17,9 @@ from heimdall.commands.common import parameters as p
 from heimdall.commands.common.exits import ExitCode, command_app, reporting_errors
 from heimdall.commands.common.messages import showing_log, stderr
 from heimdall.errors import CaptureError
-from heimdall.files.documents import decode_text, read_bytes
 from heimdall.gateway.options import DEFAULT_TIMEOUT_S, GatewayLimits, GatewayOptions
 from heimdall.gateway.tokens import read_tokens
+from heimdall.text.documents import decode_text, read_bytes
 from heimdall.wire.urls import parse_url
 
 _EXTRA: Final = ".[gateway]"

@@ -17,7 +17,6 @@ import typer
 import typer.core
 from rich.console import Console
 
-from heimdall.calibration.clocks import Calibration
 from heimdall.claim_store import ClaimStore
 from heimdall.client import HeimdallClient
 from heimdall.commands.common import parameters as p
@@ -136,7 +135,6 @@ def publish(  # noqa: PLR0913 - a command's options
     """Publish recordings window by window. See the results with `heimdall follow`."""
     messages = stderr()
     with reporting_errors(messages), showing_log(messages, verbose=verbose):
-        band.check(has_recordings=True)
         rate = described.rate
         if rate is not None and window_ms is not None and windows_per_s is None and _meant_as_windows(rate):
             described, windows_per_s = replace(described, rate=None), rate
@@ -154,7 +152,6 @@ def publish(  # noqa: PLR0913 - a command's options
             compact=ci16,
             time_sigma_ns=described.time_sigma_ns(),
             realtime=realtime,
-            calibration=Calibration.read(described.receivers),
             limit_bytes=JOB_BYTES if together and claims is None else None,
             all_transmitters=band.all_transmitters,
             min_snr_db=band.min_snr_db,

@@ -9,19 +9,15 @@ from collections.abc import Sequence
 from typing import Final
 
 import typer
-from rich.console import Console
 
 from heimdall.commands.common import parameters as p
 from heimdall.commands.common.exits import ExitCode, command_app, reporting_errors
-from heimdall.commands.common.messages import showing_log, stderr, stdout, write_out
-from heimdall.errors import CaptureError, LocalizationError
-from heimdall.exports.export import ExportOptions
-from heimdall.exports.geojson import GeojsonCollection
+from heimdall.commands.common.messages import showing_log, stderr
+from heimdall.commands.common.option_groups import grouped
+from heimdall.commands.common.outputs import OutputOptions
+from heimdall.commands.common.report import Report
 from heimdall.outcomes import Outcome, Outcomes
-from heimdall.output.entries import entries_of
-from heimdall.output.problems import describe_error
-from heimdall.output.terminal import describe_result
-from heimdall.wire.problems import Problem
+from heimdall.steps.complete import answered
 
 _AT_ONCE: Final = 50
 """Number of concurrent lookups. Each needs a connection, and the library opens at most a hundred."""
@@ -34,22 +30,28 @@ app = command_app()
     epilog="Exit codes: 0 all located; 1 one ended with an error; 2 wrong input; 3 no outcome is stored, or Redis does "
     "not answer. Example: heimdall result --wait 5 --geojson drive-2d94d5094163-000001",
 )
+@grouped
 def result(
     jobs: p.Jobs,
     *,
     redis: p.RedisUrl = p.DEFAULT_REDIS_URL,
     wait: p.Wait = 0.0,
-    geojson: p.AsGeojson = False,
-    json: p.AsJson = False,
+    output: OutputOptions,
 ) -> None:
     """Look up the outcomes of jobs."""
     messages = stderr()
     with reporting_errors(messages), showing_log(messages):
-        if geojson and json:
-            raise CaptureError("--geojson and --json: choose one")
-        found = asyncio.run(_look_up(redis, jobs, wait))
-    _print(jobs, found, messages, geojson=geojson, json=json)
-    raise typer.Exit(max(map(_exit_code, found)))
+        output.check(jobs)
+        found = dict(enumerate(asyncio.run(_look_up(redis, jobs, wait))))
+        if any(found.values()):
+            with Report(output.writing(), messages, verbose=True) as report:
+                report.add([answered(jobs[index], one) for index, one in found.items() if one])
+    if missing := [jobs[index] for index, one in found.items() if one is None]:
+        for job in missing:
+            why = "the job is unfinished (see --wait), its outcome expired, or the id is wrong"
+            messages.print(f"{job}: no outcome is stored: {why}", soft_wrap=True)
+        raise typer.Exit(ExitCode.UNREACHABLE)
+    raise typer.Exit(report.exit_code)
 
 
 async def _look_up(url: str, jobs: Sequence[str], wait_s: float) -> list[Outcome | None]:
@@ -61,34 +63,3 @@ async def _look_up(url: str, jobs: Sequence[str], wait_s: float) -> list[Outcome
 
     async with Outcomes(url) as outcomes:
         return await asyncio.gather(*map(get, jobs))
-
-
-def _print(
-    jobs: Sequence[str], found: Sequence[Outcome | None], messages: Console, *, geojson: bool, json: bool
-) -> None:
-    results = stdout()
-    entries = [entry for job, one in zip(jobs, found, strict=True) if one for entry in entries_of(job, one)]
-    if geojson and entries:
-        collection = GeojsonCollection(write_out, ExportOptions())
-        collection.add(entries)
-        collection.end()
-    for job, outcome in zip(jobs, found, strict=True):
-        if outcome is None:
-            messages.print(
-                f"{job}: no outcome is stored: the job is unfinished (see --wait), its outcome expired, "
-                "or the id is wrong",
-                soft_wrap=True,
-            )
-            continue
-        if isinstance(outcome, Problem):
-            messages.print(describe_error(job, LocalizationError(outcome)), soft_wrap=True)
-        if json:
-            typer.echo(outcome.model_dump_json())
-        elif not geojson and not isinstance(outcome, Problem):
-            results.print(describe_result(job, outcome, verbose=True), soft_wrap=True)
-
-
-def _exit_code(outcome: Outcome | None) -> ExitCode:
-    if outcome is None:
-        return ExitCode.UNREACHABLE
-    return ExitCode.FAILED if isinstance(outcome, Problem) else ExitCode.DONE

@@ -11,7 +11,7 @@ from rich.progress import Progress
 from heimdall.capture import Capture
 from heimdall.client import HeimdallClient
 from heimdall.errors import HeimdallError
-from heimdall.locating.local import Locator
+from heimdall.local import Locator
 from heimdall.options import JobOptions
 from heimdall.simulation import accuracy
 from heimdall.simulation.scenes import FreshScene

@@ -15,7 +15,7 @@ from heimdall.demo import NoServers
 from heimdall.demo.locating import Located, locate_all, locate_here
 from heimdall.demo.report import summary, table_of, write_outputs
 from heimdall.errors import HeimdallError
-from heimdall.locating.local import Locator
+from heimdall.local import Locator
 from heimdall.simulation.scenes import FreshScene
 from heimdall.simulation.simulator import Conditions
 

@@ -25,13 +25,14 @@ _DEGREE: Final = 8  # Of the polynomials that give the interpolation's weights, 
 _WHOLE: Final = 1e-6  # Samples; this close to the grid, interpolation changes nothing in single precision.
 
 
-def resample(
+def resample(  # noqa: PLR0913
     samples: NDArray[np.complex64],
     rate: float,
     new_rate: float,
     *,
     first: float = 0.0,
     count: int | None = None,
+    late: NDArray[np.float64] | float = 0.0,
 ) -> NDArray[np.complex64]:
     """Resample a signal.
 
@@ -41,6 +42,7 @@ def resample(
         new_rate: hertz; frequencies above half of it are filtered out.
         first: position of the first new sample, in old samples.
         count: number of new samples; default: all.
+        late: for each new sample, by how many old ones it is taken later.
 
     Returns:
         (R, count) complex64; sample k lies at `first / rate + k / new_rate` seconds.
@@ -56,7 +58,7 @@ def resample(
         count = int((coarse.shape[1] - 1 - start + _WHOLE) / step) + 1
     if count < 1:
         raise CaptureError("the recording is too short: resampling leaves no sample")
-    return _at(coarse, start + step * np.arange(count, dtype=np.float64))
+    return _at(coarse, start + step * np.arange(count, dtype=np.float64) + late * float(ratio))
 
 
 def _coarse_ratio(rate: float, new_rate: float) -> Fraction:

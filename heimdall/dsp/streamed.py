@@ -7,7 +7,7 @@ import math
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 from itertools import groupby
-from typing import Any, Final, Protocol
+from typing import Any, Final, NamedTuple, Protocol
 
 import numpy as np
 from numpy.typing import DTypeLike, NDArray
@@ -45,6 +45,27 @@ class StoredSamples(Protocol):
         """Fill an array with a row for each of some channels, full scale = 1."""
 
 
+class Oscillator(NamedTuple):
+    """What a receiver's oscillator has done to its samples.
+
+    Attributes:
+        at: ascending positions of samples; between them, `late` is interpolated.
+        late: by how many samples that which belongs to each of these positions comes later.
+        tuning_hz: by how much the receiver is tuned too high.
+    """
+
+    at: tuple[float, ...] = ()
+    late: tuple[float, ...] = ()
+    tuning_hz: float = 0.0
+
+    def taken_out_of(self, samples: NDArray[np.complex64], rate_hz: float) -> NDArray[np.complex64]:
+        """One receiver's samples (N,) as a perfect oscillator would have given them."""
+        if self.at:
+            late = np.interp(np.arange(len(samples)), self.at, self.late)
+            samples = resample(samples[None], rate_hz, rate_hz, count=len(samples), late=late)[0]
+        return samples * _oscillator(self.tuning_hz / rate_hz, 0, len(samples)) if self.tuning_hz else samples
+
+
 @dataclass(frozen=True, slots=True)
 class Stream:
     """One receiver's stored samples.
@@ -54,6 +75,7 @@ class Stream:
         rate_hz: of the stored samples.
         first: position of the first sample that is wanted; it may lie between two.
         shift_hz: raises the centre frequency.
+        at: with `late`, as in `Oscillator`, in stored samples.
     """
 
     stored: StoredSamples
@@ -61,6 +83,8 @@ class Stream:
     rate_hz: float
     first: float = 0.0
     shift_hz: float = 0.0
+    at: tuple[float, ...] = ()
+    late: tuple[float, ...] = ()
 
 
 @dataclass(frozen=True, eq=False, slots=True)
@@ -90,7 +114,7 @@ class StreamedSamples:
     @property
     def is_converted(self) -> bool:
         """Whether reading resamples or retunes, which takes far longer than to decode."""
-        return any(one.rate_hz != self.rate_hz or one.shift_hz or one.first % 1 for one in self.streams)
+        return any(one.rate_hz != self.rate_hz or one.shift_hz or one.at or one.first % 1 for one in self.streams)
 
     def __len__(self) -> int:
         """Number of receivers."""
@@ -139,18 +163,15 @@ class StreamedSamples:
         """The same span at another rate, still unread."""
         return replace(self, rate_hz=rate_hz, length=int((self.length - 1) * rate_hz / self.rate_hz) + 1)
 
-    def steadied(self, drifts: Sequence[float], tunings_hz: Sequence[float]) -> "StreamedSamples":
-        """Correct each receiver's oscillator. The middle sample keeps its time.
-
-        Args:
-            drifts: by which share each sample rate is higher than stated.
-            tunings_hz: by how much each receiver is tuned too high.
-        """
-        centred = self.shifted([-drift * self.length / 2 for drift in drifts])
-        streams = (
-            replace(one, rate_hz=one.rate_hz * (1 + drift), shift_hz=one.shift_hz - tuning_hz)
-            for one, drift, tuning_hz in zip(centred.streams, drifts, tunings_hz, strict=True)
-        )
+    def steadied(self, oscillators: Sequence[Oscillator]) -> "StreamedSamples":
+        """The samples without the errors of each receiver's oscillator, still unread."""
+        streams = []
+        for one, (at, late, tuning_hz) in zip(self.streams, oscillators, strict=True):
+            step = one.rate_hz / self.rate_hz
+            warp = tuple(one.first + step * each for each in at), tuple(step * each for each in late)
+            streams.append(
+                replace(one, shift_hz=one.shift_hz - tuning_hz, at=warp[0] or one.at, late=warp[1] or one.late)
+            )
         return replace(self, streams=tuple(streams))
 
     def pieces(self) -> Iterator["Piece"]:
@@ -197,7 +218,7 @@ class Piece:
 def _groups(streams: Sequence[Stream]) -> Iterator[tuple[int, list[Stream]]]:
     """Adjacent channels of one file, which are read together, with the row of the first."""
     row = 0
-    for _, group in groupby(streams, lambda one: (id(one.stored), one.rate_hz, one.first, one.shift_hz)):
+    for _, group in groupby(streams, lambda one: (id(one.stored), one.rate_hz, one.first, one.shift_hz, one.late)):
         alike = list(group)
         yield row, alike
         row += len(alike)
@@ -207,22 +228,24 @@ def _fill(out: NDArray[np.complex64], alike: Sequence[Stream], rate_hz: float) -
     """Fill a row for each of several streams that differ only in their channel."""
     stream, channels = alike[0], [one.channel for one in alike]
     stored, step = stream.stored, stream.rate_hz / rate_hz
+    is_plain = step == 1 and not stream.shift_hz and not stream.at
     # Include the neighbours that the filter needs, so that only the recording's own ends have edge effects.
     margin = 2 * MARGIN * math.ceil(max(1.0, step)) + 1
     size = max(1, int(_PIECE_SAMPLES / stored.channels / max(1.0, step)), 16 * MARGIN)
     for done in range(0, out.shape[1], size):
         part, at = out[:, done : done + size], stream.first + done * step
-        if step == 1 and not stream.shift_hz and at == int(at) and 0 <= at <= stored.length - part.shape[1]:
+        if is_plain and at == int(at) and 0 <= at <= stored.length - part.shape[1]:
             stored.decode_into(part, int(at), channels)
             continue
-        begin = min(max(0, math.floor(at) - margin), stored.length - 1)
-        end = min(stored.length, math.ceil(at + part.shape[1] * step) + margin)
+        late = np.interp(at + step * np.arange(part.shape[1]), stream.at, stream.late) if stream.at else np.zeros(1)
+        begin = min(max(0, math.floor(at + late[0]) - margin), stored.length - 1)
+        end = min(stored.length, max(math.ceil(at + part.shape[1] * step + late[-1]) + margin, begin + 1))
         samples = np.empty((len(channels), end - begin), np.complex64)
         stored.decode_into(samples, begin, channels)
         with np.errstate(over="ignore", invalid="ignore"):  # What is not finite is reported later.
             if stream.shift_hz:
                 samples *= _oscillator(-stream.shift_hz / stream.rate_hz, begin, end)
-            part[:] = resample(samples, stream.rate_hz, rate_hz, first=at - begin, count=part.shape[1])
+            part[:] = resample(samples, stream.rate_hz, rate_hz, first=at - begin, count=part.shape[1], late=late)
 
 
 def _oscillator(cycles_per_sample: float, begin: int, end: int) -> NDArray[np.complex64]:

@@ -15,10 +15,10 @@ from typing import Final
 from pydantic import BaseModel, ConfigDict, Field
 
 from heimdall.errors import CaptureError
-from heimdall.files.documents import read_as
 from heimdall.files.reading import ReadOptions, Window
 from heimdall.files.sigmf.collection import stream_path
 from heimdall.files.sigmf.metadata import COLLECTION_SUFFIX, META_SUFFIX, CollectionOnDisk, MetadataOnDisk
+from heimdall.text.documents import read_as
 from heimdall.wire.geo import Point
 from heimdall.wire.sigmf import SampleRange
 from heimdall.wire.text import printable

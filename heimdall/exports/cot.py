@@ -18,7 +18,7 @@ from xml.etree import ElementTree as ET
 
 from heimdall.exports.export import Export
 from heimdall.geo.ellipse import ErrorEllipse
-from heimdall.output.entries import Entry, Found
+from heimdall.output.entries import Entry, Found, Mark
 from heimdall.output.event_data import Located, fix_id, format_motion, largest_ellipse, track_ellipse
 from heimdall.output.wording import doubting_flags, doubts, format_age, format_decimal
 from heimdall.tracking.track import TrackPoint
@@ -36,20 +36,20 @@ class CotEvents(Export):
         """Write the next events."""
         events, stale_s = [], self._options.stale_s
         for found in (one for one in entries if isinstance(one, Found)):
-            events.append(cot_event(found.fix, stale_s=stale_s, source=found.source))
+            events.append(cot_event(found.fix, stale_s=stale_s, source=found.source, marks=found.marks))
             if found.track:
                 events.append(_track_event(found, found.track, stale_s))
         self._write("".join(f"{event}\n" for event in events).encode())
 
 
-def cot_event(fix: Located, *, stale_s: float, source: str | None = None) -> str:
+def cot_event(fix: Located, *, stale_s: float, source: str | None = None, marks: Sequence[Mark] = ()) -> str:
     """Format a fix as an event: XML on one line. Clients may grey it out after `stale_s` seconds."""
     source = source or fix.session_id
     event = _event(f"heimdall.{source or fix_id(fix)}", fix.timestamp, fix.capture_time, stale_s)
     _add_point(event, fix)
     largest = largest_ellipse(fix)
     remarks = [f"job {fix_id(fix)}", f"ellipse {largest.confidence:.0%}", f"model {fix.model_version}", *_remarks(fix)]
-    _add_detail(event, source or fix.job_id, largest, remarks)
+    _add_detail(event, source or fix.job_id, largest, [*remarks, *(mark.compared_with(fix) for mark in marks)])
     return ET.tostring(event, encoding="unicode")
 
 

@@ -126,7 +126,7 @@ def _when(found: Found) -> str:
 
 def _data(cells: Row) -> str:
     known = {name: _escaped(str(cell)) for name, cell in cells.items() if cell is not None}
-    values = "".join(f'<Data name="{name}"><value>{value}</value></Data>' for name, value in known.items())
+    values = "".join(f'<Data name="{escape(name)}"><value>{value}</value></Data>' for name, value in known.items())
     return f"<ExtendedData>{values}</ExtendedData>"
 
 

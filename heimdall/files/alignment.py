@@ -10,9 +10,10 @@ from heimdall.capture import Capture
 from heimdall.dsp.streamed import StreamedSamples
 from heimdall.errors import CaptureError
 from heimdall.files.notes import Routine
-from heimdall.files.reading import MILLISECOND_NS, Loaded, ReadOptions, retuned, write_instant
+from heimdall.files.reading import MILLISECOND_NS, Loaded, ReadOptions, retuned
 from heimdall.files.recording import StoredCapture
 from heimdall.files.windows import Stretch
+from heimdall.text.instants import write_instant
 from heimdall.wire.geo import Receiver
 from heimdall.wire.result import IgnoredReceiver
 from heimdall.wire.time import NANOSECONDS

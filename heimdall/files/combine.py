@@ -19,10 +19,12 @@ from heimdall.files.alignment import (
 )
 from heimdall.files.notes import Routine
 from heimdall.files.readers.kiwi import UnknownWeek
-from heimdall.files.reading import ReadOptions, write_instant
-from heimdall.files.receivers import named_in, names_of
+from heimdall.files.reading import ReadOptions
 from heimdall.files.recording import StoredCapture, joined
 from heimdall.files.sources import Source, open_sources, with_options
+from heimdall.receivers.listed import names_of
+from heimdall.receivers.names import named_in
+from heimdall.text.instants import write_instant
 from heimdall.wire.geo import Receiver
 from heimdall.wire.sigmf import MAX_CHANNELS
 

@@ -8,16 +8,15 @@ it has grown.
 import asyncio
 import hashlib
 import logging
+import os
 import re
 import time
 from collections.abc import AsyncIterator, Callable, Collection, Iterable
-from contextlib import suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Final
 
 from heimdall.errors import CaptureError
-from heimdall.files.documents import read_as
 from heimdall.files.readers.digital_rf import CHANNEL, files_of
 from heimdall.files.readers.gnuradio import header_file
 from heimdall.files.readers.hints import PORTAPACK_SUFFIXES
@@ -25,9 +24,10 @@ from heimdall.files.reading import ReadOptions
 from heimdall.files.recording import StoredCapture
 from heimdall.files.sidecars import is_apple_double, sibling
 from heimdall.files.sigmf.collection import stream_path
-from heimdall.files.sigmf.metadata import COLLECTION_SUFFIX, DATA_SUFFIX, META_SUFFIX, CollectionOnDisk, MetadataOnDisk
+from heimdall.files.sigmf.metadata import COLLECTION_SUFFIX, META_SUFFIX, CollectionOnDisk, MetadataOnDisk
 from heimdall.files.sigmf.recording import dataset_path
 from heimdall.files.sources import Source, check, is_known, open_sources
+from heimdall.text.documents import read_as
 
 _NOT_IN_NAMES: Final = re.compile(r"[^A-Za-z0-9._-]+")
 _LONGEST_NAME: Final = 60
@@ -39,6 +39,8 @@ SETTLED_S: Final = 2.0
 _UNREADABLE: Final = "unreadable"
 _PATIENCE_S: Final = 30.0
 """How long an invalid file may stay invalid before it is reported; its other half may still be written."""
+
+_States = dict[Path, tuple[int, int]]
 
 
 async def watch(
@@ -95,9 +97,11 @@ def files_in(folder: Path, *, unreadable: Collection[Path] = ()) -> FolderListin
         CaptureError: the folder is unreadable, or a collection in it is not valid.
     """
     try:
-        files = sorted(file for file in folder.iterdir() if file.is_file() and not is_apple_double(file))
+        with os.scandir(folder) as entries:
+            names = sorted(entry.name for entry in entries if entry.is_file())
     except OSError as error:
         raise CaptureError(f"{folder}: {error.strerror}") from None
+    files = [file for file in map(folder.joinpath, names) if not is_apple_double(file)]
     known = [file for file in files if is_known(file)]
     metas = [file for file in known if file.suffix.lower() == META_SUFFIX]
     collections = [file for file in known if metas and file.suffix.lower() == COLLECTION_SUFFIX]
@@ -106,10 +110,7 @@ def files_in(folder: Path, *, unreadable: Collection[Path] = ()) -> FolderListin
     parts.update(map(header_file, known))
     parts.update(part for file in collections for part in _streams_of(file, unreadable))
     recordings = [file for file in known if file not in parts]
-    data = {file for file in files if file.suffix.lower() == DATA_SUFFIX}
-    lonely = {file for file in data if file not in parts}
-    others = [file for file in files if file not in known and file not in parts and file not in data]
-    return FolderListing(recordings, sorted([*others, *lonely]))
+    return FolderListing(recordings, sorted(set(files) - set(known) - parts))
 
 
 def identity(files: Iterable[Path]) -> str:
@@ -126,6 +127,14 @@ def identity(files: Iterable[Path]) -> str:
             raise CaptureError(f"{file}: {error.strerror}") from None
         digest.update(f"{file.resolve()}\0{state.st_size}\0{state.st_mtime_ns}\0".encode(errors="surrogateescape"))
     return digest.hexdigest()
+
+
+def _states(files: Iterable[Path]) -> _States:
+    """Size and time of change of each file; none if one is missing."""
+    try:
+        return {file: ((found := file.stat()).st_size, found.st_mtime_ns) for file in files}
+    except OSError:
+        return {}
 
 
 def slug(name: str) -> str:
@@ -176,7 +185,7 @@ class WatchedFolder:
         self._settled_s = settled_s
         self._changed: dict[Path, tuple[str, float]] = {}
         self._finished: dict[Path, str] = {}
-        self._files: dict[Path, list[Path]] = {}
+        self._done: dict[Path, _States] = {}
         self._others: set[Path] = set()
 
     def look(self) -> dict[Path, list[Source]]:
@@ -222,15 +231,15 @@ class WatchedFolder:
 
     def _look_at(self, file: Path) -> list[Source]:
         now = time.monotonic()
-        with suppress(CaptureError):  # Opening may mean unpacking, so do not repeat it for a finished recording.
-            if file in self._files and self._finished.get(file) == identity(self._files[file]):
-                return []
+        # Opening may mean unpacking, and a folder may hold the files of weeks: a finished one costs only a stat.
+        if (done := self._done.get(file)) and done == _states(done):
+            return []
         try:
             sources = open_sources(file, self._options)
             for source in sources:
                 check(source)
-            self._files[file] = [path for source in sources for path in source.files]
-            state = identity(self._files[file])
+            files = [path for source in sources for path in source.files]
+            states, state = _states(files), identity(files)
         except (CaptureError, OSError) as error:
             self._unreadable(file, error, now)
             return []
@@ -240,7 +249,7 @@ class WatchedFolder:
             since = now
         if now - since < self._settled_s or self._finished.get(file) == state:
             return []
-        self._finished[file] = state
+        self._finished[file], self._done[file] = state, states
         return sources
 
     def _unreadable(self, file: Path, error: Exception, now: float) -> None:

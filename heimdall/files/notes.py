@@ -6,7 +6,6 @@ A note is text. A plain one states an assumption that could make the fix wrong, 
 import logging
 from collections.abc import Iterable
 
-from heimdall.output.notes import merged_notes
 from heimdall.wire.text import printable
 
 
@@ -34,3 +33,12 @@ def log_notes(logger: logging.Logger, notes: Iterable[str]) -> None:
     for level, routine in ((logging.DEBUG, True), (logging.INFO, False)):
         for note in merged_notes(one for one in notes if isinstance(one, Routine) is routine):
             logger.log(level, "%s", printable(note))
+
+
+def merged_notes(notes: Iterable[str]) -> list[str]:
+    """Join notes that say the same of several files, in the place of the first: `a: x` and `b: x` give `a, b: x`."""
+    files_of: dict[tuple[bool, str], list[str]] = {}
+    for note in dict.fromkeys(notes):
+        file, colon, text = note.partition(": ")
+        files_of.setdefault((True, text) if colon else (False, note), []).append(file)
+    return [f"{', '.join(files)}: {text}" if named else text for (named, text), files in files_of.items()]

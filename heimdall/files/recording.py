@@ -12,10 +12,11 @@ from pydantic import JsonValue
 from heimdall.capture import Capture, CaptureSamples, scaled, with_time_sigma
 from heimdall.dsp.streamed import Stream, StreamedSamples
 from heimdall.files.notes import Routine
-from heimdall.files.reading import Loaded, ReadOptions, Window, retuned, write_instant
+from heimdall.files.reading import Loaded, ReadOptions, Window, retuned
 from heimdall.files.samples import JoinedSamples, Samples
 from heimdall.files.windows import Stretch
 from heimdall.iq import sample_bytes
+from heimdall.text.instants import write_instant
 from heimdall.wire.geo import Receiver
 from heimdall.wire.result import IgnoredReceiver
 from heimdall.wire.sigmf import SampleRange

@@ -5,6 +5,7 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Final, TypeVar
 
+from heimdall.capture import checked_metadata
 from heimdall.errors import CaptureError
 from heimdall.files.alignment import Aligned
 from heimdall.files.readers.arrays import open_hdf5, open_mat, open_npy, open_npz
@@ -208,7 +209,7 @@ def _with_level_note(source: Source) -> Source:
 def check(source: Source) -> None:
     """Raise CaptureError, naming the file, if a recording's metadata are not valid for publishing."""
     try:
-        source.read(Stretch(0, 0, 1 / source.sample_rate), None).metadata()
+        checked_metadata(source.read(Stretch(0, 0, 1 / source.sample_rate), None))
     except CaptureError as error:
         named = str(error).startswith(f"{source.title}: ")
         raise CaptureError(str(error) if named else f"{source.title}: {error}") from None

@@ -118,6 +118,11 @@ class JobQuery(BaseModel):
         except ValidationError as error:
             raise GatewayProblem("malformed_request", f"query/{explain(error)}") from None
 
+    def refuse_those_of_files(self) -> None:
+        """Raise GatewayProblem if a parameter describes a `file`, which a request of another kind would ignore."""
+        for name in sorted(self.model_fields_set & _OF_FILES):
+            raise GatewayProblem("malformed_request", f"query/{name}: it describes a part `file`, and there is none")
+
     def reading(self, receivers: Path | None) -> ReadOptions:
         """The options for reading uploaded files.
 
@@ -144,3 +149,4 @@ class JobQuery(BaseModel):
 _NOTHING: Final = JobQuery()
 _SEVERAL: Final = {name for name, field in JobQuery.model_fields.items() if get_origin(field.annotation) is list}
 """Parameters that may be repeated."""
+_OF_FILES: Final = {name for name, field in JobQuery.model_fields.items() if "`file`" in (field.description or "")}

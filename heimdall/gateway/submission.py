@@ -12,6 +12,7 @@ import orjson
 from fastapi import Request
 
 from heimdall.amqp.job_message import JobMessage, confidence_header, make_job, make_raw_job
+from heimdall.amqp.replies import RawReply
 from heimdall.capture import Capture, with_time_sigma
 from heimdall.gateway.bodies import Body
 from heimdall.gateway.problems import GatewayProblem
@@ -19,6 +20,9 @@ from heimdall.gateway.query import JobQuery
 from heimdall.gateway.tokens import Caller
 from heimdall.gateway.uploads import MULTIPART, Form, read_files, read_form
 from heimdall.jobs.reading import read_json
+from heimdall.steps.complete import Outcome
+from heimdall.steps.prepare import transmission_of
+from heimdall.transmission import Transmission
 from heimdall.wire.job import JSON_CONTENT_TYPE, MAX_JSON_BODY_BYTES, MAX_SIGMF_HEADER_BYTES, SIGMF_CONTENT_TYPE
 from heimdall.wire.sigmf import SampleRange
 
@@ -30,7 +34,7 @@ _READING: Final = ThreadPoolExecutor(2, "files")
 """Reads uploaded files and long JSON, two at a time: each may take 400 MiB of memory."""
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class Submission:
     """A request for a job.
 
@@ -40,6 +44,7 @@ class Submission:
         caller: the job is published with this caller's login.
         batch: whether it must be a batch job.
         model_rate: looks up the sample rate of the model that serves; None if it takes any.
+        upload: what was read of uploaded files, once the job has been made.
     """
 
     request: Request
@@ -47,6 +52,7 @@ class Submission:
     caller: Caller
     batch: bool
     model_rate: Callable[[], Awaitable[float | None]]
+    upload: Transmission | None = None
 
     async def job(self, body: Body) -> JobMessage:
         """Read the body, and make the job.
@@ -58,6 +64,7 @@ class Submission:
         content_type = self.request.headers.get("content-type", "")
         kind = content_type.partition(";")[0].strip().lower()
         if kind == JSON_CONTENT_TYPE:
+            self.query.refuse_those_of_files()
             return await self._from_json(await body.read())
         if kind == MULTIPART:
             return await self._from_form(read_form(content_type, await body.read()))
@@ -66,9 +73,15 @@ class Submission:
             "unsupported_media_type", f"the body is {given}; it must be {JSON_CONTENT_TYPE} or {MULTIPART}"
         )
 
+    def completed(self, reply: RawReply) -> RawReply:
+        """The reply, with what only the reader of uploaded files knows."""
+        if self.upload is None or reply.content_type != JSON_CONTENT_TYPE:
+            return reply
+        return replace(reply, body=orjson.dumps(Outcome(self.upload, orjson.loads(reply.body)).complete().members))
+
     async def _from_json(self, body: bytes) -> JobMessage:
         long = len(body) > MAX_JSON_BODY_BYTES
-        body, headers = await _in_thread(self._completed, body) if long else self._completed(body)
+        body, headers = await _in_thread(self._with_query, body) if long else self._with_query(body)
         if len(body) <= MAX_JSON_BODY_BYTES:
             return self._message(body, JSON_CONTENT_TYPE, **headers)
         # Workers refuse long JSON, because it is slow to parse. As SigMF it is also a fifth of the size.
@@ -92,7 +105,7 @@ class Submission:
             headers["cache_enabled"] = False
         return self._from_capture(capture, session_id=self.query.session_id or recording.session_id, **headers)
 
-    def _completed(self, body: bytes) -> tuple[bytes, dict[str, Any]]:
+    def _with_query(self, body: bytes) -> tuple[bytes, dict[str, Any]]:
         """Add the query's transmitter to a JSON body, and turn a batch's `continue_on_error` into a header."""
         transmitter, headers = self.query.transmitter, {}
         if not (self.batch or transmitter):
@@ -110,6 +123,7 @@ class Submission:
 
     async def _from_form(self, form: Form) -> JobMessage:
         if set(form) == {"metadata", "dataset"}:
+            self.query.refuse_those_of_files()
             return self._from_sigmf(form["metadata"][-1].content, form["dataset"][-1].content)
         if set(form) in ({"file"}, {"file", "receivers"}):
             return await _in_thread(self._from_files, form)
@@ -137,7 +151,8 @@ class Submission:
         return self._message(dataset, SIGMF_CONTENT_TYPE, sigmf=sigmf)
 
     def _from_files(self, form: Form) -> JobMessage:
-        capture = with_time_sigma(read_files(form, self.query), self.query.time_sigma_ns)
+        loaded = read_files(form, self.query)
+        capture, self.upload = with_time_sigma(loaded.capture, self.query.time_sigma_ns), transmission_of(loaded)
         if self.batch and not capture.windows:
             raise GatewayProblem(
                 "malformed_request", "the recording of a batch must list its samples in heimdall:samples"

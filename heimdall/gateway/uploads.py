@@ -11,7 +11,6 @@ from typing import Final
 from python_multipart.exceptions import FormParserError
 from python_multipart.multipart import Field, File, FormParser, parse_options_header
 
-from heimdall.capture import Capture
 from heimdall.errors import CaptureError
 from heimdall.files.combine import is_one_scene
 from heimdall.files.load import load, load_together
@@ -86,7 +85,7 @@ def _invalid_form(reason: str) -> GatewayProblem:
     return GatewayProblem("malformed_request", f"the body is not valid {MULTIPART}: {reason[:200]}")
 
 
-def read_files(form: Form, query: JobQuery) -> Capture:
+def read_files(form: Form, query: JobQuery) -> Loaded:
     """Read the parts `file` and, optionally, `receivers`.
 
     Raises:
@@ -101,7 +100,7 @@ def read_files(form: Form, query: JobQuery) -> Capture:
         try:
             reading = query.reading(places)
             each = replace(reading, unpacked_bytes=reading.unpacked_bytes // len(paths))
-            return _recording(paths, each).capture
+            return _recording(paths, each)
         except (ValueError, OSError) as error:  # Also if a file refers to another by an invalid name.
             raise CaptureError(_of_query(str(error).replace(f"{folder}/", ""))) from None
 

@@ -37,9 +37,8 @@ class LocalFrame:
         """A place's x and y."""
         return self.origin_x_m + longitude_deg * _EAST_M_PER_DEG, self.origin_y_m + latitude_deg * _NORTH_M_PER_DEG
 
-    def added_to(self, fix: Mapping[str, Any]) -> dict[str, Any]:
-        """The members of a fix's JSON, and its `local_position`."""
+    def position_of(self, fix: Mapping[str, Any]) -> dict[str, float | None]:
+        """The member `local_position`, from the other members of a fix's JSON."""
         x_m, y_m = self.metres(fix["position"]["latitude"], fix["position"]["longitude"])
         path = fix.get("path") or {}
-        z_m = path.get("height_m") if path.get("propagation") != "sky" else None
-        return {**fix, "local_position": {"x_m": x_m, "y_m": y_m, "z_m": z_m}}
+        return {"x_m": x_m, "y_m": y_m, "z_m": path.get("height_m") if path.get("propagation") != "sky" else None}

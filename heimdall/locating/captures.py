@@ -36,7 +36,7 @@ def read_capture(capture: Capture) -> tuple[JobDataset, str]:
         if samples.is_converted and samples.size <= _SPOOLED_SAMPLES:
             samples = _spooled(samples)
         # Decoding and interleaving only for the digest would cost as much as the first pass of the search.
-        digest.update(repr([(one.rate_hz, one.first, one.shift_hz) for one in samples.streams]).encode())
+        digest.update(repr([(one.rate_hz, one.first, one.shift_hz, *one.late) for one in samples.streams]).encode())
         for piece in samples.pieces():
             digest.update(piece.datatype.name.encode())
             digest.update(piece.body)

@@ -2,7 +2,7 @@
 
 import time
 from collections.abc import Callable, Iterator, Sequence
-from itertools import groupby
+from functools import partial
 from pathlib import Path
 from typing import Final
 
@@ -29,7 +29,7 @@ from heimdall.locating.results import (
     result_members,
     sample_at_fault,
 )
-from heimdall.locating.runs import Run, Sample, StepTimes, samples_of
+from heimdall.locating.runs import Run, Sample, StepTimes, samples_of, split
 from heimdall.model.session import SessionOptions
 from heimdall.wire.job import JSON_CONTENT_TYPE, Arrivals, JobHeaders
 from heimdall.wire.problems import Problem
@@ -42,6 +42,9 @@ Located = dict[Sample, LocatedSample | JobError]
 _LOCAL: Final = "local"
 _RUN_SIZE: Final = 256
 """Jobs of time stamps in one ONNX run: enough to spread its fixed cost, few enough to stay in the processor's cache."""
+_RUN_BYTES: Final = 1 << 25
+"""Of the decoded samples, or of the features, of one run. A larger recording runs alone."""
+_DECODED_BYTES: Final = 8
 
 
 class FileModel:
@@ -109,17 +112,26 @@ class FileModel:
 
     def _locate_all(self, samples: Sequence[Sample], progress: Progress) -> Located:
         located: Located = {}
+
+        def advance(count: int, fraction: float) -> None:
+            progress((len(located) + fraction * count) / len(samples))
+
         for together in self._runs(samples):
-            with reporting_progress(lambda fraction: progress((len(located) + fraction) / len(samples))):
+            with reporting_progress(partial(advance, len(together))):
                 located.update(self._locate(together))
             progress(len(located) / len(samples))
         return located
 
     def _runs(self, samples: Sequence[Sample]) -> Iterator[Sequence[Sample]]:
-        """Time stamps run together, sorted so that jobs with equally many are adjacent. IQ, being large, runs alone."""
-        for has_iq, alike in groupby(sorted(samples, key=_layout), key=lambda sample: sample.length > 0):
-            some, size = list(alike), 1 if has_iq else self.model.contract.limited(_RUN_SIZE)
-            yield from (some[first : first + size] for first in range(0, len(some), size))
+        """Samples of one feature shape run together, sorted so that those with equally many receivers are adjacent."""
+        plan, most = self.model.plan, self.model.contract.limited(_RUN_SIZE)
+        kinds: dict[tuple[bool, tuple[int, ...]], list[Sample]] = {}
+        for sample in sorted(samples, key=lambda one: one.job.recording.channels):
+            kinds.setdefault((sample.length > 0, plan.shape_key(sample.length)), []).append(sample)
+        for alike in kinds.values():
+            least = max(_RUN_BYTES // most, plan.item_bytes(alike[0].length))
+            for part in split([max(least, _DECODED_BYTES * one.iq_count) for one in alike], _RUN_BYTES):
+                yield alike[part.start : part.stop]
 
     def _locate(self, samples: Sequence[Sample]) -> Located:
         run = Run.allocate(self.model, samples)
@@ -148,10 +160,6 @@ class FileModel:
         except ValueError as error:  # A worker finds this out in its warm-up.
             raise ModelRejected(f"the model's outputs do not match its contract: {error}") from error
         return dict(zip(run.samples, fixes, strict=True))
-
-
-def _layout(sample: Sample) -> tuple[bool, int]:
-    return sample.length > 0, sample.job.recording.channels
 
 
 def _refusal(problem: dict[str, object]) -> LocalizationError:

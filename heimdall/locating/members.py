@@ -1,11 +1,11 @@
 """A result as the members of its JSON: what locating gives, before it is encoded or parsed."""
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from typing import Any
 
 import orjson
 
-from heimdall.wire.result import BatchResult, IgnoredReceiver, JobResult, LocalizationResult
+from heimdall.wire.result import BatchResult, JobResult, LocalizationResult
 
 Members = dict[str, Any]
 """Members of a JSON object. They may contain arrays, and parts that are encoded already."""
@@ -20,9 +20,3 @@ def parse_members(members: Members) -> JobResult:
     """The result that a client reads from the JSON."""
     kind = BatchResult if "predictions" in members else LocalizationResult
     return kind.model_validate_json(encode_members(members))
-
-
-def add_ignored(members: Members, ignored: Sequence[IgnoredReceiver]) -> None:
-    """Name in a single fix the receivers that were left out before its job was made."""
-    if ignored:
-        members["receivers_ignored"] += [one.model_dump() for one in ignored]

@@ -8,6 +8,7 @@ from typing import Final
 
 from heimdall.geo.ellipse import ErrorEllipse, PrincipalAxes, ellipse_members, error_ellipses, principal_axes
 from heimdall.geo.geojson import FixIdentity, feature_collections
+from heimdall.geo.local_frame import LocalFrame
 from heimdall.job_errors import JobError
 from heimdall.jobs.records import record
 from heimdall.locating.confidence import default_confidences
@@ -192,6 +193,8 @@ def _fix(
         members["warnings"] = assessment.warnings
     if assessment.members:
         members.update(assessment.members)
+    if job.headers.frame is not None:
+        members["local_position"] = LocalFrame(*job.headers.frame).position_of(members)
     return members
 
 

@@ -1,6 +1,7 @@
 """What all outputs take: a fix or a problem for each transmission, with its name."""
 
 import math
+from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import NamedTuple
 
@@ -16,6 +17,28 @@ from heimdall.wire.problems import Problem
 from heimdall.wire.result import BatchResult, Fix, JobFields, JobResult
 
 
+class Mark(NamedTuple):
+    """A known site to compare fixes with."""
+
+    name: str
+    at: Position
+
+    def seen_from(self, fix: Fix) -> tuple[float, bool]:
+        """Its distance from a fix in metres, and whether the largest ellipse holds it."""
+        line = Geodesic.WGS84.Inverse(fix.position.latitude, fix.position.longitude, *self.at)
+        ellipse = largest_ellipse(fix)
+        off_axis = math.radians(line["azi1"] - ellipse.azimuth_deg)
+        major_m, minor_m = ellipse.semi_major_m, ellipse.semi_minor_m
+        reach = math.hypot(minor_m * math.cos(off_axis), major_m * math.sin(off_axis))
+        return line["s12"], line["s12"] * reach < major_m * minor_m
+
+    def compared_with(self, fix: Fix) -> str:
+        """The same in words."""
+        distance_m, inside = self.seen_from(fix)
+        where = f"{'inside' if inside else 'outside'} the {format_level(largest_ellipse(fix))} ellipse"
+        return f"{self.name} is {format_length(distance_m)} from the fix, {where}"
+
+
 @dataclass(slots=True)
 class Found:
     """A transmission that was located.
@@ -28,6 +51,8 @@ class Found:
         track: of its source, after this fix.
         capture: what was located, for the page's evidence.
         truth: where the transmitter really is.
+        marks: known sites to compare it with.
+        channel: names the track of a fix without source and session.
     """
 
     name: str
@@ -38,6 +63,8 @@ class Found:
     track: TrackPoint | None = None
     capture: Capture | None = None
     truth: Position | None = None
+    marks: Sequence[Mark] = ()
+    channel: str | None = None
 
     @property
     def at(self) -> Position:
@@ -52,12 +79,17 @@ class Found:
     @property
     def track_name(self) -> str:
         """What its track is called."""
-        return self.source or self.fix.session_id or "track"
+        return self.source or self.fix.session_id or self.channel or "track"
 
     @property
     def track_time(self) -> str | None:
         """The time of its track's latest fix; None without a track, or if the input has no dates."""
         return track_time(self.track) if self.track and self.time_s is None else None
+
+    def mark_members(self) -> list[dict[str, object]]:
+        """How it lies to each mark, as JSON shows it."""
+        seen = ((mark.name, *mark.seen_from(self.fix)) for mark in self.marks)
+        return [{"name": name, "distance_m": round(far_m, 3), "inside": inside} for name, far_m, inside in seen]
 
 
 @dataclass(slots=True)
@@ -70,25 +102,6 @@ class Failed:
 
 
 Entry = Found | Failed
-
-
-class Mark(NamedTuple):
-    """A known site to compare fixes with."""
-
-    name: str
-    at: Position
-
-    def compared_with(self, fix: Fix) -> str:
-        """Its distance from a fix, and whether the largest ellipse holds it."""
-        line = Geodesic.WGS84.Inverse(fix.position.latitude, fix.position.longitude, *self.at)
-        ellipse = largest_ellipse(fix)
-        off_axis = math.radians(line["azi1"] - ellipse.azimuth_deg)
-        major_m, minor_m = ellipse.semi_major_m, ellipse.semi_minor_m
-        inside = (
-            line["s12"] * math.hypot(minor_m * math.cos(off_axis), major_m * math.sin(off_axis)) < major_m * minor_m
-        )
-        where = f"{'inside' if inside else 'outside'} the {format_level(ellipse)} ellipse"
-        return f"{self.name} is {format_length(line['s12'])} from the fix, {where}"
 
 
 def entries_of(name: str, answer: JobResult | SampleResult | Problem, source: str | None = None) -> list[Entry]:

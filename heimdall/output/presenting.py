@@ -11,7 +11,7 @@ from heimdall.output.entries import Entry, Failed, Found, Mark, entries_of
 from heimdall.output.event_data import largest_ellipse
 from heimdall.output.page.document import Page
 from heimdall.output.places import Position, whereabouts
-from heimdall.output.wording import doubts, format_length, format_level, format_position, format_shape
+from heimdall.output.wording import doubts, format_length, format_level, format_position, format_shape, frame_of_fix
 from heimdall.wire.events import SampleResult
 from heimdall.wire.result import BatchResult, JobResult
 from heimdall.wire.text import printable
@@ -44,12 +44,12 @@ def summary(result: Result) -> str:
 
 def flat_rows(result: Result, name: str | None) -> list[rows.Row]:
     """The row of each sample."""
-    return [rows.row(one) for one in entries_of(name or result.job_id, result, result.session_id)]
+    return [rows.row(one) for one in _entries(result, name)]
 
 
 def geo_interface(result: Result) -> dict[str, Any]:
     """A feature, or for a batch job a collection of them."""
-    features = [rows.feature(one) for one in entries_of(result.job_id, result, result.session_id)]
+    features = [rows.feature(one) for one in _entries(result)]
     return {"type": "FeatureCollection", "features": features} if isinstance(result, BatchResult) else features[0]
 
 
@@ -65,12 +65,17 @@ def write_map(
     _page(result, marks, capture).write(Path(path))
 
 
+def _entries(result: Result, name: str | None = None) -> list[Entry]:
+    return entries_of(name or result.job_id, result, getattr(result, "source", None) or result.session_id)
+
+
 def _page(result: Result, marks: Mapping[str, Position], capture: Capture | None) -> Page:
-    page = Page([Mark(*mark) for mark in marks.items()])
+    frame = next((frame_of_fix(one.fix) for one in _entries(result) if isinstance(one, Found)), None)
+    page = Page([Mark(name, frame.degrees(*at) if frame else at) for name, at in marks.items()])
     if isinstance(result, BatchResult):
         page.add(entries_of("Sample", result))
     else:
-        page.add([Found("Fix", result, capture=capture)])
+        page.add([Found("Fix", result, capture=capture and capture.corrected())])
     return page
 
 

@@ -8,6 +8,7 @@ from heimdall.output.event_data import ellipse_at
 from heimdall.output.problems import format_problem
 from heimdall.output.wording import doubting_flags, doubts, local_xy_m
 from heimdall.wire.result import Cell
+from heimdall.wire.text import printable
 
 Row = dict[str, Cell]
 
@@ -48,7 +49,7 @@ _METRE_DECIMALS: Final = 3
 
 
 def row(entry: Entry) -> Row:
-    """`COLUMNS`, followed by those of a local frame, a track, or a kind of result, where they apply. None = unknown."""
+    """`COLUMNS`, followed by those of a local frame, a track, marks or a kind of result. None = unknown."""
     cells = _EMPTY | {"transmission": entry.name, "source": entry.source}
     if isinstance(entry, Failed):
         return cells | {"error": format_problem(entry.problem), "job_id": entry.problem.job_id}
@@ -79,6 +80,8 @@ def row(entry: Entry) -> Row:
     if track := entry.track:
         cells |= _place(entry, "track_", track.latitude, track.longitude)
         cells |= {"speed_m_s": _metres(track.speed_m_s), "course_deg": round(track.course_deg, 1)}
+    for mark in entry.marks:
+        cells[f"distance_to_{printable(mark.name)}_m"] = _metres(mark.seen_from(fix)[0])
     return cells | fix.further_columns()
 
 

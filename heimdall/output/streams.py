@@ -15,7 +15,7 @@ from heimdall.output.event_data import (
 )
 from heimdall.output.places import whereabouts
 from heimdall.output.problems import format_problem
-from heimdall.output.wording import doubts, format_age, format_ellipse
+from heimdall.output.wording import doubts, format_age, format_ellipse, local_xy_m
 from heimdall.tracking.track import TrackPoint
 from heimdall.wire.events import FailedEvent
 from heimdall.wire.text import printable
@@ -57,8 +57,7 @@ def fix_row(fix: Located, width: int | None) -> str:
     cells = [
         (fix.capture_time or "-")[:_DATE_TIME],
         fix.session_id or "-",
-        f"{fix.position.latitude:.6f}",
-        f"{fix.position.longitude:.6f}",
+        *_place(fix, fix.position.latitude, fix.position.longitude),
         format_ellipse(largest_ellipse(fix)),
         "-" if fix.age_ms is None else format_age(fix.age_ms),
         fix.model_version,
@@ -72,8 +71,7 @@ def track_row(fix: Located, point: TrackPoint, width: int | None) -> str:
     cells = [
         track_time(point)[:_DATE_TIME],
         fix.session_id or "-",
-        f"{point.latitude:.6f}",
-        f"{point.longitude:.6f}",
+        *_place(fix, point.latitude, point.longitude),
         format_ellipse(track_ellipse(fix, point)),
         "-",
         "track",
@@ -86,6 +84,14 @@ def failure_row(event: FailedEvent) -> str:
     """Format a failure as a row."""
     problem = event.data
     return printable(f"{problem_id(problem)}: {format_problem(problem)}")
+
+
+def _place(fix: Located, latitude: float, longitude: float) -> list[str]:
+    if fix.local_position:
+        return [
+            f"{axis} {metres:z.3f} m" for axis, metres in zip("xy", local_xy_m(fix, (latitude, longitude)), strict=True)
+        ]
+    return [f"{latitude:.6f}", f"{longitude:.6f}"]
 
 
 def _row(cells: list[str], remarks: str, width: int | None) -> str:

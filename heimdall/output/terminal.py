@@ -1,13 +1,13 @@
 """Format fixes for the terminal: one in full, or a line for each of several."""
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from typing import Final
 
 from rich.console import Group, RenderableType
 from rich.text import Text
 
 from heimdall.errors import LocalizationError
-from heimdall.output.entries import Entry, Failed, Found, Mark, entries_of
+from heimdall.output.entries import Entry, Failed, Found, entries_of
 from heimdall.output.event_data import ellipse_rows, format_track, largest_ellipse
 from heimdall.output.places import surface, whereabouts
 from heimdall.output.problems import describe_error, format_problem
@@ -33,7 +33,7 @@ def describe_result(name: str, answer: JobResult, *, verbose: bool = False) -> R
     return Group(*(describe_entry(one, verbose=verbose) for one in entries_of(name, answer)))
 
 
-def describe_entry(found: Entry, marks: Sequence[Mark] = (), *, verbose: bool = False) -> RenderableType:
+def describe_entry(found: Entry, *, verbose: bool = False) -> RenderableType:
     """Format a fix in full: the answer, its doubts, and then how it came about. Or an error with its remedy."""
     if isinstance(found, Failed):
         return describe_error(found.name, LocalizationError(found.problem))
@@ -45,19 +45,19 @@ def describe_entry(found: Entry, marks: Sequence[Mark] = (), *, verbose: bool = 
         *(Text(f"  ! {printable(doubt)}", style="yellow") for doubt in doubts(fix)),
         *(
             Text.assemble((f"  {label:<{_LABEL_WIDTH - 1}} ", "dim"), printable(value))
-            for label, value in _facts(found, marks, verbose=verbose)
+            for label, value in _facts(found, verbose=verbose)
             if value
         ),
         Text(),
     )
 
 
-def entry_line(found: Entry, marks: Sequence[Mark] = (), name_width: int = 0) -> Text:
+def entry_line(found: Entry, name_width: int = 0) -> Text:
     """Format a fix or an error as one line."""
     if isinstance(found, Failed):
         return Text(printable(f"{found.name}: {format_problem(found.problem)}"), style="red")
     fix = found.fix
-    facts = [whereabouts(fix), fix.caption(), *(mark.compared_with(fix) for mark in marks)]
+    facts = [whereabouts(fix), fix.caption(), *(mark.compared_with(fix) for mark in found.marks)]
     if fix.path and fix.path.height_m is not None and fix.path.propagation != "sky" and not fix.local_position:
         facts.insert(1, f"height {format_length(fix.path.height_m)}")
     if fix.receivers_ignored:
@@ -76,10 +76,10 @@ def _answer(found: Found) -> Text:
     return Text.assemble((format_position(found.fix), "bold green"), within)
 
 
-def _facts(found: Found, marks: Sequence[Mark], *, verbose: bool) -> Iterator[tuple[str, str | None]]:
+def _facts(found: Found, *, verbose: bool) -> Iterator[tuple[str, str | None]]:
     fix = found.fix
     yield "transmitter", fix.caption()
-    yield from (("mark", mark.compared_with(fix)) for mark in marks)
+    yield from (("mark", mark.compared_with(fix)) for mark in found.marks)
     yield "in degrees", None if fix.local_position else format_dms(fix.position)
     yield from ellipse_rows(fix)
     yield "track", format_track(fix, found.track) if found.track else None

@@ -95,11 +95,19 @@ def format_place(fix: Fix, place: Coordinates) -> str:
     return format_local(LocalPosition(x_m=x_m, y_m=y_m))
 
 
+def frame_of_fix(fix: Fix) -> LocalFrame | None:
+    """The frame of a fix's `local_position`."""
+    if fix.local_position is None:
+        return None
+    x_m, y_m = LocalFrame().metres(fix.position.latitude, fix.position.longitude)
+    return LocalFrame(fix.local_position.x_m - x_m, fix.local_position.y_m - y_m)
+
+
 def local_xy_m(fix: Fix, at: tuple[float, float]) -> tuple[float, float]:
     """Latitude and longitude as x and y in the frame of a fix's `local_position`."""
-    assert fix.local_position is not None
-    x_m, y_m = LocalFrame().metres(at[0] - fix.position.latitude, at[1] - fix.position.longitude)
-    return fix.local_position.x_m + x_m, fix.local_position.y_m + y_m
+    frame = frame_of_fix(fix)
+    assert frame is not None
+    return frame.metres(*at)
 
 
 def format_decimal(position: Coordinates) -> str:

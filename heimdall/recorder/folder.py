@@ -8,10 +8,10 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import Final
 
-from heimdall.calibration.table import receivers_table
 from heimdall.capture import receiver
 from heimdall.errors import CaptureError
-from heimdall.files.receivers import named_in, read_receivers
+from heimdall.receivers.names import named_in
+from heimdall.receivers.table import read_receivers, receivers_table
 from heimdall.recorder.protocol import SAMPLE_BYTES, Block
 from heimdall.wire.geo import Receiver
 

@@ -10,9 +10,9 @@ from typing import Final, NamedTuple
 from pydantic import ValidationError
 
 from heimdall.errors import CaptureError
-from heimdall.files.tables import Header, TableRow
 from heimdall.geo.local_frame import LocalFrame
 from heimdall.stamps.counters import NO_VALUE, STAMP_COLUMNS
+from heimdall.text.tables import Header, TableRow
 from heimdall.wire.geo import Point
 from heimdall.wire.text import printable
 from heimdall.wire.transmitter import Transmitter
@@ -71,12 +71,25 @@ class Columns:
         """Field → index of its cell."""
         self.stamp, self._height = self._first_of(STAMP_COLUMNS), self._first_of(_HEIGHTS)
         self._frame, self._axes = frame, ("x_m", "y_m") if frame else ("latitude", "longitude")
-        self._shared = [name for name in (self._height, *self._axes) if name in self.at]
-        self._shared_cells = itemgetter(*(self.at[name] for name in self._shared)) if self._shared else None
+        self._share()
         self._stated = Described(transmitter)
         self._with_height = transmitter.model_dump() if transmitter else {}
         self._with_height["height_sigma_m"] = height_sigma_m or self._with_height.get("height_sigma_m")
         self._at_height = lru_cache(_KNOWN_HEIGHTS)(self._transmitter)
+
+    def judge_altitude(self, transmissions: Iterable[Sequence[Row]]) -> None:
+        """Stop reading a column `altitude` if a height is stated, or if these rows show that it is the receivers'."""
+        if self._height != "altitude_m":
+            return
+        if self._with_height.get("height_m") is not None:
+            why = "a height is stated"
+        elif any(map(self._is_no_height, transmissions)):
+            why = "it does not hold one height of the transmitter for each transmission"
+        else:
+            return
+        logger.warning("%s: the column altitude is ignored: %s", self.header.where, why)
+        self._height = ""
+        self._share()
 
     def where(self, line: int) -> str:
         """File and line, for messages."""
@@ -119,6 +132,20 @@ class Columns:
         if (at := self.at.get("source")) is None:
             return None
         return next((printable(name) for _, cells in rows if len(cells) > at and (name := cells[at].strip())), None)
+
+    def _share(self) -> None:
+        """Find the cells that all rows of a transmission share."""
+        self._shared = [name for name in (self._height, *self._axes) if name in self.at]
+        self._shared_cells = itemgetter(*(self.at[name] for name in self._shared)) if self._shared else None
+
+    def _is_no_height(self, rows: Sequence[Row]) -> bool:
+        at = self.at[self._height]
+        differing = {cells[at]: (line, cells) for line, cells in rows if len(cells) > at}.values()
+        try:
+            heights_m = {one for row in differing for one in self.numbers(row, [self._height]).values()}
+            return len(list(map(self._at_height, heights_m))) > 1
+        except (CaptureError, ValidationError):
+            return True
 
     def _first_of(self, names: Iterable[str]) -> str:
         """Of columns that say the same, the first that the table has; empty if it has none."""

@@ -10,7 +10,7 @@ from threading import Thread
 from typing import Final, NamedTuple
 
 from heimdall.errors import CaptureError
-from heimdall.files.tables import refuse_binary
+from heimdall.text.tables import refuse_binary
 from heimdall.wire.job import MAX_JSON_BODY_BYTES
 
 LONGEST_LINE: Final = MAX_JSON_BODY_BYTES

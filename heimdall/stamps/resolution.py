@@ -1,19 +1,32 @@
 """What stamps show before any is located: the step to which they were rounded, and a unit that is not the column's."""
 
+import logging
 import math
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from decimal import Decimal
+from itertools import islice
 from typing import Final
 
+import numpy as np
+
 from heimdall.errors import CaptureError
+from heimdall.geo.paths import SPEED_IN_AIR_M_S, earth_centred_m
 from heimdall.stamps.counters import Counter, Exact
-from heimdall.stamps.network import Network
-from heimdall.stamps.transmission import FEWEST_STAMPS
+from heimdall.stamps.receptions import FEWEST_STAMPS, Reception
+from heimdall.wire.job import Arrivals
+from heimdall.wire.time import NANOSECONDS
+
+logger = logging.getLogger(__name__)
 
 Stamps = Mapping[str, Exact]
 """Of one transmission: receiver's id → stamp, in the column's unit."""
 
+Listed = Mapping[str, Reception]
+"""Receiver's id → its fields."""
+
+SURVEYED: Final = 300
+"""Transmissions that are examined for rounding. Chosen to give each receiver several stamps, within some 10 ms."""
 STEPS_PER_SIGMA: Final = math.sqrt(12)
 """An error that is spread evenly over a step has the standard deviation step/√12."""
 _BY_CHANCE: Final = 1e-4
@@ -35,15 +48,15 @@ class Resolution:
     Attributes:
         sigma_ns: receiver's id → standard deviation of its rounding, where that matters.
         note: says so.
-        doubt: about the stamps' unit.
+        doubts: the warning about the stamps' unit, by its code.
     """
 
     sigma_ns: Mapping[str, float] = field(default_factory=dict)
     note: str | None = None
-    doubt: str | None = None
+    doubts: Mapping[str, str] | None = None
 
 
-def resolution_of(sample: Sequence[Stamps], counter: Counter, network: Network, where: str) -> Resolution:
+def resolution_of(sample: Sequence[Stamps], counter: Counter, listed: Listed, where: str) -> Resolution:
     """Examine the stamps of some transmissions.
 
     Raises:
@@ -60,23 +73,70 @@ def resolution_of(sample: Sequence[Stamps], counter: Counter, network: Network, 
     step, cause = _step(every)
     step_ns = step * unit_ns
     # Receivers at one site have no crossing time; that is for the model to say.
-    crossing_ns = network.crossing_ns(by_receiver) or math.inf
+    crossing_ns = _crossing_ns(listed, by_receiver) or math.inf
     if step_ns > crossing_ns:
         raise CaptureError(
             f"{where}: {counter.column} has steps of {duration(step_ns)}, such as {max(every)}, and a signal crosses "
             f"the receivers in {duration(crossing_ns)}: no position is left in it{cause}"
         )
-    steps_ns = dict.fromkeys(network.by_id, step_ns)
+    steps_ns = dict.fromkeys(listed, step_ns)
     for name, own in by_receiver.items():
         # Longer steps of one receiver are the transmissions' schedule: differences may be stated against it.
         if step_ns < (own_ns := _step(own)[0] * unit_ns) < crossing_ns:
             steps_ns[name] = own_ns
-    coarse = {name: step for name, step in steps_ns.items() if _matters(step, network.by_id[name].get("time_sigma_ns"))}
+    coarse = {name: step for name, step in steps_ns.items() if _matters(step, listed[name].get("time_sigma_ns"))}
     return Resolution(
         {name: step / STEPS_PER_SIGMA for name, step in coarse.items()},
         _note({name: step for name, step in coarse.items() if name in by_receiver}, by_receiver.keys(), cause),
-        _doubt_about_unit(sample, counter, network, where),
+        _doubt_about_unit(sample, counter, listed, where),
     )
+
+
+class Rounding:
+    """The rounding of stamps that are jobs already, such as uplinks. What a table's reader has allowed for stays."""
+
+    def __init__(self) -> None:
+        self._sample: list[Stamps] = []
+        self._listed: dict[str, Reception] = {}
+        self._surveyed = 0
+        self._found: Resolution | CaptureError = Resolution()
+        self._said: str | None = None
+
+    @property
+    def matters(self) -> bool:
+        """Whether `widened` may do anything."""
+        return isinstance(self._found, CaptureError) or bool(self._found.sigma_ns)
+
+    def survey(self, jobs: Iterable[Arrivals]) -> None:
+        """Learn from more jobs."""
+        for job in islice(jobs, SURVEYED - len(self._sample)):
+            self._sample.append({one.id: Decimal(repr(one.arrival_ns)) for one in job.receivers})
+            self._listed.update((one.id, vars(one)) for one in job.receivers)
+        if len(self._sample) > 2 * self._surveyed:
+            self._surveyed = len(self._sample)
+            try:  # Their unit is the wire's, which leaves no doubt about it.
+                self._found = resolution_of(self._sample, Counter("the stamp", 1, None), self._listed, "rounded stamps")
+            except CaptureError as error:
+                self._found = error
+
+    def widened(self, job: Arrivals) -> Arrivals:
+        """The job, with stamps whose sigmas cover the rounding. Raises CaptureError if that leaves no position."""
+        if isinstance(found := self._found, CaptureError):
+            raise CaptureError(str(found))
+        # A table's sigmas have been through the same arithmetic, but for its last digits.
+        lacking = [1.01 * (one.arrival_sigma_ns or 0.0) < found.sigma_ns.get(one.id, 0.0) for one in job.receivers]
+        if not any(lacking):
+            return job
+        if found.note not in {None, self._said}:
+            self._said = found.note
+            logger.warning("%s", found.note)
+        arrivals = [
+            one.model_copy(update={"arrival_sigma_ns": math.hypot(one.arrival_sigma_ns or 0.0, found.sigma_ns[one.id])})
+            if lacks
+            else one
+            for one, lacks in zip(job.receivers, lacking, strict=True)
+        ]
+        return job.model_copy(update={"receivers": arrivals})
 
 
 def duration(time_ns: float, digits: int = 3) -> str:
@@ -84,6 +144,14 @@ def duration(time_ns: float, digits: int = 3) -> str:
     rounded_ns = float(f"{time_ns:.{digits}g}")
     size, unit = next((one for one in ((1e9, "s"), (1e6, "ms"), (1e3, "µs")) if rounded_ns >= one[0]), (1, "ns"))
     return f"{rounded_ns / size:g} {unit}"
+
+
+def _crossing_ns(listed: Listed, ids: Iterable[str]) -> float:
+    """About the time that a signal takes across these receivers: along the diagonal of the box around them."""
+    places = np.array(
+        [(at.latitude, at.longitude, at.altitude_m) for at in (listed[one]["geolocation"] for one in ids)]
+    )
+    return float(np.linalg.norm(np.ptp(earth_centred_m(*places.T), axis=0))) / SPEED_IN_AIR_M_S * NANOSECONDS
 
 
 def _step(stamps: Sequence[Exact]) -> tuple[float, str]:
@@ -139,7 +207,7 @@ def _note(steps_ns: Mapping[str, float], heard: Collection[str], cause: str) -> 
     )
 
 
-def _doubt_about_unit(sample: Sequence[Stamps], counter: Counter, network: Network, where: str) -> str | None:
+def _doubt_about_unit(sample: Sequence[Stamps], counter: Counter, listed: Listed, where: str) -> dict[str, str] | None:
     """Stamps in the next coarser unit differ by at most a thousandth of the time that a signal takes to cross.
 
     True stamps do so only for a transmitter that is equally far from all receivers. So the table is refused only if its
@@ -152,7 +220,7 @@ def _doubt_about_unit(sample: Sequence[Stamps], counter: Counter, network: Netwo
     close = 0
     for stamps in judged:
         # Twice the crossing time leaves room for noise.
-        close += float(max(stamps.values()) - min(stamps.values())) * unit_ns < 2 * network.crossing_ns(stamps)
+        close += float(max(stamps.values()) - min(stamps.values())) * unit_ns < 2 * _crossing_ns(listed, stamps)
     if 2 * close <= len(judged):
         return None
     unit, column = _COARSER_UNITS[counter.column]
@@ -160,4 +228,4 @@ def _doubt_about_unit(sample: Sequence[Stamps], counter: Counter, network: Netwo
     doubt += f"; if so, name the column {column}" if column else ""
     if _UNIX_TIME_S[0] < float(max(judged[0].values())) * unit_ns / 1e9 < _UNIX_TIME_S[1]:
         raise CaptureError(f"{where}: {doubt}")
-    return doubt
+    return {"stamp_unit": doubt}

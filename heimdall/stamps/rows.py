@@ -3,18 +3,18 @@
 import logging
 import math
 from collections.abc import Iterable, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from decimal import Decimal
 from itertools import islice
 from typing import Final
 
-from heimdall.calibration.clocks import Calibration
 from heimdall.errors import CaptureError
 from heimdall.stamps.columns import Columns, Row
 from heimdall.stamps.counters import Counter, Exact, Unwrapper, on_the_wire, parse_stamp
 from heimdall.stamps.network import Network
-from heimdall.stamps.resolution import STEPS_PER_SIGMA, Resolution, Stamps, resolution_of
-from heimdall.stamps.transmission import Reception, Transmission, job_of
+from heimdall.stamps.receptions import Reception, job_of
+from heimdall.stamps.resolution import STEPS_PER_SIGMA, SURVEYED, Resolution, Stamps, resolution_of
+from heimdall.transmission import Transmission
 from heimdall.wire.geo import Receiver
 from heimdall.wire.job import MAX_SIGMA_NS
 from heimdall.wire.result import IgnoredReceiver
@@ -23,8 +23,6 @@ from heimdall.wire.transmitter import Transmitter
 
 logger = logging.getLogger(__name__)
 
-SURVEYED: Final = 300
-"""Transmissions that are examined for rounding. Chosen to give each receiver several stamps, within some 10 ms."""
 MOST_ROWS: Final = 256
 """Of one transmission: four antennas for each receiver that a job may have."""
 
@@ -39,7 +37,7 @@ class Given:
     height_sigma_m: float | None = None
     tick_rate_hz: float | None = None
     counter_period: str | None = None
-    calibration: Calibration = field(default_factory=Calibration)
+    center_frequency: float | None = None
 
 
 class RowReader:
@@ -59,9 +57,9 @@ class RowReader:
             raise CaptureError(f"{where}: the receivers' positions are missing: give --receivers or --rx")
         self._where, self._given = where, given
         self._network = Network(given.receivers, given.time_sigma_ns, where)
-        self._columns = Columns(lines, where, self._network.frame, given.transmitter, given.height_sigma_m)
-        self.header, at = self._columns.header, self._columns.at
-        self._counter = Counter.of(self._columns.stamp, given.tick_rate_hz, given.counter_period)
+        self.columns = Columns(lines, where, self._network.frame, given.transmitter, given.height_sigma_m)
+        self.header, at = self.columns.header, self.columns.at
+        self._counter = Counter.of(self.columns.stamp, given.tick_rate_hz, given.counter_period)
         self._width, self._sigma_at = len(self.header.fields), at.get("arrival_sigma_ns")
         self._name_at, self._receiver_at, self._stamp_at = at["transmission"], at["receiver"], at[self._counter.column]
         self._unwrapper: Unwrapper | None = None
@@ -110,29 +108,34 @@ class RowReader:
         if len(sample) <= 2 * self._surveyed:  # A stream's few more stamps would tell nothing new.
             return
         self._surveyed = len(sample)
-        before, self.resolution = self.resolution, resolution_of(sample, self._counter, self._network, self._where)
+        before, self.resolution = (
+            self.resolution,
+            resolution_of(sample, self._counter, self._network.by_id, self._where),
+        )
         if self.resolution.note not in {None, before.note}:
             logger.warning("%s: %s", self._where, self.resolution.note)
 
     def transmission(self, rows: Sequence[Row]) -> Transmission:
         """The transmission that has these rows. Counters that wrap need the transmissions in order."""
         line, first = rows[0]
-        name, source = printable(first[self._name_at].strip()), self._columns.source(rows)
+        name, source = printable(first[self._name_at].strip()), self.columns.source(rows)
         ignored: list[IgnoredReceiver] = []
         try:
             receptions, stamps = self._receptions(rows, ignored)
             self._set_stamps(receptions, stamps)
-            transmitter, place = self._columns.described(rows)
-            job = job_of(receptions, ignored, self._columns.where(line), {"transmitter": transmitter})
-            job = self._given.calibration.correct(job)
+            transmitter, place = self.columns.described(rows)
+            fields = {"transmitter": transmitter, "center_frequency": self._given.center_frequency}
+            job = self._network.prepared(job_of(receptions, ignored, self.columns.where(line), fields))
         except CaptureError as error:
             return Transmission(name, error, source=source)
-        return Transmission(name, job, place, tuple(ignored), source, self._network.frame)
+        return Transmission(
+            name, job, place, tuple(ignored), source, self._network.frame, doubts=self.resolution.doubts
+        )
 
     def _receptions(self, rows: Sequence[Row], ignored: list[IgnoredReceiver]) -> tuple[list[Reception], list[Exact]]:
         """The receptions, and apart from them their stamps. Rows without a stamp or a known receiver join `ignored`."""
         if len(rows) > MOST_ROWS:
-            raise CaptureError(f"{self._columns.where(rows[0][0])}: its transmission has more than {MOST_ROWS} rows")
+            raise CaptureError(f"{self.columns.where(rows[0][0])}: its transmission has more than {MOST_ROWS} rows")
         receptions, stamps = [], []
         by_id, column, delimiter = self._network.by_id, self._counter.column, self.header.delimiter
         for line, cells in rows:
@@ -143,20 +146,20 @@ class RowReader:
             try:
                 stamp = parse_stamp(cells[self._stamp_at], column, delimiter)
             except ValueError as error:
-                raise CaptureError(f"{self._columns.where(line)}: {error}") from None
+                raise CaptureError(f"{self.columns.where(line)}: {error}") from None
             if listed is None or stamp is None:
                 ignored.append(self._left_out(line, listed["id"] if listed else printable(name[:64]), stamp))
                 continue
             receptions.append(listed.copy())
             stamps.append(stamp)
             if self._sigma_at is not None:
-                receptions[-1].update(self._columns.numbers((line, cells), ["arrival_sigma_ns"]))
+                receptions[-1].update(self.columns.numbers((line, cells), ["arrival_sigma_ns"]))
         return receptions, stamps
 
     def _left_out(self, line: int, name: str, stamp: Exact | None) -> IgnoredReceiver:
         empty = ["receiver"] * (not name) + [self._counter.column] * (stamp is None)
         why = f"no {' and no '.join(empty)}" if empty else f"the receiver {name!r} is not in the receivers' table"
-        return IgnoredReceiver(id=name, reason=f"{self._columns.where(line)}: {why}")
+        return IgnoredReceiver(id=name, reason=f"{self.columns.where(line)}: {why}")
 
     def _set_stamps(self, receptions: Sequence[Reception], stamps: Sequence[Exact]) -> None:
         """Give each reception its stamp in nanoseconds, and the error of its rounding."""

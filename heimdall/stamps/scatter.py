@@ -15,7 +15,7 @@ import numpy as np
 
 from heimdall.geo.paths import earth_centred_m
 from heimdall.model.propagation import path_prior
-from heimdall.stamps.transmission import FEWEST_STAMPS
+from heimdall.stamps.receptions import FEWEST_STAMPS
 from heimdall.wire.job import Arrivals
 from heimdall.wire.result import LocalizationResult
 

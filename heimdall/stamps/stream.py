@@ -1,19 +1,29 @@
-"""Arrivals from a pipe, in bounded memory and as they come: the rows of a table, or lines of JSON."""
+"""Read arrivals: the rows of a table, or lines of JSON. Those from a pipe are given as they come, in bounded memory."""
 
-from collections.abc import Iterable, Iterator
+import logging
+import os
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
-from itertools import chain
+from itertools import chain, islice
+from pathlib import Path
 from typing import Final
 
+import orjson
+
 from heimdall.errors import CaptureError
-from heimdall.files.tables import parsed
+from heimdall.receivers.table import read_receivers
 from heimdall.stamps.columns import Row
 from heimdall.stamps.lines import LONGEST_LINE, Line, Pause, Piece, lines_in
 from heimdall.stamps.rows import MOST_ROWS, Given, RowReader
-from heimdall.stamps.table import BATCH
-from heimdall.stamps.transmission import Transmission
+from heimdall.stamps.table import BATCH, TOO_LONG, ArrivalsTable
 from heimdall.stamps.uplinks import JSON_LINE, JsonReader
+from heimdall.text.tables import lines_of, parsed, read_text
+from heimdall.transmission import Transmission
+from heimdall.wire.geo import Receiver
 from heimdall.wire.text import printable
+from heimdall.wire.transmitter import Transmitter
+
+logger = logging.getLogger(__name__)
 
 _WHERE: Final = "--arrivals -"
 _QUIET_S: Final = 1.0
@@ -21,6 +31,60 @@ _QUIET_S: Final = 1.0
 delays through the internet."""
 _HELD_CHARACTERS: Final = 1 << 20
 """Or when its first row lies this far back, some 25,000 rows. That bounds the memory for a pipe that never pauses."""
+
+
+def read_arrivals(  # noqa: PLR0913 - the options of `heimdall locate --arrivals`
+    path: str | os.PathLike[str],
+    receivers: str | os.PathLike[str] | Sequence[Receiver] = (),
+    *,
+    time_sigma_ns: float | None = None,
+    transmitter: Transmitter | None = None,
+    height_sigma_m: float | None = None,
+    tick_rate_hz: float | None = None,
+    counter_period: str | None = None,
+    center_frequency: float | None = None,
+) -> list[Transmission]:
+    """Read a table of times of arrival, as `heimdall locate --arrivals` does.
+
+    Args:
+        path: the table (CSV), with the columns `transmission`, `receiver` and `arrival_ns`; or saved uplinks.
+        receivers: all that the table may name, or their table. The clocks of a calibrated table are applied.
+        time_sigma_ns: standard deviation of the clocks of receivers that state none.
+        transmitter: applies to every transmission; the column `height_m` replaces its height.
+        height_sigma_m: standard deviation of the column `height_m`; default: that of `transmitter`.
+        tick_rate_hz: of a column `arrival_ticks`.
+        counter_period: of counters that wrap, such as "40bit" or "1s".
+        center_frequency: hertz; short wave may come by the ionosphere.
+
+    Returns:
+        The transmissions in the table's order. The `job` of one with a faulty row is its error.
+
+    Raises:
+        CaptureError: a table as a whole is not valid.
+    """
+    given = Given(
+        receivers=read_receivers(Path(receivers)) if isinstance(receivers, str | os.PathLike) else receivers,
+        time_sigma_ns=time_sigma_ns,
+        transmitter=transmitter,
+        height_sigma_m=height_sigma_m,
+        tick_rate_hz=tick_rate_hz,
+        counter_period=counter_period,
+        center_frequency=center_frequency,
+    )
+    found = [one for batch in open_arrivals(Path(path), given).batches() for one in batch]
+    for doubt in next((one.doubts.values() for one in found if one.doubts), ()):
+        logger.warning("%s: %s", path, doubt)
+    return found
+
+
+def open_arrivals(path: Path, given: Given) -> "ArrivalsTable | ArrivalsStream":
+    """Open a file of either kind. Raises CaptureError if it is unreadable, or a table as a whole is not valid."""
+    where = f"--arrivals {path}"
+    text = read_text(path, where, TOO_LONG)
+    head = list(islice(filter(str.strip, lines_of(text)), 2))
+    if any(map(JSON_LINE.match, head)) or "".join(head).lstrip().startswith("[{"):
+        return ArrivalsStream([Piece(_as_lines(text))], given, where)
+    return ArrivalsTable(text, where, given)
 
 
 @dataclass(slots=True)
@@ -39,17 +103,11 @@ class _Open:
 
 
 class ArrivalsStream:
-    """The transmissions in a pipe. Its first line tells whether it is a table or JSON."""
+    """The transmissions in a pipe. Its first lines tell whether it is a table or JSON."""
 
-    def __init__(self, pieces: Iterable[Piece], given: Given) -> None:
-        self._events, self._given = lines_in(pieces, _WHERE), given
-        self._rows: RowReader | None = None
+    def __init__(self, pieces: Iterable[Piece], given: Given, where: str = _WHERE) -> None:
+        self._events, self._given, self._where = lines_in(pieces, where), given, where
         self._json: JsonReader | None = None
-
-    @property
-    def doubt(self) -> str | None:
-        """About all its stamps, if there is one."""
-        return self._rows.resolution.doubt if self._rows else None
 
     def notes(self) -> list[str]:
         """What has been skipped so far, and why."""
@@ -62,17 +120,30 @@ class ArrivalsStream:
             CaptureError: the pipe is empty, or the table as a whole is not valid.
         """
         lines = (one for one in self._events if isinstance(one, Line))
-        first = next((one for one in lines if one.text is None or one.text.strip()), None)
-        if first is None:
-            raise CaptureError(f"{_WHERE}: it contains no arrivals")
-        if first.text is None:
-            raise _too_long(first)
-        if JSON_LINE.match(first.text):
-            self._json = JsonReader(_WHERE, self._given)
-            yield from _of_json(chain([first], self._events), self._json)
+        filled = (one for one in lines if one.text is None or one.text.strip())
+        if not (head := list(islice(filled, 1))):
+            raise CaptureError(f"{self._where}: it contains no arrivals")
+        if head[0].text is None:
+            raise _too_long(head[0])
+        if head[0].text.count("}") > head[0].text.count("{"):
+            head += islice(filled, 1)  # A pipe may have been joined within a line.
+        if JSON_LINE.match(head[-1].text or ""):
+            if head[1:]:
+                logger.warning("%s: line %d is only the end of one, and is skipped", self._where, head[0].number)
+            self._json = JsonReader(self._where, self._given)
+            yield from _of_json(chain(head[-1:], self._events), self._json)
         else:
-            self._rows = RowReader((one.text or "" for one in chain([first], lines)), _WHERE, self._given)
-            yield from _of_rows(self._events, self._rows)
+            reader = RowReader((one.text or "" for one in chain(head, lines)), self._where, self._given)
+            yield from _of_rows(self._events, reader)
+
+
+def _as_lines(text: str) -> bytes:
+    """A line for each object, also if the file is one indented object or an array, as servers' consoles save them."""
+    try:
+        document = orjson.loads(text)
+    except orjson.JSONDecodeError:
+        return text.encode()
+    return b"\n".join(map(orjson.dumps, document if isinstance(document, list) else [document]))
 
 
 def _of_json(events: Iterable[Line | Pause], reader: JsonReader) -> Iterator[list[Transmission]]:
@@ -130,7 +201,9 @@ def _hold(line: Line, reader: RowReader, held: dict[str, _Open], characters: int
 
 
 def _closed(complete: dict[str, _Open], reader: RowReader) -> Iterator[list[Transmission]]:
-    reader.survey(one.rows for one in complete.values() if not one.error)
+    whole = [one.rows for one in complete.values() if not one.error]
+    reader.columns.judge_altitude(whole)
+    reader.survey(whole)
     named = list(complete.items())
     for first in range(0, len(named), BATCH):
         yield [

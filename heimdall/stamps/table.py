@@ -1,78 +1,25 @@
 """A file of arrivals, whose rows may stand in any order."""
 
-import logging
-import os
 from array import array
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from itertools import pairwise
-from pathlib import Path
 from typing import Final
 
 import numpy as np
 from numpy.typing import NDArray
 
-from heimdall.calibration.clocks import Calibration
 from heimdall.errors import CaptureError
-from heimdall.files.receivers import read_receivers
-from heimdall.files.tables import lines_of, parsed, read_text
 from heimdall.stamps.columns import Row
-from heimdall.stamps.rows import MOST_ROWS, SURVEYED, Given, RowReader
-from heimdall.stamps.transmission import Transmission
-from heimdall.wire.geo import Receiver
-from heimdall.wire.transmitter import Transmitter
-
-logger = logging.getLogger(__name__)
+from heimdall.stamps.resolution import SURVEYED
+from heimdall.stamps.rows import MOST_ROWS, Given, RowReader
+from heimdall.text.tables import lines_of, parsed
+from heimdall.transmission import Transmission
 
 BATCH: Final = 256
 """Transmissions that are read and located together; chosen to share a model's run among many, in a few MB."""
 _MOST_TRANSMISSIONS: Final = 5_000_000
 """Their names take some 130 bytes each while the rows are grouped."""
-_STREAM: Final = "; pipe a longer one into --arrivals -"
-
-
-def read_arrivals(  # noqa: PLR0913 - the options of `heimdall locate --arrivals`
-    path: str | os.PathLike[str],
-    receivers: str | os.PathLike[str] | Sequence[Receiver],
-    *,
-    time_sigma_ns: float | None = None,
-    transmitter: Transmitter | None = None,
-    height_sigma_m: float | None = None,
-    tick_rate_hz: float | None = None,
-    counter_period: str | None = None,
-) -> list[Transmission]:
-    """Read a table of times of arrival, as `heimdall locate --arrivals` does.
-
-    Args:
-        path: the table (CSV), with the columns `transmission`, `receiver` and `arrival_ns`.
-        receivers: all that the table may name, or their table. The clocks of a calibrated table are applied.
-        time_sigma_ns: standard deviation of the clocks of receivers that state none.
-        transmitter: applies to every transmission; the column `height_m` replaces its height.
-        height_sigma_m: standard deviation of the column `height_m`; default: that of `transmitter`.
-        tick_rate_hz: of a column `arrival_ticks`.
-        counter_period: of counters that wrap, such as "40bit" or "1s".
-
-    Returns:
-        The transmissions in the table's order. The `job` of one with a faulty row is its error.
-
-    Raises:
-        CaptureError: a table as a whole is not valid.
-    """
-    calibration = Calibration()
-    if isinstance(receivers, str | os.PathLike):
-        calibration, receivers = Calibration.read(receivers), read_receivers(Path(receivers))
-    given = Given(
-        receivers=receivers,
-        time_sigma_ns=time_sigma_ns,
-        transmitter=transmitter,
-        height_sigma_m=height_sigma_m,
-        tick_rate_hz=tick_rate_hz,
-        counter_period=counter_period,
-        calibration=calibration,
-    )
-    table = ArrivalsTable(Path(path), given)
-    if table.doubt:
-        logger.warning("%s: %s", path, table.doubt)
-    return list(table)
+TOO_LONG: Final = "; pipe a longer one into --arrivals -"
 
 
 class ArrivalsTable:
@@ -84,9 +31,8 @@ class ArrivalsTable:
         CaptureError: the table as a whole is not valid.
     """
 
-    def __init__(self, path: Path, given: Given) -> None:
-        where = f"--arrivals {path}"
-        self._text = read_text(path, where, _STREAM)
+    def __init__(self, text: str, where: str, given: Given) -> None:
+        self._text = text
         lines = lines_of(self._text)
         self._reader = RowReader(lines, where, given)
         numbers, last_lines = self._group(lines, where)
@@ -100,21 +46,19 @@ class ArrivalsTable:
         if not len(self):
             raise CaptureError(f"{where}: it contains no arrivals")
         self._refuse_open_quote(where)
+        self._reader.columns.judge_altitude(rows for batch in self._batches() for rows in batch)
         self._reader.survey(self._rows(range(0, len(self), -(-len(self) // SURVEYED))))
-        self.doubt = self._reader.resolution.doubt
-        """About all its stamps, if there is one."""
 
     def __len__(self) -> int:
         return len(self._starts) - 1
 
-    def __iter__(self) -> Iterator[Transmission]:
-        return (one for batch in self.batches() for one in batch)
-
     def batches(self) -> Iterator[list[Transmission]]:
         """The transmissions, some hundred at a time."""
         self._reader.rewind()
-        for first in range(0, len(self), BATCH):
-            yield list(map(self._reader.transmission, self._rows(range(first, min(first + BATCH, len(self))))))
+        return (list(map(self._reader.transmission, batch)) for batch in self._batches())
+
+    def _batches(self) -> Iterator[list[list[Row]]]:
+        return (self._rows(range(first, min(first + BATCH, len(self)))) for first in range(0, len(self), BATCH))
 
     def _group(self, lines: Iterator[str], where: str) -> tuple[NDArray[np.int32], NDArray[np.int32]]:
         """For each row, the number of its transmission or -1, and its last line."""
@@ -126,7 +70,7 @@ class ArrivalsTable:
             line = header.line + reader.line_num
             number = known.setdefault(name_in(line, cells), len(known) - 1)
             if number == _MOST_TRANSMISSIONS:
-                raise CaptureError(f"{where}: a table may have at most {_MOST_TRANSMISSIONS:,} transmissions{_STREAM}")
+                raise CaptureError(f"{where}: a table may have at most {_MOST_TRANSMISSIONS:,} transmissions{TOO_LONG}")
             numbers.append(number)
             last_lines.append(line)
         return np.frombuffer(numbers, np.int32), np.frombuffer(last_lines, np.int32)

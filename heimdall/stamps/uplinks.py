@@ -15,8 +15,9 @@ from pydantic import ValidationError
 
 from heimdall.errors import CaptureError
 from heimdall.stamps.network import Network
+from heimdall.stamps.receptions import FEWEST_STAMPS, Reception, job_of
 from heimdall.stamps.rows import MOST_ROWS, Given
-from heimdall.stamps.transmission import FEWEST_STAMPS, Reception, Transmission, job_of
+from heimdall.transmission import Transmission
 from heimdall.wire.geo import Point
 from heimdall.wire.job import Arrivals
 from heimdall.wire.result import IgnoredReceiver
@@ -33,6 +34,10 @@ _LONGEST_NAME: Final = 64
 _FEW_GATEWAYS: Final = "fewer than three gateways heard them"
 _NO_STAMP: Final = "no fine time stamp, which needs GNSS and a packet forwarder that sends it"
 _ENCRYPTED: Final = "an encrypted fine time stamp"
+_COARSE: Final = "a time stamp in whole milliseconds, in which no position is left"
+_MILLISECOND_NS: Final = NANOSECONDS // 1000
+_FAR_NS: Final = 100_000
+"""A signal needs this long for 30 km, which is about the reach of LoRa."""
 _NO_PLACE: Final = "no location; state it in the network server, or in --receivers"
 
 
@@ -68,6 +73,7 @@ class JsonReader:
             raise CaptureError(f"{where}: JSON has places on Earth, and --receivers has local metres")
         self._uplinks = self._other_events = 0
         self._skipped: Counter[str] = Counter()
+        self._coarse: set[str] = set()
 
     def transmission(self, line: int, text: str) -> Transmission | None:
         """The transmission in a line; None for other events, and for uplinks without three usable stamps."""
@@ -76,7 +82,7 @@ class JsonReader:
             event = _object_in(text, where)
             if "receivers" in event:
                 job = self._own_job(event, where)
-                return Transmission(name, self._given.calibration.correct(job), source=job.session_id)
+                return Transmission(name, self._network.prepared(job), source=job.session_id)
             if (uplink := _chirpstack(event) or _things_stack(event)) is None:
                 self._other_events += 1
                 if self._other_events == 1:
@@ -104,9 +110,10 @@ class JsonReader:
         except ValidationError as error:
             raise CaptureError(f"{where}: {explain(error)}") from None
         receivers = [one.with_time_sigma(self._given.time_sigma_ns) for one in job.receivers]
-        return job.model_copy(
-            update={"receivers": receivers, "transmitter": job.transmitter or self._given.transmitter}
-        )
+        stated = {
+            name: getattr(job, name) or getattr(self._given, name) for name in ("transmitter", "center_frequency")
+        }
+        return job.model_copy(update={"receivers": receivers, **stated})
 
     def _of_uplink(self, name: str, uplink: _Uplink, where: str) -> Transmission | None:
         self._uplinks += 1
@@ -126,18 +133,22 @@ class JsonReader:
             "transmitter": self._given.transmitter,
             "capture_time": None if time_ns is None else format_datetime_ns(time_ns),
             "session_id": uplink.device,
+            "center_frequency": self._given.center_frequency,
         }
-        job = self._given.calibration.correct(job_of(receptions, ignored, where, fields))
+        job = self._network.prepared(job_of(receptions, ignored, where, fields))
         return Transmission(name, job, ignored=tuple(ignored), source=uplink.device)
 
     def _receptions(self, gateways: Sequence[_Gateway]) -> tuple[list[Reception], dict[str, str]]:
         """The usable receptions, and what the other gateways lack. The receivers' table overrides a location."""
         receptions, lacking = [], {}
+        self._find_coarse([(one.names[0], one.fine_ns) for one in gateways if one.fine_ns is not None])
         for one in gateways:
             listed = next(filter(None, map(self._network.find, one.names)), None)
             name = listed["id"] if listed else one.names[0]
             if one.fine_ns is None:
                 lacking[name] = _ENCRYPTED if one.encrypted else _NO_STAMP
+            elif one.names[0] in self._coarse and not one.fine_ns % _MILLISECOND_NS:
+                lacking[name] = _COARSE
             elif listed:
                 receptions.append(listed | {"arrival_ns": one.fine_ns})
             elif place := _place(one.location):
@@ -149,6 +160,15 @@ class JsonReader:
                 lacking[name] = _NO_PLACE
         used = {one["id"] for one in receptions}
         return receptions, {name: what for name, what in lacking.items() if name not in used}
+
+    def _find_coarse(self, stamps: Sequence[tuple[str, int]]) -> None:
+        """One true stamp may be a whole millisecond, but not beside another such, nor far from all the others."""
+        for name, own_ns in (one for one in stamps if not one[1] % _MILLISECOND_NS):
+            others_ns = [_nearest(stamp_ns, own_ns) for other, stamp_ns in stamps if other != name]
+            if not all(one % _MILLISECOND_NS for one in others_ns) or all(
+                abs(one - own_ns) > _FAR_NS for one in others_ns
+            ):
+                self._coarse.add(name)
 
     def _skip(self, uplink: _Uplink, lacking: Sequence[str], where: str) -> None:
         why = _FEW_GATEWAYS

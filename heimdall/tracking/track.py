@@ -20,7 +20,7 @@ _HISTORY: Final = 16
 _LATE_IN_A_ROW: Final = 8
 """After so many late fixes in a row, the source's time has gone back, as when a recording is published again.
 Chosen as half the history: more than a few redelivered jobs, and under 2 s at five fixes a second."""
-_GAP_S: Final = 600.0
+GAP_S: Final = 600.0
 """Chosen as most of the filter's 1,000 s between changes of motion: after it, an old speed says little."""
 _OUTLIER_SIGMAS: Final = 5.0
 """From the prediction. A normal error in two dimensions is farther in exp(-5²/2), or 4 of a million fixes."""
@@ -90,7 +90,7 @@ class Track:
         late: number of fixes that came too late to be used.
     """
 
-    def __init__(self, *, shared_error: float = 0.5, max_gap_s: float = _GAP_S, imm: ImmFilter | None = None) -> None:
+    def __init__(self, *, shared_error: float = 0.5, max_gap_s: float = GAP_S, imm: ImmFilter | None = None) -> None:
         if not (0 <= shared_error <= 1 and max_gap_s > 0):
             raise CaptureError(f"shared_error must be 0 to 1 and max_gap_s above 0, not {shared_error}, {max_gap_s}")
         self._shared_error = shared_error

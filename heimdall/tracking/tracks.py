@@ -5,7 +5,7 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from heimdall.errors import CaptureError
-from heimdall.tracking.track import Track, TrackPoint
+from heimdall.tracking.track import GAP_S, Track, TrackPoint
 from heimdall.wire.events import SampleResult
 from heimdall.wire.result import LocalizationResult
 
@@ -28,9 +28,13 @@ class Tracks:
     Args:
         limit: number of tracks; the one that has waited longest for a fix gives way to a new one.
         shared_error: see `Track`.
+
+    Attributes:
+        is_crowded: whether a track has had to give way while it could still go on.
     """
 
     def __init__(self, *, limit: int = _MOST_TRACKS, shared_error: float = 0.5) -> None:
+        self.is_crowded = False
         self._limit = limit
         self._shared_error = shared_error
         self._sources: OrderedDict[tuple[str | None, str], _Source] = OrderedDict()
@@ -48,8 +52,7 @@ class Tracks:
         key = (result.publisher, result.session_id)
         source = self._sources.pop(key, None) or _Source(Track(shared_error=self._shared_error))
         self._sources[key] = source
-        if len(self._sources) > self._limit:
-            self._sources.popitem(last=False)
+        dropped = self._sources.popitem(last=False)[1].point if len(self._sources) > self._limit else None
         job = (result.job_id, result.sample if isinstance(result, SampleResult) else 0)
         if job in source.seen:
             return source.point
@@ -58,4 +61,5 @@ class Tracks:
             source.point = source.track.update(result)
         except CaptureError:  # One publisher's bad covariance must not end the stream of all.
             return source.point
+        self.is_crowded |= dropped is not None and source.point.time_s - dropped.time_s < GAP_S
         return source.point

@@ -1,6 +1,5 @@
 """Decide which files were recorded together, and when to stop waiting for more. Pure."""
 
-from collections import deque
 from collections.abc import Collection, Hashable, Iterable
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -11,6 +10,7 @@ from heimdall.files.alignment import ENOUGH_RECEIVERS
 _SHARED: Final = 0.25
 """Least overlap of two files of a group, as a share of the shorter. Chosen to be above the tenths of a second by which
 recorders differ when they begin new files together, and below the third that three out of step still share."""
+_MINUTE_NS: Final = 60 * 10**9
 _REMEMBERED: Final = 1000
 """Groups that a late file can still be matched with: hours of files of 30 s."""
 
@@ -38,6 +38,11 @@ class Delivery:
         """From the first sample to the last."""
         return self.end_ns - self.start_ns
 
+    @property
+    def minutes(self) -> range:
+        """Those that it has samples of, counted from 1970."""
+        return range(self.start_ns // _MINUTE_NS, self.end_ns // _MINUTE_NS + 1)
+
     def share_with(self, other: "Delivery") -> float:
         """The share of the shorter file's time in which both record; 0 if they are tuned to different signals."""
         if self.frequency_hz is not None and other.frequency_hz is not None:
@@ -58,6 +63,7 @@ class Group:
 
     files: dict[Path, Delivery] = field(default_factory=dict)
     changed_s: float | None = None
+    minutes: set[int] = field(default_factory=set)
 
     @property
     def receivers(self) -> set[Hashable]:
@@ -103,24 +109,29 @@ class Grouper:
     def __init__(self, wait_s: float) -> None:
         self._wait_s = wait_s
         self._waiting: list[Group] = []
-        self._handed_out: deque[Group] = deque(maxlen=_REMEMBERED)
+        self._handed_out: dict[Group, None] = {}
+        self._by_minute: dict[int, dict[Group, None]] = {}
+        """The groups that have samples of each minute, so that a file is compared only with those of its time."""
 
     def add(self, file: Delivery, now_s: float) -> bool:
         """Put a file into its group, in place of an earlier state of it. Returns False if that group is closed."""
-        fitting = [(fit, group) for group in (*self._waiting, *self._handed_out) if (fit := group.fit(file))]
+        near = dict.fromkeys(group for minute in file.minutes for group in self._by_minute.get(minute, ()))
+        fitting = [(fit, group) for group in near if (fit := group.fit(file))]
         group = max(fitting, key=lambda found: found[0])[1] if fitting else Group()
         if group.is_closed:
             return False
-        if group in self._handed_out:
-            self._handed_out.remove(group)
+        self._handed_out.pop(group, None)
         if group.changed_s is None:
             self._waiting.append(group)
         group.files[file.path], group.changed_s = file, now_s
+        self._index(group)
         return True
 
     def close(self, files: Iterable[Delivery]) -> None:
         """Remember files that an earlier run has used together."""
-        self._handed_out.append(Group({one.path: one for one in files}))
+        group = Group({one.path: one for one in files})
+        self._index(group)
+        self._remember(group)
 
     def due(self, expected: Collection[Hashable], now_s: float) -> list[Group]:
         """Hand out, in order of time, the groups that are complete or have waited long enough.
@@ -137,6 +148,20 @@ class Grouper:
         ]
         for group in due:
             group.changed_s = None
-            self._handed_out.append(group)
+            self._remember(group)
         self._waiting = [group for group in self._waiting if group.changed_s is not None]
         return sorted(due, key=lambda group: group.longest.start_ns)
+
+    def _index(self, group: Group) -> None:
+        group.minutes.update(group.longest.minutes)
+        for minute in group.minutes:
+            self._by_minute.setdefault(minute, {})[group] = None
+
+    def _remember(self, group: Group) -> None:
+        self._handed_out[group] = None
+        if len(self._handed_out) > _REMEMBERED:
+            del self._handed_out[oldest := next(iter(self._handed_out))]
+            for minute in oldest.minutes:
+                del self._by_minute[minute][oldest]
+                if not self._by_minute[minute]:
+                    del self._by_minute[minute]

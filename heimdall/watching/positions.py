@@ -8,8 +8,8 @@ from typing import Final
 
 from heimdall.capture import receiver
 from heimdall.errors import CaptureError
-from heimdall.files.receivers import read_without_clocks
 from heimdall.files.sidecars import is_file
+from heimdall.receivers.table import read_receivers
 from heimdall.wire.geo import Receiver
 from heimdall.wire.text import printable
 
@@ -59,7 +59,7 @@ class Positions:
         state = (status.st_size, status.st_mtime_ns)
         if state != before and status.st_size:
             try:
-                receivers = read_without_clocks(path) if path.name == TABLE else _station(path)
+                receivers = read_receivers(path) if path.name == TABLE else _station(path)
             except (CaptureError, OSError) as error:
                 logger.warning("%s is not used: %s", printable(path.name), printable(str(error)))
             self._read[path] = (state, receivers)

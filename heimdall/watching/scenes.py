@@ -19,10 +19,10 @@ from heimdall.files.alignment import ENOUGH_RECEIVERS
 from heimdall.files.combine import as_one_channel, combined
 from heimdall.files.folders import SETTLED_S, WatchedFolder, identity
 from heimdall.files.reading import ReadOptions
-from heimdall.files.receivers import named_in
 from heimdall.files.recording import StoredCapture
 from heimdall.files.sources import Source, open_sources
 from heimdall.journal import Journal
+from heimdall.receivers.names import named_in
 from heimdall.watching.groups import Delivery, Group, Grouper
 from heimdall.watching.positions import TABLE, Positions, may_hold_positions
 from heimdall.wire.geo import Receiver

@@ -33,6 +33,7 @@ MAX_CONFIDENCE: Final = 0.999
 MAX_SIGMA_NS: Final = 1e12
 
 ConfidenceLevel = Annotated[float, Field(gt=0, le=MAX_CONFIDENCE, allow_inf_nan=False)]
+Metres = Annotated[float, Field(allow_inf_nan=False)]
 SessionId = Annotated[ShownText, Field(min_length=1, max_length=MAX_SESSION_ID)]
 
 _EXACT_FLOAT_NS: Final = 1e15
@@ -61,6 +62,9 @@ class JobHeaders(BaseModel):
     continue_on_error: bool = Field(True, description="Batch jobs: false = the first error fails the whole job.")
     answer: Literal["full", "compact"] = Field(
         "full", description="compact = `geojson` has no features, which make most of an answer's bytes."
+    )
+    frame: Json[tuple[Metres, Metres]] | None = Field(
+        None, description="For `local_position`: [x, y] of 0° N 0° E in the receivers' local metres, as JSON text."
     )
     sigmf: str | None = Field(None, description="SigMF metadata as JSON text, at most 64 KiB.")
     claim: Json[ClaimHeader] | None = Field(

@@ -2,13 +2,13 @@
 
 import os
 from collections.abc import Mapping
-from importlib import import_module
 from typing import Annotated, Any, Final, Literal, get_args
 
 from pydantic import BaseModel, ConfigDict, Field
 
 from heimdall.wire.geo import Latitude, Longitude, Point
 from heimdall.wire.job import MAX_CONFIDENCE
+from heimdall.wire.presenter import presenter
 from heimdall.wire.problems import Problem
 from heimdall.wire.time import DateTime
 
@@ -187,14 +187,14 @@ class Fix(_Wire):
     second_position: SecondPosition | None = None
     local_position: LocalPosition | None = Field(
         None,
-        description="Added by the client if the receivers have local coordinates; absent otherwise.",
+        description="If the receivers have local coordinates: see the job's header `frame`.",
         exclude_if=lambda position: position is None,
     )
 
     @property
     def doubts(self) -> list[str]:
         """The flags and warnings in words, and what could not be checked."""
-        return list(_presenting().doubts(self))
+        return presenter().doubts(self)
 
     def parts(self) -> list[Signal]:
         """The parts of the recording that were located."""
@@ -224,29 +224,24 @@ class JobFields(_Wire):
     publisher: str | None = Field(None, description="User that published the job; null if unknown.")
 
 
-def _presenting() -> Any:
-    """The module that shows results. It needs numpy, which programs that only read the wire should not have to load."""
-    return import_module("heimdall.output.presenting")
-
-
 class Presentable:
     """Lets a result print briefly, show its map in a notebook, and pass for a feature in GeoPandas or Shapely."""
 
     def __repr__(self) -> str:
-        return str(_presenting().summary(self))
+        return presenter().summary(self)
 
     __str__ = __repr__
 
     def _repr_html_(self) -> str:
-        return str(_presenting().html(self))
+        return presenter().html(self)
 
     @property
     def __geo_interface__(self) -> dict[str, Any]:
-        return dict(_presenting().geo_interface(self))
+        return presenter().geo_interface(self)
 
     def rows(self, name: str | None = None) -> list[dict[str, Cell]]:
         """The rows that `--csv` writes, one for each sample. `name` is their `transmission`; default: the job's id."""
-        return list(_presenting().flat_rows(self, name))
+        return presenter().flat_rows(self, name)
 
     def write_map(
         self,
@@ -259,10 +254,10 @@ class Presentable:
 
         Args:
             path: of the HTML file.
-            marks: latitude and longitude of known sites, by name.
+            marks: latitude and longitude of known sites, by name; x and y if the receivers have local metres.
             capture: the `Capture` that was located; with it, the page shows spectrogram and correlations.
         """
-        _presenting().write_map(self, path, marks or {}, capture)
+        presenter().write_map(self, path, marks or {}, capture)
 
 
 class PresentableFix(Presentable):
@@ -276,6 +271,9 @@ class PresentableFix(Presentable):
 class LocalizationResult(PresentableFix, JobFields, Fix):
     """Result of a job with one sample."""
 
+    source: str | None = Field(
+        None, description="Added by the client if its input names the transmitter.", exclude_if=lambda one: one is None
+    )
     inference_time_ms: NonNegative
     timings_ms: Timings
 

@@ -13,7 +13,7 @@ from typing import Any, Final
 from rich.console import Console
 
 from heimdall.commands.common.outputs import OutputOptions
-from heimdall.commands.follow import _Writer
+from heimdall.commands.follow import _Events
 from heimdall.output.terminal import describe_result
 from heimdall.wire.control import CommandReply, ServedVersion
 from heimdall.wire.events import CompleteEvent
@@ -106,7 +106,8 @@ def _top(console: Console) -> None:
 
 
 def _follow(console: Console) -> None:
-    writer = _Writer(OutputOptions(), console, console)
+    writer = _Events(OutputOptions(), console)
+    writer._text = console
     for job_id in IDS:
         fix = result(job_id).model_dump(mode="json") | {"session_id": "drive", "capture_time": "2026-01-01T12:00:00.5Z"}
         event = {"event": "localization.complete", "timestamp": "2026-01-01T12:00:01Z", "data": fix}

@@ -8,7 +8,7 @@ import pytest
 
 from heimdall.client import HeimdallClient
 from heimdall.errors import LocalizationError
-from heimdall.locating.local import Locator
+from heimdall.local import Locator
 from heimdall.solver import BUILTIN
 from heimdall.wire.problems import Problem
 from tests.support.captures import simulated, windows

@@ -165,7 +165,7 @@ def test_journal(release, tmp_path):
         assert journal.run == json.loads(head)["run"]
         assert all(journal.holds(line.split()[0], int(line.split()[1])) for line in lines)
         journal.add("key", 6)
-    assert path.read_text("utf-8").splitlines() == [head, *lines, "key 6"]
+    assert path.read_text("utf-8").splitlines() == [head.replace("journal 1", "journal 2"), *lines, "key 6"]
 
 
 @pytest.mark.parametrize(
@@ -191,6 +191,6 @@ def test_files_of_a_later_release_are_refused_as_such(tmp_path):
     (tmp_path / "report.json").write_text('{"format_version": 2, "scenes": [], "failures": []}')
     with pytest.raises(CaptureError, match="format version 2"):
         read_report(tmp_path / "report.json")
-    (tmp_path / "journal").write_text('{"format": "heimdall publish journal 2"}\n')
+    (tmp_path / "journal").write_text('{"format": "heimdall publish journal 3"}\n')
     with pytest.raises(CaptureError, match="a later release wrote it"):
         Journal(tmp_path / "journal")

@@ -9,7 +9,7 @@ from pyproj import Transformer
 from heimdall.capture import Capture
 from heimdall.geo.paths import refractive_index
 from heimdall.geo.wgs84 import enu_to_wgs84, geodesic_distance_m, wgs84_to_enu
-from heimdall.locating.local import Locator
+from heimdall.local import Locator
 from heimdall.wire.geo import Receiver
 from heimdall.wire.job import Arrivals
 

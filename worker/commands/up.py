@@ -18,7 +18,7 @@ from heimdall.commands.common import up_state
 from heimdall.commands.common.exits import ExitCode, command_app, error_exit
 from heimdall.commands.common.messages import stderr
 from heimdall.errors import HeimdallError
-from heimdall.locating.local import Locator
+from heimdall.local import Locator
 from heimdall.solver import BUILTIN
 from worker.stack.errors import AlreadyRunning, LocalStackError
 from worker.stack.installation import Installation, running

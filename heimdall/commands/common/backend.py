@@ -1,27 +1,24 @@
 """Where a command's jobs are located: by workers, or in this process."""
 
-import asyncio
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from collections.abc import AsyncIterator, Iterator
+from contextlib import asynccontextmanager, contextmanager, nullcontext
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Annotated, Final, Unpack
+from typing import Annotated, Final
 
 import typer
 
-from heimdall.capture import Capture
 from heimdall.commands.common.parameters import DEFAULT_URL, Url
 from heimdall.errors import BrokerUnreachable, CaptureError, ModelRejected
-from heimdall.locating.local import Locator
-from heimdall.options import JobOptions, Requester
-from heimdall.wire.job import Arrivals
-from heimdall.wire.result import JobResult
+from heimdall.local import load_here
+from heimdall.options import Requester
+from heimdall.steps.locate import Backend, Here, Workers
 
 _PANEL: Final = "Without a broker"
 
 
 @dataclass(frozen=True, slots=True)
-class Backend:
+class BackendOptions:
     """The options that choose it."""
 
     url: Url = DEFAULT_URL
@@ -43,27 +40,22 @@ class Backend:
         """Whether jobs are located in this process."""
         return self.local or self.model is not None
 
-    def locator(self) -> Locator:
-        """Load the model.
-
-        Raises:
-            CaptureError: it cannot be used.
-        """
-        try:
-            return Locator(self.model)
-        except ModelRejected as error:
-            raise CaptureError(f"{'the built-in model' if self.model is None else '--model'} {error}") from None
-
-    @asynccontextmanager
-    async def open(self, timeout: float) -> AsyncIterator[Requester]:
+    @contextmanager
+    def opened(self, timeout: float) -> Iterator[Backend]:
         """Load the model, or connect within `timeout` seconds.
 
         Raises:
             CaptureError: the model cannot be used, or the URL is not valid.
             BrokerUnreachable: no connection.
         """
+        with nullcontext(self._here()) if self.is_local else Workers.connected(self.open(timeout)) as backend:
+            yield backend
+
+    @asynccontextmanager
+    async def open(self, timeout: float) -> AsyncIterator[Requester]:
+        """Like `opened`, for a command with an event loop of its own."""
         if self.is_local:
-            yield _InProcess(self.locator())
+            yield self._here()
             return
         from heimdall.client import HeimdallClient  # noqa: PLC0415 - a local command starts sooner without it
 
@@ -78,12 +70,8 @@ class Backend:
                 "`heimdall up`, or name a broker with --amqp-url."
             ) from None
 
-
-@dataclass(frozen=True, slots=True)
-class _InProcess:
-    locator: Locator
-
-    async def request(self, capture: Capture | Arrivals, **options: Unpack[JobOptions]) -> JobResult:
-        """Locate one job; the command has nothing else to do meanwhile."""
-        await asyncio.sleep(0)  # Ctrl-C cancels a command only where it waits.
-        return self.locator.request(capture, **options)
+    def _here(self) -> Here:
+        try:
+            return load_here(self.model)
+        except ModelRejected as error:
+            raise CaptureError(f"{'the built-in model' if self.model is None else '--model'} {error}") from None

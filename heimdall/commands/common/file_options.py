@@ -131,11 +131,9 @@ class FileOptions:
         Raises:
             CaptureError: a value is not valid.
         """
-        if self.height_sigma is not None and self.height is None:
-            raise CaptureError("--height-sigma needs --height, such as --height 10km")
         return ReadOptions(
             sample_rate=None if self.rate is None else parse_rate(self.rate, "--rate"),
-            center_frequency=None if self.freq is None else parse_quantity(self.freq, "--freq"),
+            center_frequency=self.frequency_hz(),
             datatype=self.datatype,
             capture_time=self.time,
             receivers=given_receivers(self.rx or [], self.receivers),
@@ -164,6 +162,10 @@ class FileOptions:
         except ValidationError as error:
             text = explain(error).replace("height_sigma_m", "--height-sigma").replace("height_m", "--height")
             raise CaptureError(re.sub(r"^propagation", "--propagation", text)) from None
+
+    def frequency_hz(self) -> float | None:
+        """Parse `--freq`."""
+        return None if self.freq is None else parse_quantity(self.freq, "--freq")
 
     def height_sigma_m(self) -> float | None:
         """Parse `--height-sigma` alone, for heights that a table states."""

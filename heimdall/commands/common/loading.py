@@ -2,6 +2,7 @@
 
 import ast
 import atexit
+import errno
 import gc
 import os
 import sys
@@ -18,6 +19,7 @@ import typer.core
 import typer.main
 
 from heimdall.commands.common.help_types import show_plain_types
+from heimdall.commands.common.interrupts import terminating_as_ctrl_c
 from heimdall.commands.common.messages import write_utf8
 from heimdall.commands.common.spellings import warn_of_old
 
@@ -58,7 +60,7 @@ class LazyCommands(typer.core.TyperGroup):
         """Run the command line."""
         write_utf8()
         show_plain_types()
-        with _lean_process():
+        with _lean_process(), terminating_as_ctrl_c(), _reporting_a_full_disk():
             return super().main(*args, **options)
 
     def list_commands(self, ctx: Any) -> list[str]:  # noqa: ARG002 - click's signature
@@ -107,6 +109,19 @@ def _lean_process() -> Iterator[None]:
         yield
     finally:
         gc.set_threshold(*usual)
+
+
+@contextmanager
+def _reporting_a_full_disk() -> Iterator[None]:
+    """Commands name the files that they cannot write themselves, so what is left is their standard output."""
+    try:
+        yield
+    except OSError as error:
+        if error.errno not in {errno.ENOSPC, errno.EDQUOT, errno.EFBIG}:
+            raise
+        typer.echo(f"heimdall: {error.filename or 'the output'} cannot be written: {error.strerror}", err=True)
+        os.dup2(os.open(os.devnull, os.O_WRONLY), 1)  # Python would try again as it ends.
+        sys.exit(2)
 
 
 def _sources() -> Iterator[tuple[str, EntryPoint]]:

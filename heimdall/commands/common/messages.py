@@ -3,10 +3,8 @@
 import io
 import logging
 import os
-import signal
 import stat
 import sys
-import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
@@ -86,28 +84,6 @@ def progress_bar(console: Console, label: str, total: int) -> Iterator[Callable[
             yield lambda done: progress.update(task, completed=done)
     finally:
         console.soft_wrap = wrapping
-
-
-@contextmanager
-def uninterrupted() -> Iterator[None]:
-    """Put Ctrl-C off until the block has ended, so that no output is cut short. A second one acts at once."""
-    if threading.current_thread() is not threading.main_thread():
-        yield
-        return
-    pressed = False
-
-    def put_off(*_: object) -> None:
-        nonlocal pressed
-        pressed = True
-        signal.signal(signal.SIGINT, usual)
-
-    usual = signal.signal(signal.SIGINT, put_off)
-    try:
-        yield
-    finally:
-        signal.signal(signal.SIGINT, usual)
-    if pressed:
-        signal.raise_signal(signal.SIGINT)
 
 
 def silence_amqp() -> None:

@@ -6,24 +6,44 @@ from functools import wraps
 from inspect import Parameter, Signature, signature
 from typing import Any
 
+import typer
+
+from heimdall.commands.common.applying import objections
+from heimdall.commands.common.exits import ExitCode
+from heimdall.commands.common.messages import stderr
+
 
 def grouped(command: Callable[..., None]) -> Callable[..., None]:
     """Let parameters of a command be dataclasses, whose fields are options.
 
-    Typer makes one option from each parameter. It sees the fields in place of such a parameter.
+    Typer makes one option from each parameter. It sees the fields in place of such a parameter. Options that do not
+    apply beside each other are refused before the command begins.
     """
     parameters = signature(command).parameters.values()
     groups: dict[str, Any] = {one.name: one.annotation for one in parameters if is_dataclass(one.annotation)}
     options = [option for one in parameters for option in _options(one)]
+    options.append(Parameter("context", Parameter.KEYWORD_ONLY, annotation=typer.Context))
 
     @wraps(command)
-    def with_groups(**given: Any) -> None:
+    def with_groups(context: typer.Context, **given: Any) -> None:
+        _check(command.__name__.removesuffix("_command"), context)
         made = {name: group(**{f.name: given.pop(f.name) for f in fields(group)}) for name, group in groups.items()}
         command(**given, **made)
 
     with_groups.__signature__ = Signature(options)  # type: ignore[attr-defined]  # Read by `inspect.signature`.
     with_groups.__annotations__ = {option.name: option.annotation for option in options}
     return with_groups
+
+
+def _check(command: str, context: typer.Context) -> None:
+    sources = {one.opts[0]: context.get_parameter_source(one.name or "") for one in context.command.params}
+    typed = [name for name, source in sources.items() if source and source.name == "COMMANDLINE"]
+    found = list(objections(command, typed))
+    refused = [text for text, is_harmless in found if not is_harmless]
+    for text in refused or (f"warning: {text}" for text, _ in found):
+        stderr().print(f"heimdall: {text}" if refused else text, soft_wrap=True)
+    if refused:
+        raise typer.Exit(ExitCode.USAGE)
 
 
 def _options(parameter: Parameter) -> Iterator[Parameter]:

@@ -1,16 +1,14 @@
 """Options that name and describe time stamps, for `locate` and `calibrate`."""
 
-from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Annotated, Final
 
 import typer
 
-from heimdall.quantities import parse_quantity
+from heimdall.commands.common.file_options import FileOptions
+from heimdall.quantities import given_receivers, parse_quantity
 from heimdall.stamps.rows import Given
-from heimdall.stamps.table import ArrivalsTable
-from heimdall.wire.geo import Receiver
 
 _PANEL: Final = "Time stamps"
 
@@ -24,8 +22,8 @@ class StampOptions:
         typer.Option(
             "--arrivals",
             metavar="FILE",
-            help="Instead of recordings: a table (CSV) with the columns transmission, receiver and arrival_ns. "
-            "With -, `locate` answers rows or LoRaWAN uplinks (JSON) from standard input as they come.",
+            help="Instead of recordings: a table (CSV) with the columns transmission, receiver and arrival_ns, or "
+            "LoRaWAN uplinks (JSON). With -, `locate` answers standard input as it comes.",
             rich_help_panel=_PANEL,
         ),
     ] = None
@@ -48,20 +46,18 @@ class StampOptions:
         ),
     ] = None
 
-    def given(self, receivers: Sequence[Receiver]) -> Given:
-        """What these options and the receivers state.
+    def given(self, described: FileOptions) -> Given:
+        """What these options and the others state.
 
         Raises:
             CaptureError: a value is not valid.
         """
-        rate_hz = None if self.tick_rate is None else parse_quantity(self.tick_rate, "--tick-rate")
-        return Given(receivers=receivers, tick_rate_hz=rate_hz, counter_period=self.counter_period)
-
-    def table(self, receivers: Sequence[Receiver]) -> ArrivalsTable:
-        """The table's transmissions, with the clocks as they are.
-
-        Raises:
-            CaptureError: a value or the table is not valid.
-        """
-        assert self.arrivals is not None
-        return ArrivalsTable(self.arrivals, self.given(receivers))
+        return Given(
+            receivers=given_receivers(described.rx or [], described.receivers),
+            time_sigma_ns=described.time_sigma_ns(),
+            transmitter=described.transmitter(),
+            height_sigma_m=described.height_sigma_m(),
+            center_frequency=described.frequency_hz(),
+            tick_rate_hz=None if self.tick_rate is None else parse_quantity(self.tick_rate, "--tick-rate"),
+            counter_period=self.counter_period,
+        )

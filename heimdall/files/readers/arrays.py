@@ -23,7 +23,7 @@ from heimdall.files.readers import variables
 from heimdall.files.readers.child import read_in_child
 from heimdall.files.readers.digital_rf import CHANNEL, open_digital_rf
 from heimdall.files.readers.magic import HDF5, head
-from heimdall.files.reading import ReadOptions, file_or_option, read_instant
+from heimdall.files.reading import ReadOptions, file_or_option
 from heimdall.files.recording import StoredCapture
 from heimdall.files.samples import (
     ArraySamples,
@@ -34,6 +34,7 @@ from heimdall.files.samples import (
     StackedSamples,
     whole_file,
 )
+from heimdall.text.instants import read_instant
 from heimdall.wire.sigmf import MAX_CHANNELS
 
 _RATES: Final = ("sample_rate", "samp_rate", "sampling_rate", "samplerate", "fs", "rate")

@@ -24,10 +24,11 @@ from numpy.typing import NDArray
 
 from heimdall.errors import CaptureError
 from heimdall.files.readers.child import describe_in_child
-from heimdall.files.reading import ReadOptions, file_or_option, read_instant
+from heimdall.files.reading import ReadOptions, file_or_option
 from heimdall.files.recording import StoredCapture, with_notes
 from heimdall.files.samples import FileBytes, JoinedSamples, as_array, whole_file
 from heimdall.files.sidecars import is_file
+from heimdall.text.instants import read_instant
 from heimdall.wire.time import NANOSECONDS
 
 CHANNEL: Final = "drf_properties.h5"

@@ -7,8 +7,9 @@ from typing import Final
 
 from heimdall.errors import CaptureError
 from heimdall.files.notes import Routine
-from heimdall.files.reading import ReadOptions, read_instant
+from heimdall.files.reading import ReadOptions
 from heimdall.files.sidecars import is_file, sibling
+from heimdall.text.instants import read_instant
 
 _UNIT: Final = {"": 1.0, "k": 1e3, "K": 1e3, "M": 1e6, "G": 1e9}
 _NUMBER: Final = r"(?<![\d.])(\d{1,15}(?:\.\d{1,12})?|(?<=-)\d{1,4}_\d{1,3}(?=[kMG]))"

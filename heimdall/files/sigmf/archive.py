@@ -13,13 +13,13 @@ from pathlib import Path, PurePosixPath
 from typing import IO
 
 from heimdall.errors import CaptureError, reason_of
-from heimdall.files.documents import parse_as
 from heimdall.files.reading import ReadOptions
 from heimdall.files.recording import StoredCapture, with_notes
 from heimdall.files.samples import Bytes, HeldBytes, Spool, pieces_of, whole_file
 from heimdall.files.sidecars import is_apple_double
 from heimdall.files.sigmf.metadata import COLLECTION_SUFFIX, DATA_SUFFIX, META_SUFFIX, MetadataOnDisk
 from heimdall.files.sigmf.recording import SigmfPair, captures_of
+from heimdall.text.documents import parse_as
 from heimdall.wire.text import printable
 
 _MAX_META_BYTES = 64 * 1024 * 1024

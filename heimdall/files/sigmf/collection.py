@@ -13,15 +13,15 @@ from pathlib import Path
 
 from heimdall.errors import CaptureError
 from heimdall.files.alignment import Aligned, align
-from heimdall.files.documents import read_as
 from heimdall.files.notes import Routine
 from heimdall.files.reading import ReadOptions
-from heimdall.files.receivers import named_in
 from heimdall.files.recording import StoredCapture
 from heimdall.files.samples import whole_file
 from heimdall.files.sidecars import below
 from heimdall.files.sigmf.metadata import META_SUFFIX, CollectionOnDisk, Stream
 from heimdall.files.sigmf.recording import check_hash, open_sigmf, receiver_id
+from heimdall.receivers.names import named_in
+from heimdall.text.documents import read_as
 from heimdall.wire.geo import Receiver
 
 

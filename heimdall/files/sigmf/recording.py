@@ -16,16 +16,17 @@ from typing import Any, Final
 from pydantic import JsonValue
 
 from heimdall.errors import CaptureError
-from heimdall.files.documents import read_as, read_place
 from heimdall.files.notes import Routine
 from heimdall.files.readers.integers import raised, unused_bits
 from heimdall.files.readers.magic import WAVE, starts_with
-from heimdall.files.reading import ReadOptions, band_offsets, file_or_option, given_datatype, read_instant
+from heimdall.files.reading import ReadOptions, band_offsets, file_or_option, given_datatype
 from heimdall.files.recording import StoredCapture, is_same_instant, with_notes
 from heimdall.files.samples import Bytes, FileBytes, Interleaved, whole_file
 from heimdall.files.sidecars import below, is_file, missing, sibling
 from heimdall.files.sigmf.metadata import DATA_SUFFIX, META_SUFFIX, CaptureOnDisk, GlobalOnDisk, MetadataOnDisk
 from heimdall.iq import normal_datatype
+from heimdall.text.documents import read_as, read_place
+from heimdall.text.instants import read_instant
 from heimdall.wire.geo import Receiver
 from heimdall.wire.text import printable
 from heimdall.wire.time import NANOSECONDS

@@ -15,6 +15,7 @@ from heimdall.output.page.panels import correlation_panels, spectrogram_panel
 from heimdall.output.page.svg_map import text
 from heimdall.output.places import swap_hint, whereabouts
 from heimdall.output.wording import doubts, format_capture, format_length, format_level, format_position
+from heimdall.whole_files import write_whole
 from heimdall.wire.result import MeasuredArrival
 
 _LISTED: Final = 500
@@ -91,7 +92,7 @@ class Page:
         Raises:
             OSError: it cannot be written.
         """
-        path.write_text(f"{_HEAD.format(title=text(self._title()))}<main>{self.fragment()}</main></html>\n", "utf-8")
+        write_whole(path, f"{_HEAD.format(title=text(self._title()))}<main>{self.fragment()}</main></html>\n".encode())
 
     def fragment(self) -> str:
         """The page as one element, whose styles leave the rest of a document alone."""

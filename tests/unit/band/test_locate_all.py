@@ -130,7 +130,7 @@ def test_finding_nothing_is_no_error(tmp_path):
 def test_a_least_level_without_the_search_is_refused(tmp_path):
     """It would have no effect."""
     ran = heimdall(tmp_path, busy().capture, "--min-snr=10")
-    assert (ran.exit_code, "--min-snr applies to --all" in ran.stderr) == (2, True)
+    assert (ran.exit_code, "--min-snr does not apply without --all" in ran.stderr) == (2, True)
 
 
 def test_dcf77_is_one_transmitter():

@@ -5,12 +5,11 @@ import pytest
 
 from heimdall import Arrival, Arrivals, Calibration, Capture, CaptureError, Point, receiver
 from heimdall.calibration.fit import fit_clocks
-from heimdall.calibration.model import Clock
 from heimdall.calibration.references import Reference, from_arrivals
-from heimdall.calibration.table import receivers_table
-from heimdall.files.receivers import read_receivers
 from heimdall.geo.paths import refractive_index
 from heimdall.iq import decode
+from heimdall.receivers.clock import Clock
+from heimdall.receivers.table import read_receivers, receivers_table
 
 NOON_NS = 1_772_625_600 * 10**9
 NAMES = "ABCDE"

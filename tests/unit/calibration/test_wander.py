@@ -14,9 +14,9 @@ from heimdall import Arrivals, Calibration, CaptureError, Point, receiver
 from heimdall.calibration.fit import fit_clocks
 from heimdall.calibration.misfit import doubts, out_of_reach
 from heimdall.calibration.references import Reference
-from heimdall.calibration.table import receivers_table
 from heimdall.calibration.variances import own_variances
 from heimdall.cli import app
+from heimdall.receivers.table import receivers_table
 from tests.unit.calibration.test_fit import CLOCK, NOON_NS, arrival, references
 
 FREE = ([1e6, -1e6, 3e5], [2, -3, 0.5])

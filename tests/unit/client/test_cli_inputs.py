@@ -37,7 +37,7 @@ def folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
         ("iq.cu8 --rate 1M --rx A=1,2 --receivers x.geojson", "--rx and --receivers: choose one"),
         ("iq.cu8 --rate 1M --receivers x.geojson", "--receivers x.geojson: No such file"),
         ("iq.cu8 --rate 1M --rx A=1,2 --channels 2", "1 receivers for 2 channels"),
-        ("iq.cu8 --rate 1M --duration 1 --samples 5", "--duration and --samples: choose one"),
+        ("iq.cu8 --rate 1M --duration 1 --samples 5", "--duration does not apply with --samples"),
         ("iq.cu8 --rate 1M --start 9", "--start 9 s is outside"),
         ("iq.cu8 --rate 1M --duration -3", "--duration and --samples: there is nothing to locate"),
         ("iq.cu8 iq.cu8 --rate 1M --job-id a", "--job-id names one job"),

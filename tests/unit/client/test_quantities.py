@@ -6,8 +6,8 @@ import orjson
 import pytest
 
 from heimdall.errors import CaptureError
-from heimdall.files.receivers import read_receivers
 from heimdall.quantities import parse_duration_ns, parse_quantity, parse_rate, parse_receiver
+from heimdall.receivers.table import read_receivers
 
 
 @pytest.mark.parametrize(

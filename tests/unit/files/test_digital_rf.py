@@ -1,6 +1,8 @@
 """Channels of Digital RF: however they are stored, tuned or extended, the right samples are read, and no others."""
 
+import os
 import tracemalloc
+from dataclasses import replace
 
 import numpy as np
 import pytest
@@ -10,6 +12,8 @@ from heimdall.files.folders import WatchedFolder
 from heimdall.files.readers import digital_rf
 from heimdall.files.sources import open_sources
 from heimdall.files.windows import Windows
+from heimdall.journal import Journal
+from heimdall.publishing import Publishing, RecordingOptions
 
 h5py = pytest.importorskip("h5py")
 
@@ -119,3 +123,31 @@ def test_samples_of_another_filter_are_refused_by_name(tmp_path):
     """They are never read as if they were plain."""
     with pytest.raises(CaptureError, match="not compressed with gzip"):
         load(write(tmp_path, 0, np.ones_like(CODES), compression="lzf"))
+
+
+@pytest.mark.parametrize(
+    ("window_s", "seconds", "confirmed", "written_s", "left"),
+    [
+        (1.0, [0, 1, 2, 3], {"": [0, 1, 3]}, 99, [2]),
+        (1.0, [0, 1, 3, 4], {".0": [0, 1], ".1": [0]}, 99, [4]),
+        (None, [0, 1, 2, 3], {"": [0]}, 2, [2, 3]),
+        (1.0, [4, 5], {"": [0, 1]}, 2, [4, 5]),
+    ],
+    ids=["windows", "a gap", "whole", "older files deleted"],
+)
+def test_a_journal_that_counts_from_the_first_sample_is_continued(
+    tmp_path, window_s, seconds, confirmed, written_s, left
+):
+    """Release 0.3.0 numbered so, under a key for each capture. Its numbers are taken over once."""
+    for second in seconds:
+        write(tmp_path / "channel", second)
+    (captures,) = WatchedFolder(tmp_path / "channel", ReadOptions(), 0).look().values()
+    how, path = RecordingOptions(windows=Windows(window_s), options={}), tmp_path / "journal"
+    key_of = Publishing(None, None, how, Journal(None), None)._key
+    lines = [f"{key_of(replace(captures[0], name=f'channel{end}'))} {n}\n" for end in confirmed for n in confirmed[end]]
+    path.write_text('{"format": "heimdall publish journal 1", "run": "r"}\n' + "".join(lines))
+    os.utime(path, (NOON_S + written_s,) * 2)
+    for _ in range(2):
+        with Journal(path) as journal:
+            todo = Publishing(None, None, how, journal, None).todo
+            assert [one.index - NOON_S for capture in captures for one in todo(capture)] == left

@@ -11,8 +11,9 @@ from heimdall import CaptureError, Loaded, ReadOptions, Window, cut, load, recei
 from heimdall.commands.common.file_options import FileOptions
 from heimdall.files.combine import open_scenes
 from heimdall.files.load import load_scenes
-from heimdall.files.receivers import named_in, read_receivers
 from heimdall.files.windows import Stretch
+from heimdall.receivers.names import named_in
+from heimdall.receivers.table import read_receivers
 from heimdall.wire.time import format_datetime_ns, parse_datetime_ns
 from heimdall.wire.transmitter import Transmitter
 from tests.unit.files.test_formats import chunk, fmt, riff
@@ -270,7 +271,6 @@ def test_options_about_the_transmitter(tmp_path, given, stated):
         ({"band": "145M:146M"}, "was not recorded: it holds ±6000 Hz around 77500 Hz"),
         ({"propagation": "tropo"}, "--propagation.*'ground', 'sky' or 'line_of_sight'"),
         ({"height": "high"}, "--height: 'high' is not a length"),
-        ({"height_sigma": "1km"}, "--height-sigma needs --height"),
         ({"height": "1km", "propagation": "ground"}, "--height applies to line_of_sight"),
         ({"height": "1km", "propagation": "sky"}, "--height is that of the reflection, at least 50 km"),
         ({"height": "300km"}, "--height is at most 100 km; .* state the propagation sky"),

@@ -16,7 +16,7 @@ from heimdall import CaptureError, LocalizationError, ReadOptions, Window, cut, 
 from heimdall.dsp import streamed
 from heimdall.dsp.arrival.recordings import AlignedRecordings
 from heimdall.dsp.datatypes import decode
-from heimdall.dsp.streamed import StreamedSamples
+from heimdall.dsp.streamed import Oscillator, StreamedSamples
 from heimdall.files import samples
 from heimdall.files.load import load_scenes
 from heimdall.locating.captures import read_capture
@@ -106,7 +106,9 @@ def test_an_oscillator_is_corrected_as_it_is_read(tmp_path, both):
     """A tone of a receiver that runs 0.1 % fast and is tuned 20 Hz too high comes out at its true frequency."""
     np.save(tmp_path / "iq.npy", np.exp(2j * np.pi * (1000 - 20) * np.arange(LENGTH) / (1.001 * RATE)))
     _, long = both([tmp_path / "iq.npy"], ReadOptions(sample_rate=RATE))
-    (tone,) = long.samples.steadied([0.001], [20.0]).read(100, LENGTH - 100)
+    (tone,) = long.samples.steadied([Oscillator((0, LENGTH), (-LENGTH / 2000, LENGTH / 2000), 20.0)]).read(
+        100, LENGTH - 100
+    )
     assert np.angle(np.mean(tone[1:] / tone[:-1])) / (2 * np.pi) * RATE == pytest.approx(1000, abs=0.05)
 
 

@@ -6,11 +6,12 @@ import pytest
 from geographiclib.geodesic import Geodesic
 
 from heimdall import CaptureError, read_receivers
-from heimdall.files.receivers import names_of, position_cells
 from heimdall.geo.degrees import parse_degrees
 from heimdall.geo.local_frame import LocalFrame
 from heimdall.geo.maidenhead import cell_of, locator
 from heimdall.quantities import parse_place, parse_receiver
+from heimdall.receivers.listed import names_of
+from heimdall.receivers.table import position_cells
 
 
 @pytest.fixture

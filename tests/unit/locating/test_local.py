@@ -15,8 +15,8 @@ from heimdall.amqp.job_message import make_job
 from heimdall.capture import Capture
 from heimdall.errors import CaptureError, LocalizationError, ModelRejected
 from heimdall.jobs.digests import input_digest
+from heimdall.local import Locator, locate
 from heimdall.locating import local
-from heimdall.locating.local import Locator, locate
 from tests.support.captures import simulated, windows
 from tests.support.models import SAMPLE_RATE, contract, expected_position, tone, write_model
 from tests.support.networks import Layout
@@ -113,7 +113,7 @@ def test_a_missing_extra_says_how_to_install_it(monkeypatch):
 def test_nothing_of_the_service_is_imported():
     """Imports are most of a short command's time."""
     program = (
-        "import sys; from heimdall.locating.local import Locator; assert 'onnxruntime' not in sys.modules; Locator();"
+        "import sys; from heimdall.local import Locator; assert 'onnxruntime' not in sys.modules; Locator();"
         "print(*{name.split('.')[0] for name in sys.modules})"
     )
     imported = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True).stdout

@@ -8,7 +8,7 @@ import numpy as np
 import pytest
 
 from heimdall.errors import LocalizationError
-from heimdall.locating.local import Locator
+from heimdall.local import Locator
 from heimdall.locating.quality import WARNING_FLAGS
 from heimdall.model import receiver_columns
 from heimdall.wire.transmitter import Transmitter

@@ -18,13 +18,12 @@ from pyogrio import list_layers, raw
 from typer.testing import CliRunner
 
 from heimdall.cli import app
-from heimdall.commands.common import outputs
+from heimdall.commands.common import report
 from heimdall.commands.common.messages import write_out
 from heimdall.exports.export import ExportOptions
 from heimdall.exports.geojson import GeojsonCollection
 from heimdall.exports.kml import Kml
 from heimdall.exports.table import CsvTable
-from heimdall.geo.local_frame import LocalFrame
 from heimdall.output.entries import Failed, Found
 from heimdall.wire.problems import ErrorCode
 from tests.support.answers import EUROPE, MARKUP, second_position, timed
@@ -180,7 +179,7 @@ def test_local_metres():
         (f"{TABLE} --csv --kml", "--csv and --kml: choose one"),
         (f"{TABLE} --mark 52,5", "NAME=LAT,LON"),
         (f"{TABLE} --mark home=95,5", "--mark"),
-        (f"{TABLE} --window-ms 10", "cuts recordings"),
+        (f"{TABLE} --window-ms 10", "--window-ms does not apply with --arrivals"),
         ("--local a.wav --csv fixes.csv", "--csv > fixes.csv"),
         (f"--local {EXAMPLES / 'scene.sigmf-meta'} --window-ms 5000", "less than --window-ms"),
     ],
@@ -209,7 +208,7 @@ def test_local_tracks_have_columns_before_their_first_fix():
     written = []
     table = CsvTable(written.append, ExportOptions(tracks=True))
     fix = result("t")
-    table.add([Found("t", fix.model_validate(LocalFrame().added_to(fix.model_dump())))])
+    table.add([Found("t", fix.model_validate(dict(fix) | {"local_position": {"x_m": 1, "y_m": 2}}))])
     assert b"track_x_m,track_y_m,speed_m_s,course_deg" in written[0]
 
 
@@ -246,7 +245,7 @@ def test_ctrl_c_while_writing_leaves_a_whole_document(monkeypatch):
             signal.raise_signal(signal.SIGINT)
         write_out(data[10:])
 
-    monkeypatch.setattr(outputs, "write_out", interrupted)
+    monkeypatch.setattr(report, "write_out", interrupted)
     usual = signal.signal(signal.SIGINT, signal.default_int_handler)  # A shell's background job ignores it.
     try:
         ran = locate(f"{TABLE} --geojson", code=130)

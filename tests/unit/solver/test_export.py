@@ -6,7 +6,7 @@ import numpy as np
 import onnx
 import pytest
 
-from heimdall.locating.local import Locator
+from heimdall.local import Locator
 from heimdall.solver import BUILTIN
 from heimdall.solver.export import write_solver
 from heimdall.wire.transmitter import Transmitter

@@ -8,9 +8,10 @@ import numpy as np
 import pytest
 
 from heimdall import Arrival, CaptureError, Point
-from heimdall.files.tables import MAX_TABLE_BYTES
 from heimdall.stamps.rows import Given
-from heimdall.stamps.table import ArrivalsTable, read_arrivals
+from heimdall.stamps.stream import read_arrivals
+from heimdall.stamps.table import ArrivalsTable
+from heimdall.text.tables import MAX_TABLE_BYTES
 from tests.support.stamps import GATEWAYS, HEADER, NOON_NS, stamps, table, uplinks
 
 HEARD = list(uplinks(20, 100))

@@ -9,8 +9,7 @@ import pytest
 from heimdall import CaptureError, receiver
 from heimdall.stamps.lines import LONGEST_LINE, Piece
 from heimdall.stamps.rows import Given
-from heimdall.stamps.stream import ArrivalsStream
-from heimdall.stamps.table import read_arrivals
+from heimdall.stamps.stream import ArrivalsStream, read_arrivals
 from tests.support.stamps import GATEWAYS, HEADER, NOON_NS, chirpstack, lines, stamps, table, things_stack, uplinks
 
 GIVEN = Given(receivers=GATEWAYS, time_sigma_ns=100)

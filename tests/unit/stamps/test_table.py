@@ -3,8 +3,8 @@
 import pytest
 
 from heimdall import CaptureError, receiver
-from heimdall.files.receivers import read_receivers
-from heimdall.stamps.table import read_arrivals
+from heimdall.receivers.table import read_receivers
+from heimdall.stamps.stream import read_arrivals
 from heimdall.wire.transmitter import Transmitter
 
 STATIONS = [receiver(name, latitude=45, longitude=7, time_sigma_ns=5 if name == "a" else None) for name in "abc"]

@@ -1,17 +1,20 @@
 """A receiver's calibrated clock: a straight line, and the curve of its wander. Pure. See docs/methods.md, "Clocks"."""
 
 import math
-from dataclasses import dataclass
-from typing import Final
+from bisect import bisect_right
+from dataclasses import dataclass, replace
+from typing import Final, Self
 
-from heimdall.calibration.curves import Curve
 from heimdall.errors import CaptureError
-from heimdall.wire.time import NANOSECONDS
+from heimdall.receivers.curves import Curve
+from heimdall.wire.geo import Receiver
+from heimdall.wire.time import NANOSECONDS, format_datetime_ns
 
 MOST_ERROR_NS: Final = 2.0**63
 """Of a clock: 292 years, the range of a stamp."""
 _MOST_PPM: Final = 500_000.0
 """Of drift and mistuning. No oscillator is off by half, and at -1,000,000 ppm a clock would stand still."""
+_ADVICE: Final = "calibrate with references that are nearer in time, or with a greater --max-age"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -52,11 +55,15 @@ class Clock:
         """Stamp minus true time."""
         return self.at(stamp_ns)[0]
 
-    def drift(self, stamp_ns: int, duration_s: float) -> float:
-        """By what share the clock runs fast, on average over a time around a stamp."""
-        half_ns = max(round(duration_s / 2 * NANOSECONDS), 1)
-        gained_ns = self.error_ns(stamp_ns + half_ns) - self.error_ns(stamp_ns - half_ns)
-        return gained_ns / (2 * half_ns - gained_ns)
+    def knots_ns(self, start_ns: int, duration_ns: int) -> list[float]:
+        """The stamps within a span at which the wander bends, counted from its start."""
+        if self.curve is None:
+            return []
+        drift, times_s = self.drift_ppm * 1e-6, self.curve.times_s
+        first_ns = self.from_ns - start_ns + self.offset_ns + drift * (self.from_ns - self.epoch_ns)
+        per_s = NANOSECONDS * (1 + drift)
+        begin, end = (bisect_right(times_s, (at - first_ns) / per_s) for at in (0, duration_ns))
+        return [first_ns + time_s * per_s for time_s in times_s[begin:end]]
 
     def at(self, stamp_ns: float) -> tuple[float, float]:
         """Stamp minus true time, and its standard deviation, which is not finite in a long gap between references."""
@@ -66,3 +73,30 @@ class Clock:
             return line_ns, 0.0
         wander_ns, sigma_ns = self.curve.at((stamp_ns - self.from_ns - line_ns) / NANOSECONDS)
         return line_ns + wander_ns / (1 + drift), sigma_ns
+
+    def stated(self, receiver: Receiver, stamp_ns: float) -> dict[str, float]:
+        """A receiver's `time_error_ns` with this clock's error, and its `time_sigma_ns` with the uncertainty.
+
+        Raises:
+            CaptureError: the calibration does not hold at that time.
+        """
+        error_ns, sigma_ns = self.at(stamp_ns)
+        true_ns, whose = round(stamp_ns) - round(error_ns), f"the calibration of {receiver.id}"
+        if (beyond_ns := max(self.from_ns - true_ns, true_ns - self.until_ns)) > 0:
+            first, last = (format_datetime_ns(one)[:19] for one in (self.from_ns, self.until_ns))
+            raise CaptureError(
+                f"{whose} holds from {first} to {last}, and this is {beyond_ns / NANOSECONDS:,.1f} s outside: {_ADVICE}"
+            )
+        if not math.isfinite(sigma_ns):
+            when = format_datetime_ns(true_ns)[:19]
+            raise CaptureError(f"{whose} has a long gap between references at {when}: {_ADVICE}")
+        stated = {"time_error_ns": (receiver.time_error_ns or 0.0) + error_ns}
+        if self.curve:
+            own_ns = self.scatter_ns if receiver.time_sigma_ns is None else receiver.time_sigma_ns
+            stated["time_sigma_ns"] = math.hypot(own_ns, sigma_ns)
+        return stated
+
+    def stopped(self, stamp_ns: float) -> Self:
+        """The clock that keeps its error of this time: all that is left once the samples have been steadied."""
+        curve = self.curve and replace(self.curve, wander_ns=(0.0,) * len(self.curve.times_s))
+        return replace(self, offset_ns=self.error_ns(stamp_ns), drift_ppm=0.0, curve=curve)

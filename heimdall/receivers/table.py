@@ -1,4 +1,4 @@
-"""Read receivers from GeoJSON or a CSV table, and find the receiver that a file is named after.
+"""Read receivers from GeoJSON or a CSV table, and write such a table.
 
 | column                                              | value                                              |
 |-----------------------------------------------------|----------------------------------------------------|
@@ -9,48 +9,34 @@
 | `locator`                                           | Maidenhead, instead of latitude and longitude      |
 | `x_m`, `y_m`, `z_m`                                 | local metres, instead of all these                 |
 | `time_error_ns`, `time_sigma_ns`, `full_scale_dbm`  | as in `heimdall:receivers`; optional               |
+| `clock_…`, `frequency_error_ppm`                    | see `heimdall.receivers.clock_cells`; optional     |
 """
 
+import csv
+import io
 import logging
-import math
-import re
-import unicodedata
-from collections.abc import Iterable, Iterator, Sequence
-from itertools import product
+from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
-from typing import Any, Final, Self
+from typing import Any, Final
 
-from pydantic import Field, ValidationError
+from pydantic import ValidationError
 
-from heimdall.capture import receiver
 from heimdall.errors import CaptureError
-from heimdall.files.documents import parse_json, read_place
-from heimdall.files.tables import TableRow, read_table, read_text
 from heimdall.geo.local_frame import LocalFrame
 from heimdall.geo.maidenhead import cell_of
-from heimdall.geo.paths import SPEED_IN_AIR_M_S
+from heimdall.receivers.clock import Clock
+from heimdall.receivers.clock_cells import CLOCK_COLUMNS, as_text, clock_cells, clock_in
+from heimdall.receivers.listed import ListedReceiver, frame_of, listed, names_of, receiver
+from heimdall.text.documents import parse_json, read_place
+from heimdall.text.tables import TableRow, read_table, read_text
 from heimdall.wire.geo import Receiver
 from heimdall.wire.text import printable
-from heimdall.wire.time import NANOSECONDS
 from heimdall.wire.validation import explain
 
 logger = logging.getLogger(__name__)
 
 _STATED: Final = ("time_error_ns", "time_sigma_ns", "full_scale_dbm")
 _LOCAL: Final = ("x_m", "y_m", "z_m")
-_CALIBRATION: Final = (
-    "clock_format",
-    "clock_times_s",
-    "clock_wander_ns",
-    "clock_sigma_ns",
-    "clock_offset_ns",
-    "clock_drift_ppm",
-    "clock_epoch",
-    "clock_from",
-    "clock_until",
-    "frequency_error_ppm",
-)
-"""Columns that `heimdall.calibration` reads."""
 RECEIVER_COLUMNS: Final = {
     **dict.fromkeys(("id", "name", "receiver", "station"), "name"),
     **dict.fromkeys(("latitude", "lat", "latitude_deg", "lat_deg"), "latitude"),
@@ -58,39 +44,20 @@ RECEIVER_COLUMNS: Final = {
     **dict.fromkeys(("altitude", "alt", "altitude_m", "alt_m", "elevation", "elevation_m"), "altitude_m"),
     **dict.fromkeys(("callsign", "call_sign", "call"), "name_callsign"),
     **dict.fromkeys(("locator", "maidenhead", "grid", "gridsquare", "grid_square", "qth_locator"), "locator"),
-    **{name: name for name in (*_LOCAL, *_STATED, *_CALIBRATION)},
+    **{name: name for name in (*_LOCAL, *_STATED, *CLOCK_COLUMNS)},
 }
 """Accepted column name → field."""
-_ONLY_IN_TABLES: Final = ("altitude_m", *_CALIBRATION)
+_ONLY_IN_TABLES: Final = ("altitude_m", *CLOCK_COLUMNS)
 """In GeoJSON, the altitude is the third coordinate."""
 _NEEDED: Final = ("name", "latitude", "longitude")
-_WORDS: Final = re.compile(r"\d+|[^\W\d_]+")
-
-
-class ListedReceiver(Receiver):
-    """A receiver with what only its table knows. These fields are never sent.
-
-    Attributes:
-        aliases: further names, which match files and arrivals.
-        position_sigma_m: standard deviation of a position that is known only by its locator.
-        frame: of a position in local metres.
-    """
-
-    aliases: tuple[str, ...] = Field((), exclude=True)
-    position_sigma_m: float = Field(0.0, exclude=True)
-    frame: LocalFrame | None = Field(None, exclude=True)
-
-    def with_time_sigma(self, sigma_ns: float | None) -> Self:
-        """Includes the position's error, since a misplaced antenna shifts arrivals as a wrong clock does."""
-        position_ns = self.position_sigma_m / SPEED_IN_AIR_M_S * NANOSECONDS
-        return super().with_time_sigma(None if sigma_ns is None else math.hypot(sigma_ns, position_ns))
 
 
 def read_receivers(path: str | Path) -> tuple[Receiver, ...]:
     """Read receivers from GeoJSON or a CSV table.
 
     A GeoJSON feature's id is its `id`, or its property `id` or `name`. Its properties `time_error_ns`, `time_sigma_ns`
-    and `full_scale_dbm` are used too.
+    and `full_scale_dbm` are used too. The receivers carry a table's calibrated clocks and local metres with them, and
+    both apply wherever they are located.
 
     Raises:
         CaptureError: the file is missing or has another format; the message names the feature or the line.
@@ -106,87 +73,50 @@ def read_receivers(path: str | Path) -> tuple[Receiver, ...]:
     return found
 
 
-def read_without_clocks(path: Path) -> tuple[Receiver, ...]:
-    """Like `read_receivers`, for callers that cannot apply a table's calibrated clocks; it warns if there are any."""
-    found = read_receivers(path)
-    if "clock_offset_ns" in read_text(path, f"--receivers {path}").lower():
-        logger.warning(
-            "%s: its calibrated clocks are not applied: give the table as --receivers, or as `receivers` to "
-            "heimdall.locate, or correct each capture with heimdall.Calibration",
-            path,
-        )
-    return found
-
-
-def names_of(listed: Receiver) -> tuple[str, ...]:
-    """A receiver's id, then its further names."""
-    return (listed.id, *listed.aliases) if isinstance(listed, ListedReceiver) else (listed.id,)
-
-
-def frame_of(receivers: Iterable[Receiver]) -> LocalFrame | None:
-    """The frame of receivers whose table has local metres; None for others."""
-    return next((one.frame for one in receivers if isinstance(one, ListedReceiver)), None)
-
-
-def position_cells(listed: Receiver) -> dict[str, float | None]:
-    """The cells that state a receiver's position in a table, in local metres if it was read in those."""
-    longitude, latitude, *altitude = listed.geolocation.coordinates
-    height_m = altitude[0] if altitude else None
-    if frame := frame_of([listed]):
-        # To a micrometre, which drops the last digits' noise from the way through degrees.
-        x_m, y_m = (round(one, 6) for one in frame.metres(latitude, longitude))
-        return {"x_m": x_m, "y_m": y_m, "z_m": height_m}
-    return {"latitude": latitude, "longitude": longitude, "altitude_m": height_m}
-
-
-def named_in(files: Sequence[str], receivers: Sequence[Receiver]) -> list[Receiver | None]:
-    """The receiver that each file is named after; None if the name contains no receiver's, or several.
-
-    The first rule that names every file applies. Whole words go before parts of words, and names before numbers, which
-    also occur as counters. A number is never found within another, such as a date.
+def read_clocks(path: Path) -> dict[str, Clock]:
+    """The clocks in a receivers' table under each name of their receivers, which need no positions.
 
     Raises:
-        CaptureError: a file's receiver is listed twice.
+        CaptureError: the file cannot be read, or a clock's cells are not valid.
     """
-    attempts = [
-        [_named(file, receivers, numbers=numbers, whole=whole) for file in files]
-        for numbers, whole in product((False, True), (True, False))
-    ]
-    return max(attempts, key=lambda found: (all(found), len({one.id for one in found if one})))
+    where = f"--receivers {path}"
+    text = read_text(path, where)
+    if "offset" not in text.lower() or text.lstrip().startswith(("{", "[")):
+        return {}
+    rows = read_table(text, where, RECEIVER_COLUMNS, ["name"])
+    return {name: clock for row in rows if (clock := clock_in(row)) for name in _names(row)}
 
 
-def _named(file: str, receivers: Sequence[Receiver], *, numbers: bool, whole: bool) -> Receiver | None:
-    text = _words(file)
-    names = [(_words(name), one) for one in receivers for name in names_of(one) if numbers or not name.isdigit()]
-    found = [(name, one) for name, one in names if name.strip() and _contains(text, name, whole=whole)]
-    # Not North in North_East.
-    longest = [one for name, one in found if not any(name.strip() in other and name != other for other, _ in found)]
-    if len({one.id for one in longest}) != 1:
-        return None
-    if len(set(longest)) > 1:
-        raise CaptureError(f"{file}: the receiver {longest[0].id!r} is listed twice, with different values")
-    return longest[0]
+def receivers_table(receivers: Sequence[Receiver], clocks: Mapping[str, Clock]) -> str:
+    """A receivers' table (CSV) with the columns of the clocks."""
+    rows = [_receiver_cells(one) | clock_cells(clocks.get(one.id)) for one in receivers]
+    columns = [name for name in rows[0] if any(row[name] is not None for row in rows)]
+    text = io.StringIO()
+    writer = csv.DictWriter(text, columns, extrasaction="ignore", lineterminator="\n")
+    writer.writeheader()
+    writer.writerows(rows)
+    return text.getvalue()
 
 
-def _contains(text: str, name: str, *, whole: bool) -> bool:
-    if whole or name.strip().isdigit():
-        return name in text
-    letters = re.escape(name.replace(" ", ""))
-    return (
-        re.search(letters + (r"(?!\d)" if letters[-1].isdigit() else ""), re.sub(r"(?<!\d) | (?!\d)", "", text))
-        is not None
-    )
+def _receiver_cells(one: Receiver) -> dict[str, object]:
+    names = [as_text(name) for name in names_of(one)]
+    return {
+        "id": names[0],
+        "name": names[1] if names[1:] else None,
+        **_position_cells(one),
+        **{name: getattr(one, name) for name in _STATED},
+    }
 
 
-def _words(name: str) -> str:
-    """Words and numbers in lower case, without accents and leading zeros, each between spaces."""
-    plain = "".join(one for one in unicodedata.normalize("NFKD", name.casefold()) if not unicodedata.combining(one))
-    return f" {' '.join(word.lstrip('0') or '0' for word in _WORDS.findall(plain))} "
-
-
-def _with_aliases(listed: Receiver, names: Iterable[str]) -> Receiver:
-    aliases = tuple(name for name in names if name != listed.id)
-    return ListedReceiver(**dict(listed) | {"aliases": aliases}) if aliases else listed
+def _position_cells(one: Receiver) -> dict[str, float | None]:
+    """The cells that state a receiver's position in a table, in local metres if it was read in those."""
+    longitude, latitude, *altitude = one.geolocation.coordinates
+    height_m = altitude[0] if altitude else None
+    if frame := frame_of([one]):
+        # To a micrometre, which drops the last digits' noise from the way through degrees.
+        x_m, y_m = (round(metres, 6) for metres in frame.metres(latitude, longitude))
+        return {"x_m": x_m, "y_m": y_m, "z_m": height_m}
+    return {"latitude": latitude, "longitude": longitude, "altitude_m": height_m}
 
 
 def _features(document: Any, where: str) -> Iterator[Receiver]:
@@ -212,10 +142,10 @@ def _feature(feature: Any, where: str) -> Receiver:
     for note in place.notes:
         logger.info("%s", note)
     try:
-        listed = Receiver(id=names[0], geolocation=place.point, **{one: properties.get(one) for one in _STATED})
+        found = Receiver(id=names[0], geolocation=place.point, **{one: properties.get(one) for one in _STATED})
     except ValidationError as error:
         raise CaptureError(f"{where}: {explain(error)}") from None
-    return _with_aliases(listed, names)
+    return listed(found, aliases=tuple(name for name in names if name != found.id))
 
 
 def _rows(rows: Sequence[TableRow], where: str) -> tuple[Receiver, ...]:
@@ -238,19 +168,21 @@ def _rows(rows: Sequence[TableRow], where: str) -> tuple[Receiver, ...]:
     return found
 
 
-def _row(row: TableRow, frame: LocalFrame | None) -> Receiver:
+def _names(row: TableRow) -> list[str]:
     names = [cell for field, cell in row.cells.items() if field.startswith("name") and "callsign" not in field]
-    names += [cell for field, cell in row.cells.items() if "callsign" in field]
+    return names + [cell for field, cell in row.cells.items() if "callsign" in field]
+
+
+def _row(row: TableRow, frame: LocalFrame | None) -> Receiver:
     if "name_callsign" not in row.cells:
         row.require(["name"])
-    numbers, known = _position(row, frame)
+    (name, *others), (numbers, known) = _names(row), _position(row, frame)
     try:
-        listed = receiver(names[0], **numbers)
+        found = receiver(name, **numbers)
     except CaptureError as error:
         raise CaptureError(f"{row.where}: {error}") from None
-    if known:
-        listed = ListedReceiver(**dict(listed) | known | {"time_sigma_ns": None}).with_time_sigma(listed.time_sigma_ns)
-    return _with_aliases(listed, names)
+    known |= {"aliases": tuple(other for other in others if other != name), "clock": clock_in(row)}
+    return listed(found, **known, time_sigma_ns=None).with_time_sigma(found.time_sigma_ns)
 
 
 def _position(row: TableRow, frame: LocalFrame | None) -> tuple[dict[str, Any], dict[str, Any]]:

@@ -1,15 +1,12 @@
 """One transmission as a job, made of those of its stamps that can be used."""
 
 from collections.abc import Sequence
-from dataclasses import dataclass
 from statistics import median_low
 from typing import Any, Final
 
 from pydantic import ValidationError
 
 from heimdall.errors import CaptureError
-from heimdall.geo.local_frame import LocalFrame
-from heimdall.wire.geo import Point
 from heimdall.wire.job import Arrivals
 from heimdall.wire.result import IgnoredReceiver
 from heimdall.wire.validation import explain
@@ -21,27 +18,6 @@ FEWEST_STAMPS: Final = 3
 """Two coordinates and the time of transmission are unknown."""
 _APART_NS: Final = 10e6
 """Stamps that differ by more are not of one transmission: in this time, a signal travels 3,000 km."""
-
-
-@dataclass(slots=True)
-class Transmission:
-    """What the receivers heard of one transmission.
-
-    Attributes:
-        name: as in the table.
-        job: its arrivals, or what is wrong with its rows.
-        place: its known position, with `height_m` as the altitude; None if the table states none.
-        ignored: the stamps that were left out of the job, and why.
-        source: the name of its transmitter, if that is stated.
-        frame: of receivers in local metres.
-    """
-
-    name: str
-    job: Arrivals | CaptureError
-    place: Point | None = None
-    ignored: tuple[IgnoredReceiver, ...] = ()
-    source: str | None = None
-    frame: LocalFrame | None = None
 
 
 def job_of(receptions: list[Reception], ignored: list[IgnoredReceiver], where: str, fields: dict[str, Any]) -> Arrivals:

@@ -12,9 +12,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final, Self
 
 from heimdall.errors import CaptureError
-from heimdall.files.documents import decode_text
-from heimdall.files.sidecars import is_file
 from heimdall.geo.degrees import Axis, parse_degrees
+from heimdall.text.documents import decode_text
 from heimdall.wire.text import printable
 
 if TYPE_CHECKING:
@@ -181,7 +180,7 @@ def read_text(path: Path, where: str, if_too_large: str = "") -> str:
         CaptureError: it is unreadable, too large, a workbook, compressed, or not Unicode.
     """
     data = _PIPES[path] if path in _PIPES else _read_within_limit(path, where, if_too_large)
-    if not is_file(path):
+    if not path.is_file():
         _PIPES[path] = data
     refuse_binary(data, where)
     return unicodedata.normalize("NFC", decode_text(data, where))

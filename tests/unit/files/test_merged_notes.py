@@ -1,6 +1,6 @@
 """Notes about files, as the terminal shows them."""
 
-from heimdall.output.notes import merged_notes
+from heimdall.files.notes import merged_notes
 
 
 def test_what_is_said_of_several_files_is_said_once() -> None:

@@ -1,0 +1,63 @@
+"""Which option applies beside which. None is ignored in silence."""
+
+from collections.abc import Collection, Iterator
+from typing import Final, NamedTuple
+
+
+class Rule(NamedTuple):
+    """Options that need another one, or do not go with it. Names are separated by spaces.
+
+    Attributes:
+        needs: any of these.
+        is_harmless: whether the answer is still the one that was asked for, so that a warning is enough. Scripts pass
+            such options whatever the input.
+    """
+
+    commands: str
+    options: str
+    why: str
+    needs: str = ""
+    not_with: str = ""
+    is_harmless: bool = False
+
+
+_OF_SAMPLES: Final = "--rate --datatype --channels --bits --time --verify --band --capture"
+_OF_PARTS: Final = "--start --duration --samples --resample --ci16 --window-ms --part"
+RULES: Final = (
+    Rule("locate calibrate", f"{_OF_SAMPLES} {_OF_PARTS}", "it is for recordings", not_with="--arrivals"),
+    Rule("locate", "--all", "a table of times of arrival has no band", not_with="--arrivals"),
+    Rule("locate", "--watch", "for a stream of time stamps, give --arrivals -", not_with="--arrivals"),
+    Rule("locate calibrate", "--tick-rate --counter-period", "it is for time stamps", needs="--arrivals"),
+    Rule("locate publish", "--min-snr", "it limits the search for every transmitter", needs="--all"),
+    Rule("locate publish", "--height-sigma", "give both, such as --height 10km", needs="--height --arrivals"),
+    Rule("locate", "--window-ms --watch", "choose one", not_with="--all"),
+    Rule("locate", "--job-id", "it names one job", not_with="--watch"),
+    Rule("locate", "--journal", "it records the groups of a watched folder", needs="--watch"),
+    Rule("locate", "--duration", "choose one", not_with="--samples"),
+    Rule("calibrate", "--height --height-sigma --propagation", "give the height in --at", is_harmless=True),
+    Rule("locate", "--wait --together", "it is for watched folders", needs="--watch", is_harmless=True),
+    Rule("publish", "--wait", "it is for files that are combined", needs="--together", is_harmless=True),
+    Rule("publish", "--claims-above", "there is no store", needs="--claims", is_harmless=True),
+    Rule("locate publish", "--ci16 --ask", "each emission is a small job", not_with="--all", is_harmless=True),
+    Rule("locate evaluate", "--amqp-url --timeout --concurrency", "no worker is asked", "", "--local --model", True),
+    Rule("locate follow result", "--stale", "it is for Cursor on Target", needs="--cot", is_harmless=True),
+    Rule("locate follow result", "--shared-error", "it is for tracks", needs="--tracks", is_harmless=True),
+)
+
+
+def objections(command: str, given: Collection[str]) -> Iterator[tuple[str, bool]]:
+    """What is wrong with each given option that would have no effect, and whether that is harmless."""
+    for rule in (one for one in RULES if command in one.commands.split()):
+        needs, conflicts = rule.needs.split(), [name for name in rule.not_with.split() if name in given]
+        if conflicts:
+            where = f"with {conflicts[0]}"
+        elif needs and not set(needs).intersection(given):
+            where = f"without {needs[0]}"
+        elif needs or rule.not_with:
+            continue
+        else:
+            where = "here"
+        verdict = "has no effect" if rule.is_harmless else "does not apply"
+        for name in rule.options.split():
+            if name in given:
+                yield f"{name} {verdict} {where}: {rule.why}", rule.is_harmless

@@ -1,0 +1,96 @@
+"""What `locate`, `follow` and `result` tell their user: the output, the errors, and the exit code."""
+
+from collections.abc import Sequence
+from types import TracebackType
+from typing import Final, Self
+
+from rich.console import Console, RenderableType
+from rich.text import Text
+
+from heimdall.commands.common.exits import ExitCode, exit_code_of
+from heimdall.commands.common.interrupts import uninterrupted
+from heimdall.commands.common.messages import stdout, write_out
+from heimdall.errors import HeimdallError, LocalizationError
+from heimdall.output.entries import Entry, Failed, Found
+from heimdall.output.problems import describe_error, format_cause
+from heimdall.output.terminal import describe_entry, entry_line
+from heimdall.steps.complete import Outcome
+from heimdall.steps.write import Writer, Writing
+
+_WIDEST_NAME: Final = 32
+
+
+class Report:
+    """Reports outcomes as they become ready. What has been located is also completed after Ctrl-C or an error.
+
+    Args:
+        writing: what to write; the form `text` is printed here.
+        messages: where errors go.
+        verbose: print every fix in full, with timings and digests.
+        count: number of outcomes, if it is known.
+
+    Attributes:
+        exit_code: the worst so far.
+        causes: of the errors so far, and None if there was a fix.
+    """
+
+    def __init__(self, writing: Writing, messages: Console, *, verbose: bool, count: int | None = None) -> None:
+        self._writer, self._is_text = Writer(writing, write_out), writing.form == "text"
+        self._messages, self._text, self._verbose, self._count = messages, stdout(), verbose, count
+        self._name_width = 0
+        self.causes: set[str | None] = set()
+        self.exit_code = ExitCode.DONE
+
+    def __enter__(self) -> Self:
+        return self
+
+    @uninterrupted()
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        if self.causes or error is None:
+            self._writer.finish()
+
+    @uninterrupted()
+    def add(self, outcomes: Sequence[Outcome]) -> None:
+        """Report the next outcomes. Only then is a watched input done, and only if it was answered."""
+        for one in outcomes:
+            if one.error is None:
+                self.causes.add(None)
+            else:
+                self._print_error(one.transmission.name, one.error)
+                self.causes.add(format_cause(one.error.problem) if isinstance(one.error, LocalizationError) else "")
+                self.exit_code = max(self.exit_code, exit_code_of(one.error))
+        entries = zip(outcomes, self._writer.add(outcomes), strict=True)
+        self._print_answers([entry for one, of_one in entries if one.error is None for entry in of_one])
+        for one in outcomes:
+            if one.transmission.receipt and isinstance(one.error, LocalizationError | None):
+                one.transmission.receipt.replace_one(0)
+
+    def _print_answers(self, entries: Sequence[Entry]) -> None:
+        if not (self._is_text and entries):
+            return
+        if self._verbose or self._count == len(entries) == 1:
+            for one in entries:
+                self._print(describe_entry(one, verbose=self._verbose))
+            return
+        widths = (min(len(one.label), _WIDEST_NAME) for one in entries if isinstance(one, Found))
+        self._name_width = max([self._name_width, *widths])
+        lines = [entry_line(one, self._name_width) for one in entries]
+        if self._text.is_terminal:
+            self._print(Text("\n").join(lines))
+        else:
+            write_out("".join(f"{line.plain}\n" for line in lines).encode())
+
+    def _print(self, text: RenderableType) -> None:
+        """By `write_out`, because a console of its own would write into the progress bar."""
+        with self._text.capture() as captured:
+            self._text.print(text, soft_wrap=True)
+        write_out(captured.get().encode())
+
+    def _print_error(self, name: str, error: HeimdallError) -> None:
+        """The first error of each cause is explained in full, and the others get a line."""
+        if isinstance(error, LocalizationError) and format_cause(error.problem) in self.causes and not self._verbose:
+            self._messages.print(entry_line(Failed(name, error.problem)), soft_wrap=True)
+        else:
+            self._messages.print(describe_error(name, error), soft_wrap=True)

@@ -1,0 +1,250 @@
+"""`heimdall locate FILE…`: locate the transmitter in recordings, or from a table of times of arrival.
+
+Results go to standard output, everything else to standard error. Exit codes: 0 all located; 1 a job was answered with
+an error; 2 wrong input or option, nothing was sent; 3 the broker did not answer, or refused a job.
+"""
+
+import logging
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, replace
+from pathlib import Path
+from typing import Annotated, Final
+
+import typer
+from rich.console import Console
+
+from heimdall.amqp.job_message import check_job_options, make_job
+from heimdall.capture import Capture
+from heimdall.commands.common import parameters as p
+from heimdall.commands.common.backend import BackendOptions
+from heimdall.commands.common.band_options import BandOptions
+from heimdall.commands.common.exits import ExitCode, command_app, reporting_errors
+from heimdall.commands.common.file_options import FileOptions
+from heimdall.commands.common.messages import progress_bar, showing_log, stderr
+from heimdall.commands.common.option_groups import grouped
+from heimdall.commands.common.outputs import OutputOptions
+from heimdall.commands.common.report import Report
+from heimdall.commands.common.stamp_options import StampOptions
+from heimdall.errors import CaptureError
+from heimdall.files.load import JOB_BYTES
+from heimdall.files.readers.raw_iq import STDIN
+from heimdall.files.reading import ReadOptions, Window
+from heimdall.journal import Journal
+from heimdall.options import DEFAULT_TIMEOUT_S, JobOptions
+from heimdall.quantities import parse_rate
+from heimdall.steps.complete import Outcome
+from heimdall.steps.cut import batches_of, count_windows, track_window_s, windows_of
+from heimdall.steps.locate import locate_batch
+from heimdall.steps.prepare import job_of, prepared
+from heimdall.steps.read import Recordings, Stamps
+from heimdall.steps.review import Review
+from heimdall.steps.search import Search
+from heimdall.transmission import Transmission
+from heimdall.watching.scenes import WAIT_S
+from heimdall.wire.problems import ErrorCode
+
+logger = logging.getLogger(__name__)
+
+_NO_RECEIVERS: Final = (
+    "heimdall: each file was a job of its own. For one fix from the files of several receivers, give --receivers: a "
+    "table (CSV) with the columns name, latitude and longitude"
+)
+_PANEL: Final = "Receivers that are running"
+
+
+@dataclass(frozen=True, slots=True)
+class PartOptions:
+    """The options that choose the parts of the recordings, and how they are sent."""
+
+    capture: p.CaptureIndex = None
+    start: p.Start = 0.0
+    duration: p.Duration = None
+    samples: p.Samples = None
+    resample: p.Resample = None
+    ci16: p.Compact = False
+    window_ms: p.WindowMs = None
+
+    def reading(self, described: FileOptions) -> ReadOptions:
+        """Parse these options, and those that describe the files. Raises CaptureError if a value is not valid."""
+        reading = described.reading()
+        resample = None if self.resample is None else parse_rate(self.resample, "--resample")
+        window = Window(self.start, self.duration, self.samples)
+        return replace(reading, capture=self.capture, resample=resample, window=window)
+
+
+@dataclass(frozen=True, slots=True)
+class WatchOptions:
+    """The options for folders into which receivers write."""
+
+    watch: Annotated[
+        bool,
+        typer.Option(
+            "--watch",
+            help="Each FILE is a folder: locate each group of files of one time and frequency, until Ctrl-C.",
+            rich_help_panel=_PANEL,
+        ),
+    ] = False
+    together: Annotated[bool, typer.Option("--together", hidden=True)] = False
+    """As for `publish`. Here the files are always combined."""
+    wait: Annotated[
+        float,
+        typer.Option(
+            "--wait", min=0, metavar="SECONDS", help="Time to wait for missing receivers.", rich_help_panel=_PANEL
+        ),
+    ] = WAIT_S
+    journal: Annotated[
+        Path | None,
+        typer.Option(
+            "--journal",
+            metavar="FILE",
+            help="Record the located groups in this file; a restart skips them.",
+            rich_help_panel=_PANEL,
+        ),
+    ] = None
+
+
+app = command_app()
+
+
+@app.command(
+    epilog="Exit codes: 0 all located; 1 answered with an error; 2 wrong input, nothing sent; 3 no answer from the "
+    "broker or the worker. Example: heimdall locate --local --receivers receivers.csv --map fix.html a.wav b.wav c.wav",
+)
+@grouped
+def locate(  # noqa: PLR0913 - a command's options
+    files: p.Files = None,
+    *,
+    stamps: StampOptions,
+    backend: BackendOptions,
+    confidence: p.Confidence = None,
+    session: p.Session = None,
+    timeout: p.Timeout = DEFAULT_TIMEOUT_S,
+    job_id: p.JobId = None,
+    described: FileOptions,
+    part: PartOptions,
+    band: BandOptions,
+    watching: WatchOptions,
+    output: OutputOptions,
+) -> None:
+    """Locate the transmitter. Files that several receivers recorded at the same time give one fix."""
+    messages = stderr()
+    options: JobOptions = {"session_id": session, "confidence": confidence or None, "timeout": timeout}
+    with reporting_errors(messages), showing_log(messages, verbose=output.verbose):
+        if bool(files) == (stamps.arrivals is not None):
+            raise CaptureError("give recordings (FILE…), or a table of times of arrival (--arrivals); see --help")
+        if files and files.count(STDIN) > 1:
+            raise CaptureError("standard input can be read once: give - once")
+        check_job_options(job_id, session, options["confidence"])
+        if backend.is_local:  # A worker's answer is also stored and published, for others who may want to draw it.
+            options["compact"] = not output.needs_geojson
+        run = _Run(backend, options | {"resample": True}, output, part, messages)
+        if stamps.arrivals is not None:
+            given = stamps.given(described)
+            output.check(receivers=given.receivers)
+            own_sigmas = any(one.time_sigma_ns is not None for one in given.receivers)
+            raise typer.Exit(run.stamps(Stamps(stamps.arrivals, given, job_id), Review(own_sigmas=own_sigmas)))
+        reading = part.reading(described)
+        output.check(files or [], None if watching.watch and not reading.receivers else reading.receivers)
+        is_cut = part.window_ms is not None or band.all_transmitters or (output.tracks and not watching.watch)
+        recordings = Recordings(files or [], reading, None if backend.is_local or is_cut else JOB_BYTES, job_id)
+        if watching.watch:
+            raise typer.Exit(run.folders(recordings, watching))
+        raise typer.Exit(run.transmitters(recordings, band) if band.all_transmitters else run.files(recordings))
+
+
+@dataclass(frozen=True, slots=True)
+class _Run:
+    """Joins the steps for each kind of input. Each method returns the exit code."""
+
+    backend: BackendOptions
+    options: JobOptions
+    output: OutputOptions
+    part: PartOptions
+    messages: Console
+
+    def files(self, recordings: Recordings) -> ExitCode:
+        found = recordings.read()
+        window_s = track_window_s(found) if self._window_s is None and self.output.tracks else self._window_s
+        if window_s is not None:
+            count = sum(count_windows(one, window_s) for one in found)
+            windows = (window for one in found for window in windows_of(one, window_s, named=len(found) > 1))
+            return self._locate(batches_of(windows), count).exit_code
+        found = [self._sendable(one) for one in found]  # All are checked before the first is sent.
+        report = self._locate([found], len(found))
+        single = all(isinstance(one.job, Capture) and one.job.num_channels == 1 for one in found)
+        if found[1:] and single and not recordings.reading.receivers and report.causes == {ErrorCode.RECEIVER_MISMATCH}:
+            self.messages.print(_NO_RECEIVERS, soft_wrap=True)
+        return report.exit_code
+
+    def folders(self, recordings: Recordings, watching: WatchOptions) -> ExitCode:
+        """Ctrl-C is the normal end, and a scene without a fix is no failure."""
+        with Journal(watching.journal) as journal, suppress(KeyboardInterrupt):
+            self._locate(self._batches(recordings.watch(journal, watching.wait)), None)
+        return ExitCode.DONE
+
+    def stamps(self, stamps: Stamps, review: Review) -> ExitCode:
+        try:
+            return self._locate(stamps.batches(), stamps.count, review).exit_code
+        finally:
+            for note in (*stamps.notes(), *review.notes()):
+                self.messages.print(f"warning: {note}", soft_wrap=True)
+
+    def transmitters(self, recordings: Recordings, band: BandOptions) -> ExitCode:
+        found = recordings.read()
+        searches = [Search(one, self.options, band.min_snr_db) for one in found]
+        outcomes, lines = [], []
+        with self.backend.opened(self.options["timeout"]) as backend:
+            for recording, search in zip(found, searches, strict=True):
+                prefix = f"{recording.name}: " if found[1:] else ""
+                with progress_bar(self.messages, "searching", 1) as advance:
+                    searched = search.run(backend, advance, prefix)
+                outcomes += [*searched.outcomes, *([Outcome(recording, searched.error)] if searched.error else [])]
+                lines += [] if searched.error else [prefix + line for line in searched.summary()]
+        with self._report(len(outcomes)) as report:
+            report.add(outcomes)
+        for line in lines:
+            self.messages.print(line, soft_wrap=True)
+        return report.exit_code
+
+    @property
+    def _window_s(self) -> float | None:
+        return None if self.part.window_ms is None else self.part.window_ms / 1000
+
+    def _batches(self, watched: Iterable[Transmission]) -> Iterator[Sequence[Transmission]]:
+        for one in watched:
+            try:
+                yield from batches_of([one] if self._window_s is None else windows_of(one, self._window_s, named=True))
+            except CaptureError as error:
+                logger.warning("skipped: %s", error)
+
+    def _sendable(self, one: Transmission) -> Transmission:
+        one = prepared(one, ci16=self.part.ci16)
+        job = job_of(one)
+        try:
+            if not self.backend.is_local:
+                make_job(job, user_id=None)
+        except CaptureError as error:
+            raise CaptureError(f"{one.name}: {error}") from None
+        return one
+
+    def _report(self, count: int | None, *, is_table: bool = False) -> Report:
+        writing = replace(self.output.writing(), is_live=count is None, is_table=is_table)
+        return Report(writing, self.messages, verbose=self.output.verbose, count=count)
+
+    def _locate(
+        self, batches: Iterable[Sequence[Transmission]], count: int | None, review: Review | None = None
+    ) -> Report:
+        done = 0
+        with (
+            self.backend.opened(self.options["timeout"]) as backend,
+            self._report(count, is_table=review is not None) as report,
+            progress_bar(self.messages, "locating", count or 0) as advance,
+        ):
+            for batch in batches:
+                ready = [prepared(one, ci16=True) for one in batch] if self.part.ci16 else batch
+                report.add(
+                    locate_batch(backend, ready, self.options, lambda part: advance(done + part * len(batch)), review)  # noqa: B023
+                )
+                done += len(batch)
+        return report

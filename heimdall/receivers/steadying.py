@@ -1,0 +1,43 @@
+"""Take out of samples what their receivers' calibrated clocks did while they were recorded. Pure."""
+
+import math
+from collections.abc import Sequence
+from dataclasses import replace
+from typing import Final
+
+import numpy as np
+
+from heimdall.dsp.streamed import Oscillator
+from heimdall.receivers.listed import clock_of, listed
+from heimdall.wire.geo import Receiver
+from heimdall.wire.time import NANOSECONDS
+
+_NEGLIGIBLE_SIGMAS: Final = 0.3
+"""A clock that stays so near its error of the middle adds at most 9 % to the variance of a burst at either end."""
+_NEGLIGIBLE_SAMPLES: Final = 0.125
+"""With a wide sigma, this is the limit: more would smear the peak of the correlation."""
+
+
+def oscillators_of(
+    receivers: Sequence[Receiver], middle_ns: int, length: int, rate_hz: float, center_frequency_hz: float | None
+) -> tuple[list[Oscillator], list[Receiver]]:
+    """What to take out of each receiver's samples, and the receivers with what is then left of their clocks."""
+    duration_ns = round(length / rate_hz * NANOSECONDS)
+    start_ns, oscillators, steadied = middle_ns - duration_ns // 2, [], []
+    for one in receivers:
+        oscillator, clock = Oscillator(), clock_of(one)
+        if clock is not None:
+            # Between its knots, a clock is straight.
+            since_ns = np.array([0, duration_ns // 2, duration_ns, *clock.knots_ns(start_ns, duration_ns)]).round()
+            since_ns = np.unique(since_ns).astype(np.int64)
+            late_ns = np.array([clock.error_ns(start_ns + at) for at in since_ns.tolist()]) - clock.error_ns(middle_ns)
+            sigma_ns = one.time_sigma_ns or clock.scatter_ns or math.inf
+            if np.abs(late_ns).max() > min(_NEGLIGIBLE_SIGMAS * sigma_ns, _NEGLIGIBLE_SAMPLES * NANOSECONDS / rate_hz):
+                at, late = (np.array([since_ns - late_ns, late_ns]) * rate_hz / NANOSECONDS).tolist()
+                oscillator = Oscillator(tuple(at), tuple(late))
+                clock = clock.stopped(middle_ns)
+            tuning_hz = 1e-6 * (clock.frequency_ppm or 0.0) * (center_frequency_hz or 0.0)
+            oscillator, clock = oscillator._replace(tuning_hz=tuning_hz), replace(clock, frequency_ppm=None)
+        oscillators.append(oscillator)
+        steadied.append(listed(one, clock=clock))
+    return oscillators, steadied

@@ -1,0 +1,93 @@
+"""Add to an answer what only the client knows: the receivers that it left out, frame, date, source and doubts."""
+
+from collections.abc import Mapping
+from typing import Any, Final
+
+from heimdall.errors import HeimdallError, LocalizationError
+from heimdall.locating.members import Members, encode_members, parse_members
+from heimdall.stamps.dates import date_of
+from heimdall.transmission import Transmission, frame_of_job
+from heimdall.wire.events import SampleResult
+from heimdall.wire.job import Arrivals
+from heimdall.wire.problems import Problem
+from heimdall.wire.result import JobResult, LocalizationResult
+
+Result = JobResult | SampleResult
+Answer = Result | HeimdallError | Members
+
+_OMITTED: Final = {name: field.default for name, field in LocalizationResult.model_fields.items() if name != "source"}
+"""Every key of a result, in its order. Workers omit empty members, but `--json` has always had them."""
+
+
+class Outcome:
+    """A transmission with its result or error.
+
+    Args:
+        transmission: what was located.
+        answer: the error, the result, or the members of its JSON. These become a result only if it is asked for,
+            because that takes about as long as to locate time stamps.
+    """
+
+    __slots__ = ("_answer", "error", "transmission")
+
+    def __init__(self, transmission: Transmission, answer: Answer) -> None:
+        self.transmission, self._answer = transmission, answer
+        self.error = answer if isinstance(answer, HeimdallError) else None
+
+    @property
+    def result(self) -> Result:
+        """The result. Raises the error instead, if there is one."""
+        if isinstance(self._answer, HeimdallError):
+            raise self._answer
+        if isinstance(self._answer, dict):
+            self._answer = parse_members(self._answer)
+        return self._answer
+
+    @property
+    def members(self) -> Members:
+        """The members of a result's JSON; quicker than `result`. `geojson` and geolocations may be encoded already."""
+        return self._answer if isinstance(self._answer, dict) else self.result.model_dump(mode="json")
+
+    def json(self, more: Mapping[str, Any]) -> bytes:
+        """The JSON of a result, with `more` members."""
+        if isinstance(self._answer, dict) and "position" in self._answer:
+            return encode_members({**_OMITTED, **self._answer, **more})
+        return encode_members({**self.members, **more})
+
+    def doubt(self, doubts: Mapping[str, str]) -> None:
+        """Add warnings, by their codes, to a single fix."""
+        fix = self.members
+        fix["flags"] = list(dict.fromkeys([*fix["flags"], "inconsistent"]))
+        fix["warnings"] = [*fix.get("warnings", ()), *({"code": one, "detail": doubts[one]} for one in doubts)]
+        self._keep(fix)
+
+    def complete(self) -> "Outcome":
+        """Add what the transmission knows. Call it once."""
+        one, job = self.transmission, self.transmission.job
+        frame, date = one.frame or frame_of_job(job), date_of(job) if isinstance(job, Arrivals) else None
+        if self.error or not (frame or date or one.ignored or one.source or one.doubts):
+            return self
+        members = self.members
+        members["capture_time"] = members["capture_time"] or date
+        if one.source is not None:
+            members["source"] = one.source
+        for fix in members.get("predictions", [members]):
+            if "position" in fix and one.ignored:
+                fix["receivers_ignored"] = [*fix["receivers_ignored"], *(each.model_dump() for each in one.ignored)]
+            if "position" in fix and frame:
+                fix["local_position"] = frame.position_of(fix)
+        self._keep(members)
+        if one.doubts:
+            self.doubt(one.doubts)
+        return self
+
+    def _keep(self, members: Members) -> None:
+        """A result stays of its class, such as a transmitter of `--all`."""
+        if not isinstance(self._answer, dict | HeimdallError):
+            self._answer = self._answer.model_validate_json(encode_members(members))
+
+
+def answered(name: str, answer: Result | Problem) -> Outcome:
+    """The outcome of a job that another program has published. Its session is its source."""
+    unknown = Transmission(name, HeimdallError("only the answer is known"), source=answer.session_id)
+    return Outcome(unknown, LocalizationError(answer) if isinstance(answer, Problem) else answer)

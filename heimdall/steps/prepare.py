@@ -1,0 +1,47 @@
+"""Make what has been cut ready to be located: only now is the time known at which its clocks must be read."""
+
+from dataclasses import replace
+
+from heimdall.capture import Capture, as_ci16
+from heimdall.errors import CaptureError
+from heimdall.files.reading import Loaded
+from heimdall.transmission import Job, Transmission
+from heimdall.wire.job import Arrivals
+
+Locatable = Job | Loaded | Transmission
+
+
+def transmission_of(given: Locatable) -> Transmission:
+    """What a caller wants located, in the form that the steps take. Raises TypeError for anything else."""
+    if isinstance(given, Transmission):
+        return given
+    if isinstance(given, Loaded):
+        return Transmission(given.name, given.capture, ignored=given.ignored, start_s=given.start_s)
+    if not isinstance(given, Capture | Arrivals):
+        raise TypeError(f"the job must be a Capture or Arrivals, not {type(given).__name__}")
+    return Transmission("", given)
+
+
+def prepared(one: Transmission, *, ci16: bool = False) -> Transmission:
+    """Apply a recording's calibrated clocks; if they do not hold, that is its error. Twice is the same as once.
+
+    Stamps need no cutting, so their readers have applied the clocks.
+
+    Args:
+        one: as it will be located.
+        ci16: send the samples as 16-bit integers.
+    """
+    if not isinstance(one.job, Capture):
+        return one
+    try:
+        capture = one.job.corrected()
+    except CaptureError as error:
+        return replace(one, job=error.with_traceback(None))
+    return replace(one, job=as_ci16(capture) if ci16 and capture.datatype != "ci16_le" else capture)
+
+
+def job_of(one: Transmission) -> Job:
+    """The job of a transmission that must have one. Raises its error, with the name of its file."""
+    if isinstance(one.job, Capture | Arrivals):
+        return one.job
+    raise CaptureError(f"{one.name}: {one.job}") if one.name and isinstance(one.job, CaptureError) else one.job

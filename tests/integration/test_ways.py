@@ -1,0 +1,274 @@
+"""One scene through every way in and into every output: the same fix and doubts, or a refusal that the table lists."""
+
+import asyncio
+import csv
+import html
+import io
+import json
+import math
+import re
+from functools import partial
+from pathlib import Path
+from types import SimpleNamespace
+from uuid import uuid4
+
+import numpy as np
+import pytest
+import typer
+from typer.testing import CliRunner
+
+import heimdall
+from heimdall.cli import app
+from heimdall.commands.common.applying import RULES
+from heimdall.solver import BUILTIN
+from heimdall.steps import read
+from heimdall.wire.events import EXCHANGE
+from tests.support import wandering
+from tests.support.gateways import running_gateway
+from tests.support.stack import management
+from tests.support.stamps import NOON
+from tests.support.station import command
+from tests.support.waiting import until
+
+TABLE = "iq/receivers.csv"
+FILES = [f"iq/{name}.sigmf-meta" for name in wandering.SITES_M]
+RECORDINGS, STAMPS = f"--receivers {TABLE} {' '.join(FILES)}", f"--receivers {TABLE} --arrivals"
+WITHIN_M = 15
+"""The ellipse has 25 m. A clock that is read at the wrong time gives 300 m, and a lost frame thousands of km."""
+
+LOCATE = {
+    "files": RECORDINGS,
+    "part": f"--duration 0.2 {RECORDINGS}",
+    "windows": f"--window-ms 200 {RECORDINGS}",
+    "tracks": f"--tracks --window-ms 400 {RECORDINGS}",
+    "ci16": f"--ci16 --resample 80k {RECORDINGS}",
+    "all": f"--all {RECORDINGS}",
+    "watch": "--watch iq",
+    "watch in windows": "--watch --window-ms 200 --tracks iq",
+    "table": f"{STAMPS} stamps.csv",
+    "stream": f"--tracks {STAMPS} -",
+    "uplinks": f"{STAMPS} uplinks.json",
+}
+PUBLISH = {
+    "publish": RECORDINGS,
+    "publish in windows": f"--window-ms 500 {RECORDINGS}",
+    "publish all": f"--all {RECORDINGS}",
+}
+OUTPUTS = ("--verbose", "--json", "--csv", "--geojson", "--geojson-seq", "--kml", "--cot", "--map")
+DISTANCES = {
+    "--json": r'"distance_m":([\d.]+)()',
+    "--geojson": r'"distance_to_Van_m":([\d.]+)()',
+    "--geojson-seq": r'"distance_to_Van_m":([\d.]+)()',
+    "--kml": r'"distance_to_Van_m"><value>([\d.]+)()',
+}
+
+
+@pytest.fixture(scope="module", params=["degrees", "metres"])
+def scene(request, tmp_path_factory):
+    """The scene's folder, and the truth in its receivers' coordinates."""
+    folder, in_metres = tmp_path_factory.mktemp(request.param), request.param == "metres"
+    wandering.write(folder, in_metres=in_metres)
+    truth = wandering.TRUTH_M if in_metres else wandering.degrees(wandering.TRUTH_M)
+    return SimpleNamespace(folder=folder, in_metres=in_metres, truth=truth, mark="Van={},{}".format(*truth))
+
+
+@pytest.fixture
+async def run(scene, shared_station, jobs, monkeypatch):
+    """Runs a command in the scene's folder, beside a worker with the built-in model. A watch ends after one look."""
+    if not hasattr(shared_station, "has_builtin"):
+        shared_station.has_builtin = shared_station.registry.register(BUILTIN)
+        await command(jobs, command="reload")
+    monkeypatch.chdir(scene.folder)
+    monkeypatch.setattr(read, "SceneWatcher", partial(read.SceneWatcher, settled_s=0))
+    monkeypatch.setattr(read, "time", SimpleNamespace(sleep=press_ctrl_c))
+    Path("page.html").unlink(missing_ok=True)
+    env = {"HEIMDALL_AMQP_URL": shared_station.amqp_url, "HEIMDALL_REDIS_URL": shared_station.redis_url}
+    for name, value in env.items():
+        monkeypatch.setenv(name, value)
+
+    async def invoke(line):
+        return await asyncio.to_thread(CliRunner().invoke, app, line.split(), input=Path("stamps.csv").read_text())
+
+    return invoke
+
+
+def press_ctrl_c(_):
+    """Stands in for the pause between two looks."""
+    raise KeyboardInterrupt
+
+
+def asking(output, scene):
+    """The options for an output, with a mark at the truth."""
+    return f"--mark {scene.mark} {'--map page.html' if output == '--map' else output}"
+
+
+def check_output(output, ran, scene):
+    """The first fix lies at the mark, in the receivers' coordinates, and says which receiver it doubts."""
+    assert ran.exit_code in {0, 1}, ran.output  # Windows without the burst have no fix.
+    text = html.unescape(Path("page.html").read_text() if output == "--map" else ran.stdout)
+    if output == "--csv":
+        row = next(one for one in csv.DictReader(io.StringIO(text)) if not one["error"])
+        distance_m, is_local = float(row["distance_to_Van_m"]), bool(row.get("x_m"))
+        assert row["time"].startswith(NOON[:19])
+    else:
+        number, unit = re.search(DISTANCES.get(output, r"Van is ([\d.,]+) (c?m|km)"), text).groups()
+        distance_m = float(number) * {"cm": 0.01, "km": 1e3}.get(unit, 1)
+        is_local = bool(re.search(r'"x_m"|x \d+\.\d+ m', text)) or (output == "--cot" and "0° N 0° E" in ran.stderr)
+    assert distance_m < WITHIN_M
+    assert is_local == scene.in_metres
+    assert wandering.DOUBT in text
+
+
+def pairs(ways):
+    """Each way with each output. The quick tier has every way with JSON, and the first way with every output."""
+    return [
+        pytest.param(way, output, marks=[] if output == "--json" or not index else [pytest.mark.slow])
+        for index, way in enumerate(ways)
+        for output in OUTPUTS
+    ]
+
+
+@pytest.mark.parametrize("where", ["--local", "--timeout=120"])
+@pytest.mark.parametrize(("way", "output"), pairs(LOCATE))
+async def test_locate(run, scene, way, where, output):
+    """Here and through the queue."""
+    ran = await run(f"locate {where} {asking(output, scene)} {LOCATE[way]}")
+    if way == "uplinks" and scene.in_metres:
+        assert (ran.exit_code, "JSON has places on Earth" in ran.stderr) == (2, True)
+    else:
+        check_output(output, ran, scene)
+
+
+@pytest.mark.parametrize(("way", "output"), pairs(PUBLISH))
+async def test_publish_and_result(run, scene, way, output):
+    """Another program looks the outcome up, and knows nothing of the receivers' table."""
+    job_id = json.loads((await run(f"publish --json --ask 0 {PUBLISH[way]}")).stdout.splitlines()[0])["job_id"]
+    check_output(output, await run(f"result --wait 120 {asking(output, scene)} {job_id}"), scene)
+
+
+@pytest.mark.parametrize("output", [*OUTPUTS, "--tracks"])
+async def test_follow(run, scene, output, broker, shared_station):
+    """A follower too."""
+    session = uuid4().hex
+    bindings = f"/exchanges/{shared_station.amqp_url.rpartition('/')[2]}/{EXCHANGE}/bindings/source"
+    bound = partial(asyncio.to_thread, management, broker, "GET", bindings)
+    before = {one["destination"] for one in await bound()}
+
+    async def is_bound():
+        return sum(one["destination"] not in before for one in await bound()) >= 4  # Two queues, two kinds of event.
+
+    following = asyncio.create_task(run(f"follow --count 1 --timeout 120 --session {session} {asking(output, scene)}"))
+    await until(is_bound, "the follower")
+    async with heimdall.HeimdallClient(shared_station.amqp_url) as client:
+        await client.publish(loaded().capture, session_id=session)
+    check_output(output, await following, scene)
+
+
+def loaded():
+    """As the quickstart's client reads its files."""
+    return heimdall.load_together(FILES, heimdall.ReadOptions(receivers=heimdall.read_receivers(TABLE)))
+
+
+def capture():
+    """From an array, with the path of the table."""
+    samples = np.array([np.fromfile(name.replace("meta", "data"), "<c8") for name in FILES])
+    return heimdall.Capture(
+        samples=samples, sample_rate=wandering.RATE, center_frequency=433e6, capture_time=NOON, receivers=TABLE
+    )
+
+
+GIVEN = {
+    "Loaded": loaded,
+    "Capture": capture,
+    "window": lambda: next(heimdall.cut(capture(), window_s=0.2)),
+    "corrected by hand": lambda: heimdall.Calibration.read(TABLE).correct(capture()),
+    "Transmission": lambda: heimdall.read_arrivals("stamps.csv", TABLE)[0],
+    "Arrivals": lambda: heimdall.read_arrivals("stamps.csv", TABLE)[0].job,
+}
+
+
+def check_result(result, scene):
+    """A result in Python, its row, its feature and its page."""
+    row = result.row()
+    if scene.in_metres:
+        assert math.dist((row["x_m"], row["y_m"]), scene.truth) < WITHIN_M
+    else:
+        assert math.dist((row["latitude"], row["longitude"]), scene.truth) * 111e3 < WITHIN_M
+    assert row["time"].startswith(NOON[:19])
+    assert [one.code for one in result.warnings] == ["inconsistent", "receiver_left_out"]
+    assert wandering.DOUBT in result.__geo_interface__["properties"]["warnings"]
+    result.write_map("page.html", marks={"Van": scene.truth})
+    check_output("--map", SimpleNamespace(exit_code=0, output=""), scene)
+
+
+@pytest.mark.usefixtures("run")
+@pytest.mark.parametrize("given", GIVEN)
+async def test_python(scene, given, shared_station):
+    """Every function that locates takes every kind of input."""
+    job, locator = GIVEN[given](), heimdall.Locator()
+    results = [heimdall.locate(job), locator.request(job), *locator.locate_many([job])]
+    async with heimdall.HeimdallClient(shared_station.amqp_url) as client:
+        results += [await client.locate(job, timeout=120), *await client.locate_many([job], timeout=120)]
+    for one in results:
+        check_result(one, scene)
+        assert one.row()["source"] == ("van" if given == "Transmission" else None)
+    if given not in {"Transmission", "Arrivals"}:
+        check_result(*heimdall.locate_all(job), scene)
+
+
+@pytest.mark.usefixtures("run")
+async def test_files_in_python_and_at_the_gateway(scene, shared_station):
+    """A parameter for files is refused beside a body that would ignore it."""
+    check_result(heimdall.locate(FILES, receivers=TABLE), scene)
+    check_result(*heimdall.locate_all(FILES, receivers=TABLE), scene)
+    files = [("file", (path.name, path.read_bytes())) for path in Path("iq").glob("*.sigmf-*")]
+    with running_gateway(shared_station) as gateway:
+        async with gateway.client() as http:
+            predict = partial(http.post, "/api/v1/inference/predict")
+            answer = await predict(files=[*files, ("receivers", ("r.csv", Path(TABLE).read_bytes()))])
+            refused = await predict(json={"iq_data": [[0, 1]]}, params={"time_sigma_ns": 50})
+    assert answer.status_code == 200, answer.text
+    check_result(heimdall.LocalizationResult.model_validate_json(answer.content), scene)
+    assert (refused.status_code, "time_sigma_ns" in refused.text) == (400, True)
+
+
+def options_of(name):
+    """A command's options by their first names."""
+    return {one.opts[0]: one for one in typer.main.get_command(app).load(name).params}
+
+
+def test_the_table_names_only_options_that_exist():
+    """A misspelt one would never be refused."""
+    for rule in RULES:
+        known = {option for name in rule.commands.split() for option in options_of(name)}
+        assert set(f"{rule.options} {rule.needs} {rule.not_with}".split()) <= known
+
+
+@pytest.mark.parametrize("rule", RULES, ids=lambda rule: rule.options)
+def test_an_option_without_effect_is_named(rule, tmp_path, monkeypatch):
+    """It is refused before anything is read, or warned of if that is harmless."""
+    monkeypatch.chdir(tmp_path)
+    for name in rule.commands.split():
+        options = options_of(name)
+        needed = {"calibrate": ["--out", "x.csv"], "publish": ["missing"], "evaluate": ["missing"], "result": ["?"]}
+
+        def typed(option, options=options):
+            return [option] if options[option].is_flag else [option, "2" if option == "--bits" else "1"]
+
+        for option in set(rule.options.split()) & options.keys():
+            beside = [word for one in rule.not_with.split()[:1] for word in typed(one)]
+            stopping = ["--json", "--csv"] if "--csv" in options else []
+            ran = CliRunner().invoke(app, [name, *needed.get(name, []), *typed(option), *beside, *stopping])
+            said = f"{option} has no effect" if rule.is_harmless else f"heimdall: {option} does not apply"
+            assert (ran.exit_code, said in ran.stderr) == (2, True), ran.output
+
+
+def test_every_option_for_stamps_has_an_effect_or_is_in_the_table():
+    """A new option of `locate` must be tried with `--arrivals`, and then be added here or there."""
+    in_table = {one for rule in RULES if "--arrivals" in rule.not_with for one in rule.options.split()}
+    in_table |= {one for rule in RULES if rule.needs in {"--all", "--watch"} for one in rule.options.split()}
+    outputs = {*OUTPUTS, "--mark", "--tracks", "--shared-error", "--stale"}
+    effective = "--arrivals --tick-rate --counter-period --rx --receivers --time-sigma --freq --propagation --height"
+    effective += " --height-sigma --amqp-url --local --model --confidence --session --timeout --job-id"
+    rest = options_of("locate").keys() - in_table - outputs - set(effective.split())
+    assert rest == {"files", "--install-completion", "--show-completion"}

@@ -1,0 +1,116 @@
+"""However a command ends, nothing that it has answered is lost, and no earlier file is destroyed."""
+
+import json
+import os
+import resource
+import signal
+import subprocess
+import sys
+from contextlib import contextmanager
+from pathlib import Path
+from xml.etree import ElementTree as ET
+
+import pytest
+
+from heimdall.whole_files import write_whole
+from tests.support import wandering
+from tests.support.stamps import RECEIVERS, stamps, table, uplinks
+from tests.support.waiting import wait_until
+
+HEIMDALL = [sys.executable, "-m", "heimdall.cli"]
+STAMPS = "locate --local --receivers receivers.csv --time-sigma 100ns --arrivals"
+
+
+@pytest.fixture(autouse=True)
+def folder(tmp_path, monkeypatch):
+    """With a network's table and its stamps."""
+    monkeypatch.chdir(tmp_path)
+    Path("receivers.csv").write_text(RECEIVERS)
+    Path("stamps.csv").write_text(table(uplinks(20, 50)))
+
+
+@contextmanager
+def running(line, **options):
+    """A command whose output goes to the file `out`."""
+    with Path("out").open("wb") as out, subprocess.Popen([*HEIMDALL, *line.split()], stdout=out, **options) as process:
+        try:
+            yield process
+        finally:
+            process.kill()
+
+
+@pytest.mark.parametrize(
+    ("form", "parse", "sigint"), [("--kml", ET.fromstring, signal.SIG_DFL), ("--geojson", json.loads, signal.SIG_IGN)]
+)
+def test_sigterm_ends_a_stream_as_ctrl_c_does(form, parse, sigint):
+    """Also in a shell's background, where Ctrl-C is ignored. The page is there while the stream is still open."""
+    ignoring = {"preexec_fn": lambda: signal.signal(signal.SIGINT, sigint)}
+    with running(f"{STAMPS} - {form} --map page.html", stdin=subprocess.PIPE, **ignoring) as process:
+        process.stdin.write(table([stamps()]).encode())
+        process.stdin.flush()
+        wait_until(Path("page.html").exists, "the page")
+        process.terminate()
+        assert process.wait(60) == 130
+    assert len(parse(Path("out").read_bytes()))
+    assert "52.02" in Path("page.html").read_text()
+
+
+def test_a_full_standard_output_is_named():
+    """Without a traceback; and the page is still written."""
+    with Path("/dev/full").open("wb") as full:
+        line = f"{STAMPS} stamps.csv --kml --map page.html".split()
+        ran = subprocess.run([*HEIMDALL, *line], stdout=full, stderr=subprocess.PIPE, text=True, check=False)
+    assert ran.returncode == 2
+    assert ran.stderr.splitlines()[-1] == "heimdall: the output cannot be written: No space left on device"
+    assert "20 of 20" in Path("page.html").read_text() or "20 fixes" in Path("page.html").read_text()
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        f"{STAMPS} stamps.csv --map kept.html",
+        "calibrate --receivers receivers.csv --arrivals same.csv --at 52.02,5.04 --out kept.html",
+    ],
+)
+def test_a_failed_write_leaves_the_earlier_file(line):
+    """A limit on the size of files stands in for a full disk."""
+    Path("same.csv").write_text(table(stamps(10**18 + index * 1_000_000_007) for index in range(9)))
+    Path("kept.html").write_text("earlier")
+    before = set(Path().iterdir())
+    ran = subprocess.run(
+        [sys.executable, "-B", *HEIMDALL[1:], *line.split()],
+        preexec_fn=lambda: resource.setrlimit(resource.RLIMIT_FSIZE, (200, 200)),
+        capture_output=True,
+        text=True,
+        check=False,
+    )
+    assert (ran.returncode, "kept.html: File too large" in ran.stderr) == (2, True), ran.stderr
+    assert (Path("kept.html").read_text(), set(Path().iterdir())) == ("earlier", before)
+
+
+def test_a_replaced_file_keeps_its_links_and_permissions():
+    """And a device is written to, not replaced."""
+    Path("real").write_text("old")
+    Path("real").chmod(0o640)
+    Path("link").symlink_to("real")
+    write_whole(Path("link"), b"new")
+    write_whole(Path(os.devnull), b"new")
+    assert (Path("real").read_text(), Path("real").stat().st_mode & 0o777) == ("new", 0o640)
+    assert (Path("link").is_symlink(), Path(os.devnull).is_char_device()) == (True, True)
+
+
+def test_a_watched_group_is_done_only_once_its_fix_is_written():
+    """The first run's reader has gone. The second must answer, and then the journal has it."""
+    wandering.write(Path(), in_metres=False)
+    line = "locate --local --watch iq --journal journal --json"
+    reader, writer = os.pipe()
+    os.close(reader)
+    subprocess.run([*HEIMDALL, *line.split()], stdout=writer, timeout=120, check=False)
+    os.close(writer)
+    assert "file-" in Path("journal").read_text()
+    assert "located-" not in Path("journal").read_text()
+    with running(line) as process:
+        wait_until(lambda: Path("out").read_text().endswith("\n"), "the fix")
+        process.terminate()
+        assert process.wait(60) == 0
+    assert Path("journal").read_text().count("located-") == 1

@@ -1,1 +1,20 @@
 """The demo: networks of receivers, their simulator, and the training of the models that locate on them."""
+
+import runpy
+import sys
+from importlib import import_module
+
+from heimdall.aliases import alias_modules
+
+alias_modules(
+    {f"examples.band.{name}": f"bench.accuracy.band.{name}" for name in ("scenes", "scoring", "stations")}
+    | {f"examples.timing.{name}": f"bench.accuracy.timing.{name}" for name in ("bound", "card", "faults", "locating")}
+)
+
+
+def forward(name: str, successor: str) -> None:
+    """Let a program's released name run or import the program at its present place."""
+    if name == "__main__":
+        runpy.run_module(successor, run_name=name, alter_sys=True)
+    else:
+        sys.modules[name] = import_module(successor)

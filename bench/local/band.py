@@ -6,9 +6,9 @@ from typing import Final
 import numpy as np
 import orjson
 
+from bench.accuracy.band.scenes import Setting, simulate
 from bench.local.command import Cost, locate, positions
 from bench.report import estimate, markdown
-from examples.band.scenes import Setting, simulate
 
 _SECONDS: Final = 12.0
 _TIMES: Final = (1, 10)

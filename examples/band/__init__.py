@@ -1,1 +1,1 @@
-"""Simulated busy bands, and how well `heimdall.locate_all` finds their transmitters."""
+"""The released name of `bench.accuracy.band`."""

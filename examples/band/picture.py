@@ -1,42 +1,5 @@
-"""`python -m examples.band.picture`: take docs/images/band.png, the page of `locate --all` on a simulated band."""
+"""The released name of `bench.accuracy.band.picture`."""
 
-import argparse
-import subprocess
-import sys
-import tempfile
-from collections.abc import Sequence
-from pathlib import Path
-from typing import Final
+from examples import forward
 
-import numpy as np
-import orjson
-
-from examples.band.scenes import Setting, simulate
-from examples.map.browser import browser, emulate, screenshot
-
-_SETTING: Final = Setting(duration_s=3.0, origin=(45.07, 7.68))
-_SEED: Final = 1
-_PAGE: Final = (784, 1122)
-"""Pixels that show the map and the spectrogram."""
-
-
-def main(argv: Sequence[str] | None = None) -> None:
-    """Simulate, run the command, and photograph its page in Chromium."""
-    parser = argparse.ArgumentParser(prog="python -m examples.band.picture", description=__doc__)
-    parser.add_argument("--out", type=Path, default=Path("docs/images/band.png"))
-    picture = parser.parse_args(argv).out
-    capture = simulate(_SETTING, np.random.default_rng(_SEED)).capture
-    with tempfile.TemporaryDirectory() as name, browser() as driver:
-        meta, page = Path(name, "band.sigmf-meta"), Path(name, "band.html")
-        meta.write_bytes(orjson.dumps(capture.metadata()))
-        meta.with_suffix(".sigmf-data").write_bytes(capture.body())
-        command = [sys.executable, "-m", "heimdall.cli", "locate", "--local", "--all", "--map", page, meta]
-        subprocess.run(command, check=True)  # noqa: S603 - the project's own command
-        emulate(driver, *_PAGE)
-        driver.get(page.as_uri())
-        driver.execute_script("document.documentElement.style.overflow = 'hidden'")
-        screenshot(driver, picture)
-
-
-if __name__ == "__main__":
-    main()
+forward(__name__, "bench.accuracy.band.picture")

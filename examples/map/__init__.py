@@ -1,1 +1,1 @@
-"""Programs around `heimdall map`: moving transmitters, its pictures, its load and its base data."""
+"""Programs around `heimdall map`: moving transmitters, its pictures and its base data."""

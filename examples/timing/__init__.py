@@ -1,1 +1,1 @@
-"""Locate by times of arrival: a solver as an ONNX file, its accuracy, and checks that detect faults."""
+"""Write solvers for times of arrival as ONNX files."""

@@ -2,7 +2,7 @@
 
 The highest cell that is left becomes a seed. Its band and its span grow in turn until they settle; the box is then
 erased, and the next seed taken. Levels are powers in units of the noise. The numbers were chosen on the scenes of
-`examples.band`.
+`bench.accuracy.band`.
 """
 
 from collections.abc import Iterator

@@ -1,7 +1,7 @@
 """Merge the fixes of emissions by transmitter. Pure.
 
 Emissions are one transmitter's if their fixes agree, and they share a channel, are parts of one signal, or are hops.
-Unless derived, the numbers were chosen on the scenes of `examples.band`.
+Unless derived, the numbers were chosen on the scenes of `bench.accuracy.band`.
 """
 
 import math

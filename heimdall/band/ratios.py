@@ -2,7 +2,7 @@
 
 The ratios depend on a transmitter's place, and not on its modulation. So boxes with equal ratios are joined, and a box
 is divided where they change. Levels are powers in units of the noise. Unless derived, the numbers were chosen on the
-scenes of `examples.band`.
+scenes of `bench.accuracy.band`.
 """
 
 import math

@@ -23,7 +23,7 @@ _DRIFT_SIGMAS: Final = 3.5
 _GNSS_DRIFT: Final = 1e-8
 _GNSS_MOVE_SIGMAS: Final = 50.0
 """A clock may follow GNSS up to this drift, if that moves it by no more expected sigmas. The errors of references are
-not independent: in `python -m examples.aircraft`, clocks on GNSS seem to move by up to 20 sigmas."""
+not independent: in `python -m bench.accuracy.aircraft`, clocks on GNSS seem to move by up to 20 sigmas."""
 _MOST_UNSTEADY: Final = 3.5
 """Times the possible drift of the steadiest clock. Chosen so that it never limits a clock that was heard as well."""
 _UNSEEN_DRIFT: Final = 1e-6
@@ -32,7 +32,7 @@ _FITTING_ROUNDS: Final = 12
 """With one robust scatter for all, until outliers have lost their weight; chosen generously, since rounds are cheap."""
 _SETTLING_ROUNDS: Final = 6
 """Then each receiver's own scatter, and the covariance, are found. The lines stay: weighting them by that scatter makes
-`python -m examples.aircraft` worse, because much of it is the error of the references' places."""
+`python -m bench.accuracy.aircraft` worse, because much of it is the error of the references' places."""
 _DEGREES: Final = 4
 """Of Student's t, by which the lines are weighted: a usual choice for robust fits."""
 _SIGMA_PER_MEDIAN: Final = 1.4826

@@ -18,7 +18,7 @@ from heimdall.wire.geo import Point, Receiver
 _UNEVEN_SIGMAS: Final = 8.0
 """Chosen so that noise never reaches it, even if its sigma is understated by half."""
 _ONE_CRYSTAL_PPM: Final = 0.3
-"""Chosen as ten times the error of a drift in `examples.clocks`; one lost sample there is 5 ppm."""
+"""Chosen as ten times the error of a drift in `bench.accuracy.clocks`; one lost sample there is 5 ppm."""
 _ODD_SHARE: Final = 1 / 3
 """If so many receivers differ, they probably tune by another crystal. Chosen so that one among four is still named."""
 _MOST_SCATTER: Final = 100.0

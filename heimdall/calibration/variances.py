@@ -40,7 +40,7 @@ class Prior(NamedTuple):
 
 
 _ALIKE: Final = Prior(lower=6, higher=6)
-"""Of a receiver against the typical one. Chosen by the coverage of `python -m examples.wander`."""
+"""Of a receiver against the typical one. Chosen by the coverage of `python -m bench.accuracy.wander`."""
 
 
 def rescaled(variances: Floats, squares: Floats, freedom: Floats, expected: float, prior: Prior) -> Floats:

@@ -9,7 +9,7 @@ import asyncio
 from collections.abc import Sequence
 from contextlib import aclosing
 from dataclasses import replace
-from typing import Final
+from typing import Annotated, Final
 
 import orjson
 import typer
@@ -36,6 +36,7 @@ from heimdall.wire.events import FailedEvent
 from heimdall.wire.problems import Problem
 from heimdall.wire.text import printable
 
+_flow: Final = p.panel("When to end")
 ROWS_PER_HEADER: Final = 40
 
 
@@ -98,9 +99,9 @@ app = command_app()
 def follow_command(
     *,
     url: p.Url = p.DEFAULT_URL,
-    session: p.FollowSession = None,
-    count: p.Count = None,
-    timeout: p.FollowTimeout = None,
+    session: Annotated[str | None, p.broker("--session", "Only fixes and failures of this session.")] = None,
+    count: Annotated[int | None, _flow("--count", "Exit after this many results.", min=1)] = None,
+    timeout: Annotated[float | None, _flow("--timeout SECONDS", "Exit after this time.", min=0.1)] = None,
     output: OutputOptions,
 ) -> None:
     """Print live results."""

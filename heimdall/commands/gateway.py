@@ -25,7 +25,7 @@ from heimdall.wire.urls import parse_url
 _EXTRA: Final = ".[gateway]"
 _PORT: Final = 8090
 _DEFAULTS: Final = GatewayLimits()
-_LIMITS: Final = "Limits"
+_limit: Final = p.panel("Limits")
 _LOCAL_FILE: Final = "null"
 """The origin of a page that was opened from a file."""
 
@@ -74,47 +74,39 @@ Timeout = Annotated[
 ]
 MaxBody = Annotated[
     int,
-    typer.Option(
-        "--max-body-bytes",
+    _limit(
+        "--max-body-bytes BYTES",
+        "Maximum size of a request, bytes.",
         envvar="HEIMDALL_GATEWAY_MAX_BODY_BYTES",
         min=1024,
         max=MAX_BODY_BYTES,
-        metavar="BYTES",
-        help="Maximum size of a request, bytes.",
-        rich_help_panel=_LIMITS,
     ),
 ]
 MaxConnections = Annotated[
     int,
-    typer.Option(
-        "--max-connections",
+    _limit(
+        "--max-connections N",
+        "Maximum number of connections; idle ones are closed to make room.",
         envvar="HEIMDALL_GATEWAY_MAX_CONNECTIONS",
         min=10,
-        metavar="N",
-        help="Maximum number of connections; idle ones are closed to make room.",
-        rich_help_panel=_LIMITS,
     ),
 ]
 ReceiveTimeout = Annotated[
     float,
-    typer.Option(
-        "--receive-timeout",
+    _limit(
+        "--receive-timeout SECONDS",
+        "Time limit for receiving a request, seconds.",
         envvar="HEIMDALL_GATEWAY_RECEIVE_TIMEOUT_S",
         min=0.5,
-        metavar="SECONDS",
-        help="Time limit for receiving a request, seconds.",
-        rich_help_panel=_LIMITS,
     ),
 ]
 KeepAlive = Annotated[
     int,
-    typer.Option(
-        "--keep-alive",
+    _limit(
+        "--keep-alive SECONDS",
+        "How long an idle connection stays open; set it above your load balancer's.",
         envvar="HEIMDALL_GATEWAY_KEEP_ALIVE_S",
         min=1,
-        metavar="SECONDS",
-        help="How long an idle connection stays open; set it above your load balancer's.",
-        rich_help_panel=_LIMITS,
     ),
 ]
 app = command_app()

@@ -50,17 +50,19 @@ _NO_RECEIVERS: Final = (
     "heimdall: each file was a job of its own. For one fix from the files of several receivers, give --receivers: a "
     "table (CSV) with the columns name, latitude and longitude"
 )
-_PANEL: Final = "Receivers that are running"
+_watching: Final = p.panel("Receivers that are running")
 
 
 @dataclass(frozen=True, slots=True)
 class PartOptions:
     """The options that choose the parts of the recordings, and how they are sent."""
 
-    capture: p.CaptureIndex = None
-    start: p.Start = 0.0
-    duration: p.Duration = None
-    samples: p.Samples = None
+    capture: Annotated[int | None, p.part("--capture", "Index of the capture in a recording with several.", min=0)] = (
+        None
+    )
+    start: Annotated[float, p.part("--start", "Seconds to skip.", min=0)] = 0.0
+    duration: Annotated[float | None, p.part("--duration", "Seconds to locate.")] = None
+    samples: Annotated[int | None, p.part("--samples", "Samples per channel, instead of --duration.", min=1)] = None
     resample: p.Resample = None
     ci16: p.Compact = False
     window_ms: p.WindowMs = None
@@ -79,28 +81,15 @@ class WatchOptions:
 
     watch: Annotated[
         bool,
-        typer.Option(
-            "--watch",
-            help="Each FILE is a folder: locate each group of files of one time and frequency, until Ctrl-C.",
-            rich_help_panel=_PANEL,
+        _watching(
+            "--watch", "Each FILE is a folder: locate each group of files of one time and frequency, until Ctrl-C."
         ),
     ] = False
     together: Annotated[bool, typer.Option("--together", hidden=True)] = False
     """As for `publish`. Here the files are always combined."""
-    wait: Annotated[
-        float,
-        typer.Option(
-            "--wait", min=0, metavar="SECONDS", help="Time to wait for missing receivers.", rich_help_panel=_PANEL
-        ),
-    ] = WAIT_S
+    wait: Annotated[float, _watching("--wait SECONDS", "Time to wait for missing receivers.", min=0)] = WAIT_S
     journal: Annotated[
-        Path | None,
-        typer.Option(
-            "--journal",
-            metavar="FILE",
-            help="Record the located groups in this file; a restart skips them.",
-            rich_help_panel=_PANEL,
-        ),
+        Path | None, _watching("--journal FILE", "Record the located groups in this file; a restart skips them.")
     ] = None
 
 

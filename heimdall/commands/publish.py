@@ -8,7 +8,7 @@ Confirmed jobs go to standard output with `--json`, everything else to standard 
 import asyncio
 import logging
 from collections.abc import AsyncIterator, Sequence
-from contextlib import suppress
+from contextlib import AsyncExitStack, suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Annotated, Any, Final
@@ -29,7 +29,7 @@ from heimdall.commands.common.spellings import is_window_rate, warn
 from heimdall.commands.publish_progress import Progress
 from heimdall.errors import CaptureError, LocalizationError
 from heimdall.files.combine import open_scenes
-from heimdall.files.folders import POLL_S, files_in, watch
+from heimdall.files.folders import POLL_S, SETTLED_S, WatchedFolder, files_in
 from heimdall.files.load import JOB_BYTES
 from heimdall.files.reading import ReadOptions
 from heimdall.files.sidecars import expanded
@@ -48,38 +48,49 @@ DEFAULT_PATIENCE_S: Final = 600.0
 DEFAULT_CLAIMS_ABOVE: Final = 1024 * 1024
 _MS_PER_S: Final = 1000.0
 
-_Together = Annotated[
-    bool,
-    typer.Option(
-        "--together",
-        help="With --watch: each receiver writes its own files; combine those of one time and frequency.",
-        rich_help_panel="Publishing",
-    ),
-]
-_Wait = Annotated[
-    float,
-    typer.Option(
-        "--wait",
-        min=0,
-        metavar="SECONDS",
-        help="With --together: time to wait for missing receivers.",
-        rich_help_panel="Publishing",
-    ),
-]
+
+_flow: Final = p.panel("Publishing")
 
 
 @dataclass(frozen=True, slots=True)
-class _Task:
-    """The options of the command."""
+class FlowOptions:
+    """The options that say when and how jobs are sent."""
 
-    url: str
-    paths: Sequence[Path]
-    reading: ReadOptions
-    how: RecordingOptions
-    outstanding: int
-    watch: bool
-    together: bool
-    wait_s: float
+    url: p.Url = p.DEFAULT_URL
+    ask: Annotated[
+        float, _flow("--ask SECONDS", "Time to wait for a worker's reply to the first window; 0 = do not wait.", min=0)
+    ] = DEFAULT_ASK_S
+    outstanding: Annotated[int, _flow("--outstanding", "Maximum number of unconfirmed jobs.", min=1, max=1000)] = (
+        DEFAULT_OUTSTANDING
+    )
+    patience: Annotated[
+        float, _flow("--patience SECONDS", "How long to retry if the queue is full or the broker is down.", min=1)
+    ] = DEFAULT_PATIENCE_S
+    realtime: Annotated[bool, _flow("--realtime", "Publish no faster than the recording.")] = False
+    journal: Annotated[
+        Path | None, _flow("--journal FILE", "Record confirmed windows in this file; a restart continues from there.")
+    ] = None
+    watch: Annotated[bool, _flow("--watch", "Also publish new files in the folders, until Ctrl-C.")] = False
+    together: Annotated[
+        bool,
+        _flow(
+            "--together", "With --watch: each receiver writes its own files; combine those of one time and frequency."
+        ),
+    ] = False
+    wait: Annotated[float, _flow("--wait SECONDS", "With --together: time to wait for missing receivers.", min=0)] = (
+        WAIT_S
+    )
+    claims: Annotated[
+        str | None,
+        _flow(
+            "--claims PREFIX",
+            "Storage for bodies that are too large for a message: s3://bucket/prefix or file:///folder.",
+        ),
+    ] = None
+    claims_above: Annotated[int, _flow("--claims-above BYTES", "Size above which a body is stored there.", min=0)] = (
+        DEFAULT_CLAIMS_ABOVE
+    )
+    json: Annotated[bool, p.output("--json", "Print each confirmed job as a line of JSON.")] = False
 
 
 class _PublishCommand(typer.core.TyperCommand):
@@ -108,28 +119,27 @@ app = command_app()
 )
 @grouped
 def publish(  # noqa: PLR0913 - a command's options
-    recordings: p.PublishedFiles,
+    recordings: Annotated[
+        list[Path],
+        typer.Argument(
+            metavar="FILE|FOLDER",
+            help="WAV, SigMF, .npy, raw IQ and all that `heimdall formats` lists, or folders of them.",
+        ),
+    ],
     *,
-    url: p.Url = p.DEFAULT_URL,
     confidence: p.Confidence = None,
-    session: p.PublishSession = None,
+    session: Annotated[
+        str | None, p.broker("--session", "Groups the fixes of one source; default: the file name.")
+    ] = None,
     window_ms: p.WindowMs = None,
-    windows_per_s: p.WindowRate = None,
+    windows_per_s: Annotated[
+        str | None, p.windows("--windows-per-s N", "Windows per second of recording; default: back to back.")
+    ] = None,
     described: FileOptions,
     band: BandOptions,
-    resample: p.PublishResample = None,
-    ci16: p.PublishCompact = False,
-    ask: p.Ask = DEFAULT_ASK_S,
-    outstanding: p.Outstanding = DEFAULT_OUTSTANDING,
-    patience: p.Patience = DEFAULT_PATIENCE_S,
-    realtime: p.Realtime = False,
-    journal: p.JournalFile = None,
-    watch: p.Watch = False,
-    together: _Together = False,
-    wait: _Wait = WAIT_S,
-    claims: p.Claims = None,
-    claims_above: p.ClaimsAbove = DEFAULT_CLAIMS_ABOVE,
-    json: p.ConfirmedAsJson = False,
+    resample: p.Resample = None,
+    ci16: p.Compact = False,
+    flow: FlowOptions,
     verbose: p.Verbose = False,
 ) -> None:
     """Publish recordings window by window. See the results with `heimdall follow`."""
@@ -141,24 +151,22 @@ def publish(  # noqa: PLR0913 - a command's options
         options: PublishOptions = {
             "session_id": session,
             "confidence": confidence or None,
-            "store": None if claims is None else ClaimStore(claims, above_bytes=claims_above),
-            "patience_s": patience,
+            "store": None if flow.claims is None else ClaimStore(flow.claims, above_bytes=flow.claims_above),
+            "patience_s": flow.patience,
         }
         how = RecordingOptions(
             windows=Windows(None if window_ms is None else window_ms / _MS_PER_S, _hop_s(windows_per_s)),
             options=options,
             resample=None if resample is None else parse_rate(resample, "--resample"),
-            ask_s=0.0 if band.all_transmitters else ask,  # Each emission has a rate of its own.
+            ask_s=0.0 if band.all_transmitters else flow.ask,  # Each emission has a rate of its own.
             compact=ci16,
             time_sigma_ns=described.time_sigma_ns(),
-            realtime=realtime,
-            limit_bytes=JOB_BYTES if together and claims is None else None,
+            realtime=flow.realtime,
+            limit_bytes=JOB_BYTES if flow.together and flow.claims is None else None,
             all_transmitters=band.all_transmitters,
             min_snr_db=band.min_snr_db,
         )
-        paths = [Path(name) for name in expanded(recordings)]
-        task = _Task(url, paths, described.reading(), how, outstanding, watch, together, wait)
-        _run(task, journal, messages, json=json)
+        _run([Path(name) for name in expanded(recordings)], described.reading(), how, flow, messages)
 
 
 def _meant_as_windows(rate: str) -> bool:
@@ -180,33 +188,34 @@ def _hop_s(rate: str | None) -> float | None:
     return 1 / windows_per_s
 
 
-def _run(task: _Task, journal_file: Path | None, messages: Console, *, json: bool) -> None:
-    files = _sources(task)
-    progress = Progress(messages, task.how.windows, by_line=json)
+def _run(
+    paths: Sequence[Path], reading: ReadOptions, how: RecordingOptions, flow: FlowOptions, messages: Console
+) -> None:
+    sources = [] if flow.watch else _sources(paths, reading)
+    check_folders(paths if flow.watch else ())
+    progress = Progress(messages, how.windows, by_line=flow.json)
     try:
-        with Journal(journal_file) as journal, progress:
-            asyncio.run(_publish(task, files, journal, progress))
-    except KeyboardInterrupt:
-        progress.summarise(journal_file, interrupted=not task.watch)
-        raise typer.Exit(ExitCode.DONE if task.watch else INTERRUPTED) from None
-    except BaseException:
-        progress.summarise(journal_file, interrupted=True)
+        with Journal(flow.journal) as journal, progress:
+            watched = _watched(paths, reading, flow, journal) if flow.watch else None
+            asyncio.run(_publish(watched or sources, how, flow, journal, progress))
+    except BaseException as error:
+        is_ctrl_c = isinstance(error, KeyboardInterrupt)
+        progress.summarise(flow.journal, interrupted=not (is_ctrl_c and flow.watch))
+        if is_ctrl_c:
+            raise typer.Exit(ExitCode.DONE if flow.watch else INTERRUPTED) from None
         raise
-    progress.summarise(journal_file, interrupted=False)
+    progress.summarise(flow.journal, interrupted=False)
     if progress.nothing:
         messages.print("nothing published: every recording is shorter than one window", soft_wrap=True)
         raise typer.Exit(ExitCode.FAILED)
 
 
-def _sources(task: _Task) -> list[Source]:
+def _sources(paths: Sequence[Path], reading: ReadOptions) -> list[Source]:
     """Open all recordings, to find errors before the first is published."""
-    if task.watch:
-        check_folders(task.paths)
-        return []
-    files = [file for path in task.paths for file in (_recordings_in(path) if path.is_dir() else [path])]
+    files = [file for path in paths for file in (_recordings_in(path) if path.is_dir() else [path])]
     if not files:
-        raise CaptureError(f"{', '.join(map(str, task.paths))}: no recordings found")
-    sources = open_scenes(files, task.reading)
+        raise CaptureError(f"{', '.join(map(str, paths))}: no recordings found")
+    sources = open_scenes(files, reading)
     for source in sources:
         check(source)
     return sources
@@ -219,39 +228,43 @@ def _recordings_in(folder: Path) -> list[Path]:
     return found.recordings
 
 
-async def _publish(task: _Task, sources: Sequence[Source], journal: Journal, progress: Progress) -> None:
-    patience_s = task.how.options["patience_s"]
-    client = HeimdallClient(task.url, connect_timeout=min(patience_s, DEFAULT_TIMEOUT_S))
-    sender = client.sender(outstanding=task.outstanding, patience_s=patience_s)
+async def _publish(
+    sources: list[Source] | AsyncIterator[Source],
+    how: RecordingOptions,
+    flow: FlowOptions,
+    journal: Journal,
+    progress: Progress,
+) -> None:
+    client = HeimdallClient(flow.url, connect_timeout=min(flow.patience, DEFAULT_TIMEOUT_S))
+    sender = client.sender(outstanding=flow.outstanding, patience_s=flow.patience)
     await sender.connect()
-    async with client:
-        publishing = Publishing(client, sender, task.how, journal, progress.confirmed)
-        try:
+    async with client, AsyncExitStack() as closing:
+        closing.push_async_callback(sender.close)
+        publishing = Publishing(client, sender, how, journal, progress.confirmed)
+        if isinstance(sources, list):
             for source in sources:
                 progress.expect(source, publishing)
             for source in sources:
                 await publishing.publish(source)
-            if task.watch:
-                await _follow_folders(task, journal, publishing, progress)
-            await sender.drain()
-        finally:
-            await sender.close()
+        else:
+            async for source in sources:
+                try:
+                    progress.expect(source, publishing)
+                    await publishing.publish(source)
+                except (CaptureError, LocalizationError) as error:  # It only concerns this recording.
+                    logger.warning("%s: skipped: %s", source.name, error)
+        await sender.drain()
 
 
-async def _follow_folders(task: _Task, journal: Journal, publishing: Publishing, progress: Progress) -> None:
-    logger.info("watching %s; Ctrl-C ends", ", ".join(map(str, task.paths)))
-    async for source in _watch_together(task, journal) if task.together else watch(task.paths, task.reading):
-        try:
-            progress.expect(source, publishing)
-            await publishing.publish(source)
-        except (CaptureError, LocalizationError) as error:  # It only concerns this recording.
-            logger.warning("%s: skipped: %s", source.name, error)
-
-
-async def _watch_together(task: _Task, journal: Journal) -> AsyncIterator[Source]:
-    watcher = SceneWatcher(task.paths, task.reading, journal, wait_s=task.wait_s)
+async def _watched(
+    paths: Sequence[Path], reading: ReadOptions, flow: FlowOptions, journal: Journal
+) -> AsyncIterator[Source]:
+    """The recordings of the folders as they become complete, for ever."""
+    logger.info("watching %s; Ctrl-C ends", ", ".join(map(str, paths)))
+    folders = [WatchedFolder(path, reading, SETTLED_S) for path in paths]
+    together = SceneWatcher(paths, reading, journal, wait_s=flow.wait) if flow.together else None
     while True:
-        scenes = watcher.look()
+        scenes = together.look() if together else (scene for one in folders for scene in one.look().values())
         while scene := await asyncio.to_thread(next, scenes, ()):
             for source in scene:
                 yield source

@@ -6,7 +6,7 @@ error; 2 wrong input; 3 no outcome is stored, or Redis does not answer.
 
 import asyncio
 from collections.abc import Sequence
-from typing import Final
+from typing import Annotated, Final
 
 import typer
 
@@ -32,10 +32,10 @@ app = command_app()
 )
 @grouped
 def result(
-    jobs: p.Jobs,
+    jobs: Annotated[list[str], typer.Argument(metavar="JOB", help="Job ids.")],
     *,
     redis: p.RedisUrl = p.DEFAULT_REDIS_URL,
-    wait: p.Wait = 0.0,
+    wait: Annotated[float, p.broker("--wait SECONDS", "Time to wait for outcomes.", min=0)] = 0.0,
     output: OutputOptions,
 ) -> None:
     """Look up the outcomes of jobs."""

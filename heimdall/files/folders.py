@@ -5,13 +5,12 @@ and a collection may appear before its streams. A channel of Digital RF is never
 it has grown.
 """
 
-import asyncio
 import hashlib
 import logging
 import os
 import re
 import time
-from collections.abc import AsyncIterator, Callable, Collection, Iterable
+from collections.abc import Callable, Collection, Iterable
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Final
@@ -41,26 +40,6 @@ _PATIENCE_S: Final = 30.0
 """How long an invalid file may stay invalid before it is reported; its other half may still be written."""
 
 _States = dict[Path, tuple[int, int]]
-
-
-async def watch(
-    folders: Iterable[Path], options: ReadOptions, *, settled_s: float = SETTLED_S, poll_s: float = POLL_S
-) -> AsyncIterator[Source]:
-    """Yield recordings as they become complete, forever. Files that stay unreadable are logged and skipped.
-
-    Args:
-        folders: existing folders.
-        options: how to read the files.
-        settled_s: seconds without a change until a file counts as complete.
-        poll_s: seconds between two checks.
-    """
-    watched = [WatchedFolder(folder, options, settled_s) for folder in folders]
-    while True:
-        for folder in watched:
-            for sources in (await asyncio.to_thread(folder.look)).values():
-                for source in sources:
-                    yield source
-        await asyncio.sleep(poll_s)
 
 
 @dataclass(frozen=True, slots=True)

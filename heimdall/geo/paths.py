@@ -39,7 +39,7 @@ CLIMB_SHARE: Final = 0.2
 
 It is less than a half because the Earth's curvature keeps a long path low. For differences of paths to airliners, rays
 through the reference atmosphere give about a third. A fifth is fitted to the residuals of LocaRDS's real stamps, and
-adds 3 to 6 m per 100 km to such rays; `python -m examples.aircraft` measures the errors that result."""
+adds 3 to 6 m per 100 km to such rays; `python -m bench.accuracy.aircraft` measures the errors that result."""
 SPEED_IN_AIR_M_S: Final = SPEED_OF_LIGHT_M_S / (1 + SEA_LEVEL_REFRACTIVITY)
 """At sea level."""
 

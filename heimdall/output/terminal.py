@@ -7,7 +7,7 @@ from rich.console import Group, RenderableType
 from rich.text import Text
 
 from heimdall.errors import LocalizationError
-from heimdall.output.entries import Entry, Failed, Found, entries_of
+from heimdall.output.entries import Entry, Failed, Found
 from heimdall.output.event_data import ellipse_rows, format_track, largest_ellipse
 from heimdall.output.places import surface, whereabouts
 from heimdall.output.problems import describe_error, format_problem
@@ -22,15 +22,10 @@ from heimdall.output.wording import (
     format_position,
     format_quality,
 )
-from heimdall.wire.result import JobResult, LocalizationResult
+from heimdall.wire.result import LocalizationResult
 from heimdall.wire.text import printable
 
 _LABEL_WIDTH: Final = 14
-
-
-def describe_result(name: str, answer: JobResult, *, verbose: bool = False) -> RenderableType:
-    """Format a result in full; of a batch job, each sample."""
-    return Group(*(describe_entry(one, verbose=verbose) for one in entries_of(name, answer)))
 
 
 def describe_entry(found: Entry, *, verbose: bool = False) -> RenderableType:

@@ -113,7 +113,7 @@ class Noise:
         sigma_scale: factor on the measured sigmas.
         tilt_threshold: only the part of tilt² above this multiple of sigma² counts. Noise alone gives 1 on average.
         shared_echo: weight of the mean over all receivers in each receiver's echo variance. Fitted to the coverage
-            with simulated echoes, which `python -m examples.timing.evaluate` measures.
+            with simulated echoes, which `python -m bench.accuracy.timing.evaluate` measures.
     """
 
     sigma_scale: float = 1.0
@@ -124,7 +124,7 @@ class Noise:
 VOICE: Final = Noise(sigma_scale=0.9, tilt_threshold=3.0)
 """Fitted to simulated voice (48 kHz, 85 ms), where lags are slightly more accurate than their sigmas say.
 
-`python -m examples.timing.evaluate` measures the coverage that they give."""
+`python -m bench.accuracy.timing.evaluate` measures the coverage that they give."""
 
 
 def build(receivers: int, noise: Noise) -> onnx.ModelProto:

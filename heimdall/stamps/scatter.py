@@ -157,5 +157,7 @@ def _ratio(residuals: Collection[_Residuals]) -> float:
     expected = (degrees - _LOST_BY_CAP).sum()
     squared_ratio = float(np.median(squares / degrees))
     for _ in range(_STEPS):
-        squared_ratio = float(np.minimum(squares, cap * squared_ratio).sum() / expected)
+        before, squared_ratio = squared_ratio, float(np.minimum(squares, cap * squared_ratio).sum() / expected)
+        if math.isclose(before, squared_ratio, rel_tol=1e-6):
+            break
     return math.sqrt(squared_ratio)

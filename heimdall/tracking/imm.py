@@ -47,7 +47,7 @@ class ImmFilter:
     """The filter's parameters, and its two steps.
 
     The four default models are a transmitter at rest, on foot, in a car and in an aircraft. All defaults were chosen by
-    the errors and the coverage that `python -m examples.tracks` prints, partly on its POWDER data.
+    the errors and the coverage that `python -m bench.accuracy.tracks` prints, partly on its POWDER data.
 
     Attributes:
         acceleration_noise: of each model, m²/s³.

@@ -25,10 +25,10 @@ from selenium.webdriver import ActionChains
 from selenium.webdriver.common.by import By
 from selenium.webdriver.common.keys import Keys
 
+from bench.map.endurance import endure
+from bench.map.load import fill
 from examples.map.browser import counts, emulate, results_shown, screenshot, until
 from examples.map.demo import RunningMap, running_map
-from examples.map.endurance import endure
-from examples.map.load import fill
 from heimdall.output.static_map import write_map
 from heimdall.wire.events import EXCHANGE
 from tests.chaos.passages import through
@@ -561,7 +561,7 @@ async def test_the_track_and_a_second_position(page: Page, events: Teller) -> No
 
 @pytest.mark.slow
 def test_fifty_thousand_fixes_are_drawn(driver: webdriver.Chrome, shared_station: Station, tmp_path: Path) -> None:
-    """Fifty sessions of a thousand fixes. `python -m examples.map.load` measures how fast."""
+    """Fifty sessions of a thousand fixes. `python -m bench.map.load` measures how fast."""
     with running_map(shared_station.amqp_url, tmp_path / "map.log", "--port", 0) as empty:
         page = loaded(driver, empty)
         fill(driver, sessions=50, each=1000)

@@ -14,10 +14,9 @@ from rich.console import Console
 
 from heimdall.commands.common.outputs import OutputOptions
 from heimdall.commands.follow import _Events
-from heimdall.output.terminal import describe_result
 from heimdall.wire.control import CommandReply, ServedVersion
 from heimdall.wire.events import CompleteEvent
-from tests.unit.client.fakes import result
+from tests.unit.client.fakes import describe_result, result
 from worker.commands.ctl.order import Order
 from worker.commands.ctl.status import OrderStatus
 from worker.commands.ctl.view import show

@@ -117,6 +117,16 @@ def test_a_released_command_runs_its_successor(old, new, monkeypatch):
     successor.main.assert_called_once_with()
 
 
+@pytest.mark.parametrize("name", ["tracks", "band", "timing.situations"])
+def test_a_measuring_program_keeps_its_released_name(name):
+    """To run, and to import from."""
+    line = [sys.executable, "-m", f"examples.{name}", "--help"]
+    ran = subprocess.run(line, cwd=surface.ROOT, capture_output=True, text=True, check=True)
+    assert ran.stdout.startswith("usage:")
+    module = name.replace("band", "band.scenes")
+    assert import_module(f"examples.{module}") is import_module(f"bench.accuracy.{module}")
+
+
 def test_the_steps_of_a_released_example_locate_a_scene():
     """Its methods and fields have other names today. Both of its ways give the same features."""
     old = {name: import_module(f"worker.model.{name}") for name in ("contract", "features", "model", "session")}

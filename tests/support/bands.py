@@ -6,8 +6,8 @@ from pathlib import Path
 
 import numpy as np
 
-from examples.band.scenes import Scene, Setting, simulate
-from examples.band.stations import CARRIER, FOUR_FSK, GMSK, SPEECH, Station
+from bench.accuracy.band.scenes import Scene, Setting, simulate
+from bench.accuracy.band.stations import CARRIER, FOUR_FSK, GMSK, SPEECH, Station
 from heimdall.capture import Capture
 
 SETTING = Setting(rate_hz=120e3, duration_s=1.0)

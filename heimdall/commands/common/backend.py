@@ -6,15 +6,13 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Annotated, Final
 
-import typer
-
-from heimdall.commands.common.parameters import DEFAULT_URL, Url
+from heimdall.commands.common.parameters import DEFAULT_URL, Url, panel
 from heimdall.errors import BrokerUnreachable, CaptureError, ModelRejected
 from heimdall.local import load_here
 from heimdall.options import Requester
 from heimdall.steps.locate import Backend, Here, Workers
 
-_PANEL: Final = "Without a broker"
+_option: Final = panel("Without a broker")
 
 
 @dataclass(frozen=True, slots=True)
@@ -22,17 +20,10 @@ class BackendOptions:
     """The options that choose it."""
 
     url: Url = DEFAULT_URL
-    local: Annotated[
-        bool, typer.Option("--local", help="Locate in this process; needs the extra `local`.", rich_help_panel=_PANEL)
-    ] = False
+    local: Annotated[bool, _option("--local", "Locate in this process; needs the extra `local`.")] = False
     model: Annotated[
         Path | None,
-        typer.Option(
-            "--model",
-            metavar="FILE",
-            help="An ONNX model with a contract; default: the built-in one. Implies --local.",
-            rich_help_panel=_PANEL,
-        ),
+        _option("--model FILE", "An ONNX model with a contract; default: the built-in one. Implies --local."),
     ] = None
 
     @property

@@ -3,9 +3,9 @@
 from dataclasses import dataclass
 from typing import Annotated, Final
 
-import typer
+from heimdall.commands.common.parameters import panel
 
-_PANEL: Final = "Every transmitter"
+_option: Final = panel("Every transmitter")
 
 
 @dataclass(frozen=True, slots=True)
@@ -13,14 +13,6 @@ class BandOptions:
     """Whether to search, and for what."""
 
     all_transmitters: Annotated[
-        bool,
-        typer.Option(
-            "--all",
-            help="Locate every transmitter, not only the strongest. --band limits the search.",
-            rich_help_panel=_PANEL,
-        ),
+        bool, _option("--all", "Locate every transmitter, not only the strongest. --band limits the search.")
     ] = False
-    min_snr_db: Annotated[
-        float | None,
-        typer.Option("--min-snr", metavar="DB", help="With --all: leave out weaker emissions.", rich_help_panel=_PANEL),
-    ] = None
+    min_snr_db: Annotated[float | None, _option("--min-snr DB", "With --all: leave out weaker emissions.")] = None

@@ -5,18 +5,18 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Annotated, Final
 
-import typer
 from pydantic import ValidationError
 
+from heimdall.commands.common.parameters import panel
 from heimdall.errors import CaptureError
 from heimdall.files.reading import ReadOptions
 from heimdall.quantities import given_receivers, parse_duration_ns, parse_quantity, parse_rate
 from heimdall.wire.transmitter import Transmitter
 from heimdall.wire.validation import explain
 
-_RECEIVERS: Final = "Receivers"
-_PANEL: Final = "Raw IQ and .npy: what the file does not state"
-_TRANSMITTER: Final = "What is known of the transmitter"
+_receivers: Final = panel("Receivers")
+_raw: Final = panel("Raw IQ and .npy: what the file does not state")
+_transmitter: Final = panel("What is known of the transmitter")
 _BAND: Final = re.compile(r"(.+?)\s*(?::|\.\.|,|(?<=[\dkKMGz])-)\s*(.+)")
 _LENGTH: Final = re.compile(r"([+-]?(?:\d+\.?\d*|\.\d+))\s*(m|km|ft)?", re.ASCII)
 _METRES: Final = {None: 1.0, "m": 1.0, "km": 1000.0, "ft": 0.3048}
@@ -26,103 +26,47 @@ _METRES: Final = {None: 1.0, "m": 1.0, "km": 1000.0, "ft": 0.3048}
 class FileOptions:
     """What the files do not state themselves, as the user writes it."""
 
-    rx: Annotated[
-        list[str] | None,
-        typer.Option(
-            "--rx",
-            metavar="ID=LAT,LON[,ALT]",
-            help="A receiver; repeatable, one per channel.",
-            rich_help_panel=_RECEIVERS,
-        ),
-    ] = None
-    receivers: Annotated[
-        Path | None,
-        typer.Option(
-            "--receivers", metavar="FILE", help="Receivers: GeoJSON, or a table (CSV).", rich_help_panel=_RECEIVERS
-        ),
-    ] = None
+    rx: Annotated[list[str] | None, _receivers("--rx ID=LAT,LON[,ALT]", "A receiver; repeatable, one per channel.")] = (
+        None
+    )
+    receivers: Annotated[Path | None, _receivers("--receivers FILE", "Receivers: GeoJSON, or a table (CSV).")] = None
     time_sigma: Annotated[
         str | None,
-        typer.Option(
-            "--time-sigma",
-            metavar="DURATION",
-            help="Standard deviation of the receivers' clocks, if the recording has none: 100ns.",
-            rich_help_panel=_RECEIVERS,
+        _receivers(
+            "--time-sigma DURATION", "Standard deviation of the receivers' clocks, if the recording has none: 100ns."
         ),
     ] = None
-    rate: Annotated[
-        str | None,
-        typer.Option("--rate", "--sample-rate", metavar="RATE", help="Sample rate: 2.4M, 50k.", rich_help_panel=_PANEL),
-    ] = None
-    freq: Annotated[
-        str | None, typer.Option("--freq", metavar="FREQ", help="Centre frequency: 433.92M.", rich_help_panel=_PANEL)
-    ] = None
-    datatype: Annotated[
-        str | None,
-        typer.Option("--datatype", help="cf32_le, ci16_le, cu8, …; default: by suffix.", rich_help_panel=_PANEL),
-    ] = None
+    rate: Annotated[str | None, _raw("--rate --sample-rate RATE", "Sample rate: 2.4M, 50k.")] = None
+    freq: Annotated[str | None, _raw("--freq FREQ", "Centre frequency: 433.92M.")] = None
+    datatype: Annotated[str | None, _raw("--datatype", "cf32_le, ci16_le, cu8, …; default: by suffix.")] = None
     channels: Annotated[
-        int | None,
-        typer.Option(
-            "--channels",
-            min=1,
-            help="Number of interleaved channels; default: one per receiver.",
-            rich_help_panel=_PANEL,
-        ),
+        int | None, _raw("--channels", "Number of interleaved channels; default: one per receiver.", min=1)
     ] = None
-    time: Annotated[
-        str | None,
-        typer.Option("--time", help="Time of the first sample, RFC 3339, up to nanoseconds.", rich_help_panel=_PANEL),
-    ] = None
+    time: Annotated[str | None, _raw("--time", "Time of the first sample, RFC 3339, up to nanoseconds.")] = None
     bits: Annotated[
-        int | None,
-        typer.Option(
-            "--bits",
-            min=2,
-            max=32,
-            help="Significant bits of integer samples: 12 for sc16_q11; default: all.",
-            rich_help_panel=_PANEL,
-        ),
+        int | None, _raw("--bits", "Significant bits of integer samples: 12 for sc16_q11; default: all.", min=2, max=32)
     ] = None
-    verify: Annotated[
-        bool,
-        typer.Option("--verify", help="Require valid SHA-512 hashes of SigMF datasets.", rich_help_panel=_PANEL),
-    ] = False
+    verify: Annotated[bool, _raw("--verify", "Require valid SHA-512 hashes of SigMF datasets.")] = False
     band: Annotated[
         str | None,
-        typer.Option(
-            "--band",
-            metavar="LOW:HIGH",
-            help="Edges of the signal: 145.506M:145.519M, or from the centre: -5k:+5k; default: found.",
-            rich_help_panel=_TRANSMITTER,
+        _transmitter(
+            "--band LOW:HIGH", "Edges of the signal: 145.506M:145.519M, or from the centre: -5k:+5k; default: found."
         ),
     ] = None
     propagation: Annotated[
         str | None,
-        typer.Option(
-            "--propagation",
-            metavar="PATH",
-            help="ground, sky or line_of_sight; default: by frequency, distances and heights.",
-            rich_help_panel=_TRANSMITTER,
+        _transmitter(
+            "--propagation PATH", "ground, sky or line_of_sight; default: by frequency, distances and heights."
         ),
     ] = None
     height: Annotated[
         str | None,
-        typer.Option(
-            "--height",
-            metavar="LENGTH",
-            help="Above the ellipsoid: 10km, 300m. With --propagation sky, of the reflection: 100km.",
-            rich_help_panel=_TRANSMITTER,
+        _transmitter(
+            "--height LENGTH", "Above the ellipsoid: 10km, 300m. With --propagation sky, of the reflection: 100km."
         ),
     ] = None
     height_sigma: Annotated[
-        str | None,
-        typer.Option(
-            "--height-sigma",
-            metavar="LENGTH",
-            help="Standard deviation of the height: 3km.",
-            rich_help_panel=_TRANSMITTER,
-        ),
+        str | None, _transmitter("--height-sigma LENGTH", "Standard deviation of the height: 3km.")
     ] = None
 
     def reading(self) -> ReadOptions:

@@ -4,9 +4,7 @@ import re
 from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Annotated, Any, Final
-
-import typer
+from typing import Annotated, Final
 
 from heimdall.commands.common import parameters as p
 from heimdall.commands.common.messages import begins_a_file
@@ -21,45 +19,36 @@ _PLAIN_MARK: Final = re.compile(r".+=\s*-?[\d.]+(\s*,\s*-?[\d.]+){1,2}\s*")
 """What may be local metres."""
 
 
-def _option(name: str, words: str, **more: Any) -> Any:
-    return typer.Option(name, help=words, rich_help_panel="Output", **more)
-
-
 @dataclass(frozen=True, slots=True)
 class OutputOptions:
     """The options that choose the outputs."""
 
-    map_file: Annotated[
-        Path | None, _option("--map", "Write a map: one HTML page that opens offline.", metavar="FILE")
-    ] = None
+    map_file: Annotated[Path | None, p.output("--map FILE", "Write a map: one HTML page that opens offline.")] = None
     mark: Annotated[
         list[str] | None,
-        _option(
-            "--mark",
-            "A known site, in the receivers' degrees or metres, to compare with; repeatable.",
-            metavar="NAME=LAT,LON",
+        p.output(
+            "--mark NAME=LAT,LON", "A known site, in the receivers' degrees or metres, to compare with; repeatable."
         ),
     ] = None
-    csv: Annotated[bool, _option("--csv", "Print a table for a spreadsheet, pandas or QGIS.")] = False
-    kml: Annotated[bool, _option("--kml", "Print KML for Google Earth.")] = False
-    geojson: p.AsGeojson = False
-    geojson_seq: Annotated[bool, _option("--geojson-seq", "Print a GeoJSON text sequence (RFC 8142).")] = False
+    csv: Annotated[bool, p.output("--csv", "Print a table for a spreadsheet, pandas or QGIS.")] = False
+    kml: Annotated[bool, p.output("--kml", "Print KML for Google Earth.")] = False
+    geojson: Annotated[bool, p.output("--geojson", "Print one GeoJSON FeatureCollection.")] = False
+    geojson_seq: Annotated[bool, p.output("--geojson-seq", "Print a GeoJSON text sequence (RFC 8142).")] = False
     json: p.AsJson = False
-    cot: Annotated[bool, _option("--cot", "Print Cursor on Target XML.")] = False
-    stale: Annotated[float, _option("--stale", "Lifetime of Cursor on Target events.", min=1, metavar="SECONDS")] = (
+    cot: Annotated[bool, p.output("--cot", "Print Cursor on Target XML.")] = False
+    stale: Annotated[float, p.output("--stale SECONDS", "Lifetime of Cursor on Target events.", min=1)] = (
         DEFAULT_STALE_S
     )
     tracks: Annotated[
-        bool, _option("--tracks", "Add the track of each source: a steady position, speed and course.")
+        bool, p.output("--tracks", "Add the track of each source: a steady position, speed and course.")
     ] = False
     shared_error: Annotated[
         float,
-        _option(
-            "--shared-error",
+        p.output(
+            "--shared-error SHARE",
             "For --tracks: the share of a fix's variance that averaging cannot remove.",
             min=0,
             max=1,
-            metavar="SHARE",
         ),
     ] = 0.5
     verbose: p.Verbose = False

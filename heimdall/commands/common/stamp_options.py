@@ -4,13 +4,12 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Annotated, Final
 
-import typer
-
 from heimdall.commands.common.file_options import FileOptions
+from heimdall.commands.common.parameters import panel
 from heimdall.quantities import given_receivers, parse_quantity
 from heimdall.stamps.rows import Given
 
-_PANEL: Final = "Time stamps"
+_option: Final = panel("Time stamps")
 
 
 @dataclass(frozen=True, slots=True)
@@ -19,31 +18,17 @@ class StampOptions:
 
     arrivals: Annotated[
         Path | None,
-        typer.Option(
-            "--arrivals",
-            metavar="FILE",
-            help="Instead of recordings: a table (CSV) with the columns transmission, receiver and arrival_ns, or "
+        _option(
+            "--arrivals FILE",
+            "Instead of recordings: a table (CSV) with the columns transmission, receiver and arrival_ns, or "
             "LoRaWAN uplinks (JSON). With -, `locate` answers standard input as it comes.",
-            rich_help_panel=_PANEL,
         ),
     ] = None
     tick_rate: Annotated[
-        str | None,
-        typer.Option(
-            "--tick-rate",
-            metavar="RATE",
-            help="Ticks per second of a column arrival_ticks: 12M, 63.8976G.",
-            rich_help_panel=_PANEL,
-        ),
+        str | None, _option("--tick-rate RATE", "Ticks per second of a column arrival_ticks: 12M, 63.8976G.")
     ] = None
     counter_period: Annotated[
-        str | None,
-        typer.Option(
-            "--counter-period",
-            metavar="PERIOD",
-            help="After which the stamps start again from 0: 40bit, 1s.",
-            rich_help_panel=_PANEL,
-        ),
+        str | None, _option("--counter-period PERIOD", "After which the stamps start again from 0: 40bit, 1s.")
     ] = None
 
     def given(self, described: FileOptions) -> Given:

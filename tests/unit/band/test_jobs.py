@@ -6,7 +6,7 @@ from dataclasses import replace
 import numpy as np
 import pytest
 
-from examples.band.stations import AM, CARRIER, FOUR_FSK, GMSK, LORA, QPSK, Station
+from bench.accuracy.band.stations import AM, CARRIER, FOUR_FSK, GMSK, LORA, QPSK, Station
 from heimdall import CaptureError, Transmitter
 from heimdall.band import jobs
 from heimdall.band.jobs import EmissionJobs

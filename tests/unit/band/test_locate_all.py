@@ -9,9 +9,9 @@ import numpy as np
 import pytest
 from typer.testing import CliRunner
 
-from examples.band import __main__ as figures
-from examples.band.scoring import match
-from examples.band.stations import FOUR_FSK, QPSK, WIDE_QPSK, Station
+from bench.accuracy.band import __main__ as figures
+from bench.accuracy.band.scoring import match
+from bench.accuracy.band.stations import FOUR_FSK, QPSK, WIDE_QPSK, Station
 from heimdall import LocalizationError, locate_all, receiver
 from heimdall.cli import app
 from heimdall.geo.wgs84 import distance_m

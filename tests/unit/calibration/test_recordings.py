@@ -9,7 +9,7 @@ import pytest
 from geographiclib.geodesic import Geodesic
 from typer.testing import CliRunner
 
-from examples import clocks
+from bench.accuracy import clocks
 from heimdall import locate
 from heimdall.cli import app
 

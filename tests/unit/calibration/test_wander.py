@@ -9,7 +9,7 @@ import numpy as np
 import pytest
 from typer.testing import CliRunner
 
-from examples import wander
+from bench.accuracy import wander
 from heimdall import Arrivals, Calibration, CaptureError, Point, receiver
 from heimdall.calibration.fit import fit_clocks
 from heimdall.calibration.misfit import doubts, out_of_reach

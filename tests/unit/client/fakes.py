@@ -9,8 +9,11 @@ from urllib.parse import urlsplit, urlunsplit
 import aio_pika
 import numpy as np
 from aio_pika.abc import AbstractChannel, AbstractIncomingMessage
+from rich.console import Group
 
 from heimdall import Capture, receiver
+from heimdall.output.entries import entries_of
+from heimdall.output.terminal import describe_entry
 from heimdall.wire.job import EXCHANGE, JSON_CONTENT_TYPE, PROBLEM_CONTENT_TYPE, ROUTING_KEY
 from heimdall.wire.problems import ERROR_TABLE, PROBLEM_TYPE_PREFIX, ErrorCode, Problem, ProblemError
 from heimdall.wire.result import BatchResult, LocalizationResult
@@ -205,3 +208,8 @@ class Proxy:
             pass
         finally:
             writer.close()
+
+
+def describe_result(name, answer, *, verbose=False):
+    """A result in full, as the commands print it; of a batch job, each sample."""
+    return Group(*(describe_entry(one, verbose=verbose) for one in entries_of(name, answer)))

@@ -12,7 +12,7 @@ import pytest
 from geographiclib.geodesic import Geodesic
 from typer.testing import CliRunner
 
-from examples import aircraft
+from bench.accuracy import aircraft
 from heimdall import ReadOptions, Window, load, locate
 from heimdall.cli import app
 from heimdall.commands.common import backend

@@ -64,6 +64,6 @@ def test_new_names_are_no_old_ones(name: str) -> None:
 def test_a_rate_beside_a_sample_rate_means_windows(line, monkeypatch):
     """Neither of them is ignored."""
     tasks = []
-    monkeypatch.setattr("heimdall.commands.publish._run", lambda task, *_, **__: tasks.append(task))
+    monkeypatch.setattr("heimdall.commands.publish._run", lambda _, reading, how, *__: tasks.append((reading, how)))
     CliRunner().invoke(app, ["publish", "iq.cu8", "--window-ms", "50", *line.split()], env=NOBODY)
-    assert (tasks[0].reading.sample_rate, tasks[0].how.windows.hop_s) == (48_000, 0.1)
+    assert (tasks[0][0].sample_rate, tasks[0][1].windows.hop_s) == (48_000, 0.1)

@@ -2,9 +2,9 @@
 
 import pytest
 
+from bench.accuracy.timing.faults import FAULTS, Fault
+from bench.accuracy.timing.locating import load, locate
 from examples.demo import MODELS
-from examples.timing.faults import FAULTS, Fault
-from examples.timing.locating import load, locate
 from heimdall.simulation.network import NETWORKS
 from heimdall.simulation.scenes import fresh_scenes
 from heimdall.simulation.simulator import Conditions, Datatype

@@ -3,7 +3,6 @@
 import asyncio
 import json
 from collections.abc import AsyncIterator
-from contextlib import aclosing
 from dataclasses import dataclass, field
 from pathlib import Path
 
@@ -11,7 +10,6 @@ import pytest
 
 from heimdall import ReadOptions
 from heimdall.files import folders
-from heimdall.files.folders import watch
 from tests.support.waiting import until
 
 SETTLED_S = 2.0
@@ -48,10 +46,10 @@ class Watched:
 
     async def collect(self) -> None:
         """Watch without end."""
-        options = ReadOptions(sample_rate=1e3)
-        async with aclosing(watch([self.folder], options, settled_s=SETTLED_S, poll_s=0.001)) as sources:
-            async for source in sources:
-                self.found.append(source.name)
+        folder = folders.WatchedFolder(self.folder, ReadOptions(sample_rate=1e3), SETTLED_S)
+        while True:
+            self.found += [source.name for sources in folder.look().values() for source in sources]
+            await asyncio.sleep(0.001)
 
 
 @pytest.fixture

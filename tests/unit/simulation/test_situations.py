@@ -5,8 +5,8 @@ from dataclasses import replace
 import numpy as np
 import pytest
 
-from examples.timing import situations
-from examples.timing.situations import ROWS, SituationFigures, SituationTargets, main, measure
+from bench.accuracy.timing import situations
+from bench.accuracy.timing.situations import ROWS, SituationFigures, SituationTargets, main, measure
 from heimdall.geo.wgs84 import geodesic_distance_m
 from heimdall.simulation.situations import Situation, simulate
 

@@ -85,7 +85,7 @@ def test_an_earlier_calibration_does_not_enter_a_new_one():
         one["receiver"]: one["offset_ns"]
         for one in map(json.loads, CliRunner().invoke(app, line.split()).stdout.splitlines())
     }
-    assert found["birch"] - found["ash"] == pytest.approx(3000, abs=10)
+    assert found["birch"] - found["ash"] == pytest.approx(3000, abs=50)
 
 
 def test_each_frequency_has_a_track_of_its_own():

@@ -4,7 +4,7 @@ from filterpy.common import Q_continuous_white_noise
 from filterpy.kalman import KalmanFilter
 from geographiclib.geodesic import Geodesic
 
-from examples.tracks import read_series, score, simulate
+from bench.accuracy.tracks import read_series, score, simulate
 from heimdall import CaptureError, Track
 from heimdall.tracking.imm import ImmFilter
 from heimdall.tracking.tracks import Tracks

@@ -11,7 +11,7 @@ import numpy as np
 import scipy.fft
 from scipy.ndimage import uniform_filter1d
 
-from examples.band.stations import Span, Station, stations
+from bench.accuracy.band.stations import Span, Station, stations
 from heimdall.capture import Capture, receiver
 from heimdall.geo.paths import travel_time_s
 from heimdall.geo.wgs84 import enu_to_wgs84

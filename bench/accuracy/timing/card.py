@@ -118,5 +118,5 @@ def _again(network: Network) -> str:
 ```
 python -m examples.training.familiar --network {network.name}
 python -m examples.timing.model_file
-python -m examples.timing.evaluate {network.name}
+python -m bench.accuracy.timing.evaluate {network.name}
 ```"""

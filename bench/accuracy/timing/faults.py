@@ -43,7 +43,7 @@ def am(count: int, samples: int, sample_rate_hz: float, rng: np.random.Generator
 
 def cw(count: int, samples: int, sample_rate_hz: float, rng: np.random.Generator) -> Complex:  # noqa: ARG001
     """An unmodulated carrier."""
-    return np.ones((count, samples)) * np.exp(2j * np.pi * rng.random((count, 1)))
+    return np.repeat(np.exp(2j * np.pi * rng.random((count, 1))), samples, axis=1)
 
 
 def faint(antenna: Complex, rng: np.random.Generator) -> Complex:

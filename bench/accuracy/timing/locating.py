@@ -93,4 +93,6 @@ def _locate(model: Model, scene: FreshScene) -> ScoredFix:
     consistency = float(outputs["consistency"][0, 0])
     values["inconsistent"] = consistency if consistency >= 0 else None
     flags = tuple(check.flag for check in model.contract.checks if check.raised(values[check.flag]))
-    return ScoredFix(fix, float(np.hypot(*offset.reshape(2))), squared <= chi_square_scale(CONFIDENCE) ** 2, flags)
+    return ScoredFix(
+        fix, float(np.hypot(*offset.reshape(2))), bool(squared <= chi_square_scale(CONFIDENCE) ** 2), flags
+    )

@@ -7,7 +7,7 @@ from typing import Final, NamedTuple
 
 import numpy as np
 
-from examples.band.scenes import Placed, Scene
+from bench.accuracy.band.scenes import Placed, Scene
 from heimdall.band.emission import shared
 from heimdall.band.transmitters import LocatedTransmitter
 from heimdall.errors import LocalizationError

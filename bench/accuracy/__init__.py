@@ -1,0 +1,1 @@
+"""Programs that measure the errors and ellipses which the manual states."""

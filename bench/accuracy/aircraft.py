@@ -1,0 +1,124 @@
+"""Locate real aircraft from times of arrival (LocaRDS, in `HEIMDALL_DATA`), with the commands that a user would run.
+
+python -m bench.accuracy.aircraft           # through the queue of a running `heimdall up`
+python -m bench.accuracy.aircraft --local
+"""
+
+import csv
+import json
+import os
+import subprocess
+import sys
+import tempfile
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from pathlib import Path
+from typing import Final, NamedTuple
+
+import numpy as np
+from geographiclib.geodesic import Geodesic
+
+Message = Mapping[str, str]
+Run = Callable[[Sequence[str]], str]
+"""Runs `heimdall` with arguments, and returns what it prints."""
+BAROMETRIC: Final = ("--height-sigma", "200m")
+
+
+class Located(NamedTuple):
+    """The error of a fix, infinite if there is none, and whether it is flagged `inconsistent`."""
+
+    error_m: float
+    inconsistent: bool
+
+
+class Survey:
+    """The data set, with a folder for the tables that the commands read."""
+
+    def __init__(self, data: Path, folder: Path, run: Run) -> None:
+        self._data, self._folder, self._run = data, folder, run
+        places = [(one["serial"], one["latitude"], one["longitude"], one["height"]) for one in self._read("sensors")]
+        self._receivers = self._write("receivers", ("id", "latitude", "longitude", "altitude_m"), places)
+
+    def hours(self, *numbers: int) -> list[list[Message]]:
+        """The messages of each set, which is one hour."""
+        return [self._read(f"set_{number}") for number in numbers]
+
+    def locate(self, messages: Sequence[Message], options: Sequence[str], receivers: str = "") -> list[Located]:
+        """Locate messages; with the options `BAROMETRIC`, the table has their barometric heights."""
+        table = self._arrivals(messages, {"height_m": "baroAltitude"} if options == BAROMETRIC else {})
+        given = ["--receivers", receivers or self._receivers, "--time-sigma", "100ns", "--arrivals", table]
+        lines = self._run(["locate", "--json", *given, *options]).splitlines()
+        return [_scored(json.loads(line), message) for line, message in zip(lines, messages, strict=True)]
+
+    def locate_calibrated(self, messages: Sequence[Message]) -> list[Located]:
+        """Aircraft of even number are the references of the odd ones, and the reverse."""
+        halves = [[one for one in messages if int(one["aircraft"]) % 2 == rest] for rest in (0, 1)]
+        clocks, located = str(self._folder / "clocks.csv"), []
+        for references, targets in (halves, halves[::-1]):
+            places = {"latitude": "latitude", "longitude": "longitude", "height_m": "geoAltitude"}
+            table = self._arrivals(references, places)
+            self._run(["calibrate", "--receivers", self._receivers, "--arrivals", table, "--out", clocks])
+            located += self.locate(targets, BAROMETRIC, clocks)
+        return located
+
+    def _arrivals(self, messages: Sequence[Message], columns: Mapping[str, str]) -> str:
+        rows = [
+            (one["id"], receiver, arrival_ns, *(one[name] for name in columns.values()))
+            for one in messages
+            for receiver, arrival_ns, _ in json.loads(one["measurements"])
+        ]
+        return self._write("arrivals", ("transmission", "receiver", "arrival_ns", *columns), rows)
+
+    def _read(self, name: str) -> list[Message]:
+        with (self._data / f"{name}.csv").open(encoding="utf-8", newline="") as file:
+            return list(csv.DictReader(file))
+
+    def _write(self, name: str, header: Sequence[str], rows: Iterable[Sequence[object]]) -> str:
+        with (self._folder / f"{name}.csv").open("w", encoding="utf-8", newline="") as file:
+            csv.writer(file).writerows([header, *rows])
+        return file.name
+
+
+def _scored(result: Mapping[str, Mapping[str, float]], message: Message) -> Located:
+    if "position" not in result:
+        return Located(np.inf, inconsistent=False)
+    fix, truth = result["position"], (float(message["latitude"]), float(message["longitude"]))
+    error_m = Geodesic.WGS84.Inverse(fix["latitude"], fix["longitude"], *truth)["s12"]
+    return Located(error_m, "inconsistent" in result["flags"])
+
+
+def figures(located: Sequence[Located]) -> tuple[float, float, float]:
+    """Median and 90th percentile of the error, and the share that is flagged `inconsistent`."""
+    errors_m, inconsistent = np.array(located).T
+    return float(np.median(errors_m)), float(np.quantile(errors_m, 0.9)), float(inconsistent.mean())
+
+
+def _heimdall(arguments: Sequence[str]) -> str:
+    backend = sys.argv[1:] if arguments[0] == "locate" else []
+    command = [sys.executable, "-m", "heimdall.cli", *arguments, *backend]
+    done = subprocess.run(command, capture_output=True, text=True, check=False)
+    if done.returncode > 1:
+        sys.exit(done.stderr)
+    return done.stdout
+
+
+def main() -> None:
+    """Print the table of docs/arrivals.md."""
+    data = Path(os.environ.get("HEIMDALL_DATA", "")) / "arrivals/locards"
+    if not data.is_dir():
+        sys.exit("needs arrivals/locards in the folder that HEIMDALL_DATA names; see docs/data.md")
+    with tempfile.TemporaryDirectory() as folder:
+        survey = Survey(data, Path(folder), _heimdall)
+        messages, later = [one for hour in survey.hours(1, 2, 5, 6) for one in hour], survey.hours(5, 6)
+        rows = {
+            "1, 2, 5, 6 | barometric, ± 200 m | as they are": survey.locate(messages, BAROMETRIC),
+            "1, 2, 5, 6 | 10 ± 3 km | as they are": survey.locate(messages, ("--height=10km", "--height-sigma=3km")),
+            "5, 6 | barometric | as they are": [one for hour in later for one in survey.locate(hour, BAROMETRIC)],
+            "5, 6 | barometric | calibrated": [one for hour in later for one in survey.locate_calibrated(hour)],
+        }
+    print("| sets | height | clocks | error, m | `inconsistent` |\n|---|---|---|---|---|")
+    for name, located in rows.items():
+        print("| {} | {:.0f} / {:.0f} | {:.0%} |".format(name, *figures(located)).replace("% |", " % |"))
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,1 @@
+"""The accuracy of models by time of arrival, and the faults that they detect."""

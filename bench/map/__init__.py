@@ -1,0 +1,1 @@
+"""What `heimdall map` costs in a real browser."""

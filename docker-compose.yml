@@ -66,7 +66,7 @@ services:
       - redis:/data
       - ./deploy/redis/users.acl:/etc/redis/users.acl:ro
     healthcheck:
-      test: ["CMD-SHELL", "redis-cli ping | grep -q PONG"]
+      test: ["CMD-SHELL", "redis-cli --user health --pass none --no-auth-warning ping | grep -q PONG"]
       interval: 5s
       timeout: 3s
       retries: 6

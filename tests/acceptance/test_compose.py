@@ -86,6 +86,26 @@ def test_a_failed_job_is_read_and_dropped(composed: Room) -> None:
     assert [letter["job_id"] for letter in json.loads(dropped)["dropped"]] == ["bad"]
 
 
+def test_a_restart_of_the_servers_loses_nothing(composed: Room) -> None:
+    """Each starts again with its own command line and files, and has its results and dead letters."""
+    composed.run(["heimdall", "locate", *CLIENT, "--job-id", "kept", "/examples/scene.sigmf-meta"])
+    composed.ask(
+        ["heimdall", "locate", *CLIENT, "--job-id", "short", "--samples", "8", "/examples/scene.sigmf-meta"], {}
+    )
+    redis = ["redis-cli", "-u", "redis://heimdall:heimdall@redis"]
+    # The worker stores a batch in a transaction, but these jobs were alone.
+    composed.run([*redis, "eval", "redis.call('SET', 'a', 'first') redis.call('SET', 'b', 'second')", "0"])
+    read = [*redis, "mget", "a", "b", "heimdall:result:kept", "heimdall:result:short"]
+    stored = composed.run(read)
+    assert '"position"' in stored
+    for name in ("redis", "rabbitmq"):
+        composed.restart(Service.of(name))
+    assert composed.run(read) == stored
+    dropped = composed.run(["heimdall", "dead", "drop", "short", "--yes", "--json", *REPLAYER])
+    assert [letter["job_id"] for letter in json.loads(dropped)["dropped"]] == ["short"]
+    composed.run(["heimdall", "locate", *CLIENT, "--timeout", "120", "/examples/scene.sigmf-meta"])
+
+
 def test_prometheus_sees_every_target(composed: Room) -> None:
     """By name, as it will in compose: workers by DNS, the broker by its plugin."""
     query = "http://127.0.0.1:9090/api/v1/query?query=up"

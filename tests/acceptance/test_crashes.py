@@ -11,6 +11,7 @@ import pytest
 
 from tests.support.metrics import get, value
 from tests.support.models import tone
+from tests.support.secured import shipped_redis, with_login
 from tests.support.stack import management
 from tests.support.station import PATIENCE_S, Publisher, Station, publisher
 from tests.support.waiting import until
@@ -84,8 +85,8 @@ async def test_a_job_that_kills_the_process(own_station: Station) -> None:
 @pytest.mark.parametrize("manner", ["stopped", "frozen"])
 async def test_redis_away(manner: str, own_station: Station) -> None:
     """Without Redis, the worker takes no jobs and is not ready; afterwards every job gets its result."""
-    with redis({"appendonly": "yes"}) as server:
-        own_station.redis_url = server.url
+    with shipped_redis() as server:
+        own_station.redis_url = with_login(server.url, "worker")
         worker = own_station.worker(HEIMDALL_REDIS_TIMEOUT_S="1")
         async with publisher(own_station.amqp_url) as jobs:
             await jobs.locate(tone())

@@ -26,10 +26,12 @@ from tests.support.children import (
     use_real_children,
 )
 from tests.support.object_store import LOGIN
+from tests.support.secured import shipped_redis, with_login
 from tests.support.services import NOBODY, running_service
 from tests.support.stack import management
 from tests.support.station import Station, publisher
 from worker.amqp.topology import Topology
+from worker.commands.doctor.host import older
 from worker.stack import BrokerServer
 
 
@@ -328,6 +330,31 @@ def test_a_redis_that_evicts(examine: Callable[..., Diagnosis], start_redis: Cal
     )
     assert "allkeys-lru" in fault["found"]
     assert "noeviction" in fault["cure"]
+
+
+@pytest.mark.parametrize(
+    ("default", "login", "appendonly", "warned"),
+    [
+        (None, "worker", "yes", False),
+        (None, "heimdall", "yes", False),
+        ("on nopass -@all +ping", "worker", "yes", True),
+        ("on nopass -@all +ping", "worker", "no", False),
+        ("on nopass ~* +@all", "worker", "yes", False),
+        ("on nopass ~other:* +@all", "worker", "yes", True),
+        ("off", "heimdall", "yes", True),
+    ],
+)
+def test_users_with_which_a_restart_loses_results(
+    examine: Callable[..., Diagnosis], default: str | None, login: str, appendonly: str, *, warned: bool
+) -> None:
+    """They are seen by a login that may ask, or else by what a client without a login may do."""
+    with shipped_redis({"appendonly": appendonly}) as server, redis_client.Redis.from_url(server.url) as admin:
+        if default:
+            admin.execute_command("ACL", "SETUSER", "default", "reset", *default.split())
+        diagnosis = examine("--only", "redis", REDIS_URL=with_login(server.url, login))
+        affected = older(admin.info()["redis_version"], "8.6")
+        assert all(admin.ttl(key) != -1 for key in admin.scan_iter())
+    assert (diagnosis.code, list(diagnosis.of("note"))) == (0, ["Redis: restart"] if warned and affected else [])
 
 
 # --- The registry and the models ------------------------------------------------------------------------------------

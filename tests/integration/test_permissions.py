@@ -17,7 +17,7 @@ from pika.adapters.blocking_connection import BlockingChannel
 from pika.exceptions import ChannelClosedByBroker
 from redis.exceptions import NoPermissionError
 
-from tests.support.secured import DEFINITIONS, Secured
+from tests.support.secured import DEFINITIONS, Secured, with_login
 from worker.commands.dead.replay import _TAKE_IF_SAME
 from worker.store.outcomes import _SAVE
 from worker.store.shares import _FILL
@@ -65,7 +65,7 @@ def table(heading: str, users: list[str]) -> list[Cell]:
 
 
 AMQP_CELLS = table("RabbitMQ", ["acquisition", "client", "worker", "operator", "replay", "monitor"])
-REDIS_CELLS = table("Redis", ["worker", "client", "operator", "no login"])
+REDIS_CELLS = table("Redis", ["worker", "client", "operator", "health"])
 Amqp = Callable[[BlockingChannel, str], object]
 
 
@@ -272,10 +272,9 @@ def test_redis_lets_a_user_do_what_the_table_says(secured: Secured, cell: Cell) 
     """Each cell of the table: the action succeeds, or Redis refuses it."""
     with redis_client.Redis.from_url(secured.redis("heimdall")) as administrator:
         administrator.set("heimdall:result:a", b"{}", ex=60)
-    url = secured.store.url if cell.user == "no login" else secured.redis(cell.user)
 
     def act() -> None:
-        with redis_client.Redis.from_url(url) as client:
+        with redis_client.Redis.from_url(secured.redis(cell.user)) as client:
             try:
                 REDIS_ACTIONS[cell.action](client)
             except redis_client.ResponseError as error:
@@ -284,6 +283,17 @@ def test_redis_lets_a_user_do_what_the_table_says(secured: Secured, cell: Cell) 
                 raise Refused(str(error)) from error
 
     cell.check(act)
+
+
+@pytest.mark.parametrize("action", REDIS_ACTIONS)
+@pytest.mark.parametrize("user", [None, "default"])
+def test_redis_lets_nobody_in_without_a_login(secured: Secured, user: str | None, action: str) -> None:
+    """The user `default` has every permission, but is switched off."""
+    with (
+        redis_client.Redis.from_url(with_login(secured.store.url, user)) as client,
+        pytest.raises(redis_client.AuthenticationError),
+    ):
+        REDIS_ACTIONS[action](client)
 
 
 def test_every_action_of_the_code_is_a_row_of_the_page() -> None:
@@ -298,7 +308,7 @@ def test_every_user_of_the_files_is_tried() -> None:
     definitions = json.loads((deploy / "rabbitmq/definitions.json").read_text(encoding="utf-8"))
     assert {user["name"] for user in definitions["users"]} - {"heimdall"} == {user for _, user, _ in AMQP_CELLS}
     named = set(re.findall(r"^user (\w+)", (deploy / "redis/users.acl").read_text(encoding="utf-8"), re.MULTILINE))
-    assert named - {"heimdall", "default"} == {user for _, user, _ in REDIS_CELLS} - {"no login"}
+    assert named - {"heimdall", "default"} == {user for _, user, _ in REDIS_CELLS}
 
 
 @pytest.mark.parametrize("login", ["worker:wrong", "nobody:nobody", "guest:guest"])

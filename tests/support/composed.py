@@ -7,6 +7,7 @@ only, where every service name resolves to 127.0.0.1. The configuration files ca
 import json
 import os
 import re
+import signal
 import subprocess
 import sys
 import time
@@ -125,6 +126,14 @@ class Room:
         process.start()
         self._processes.append(process)
         return process
+
+    def restart(self, service: Service) -> None:
+        """Stop a service with SIGTERM, start it with the same volumes, and wait until it is healthy."""
+        (process,) = [one for one in self._processes if one.name == service.name]
+        os.kill(int(_only_child(str(process.pid))), signal.SIGTERM)  # nsenter passes no signal on.
+        process.wait(START_S)
+        process.start()
+        self.await_healthy(service, process)
 
     def await_healthy(self, service: Service, process: OwnedProcess) -> None:
         """Run the service's health check until it exits with 0."""

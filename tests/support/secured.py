@@ -1,8 +1,9 @@
 """A broker and a Redis with the configuration of deploy/: least-privilege users, and TLS in addition to plain ports.
 
-The configuration is read from the deployed files; only paths and ports are replaced.
+The configuration is read from the deployed files and docker-compose.yml; only paths and ports are replaced.
 """
 
+import shutil
 from collections.abc import Iterator, Mapping
 from contextlib import AbstractContextManager, contextmanager
 from dataclasses import dataclass
@@ -11,12 +12,14 @@ from pathlib import Path
 import pytest
 import trustme
 
+from tests.support.composed import SERVICES
 from tests.support.own_servers import OWN_SERVERS, may_configure
-from worker.stack import BrokerServer, RedisServer, rabbitmq, redis
+from worker.stack import BrokerServer, RedisServer, conda, rabbitmq, store
 from worker.stack.ports import PortLease
 
 DEPLOY = Path(__file__).parents[2] / "deploy"
 DEFINITIONS = DEPLOY / "rabbitmq/definitions.json"
+USERS_ACL = DEPLOY / "redis/users.acl"
 HOST = "localhost"
 """The only name in the servers' certificate. 127.0.0.1 reaches the same servers, but is not in the certificate."""
 
@@ -27,7 +30,7 @@ class Secured:
 
     Attributes:
         broker: its `url` is the plain one, with a user that does not exist here.
-        store: its `url` is the plain one, without a login.
+        store: its `url` is the plain one, with the administrator's login.
         ca: certificate of the authority that signed the servers' certificate.
         other_ca: certificate of an unrelated authority.
     """
@@ -81,6 +84,27 @@ def secured_servers(directory: Path, redis_settings: Mapping[str, str]) -> Itera
         yield Secured(rabbit, redis_, *ports, files["ca.crt"], files["other.crt"])
 
 
+@contextmanager
+def shipped_redis(more: Mapping[str, str] | None = None) -> Iterator[RedisServer]:
+    """Run Redis with the command of docker-compose.yml and further settings. Its URL is the administrator's."""
+    if not may_configure():
+        pytest.skip(OWN_SERVERS)
+    _, *words = SERVICES["redis"]["command"]
+    settings = {name.removeprefix("--"): value for name, value in zip(words[::2], words[1::2], strict=True)}
+    settings["aclfile"] = str(USERS_ACL.with_name(Path(settings["aclfile"]).name))
+    program = shutil.which(store.program()) or str(conda.programs(store.PACKAGE) / store.PACKAGE)
+    with store.RedisProcess(program, {**settings, **(more or {})}, None) as process:
+        process.url = process.url.replace("//", "//heimdall:heimdall@")
+        process.start()
+        yield RedisServer(process.url, process)
+
+
+def with_login(url: str, user: str | None) -> str:
+    """The URL with one of the shipped logins in place of its own, or with none."""
+    scheme, _, rest = url.partition("//")
+    return f"{scheme}//{f'{user}:{user}@' if user else ''}{rest.rpartition('@')[2]}"
+
+
 def settings_of(path: Path, separator: str | None = None) -> dict[str, str]:
     """Parse a configuration file into keys and values."""
     lines = [line.strip() for line in path.read_text(encoding="utf-8").splitlines()]
@@ -105,7 +129,7 @@ def _certificates(directory: Path) -> dict[str, Path]:
 def _redis(files: dict[str, Path], port: int, more: Mapping[str, str]) -> AbstractContextManager[RedisServer]:
     settings = _with_certificates(settings_of(DEPLOY / "redis/tls.conf"), files)
     del settings["port"]  # The plain port stays open, to test that it requires a login too.
-    return redis({**settings, **more, "tls-port": str(port), "aclfile": str(DEPLOY / "redis/users.acl")})
+    return shipped_redis({**settings, **more, "tls-port": str(port)})
 
 
 def _rabbitmq(files: dict[str, Path], port: int) -> AbstractContextManager[BrokerServer]:

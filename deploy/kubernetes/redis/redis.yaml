@@ -37,8 +37,8 @@ spec:
             - /etc/redis/users.acl
           ports:
             - { name: redis, containerPort: 6379 }
-          readinessProbe: # The user `default` may only ping.
-            exec: { command: [sh, -c, "redis-cli ping | grep -q PONG"] }
+          readinessProbe: # The user `health` takes any password, and may only ping.
+            exec: { command: [sh, -c, "redis-cli --user health --pass none --no-auth-warning ping | grep -q PONG"] }
             periodSeconds: 5
           livenessProbe:
             tcpSocket: { port: redis }

@@ -12,8 +12,8 @@ from tests.chaos.proxy import Proxy
 from tests.chaos.scenarios.broker_faults import check_no_dead_task
 from tests.chaos.workers import Worker, frozen
 from tests.chaos.world import World
+from tests.support.secured import shipped_redis, with_login
 from worker.stack import RedisServer
-from worker.stack import redis as redis_server
 
 PAUSED_S: Final = 20.0
 _SLOW_S: Final = 0.3
@@ -23,7 +23,7 @@ _READY_S: Final = 20.0
 def redis_away(world: World) -> None:
     """12: Redis fails in several ways."""
     seconds = world.scale.pick(2.0, 12.0)
-    with redis_server({"appendonly": "yes"}) as server, through(server.url) as (proxy, url):
+    with shipped_redis() as server, through(with_login(server.url, "worker")) as (proxy, url):
         world.redis_url, world.store_emptied = server.url, True
         settings = {"HEIMDALL_REDIS_TIMEOUT_S": "1", "HEIMDALL_CACHE_ENABLED": "true", "HEIMDALL_REDIS_URL": url}
         (worker,) = world.fleet(1, env=settings)
@@ -70,11 +70,12 @@ def _stopped(server: RedisServer) -> Iterator[None]:
 def _out_of_memory(server: RedisServer) -> Iterator[None]:
     """Redis refuses writes, but not reads."""
     with redis.Redis.from_url(server.url) as client:
+        usual = client.config_get("maxmemory")["maxmemory"]
         client.config_set("maxmemory", 1)
         try:
             yield
         finally:
-            client.config_set("maxmemory", 0)
+            client.config_set("maxmemory", usual)
 
 
 @contextmanager

@@ -1,11 +1,13 @@
-"""Check Redis: connection, release, the worker's calls, eviction policy and clock."""
+"""Check Redis: connection, release, the worker's calls, eviction policy, restart and clock."""
 
 import time
+from contextlib import suppress
 from typing import Final
 
-from redis.exceptions import RedisError
+from redis.exceptions import NoPermissionError, RedisError, ResponseError
 
 from heimdall.doctor.finding import Finding, Findings, Part
+from heimdall.wire.result import RESULT_KEY_PREFIX
 from worker.commands.doctor.host import older
 from worker.config import Settings
 from worker.factory import build_store
@@ -18,6 +20,8 @@ STORE: Final = Part("Redis")
 CLOCK: Final = Part("clock")
 _NO_INFO: Final = "INFO is renamed or not permitted: release, eviction policy, memory and clock are unknown"
 _RELEASE: Final = "7.0"
+_RESTORES_FREELY: Final = "8.6"
+"""Earlier releases, and Valkey, replay the transactions of the append-only file as the user `default`."""
 _SKEW_S: Final = 2.0
 _FULL: Final = 0.9
 _US_PER_S: Final = 1_000_000
@@ -43,6 +47,9 @@ async def examine_store(settings: Settings) -> Findings:
             yield await _eviction(store)
         async for finding in _check_info(info):
             yield finding
+        if info and await _restart_loses_results(store, info.get("redis_version", "0")):
+            found = "a restart loses results: Redis restores them as the user `default`, who may not write them"
+            yield STORE.note("restart", found, "take over deploy/redis/users.acl, and restart Redis with it")
     finally:
         await store.close()
 
@@ -69,6 +76,20 @@ async def _eviction(store: StoreConnection) -> Finding:
     except RedisError as error:
         return STORE.wrong(what, str(error), "set maxmemory-policy noeviction in its configuration")
     return STORE.well(what, "keys are not evicted")
+
+
+async def _restart_loses_results(store: StoreConnection, version: str) -> bool:
+    """False also if the permissions of `default` cannot be seen. The connection may be logged out afterwards."""
+    if not older(version, _RESTORES_FREELY) or (await store.info("persistence")).get("aof_enabled") != "1":
+        return False
+    write = ("SET", f"{RESULT_KEY_PREFIX}:doctor", "", "XX")  # There is no such key, so nothing is written.
+    try:
+        with suppress(ResponseError):  # Only an administrator may ask.
+            return bool(await store.commands.execute("ACL", "DRYRUN", "default", *write) != b"OK")
+        await store.commands.pipeline([("RESET",), write])  # Without a login, a client is `default`.
+    except FAILURES as error:
+        return isinstance(error, NoPermissionError)
+    return False
 
 
 async def _check_info(info: dict[str, str]) -> Findings:

@@ -1,0 +1,128 @@
+"""Servers with the files of deploy/ keep results, waiting jobs and dead letters when they are restarted."""
+
+import asyncio
+import json
+import os
+import shutil
+import subprocess
+from pathlib import Path
+from urllib.parse import urlsplit
+
+import pytest
+import redis as redis_client
+import yaml
+
+from tests.acceptance.test_dead_letters import sender
+from tests.integration.test_shipped_logins import run
+from tests.support.composed import SERVICES, Service
+from tests.support.manifests import KUBERNETES
+from tests.support.models import tone
+from tests.support.own_servers import needs_own_servers
+from tests.support.secured import secured_servers, shipped_redis, with_login
+from tests.support.station import PATIENCE_S, station
+from tests.support.waiting import until
+from tests.support.worlds import copied_registry
+from worker.commands.dead.cli import app as dead
+from worker.config import Settings
+from worker.factory import build_store
+from worker.stack import RedisServer, redis
+from worker.stack.server import Home
+from worker.store.outcomes import OutcomeStore
+from worker.telemetry.metrics import Metrics
+
+JOBS = 40
+(IN_KUBERNETES,) = next(yaml.safe_load_all((KUBERNETES / "redis/redis.yaml").read_text()))["spec"]["template"]["spec"][
+    "containers"
+]
+HEALTH_CHECKS = {
+    "compose": Service.of("redis").health,
+    "kubernetes": IN_KUBERNETES["readinessProbe"]["exec"]["command"],
+}
+pytestmark = needs_own_servers
+
+
+async def assert_a_batch_is_kept(server: RedisServer, url: str, end: str) -> None:
+    """Store as a worker does, in transactions, and read again after a restart."""
+    outcomes = {f"job-{number}": b"outcome %d" % number for number in range(JOBS)}
+    connection = build_store(Settings(redis_url=url), Metrics(), lambda _: None)
+    store = OutcomeStore(connection, 3600)
+    await store.save(list(outcomes.items()))
+    await store.count_suspect("a")
+    await connection.close()
+    getattr(server, end)()
+    server.start()
+    assert await store.lookup(list(outcomes)) == outcomes
+    assert await store.count_suspect("a") == 2
+    await connection.close()
+    with redis_client.Redis.from_url(server.url) as client:
+        assert all(client.ttl(key) > 0 for key in client.scan_iter())
+
+
+@pytest.mark.parametrize("end", ["stop", "kill"])
+async def test_the_shipped_redis_keeps_a_batch(end: str) -> None:
+    """Before 8.6, Redis replays a transaction only if the user `default` may run its commands."""
+    with shipped_redis() as server:
+        await assert_a_batch_is_kept(server, with_login(server.url, "worker"), end)
+
+
+async def test_the_redis_of_up_keeps_a_batch(tmp_path: Path) -> None:
+    """Its user `default` has a password."""
+    with redis(home=Home(tmp_path), password="1a2b") as server:
+        await assert_a_batch_is_kept(server, server.url, "stop")
+
+
+def test_kubernetes_runs_redis_as_compose_does() -> None:
+    """So that the tests of one hold for both."""
+    assert IN_KUBERNETES["image"] == SERVICES["redis"]["image"]
+    assert IN_KUBERNETES["args"] == ["--dir", "/data", *SERVICES["redis"]["command"][1:]]
+
+
+@pytest.mark.skipif(shutil.which("redis-cli") is None, reason="redis-cli is not installed")
+@pytest.mark.parametrize("where", HEALTH_CHECKS)
+def test_the_health_check_of_redis_tells_whether_it_serves(where: str) -> None:
+    """Also with the users of 0.4.0, which a Secret keeps when the manifests are updated."""
+    with shipped_redis() as server, redis_client.Redis.from_url(server.url) as admin:
+        port = urlsplit(server.url).port
+        argv = [word.replace("redis-cli", f"redis-cli -p {port}") for word in HEALTH_CHECKS[where]]
+
+        def healthy() -> bool:
+            return subprocess.run(argv, check=False, capture_output=True).returncode == os.EX_OK
+
+        assert healthy()
+        admin.acl_deluser("health")
+        assert not healthy()
+        admin.execute_command("ACL", "SETUSER", "default", "reset", "on", "nopass", "+ping")
+        assert healthy()
+        server.stop()
+        assert not healthy()
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(900)
+@pytest.mark.parametrize("end", ["stop", "kill"])
+async def test_both_servers_keep_what_they_have_confirmed(end: str, registry_file: Path, tmp_path: Path) -> None:
+    """RabbitMQ imports its definitions again at each start, over the queues that hold jobs."""
+    with (
+        secured_servers(tmp_path, {}) as servers,
+        station(servers.amqp("worker"), servers.redis("worker"), copied_registry(registry_file, tmp_path)) as world,
+    ):
+        worker = world.worker(HEIMDALL_DECLARE_TOPOLOGY="false")
+        async with sender(servers.amqp("client")) as client:
+            bodies = {f"before-{number}": tone(number) for number in range(JOBS)} | {"bad": tone(1)[:-3]}
+            sent = await asyncio.gather(*(client.publish(body, job_id=name) for name, body in bodies.items()))
+            replies = [(await client.reply(correlation)).body for correlation in sent]
+            await asyncio.to_thread(worker.close)
+            waiting = [f"waiting-{number}" for number in range(JOBS)]
+            await asyncio.gather(*(client.publish(tone(1), job_id=name) for name in waiting))
+
+        for server in (servers.store, servers.broker):
+            await asyncio.to_thread(getattr(server, end))
+            await asyncio.to_thread(server.start)
+
+        assert world.redis.mget([f"heimdall:result:{name}" for name in bodies]) == replies
+        world.worker(HEIMDALL_DECLARE_TOPOLOGY="false")
+        keys = [f"heimdall:result:{name}" for name in waiting]
+        await until(lambda: all(world.redis.mget(keys)), "the waiting jobs' results", timeout=PATIENCE_S)
+        assert all("position" in json.loads(stored) for stored in world.redis.mget(keys))
+        listed = await asyncio.to_thread(run, dead, "list", "--url", servers.amqp("operator"))
+        assert {letter["job_id"] for letter in listed["letters"]} == {"bad"}

@@ -15,6 +15,7 @@ from typing import Self
 
 from worker.stack import conda
 from worker.stack.errors import LocalStackError
+from worker.stack.kept.power_cut import remove_empty_logs
 from worker.stack.kept.queues import LOG
 from worker.stack.ports import PortLease
 from worker.stack.process import OwnedProcess, SignalledProcess
@@ -134,6 +135,7 @@ class RabbitNode(SignalledProcess):
         if not self._epmd.running:
             self._epmd.start()
             self._epmd.wait_ready(self._epmd_listens, START_TIMEOUT_S, "a listening socket")
+        remove_empty_logs(self._home / "data")
         self._process.start()
         self._process.wait_ready(lambda: self._answers(LOOPBACK, self.port), START_TIMEOUT_S, "an AMQP handshake")
 

@@ -15,7 +15,7 @@ import redis as redis_client
 from worker.stack import conda, containers
 from worker.stack.errors import LocalStackError, NotControllable, StartFailed
 from worker.stack.kept.folder import write_whole
-from worker.stack.kept.results import trim_zeros
+from worker.stack.kept.power_cut import trim_zeros
 from worker.stack.ports import PortLease
 from worker.stack.process import OwnedProcess, SignalledProcess
 from worker.stack.server import Home, NoControls, Server

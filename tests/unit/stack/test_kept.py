@@ -12,6 +12,7 @@ import redis as redis_client
 from tests.support.waiting import wait_until
 from worker.stack import LocalStackError, StartFailed, broker, conda, rabbit_node, rabbitmq, redis, store
 from worker.stack.kept.folder import open_folder
+from worker.stack.kept.power_cut import remove_empty_logs
 from worker.stack.kept.queues import with_queues
 from worker.stack.server import Home
 from worker.stack.source import Source
@@ -165,6 +166,37 @@ def test_a_real_broker_keeps_a_message_and_tells_of_alarms(tmp_path, monkeypatch
         for limit, change in (("1000000GB", ("disk", True)), ("1MB", ("disk", False))):
             server.ctl("set_disk_free_limit", limit)
             wait_until(lambda change=change: changes.extend(server.alarm_changes()) or change in changes, "the alarm")
+
+
+@pytest.mark.parametrize(
+    ("content", "stays"),
+    [(b"", False), (b"RAW", False), (bytes(3 << 20), False), (b"RAWA\1", True), (bytes(3 << 20) + b"a job", True)],
+    ids=["empty", "half a header", "zeros", "a header", "data after zeros"],
+)
+def test_only_a_write_ahead_log_that_holds_nothing_is_removed(tmp_path, content, stays):
+    """Other empty files stay too."""
+    log = tmp_path / "heimdall@localhost/quorum/heimdall@localhost/00000002.wal"
+    log.parent.mkdir(parents=True)
+    log.write_bytes(content)
+    log.with_suffix(".dets").touch()
+    remove_empty_logs(tmp_path)
+    assert {one.suffix: one.read_bytes() for one in log.parent.iterdir()} == {".dets": b""} | (
+        {".wal": content} if stays else {}
+    )
+
+
+@needs_rabbitmq
+@pytest.mark.slow
+def test_a_real_broker_starts_with_its_queues_after_a_power_cut(tmp_path):
+    """It had just begun new write-ahead logs, for its queues and for its metadata."""
+    home = Home(tmp_path)
+    with rabbitmq(home=home, source=Source.INSTALLED) as server:
+        asyncio.run(letter_in(server.url, put=b"letter"))
+    for system, content in {"quorum": b"", "coordination": bytes(4096)}.items():
+        last = max(tmp_path.glob(f"*/data/*/{system}/*/*.wal"))
+        last.with_stem(f"{int(last.stem) + 1:0{len(last.stem)}}").write_bytes(content)
+    with rabbitmq(home=home, source=Source.INSTALLED) as server:
+        assert asyncio.run(letter_in(server.url)) == b"letter"
 
 
 @needs_redis

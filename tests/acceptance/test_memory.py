@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import re
 from pathlib import Path
 from typing import Any
 
@@ -11,7 +12,10 @@ import pytest
 from bench.models import build
 from bench.recipe import RawJob
 from bench.workloads import WORKLOADS
+from heimdall import HeimdallClient, LocalizationResult, load
+from heimdall.solver import BUILTIN
 from tests.support.bad_jobs import BAD_JOBS
+from tests.support.manifests import ROOT
 from tests.support.models import tone
 from tests.support.station import AS_IN_SERVICE, PATIENCE_S, Publisher, Station, publisher
 from tests.support.waiting import until
@@ -24,6 +28,8 @@ BATCHES = 4
 BODIES_BYTES = len(BAD_JOBS) * BATCHES * BATCH * 8 * SAMPLES
 SERVING_BYTES = 170 * 1024 * 1024
 TINY_JOBS = 2048
+BUILTIN_BYTES = 300 * 1024 * 1024
+SCENE_JOBS = 8000
 
 
 async def batch(jobs: Publisher, one: dict[str, Any]) -> None:
@@ -65,3 +71,16 @@ async def test_a_serving_worker_is_small(own_station: Station, tmp_path: Path) -
             peak = max(peak, process.memory_info().rss)
     await until(lambda: not process.children(), "the registry's client to end", timeout=PATIENCE_S)
     assert peak < SERVING_BYTES
+
+
+@pytest.mark.timeout(1200)
+async def test_a_worker_with_the_built_in_model_is_small(own_station: Station) -> None:
+    """At its peak, while it has as many jobs as it takes, and computes each."""
+    own_station.registry.register(BUILTIN)
+    worker = own_station.patient_worker(HEIMDALL_CACHE_ENABLED="false", **AS_IN_SERVICE)
+    scene = load(ROOT / "examples/scene.sigmf-meta").capture
+    async with HeimdallClient(own_station.amqp_url) as client:
+        answers = await client.locate_many([scene] * SCENE_JOBS, concurrency=8 * BATCH, timeout=PATIENCE_S)
+    assert {type(answer) for answer in answers} == {LocalizationResult}
+    status = await asyncio.to_thread(Path(f"/proc/{worker.pid}/status").read_text)
+    assert 1024 * int(re.search(r"VmHWM:\s*(\d+) kB", status)[1]) < BUILTIN_BYTES

@@ -91,7 +91,8 @@ def read_outputs(jobs: Sequence[AdmittedJob], outputs: Mapping[Sample, RawOutput
             output = outputs[sample]
             if isinstance(output, Exception):
                 results[sample] = job_error(output, job.delivery)
-                output.__traceback__ = None  # Its frames refer to `outputs`, and would keep the batch in memory.
+                # Their frames refer to `outputs`, and would keep the batch in memory.
+                output.__traceback__ = output.__cause__ = output.__context__ = None
             else:
                 by_version.setdefault(job.version, {})[sample] = output
     for version, some in by_version.items():

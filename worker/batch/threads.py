@@ -84,7 +84,6 @@ async def all_of(steps: Sequence[Coroutine[Any, Any, None]]) -> None:
     if len(steps) == 1:
         await steps[0]  # Saves a task and a future.
         return
-    results = await asyncio.gather(*steps, return_exceptions=True)
-    for result in results:
-        if isinstance(result, BaseException):
-            raise result
+    failures = [one for one in await asyncio.gather(*steps, return_exceptions=True) if isinstance(one, BaseException)]
+    if failures:
+        raise failures.pop(0)  # If this frame kept it, its traceback would form a cycle that holds the batch.

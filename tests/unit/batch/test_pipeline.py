@@ -14,6 +14,7 @@ from heimdall.model.session import SessionOptions
 from heimdall.solver import BUILTIN
 from heimdall.wire.problems import Problem
 from heimdall.wire.result import LocalizationResult
+from tests.support.garbage import cyclic_garbage
 from tests.support.graphs import Shape, load, tone
 from tests.support.networks import Layout
 from tests.support.runs import delivered
@@ -511,3 +512,42 @@ async def test_times_of_arrival_share_a_run_and_are_cached(line, good):
     assert (line.runs, [result.cache_hit for result in second]) == ((2, 4), [True, True, False])
     assert [(one.position, one.arrivals) for one in second[:2]] == [(one.position, one.arrivals) for one in first[:2]]
     assert max(layout.error_m(fix) for layout, fix in zip(layouts, [*first, second[2]], strict=True)) < 1
+
+
+def bug(*_):
+    """Stands in for a step that has one."""
+    raise KeyError("a bug")
+
+
+async def away(*_):
+    """Stands in for a step that needs Redis, which is down."""
+    raise Unavailable("Redis did not answer")
+
+
+@pytest.mark.parametrize("large", [False, True])
+@pytest.mark.parametrize(
+    "fault",
+    [
+        "canary",
+        "graph",
+        "store",
+        "heimdall.model.model.Model.item",
+        "heimdall.model.features.FeaturePlan.fill",
+        "heimdall.model.model.Model.run",
+        "worker.batch.pipeline.encode_answers",
+    ],
+)
+async def test_a_fault_of_the_worker_leaves_no_cycle(line, good, bad, monkeypatch, fault, large):
+    """It would keep the whole batch until the next garbage collection."""
+    canary = replace(bad, record=replace(bad.record, alias="canary"))
+    line.models.replace({"canary": Rollout(good, canary, 100.0), "graph": Rollout(bad)}.get(fault, Rollout(good)))
+    if fault == "store":
+        monkeypatch.setattr(line.settler, "settle", away)
+    elif "." in fault:
+        monkeypatch.setattr(fault, bug)
+    line.outcomes.starts["j0"] = 99  # It is refused, so that the batch is settled in two parts.
+    with cyclic_garbage() as garbage:
+        await (line.run_large("large") if large else line.run(*names(3), deliveries=2))
+        await asyncio.sleep(0)  # The loop lets go of the future that woke this task.
+    assert len(line.settler.answered) + len(line.settler.released) == (1 if large else 3)
+    assert not garbage

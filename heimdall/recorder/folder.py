@@ -1,6 +1,8 @@
 """The folder of a recording: a WAV file for each receiver and round, and the receivers' table."""
 
+import os
 import re
+import shutil
 import struct
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
@@ -10,9 +12,12 @@ from typing import Final
 
 from heimdall.capture import receiver
 from heimdall.errors import CaptureError
+from heimdall.receivers.listed import frame_of, names_of
 from heimdall.receivers.names import named_in
 from heimdall.receivers.table import read_receivers, receivers_table
 from heimdall.recorder.protocol import SAMPLE_BYTES, Block
+from heimdall.recorder.table import with_rows
+from heimdall.text.documents import read_bytes
 from heimdall.wire.geo import Receiver
 
 _NOT_IN_NAMES: Final = re.compile(r"[^A-Za-z0-9]+")
@@ -24,8 +29,7 @@ class Folder:
     """Where files are written. Each appears whole, so the folder can be watched.
 
     Attributes:
-        listed: the receivers in its table. Those that are already there stay as they are, since a user may have
-            corrected them.
+        listed: the receivers in its table, by each of their names. A user may have edited it, so it only gains rows.
 
     Raises:
         CaptureError: it cannot be made, or its table is not valid.
@@ -35,21 +39,34 @@ class Folder:
         self.path, self.table, self._frequency_hz = path, path / "receivers.csv", frequency_hz
         with self._writing():
             path.mkdir(parents=True, exist_ok=True)
-        self.listed = {one.id: one for one in read_receivers(self.table)} if self.table.exists() else {}
+        self.listed: dict[str, Receiver] = {}
+        self._content: bytes | None = None
+        self._read_table()
 
     def name(self, wishes: Sequence[str], taken: Sequence[str]) -> str:
         """A name that is safe in a file's name, and tells its files from all others: the first such wish, if any."""
         safe = [_NOT_IN_NAMES.sub("-", wish)[:_LONGEST_NAME].strip("-") for wish in wishes]
-        known = [*self.listed, *(name for name in taken if name not in self.listed)]
+        known = [*{one.id for one in self.listed.values()}, *(name for name in taken if name not in self.listed)]
         spare = (f"kiwi{number}" for number in range(1, len(known) + 2))
         candidates = [name for name in (*safe, *spare) if name and name not in taken]
         return next((name for name in candidates if self._told_apart({*known, name})), candidates[-1])
 
     def add(self, receivers: Sequence[Receiver]) -> None:
-        """List those of the receivers that are not in the table yet."""
-        if new := {one.id: one for one in receivers if one.id not in self.listed}:
-            self.listed |= new
-            self._write(self.table, receivers_table(list(self.listed.values()), {}).encode())
+        """List those of the receivers that are not in the table yet.
+
+        Raises:
+            CaptureError: the table cannot take them, or cannot be written. It is then unchanged.
+        """
+        self._read_table()  # It may have changed while the receivers were connecting.
+        if not (new := [one for one in receivers if one.id not in self.listed]):
+            return
+        if frame_of(self.listed.values()):
+            raise CaptureError(f"{self.table} is in local metres: add a row for {', '.join(one.id for one in new)}")
+        before = self._content
+        content = receivers_table(new, {}).encode() if before is None else with_rows(before, new, str(self.table))
+        self._write(self.table, content, sync=True)
+        self._content = content
+        self.listed |= {one.id: one for one in new}
 
     def store(self, name: str, time_s: float, rate_hz: float, blocks: Sequence[Block]) -> Path:
         """Write a receiver's blocks, which began at about this Unix time."""
@@ -66,11 +83,30 @@ class Folder:
         *found, nobody = named_in([*(self._file(name, 0) for name in names), self._file("", 0)], receivers)
         return found == receivers and nobody is None
 
-    def _write(self, path: Path, content: bytes) -> None:
+    def _read_table(self) -> None:
+        """Only if it has changed, so that its warnings are not repeated."""
+        content = read_bytes(self.table, str(self.table)) if self.table.exists() else None
+        if content != self._content:
+            found = () if content is None else read_receivers(self.table)
+            self.listed = {name: one for one in found for name in names_of(one)} | {one.id: one for one in found}
+            self._content = content
+
+    def _write(self, path: Path, content: bytes, *, sync: bool = False) -> None:
+        """Replace a file whole; with `sync`, also across a power cut. A link and the permissions stay."""
+        path = path.resolve()
         unfinished = path.with_name(f".{path.name}.part")
         with self._writing():
-            unfinished.write_bytes(content)
-            unfinished.replace(path)
+            try:
+                with unfinished.open("wb") as file:
+                    file.write(content)
+                    if sync:
+                        file.flush()
+                        os.fsync(file.fileno())
+                if path.exists():
+                    shutil.copymode(path, unfinished)
+                unfinished.replace(path)
+            finally:
+                unfinished.unlink(missing_ok=True)
 
     @contextmanager
     def _writing(self) -> Iterator[None]:

@@ -194,10 +194,12 @@ def test_positions_in_the_table_overrule_stated_ones(record, out):
     """So a user can correct one, or supply one. A receiver without a status page is added by its address."""
     network = kiwis.network(2)
     out.mkdir()
-    (out / "receivers.csv").write_text("name,lat,lon\nHB9ODP,46.499351,8.798828\nJO51xl,51.466044,11.977189\n")
+    text = "name;lat;lon;antenna\nHB9ODP;46,499351;8,798828;loop\nJO51xl;51,466044;11,977189;whip\n"
+    (out / "receivers.csv").write_text(text)
     network[0].place, network[1].place, network[2].status = (46.6, 8.798828), (0, 0), None
     ran = record(network)
     assert "states a position 11.2 km from" in ran.stderr
+    assert (out / "receivers.csv").read_text().startswith(text)
     assert errors_m(ran) == pytest.approx([0], abs=500)
 
 

@@ -1,0 +1,48 @@
+"""Add receivers to a table that its user may have edited, in that table's own form."""
+
+import codecs
+import csv
+import io
+from collections.abc import Sequence
+from typing import Final
+
+from heimdall.errors import CaptureError
+from heimdall.geo.maidenhead import locator
+from heimdall.receivers.table import RECEIVER_COLUMNS
+from heimdall.text.documents import decode_text
+from heimdall.text.tables import Header, lines_of, parsed
+from heimdall.wire.geo import Receiver
+
+_ENCODINGS: Final = {codecs.BOM_UTF16_LE: "utf-16-le", codecs.BOM_UTF16_BE: "utf-16-be"}
+_DEGREES: Final = ("latitude", "longitude")
+_LOCATOR_CHARACTERS: Final = 10
+"""The longest: a cell of 20 m by 40 m at most."""
+
+
+def with_rows(table: bytes, receivers: Sequence[Receiver], where: str) -> bytes:
+    """A table's bytes and a row for each receiver, with its columns, delimiter, decimal mark, encoding and line end.
+
+    Raises:
+        CaptureError: it is not a valid table of receivers.
+    """
+    lines = list(lines_of(decode_text(table, where)))
+    header = Header.find(lines, where, RECEIVER_COLUMNS, ("name", *_DEGREES))
+    *written, last = parsed(header.reader([*lines[header.line :], ""]), where)
+    if last:  # The empty line has become part of a cell, as a new row would.
+        raise CaptureError(f"{where}: its last row has a quote that is never closed")
+    rows = (dict(zip(header.fields, row, strict=False)) for row in written)
+    mark = "," if any("," in row.get(axis, "") for row in rows for axis in _DEGREES) else "."
+    line_end = lines[0].removeprefix(lines[0].rstrip("\r\n"))
+    added = io.StringIO()
+    added.write("" if lines[-1].endswith(("\r", "\n")) else line_end)
+    writer = csv.writer(added, delimiter=header.delimiter, lineterminator=line_end)
+    for one in receivers:
+        place = one.geolocation.latitude, one.geolocation.longitude
+        cells: dict[str | None, str] = {"name" if "name" in header.fields else "name_callsign": one.id}
+        if set(_DEGREES) <= set(header.fields):
+            cells |= {axis: str(degrees).replace(".", mark) for axis, degrees in zip(_DEGREES, place, strict=True)}
+        else:
+            cells["locator"] = locator(*place, _LOCATOR_CHARACTERS)
+        unnamed = [""] * (len(header.written) - len(header.fields))
+        writer.writerow([*(cells.get(field, "") for field in header.fields), *unnamed])
+    return table + added.getvalue().encode(_ENCODINGS.get(table[:2], "utf-8"))

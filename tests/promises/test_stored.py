@@ -9,12 +9,15 @@ from types import SimpleNamespace
 from unittest.mock import AsyncMock
 
 import pytest
+from typer.testing import CliRunner
 
 from heimdall import Calibration, CaptureError, read_receivers
+from heimdall.cli import app
 from heimdall.evaluation.report import as_document, evaluate, read_report
 from heimdall.exports.cot import CotEvents
 from heimdall.exports.export import ExportOptions
 from heimdall.exports.geojson import GeojsonSequence, track_members
+from heimdall.files.folders import identity
 from heimdall.files.windows import Stretch, Windows
 from heimdall.gateway.workers import WorkerPages
 from heimdall.journal import Journal
@@ -22,6 +25,7 @@ from heimdall.outcomes import read_outcome
 from heimdall.output.entries import Found
 from heimdall.publishing import Publishing, RecordingOptions
 from heimdall.tracking.tracks import Tracks
+from heimdall.watching import scenes
 from heimdall.wire.events import CompleteEvent, FailedEvent
 from heimdall.wire.time import parse_datetime_ns
 from tests.promises.session import keys
@@ -30,10 +34,15 @@ from worker.commands.dead.letter import read_letter
 RELEASED = Path(__file__).parent / "released"
 
 
-@pytest.fixture(params=sorted(path.name for path in RELEASED.iterdir()))
+@pytest.fixture(params=["15e9db3", "eab9504", "0dfad63"])
 def release(request):
-    """The folder of one release's files."""
+    """The folder of one release's files. 9b3cb62 has only those whose format it added or changed."""
     return RELEASED / request.param
+
+
+def every(pattern):
+    """Run a test with the matching `file` of every release."""
+    return pytest.mark.parametrize("file", sorted(RELEASED.glob(pattern)), ids=lambda f: f"{f.parent.name}-{f.stem}")
 
 
 def assert_holds(read, stored, path=""):
@@ -57,7 +66,7 @@ def test_a_loss_is_noticed(read):
         assert_holds(read, {"a": [{"b": 1}]})
 
 
-@pytest.mark.parametrize("file", sorted(RELEASED.glob("*/outcome-*.json")), ids=lambda f: f"{f.parent.name}-{f.stem}")
+@every("*/outcome-*.json")
 def test_outcomes(file):
     """As they lie in Redis."""
     body = file.read_bytes()
@@ -114,16 +123,34 @@ def test_tracks_keep_their_identity_in_cursor_on_target():
         assert re.search(r'uid="[^"]+" type="[^"]+"', event)[0] in stored
 
 
-def test_calibration_table():
+@every("*/clocks.csv")
+def test_calibration_table(file):
     """Every cell is read, as receivers and as clocks."""
-    path = RELEASED / "0dfad63/clocks.csv"
-    rows, clocks = list(csv.DictReader(path.read_text("utf-8").splitlines())), Calibration.read(path).clocks
-    for row, receiver in zip(rows, read_receivers(path), strict=True):
+    rows, clocks = list(csv.DictReader(file.read_text("utf-8").splitlines())), Calibration.read(file).clocks
+    for row, receiver in zip(rows, read_receivers(file), strict=True):
         clock = clocks[row.pop("id")]
+        if row.pop("clock_format", None):
+            for name in ("times_s", "wander_ns", "sigma_ns"):
+                assert getattr(clock.curve, name) == tuple(map(float, row.pop(f"clock_{name}").split()))
         times = [parse_datetime_ns(row.pop(f"clock_{name}")) for name in ("epoch", "from", "until")]
         assert [clock.epoch_ns, clock.from_ns, clock.until_ns] == times
         read = [*reversed(receiver.geolocation.coordinates), receiver.time_sigma_ns]
         assert [*read, clock.offset_ns, clock.drift_ppm, clock.frequency_ppm] == [float(cell) for cell in row.values()]
+
+
+def test_a_table_of_fixes_keeps_its_columns():
+    """Spreadsheets refer to them by position. The figures may change with the model, within its uncertainty."""
+    tables = RELEASED.parents[2] / "examples/tables"
+    files = ["--receivers", str(tables / "receivers.csv"), "--arrivals", str(tables / "arrivals.csv")]
+    ran = CliRunner().invoke(app, ["locate", "--local", *files, "--time-sigma", "100ns", "--csv", "--tracks"])
+    stored = csv.DictReader((RELEASED / "9b3cb62/fixes.csv").read_text("utf-8-sig").splitlines())
+    written = csv.DictReader(ran.stdout.splitlines())
+    assert written.fieldnames[: len(stored.fieldnames)] == stored.fieldnames
+    for old, new in zip(stored, written, strict=True):
+        assert all(new[name] for name, cell in old.items() if cell)
+        assert all(new[name] == old[name] for name in ("transmission", "locator", "receiver_count", "receivers"))
+        for name in ("latitude", "longitude"):
+            assert float(new[name]) == pytest.approx(float(old[name]), abs=5e-4)
 
 
 async def test_model_pages():
@@ -157,9 +184,10 @@ def test_report(release):
     assert again["format_version"] == 1
 
 
-def test_journal(release, tmp_path):
-    """Every confirmed window is known, and the file can be continued."""
-    path = Path(shutil.copy(release / "publish.journal", tmp_path))
+@every("*/*.journal")
+def test_journal(file, tmp_path):
+    """Every confirmed window, watched file and located group is known, and the file can be continued."""
+    path = Path(shutil.copy(file, tmp_path))
     head, *lines = path.read_text("utf-8").splitlines()
     with Journal(path) as journal:
         assert journal.run == json.loads(head)["run"]
@@ -184,6 +212,15 @@ def test_job_ids_of_a_journal_never_change(options, job_id):
     publishing = Publishing(None, None, how, Journal(RELEASED / "eab9504/publish.journal"), None)
     key = publishing._key(source)
     assert (key, publishing._job_id(source, key, Stretch(7, 0, 0.2), 48_000.0)) == ("dacd8d923227dfde", job_id)
+
+
+def test_keys_of_watched_files_never_change():
+    """Otherwise a restart would locate every group again. These keys are 9b3cb62's."""
+    state = SimpleNamespace(st_size=96_000, st_mtime_ns=1_700_000_000_000_000_000)
+    file = SimpleNamespace(resolve=lambda: "/recordings/north.wav", stat=lambda: state)
+    delivery = SimpleNamespace(path=file, frequency_hz=77_500.0, start_ns=1_700_000_000_123_456_789)
+    assert scenes._key(delivery) == "file-3a28dd0751cf4deb"
+    assert identity([file]) == "ff323fd7d1dc63051bb9bd9f8a71b8cef3ae63be413d44d603b3a86a08785ff6"
 
 
 def test_files_of_a_later_release_are_refused_as_such(tmp_path):

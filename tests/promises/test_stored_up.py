@@ -31,6 +31,13 @@ def test_its_addresses_stay_valid(folder):
     assert json.loads((folder / "data/format.json").read_bytes()) == {"format_version": 2, "password": None}
 
 
+def test_its_password_stays_valid(folder):
+    """0.4.0 gave a new folder one, which its servers' data and its user's programs have."""
+    stored = shutil.copy(RELEASED / "9b3cb62/up-format.json", folder / "data/format.json").read_bytes()
+    assert open_folder(folder / "data") == json.loads(stored)["password"]
+    assert (folder / "data/format.json").read_bytes() == stored
+
+
 def test_commands_find_it_while_that_release_runs(folder):
     """As during an upgrade."""
     with (folder / up_state.LOCK).open("w") as lock:

@@ -11,7 +11,7 @@ from pydantic import ValidationError
 
 from heimdall.errors import ModelRejected
 from heimdall.job_errors import JobError
-from heimdall.model.contract.document import METADATA_KEY, Golden, ModelContract, parse_contract
+from heimdall.model.contract.document import METADATA_KEY, Golden, ModelContract, Tolerance, parse_contract
 from heimdall.model.features import Tensors
 from heimdall.model.model import Model
 from heimdall.model.session import OnnxSession, SessionOptions
@@ -82,11 +82,11 @@ def _reproduce(model: Model, golden: Golden, where: str) -> Tensors:
     except (JobError, RuntimeError, ValueError, TypeError, KeyError) as error:
         raise ModelRejected(f"{where} cannot be run: {error}") from error
     for name, expected in golden.expected.items():
-        _compare(f"{where}, output {name}", outputs[name], expected, golden)
+        _compare(f"{where}, output {name}", outputs[name], expected, golden.tolerance(name))
     return feed
 
 
-def _compare(where: str, got: NDArray[np.generic], expected: list[float], golden: Golden) -> None:
+def _compare(where: str, got: NDArray[np.generic], expected: list[float], tolerance: Tolerance) -> None:
     try:
         wanted = np.asarray(expected, dtype=np.float64)
     except (ValueError, TypeError) as error:
@@ -94,9 +94,9 @@ def _compare(where: str, got: NDArray[np.generic], expected: list[float], golden
     values = np.asarray(got, dtype=np.float64)
     if got.shape != wanted.shape:
         raise ModelRejected(f"{where}: the shape is {list(got.shape)}, expected {list(wanted.shape)}")
-    if not np.allclose(values, wanted, rtol=golden.rtol, atol=golden.atol):
+    if not np.allclose(values, wanted, rtol=tolerance.rtol, atol=tolerance.atol):
         worst = int(np.argmax(np.nan_to_num(np.abs(values - wanted), nan=np.inf)))
         raise ModelRejected(
             f"{where}: {values.flat[worst]:.6g} where {wanted.flat[worst]:.6g} is expected "
-            f"(rtol {golden.rtol:g}, atol {golden.atol:g})"
+            f"(rtol {tolerance.rtol:g}, atol {tolerance.atol:g})"
         )

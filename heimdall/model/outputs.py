@@ -14,7 +14,7 @@ from numpy.typing import NDArray
 
 from heimdall.geo.ellipse import Covariance, is_positive_definite
 from heimdall.geo.wgs84 import POLE_DEG, degree_lengths_m, destination, plane_to_wgs84, wrap_longitude
-from heimdall.model.contract.document import ModelContract, Position, Uncertainty
+from heimdall.model.contract.document import CORRELATED_KINDS, EASTWARDS, ModelContract, Position, Uncertainty
 
 Outputs = Mapping[str, NDArray[np.generic]]
 
@@ -22,8 +22,7 @@ FARTHEST_M: Final = 2.01e7
 """Slightly more than half the Earth's circumference (20,004 km along a meridian, 20,038 km along the equator): the
 largest possible distance between two places, and so of a fix from its origin."""
 NOT_FINITE: Final = "the model's position is not finite"
-_OUTPUT_COMPONENTS: Final = {"cholesky": (3,), "sigma_rho": (3,)}
-_EASTWARDS: Final = ("longitude", "east")
+LARGER_THAN_EARTH: Final = f"the model's uncertainty is larger than the Earth ({FARTHEST_M:g} m)"
 _MAX_EXPONENT: Final = math.log(sys.float_info.max)
 
 
@@ -108,7 +107,7 @@ def _position(position: Position, raw: Sequence[float], origin: tuple[float, flo
     """Latitude and longitude; not finite if there is no such place."""
     scale, offset = position.scale, position.offset
     east, north = raw[0] * scale[0] + offset[0], raw[1] * scale[1] + offset[1]
-    if position.axes[0] not in _EASTWARDS:
+    if position.axes[0] not in EASTWARDS:
         east, north = north, east
     if position.frame == "wgs84_deg":
         return north, wrap_longitude(east)
@@ -123,18 +122,20 @@ def _position(position: Position, raw: Sequence[float], origin: tuple[float, flo
 
 def _covariance(position: Position, uncertainty: Uncertainty, raw: Sequence[float], latitude_deg: float) -> Covariance:
     ee, en, nn = _raw_covariance(uncertainty, raw)
-    east, north = position.scale
-    if position.axes[0] not in _EASTWARDS:
-        ee, nn, east, north = nn, ee, north, east
-    north_m, east_m = _metres(position, latitude_deg)
+    if (uncertainty.axes or position.axes)[0] not in EASTWARDS:
+        ee, nn = nn, ee
+    east, north = (1.0, 1.0) if uncertainty.unit else position.scale
+    if position.axes[0] not in EASTWARDS:
+        east, north = north, east
+    north_m, east_m = _metres(position, uncertainty.unit or position.unit, latitude_deg)
     east, north = east * uncertainty.scale * east_m, north * uncertainty.scale * north_m
     en = en * (east * north) + 0.0  # Adding 0 turns -0.0, which JSON would show, into 0.0.
     return (ee * (east * east), en), (en, nn * (north * north))
 
 
-def _metres(position: Position, latitude_deg: float) -> tuple[float, float]:
-    """Metres per unit of the scaled position: north and east."""
-    if position.frame == "enu_m":
+def _metres(position: Position, unit: str, latitude_deg: float) -> tuple[float, float]:
+    """Metres per unit: north and east."""
+    if unit == "m":
         return 1.0, 1.0
     if position.metres_per_degree is not None:
         return position.metres_per_degree
@@ -152,6 +153,10 @@ def _raw_covariance(uncertainty: Uncertainty, raw: Sequence[float]) -> tuple[flo
             return first * first, first * raw[1], raw[1] * raw[1] + last * last
         case "sigma_rho":
             return first * first, first * raw[1] * last, raw[1] * raw[1]
+        case "sigma_angle":
+            return _rotated(
+                first * first, raw[1] * raw[1], math.radians(last) if uncertainty.angle_unit == "deg" else last
+            )
         case "sigma":
             first, last = first * first, last * last
         case "log_variance":
@@ -161,9 +166,15 @@ def _raw_covariance(uncertainty: Uncertainty, raw: Sequence[float]) -> tuple[flo
     return (first / 2, 0.0, last / 2) if uncertainty.of == "total" else (first, 0.0, last)
 
 
+def _rotated(along: float, across: float, angle_rad: float) -> tuple[float, float, float]:
+    """R diag(along, across) Rᵀ, where R turns the first axis towards the second."""
+    cos, sin = (math.cos(angle_rad), math.sin(angle_rad)) if math.isfinite(angle_rad) else (math.nan, math.nan)
+    return along * cos * cos + across * sin * sin, (along - across) * cos * sin, along * sin * sin + across * cos * cos
+
+
 def expected_components(contract: ModelContract) -> tuple[int, ...]:
     """Allowed numbers of components of the uncertainty output per item."""
-    return _OUTPUT_COMPONENTS.get(contract.uncertainty.kind, (1, 2))
+    return (3,) if contract.uncertainty.kind in CORRELATED_KINDS else (1, 2)
 
 
 def check_components(contract: ModelContract, found: int) -> None:
@@ -191,5 +202,5 @@ def _fault(raw: Sequence[float], fix: Estimate) -> str | None:
     if not is_positive_definite(covariance):
         return "the model's covariance is not positive definite"
     if covariance[0][0] + covariance[1][1] > FARTHEST_M * FARTHEST_M:
-        return f"the model's uncertainty is larger than the Earth ({FARTHEST_M:g} m)"
+        return LARGER_THAN_EARTH
     return None if confidence is None or 0 <= confidence <= 1 else "the model's confidence is not within 0..1"

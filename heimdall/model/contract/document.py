@@ -44,6 +44,9 @@ def parse_contract(text: bytes) -> Any:
 
 
 PositionAxis = Literal["latitude", "longitude", "north", "east"]
+EASTWARDS: Final = ("longitude", "east")
+CORRELATED_KINDS: Final = ("cholesky", "sigma_rho", "sigma_angle")
+"""Kinds of uncertainty that describe a whole covariance, by three numbers."""
 
 
 class Origin(Document):
@@ -77,19 +80,35 @@ class Position(Document):
             raise ValueError("a scale of 0 puts every fix at one place")
         return self
 
+    @property
+    def unit(self) -> Literal["m", "deg"]:
+        """The unit after scaling."""
+        return "m" if self.frame == "enu_m" else "deg"
+
 
 class Uncertainty(Document):
-    """How to read the uncertainty output, which has the unit of the raw position output."""
+    """How to read the uncertainty output."""
 
     output: str
-    kind: Literal["sigma", "variance", "log_variance", "cholesky", "sigma_rho"]
+    kind: Literal["sigma", "variance", "log_variance", "cholesky", "sigma_rho", "sigma_angle"]
+    unit: Literal["m", "deg"] | None = Field(None, description="null = that of the raw position, scaled like it.")
+    axes: tuple[PositionAxis, PositionAxis] | None = Field(None, description="null = the order of the position.")
+    angle_unit: Literal["deg", "rad"] | None = Field(
+        None, description="Of sigma_angle, whose angle turns the first sigma from the first axis towards the second."
+    )
     of: Literal["axis", "total"] = "axis"
     scale: float = Field(1.0, gt=0, description="Factor on the standard deviations, from recalibration.")
 
     @model_validator(mode="after")
     def _consistent(self) -> Self:
-        if self.of == "total" and self.kind in {"cholesky", "sigma_rho"}:
+        if self.of == "total" and self.kind in CORRELATED_KINDS:
             raise ValueError(f"{self.kind} describes both axes; `of: total` has no meaning with it")
+        if (self.kind == "sigma_angle") != (self.angle_unit is not None):
+            raise ValueError("sigma_angle needs angle_unit, deg or rad; the other kinds take none")
+        if self.unit is not None and self.axes is None:  # Sigmas x and y beside latitude and longitude are reversed.
+            raise ValueError("a unit needs axes too, such as [east, north] for sigma_x and sigma_y")
+        if self.axes is not None and (self.axes[0] in EASTWARDS) == (self.axes[1] in EASTWARDS):
+            raise ValueError(f"axes {list(self.axes)} name one direction twice")
         return self
 
 
@@ -115,6 +134,13 @@ class Details(Document):
         return {field: name for field, name in self if name is not None}
 
 
+class Tolerance(Document):
+    """An output is reproduced if |actual - expected| ≤ atol + rtol · |expected|."""
+
+    rtol: float = Field(ge=0)
+    atol: float = Field(ge=0)
+
+
 class Golden(Document):
     """An input that the model must reproduce before it may serve: IQ or arrivals as in a job, or tensors."""
 
@@ -127,6 +153,11 @@ class Golden(Document):
     )
     rtol: float = Field(1e-3, ge=0)
     atol: float = Field(1e-4, ge=0)
+    tolerances: dict[str, Tolerance] = Field(default_factory=dict, description="Of outputs that need others.")
+
+    def tolerance(self, output: str) -> Tolerance:
+        """The tolerance of an output."""
+        return self.tolerances.get(output) or Tolerance(rtol=self.rtol, atol=self.atol)
 
     @model_validator(mode="after")
     def _one_source(self) -> Self:

@@ -5,6 +5,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from heimdall.geo.ellipse import principal_axes
 from heimdall.geo.wgs84 import enu_to_wgs84, metres_per_degree
 from heimdall.model.contract.document import ModelContract
 from heimdall.model.outputs import expected_components, read_outputs
@@ -264,3 +265,75 @@ def test_two_ways_to_write_a_covariance_agree(first, second, rho, axes):
     by_rho = covariance_of({"kind": "sigma_rho"}, [first, second, rho], axes=axes)
     by_factor = covariance_of({"kind": "cholesky"}, lower, axes=axes)
     np.testing.assert_allclose(by_rho, by_factor, rtol=1e-5, atol=1e-5 * first * second)
+
+
+ABSOLUTE = DEGREES | {"scale": [1, 1]}
+X_Y = {"unit": "m", "axes": ["east", "north"]}
+
+
+@pytest.mark.parametrize(
+    ("position", "raw"),
+    [
+        (ABSOLUTE, [45, 7]),
+        (ABSOLUTE | {"axes": ["longitude", "latitude"], "scale": [2, 5], "offset": [7, 45]}, [0, 0]),
+        (METRES | {"axes": ["north", "east"], "scale": [1e4, 2e4]}, [0, 0]),
+    ],
+)
+@pytest.mark.parametrize(("axes", "variances"), [(["east", "north"], [900, 6400]), (["north", "east"], [6400, 900])])
+def test_sigmas_in_metres_do_not_depend_on_the_position(position, raw, axes, variances):
+    """Neither on its unit, nor on its scale or order."""
+    fixes = read(position, {"kind": "sigma", "unit": "m", "axes": axes}, [raw], [[30, 80]])
+    np.testing.assert_allclose(fixes.covariance_m2[0], np.diag(variances))
+
+
+def test_sigmas_in_degrees_beside_a_position_in_metres():
+    """They become metres at the fix."""
+    stated = {"kind": "sigma", "unit": "deg", "axes": ["latitude", "longitude"]}
+    north_m, east_m = metres_per_degree(45.0)
+    expected = np.diag([(0.25 * east_m) ** 2, (0.5 * north_m) ** 2])
+    np.testing.assert_allclose(covariance_of(stated, [0.5, 0.25], scale=[1e4, 1e4]), expected, rtol=1e-6)
+
+
+def test_axes_without_a_unit_keep_the_scale_of_each_direction():
+    """The position is east first, the sigmas are north first."""
+    found = covariance_of({"kind": "sigma", "axes": ["north", "east"]}, [3, 4], scale=[10, 100])
+    np.testing.assert_allclose(found, np.diag([40**2, 300**2]))
+
+
+@pytest.mark.parametrize(
+    ("changes", "uncertain", "azimuth_deg"),
+    [
+        ({"angle_unit": "deg"}, [200, 50, 30], 60),
+        ({"angle_unit": "rad"}, [200, 50, math.radians(-30)], 120),
+        ({"angle_unit": "deg"}, [50, 200, 30], 150),
+        ({"angle_unit": "deg", "axes": ["north", "east"]}, [200, 50, 30], 30),
+    ],
+)
+def test_two_sigmas_and_an_angle_are_the_axes_of_the_ellipse(changes, uncertain, azimuth_deg):
+    """From east the angle turns counter-clockwise; from north it is an azimuth."""
+    (fix,) = read(ABSOLUTE, {"kind": "sigma_angle"} | X_Y | changes, [[45, 7]], [uncertain]).items
+    assert principal_axes(fix.covariance_m2)[:3] == pytest.approx((200, 50, azimuth_deg))
+
+
+@pytest.mark.parametrize("angle", [math.inf, math.nan])
+def test_an_angle_that_is_not_finite_spoils_its_own_item_only(angle):
+    """It raises nothing."""
+    stated = {"kind": "sigma_angle", "angle_unit": "rad"} | X_Y
+    fixes = read(ABSOLUTE, stated, [[45, 7]] * 2, [[2, 1, angle], [2, 1, 0]])
+    assert fixes.faults == ("the model's covariance is not positive definite", None)
+
+
+@pytest.mark.parametrize(
+    ("stated", "message"),
+    [
+        ({"kind": "sigma", "unit": "m"}, "a unit needs axes"),
+        ({"kind": "sigma", "axes": ["east", "longitude"]}, "one direction twice"),
+        ({"kind": "sigma_angle"}, "needs angle_unit"),
+        ({"kind": "sigma_rho", "angle_unit": "deg"}, "the other kinds take none"),
+        ({"kind": "sigma_angle", "angle_unit": "deg", "of": "total"}, "describes both axes"),
+    ],
+)
+def test_an_uncertainty_that_could_be_misread_is_refused(stated, message):
+    """Neither the order of sigmas with their own unit nor the unit of an angle is guessed."""
+    with pytest.raises(ValueError, match=message):
+        covariance_of(stated, [1, 1])

@@ -13,7 +13,7 @@ from rich.console import Console
 from heimdall.errors import ModelRejected
 from heimdall.job_errors import JobError
 from heimdall.jobs.recording import JobDataset
-from heimdall.model.contract.document import Golden, ModelContract
+from heimdall.model.contract.document import Golden, ModelContract, Tolerance
 from heimdall.model.model import Model
 from heimdall.model.session import OnnxSession, SessionOptions
 from worker.child import ChildLimits, Line, Tell, run_child
@@ -34,6 +34,8 @@ _LARGE_BYTES: Final = 4 << 20
 _RTOL: Final = 1e-4
 _ATOL: Final = 1e-4
 """For absolute degrees this is 11 m; a relative tolerance would be kilometres."""
+_OF_METRES: Final = {"rtol": 1e-3, "atol": 1e-3}
+"""For an uncertainty in metres. The tolerance of degrees would be a few steps of float32 at 200 m."""
 _SHOWN: Final = 4
 
 
@@ -119,13 +121,17 @@ def _vector(meta: Path, wanted: Wanted, contract: ModelContract) -> dict[str, An
     metadata["captures"] = [{**capture, "core:sample_start": 0} for capture in metadata.get("captures", [])[:1]]
     metadata.pop("annotations", None)
     absolute = contract.position.frame == "wgs84_deg"
-    return {
+    stated = {key: value for key, value in (("rtol", wanted.rtol), ("atol", wanted.atol)) if value is not None}
+    vector = {
         "sigmf": metadata,
         "body": base64.b64encode(cut).decode(),
         "expected": {},
-        "rtol": (0.0 if absolute else _RTOL) if wanted.rtol is None else wanted.rtol,
-        "atol": _ATOL if wanted.atol is None else wanted.atol,
+        "rtol": 0.0 if absolute else _RTOL,
+        "atol": _ATOL,
     }
+    if contract.uncertainty.unit == "m":
+        vector["tolerances"] = {contract.uncertainty.output: _OF_METRES | stated}
+    return vector | stated
 
 
 def _cut(body: bytes, recording: JobDataset, samples: int | None) -> bytes:
@@ -154,19 +160,19 @@ def _run(
 def _explain(meta: Path, golden: Golden, got: Mapping[str, Any], *, given: bool, messages: Console) -> bool:
     """Print a vector's expected outputs; return whether the model reproduces them."""
     shown = ", ".join(f"{name} {_brief(values)}" for name, values in golden.expected.items())
-    worst = max(_deviation(got[name], values, golden) for name, values in golden.expected.items())
+    worst = max(_deviation(got[name], values, golden.tolerance(name)) for name, values in golden.expected.items())
     note = f"; the model is at {worst:.2g} times the tolerance" if given else ""
     messages.print(f"{meta.name}: {shown}{note}", style="red" if worst > 1 else None, soft_wrap=True)
     return worst <= 1
 
 
-def _deviation(got: list[Any], expected: list[Any], golden: Golden) -> float:
+def _deviation(got: list[Any], expected: list[Any], tolerance: Tolerance) -> float:
     """In units of the tolerance; infinite where the outputs cannot be compared."""
     try:
         values, wanted = np.asarray(got, np.float64), np.asarray(expected, np.float64)
     except (ValueError, TypeError):
         return np.inf
-    return in_tolerances(values, wanted, golden) if values.shape == wanted.shape else np.inf
+    return in_tolerances(values, wanted, tolerance) if values.shape == wanted.shape else np.inf
 
 
 def _brief(values: list[Any]) -> str:

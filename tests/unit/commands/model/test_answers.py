@@ -170,13 +170,53 @@ def test_a_contract_without_area_is_a_warning(tmp_path):
     assert only(report_on(tmp_path, document=proven(area=None)), "position").state is State.NOTE
 
 
-@pytest.mark.parametrize("sigma", [1e-7, 50.0])
+@pytest.mark.parametrize("sigma", [1e-7, 10.0])
 def test_an_uncertainty_in_the_wrong_unit_is_a_warning(tmp_path, sigma):
-    """A sigma of a centimetre or of half the Earth is not in degrees."""
+    """A sigma of a centimetre or of a thousand kilometres is not in degrees."""
     report = report_on(tmp_path, Shape(uncertainty=(sigma, sigma)))
     finding = only(report, "uncertainty")
     assert finding.state is State.NOTE
     assert "is the unit right?" in finding.found
+
+
+@pytest.mark.parametrize(
+    ("changes", "sigma", "cause"),
+    [
+        ({}, 80.0, 'read as degrees, but may be in metres: if so, write uncertainty/unit "m"'),
+        ({}, 222.0, 'read as degrees, but may be in metres: if so, write uncertainty/unit "m"'),
+        ({"kind": "log_variance"}, 80.0, "read as the logarithm of a variance"),
+        ({"unit": "m", "axes": ["east", "north"], "scale": 1e5}, 80.0, "read as metres: see uncertainty/kind, of and"),
+    ],
+)
+def test_an_ellipse_larger_than_the_earth_fails_with_its_likely_cause(tmp_path, changes, sigma, cause):
+    """Both where a worker would send such fixes, and where it would refuse them."""
+    shape = Shape(uncertainty=(sigma, sigma))
+    document = proven(shape, uncertainty={"output": "uncertainty", "kind": "sigma"} | changes)
+    finding = only(report_on(tmp_path, shape, document), "uncertainty")
+    assert finding.state is State.WRONG
+    assert "larger than the Earth" in finding.found
+    assert cause in finding.cure
+
+
+@pytest.mark.parametrize(("sigma", "state", "cure"), [(80.0, State.WELL, ""), (0.001, State.NOTE, 'unit "deg"')])
+def test_sigmas_that_are_read_as_metres(tmp_path, sigma, state, cure):
+    """Metres pass; degrees give millimetres, and a warning."""
+    shape = Shape(uncertainty=(sigma, sigma))
+    stated = {"output": "uncertainty", "kind": "sigma", "unit": "m", "axes": ["east", "north"]}
+    finding = only(report_on(tmp_path, shape, proven(shape, uncertainty=stated)), "uncertainty")
+    assert (finding.state, finding.figures["greatest_m"]) == (state, pytest.approx(sigma))
+    assert cure in (finding.cure or "")
+
+
+def test_an_output_may_have_a_tolerance_of_its_own(tmp_path):
+    """It holds for that output alone, in the check and in a worker."""
+    document = proven()
+    for vector in document["golden"]:
+        vector["expected"]["uncertainty"] = (1.05 * np.array(vector["expected"]["uncertainty"])).tolist()
+    for loosened, failed in (("uncertainty", set()), ("position", {"golden", "worker"})):
+        for vector in document["golden"]:
+            vector["tolerances"] = {loosened: {"rtol": 0.1, "atol": 0}}
+        assert {name for name, _ in failures(report_on(tmp_path, document=document))} == failed
 
 
 def in_half_precision(output_type):

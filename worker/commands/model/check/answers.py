@@ -10,8 +10,9 @@ from numpy.typing import NDArray
 from heimdall.geo.ellipse import principal_axes
 from heimdall.geo.wgs84 import metres_per_degree, wgs84_to_enu
 from heimdall.job_errors import NoCommonSignal
+from heimdall.model.contract.document import ModelContract
 from heimdall.model.model import Model, Outputs
-from heimdall.model.outputs import NOT_FINITE, Estimate, Estimates
+from heimdall.model.outputs import LARGER_THAN_EARTH, NOT_FINITE, Estimate, Estimates
 from worker.commands.model.check.golden import golden_answers
 from worker.commands.model.check.report import Report
 from worker.commands.model.check.synthetic import Batch, batch_of, metres, run_batch, synthetic_recordings
@@ -31,6 +32,8 @@ _SHIFT_OF_SIGMA: Final = 0.01
 _WIDENING: Final = 0.01
 _NARROWEST_M: Final = 1.0
 _WIDEST_M: Final = 500_000.0
+_EARTH_M: Final = 2.6e6
+"""The sigma whose 95 % ellipse, 2 x 2.45 sigmas long, is as long as the Earth's diameter of 12,742 km."""
 _FINE_M: Final = 2.0
 """Steps of single precision in absolute degrees stay below this."""
 # Rounding to steps adds an error of step/√12: at these steps, in sigmas, the true sigma is 1 % and 15 % larger.
@@ -68,13 +71,14 @@ def check_answers(model: Model, file: OnnxFile, max_batch: int, report: Report) 
         return
     finite = {name: bool(np.isfinite(np.asarray(values, np.float64)).all()) for name, values in outputs.items()}
     _check_faults(batch, fixes, [name for name, all_finite in finite.items() if not all_finite], report)
+    recorded = list(golden_answers(model))
+    _check_uncertainty(model.contract, [fixes, *(golden for _, golden in recorded)], report)
     if not _valid(fixes).any():
-        for check in (PLAUSIBLE, UNCERTAINTY, RESOLUTION, BATCH):
+        for check in (PLAUSIBLE, RESOLUTION, BATCH):
             report.skip(check, "not run: there are no fixes")
         return
     _check_plausible(model, batch, fixes, report)
-    _check_uncertainty(fixes, report)
-    _check_resolution(model, file, [(outputs, fixes), *golden_answers(model)], report)
+    _check_resolution(model, file, [(outputs, fixes), *recorded], report)
     if max_batch > 1:
         dynamic = any(operator.startswith("DynamicQuantize") for operator in file.operators)
         _check_batch(model, batch, fixes, _QUANTISATION_REMEDY if dynamic else _BATCH_REMEDY, report)
@@ -125,6 +129,7 @@ _ELSE: Final = "jobs like these would end as inference_failed"
 _REMEDIES: Final = {
     "the model's covariance is not positive definite": "see uncertainty/kind and its order, or bound the output in the "
     "graph (softplus on a scale, tanh on a correlation)",
+    LARGER_THAN_EARTH: "see the check uncertainty",
     NOT_FINITE: "look for a division by the number of receivers, a log of 0, an overflow, "
     "or a fill of empty rows that differs from training",
 }
@@ -156,20 +161,39 @@ def _check_plausible(model: Model, batch: Batch, fixes: Estimates, report: Repor
         report.ok(PLAUSIBLE, f"all {tones.sum()} synthetic tones are located inside the area")
 
 
-def _check_uncertainty(fixes: Estimates, report: Report) -> None:
-    sigmas = [principal_axes(fix.covariance_m2) for fix in compress(fixes.items, _valid(fixes))]
-    low, high = min(axes.sigma_minor_m for axes in sigmas), max(axes.sigma_major_m for axes in sigmas)
-    found = f"1 sigma is {metres(low)} to {metres(high)}"
-    if low >= _NARROWEST_M and high <= _WIDEST_M:
-        report.ok(UNCERTAINTY, found, least_m=low, greatest_m=high)
+def _check_uncertainty(contract: ModelContract, runs: list[Estimates], report: Report) -> None:
+    sigmas = [
+        principal_axes(fix.covariance_m2)
+        for fixes in runs
+        for fix, fault in zip(fixes.items, fixes.faults, strict=True)
+        if fault in {None, LARGER_THAN_EARTH}
+    ]
+    if not sigmas:
+        report.skip(UNCERTAINTY, "not run: there are no fixes")
         return
-    report.warn(
-        UNCERTAINTY,
-        f"{found}: is the unit right?",
-        "it must be the unit of the raw position output; see uncertainty/kind, of and scale",
-        least_m=low,
-        greatest_m=high,
-    )
+    low, high = min(axes.sigma_minor_m for axes in sigmas), max(axes.sigma_major_m for axes in sigmas)
+    found, figures = f"1 sigma is {metres(low)} to {metres(high)}", {"least_m": low, "greatest_m": high}
+    cause = _likely_cause(contract, too_large=high > _WIDEST_M)
+    if high > _EARTH_M:
+        report.fail(UNCERTAINTY, f"{found}: the 95 % ellipse is larger than the Earth", cause, **figures)
+    elif low < _NARROWEST_M or high > _WIDEST_M:
+        report.warn(UNCERTAINTY, f"{found}: is the unit right?", cause, **figures)
+    else:
+        report.ok(UNCERTAINTY, found, **figures)
+
+
+def _likely_cause(contract: ModelContract, *, too_large: bool) -> str:
+    """Which field of the contract may explain sigmas that are too large, or too small."""
+    position, uncertainty = contract.position, contract.uncertainty
+    scaled = uncertainty.unit is None and position.scale != (1, 1)
+    in_metres = not scaled and (uncertainty.unit or position.unit) == "m"
+    if too_large and uncertainty.kind == "log_variance":
+        return "the output is read as the logarithm of a variance: see uncertainty/kind, then unit"
+    read = "scaled like the position" if scaled else "read as metres" if in_metres else "read as degrees"
+    if too_large == in_metres:  # Another unit would only make it worse.
+        return f"the output is {read}: see uncertainty/kind, of and scale"
+    other, unit = ("metres", "m") if too_large else ("degrees", "deg")
+    return f'the output is {read}, but may be in {other}: if so, write uncertainty/unit "{unit}", and its axes'
 
 
 def _check_resolution(model: Model, file: OnnxFile, runs: list[tuple[Outputs, Estimates]], report: Report) -> None:

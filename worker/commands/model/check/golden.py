@@ -9,7 +9,7 @@ from numpy.typing import NDArray
 
 from heimdall.geo.wgs84 import metres_per_degree
 from heimdall.job_errors import JobError
-from heimdall.model.contract.document import Golden
+from heimdall.model.contract.document import Golden, Tolerance
 from heimdall.model.model import Model, Outputs
 from heimdall.model.outputs import Estimates
 from heimdall.model.receiver_rows import Item
@@ -56,8 +56,8 @@ def _check(model: Model, golden: Golden, where: str, report: Report) -> None:
         report.fail(CHECK, f"{where} cannot be run: {error}", "it needs all inputs, or a recording like those in jobs")
         return
     deviations = {}
-    for name, expected in golden.expected.items():
-        deviation = _deviation(outputs[name], expected, golden, f"{where}, {name}", report)
+    for name in golden.expected:
+        deviation = _deviation(outputs[name], name, golden, f"{where}, {name}", report)
         if deviation is None:
             return
         deviations[name] = deviation
@@ -80,20 +80,19 @@ def _judge(deviations: dict[str, float], golden: Golden, where: str, report: Rep
         report.ok(CHECK, found, **figures)
         return
     source = "the inputs of a graph" if golden.tensors is not None else "a recording" if golden.body else "arrivals"
+    tolerance = golden.tolerance(worst)
     report.fail(
         CHECK,
-        f"{found}, which is rtol {golden.rtol:g}, atol {golden.atol:g}",
+        f"{found}, which is rtol {tolerance.rtol:g}, atol {tolerance.atol:g}",
         f"it is {source}: compare the contract's preprocessing with that of training, and the vector with this export",
         **figures,
     )
 
 
-def _deviation(
-    got: NDArray[np.generic], expected: list[object], golden: Golden, where: str, report: Report
-) -> float | None:
+def _deviation(got: NDArray[np.generic], name: str, golden: Golden, where: str, report: Report) -> float | None:
     """Largest |got - expected| in units of the tolerance. If they cannot be compared, report why and return None."""
     try:
-        wanted = np.asarray(expected, dtype=np.float64)
+        wanted = np.asarray(golden.expected[name], dtype=np.float64)
     except (ValueError, TypeError):
         report.fail(CHECK, f"{where}: the expected output is not a rectangular array of numbers", "correct it")
         return None
@@ -106,12 +105,12 @@ def _deviation(
             f"write expected outputs {hint}",
         )
         return None
-    return in_tolerances(values, wanted, golden)
+    return in_tolerances(values, wanted, golden.tolerance(name))
 
 
-def in_tolerances(got: NDArray[np.float64], expected: NDArray[np.float64], golden: Golden) -> float:
-    """Largest |got - expected| in units of the vector's tolerance, for arrays of equal shape."""
-    allowed = np.maximum(golden.atol + golden.rtol * np.abs(expected), np.finfo(float).tiny)
+def in_tolerances(got: NDArray[np.float64], expected: NDArray[np.float64], tolerance: Tolerance) -> float:
+    """Largest |got - expected| in units of a tolerance, for arrays of equal shape."""
+    allowed = np.maximum(tolerance.atol + tolerance.rtol * np.abs(expected), np.finfo(float).tiny)
     return float(np.max(np.nan_to_num(np.abs(got - expected) / allowed, nan=np.inf), initial=0.0))
 
 
@@ -139,7 +138,8 @@ def _check_tolerance(model: Model, golden: Golden, where: str, report: Report) -
         report.warn(CHECK, f"{where} expects no {position.output}: so the position is not tested", "add it to expected")
         return
     expected = np.abs(np.asarray(golden.expected[position.output], dtype=np.float64))
-    allowed = (golden.atol + golden.rtol * expected.reshape(-1, 2)) * np.abs(position.scale) * _unit_m(model)
+    tolerance = golden.tolerance(position.output)
+    allowed = (tolerance.atol + tolerance.rtol * expected.reshape(-1, 2)) * np.abs(position.scale) * _unit_m(model)
     if allowed.max() > _LOOSE_M:
         report.warn(
             CHECK,

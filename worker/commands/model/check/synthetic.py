@@ -223,5 +223,5 @@ def metres(value: float) -> str:
     """Format a length: `12 km`, `340 m`, `0.2 mm`."""
     for unit, size in (("km", 1e3), ("m", 1.0), ("cm", 1e-2)):
         if abs(value) >= size:
-            return f"{value / size:.3g} {unit}"
+            return f"{float(f'{value / size:.3g}'):,g} {unit}"
     return f"{value / 1e-3:.2g} mm"

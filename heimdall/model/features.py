@@ -45,7 +45,7 @@ class FeaturePlan:
         contract: the model's.
 
     Raises:
-        ValueError: a mel filter is empty, or the parameters of a spectrogram contradict each other.
+        ValueError: the parameters of a spectrogram contradict each other.
     """
 
     def __init__(self, contract: ModelContract) -> None:

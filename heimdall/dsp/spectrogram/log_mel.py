@@ -47,7 +47,7 @@ class LogMel:
         spec: what to compute.
 
     Raises:
-        ValueError: a mel filter would be empty, or the band does not fit the sample rate.
+        ValueError: the band does not fit the sample rate.
     """
 
     __slots__ = ("_filterbank", "_low_offset", "_offset", "_scale", "_window", "spec")
@@ -176,6 +176,11 @@ def scaled_filters(spec: LogMelSpec) -> npt.NDArray[np.float32]:
     sum_w = float(periodic_window(spec.window, spec.n_fft).sum())
     factor = {"none": 1.0, "1/n_fft": 1.0 / spec.n_fft, "1/sum(w)^2": 1.0 / sum_w**2}[spec.power_scale]
     return filters * np.float32(factor)
+
+
+def empty_filters(spec: LogMelSpec) -> list[int]:
+    """Numbers of the filters that lie between two bins. Their bands are always at the floor, as in librosa."""
+    return [int(number) for number in np.flatnonzero(~scaled_filters(spec).any(axis=1))]
 
 
 def _standardise(values: npt.NDArray[np.float32]) -> None:

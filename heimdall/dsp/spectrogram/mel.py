@@ -78,10 +78,10 @@ def mel_filterbank(  # noqa: PLR0913 - all describe one filterbank
         sides: `one` for bins 0 … fs/2, `two` for bins -fs/2 … +fs/2 in ascending order.
 
     Returns:
-        float32 (n_mels, bins), computed in float64.
+        float32 (n_mels, bins), computed in float64. A filter that lies between two bins is all zero.
 
     Raises:
-        ValueError: the band is empty or exceeds ±fs/2, or a filter lies between two bins and would be all zero.
+        ValueError: the band is empty or exceeds ±fs/2.
     """
     _check_band(sample_rate_hz, n_mels, fmin_hz, fmax_hz, sides)
     bins_hz = bin_frequencies_hz(sample_rate_hz, n_fft, sides)
@@ -91,7 +91,6 @@ def mel_filterbank(  # noqa: PLR0913 - all describe one filterbank
     weights = np.maximum(0.0, np.minimum((bins_hz - lower) / (peak - lower), (upper - bins_hz) / (upper - peak)))
     if norm == "slaney":
         weights *= 2.0 / (upper - lower)
-    _refuse_empty(weights, sample_rate_hz / n_fft)
     return weights.astype(np.float32)
 
 
@@ -110,17 +109,6 @@ def _check_band(sample_rate_hz: float, n_mels: int, fmin_hz: float, fmax_hz: flo
         raise ValueError(
             f"the band {fmin_hz:g} to {fmax_hz:g} Hz must ascend and lie within {lowest_hz:g} to "
             f"{sample_rate_hz / 2:g} Hz (sides {sides!r}, sample rate {sample_rate_hz:g} Hz)"
-        )
-
-
-def _refuse_empty(weights: npt.NDArray[np.float64], bin_width_hz: float) -> None:
-    empty = np.flatnonzero(~weights.any(axis=1))
-    if empty.size:
-        shown = ", ".join(map(str, empty[:8])) + (", …" if empty.size > 8 else "")  # noqa: PLR2004 -- enough to identify the problem
-        raise ValueError(
-            f"{empty.size} of {len(weights)} mel filters hold no frequency bin (filters {shown}; bins are "
-            f"{bin_width_hz:g} Hz apart): take fewer mels, a larger n_fft, the linear scale, or a lower "
-            "nominal sample rate"
         )
 
 
@@ -158,6 +146,6 @@ class Filterbank:
 
 
 def _span(weights: npt.NDArray[np.float32]) -> slice:
-    """The bins covered by any of the filters. Empty if scaling has reduced all weights to zero."""
+    """The bins covered by any of the filters. Empty if all their weights are zero."""
     bins = np.flatnonzero(weights.any(axis=0))
     return slice(int(bins[0]), int(bins[-1]) + 1) if bins.size else slice(0)

@@ -7,7 +7,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from heimdall.dsp.spectrogram.log_mel import LogMel
+from heimdall.dsp.spectrogram.log_mel import LogMel, empty_filters
 from heimdall.dsp.spectrogram.log_mel_spec import LogMelSpec
 from tests.unit.dsp import reference
 
@@ -220,10 +220,18 @@ def test_the_shortest_recording_gives_one_frame():
         LogMel(IQ)(recording(1, IQ.n_fft - 1))
 
 
-def test_an_empty_filter_is_refused_before_any_signal():
-    """A filter without a bin is refused when LogMel is created."""
-    with pytest.raises(ValueError, match="hold no frequency bin"):
-        LogMel(replace(LOCALIZATION_NET, sample_rate_hz=2_400_000, fmax_hz=1_200_000))
+@pytest.mark.filterwarnings("ignore:Empty filters")
+@pytest.mark.parametrize(("rate", "n_mels", "empty"), [(48_000, 64, 1), (2_400_000, 256, 130)])
+def test_the_band_of_an_empty_filter_is_at_the_floor(rate, n_mels, empty):
+    """As in librosa, also where all filters of one product are empty."""
+    spec = replace(ENVELOPE, n_fft=512, n_mels=n_mels, sample_rate_hz=rate, fmax_hz=rate / 2, floor="clamp")
+    iq = recording(1, 2000)
+    power = librosa.feature.melspectrogram(
+        y=np.abs(iq), sr=rate, n_fft=512, hop_length=spec.hop, n_mels=n_mels, center=False, htk=True, norm=None
+    )
+    np.testing.assert_allclose(LogMel(spec)(iq), librosa.power_to_db(power, top_db=None), atol=0.01)
+    assert empty_filters(spec) == np.flatnonzero(~power[0].any(axis=1)).tolist()
+    assert len(empty_filters(spec)) == empty
 
 
 @pytest.mark.parametrize(

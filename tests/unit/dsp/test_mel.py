@@ -89,19 +89,14 @@ def test_slaney_norm_gives_unit_area(sides):
 
 
 @pytest.mark.parametrize(("scale", "empty"), [("slaney", 47), ("htk", 42)])
-def test_an_empty_filter_is_refused_by_its_number(scale, empty):
-    """At RF rates, low mel filters may fall between two bins: the error lists them, with a remedy."""
-    with pytest.raises(ValueError, match=rf"{empty} of 128 mel filters .*\(filters 0, 1, .*larger n_fft"):
-        mel_filterbank(
-            sample_rate_hz=2_400_000,
-            n_fft=1024,
-            n_mels=128,
-            fmin_hz=0,
-            fmax_hz=1_200_000,
-            scale=scale,
-            norm="none",
-            sides="one",
-        )
+@pytest.mark.filterwarnings("ignore:Empty filters")
+def test_empty_filters_are_those_of_librosa(scale, empty):
+    """At RF rates, low mel filters may fall between two bins."""
+    band = {"sample_rate_hz": 2_400_000, "fmin_hz": 0, "fmax_hz": 1_200_000}
+    filters = mel_filterbank(**band, n_fft=1024, n_mels=128, scale=scale, norm="none", sides="one")
+    expected = librosa.filters.mel(sr=2_400_000, n_fft=1024, n_mels=128, htk=scale == "htk", norm=None)
+    np.testing.assert_allclose(filters, expected, atol=1e-6)
+    assert np.sum(~filters.any(axis=1)) == empty
 
 
 @pytest.mark.parametrize(

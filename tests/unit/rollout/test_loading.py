@@ -147,8 +147,8 @@ def test_a_contract_that_cannot_be_read_is_rejected(tmp_path, text, message):
 
 
 def test_an_impossible_spectrogram_is_rejected(tmp_path):
-    """Empty mel filters are found when the version is loaded."""
-    inputs = contract()["inputs"] | {"mel": mel_input(mel_scale="htk", fmin=-1000, fmax=1000)}
+    """A band beyond the sample rate is found when the version is loaded."""
+    inputs = contract()["inputs"] | {"mel": mel_input(fmax=30_000)}
     assert "features cannot be computed" in refusal(tmp_path, LINEAR, contract(inputs=inputs))
 
 

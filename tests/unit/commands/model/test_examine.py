@@ -241,16 +241,24 @@ def test_an_export_that_cannot_be_batched_or_fed_fails(tmp_path, change, found):
 @pytest.mark.parametrize(
     ("changes", "found"),
     [
-        ({"inputs": {"mel": mel_input(mel_scale="htk", fmin=-1000, fmax=1000), "mask": mask_input()}}, "mel filters"),
+        ({"inputs": {"mel": mel_input(fmax=30_000), "mask": mask_input()}}, "must ascend and lie within"),
         ({"area": {"type": "Polygon", "coordinates": [[[0, 0], [1, 1]]]}}, "area is not a polygon"),
     ],
-    ids=["empty mel filter", "area of two points"],
+    ids=["band beyond the rate", "area of two points"],
 )
 def test_features_that_cannot_be_computed_fail(tmp_path, changes, found):
-    """Empty mel filters and invalid areas are found from the contract alone."""
+    """Impossible bands and invalid areas are found from the contract alone."""
     [(name, output)] = failures(report_on(tmp_path, document=contract(**changes)))
     assert name == "features"
     assert found in output
+
+
+def test_empty_mel_filters_are_a_warning(tmp_path):
+    """A worker accepts the model."""
+    inputs = {"mel": mel_input(mel_scale="htk", fmin=-1000, fmax=1000), "mask": mask_input()}
+    report = report_on(tmp_path, document=proven(inputs=inputs))
+    assert statuses(report) == dict.fromkeys(ALL, "ok") | {"features": "warn"}
+    assert "4 of 8 mel filters hold no frequency bin, the first is number 1" in only(report, "features").found
 
 
 @pytest.mark.parametrize("digest", [None, "sha256:" + "0" * 64])

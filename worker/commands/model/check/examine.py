@@ -13,7 +13,7 @@ import numpy as np
 from shapely.errors import ShapelyError
 
 from heimdall.doctor.finding import State
-from heimdall.dsp.spectrogram.log_mel import LogMel
+from heimdall.dsp.spectrogram.log_mel import LogMel, empty_filters
 from heimdall.errors import ModelRejected
 from heimdall.model.admission import Admission
 from heimdall.model.contract.document import ModelContract
@@ -137,13 +137,23 @@ def _check_features(contract: ModelContract, report: Report) -> bool:
                 LogMel(bound.spec)
             except ValueError as error:
                 report.fail("features", f"inputs/{name}: {error}", "use the values of the training")
+                continue
+            if empty := empty_filters(bound.spec):
+                report.warn(
+                    "features",
+                    f"inputs/{name}: {len(empty)} of {bound.n_mels} mel filters hold no frequency bin, the first is "
+                    f"number {empty[0]}; as in librosa, their bands are constant",
+                    "nothing, if training had them too; otherwise compare n_mels, n_fft, mel_scale and sample_rate",
+                    empty_filters=empty,
+                )
     try:
         Admission(contract)
     except (ValueError, ShapelyError) as error:
         report.fail("features", f"area is not a polygon: {error}", "a GeoJSON Polygon is closed, longitude comes first")
-    if len(report.findings) > before:
+    if _failed(report, "features"):
         return False
-    report.ok("features", f"{', '.join(sorted({i.feature for i in contract.inputs.values()}))} can be computed")
+    if len(report.findings) == before:
+        report.ok("features", f"{', '.join(sorted({i.feature for i in contract.inputs.values()}))} can be computed")
     return True
 
 

@@ -1,6 +1,6 @@
 """Log-mel spectrograms of IQ recordings, as specified by a model.
 
-The steps have a fixed order: power, power scale, mel, floor, log, normalise, crop or pad to a number of frames.
+The steps have a fixed order: power, power scale, mel, floor, log, peak, normalise, crop or pad the frames.
 Statistics of a sample or receiver therefore cover all its frames, including those that are cropped.
 """
 
@@ -11,7 +11,7 @@ import numpy as np
 import numpy.typing as npt
 
 from heimdall.dsp.crop_pad import crop_or_pad, kept
-from heimdall.dsp.spectrogram.log_mel_spec import LogMelSpec
+from heimdall.dsp.spectrogram.log_mel_spec import LogMelSpec, PeakSpec
 from heimdall.dsp.spectrogram.mel import Filterbank, mel_filterbank
 from heimdall.dsp.spectrogram.stft import extension, frame_power, frames_of, n_bins, periodic_window, transform_window
 
@@ -80,6 +80,8 @@ class LogMel:
         """
         spec = self.spec
         values = self._log_mel(iq)
+        if spec.peak is not None:
+            self._refer_to_peak(values, spec.peak)
         if spec.normalise in ("per_sample", "per_receiver"):
             of_group = _AXES_OF_SAMPLE if spec.normalise == "per_sample" else _AXES_OF_RECEIVER
             for group in values.reshape(-1, *values.shape[-of_group:]):
@@ -111,6 +113,15 @@ class LogMel:
         self._take_logarithm(values)
         return values
 
+    def _refer_to_peak(self, values: npt.NDArray[np.float32], peak: PeakSpec) -> None:
+        """Apply the steps in place to (…, R, frames, n_mels), whose fixed normalisation is already done."""
+        of_group = _AXES_OF_SAMPLE if peak.of == "sample" else _AXES_OF_RECEIVER
+        largest = values.max(axis=tuple(range(-of_group, 0)), keepdims=True)
+        if peak.top_db is not None:
+            np.maximum(values, largest - self._scale * np.float32(peak.top_db / _DB_PER_NEPER), out=values)
+        if peak.subtract:
+            values -= largest - self._offset
+
     def _take_logarithm(self, power: npt.NDArray[np.float32]) -> None:
         """Apply floor, logarithm and fixed normalisation to powers (…, R, frames, n_mels) in place."""
         low = self._far_below_the_floor(power)
@@ -128,7 +139,7 @@ class LogMel:
         """Whether each jointly normalised group needs the logarithm for low power; None if no group can need it."""
         spec = self.spec
         statistics = spec.normalise in ("per_sample", "per_receiver")
-        if spec.floor == "clamp" or not (statistics or abs(self._scale) > 1.0 / _FINE):
+        if spec.floor == "clamp" or spec.peak is not None or not (statistics or abs(self._scale) > 1.0 / _FINE):
             return None
         groups = power.shape[: -_AXES_OF_SAMPLE if spec.normalise == "per_sample" else -_AXES_OF_RECEIVER]
         return np.asarray(power.reshape(math.prod(groups), -1).max(axis=-1) < _LOW * spec.floor_value)
@@ -152,11 +163,12 @@ class LogMel:
     def _frames(self, iq: npt.NDArray[np.complex64]) -> npt.NDArray[Any]:
         """Frames (R, frames, n_fft) to transform. Without statistics over all frames, these are only the ones kept."""
         spec = self.spec
-        signal = np.abs(iq) if spec.signal == "envelope" else iq
-        if spec.boundary == "zeros" and signal.shape[-1] >= spec.n_fft:
-            signal = np.pad(signal, [(0, 0), extension(signal.shape[-1], spec.n_fft, spec.hop)])
+        signal = np.abs(iq) if spec.signal == "envelope" else iq.real if spec.signal == "real" else iq
+        if spec.boundary != "none" and signal.shape[-1] >= spec.n_fft:
+            added = [(0, 0), extension(signal.shape[-1], spec.n_fft, spec.hop, spec.boundary)]
+            signal = np.pad(signal, added, "reflect") if spec.boundary == "centre_reflect" else np.pad(signal, added)
         frames = frames_of(signal, spec.n_fft, spec.hop)
-        if spec.n_frames is None or spec.normalise in ("per_sample", "per_receiver"):
+        if spec.n_frames is None or spec.peak is not None or spec.normalise in ("per_sample", "per_receiver"):
             return frames
         return frames[:, kept(frames.shape[1], spec.n_frames, spec.place)]
 

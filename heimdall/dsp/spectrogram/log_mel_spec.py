@@ -10,11 +10,26 @@ from heimdall.dsp.crop_pad import PadMode, Place
 from heimdall.dsp.spectrogram.mel import FilterNorm, MelScale
 from heimdall.dsp.spectrogram.stft import Boundary, Sides, Window, extension
 
-Signal = Literal["iq", "envelope"]
+Signal = Literal["iq", "envelope", "real"]
 PowerScale = Literal["none", "1/n_fft", "1/sum(w)^2"]
 Floor = Literal["add", "clamp"]
 Log = Literal["ln", "db"]
 Normalise = Literal["none", "fixed", "per_sample", "per_receiver"]
+
+
+@dataclass(frozen=True, slots=True)
+class PeakSpec:
+    """Steps that depend on the largest value of a spectrogram, like those of librosa.power_to_db.
+
+    Attributes:
+        of: whose largest value: each `receiver`'s, or that of the whole `sample`.
+        top_db: values farther below it are raised to this distance; None = none are.
+        subtract: whether it becomes 0.
+    """
+
+    of: Literal["receiver", "sample"]
+    top_db: float | None = None
+    subtract: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -22,12 +37,12 @@ class LogMelSpec:
     """Specification of a log-mel spectrogram.
 
     Attributes:
-        signal: `iq` for complex samples, or `envelope` for their magnitude |x|.
+        signal: `iq` for complex samples, `envelope` for their magnitude |x|, or `real` for their real part.
         n_fft: samples per frame, and points of the DFT.
         hop: samples between the starts of two frames.
         window: window function, periodic.
-        boundary: `zeros` extends the signal first; see `heimdall.dsp.spectrogram.stft.extension`.
-        sides: `two` (-f … +f) for `iq`; either for `envelope`.
+        boundary: how the signal is extended first; see `heimdall.dsp.spectrogram.stft.extension`.
+        sides: `two` (-f … +f) for `iq`; either for the others.
         n_mels: number of filters.
         fmin_hz: lower corner of the first filter.
         fmax_hz: upper corner of the last filter.
@@ -38,6 +53,7 @@ class LogMelSpec:
         floor: `add` floor_value before the log, or `clamp` to it.
         floor_value: in units of the scaled power; above 0.
         log: natural logarithm, or decibel (10·lg).
+        peak: steps after the logarithm; None = none.
         normalise: (x - mean)/std with `fixed` mean and std, or with those of the whole sample or of each receiver
             (population std, at least 1e-8); or `none`.
         mean: for `fixed`.
@@ -66,6 +82,7 @@ class LogMelSpec:
     floor: Floor = "add"
     floor_value: float = 1e-10
     log: Log = "db"
+    peak: PeakSpec | None = None
     normalise: Normalise = "none"
     mean: float = 0.0
     std: float = 1.0
@@ -90,6 +107,5 @@ class LogMelSpec:
         """Number of output frames for `n_samples`, which must be at least n_fft."""
         if self.n_frames is not None:
             return self.n_frames
-        if self.boundary == "zeros":
-            n_samples += sum(extension(n_samples, self.n_fft, self.hop))
+        n_samples += sum(extension(n_samples, self.n_fft, self.hop, self.boundary))
         return 1 + (n_samples - self.n_fft) // self.hop

@@ -11,7 +11,7 @@ import numpy.typing as npt
 import scipy.fft
 
 Sides = Literal["one", "two"]
-Boundary = Literal["none", "zeros"]
+Boundary = Literal["none", "zeros", "centre_zeros", "centre_reflect"]
 Window = Literal["hann", "hamming", "blackman", "boxcar"]
 
 # Cosine sums: w[n] = Σ (-1)^k · a_k · cos(2πkn/N). Source: F. J. Harris, "On the use of windows for harmonic analysis
@@ -55,13 +55,15 @@ def n_bins(n_fft: int, sides: Sides) -> int:
     return n_fft if sides == "two" else n_fft // 2 + 1
 
 
-def extension(n_samples: int, n_fft: int, hop: int) -> tuple[int, int]:
-    """Zeros to add before and after a signal, so that frame k is centred on sample k·hop and no samples are dropped.
+def extension(n_samples: int, n_fft: int, hop: int, boundary: Boundary = "zeros") -> tuple[int, int]:
+    """Samples to add before and after a signal, so that frame k is centred on sample k·hop.
 
-    Half a frame on either side, and the rest of the last hop, like `boundary` and `padded` of scipy.signal.stft.
+    Half a frame on either side, like `center` of librosa and PyTorch. `zeros` also adds the rest of the last hop, so
+    that no samples are dropped, like `boundary` and `padded` of scipy.signal.stft.
     """
-    half = n_fft // 2
-    return half, half + -(n_samples + 2 * half - n_fft) % hop
+    half = 0 if boundary == "none" else n_fft // 2
+    rest = -(n_samples + 2 * half - n_fft) % hop if boundary == "zeros" else 0
+    return half, half + rest
 
 
 def frames_of(x: npt.NDArray[Any], n_fft: int, hop: int) -> npt.NDArray[Any]:

@@ -5,7 +5,7 @@ from typing import Annotated, Final, Literal, Self, get_args
 from pydantic import BaseModel, ConfigDict, Field, model_validator
 
 from heimdall.dsp.receiver_features import MeasurementSpec
-from heimdall.dsp.spectrogram.log_mel_spec import LogMelSpec
+from heimdall.dsp.spectrogram.log_mel_spec import LogMelSpec, PeakSpec
 
 Axis = Literal["batch", "receiver", "mel", "frame", "sample", "column", "iq"]
 Number = Annotated[float, Field(allow_inf_nan=False)]
@@ -24,6 +24,14 @@ class Floor(Document):
 
     kind: Literal["add", "clamp"] = "add"
     value: float = Field(gt=0)
+
+
+class Peak(Document):
+    """Steps that depend on the largest value of the spectrogram, like those of librosa.power_to_db."""
+
+    of: Literal["receiver", "sample"] = Field(description="sample = of all receivers together.")
+    top_db: Positive | None = Field(None, description="Lower values are raised to this distance from it.")
+    subtract: bool = Field(False, description="It becomes 0, as with ref=np.max.")
 
 
 class Normalise(Document):
@@ -60,23 +68,24 @@ class LogMelInput(_Input):
     """Log-mel spectrogram of every receiver: axes batch, receiver, mel, frame."""
 
     feature: Literal["log_mel"]
-    signal: Literal["iq", "envelope"] = "iq"
+    signal: Literal["iq", "envelope", "real"] = "iq"
     n_fft: int = Field(ge=16, le=65_536)
     hop: int = Field(ge=1)
     window: Literal["hann", "hamming", "blackman", "boxcar"] = "hann"
-    boundary: Literal["none", "zeros"] = Field(
-        "none", description="zeros = frames centred on k·hop, like scipy.signal.stft."
+    boundary: Literal["none", "zeros", "centre_zeros", "centre_reflect"] = Field(
+        "none", description="Frames centred on k·hop: zeros like scipy.signal.stft, centre_* like librosa and PyTorch."
     )
     sides: Literal["one", "two"] = "two"
     n_mels: int = Field(ge=1, le=1024)
     fmin: Number
-    fmax: Number
+    fmax: Number | None = Field(None, description="null = half the sample rate.")
     sample_rate: float = Field(gt=0, description="Rate for which the filters are built, hertz.")
     mel_scale: Literal["htk", "slaney", "linear"] = "htk"
     filter_norm: Literal["slaney", "none"] = "none"
     power_scale: Literal["none", "1/n_fft", "1/sum(w)²"] = "none"
     floor: Floor
     log: Literal["ln", "db"] = "db"
+    peak: Peak | None = None
     normalise: Normalise = Normalise()
     frames: Frames | None = None
     receiver_padding: Literal["fill", "repeat"] = "fill"
@@ -93,7 +102,7 @@ class LogMelInput(_Input):
             sides=self.sides,
             n_mels=self.n_mels,
             fmin_hz=self.fmin,
-            fmax_hz=self.fmax,
+            fmax_hz=self.sample_rate / 2 if self.fmax is None else self.fmax,
             sample_rate_hz=self.sample_rate,
             mel_scale=self.mel_scale,
             filter_norm=self.filter_norm,
@@ -101,6 +110,7 @@ class LogMelInput(_Input):
             floor=self.floor.kind,
             floor_value=self.floor.value,
             log=self.log,
+            peak=PeakSpec(self.peak.of, self.peak.top_db, self.peak.subtract) if self.peak else None,
             normalise=self.normalise.kind,
             mean=self.normalise.mean,
             std=self.normalise.std,

@@ -8,7 +8,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from heimdall.dsp.spectrogram.log_mel import LogMel, empty_filters
-from heimdall.dsp.spectrogram.log_mel_spec import LogMelSpec
+from heimdall.dsp.spectrogram.log_mel_spec import LogMelSpec, PeakSpec
 from tests.unit.dsp import reference
 
 RNG = np.random.default_rng(7)
@@ -252,3 +252,32 @@ def test_a_specification_out_of_range_is_refused(change):
     """The error names the invalid number when the specification is created."""
     with pytest.raises(ValueError, match=next(iter(change))):
         replace(IQ, **change)
+
+
+@pytest.mark.parametrize("samples", [2048, 2001])
+@pytest.mark.parametrize(("boundary", "pad_mode"), [("centre_zeros", "constant"), ("centre_reflect", "reflect")])
+@pytest.mark.parametrize(("signal", "part"), [("envelope", np.abs), ("real", np.real)])
+def test_centred_frames_are_those_of_librosa(samples, boundary, pad_mode, signal, part):
+    """Their number too, whether or not the recording is a whole number of hops."""
+    spec, iq = replace(ENVELOPE, signal=signal, boundary=boundary), recording(2, samples)
+    power = librosa.feature.melspectrogram(
+        y=part(iq), sr=50_000, n_fft=256, hop_length=48, n_mels=16, pad_mode=pad_mode, htk=True, norm=None
+    )
+    np.testing.assert_allclose(LogMel(spec)(iq), 10 * np.log10(power + 1e-10), atol=0.01)
+    assert spec.frames_in(samples) == power.shape[-1]
+
+
+@pytest.mark.parametrize("of", ["receiver", "sample"])
+@pytest.mark.parametrize(("top_db", "subtract"), [(15, False), (15, True), (None, True)])
+@pytest.mark.parametrize(("normalise", "mean", "std"), [("none", 0, 1), ("fixed", -30, 12)])
+def test_the_peak_is_used_as_by_librosa(of, top_db, subtract, normalise, mean, std):  # noqa: PLR0913, PLR0917
+    """It is found in all frames, also those that are cropped, and never in another item."""
+    items = np.stack([recording(3, 2000), 0.01 * recording(3, 2000)])
+    items[..., -300:] *= 3
+    plain = replace(ENVELOPE, floor="clamp")
+    power = 10 ** (LogMel(plain)(items).astype(float) / 10)
+    groups = power if of == "sample" else power.reshape(-1, *power.shape[-2:])
+    decibels = [librosa.power_to_db(group, ref=np.max if subtract else 1.0, top_db=top_db) for group in groups]
+    spec = replace(plain, peak=PeakSpec(of, top_db, subtract), normalise=normalise, mean=mean, std=std, n_frames=10)
+    expected = (np.reshape(decibels, power.shape)[..., :10] - mean) / std
+    np.testing.assert_allclose(LogMel(spec)(items), expected, atol=1e-3)

@@ -134,8 +134,7 @@ amqp10: $(READY) ## Run the tests with a real AMQP 1.0 client, compiled first (n
 	@$(BIN)/pytest -q tests/acceptance/test_amqp10.py tests/integration/test_dead_aside.py $(PYTEST_ARGS)
 
 .PHONY: torch
-torch: $(READY) ## Run the tests that need PyTorch, installed first (1.3 GB)
-	@$(BIN)/pip install --quiet --disable-pip-version-check -r requirements/train.txt onnxscript
+torch: venv-torch ## Run the tests that need PyTorch
 	@$(BIN)/pytest -q tests/unit/examples/test_training.py tests/acceptance/test_from_pytorch.py $(PYTEST_ARGS)
 
 .PHONY: coverage
@@ -189,6 +188,10 @@ integration: $(READY) ## Run the tests on real servers and processes
 
 .PHONY: venv
 venv: $(READY) ## Create the virtual environment from requirements/dev.lock
+
+.PHONY: venv-torch
+venv-torch: $(READY) ## Add PyTorch and its ONNX exporter to it (1.3 GB)
+	@$(BIN)/pip install --quiet --disable-pip-version-check -r requirements/train.txt onnxscript
 
 # The lock is complete. Without --no-deps, pip 23 ignores it for packages that require `name[extra]`, and refuses the whole
 # file as soon as a newer release of that name exists.

@@ -1,37 +1,95 @@
-"""Run docs/tutorial-model.md as written, from PyTorch to a served version."""
+"""Run docs/tutorial-model.md as written, from a trained model to its ellipse in a reply."""
 
+import json
+import math
 import re
 from importlib.util import find_spec
+from pathlib import Path
+from urllib.request import ProxyHandler, build_opener
 
+import librosa
+import numpy as np
+import onnx
 import pytest
+from onnx import TensorProto, helper, numpy_helper
 
-from tests.support.pages import Terminal, blocks
+from tests.support.pages import ROOT, Block, Terminal, blocks
 from tests.support.station import Station
-
-pytestmark = pytest.mark.slow
 
 BLOCKS = blocks("docs/tutorial-model.md")
 EXPECTED = {
     "export": [],
-    "draft": ["inputs/features/columns: the columns in order"],
-    "answer": [],
-    "prove": [r"the model is at 0\.\d+ times the tolerance", r"can serve: \d+ ok"],
-    "promote": ["version 2 is registered", "promote 2: 2 of 2 workers agree", r"model +heimdall 2|version 2"],
+    "draft": ["Then: heimdall model golden"],
+    "prove": [r"the model is at 0\.\d+ times the tolerance"],
+    "promote": ["weights from other files", r"can serve: \d+ ok\n", "promote 2: 1 of 1 workers agree", "version 2"],
 }
 
 
-def test_every_block_is_told_what_it_must_print() -> None:
-    """Every block has an expected output, in the order of the page."""
+def test_the_way_takes_four_commands_and_at_most_ten_answers() -> None:
+    """The preset and the recording count as answers. Every block has an expected output."""
     assert [block.name for block in BLOCKS] == list(EXPECTED)
+    typed = "".join(block.text for block in BLOCKS[1:])
+    assert len(typed.replace("\\\n", " ").splitlines()) <= 4
+    assert len(re.findall(r"--(?:set|preset|recording|like) ", typed)) <= 10
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(not (find_spec("torch") and find_spec("onnxscript")), reason="PyTorch: `make torch` installs it")
-def test_from_pytorch_to_production(own_station: Station, tmp_path_factory: pytest.TempPathFactory) -> None:
-    """Each block exits with 0 and prints what is expected; then a worker locates a job with the new version."""
-    own_station.worker()
-    own_station.worker()
-    terminal = Terminal(own_station, tmp_path_factory.mktemp("reader"))
-    for block in BLOCKS:
+def test_from_pytorch_to_production(own_station: Station, tmp_path: Path) -> None:
+    """With PyTorch's default exporter, and `mlflow.onnx.log_model`."""
+    terminal = Terminal(own_station, tmp_path)
+    code, output = terminal.run(BLOCKS[0])
+    assert (code, (tmp_path / "locator.onnx.data").exists()) == (0, True), output
+    follow_the_page(own_station, terminal)
+
+
+def test_from_a_logged_model_to_production(own_station: Station, tmp_path: Path) -> None:
+    """Without PyTorch: a linear model of librosa's spectrograms, with its weights in a second file."""
+    iq = np.fromfile(ROOT / "examples/scene.sigmf-data", np.int8).reshape(-1, 14, 2) / 128 @ [1, 1j]
+    mel = np.array([librosa.power_to_db(librosa.feature.melspectrogram(y=np.abs(one), sr=48_000)) for one in iq.T])
+    rng = np.random.default_rng(5)
+    layers = {
+        "position": (rng.normal(0, 1e-6, (mel.size, 2)), [45.1, 7.6]),
+        "sigma": (rng.normal(0, 1e-3, (mel.size, 2)), [200, 80]),
+    }
+    outputs = {name: (mel.ravel() @ weights + bias).tolist() for name, (weights, bias) in layers.items()}
+    (tmp_path / "outputs.json").write_text(json.dumps([outputs]))
+    (tmp_path / "logged").mkdir()
+    onnx.save(linear(mel.shape, layers), tmp_path / "logged/model.onnx", save_as_external_data=True)
+    client = own_station.registry._client()
+    run = client.create_run(client.create_experiment("training", (tmp_path / "artifacts").as_uri())).info
+    client.log_artifacts(run.run_id, str(tmp_path / "logged"), "model")
+    client.create_registered_model("locator")
+    client.create_model_version("locator", f"{run.artifact_uri}/model", run.run_id)
+    follow_the_page(own_station, Terminal(own_station, tmp_path))
+
+
+def linear(shape: tuple[int, ...], layers: dict) -> onnx.ModelProto:
+    """A graph with one output of two numbers per layer."""
+    nodes, constants = [helper.make_node("Flatten", ["mel"], ["flat"])], []
+    for name, (weights, bias) in layers.items():
+        constants += [numpy_helper.from_array(np.float32(v), f"{name}.{k}") for k, v in (("w", weights), ("b", bias))]
+        nodes.append(helper.make_node("MatMul", ["flat", f"{name}.w"], [f"{name}.sum"]))
+        nodes.append(helper.make_node("Add", [f"{name}.sum", f"{name}.b"], [name]))
+    inputs = [helper.make_tensor_value_info("mel", TensorProto.FLOAT, ["batch", *shape])]
+    outputs = [helper.make_tensor_value_info(name, TensorProto.FLOAT, ["batch", 2]) for name in layers]
+    graph = helper.make_graph(nodes, "linear", inputs, outputs, constants)
+    return helper.make_model(graph, opset_imports=[helper.make_opsetid("", 17)], ir_version=8)
+
+
+def follow_the_page(station: Station, terminal: Terminal) -> None:
+    """Run its commands. Then a reply has the position and sigmas of training, and the worker names the training run."""
+    worker = station.worker()
+    for block in BLOCKS[1:]:
         code, output = terminal.run(block)
         assert code == 0, (block.name, output)
         assert [words for words in EXPECTED[block.name] if not re.search(words, output)] == [], (block.name, output)
+    reply = json.loads(terminal.run(Block("reply", False, "sh", "heimdall locate --json examples/scene.sigmf-meta"))[1])
+    (trained,) = json.loads((terminal.folder / "outputs.json").read_text())
+    assert list(reply["position"].values()) == pytest.approx(trained["position"], abs=1e-4)
+    sigmas = math.sqrt(-2 * math.log(1 - reply["ellipse"]["confidence"]))
+    ellipse = [reply["ellipse"][key] for key in ("semi_major_m", "semi_minor_m", "azimuth_deg")]
+    assert ellipse == pytest.approx([*(sigmas * sigma for sigma in trained["sigma"]), 90], rel=1e-3)
+    served = json.load(build_opener(ProxyHandler({})).open(f"{worker.http_url}/model/info"))["model"]
+    training_run_id = station.registry._client().get_model_version("locator", "1").run_id
+    assert (served["training_run_id"], served["source"]) == (training_run_id, "models:/locator/1")

@@ -24,7 +24,7 @@ from heimdall.cli import app
 from heimdall.model.contract.document import METADATA_KEY, ModelContract
 from heimdall.solver import BUILTIN
 from tests.support.children import children_in_process  # noqa: F401
-from tests.support.graphs import Shape, contract, write
+from tests.support.graphs import Shape, contract, metadata, tone, write
 from tests.unit.commands.models import proven
 from worker.commands.model.onnx_file import read_onnx
 from worker.rollout.files import file_digest
@@ -271,6 +271,11 @@ def test_a_check_leaves_no_directory(run: Run, model: Path, name: str, tmp_path:
         ("init MODEL --like none.json", "none.json: no such file"),
         ("init MODEL --like MODEL", "not valid JSON"),
         ("init MODEL --like LIST", "not a contract"),
+        ("init MODEL --set n_fft", "it must be PLACE=VALUE"),
+        ("init MODEL --set nfft=512", "--set nfft: no input has this field"),
+        ("init MODEL --set position/scale/0=2", "position/scale has no fields"),
+        ("init MODEL --recording none.sigmf-meta", "none.sigmf-meta: no such file"),
+        ("init runs:/abc/model", "runs:/abc/model: the registry refuses"),
         ("golden DEMO SCENE --expected WORDS", "each output must be a list of numbers"),
         ("golden none.onnx SCENE", "none.onnx: no such file"),
         ("golden MODEL none.sigmf-meta", "none.sigmf-meta: no such file"),
@@ -308,7 +313,7 @@ def test_a_draft_asks_and_the_check_reminds(run: Run, model: Path, tmp_path: Pat
     out = tmp_path / "contract.json"
     ran = run("init", bare, "-o", out)
     assert (ran.exit_code, ran.stdout) == (0, ""), ran.output
-    assert "inputs/mel/n_fft: FFT length in samples" in ran.stderr
+    assert "inputs/mel: what computed the spectrogram? use --preset librosa" in ran.stderr
     assert f"Then: heimdall model check {bare} --contract {out}" in ran.stderr
     checked = run("check", bare, "--contract", out)
     assert checked.exit_code == 1
@@ -361,22 +366,13 @@ def with_weights_beside(model: Path, directory: Path) -> Path:
     return outside
 
 
-def test_weights_in_another_file_have_a_cure(run: Run, model: Path, tmp_path: Path) -> None:
-    """`check`, `init` and `golden` suggest the simplest remedy."""
+@pytest.mark.parametrize("options", [(), ("--embed",)])
+def test_weights_are_put_inside(run, model, tmp_path, tracking_uri, name, options):
+    """`register` stores a single file that a worker can load, with the digest that `check` has shown."""
     outside = with_weights_beside(model, tmp_path / "outside")
-    for ran, code in [(run("check", outside), 1), (run("init", outside), 0), (run("golden", outside, SCENE), 2)]:
-        text = " ".join(ran.output.split())
-        assert ran.exit_code == code, ran.output
-        assert "in other files: outside.onnx.data" in text
-        assert "external_data=False (torch.onnx.export)" in text
-        assert "save_as_external_data=False" in text
-
-
-def test_weights_are_put_inside(run: Run, model: Path, tmp_path: Path, tracking_uri: str, name: str) -> None:
-    """`register --embed` registers a single file that a worker can load; without it, nothing is registered."""
-    outside = with_weights_beside(model, tmp_path / "outside")
-    assert run("register", outside, "--alias", "production").exit_code == 1
-    ran = run("register", outside, "--alias", "production", "--embed")
+    checked = json.loads(run("check", outside, "--json", "--max-batch", 2).stdout)
+    ran = run("register", outside, "--alias", "production", "--max-batch", 2, *options)
+    assert (checked["passed"], checked["digest"] in ran.stdout) == (True, True), ran.output
     assert ran.exit_code == 0, ran.output
     registry = Registry(tracking_uri, name)
     record = registry.find(alias="production")
@@ -396,10 +392,17 @@ def test_a_version_that_mlflow_registered(run: Run, model: Path, tmp_path: Path,
     client.log_metric(logged.info.run_id, "accuracy_m", 12.5)
     client.create_model_version(name, f"{logged.info.artifact_uri}/model", logged.info.run_id)
     assert f"heimdall model register models:/{name}/1" in run("check", f"models:/{name}/1").stdout
-    ran = run("register", f"models:/{name}/1", "--embed")
-    assert ran.exit_code == 0, ran.output
+    client.set_model_version_tag(name, "1", "heimdall.digest", file_digest(outside))
+    ran = run("check", f"models:/{name}/1", "--max-batch", 2)
+    assert (ran.exit_code, "has its weights in other files: a worker refuses it" in ran.stdout) == (1, True)
+    client.delete_model_version_tag(name, "1", "heimdall.digest")
+    for source in (f"models:/{name}/1", f"models:/{name}/2"):  # The way back survives a second registration.
+        ran = run("register", source, "--no-check")
+        assert ran.exit_code == 0, ran.output
     record = registry.find(version="2")
     assert record.metrics == {"accuracy_m": 12.5}
+    again = registry.find(version="3").tags
+    assert (again["heimdall.training_run"], again["heimdall.source"]) == (logged.info.run_id, f"models:/{name}/2")
     with registry.download(record) as directory:
         assert load_version(directory, record, LoadOptions(2)).label == "2"
 
@@ -411,6 +414,14 @@ def test_weights_that_are_missing_or_lie_elsewhere_are_not_put_inside(run: Run, 
     ran = run("register", outside, "--embed")
     assert (ran.exit_code, len(ran.stderr.strip().splitlines())) == (2, 1), ran.output
     assert "its weights cannot be embedded" in ran.stderr
+    assert run("init", outside).exit_code == 0, "a draft needs the graph only"
+    graph = onnx.load(with_weights_beside(model, tmp_path / "elsewhere"), load_external_data=False)
+    for tensor in graph.graph.initializer:
+        tensor.external_data[0].value = "../elsewhere/outside.onnx.data"
+    outside.write_bytes(graph.SerializeToString())
+    ran = run("check", outside, "--json")
+    (finding,) = json.loads(ran.stdout)["checks"]
+    assert (ran.exit_code, finding["check"], "cannot be embedded" in finding["found"]) == (1, "file", True)
 
 
 def test_golden_vectors_are_made_of_recordings(run: Run, tmp_path: Path) -> None:
@@ -517,9 +528,11 @@ def test_the_extra_worker_is_enough() -> None:
     assert packages("worker") >= {"onnx", "onnxruntime", "shapely"}
 
 
-@pytest.mark.parametrize("source", ["runs:/{run}/model", "runs:/{run}/net", "models:/{logged}"])
+@pytest.mark.parametrize(
+    "source", ["runs:/{run}/model", "runs:/{run}/model/outside.onnx", "runs:/{run}/net", "models:/{logged}"]
+)
 def test_a_logged_model_is_registered(run, model, tmp_path, tracking_uri, name, source):
-    """As MLflow 2 and MLflow 3 log it, with its weights beside it; the version gets the metrics of its run."""
+    """As MLflow 2 and MLflow 3 log it, with its weights beside it; the version gets its run's id and metrics."""
     outside = with_weights_beside(model, tmp_path / "outside")
     registry = Registry(tracking_uri, name)
     client = registry._client()
@@ -529,9 +542,46 @@ def test_a_logged_model_is_registered(run, model, tmp_path, tracking_uri, name, 
     client.log_artifacts(run_id, str(outside.parent), "model")
     logged = client.create_logged_model(experiment, "net", source_run_id=run_id).model_id
     client.log_model_artifacts(logged, str(outside.parent))
-    ran = run("register", source.format(run=run_id, logged=logged), "--embed", "--no-check")
+    source = source.format(run=run_id, logged=logged)
+    ran = run("register", source, "--no-check")
     assert ran.exit_code == 0, ran.output
     record = registry.find(version="1")
+    assert (record.tags["heimdall.training_run"], record.tags["heimdall.source"]) == (run_id, source)
     assert record.metrics == {"accuracy_m": 12.5}
     with registry.download(record) as directory:
         assert load_version(directory, record, LoadOptions(2)).label == "1"
+
+
+def test_every_command_takes_a_logged_model_with_weights_beside(run, model, tmp_path, tracking_uri, name):
+    """Each gives what it gives for the single file."""
+    client = Registry(tracking_uri, name)._client()
+    run_id = client.create_run(client.create_experiment(name, (tmp_path / "artifacts").as_uri())).info.run_id
+    client.log_artifacts(run_id, str(with_weights_beside(model, tmp_path / "outside").parent), "model")
+    recordings = tmp_path / "recordings"
+    recordings.mkdir()
+    for seed in range(2):
+        parts = [{"sample_start": 512 * part, "sample_count": 512} for part in range(100)]
+        (recordings / f"{seed}.sigmf-meta").write_text(json.dumps(metadata(3, **{"heimdall:samples": parts})))
+        (recordings / f"{seed}.sigmf-data").write_bytes(tone(seed, n=51_200, channels=3))
+    for command, *more in (["init"], ["golden", SCENE], ["familiar", recordings]):
+        single, logged = (run(command, source, *more) for source in (model, f"runs:/{run_id}/model"))
+        assert (logged.exit_code, logged.stdout) == (0, single.stdout), logged.output
+    assert run("check", f"runs:/{run_id}/model", "--max-batch", 2).exit_code == 0
+
+
+def test_a_version_from_a_file_has_no_training_run(run: Run, model: Path, tracking_uri: str, name: str) -> None:
+    """Neither has a copy of it."""
+    for source in (model, f"models:/{name}/1"):
+        run("register", source, "--no-check")
+    first, second = (Registry(tracking_uri, name).find(version=version).tags for version in "12")
+    assert (set(first), set(second)) == ({"heimdall.digest"}, {"heimdall.digest", "heimdall.source"})
+
+
+def test_a_first_model_is_registered_only_once(run, model, tracking_uri, name, nobody):
+    """`--if-empty` leaves any version alone, also one without an alias; a silent registry is not an empty one."""
+    first = ["register", model, "--no-check", "--if-empty"]
+    assert run(*first, "--tracking-uri", f"http://{nobody}").exit_code == 2
+    assert "version 1 is registered" in run(*first).stdout
+    ran = run(*first, "--alias", "production")
+    assert (ran.exit_code, "nothing was registered" in ran.stdout) == (0, True)
+    assert Registry(tracking_uri, name).view().aliases == {}

@@ -10,6 +10,7 @@ import structlog
 from heimdall.wire.time import format_datetime_ns
 from heimdall.wire.urls import MODEL_PAGES_KEY
 from worker.operate.http import Pages
+from worker.rollout.plan import SOURCE_TAG, TRAINING_RUN_TAG
 from worker.rollout.versions import Models, ModelVersion
 from worker.store.connection import StoreConnection
 from worker.telemetry.metrics import Metrics
@@ -88,6 +89,8 @@ class ServedModelPages:
             "stage": reference["alias"].capitalize(),  # The spelling of MLflow's stages.
             "created_at": format_datetime_ns(record.created_ms * 1_000_000),
             "mlflow_run_id": record.run_id,
+            "training_run_id": record.tags.get(TRAINING_RUN_TAG),
+            "source": record.tags.get(SOURCE_TAG),
             "accuracy": accuracy_m,
             "accuracy_meters": accuracy_m,
             "training_samples": card.get("training_samples", record.metrics.get("training_samples")),

@@ -270,7 +270,7 @@ def test_centred_frames_are_those_of_librosa(samples, boundary, pad_mode, signal
 @pytest.mark.parametrize("of", ["receiver", "sample"])
 @pytest.mark.parametrize(("top_db", "subtract"), [(15, False), (15, True), (None, True)])
 @pytest.mark.parametrize(("normalise", "mean", "std"), [("none", 0, 1), ("fixed", -30, 12)])
-def test_the_peak_is_used_as_by_librosa(of, top_db, subtract, normalise, mean, std):  # noqa: PLR0913, PLR0917
+def test_the_peak_is_used_as_by_librosa(of, top_db, subtract, normalise, mean, std):
     """It is found in all frames, also those that are cropped, and never in another item."""
     items = np.stack([recording(3, 2000), 0.01 * recording(3, 2000)])
     items[..., -300:] *= 3

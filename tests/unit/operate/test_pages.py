@@ -50,6 +50,7 @@ def test_the_pages_show_what_serves(pages, models, performance, tmp_path):
     info = orjson.loads(orjson.dumps(pages.info()))
     assert info["model"].items() >= {"name": "heimdall", "version": "7", "alias": "production"}.items()
     assert info["model"]["mlflow_run_id"] == "r"
+    assert (info["model"]["training_run_id"], info["model"]["source"]) == (None, None)
     assert info["model"]["providers"] == ["CPUExecutionProvider"]
     assert info["model"]["created_at"] == "2023-11-14T22:13:20.000000000Z"
     assert parse_datetime_ns(info["model"]["last_reloaded"]) == models.current.primary.loaded_ns

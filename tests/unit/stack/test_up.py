@@ -7,6 +7,7 @@ import shutil
 import signal
 from unittest.mock import Mock
 
+import onnx
 import pytest
 from typer.testing import CliRunner
 
@@ -92,6 +93,13 @@ def test_a_model_that_cannot_serve_is_refused_before_anything_starts(folder):
     assert ran.exit_code == 2
     assert "bad.onnx" in ran.output
     assert not (folder / "data").exists()
+
+
+def test_a_model_with_weights_in_another_file_is_sent_to_register(folder):
+    """The registry would get the graph alone."""
+    onnx.save_model(onnx.load(TORINO_MODEL), folder / "split.onnx", save_as_external_data=True)
+    ran = CliRunner().invoke(app, ["up", "--model", str(folder / "split.onnx")], env={"COLUMNS": "300"})
+    assert (ran.exit_code, "use `heimdall model register`" in ran.output) == (2, True), ran.output
 
 
 def test_a_source_that_is_not_there_is_an_error_and_leaves_no_state(folder, monkeypatch):

@@ -21,7 +21,8 @@ from worker.commands.ctl.options import DEFAULT_NAME, DEFAULT_TRACKING_URI, Name
 from worker.commands.model import options as o
 from worker.commands.model.check.command import check_model
 from worker.commands.model.init.draft import draft_contract, show_questions
-from worker.commands.model.inputs import NoSuchModel
+from worker.commands.model.init.stated import Preset, Stated, parse_value
+from worker.commands.model.inputs import NoSuchModel, candidate, read_recording, recording_files
 from worker.commands.model.solver import SolverOptions
 from worker.rollout.registry import Registry
 
@@ -70,7 +71,8 @@ def register(  # noqa: PLR0913 - a command's options
     max_batch: o.MaxBatch = 32,
     run: o.RunOptions,
     no_check: Annotated[bool, typer.Option("--no-check", help="Register without the checks.")] = False,
-    embed: Annotated[bool, typer.Option("--embed", help="Put weights from other files into the model.")] = False,
+    if_empty: Annotated[bool, typer.Option("--if-empty", help="Do nothing if the model has a version.")] = False,
+    embed: Annotated[bool, typer.Option("--embed", help="Not needed: weights are always put inside.")] = False,  # noqa: ARG001
     url: Url = DEFAULT_URL,
 ) -> None:
     """Check a model, then register it as a new version with its digest, contract and metrics."""
@@ -87,7 +89,7 @@ def register(  # noqa: PLR0913 - a command's options
             max_batch=None if no_check else max_batch,
             limits=run.limits,
             metrics=metrics,
-            embed=embed,
+            if_empty=if_empty,
             amqp_url=url,
         )
         registered = register_model(wanted, stdout(soft_wrap=True))
@@ -97,27 +99,42 @@ def register(  # noqa: PLR0913 - a command's options
 
 @app.command(epilog="Exit codes: 0 written; 2 wrong input.")
 @grouped
-def init(
-    model: o.File,
+def init(  # noqa: PLR0913 - a command's options
+    model: o.ModelArgument,
     *,
+    preset: Annotated[
+        Preset | None, typer.Option("--preset", help="Training used this library's default mel spectrogram, in dB.")
+    ] = None,
+    recording: Annotated[
+        Path | None,
+        typer.Option("--recording", metavar="FILE", help="SigMF, as in training: gives sample rate and receivers."),
+    ] = None,
+    values: Annotated[
+        list[str] | None,
+        typer.Option("--set", metavar="PLACE=VALUE", help="An answer, such as n_fft=512; repeatable."),
+    ] = None,
     like: Annotated[
         Path | None,
         typer.Option("--like", metavar="DRAFT", help="Use the values of a draft, such as in examples/contracts/."),
     ] = None,
+    tracking_uri: TrackingUri = DEFAULT_TRACKING_URI,
     target: o.Target,
 ) -> None:
     """Draft a contract from the graph. Unknown values are null, with questions on standard error."""
     with _errors():
         target.check()
-        file, drafted = draft_contract(model, like)
+        recorded = read_recording(next(recording_files([recording])))[2] if recording else None
+        stated = Stated(preset, recorded, dict(map(parse_value, values or [])))
+        with candidate(model, None, tracking_uri, weights=False) as found:
+            file, drafted = draft_contract(found, like, stated)
         target.write(drafted.document)
         show_questions(model, target.output, file, drafted, stderr())
 
 
 @app.command(epilog="Exit codes: 0 written; 2 wrong input.")
 @grouped
-def familiar(
-    model: o.File,
+def familiar(  # noqa: PLR0913 - a command's options
+    model: o.ModelArgument,
     recordings: Annotated[
         list[Path],
         typer.Argument(metavar="RECORDING", help="SigMF recordings like the training data, or their folders."),
@@ -127,6 +144,7 @@ def familiar(
     false_alarm: Annotated[
         float, typer.Option("--false-alarm", min=1e-4, max=0.5, help="Share of familiar jobs that may be flagged.")
     ] = 0.01,
+    tracking_uri: TrackingUri = DEFAULT_TRACKING_URI,
     target: o.Target,
 ) -> None:
     """Add a check to the contract that flags jobs unlike the training data."""
@@ -134,13 +152,14 @@ def familiar(
 
     with _errors():
         target.check()
-        target.write(familiar_contract(model, contract, recordings, false_alarm, stderr()))
+        with candidate(model, contract, tracking_uri, weights=False) as found:
+            target.write(familiar_contract(found, recordings, false_alarm, stderr()))
 
 
 @app.command(epilog="Exit codes: 0 written; 1 the model does not give the expected outputs; 2 wrong input.")
 @grouped
 def golden(  # noqa: PLR0913 - a command's options
-    model: o.File,
+    model: o.ModelArgument,
     recordings: Annotated[
         list[Path],
         typer.Argument(metavar="RECORDING", help="SigMF recordings like those in jobs, or their folders."),
@@ -157,6 +176,7 @@ def golden(  # noqa: PLR0913 - a command's options
     rtol: Annotated[float | None, typer.Option("--rtol", min=0, help="Relative tolerance.")] = None,
     atol: Annotated[float | None, typer.Option("--atol", min=0, help="Absolute tolerance.")] = None,
     add: Annotated[bool, typer.Option("--add", help="Keep the contract's existing vectors.")] = False,
+    tracking_uri: TrackingUri = DEFAULT_TRACKING_URI,
     target: o.Target,
     run: o.RunOptions,
 ) -> None:
@@ -165,8 +185,9 @@ def golden(  # noqa: PLR0913 - a command's options
 
     with _errors():
         target.check()
-        wanted = Wanted(model, contract, tuple(recordings), expected, samples, rtol, atol, add, run.limits)
-        document, met = golden_contract(wanted, stderr())
+        with candidate(model, contract, tracking_uri) as found:
+            wanted = Wanted(found, tuple(recordings), expected, samples, rtol, atol, add, run.limits)
+            document, met = golden_contract(wanted, stderr())
         target.write(document)
     if not met:
         raise typer.Exit(ExitCode.FAILED)

@@ -15,6 +15,7 @@ from heimdall.model.features import FeaturePlan
 from heimdall.model.measures import Floats, fit
 from heimdall.model.receiver_rows import ItemGroup
 from worker.commands.model.inputs import (
+    Candidate,
     Document,
     NoSuchModel,
     contract_document,
@@ -27,14 +28,11 @@ ENOUGH: Final = 2000
 """Held-out jobs needed; with fewer, a limit for one false alarm in a hundred depends on a handful of jobs."""
 
 
-def familiar_contract(
-    model: Path, contract: Path | None, recordings: Sequence[Path], false_alarm: float, messages: Console
-) -> Document:
+def familiar_contract(found: Candidate, recordings: Sequence[Path], false_alarm: float, messages: Console) -> Document:
     """Return the contract with the check `unfamiliar`, made from recordings; replaces an existing one.
 
     Args:
-        model: the ONNX file.
-        contract: to use instead of the one in the model.
+        found: the model and its contract.
         recordings: SigMF recordings like those in jobs, or folders of them; each sample to locate counts as a job. Two
             or more, because the jobs of half of them determine the limit.
         false_alarm: share of such jobs that may be flagged.
@@ -43,7 +41,7 @@ def familiar_contract(
     Raises:
         NoSuchModel: a file cannot be read or is not valid, or there are too few jobs.
     """
-    document = contract_document(model, contract)
+    document = contract_document(found)
     read = validated(document)
     try:
         each = (read_recording(meta)[2] for meta in recording_files(recordings))

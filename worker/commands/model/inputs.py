@@ -2,8 +2,9 @@
 
 import os
 import re
+import tempfile
 from collections.abc import Iterator, Sequence
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any, Final
@@ -19,9 +20,9 @@ from heimdall.jobs.recording import JobDataset
 from heimdall.model.contract.document import METADATA_KEY, ModelContract, parse_contract
 from heimdall.solver import BUILTIN
 from heimdall.wire.validation import explain
-from worker.commands.model.onnx_file import read_onnx
+from worker.commands.model.onnx_file import OnnxFile, embed_weights, read_onnx
 from worker.rollout.files import CONTRACT_NAME, MODEL_NAME
-from worker.rollout.plan import VersionRecord
+from worker.rollout.plan import SOURCE_TAG, TRAINING_RUN_TAG, VersionRecord
 from worker.rollout.registry.client import Registry
 
 _SCHEMES: Final = ("models:", "runs:")
@@ -40,6 +41,8 @@ class Candidate:
         contract: file beside the model; None if it can only be inside.
         version: its registry entry; None for a local file or a logged model.
         metrics: of the run that trained it.
+        lineage: tags that lead back to its place in MLflow, and to that run.
+        embedded: whether `model` is a copy that also holds the weights from other files.
     """
 
     name: str
@@ -47,37 +50,66 @@ class Candidate:
     contract: Path | None
     version: VersionRecord | None = None
     metrics: dict[str, float] = field(default_factory=dict)
+    lineage: dict[str, str] = field(default_factory=dict)
+    embedded: bool = False
 
 
 class NoSuchModel(Exception):
     """An argument names no usable model or file."""
 
 
+class NoWeights(NoSuchModel):
+    """The weights that a model keeps in other files cannot be put into it."""
+
+
 @contextmanager
-def candidate(source: str, contract: Path | None, tracking_uri: str, *, weights: bool = False) -> Iterator[Candidate]:
+def candidate(source: str, contract: Path | None, tracking_uri: str, *, weights: bool = True) -> Iterator[Candidate]:
     """Provide the files of a model; those in MLflow are downloaded to a temporary directory.
 
     Args:
         source: a path, `builtin`, `models:/NAME@ALIAS`, `models:/NAME/VERSION`, `runs:/RUN/PATH` or `models:/m-ID`.
         contract: to use instead of the model's own.
         tracking_uri: of the registry.
-        weights: also download the files beside a registered model, which may contain its weights.
+        weights: whether they are needed. If they are in other files, the model is then a temporary copy with them.
 
     Raises:
         NoSuchModel: the argument names no model, or a file cannot be read.
+        NoWeights: the other files cannot be read, or are too large.
         ModelRejected: the version does not have exactly one ONNX file.
         Unavailable: the registry does not answer.
     """
     if contract is not None:
         check_readable(contract)
-    if not source.startswith(_SCHEMES):
-        path = BUILTIN if source == "builtin" and not Path(source).is_file() else Path(source)
-        check_readable(path)
-        yield Candidate(source, path, contract)
-        return
-    download = _logged if _LOGGED.fullmatch(source) else _registered
-    with download(source, tracking_uri, weights=weights) as found:
+    provide = _local if not source.startswith(_SCHEMES) else _logged if _LOGGED.fullmatch(source) else _registered
+    with ExitStack() as exits:
+        found = exits.enter_context(provide(source, tracking_uri, weights=False))
+        if weights and _has_weights_elsewhere(found.model):  # Only now, as the other files of a run may be large.
+            found = exits.enter_context(provide(source, tracking_uri, weights=True))
+            whole = Path(exits.enter_context(tempfile.TemporaryDirectory(prefix="heimdall-embed-")), MODEL_NAME)
+            try:
+                embed_weights(found.model, whole)
+            except ValueError as error:
+                raise NoWeights(f"{source}: its weights cannot be embedded: {error}") from error
+            found = replace(found, model=whole, embedded=True)
         yield replace(found, contract=contract or found.contract)
+
+
+def _has_weights_elsewhere(model: Path) -> bool:
+    with suppress(ValueError):  # Each command has its own way to say that this is no model.
+        return bool(read_onnx(model).external)
+    return False
+
+
+def structure(found: Candidate) -> OnnxFile:
+    """Read a model's graph without loading it.
+
+    Raises:
+        NoSuchModel: it is not an ONNX model.
+    """
+    try:
+        return read_onnx(found.model)
+    except ValueError as error:
+        raise NoSuchModel(f"{found.name}: not an ONNX model: {error}") from error
 
 
 def check_readable(path: Path) -> None:
@@ -91,6 +123,13 @@ def check_readable(path: Path) -> None:
 
 
 @contextmanager
+def _local(source: str, tracking_uri: str, *, weights: bool) -> Iterator[Candidate]:  # noqa: ARG001 - as the others
+    path = BUILTIN if source == "builtin" and not Path(source).is_file() else Path(source)
+    check_readable(path)
+    yield Candidate(source, path, None)
+
+
+@contextmanager
 def _registered(source: str, tracking_uri: str, *, weights: bool) -> Iterator[Candidate]:
     named = _REFERENCE.fullmatch(source)
     if named is None:
@@ -100,8 +139,11 @@ def _registered(source: str, tracking_uri: str, *, weights: bool) -> Iterator[Ca
         record = registry.find(alias=named["alias"], version=named["version"])
     except ModelRejected as error:
         raise NoSuchModel(f"{source}: {error}") from error
+    # A version with a digest and no such tag may have been registered from a file: its run trained nothing.
+    run_id = record.tags.get(TRAINING_RUN_TAG) or (None if record.digest else record.run_id)
+    lineage = _lineage(f"models:/{record.name}/{record.version}", run_id)
     with registry.download(record, weights=weights) as directory:
-        yield Candidate(source, directory / MODEL_NAME, _contract_in(directory), record, record.metrics)
+        yield Candidate(source, directory / MODEL_NAME, _contract_in(directory), record, record.metrics, lineage)
 
 
 @contextmanager
@@ -110,10 +152,14 @@ def _logged(source: str, tracking_uri: str, *, weights: bool) -> Iterator[Candid
     with ExitStack() as exits:
         try:
             directory = exits.enter_context(registry.download_logged(source, weights=weights))
-            metrics = registry.metrics_of_logged(source)
+            metrics, lineage = registry.metrics_of_logged(source), _lineage(source, registry.run_of_logged(source))
         except ModelRejected as error:
             raise NoSuchModel(f"{source}: {error}") from error
-        yield Candidate(source, directory / MODEL_NAME, _contract_in(directory), metrics=metrics)
+        yield Candidate(source, directory / MODEL_NAME, _contract_in(directory), metrics=metrics, lineage=lineage)
+
+
+def _lineage(source: str, run_id: str | None) -> dict[str, str]:
+    return {SOURCE_TAG: source} | ({TRAINING_RUN_TAG: run_id} if run_id else {})
 
 
 def _contract_in(directory: Path) -> Path | None:
@@ -121,20 +167,21 @@ def _contract_in(directory: Path) -> Path | None:
     return file if file.exists() else None
 
 
-def contract_document(model: Path, contract: Path | None) -> Document:
+def contract_document(found: Candidate) -> Document:
     """Read the contract from its file, or from the model.
 
     Raises:
         NoSuchModel: there is no contract.
     """
-    check_readable(model)
+    text = found.contract.read_bytes() if found.contract else structure(found).metadata.get(METADATA_KEY, "").encode()
+    if not text and not found.contract:
+        raise NoSuchModel(f"{found.name}: has no contract; draft one with `heimdall model init`, and pass --contract")
     try:
-        text = contract.read_bytes() if contract else read_onnx(model).metadata.get(METADATA_KEY, "").encode()
         document = parse_contract(text)
-    except (orjson.JSONDecodeError, ValueError) as error:
-        raise NoSuchModel(f"{contract or model}: cannot read a contract: {error}") from None
+    except orjson.JSONDecodeError as error:
+        raise NoSuchModel(f"{found.contract or found.name}: cannot read a contract: {error}") from None
     if not isinstance(document, dict):
-        raise NoSuchModel(f"{contract or model}: the contract is not a JSON object")
+        raise NoSuchModel(f"{found.contract or found.name}: the contract is not a JSON object")
     return document
 
 

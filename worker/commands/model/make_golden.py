@@ -19,6 +19,7 @@ from heimdall.model.session import OnnxSession, SessionOptions
 from worker.child import ChildLimits, Line, Tell, run_child
 from worker.commands.model.check.golden import in_tolerances
 from worker.commands.model.inputs import (
+    Candidate,
     Document,
     NoSuchModel,
     contract_document,
@@ -26,7 +27,6 @@ from worker.commands.model.inputs import (
     recording_files,
     validated,
 )
-from worker.commands.model.onnx_file import CURE, external_data, read_onnx
 
 _OF_A_FILE: Final = ("core:sha512", "core:dataset", "core:collection", "heimdall:samples")
 """Global fields that concern the original file as a whole."""
@@ -44,7 +44,7 @@ class Wanted:
     """The golden vectors to make.
 
     Attributes:
-        contract: to use instead of the one in the model.
+        found: the model and its contract.
         recordings: files or folders; the first sample to locate of each recording is used.
         expected: JSON list with the training code's outputs for each; None = use the model's own outputs.
         samples: number to use per receiver; None = all.
@@ -52,8 +52,7 @@ class Wanted:
         add: keep the contract's existing vectors.
     """
 
-    model: Path
-    contract: Path | None
+    found: Candidate
     recordings: tuple[Path, ...]
     expected: Path | None
     samples: int | None
@@ -69,11 +68,8 @@ def golden_contract(wanted: Wanted, messages: Console) -> tuple[Document, bool]:
     Raises:
         NoSuchModel: a file cannot be read or is not valid, or the model cannot run on it.
     """
-    document = contract_document(wanted.model, wanted.contract)
+    document = contract_document(wanted.found)
     contract = validated(document)
-    file = read_onnx(wanted.model)
-    if file.external:
-        raise NoSuchModel(f"{wanted.model}: {external_data(file)}; {CURE}")
     metas = list(recording_files(wanted.recordings))
     expected = _expected(wanted.expected, len(metas), contract)
     vectors = [_vector(meta, wanted, contract) for meta in metas]
@@ -146,14 +142,14 @@ def _run(
     wanted: Wanted, document: Document, vectors: list[dict[str, Any]], metas: list[Path]
 ) -> list[dict[str, list[Any]]]:
     """Compute the model's outputs for each vector, in a child process."""
-    order = {"model": str(wanted.model), "contract": document, "vectors": vectors}
+    order = {"model": str(wanted.found.model), "contract": document, "vectors": vectors}
     ended = run_child("worker.commands.model.make_golden", order, wanted.limits)
     if ended.death is not None:
         raise NoSuchModel(f"the model {ended.death}; see `heimdall model check`")
     for line in ended.lines:
         if "refused" in line:
             at = line.get("vector")
-            raise NoSuchModel(f"{wanted.model if at is None else metas[at]}: {line['refused']}")
+            raise NoSuchModel(f"{wanted.found.name if at is None else metas[at]}: {line['refused']}")
     return [line["outputs"] for line in ended.lines if "outputs" in line]
 
 

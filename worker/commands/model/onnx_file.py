@@ -1,6 +1,6 @@
-"""Read the structure of an ONNX file without loading it: opset, inputs, outputs, external files.
+"""Read the structure of an ONNX file without loading it, and put weights from other files into it.
 
-This comes before loading, because ONNX Runtime reads external files when it loads a model.
+Reading comes before loading, because ONNX Runtime reads external files when it loads a model.
 """
 
 from collections.abc import Iterator
@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Any, Final
 
 import onnx
-from google.protobuf.message import DecodeError, Message
+from google.protobuf.message import DecodeError, EncodeError, Message
 from numpy import dtype
 
 from heimdall.model.graph import Size, Tensor
@@ -72,12 +72,17 @@ def read_onnx(path: Path) -> OnnxFile:
     )
 
 
-CURE: Final = (
-    "a version is one file: export with external_data=False (torch.onnx.export), or write it again with "
-    "onnx.save_model(onnx.load(FILE), OTHER_FILE, save_as_external_data=False); `heimdall model register --embed` "
-    "does this for you"
-)
-"""What to do if tensors are in other files, simplest first."""
+def embed_weights(model: Path, whole: Path) -> None:
+    """Write a model as one file. onnx reads weights only from the model's folder and below.
+
+    Raises:
+        ValueError: a file of weights is missing, damaged or elsewhere, or the result exceeds 2 GiB.
+    """
+    try:
+        loaded = onnx.load(str(model), format="protobuf")
+        onnx.save_model(loaded, str(whole), format="protobuf", save_as_external_data=False)
+    except (OSError, EncodeError, onnx.checker.ValidationError) as error:
+        raise ValueError(str(error)) from error
 
 
 def external_data(file: OnnxFile) -> str:

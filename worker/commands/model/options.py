@@ -31,7 +31,6 @@ ModelArgument = Annotated[
         help="An .onnx file, builtin, models:/NAME@ALIAS, models:/NAME/VERSION, runs:/RUN/PATH or models:/m-ID.",
     ),
 ]
-File = Annotated[Path, typer.Argument(metavar="FILE", help="The .onnx file.")]
 Contract = Annotated[
     Path | None,
     typer.Option("--contract", metavar="FILE", help="contract.json; default: the model's own."),

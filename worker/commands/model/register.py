@@ -1,14 +1,10 @@
 """`heimdall model register`: check a model, and add it to the registry."""
 
 import asyncio
-import tempfile
-from collections.abc import Iterator
-from contextlib import AsyncExitStack, ExitStack, contextmanager
+from contextlib import AsyncExitStack
 from dataclasses import dataclass, replace
 from pathlib import Path
 
-import onnx
-from google.protobuf.message import DecodeError, EncodeError
 from rich.console import Console
 
 from heimdall.amqp.control import open_fleet
@@ -23,9 +19,9 @@ from worker.commands.ctl.status import OrderStatus
 from worker.commands.ctl.view import show as show_status
 from worker.commands.model.check.command import examine_in_child
 from worker.commands.model.check.report import show
-from worker.commands.model.inputs import Candidate, NoSuchModel, candidate
+from worker.commands.model.inputs import Candidate, candidate
 from worker.rollout.files import file_digest
-from worker.rollout.plan import PRODUCTION
+from worker.rollout.plan import PRODUCTION, TRAINING_RUN_TAG
 from worker.rollout.registry.client import Registry
 from worker.rollout.registry.database import NoRegistry
 
@@ -37,7 +33,7 @@ class Registration:
     Attributes:
         model: a path, or a model in MLflow, such as `models:/NAME/1` or `runs:/RUN/model`.
         alias: to point to the new version; None = none.
-        embed: whether to put tensors from other files into the model.
+        if_empty: do nothing if the registered model has a version.
         max_batch: largest batch of the checks; None = no checks.
         limits: of the child process that runs the model.
         amqp_url: of the workers that prove the version, if it replaces production.
@@ -51,7 +47,7 @@ class Registration:
     max_batch: int | None
     limits: ChildLimits
     metrics: dict[str, float]
-    embed: bool
+    if_empty: bool
     amqp_url: str
 
 
@@ -59,30 +55,32 @@ def register_model(wanted: Registration, console: Console) -> bool:
     """Register a model unless a check fails, and print the next step.
 
     Returns:
-        Whether it was registered, and has its alias.
+        Whether it was registered and has its alias, or was not needed.
 
     Raises:
         NoSuchModel, ModelRejected, Unavailable: it cannot be registered.
     """
-    with ExitStack() as stack:
-        found = stack.enter_context(candidate(wanted.model, wanted.contract, wanted.tracking_uri, weights=wanted.embed))
-        if wanted.embed:
-            found = replace(found, model=stack.enter_context(_embedded(found.model)))
-        return _register(found, wanted, console)
-
-
-def _register(found: Candidate, wanted: Registration, console: Console) -> bool:
     registry = Registry(wanted.tracking_uri, wanted.name)
+    if wanted.if_empty and not registry.is_empty():
+        console.print(f"{wanted.name} already has a version, so nothing was registered.")
+        return True
+    with candidate(wanted.model, wanted.contract, wanted.tracking_uri) as found:
+        return _register(found, registry, wanted, console)
+
+
+def _register(found: Candidate, registry: Registry, wanted: Registration, console: Console) -> bool:
     if not _passes(found, wanted, console):
         return False
     created = registry.absent_file()
     metrics = found.metrics | wanted.metrics
     promotes = wanted.alias == PRODUCTION and _has_production(registry)
     alias = None if promotes else wanted.alias
-    version = registry.register(found.model, contract=found.contract, alias=alias, metrics=metrics)
+    version = registry.register(found.model, contract=found.contract, alias=alias, metrics=metrics, tags=found.lineage)
     if created is not None:
         console.print(f"There was no registry {created}: it was created.")
     console.print(f"{wanted.name} version {version} is registered, {file_digest(found.model)}")
+    if TRAINING_RUN_TAG in found.lineage:
+        console.print(f"Its tag {TRAINING_RUN_TAG} leads back to the run {found.lineage[TRAINING_RUN_TAG]}.")
     if promotes:
         return _promote(version, wanted, console)
     console.print(_next(wanted, version))
@@ -165,22 +163,3 @@ def _next(wanted: Registration, version: str) -> str:
         "shadow": "it runs beside production, for comparison only",
     }[wanted.alias]
     return f"The alias {wanted.alias} points to it: {role}. Workers load it on `heimdall ctl reload`."
-
-
-@contextmanager
-def _embedded(model: Path) -> Iterator[Path]:
-    """Provide a temporary copy of a model as a single file of the same name.
-
-    Raises:
-        NoSuchModel: the file is not a model, a file of weights is missing, or the result exceeds 2 GiB.
-    """
-    with tempfile.TemporaryDirectory(prefix="heimdall-embed-") as directory:
-        whole = Path(directory) / model.name
-        try:
-            loaded = onnx.load(str(model), format="protobuf")
-            onnx.save_model(loaded, str(whole), format="protobuf", save_as_external_data=False)
-        except (DecodeError, UnicodeDecodeError) as error:
-            raise NoSuchModel(f"{model}: not an ONNX model: {error}") from error
-        except (OSError, ValueError, EncodeError, onnx.checker.ValidationError) as error:
-            raise NoSuchModel(f"{model}: its weights cannot be embedded: {error}") from error
-        yield whole

@@ -75,6 +75,14 @@ class Registry:
         file = Path(url2pathname(urlsplit(self._uri).path)) if self._uri.startswith("file:") else sqlite_file(self._uri)
         return None if file is None or file.exists() else file
 
+    def is_empty(self) -> bool:
+        """Whether the model has no version, or does not exist.
+
+        Raises:
+            Unavailable: the registry does not answer.
+        """
+        return self.absent_file() is not None or not self._ask(self._versions)
+
     def view(self) -> RegistryView:
         """Read the aliases, versions and tags.
 
@@ -137,9 +145,13 @@ class Registry:
             self._ask(fetch, f"the files of {source} are not available")
             yield Path(directory)
 
+    def run_of_logged(self, source: str) -> str | None:
+        """The training run behind such a source, if it has one. Raises what `find` raises."""
+        return self._ask(lambda: run_of(self._client(), source))
+
     def metrics_of_logged(self, source: str) -> dict[str, float]:
-        """Metrics of the training run behind such a source. Raises what `find` raises."""
-        run_id = self._ask(lambda: run_of(self._client(), source))
+        """Metrics of that run. Raises what `find` raises."""
+        run_id = self.run_of_logged(source)
         return self._ask(lambda: self._metrics(run_id)) if run_id else {}
 
     def register(
@@ -149,8 +161,9 @@ class Registry:
         contract: Path | None = None,
         alias: str | None = PRODUCTION,
         metrics: dict[str, float] | None = None,
+        tags: dict[str, str] | None = None,
     ) -> str:
-        """Register a model file as a new version with its digest, and point `alias` to it, if given.
+        """Register a model file as a new version with its digest and `tags`, and point `alias` to it, if given.
 
         Creates the registry if it is an SQLite file that does not exist.
 
@@ -160,7 +173,7 @@ class Registry:
         Raises:
             Unavailable: the registry does not answer.
         """
-        return self._ask(lambda: self._register(model, contract, alias, metrics or {}), creates=True)
+        return self._ask(lambda: self._register(model, contract, alias, metrics or {}, tags or {}), creates=True)
 
     def migrate(self) -> tuple[bool, Path | None]:
         """Migrate the registry's database to the installed MLflow; see `database.migrate`.
@@ -263,7 +276,10 @@ class Registry:
         graphs = [address for address, name in files.items() if name.endswith(".onnx")]
         if len(graphs) != 1:
             raise ModelRejected(f"{label} holds {len(graphs)} .onnx files; it must be one")
-        wanted = {address: name for address, name in files.items() if weights or name == CONTRACT_NAME}
+        wanted = {address: name for address, name in files.items() if name == CONTRACT_NAME}
+        if weights:  # The source may be the graph's file itself.
+            beside = source_files(self._client(), graphs[0].rpartition("/")[0], self._uri)
+            wanted |= {address: name for address, name in beside.items() if name not in {MODEL_NAME, CONTRACT_NAME}}
         wanted[graphs[0]] = MODEL_NAME
         for address, name in wanted.items():
             with tempfile.TemporaryDirectory(dir=directory) as staging:
@@ -281,7 +297,9 @@ class Registry:
         location = None if file is None else (file.parent / "artifacts").as_uri()
         return str(self._client().create_experiment(self._name, artifact_location=location))
 
-    def _register(self, model: Path, contract: Path | None, alias: str | None, metrics: dict[str, float]) -> str:
+    def _register(
+        self, model: Path, contract: Path | None, alias: str | None, metrics: dict[str, float], tags: dict[str, str]
+    ) -> str:
         try:
             self._client(creates=True).create_registered_model(self._name)
         except load_mlflow().exceptions.MlflowException as error:
@@ -289,7 +307,7 @@ class Registry:
                 raise
         experiment = self._client().get_experiment_by_name(self._name)
         experiment_id = experiment.experiment_id if experiment else self._create_experiment()
-        run = self._client().create_run(experiment_id)
+        run = self._client().create_run(experiment_id, tags=tags)
         check_server(run.info.artifact_uri, self._uri)
         with tempfile.TemporaryDirectory() as staging:
             shutil.copy(model, Path(staging, MODEL_NAME))
@@ -299,7 +317,7 @@ class Registry:
         for key, value in metrics.items():
             self._client().log_metric(run.info.run_id, key, value)
         self._client().set_terminated(run.info.run_id)
-        tags = {DIGEST_TAG: file_digest(model)}
+        tags = tags | {DIGEST_TAG: file_digest(model)}
         made = self._client().create_model_version(self._name, run.info.artifact_uri, run.info.run_id, tags=tags)
         if alias is not None:
             self._client().set_registered_model_alias(self._name, alias, made.version)

@@ -54,8 +54,10 @@ def test_an_upstream_model_needs_its_questions_answered_and_nothing_else(tmp_pat
     """With these answers, the draft passes the same checks as the right contract."""
     right = UPSTREAM[name]()
     found = drafted(tmp_path, right.graph, known_of(name))
-    for place in (*found.missing, *found.unsure):
-        fill_in(found.document, place, right.document())
+    stated = right.document()
+    stated["uncertainty"] |= {"unit": None}
+    for place in (*found.missing, *found.unsure, "golden"):
+        fill_in(found.document, place, stated)
     del found.document["card"]
     (tmp_path / "contract.json").write_text(json.dumps(found.document))
     report = examined(Candidate(name, tmp_path / "model.onnx", tmp_path / "contract.json"), 4)
@@ -81,7 +83,7 @@ def test_an_example_asks_only_for_what_differs_between_trainings(tmp_path, name,
     """All other values are copied from the example, except those fixed by the graph."""
     found = drafted(tmp_path, UPSTREAM[name]().graph, known_of(name))
     assert set(found.missing) == missing
-    assert {"golden", "sample_rate", "area"} <= set(found.unsure)
+    assert {"sample_rate", "area"} <= set(found.unsure)
     assert found.document["receivers"]["set"]["max"] == (3 if name == "localization_net" else 10)
 
 
@@ -108,11 +110,12 @@ def test_nothing_is_filled_in_that_the_graph_does_not_tell(tmp_path):
     found = drafted(tmp_path, UPSTREAM["localization_net"]().graph)
     mel = found.document["inputs"]["mel_spectrogram"]
     reported = {key for key, value in mel.items() if value is not None}
-    assert reported == {"feature", "dtype", "axes", "n_mels", "frames", "floor", "normalise"}
+    assert reported == {"feature", "dtype", "axes", "n_mels", "frames", "floor", "normalise", "receiver_padding"}
     assert (mel["floor"], mel["normalise"]) == ({"kind": None, "value": None}, {"kind": None})
     assert mel["frames"] == {"count": 32, "place": None, "pad": None}
-    assert (found.document["level"], found.document["receivers"]["min_present"]) == (None, None)
-    assert found.document["position"]["scale"] is None
+    assert (found.document["level"], found.document["position"]["frame"]) == (None, None)
+    assert found.document["receivers"]["min_present"] == 3, "without a mask, the graph needs every row"
+    assert {"uncertainty/unit", "uncertainty/axes"} <= set(found.unsure)
     with pytest.raises(ValidationError):
         ModelContract.model_validate(found.document)
 

@@ -11,7 +11,7 @@ from heimdall.commands.common.messages import stderr, stdout
 from heimdall.doctor.finding import Finding, State
 from worker.child import ChildLimits, run_child
 from worker.commands.model.check.report import Report, show
-from worker.commands.model.inputs import Candidate, candidate
+from worker.commands.model.inputs import Candidate, NoWeights, candidate
 
 
 def check_model(  # noqa: PLR0913 - a command's options
@@ -25,8 +25,12 @@ def check_model(  # noqa: PLR0913 - a command's options
     Raises:
         NoSuchModel, ModelRejected, Unavailable: the model cannot be read.
     """
-    with candidate(source, contract, tracking_uri) as found:
-        report = examine_in_child(found, max_batch, limits)
+    try:
+        with candidate(source, contract, tracking_uri) as found:
+            report = examine_in_child(found, max_batch, limits)
+    except NoWeights as error:
+        report = Report(source)
+        report.fail("file", str(error), "keep the files of its weights in its folder; a version holds up to 2 GiB")
     if json:
         sys.stdout.buffer.write(orjson.dumps(report.document(), option=orjson.OPT_APPEND_NEWLINE))
         sys.stdout.buffer.flush()
@@ -56,6 +60,7 @@ def examine_in_child(found: Candidate, max_batch: int, limits: ChildLimits) -> R
             "model": str(found.model),
             "contract": found.contract and str(found.contract),
             "version": found.version and asdict(found.version),
+            "embedded": found.embedded,
             "max_batch": max_batch,
         }
         ended = run_child("worker.commands.model.check.examine", order, limits, take)

@@ -28,7 +28,7 @@ from worker.commands.model.check.golden import check_golden
 from worker.commands.model.check.report import Report
 from worker.commands.model.check.synthetic import Batch, batch_of, run_batch, synthetic_recordings
 from worker.commands.model.inputs import Candidate
-from worker.commands.model.onnx_file import CURE, OnnxFile, external_data, read_onnx
+from worker.commands.model.onnx_file import OnnxFile, external_data, read_onnx
 from worker.rollout.files import CONTRACT_NAME, MODEL_NAME, file_digest
 from worker.rollout.loading import LoadOptions, batch_buckets, load_version
 from worker.rollout.plan import VersionRecord
@@ -78,7 +78,7 @@ def _check_file(candidate: Candidate, report: Report) -> OnnxFile | None:
     digest, size = file_digest(candidate.model), candidate.model.stat().st_size
     report.facts = {"bytes": size, "digest": digest}
     if candidate.version is not None:
-        _check_digest(candidate.version, digest, report)
+        _check_version(candidate.version, digest, report, embedded=candidate.embedded)
     try:
         file = read_onnx(candidate.model)
     except ValueError as error:
@@ -86,9 +86,10 @@ def _check_file(candidate: Candidate, report: Report) -> OnnxFile | None:
         return None
     report.facts |= {"opset": file.opset, "ir_version": file.ir_version, "producer": file.producer}
     if file.external:
-        report.fail("file", external_data(file), CURE)
+        report.fail("file", external_data(file), "export it as one file")
         return file
-    report.ok("file", f"{_megabytes(size)}, opset {file.opset}, IR {file.ir_version}, weights inside")
+    weights = "weights from other files, which `register` puts inside" if candidate.embedded else "weights inside"
+    report.ok("file", f"{_megabytes(size)}, opset {file.opset}, IR {file.ir_version}, {weights}")
     return file
 
 
@@ -96,12 +97,15 @@ def _megabytes(size: int) -> str:
     return f"{size / _MEBIBYTE:.1f} MiB" if size >= _MEBIBYTE else f"{size / 1024:.1f} KiB"
 
 
-def _check_digest(record: VersionRecord, digest: str, report: Report) -> None:
-    if record.digest is None:
+def _check_version(record: VersionRecord, digest: str, report: Report, *, embedded: bool) -> None:
+    again = f"register it with `heimdall model register models:/{record.name}/{record.version}`"
+    if embedded:
+        report.fail("digest", f"version {record.version} has its weights in other files: a worker refuses it", again)
+    elif record.digest is None:
         report.fail(
             "digest",
             f"version {record.version} has no tag heimdall.digest: a worker refuses it",
-            f"register it with `heimdall model register models:/{record.name}/{record.version}`, or set the tag",
+            f"{again}, or set the tag",
         )
     elif record.digest != digest:
         report.fail("digest", f"the file has {digest}, the registry has {record.digest}", "register the file again")
@@ -204,7 +208,8 @@ def _as_a_worker(candidate: Candidate, contract: bytes, max_batch: int, report: 
         else:
             (directory / MODEL_NAME).symlink_to(candidate.model.resolve())
         (directory / CONTRACT_NAME).write_bytes(contract)
-        record = candidate.version or VersionRecord("", "", "", report.facts["digest"], "", None, 0)
+        stored = None if candidate.embedded else candidate.version
+        record = stored or VersionRecord("", "", "", report.facts["digest"], "", None, 0)
         try:
             load_version(directory, record, LoadOptions(max_batch))
         except ModelRejected as error:
@@ -219,7 +224,7 @@ def work(order: Line, tell: Tell) -> None:
     contract = Path(order["contract"]) if order["contract"] else None
     report = Report(order["name"], on_finding=lambda finding: tell({"finding": asdict(finding)}))
     examine(
-        Candidate(order["name"], Path(order["model"]), contract, version),
+        Candidate(order["name"], Path(order["model"]), contract, version, embedded=order["embedded"]),
         order["max_batch"],
         report,
         lambda check: tell({"begins": check, "facts": report.facts}),

@@ -4,6 +4,7 @@ The questions are kept in the draft's card, by place. `heimdall model check` sho
 the others until they are removed.
 """
 
+import re
 from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path
@@ -28,8 +29,9 @@ from worker.commands.model.init.guesses import (
     rows_elsewhere,
 )
 from worker.commands.model.init.known_values import apply_known_values, is_draft, value_at
-from worker.commands.model.inputs import NoSuchModel, check_readable
-from worker.commands.model.onnx_file import CURE, OnnxFile, external_data, read_onnx
+from worker.commands.model.init.stated import Stated, apply_stated
+from worker.commands.model.inputs import Candidate, NoSuchModel, check_readable, structure, validated
+from worker.commands.model.onnx_file import OnnxFile
 
 
 @dataclass(frozen=True, slots=True)
@@ -46,20 +48,25 @@ class Draft:
     unsure: Questions
 
 
-def draft(file: OnnxFile, known: Mapping[str, Any] | None = None) -> Draft:
+def draft(file: OnnxFile, known: Mapping[str, Any] | None = None, stated: Stated | None = None) -> Draft:
     """Draft the contract of a graph.
 
     Args:
         file: structure of the ONNX file.
         known: a draft for models of this kind, whose values are used.
+        stated: takes precedence over both.
+
+    Raises:
+        NoSuchModel: what is stated has no place in the draft.
     """
+    position = guess_position(file.outputs)
     elsewhere = rows_elsewhere(file.inputs)
     inputs = {tensor.name: guess_input(tensor, elsewhere) for tensor in file.inputs}
     rows = [receiver_rows(tensor, inputs[tensor.name]) for tensor in file.inputs]
     parts = {f"inputs/{name}": guess for name, guess in inputs.items()} | {
         "receivers": _receivers(rows),
-        "position": guess_position(file.outputs),
-        "uncertainty": guess_uncertainty(file.outputs),
+        "position": position,
+        "uncertainty": guess_uncertainty(file.outputs, position.document["output"]),
     }
     document: Document = {
         "version": "1",
@@ -78,16 +85,22 @@ def draft(file: OnnxFile, known: Mapping[str, Any] | None = None) -> Draft:
         questions["confidence"] = "is it between 0 and 1? if not, use null"
     if known is not None:
         apply_known_values(document, questions, known, [tensor.name for tensor in file.outputs])
+    if any(tensor.shape and tensor.shape[0] == 1 for tensor in file.inputs):
+        document["max_batch"] = 1
+    apply_stated(document, questions, stated or Stated())
     return _sorted(document, questions)
 
 
-_MAY_BE_NULL: Final = {"sample_rate", "area", "golden"}
+_MAY_BE_NULL: Final = re.compile(r"sample_rate|area|uncertainty/(unit|axes)|inputs/.+/fmax")
+_WHICH_LIBRARY: Final = (
+    "what computed the spectrogram? use --preset librosa or --preset torchaudio; for other code, answer the questions "
+    f"in card/{OPEN_QUESTIONS}"
+)
 _GENERAL: Final = {
     "sample_rate": "in hertz, if the model accepts one rate only; null = any",
     "min_samples": "minimum number of samples per receiver",
     "area": "where the model is valid: [west, south, east, north] or a GeoJSON Polygon",
     "level": "`dbfs`, or `dbm` if training used the power at the antenna; each receiver must then state full_scale_dbm",
-    "golden": "at least one recording with the outputs of the training code",
 }
 
 
@@ -96,7 +109,9 @@ def _receivers(rows: list[Size]) -> Guess:
     limit = max(fixed, default=None)
     if len(fixed) < len(rows) and limit == 1:
         limit = None  # This only means that inputs have no receiver axis.
-    questions = {"set": "does the model know a fixed network, with a row per receiver? then replace set by slots"}
+    questions = {
+        "set": "does the model know a fixed network, with a row per receiver? then replace set by slots (--recording)"
+    }
     if limit is None:
         questions["set/max"] = "maximum number of receivers, at most 64"
     questions["min_present"] = "minimum number of receivers in training"
@@ -106,7 +121,9 @@ def _receivers(rows: list[Size]) -> Guess:
 def _sorted(document: Document, questions: Questions) -> Draft:
     """Separate questions on missing values from those on guessed ones."""
     missing = {
-        place: text for place, text in questions.items() if place not in _MAY_BE_NULL and _is_missing(document, place)
+        place: text
+        for place, text in questions.items()
+        if not _MAY_BE_NULL.fullmatch(place) and _is_missing(document, place)
     }
     unsure = {place: text for place, text in questions.items() if place not in missing and _asks(document, place)}
     document["card"] = {OPEN_QUESTIONS: missing | unsure}
@@ -127,22 +144,17 @@ def _is_null(item: Any) -> bool:
     return item is None or (isinstance(item, dict) and None in item.values())
 
 
-def draft_contract(model: Path, like: Path | None) -> tuple[OnnxFile, Draft]:
-    """Read a model's graph, and draft its contract.
-
-    Args:
-        model: the ONNX file.
-        like: a draft for models of this kind, whose values are used.
+def draft_contract(found: Candidate, like: Path | None, stated: Stated) -> tuple[OnnxFile, Draft]:
+    """Read a model's graph, and draft its contract; `like` is the file of the `known` values of `draft`.
 
     Raises:
-        NoSuchModel: the model or the draft cannot be read.
+        NoSuchModel: the model or the draft cannot be read, or stated values make a contract that is not valid.
     """
-    check_readable(model)
-    try:
-        file = read_onnx(model)
-    except ValueError as error:
-        raise NoSuchModel(f"{model}: not an ONNX model: {error}") from error
-    return file, draft(file, None if like is None else _known(like))
+    file = structure(found)
+    drafted = draft(file, None if like is None else _known(like), stated)
+    if stated.values and not drafted.missing:
+        validated(drafted.document)
+    return file, drafted
 
 
 def _known(like: Path) -> dict[str, Any]:
@@ -156,21 +168,26 @@ def _known(like: Path) -> dict[str, Any]:
     return dict(known)
 
 
-def show_questions(model: Path, output: Path | None, file: OnnxFile, drafted: Draft, console: Console) -> None:
+def show_questions(model: str, output: Path | None, file: OnnxFile, drafted: Draft, console: Console) -> None:
     """Print a draft's open questions, and the command to run next."""
     if METADATA_KEY in file.metadata:
         console.print("The model already contains a contract; this draft uses only its graph.")
     for tensor in file.inputs:
         if tensor.shape and isinstance(tensor.shape[0], int):
-            console.print(
-                f"The batch axis of {tensor} is fixed. Export it with a dynamic one, or write max_batch: 1 if it is 1."
-            )
-    if file.external:
-        console.print(f"{external_data(file)}: {CURE}.", soft_wrap=True)
-    _list("Fill in (null in the draft):", drafted.missing, console)
-    _list("Check (guessed values):", drafted.unsure, console)
-    place = output or "contract.json"
-    console.print(f"\nThen: heimdall model check {model} --contract {place}", soft_wrap=True)
+            result = "jobs will run one by one (max_batch)" if tensor.shape[0] == 1 else "it cannot serve"
+            console.print(f"The batch axis of {tensor} is fixed, so {result}. Export it with a dynamic one.")
+    missing, unsure = drafted.missing, drafted.unsure
+    for mel in [place.removesuffix("mel_scale") for place in missing if place.endswith("/mel_scale")]:
+        missing = {mel.removesuffix("/"): _WHICH_LIBRARY} | _outside(mel, missing)
+        unsure = _outside(mel, unsure)
+    _list("Fill in, in the draft or with --set PLACE=VALUE:", missing, console)
+    _list("Check:", unsure, console)
+    command = f"check {model}" if drafted.missing else f"golden {model} RECORDING -o golden.json"
+    console.print(f"\nThen: heimdall model {command} --contract {output or 'contract.json'}", soft_wrap=True)
+
+
+def _outside(part: str, questions: Questions) -> Questions:
+    return {place: question for place, question in questions.items() if not place.startswith(part)}
 
 
 def _list(title: str, questions: dict[str, str], console: Console) -> None:

@@ -32,6 +32,7 @@ _TRIPLE: Final = 3
 # Typical parts of names, the more specific first.
 _KINDS: Final = (
     ("cholesky", ("chol", "tril", "factor")),
+    ("sigma_angle", ("angle", "theta")),
     ("sigma_rho", ("rho", "corr")),
     ("log_variance", ("log_var", "logvar")),
     ("variance", ("var",)),
@@ -146,14 +147,14 @@ _LOG_MEL_QUESTIONS: Final = {
     "n_fft": "FFT length in samples",
     "hop": "distance between frames in samples",
     "fmin": "lowest frequency in hertz: minus half the sample rate for complex IQ, 0 for the envelope",
-    "fmax": "highest frequency in hertz, such as half the sample rate",
+    "fmax": "highest frequency in hertz; null = half the sample rate",
     "sample_rate": "sample rate for which the filters were built in training, in hertz",
     "window": "hann, hamming, blackman or boxcar; periodic",
     "floor/kind": "`add` before the logarithm, or `clamp`",
     "floor/value": "the value added before the logarithm, or the minimum power, such as 1e-9",
-    "boundary": "`none`, or `zeros` if frames are centred on k·hop, as scipy.signal.stft has it",
-    "signal": "`iq`, or `envelope`: the magnitude of the samples",
-    "sides": "`two` (iq, or envelope), or `one` (envelope only)",
+    "boundary": "`none`; or if frames are centred, `zeros` (scipy.signal.stft), `centre_zeros` or `centre_reflect`",
+    "signal": "what was transformed: `envelope` (the magnitude of the samples), `real` (their real part) or `iq`",
+    "sides": "`two`, or `one` (not for iq)",
     "mel_scale": "htk, slaney or linear; librosa's default is slaney",
     "filter_norm": "slaney or none; librosa's default is slaney",
     "power_scale": "none, 1/n_fft or 1/sum(w)²: the factor on powers in the training's library",
@@ -230,32 +231,40 @@ def guess_position(outputs: list[Tensor]) -> Guess:
         "frame": None,
         "origin": None,
         "axes": None,
-        "scale": None,
-        "offset": None,
+        "scale": [1, 1],
+        "offset": [0, 0],
         "metres_per_degree": None,
     }
     questions = {
-        "frame": "wgs84_deg (absolute degrees); or delta_deg or enu_m, which also need position/origin",
+        "frame": "wgs84_deg (absolute degrees); or delta_deg or enu_m, which also need position/origin. "
+        "If targets were standardised in training, also set position/scale and offset",
         "axes": "order of the two numbers: [latitude, longitude], or [north, east] for enu_m, or reversed",
-        "scale": "per axis: [1, 1], or the standard deviation if targets were standardised in training",
-        "offset": "per axis: [0, 0], or the mean if targets were standardised in training",
     }
     return Guess(document, questions if chosen else questions | {"output": "which output is the position?"})
 
 
-def guess_uncertainty(outputs: list[Tensor]) -> Guess:
-    """Draft how to read the uncertainty."""
-    chosen = next((tensor for tensor in outputs if _named(tensor, _UNCERTAINTY)), None)
+def guess_uncertainty(outputs: list[Tensor], position: str | None) -> Guess:
+    """Draft how to read the uncertainty, given the name of the position's output."""
+    others = [tensor for tensor in outputs if tensor.name != position]
+    named = [tensor for tensor in others if _named(tensor, _UNCERTAINTY)]
+    # Exporters name outputs after their last operator, unless they are told otherwise.
+    chosen = next(iter(named or [tensor for tensor in others if not _named(tensor, _CONFIDENCE)]), None)
     if chosen is None:
         document = {"output": None, "kind": None}
         return Guess(document, {"output": "which output is the uncertainty? a model without one cannot serve"})
     kind = next((kind for kind, words in _KINDS if _named(chosen, words)), None)
-    questions = {"of": "`axis`, or `total` if it describes both axes together; each then gets half the variance"}
-    questions["kind"] = "sigma, variance, log_variance, cholesky [l11, l21, l22] or sigma_rho [s1, s2, rho]"
-    both_axes = _components(chosen) == _TRIPLE
-    if both_axes:
-        questions.pop("of")
-    return Guess({"output": chosen.name, "kind": kind, "of": "axis" if both_axes else None}, questions)
+    questions = {
+        "kind": "sigma, variance, log_variance, cholesky [l11, l21, l22], sigma_rho [s1, s2, rho], or sigma_angle "
+        "[s1, s2, angle] with uncertainty/angle_unit deg or rad",
+        "unit": "add `m` or `deg`, unless it has the unit and scale of the raw position",
+        "axes": "add [east, north] for sigma_x and sigma_y, or [north, east]; needed with a unit",
+    }
+    per_axis = _components(chosen) in {_PAIR, _TRIPLE}
+    if not per_axis:
+        questions["of"] = "`axis`, or `total` if it describes both axes together; each then gets half the variance"
+    if not named:
+        questions["output"] = f"is {chosen.name} the uncertainty, and {position} the position?"
+    return Guess({"output": chosen.name, "kind": kind, "of": "axis" if per_axis else None}, questions)
 
 
 def guess_confidence(outputs: list[Tensor]) -> Document | None:

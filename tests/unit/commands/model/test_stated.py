@@ -1,0 +1,131 @@
+"""`heimdall model init` with a preset, a recording and single answers."""
+
+import json
+from pathlib import Path
+
+import librosa
+import numpy as np
+import pytest
+
+from heimdall.dsp.spectrogram.log_mel import LogMel
+from heimdall.model.contract.document import ModelContract
+from heimdall.model.graph import Tensor
+from worker.commands.model.init.draft import draft
+from worker.commands.model.init.stated import Preset, Stated, parse_value
+from worker.commands.model.inputs import NoSuchModel, read_recording
+from worker.commands.model.onnx_file import OnnxFile
+
+SCENE = Path(__file__).parents[4] / "examples/scene.sigmf-meta"
+RECORDING = read_recording(SCENE)[2]
+ANSWERS = {
+    "signal": "envelope",
+    "position/axes": ["latitude", "longitude"],
+    "uncertainty/kind": "sigma",
+    "uncertainty/unit": "m",
+    "uncertainty/axes": ["east", "north"],
+}
+TORCHAUDIO = {"n_fft": 400, "hop_length": 200, "pad_mode": "reflect", "htk": True, "norm": None}
+"""torchaudio's documented defaults, as arguments of librosa."""
+
+
+def graph(*more, name="mel", shape=("batch", 14, 128, 9), outputs=("positions", "uncertainties")):
+    """A spectrogram per receiver in, two pairs of numbers out."""
+    return OnnxFile([Tensor(name, "float32", shape), *more], [Tensor(one, "float32", (shape[0], 2)) for one in outputs])
+
+
+def contract_of(file, preset=Preset.LIBROSA, **values):
+    """The contract that all answers give."""
+    return ModelContract.model_validate(draft(file, None, Stated(preset, RECORDING, ANSWERS | values)).document)
+
+
+@pytest.mark.parametrize("preset", Preset)
+def test_a_preset_leaves_at_most_ten_questions(preset):
+    """A recording and five answers leave only the optional area."""
+    assert len(draft(graph(), None, Stated(preset)).document["card"]["open_questions"]) <= 10
+    found = draft(graph(), None, Stated(preset, RECORDING, ANSWERS))
+    assert (found.missing, list(found.unsure)) == ({}, ["area"])
+
+
+@pytest.mark.filterwarnings("ignore:Empty filters")
+@pytest.mark.parametrize(
+    ("preset", "values", "of_mel", "of_db"),
+    [
+        (Preset.LIBROSA, {}, {}, {}),
+        (Preset.LIBROSA, {"n_fft": 256, "peak/subtract": True}, {"n_fft": 256}, {"ref": np.max}),
+        (Preset.TORCHAUDIO, {}, TORCHAUDIO, {"top_db": None}),
+        (Preset.TORCHAUDIO, {"n_fft": 1024}, TORCHAUDIO | {"n_fft": 1024, "hop_length": 512}, {"top_db": None}),
+    ],
+)
+def test_a_preset_computes_what_its_library_does(preset, values, of_mel, of_db):
+    """With its defaults, or one of them changed; the shortest job that is accepted needs no padding."""
+    contract = contract_of(graph(), preset, **values)
+    noise = np.random.default_rng(3).normal(size=(2, contract.required_samples, 2)) @ [1, 1j]
+    iq = (noise * [[0.3], [0.001]]).astype(np.complex64)
+    power = [librosa.feature.melspectrogram(y=np.abs(one), sr=48_000, **of_mel) for one in iq]
+    expected = [librosa.power_to_db(one, **of_db) for one in power]
+    np.testing.assert_allclose(LogMel(contract.inputs["mel"].spec)(iq), expected, atol=0.01)
+
+
+def test_a_recording_names_the_rate_and_the_rows():
+    """A model that is not told where receivers are has learnt that by row."""
+    contract = contract_of(graph())
+    named = json.loads(SCENE.read_text())["global"]["heimdall:receivers"]
+    assert [slot.id for slot in contract.receivers.slots] == [receiver["id"] for receiver in named]
+    assert (contract.sample_rate, contract.receivers.min_present) == (48_000, 14)
+
+
+@pytest.mark.parametrize(
+    "file", [graph(shape=("batch", 3, 128, 9)), graph(Tensor("positions", "float32", ("batch", 14, 3)))]
+)
+def test_rows_stay_a_question_if_the_recording_does_not_tell(file):
+    """It has more receivers than the graph has rows, or the model is told their positions."""
+    found = draft(file, None, Stated(recording=RECORDING))
+    assert ("slots" in found.document["receivers"], "receivers/set" in found.unsure) == (False, True)
+
+
+def test_fewer_receivers_than_rows_raise_the_question_of_padding():
+    """A mask leaves both open."""
+    fewer = draft(graph(), None, Stated(Preset.LIBROSA, values={"receivers/min_present": 2}))
+    masked = draft(graph(Tensor("mask", "bool", ("batch", 14))), None, Stated(Preset.LIBROSA))
+    assert "inputs/mel/receiver_padding" in fewer.missing
+    assert {"inputs/mel/receiver_padding", "receivers/min_present"} <= set(masked.missing)
+
+
+def test_an_export_without_any_option():
+    """PyTorch fixes the batch, and names outputs after operators: their order is a guess to check."""
+    contract = contract_of(graph(name="x", shape=(1, 14, 128, 9), outputs=("add", "mul")))
+    assert (contract.max_batch, contract.position.output, contract.uncertainty.output) == (1, "add", "mul")
+    assert "uncertainty/output" in contract.card["open_questions"]
+
+
+def test_an_answer_wins_over_what_would_follow():
+    """Also in an input whose name has a slash."""
+    values = {"hop": 100, "min_samples": 999, "inputs/a/mel/sample_rate": 16_000}
+    values |= {"position/frame": "delta_deg", "position/origin/latitude": 45, "position/origin/longitude": 7}
+    contract = contract_of(graph(name="a/mel"), Preset.TORCHAUDIO, **values)
+    mel = contract.inputs["a/mel"]
+    assert (mel.hop, mel.sample_rate, mel.spec.fmax_hz, contract.min_samples) == (100, 16_000, 8000, 999)
+    assert (contract.position.frame, contract.position.origin.longitude) == ("delta_deg", 7)
+
+
+@pytest.mark.parametrize(
+    ("text", "value"),
+    [
+        ("a=512", 512),
+        ("a = htk", "htk"),
+        ("a=east,north", ["east", "north"]),
+        ("a=[east, north]", ["east", "north"]),
+        ("a=-7,44.6", [-7, 44.6]),
+        ('a={"kind": "fixed", "std": 2}', {"kind": "fixed", "std": 2}),
+        ("a=null", None),
+    ],
+)
+def test_values_are_read_as_people_type_them(text, value):
+    """Words need no quotes, and lists no brackets."""
+    assert parse_value(text) == ("a", value)
+
+
+def test_a_preset_needs_a_spectrogram():
+    """It is not ignored."""
+    with pytest.raises(NoSuchModel, match="no input that looks like a spectrogram"):
+        draft(graph(name="features", shape=("batch", 8, 3)), None, Stated(Preset.LIBROSA))

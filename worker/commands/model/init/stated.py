@@ -1,0 +1,166 @@
+"""What the user states on the command line (a preset, a recording, single values), and what follows from it."""
+
+from collections.abc import Iterator, Mapping
+from copy import deepcopy
+from dataclasses import dataclass, field
+from enum import StrEnum
+from functools import partial
+from typing import Any, Final
+
+import orjson
+
+from heimdall.jobs.recording import JobDataset
+from heimdall.model.contract.document import ModelContract
+from heimdall.model.contract.inputs import LogMelInput
+from worker.commands.model.init.guesses import Document, Questions
+from worker.commands.model.init.known_values import value_at
+from worker.commands.model.inputs import NoSuchModel
+
+
+class Preset(StrEnum):
+    """The library whose default spectrogram training used, with one call per receiver."""
+
+    LIBROSA = "librosa"
+    TORCHAUDIO = "torchaudio"
+
+
+_OF_BOTH: Final = {
+    "window": "hann",
+    "sides": "one",
+    "fmin": 0,
+    "fmax": None,
+    "power_scale": "none",
+    "floor": {"kind": "clamp", "value": 1e-10},
+    "log": "db",
+    "normalise": {"kind": "none"},
+}
+_PRESETS: Final[dict[Preset, Document]] = {
+    # feature.melspectrogram and power_to_db, from librosa 0.10 on.
+    Preset.LIBROSA: _OF_BOTH
+    | {"n_fft": 2048, "hop": 512, "boundary": "centre_zeros", "mel_scale": "slaney", "filter_norm": "slaney"}
+    | {"peak": {"of": "receiver", "top_db": 80, "subtract": False}},
+    # transforms.MelSpectrogram and AmplitudeToDB. Its hop is half of n_fft, whatever that is.
+    Preset.TORCHAUDIO: _OF_BOTH
+    | {"n_fft": 400, "boundary": "centre_reflect", "mel_scale": "htk", "filter_norm": "none"},
+}
+_WITHOUT_PLACES: Final = {"log_mel", "iq", "receiver_mask"}
+"""Features that do not tell where a receiver is. A model with no others has learnt that by row."""
+
+
+@dataclass(frozen=True, slots=True)
+class Stated:
+    """What the user knows of the training.
+
+    Attributes:
+        recording: one like those of the training.
+        values: place → value; the place of an input's field may omit `inputs/NAME/`.
+    """
+
+    preset: Preset | None = None
+    recording: JobDataset | None = None
+    values: Mapping[str, Any] = field(default_factory=dict)
+
+
+def parse_value(text: str) -> tuple[str, Any]:
+    """Read `PLACE=VALUE`. The value is JSON, a word, or a list of them with commas."""
+    place, _, value = (part.strip() for part in text.partition("="))
+    if not place or not value:
+        raise NoSuchModel(f"--set {text!r}: it must be PLACE=VALUE, such as n_fft=512")
+    return place, _parsed(value)
+
+
+def _parsed(text: str) -> Any:
+    try:
+        return orjson.loads(text)
+    except orjson.JSONDecodeError:
+        return [_parsed(part.strip()) for part in text.strip("[]").split(",")] if "," in text else text
+
+
+def apply_stated(document: Document, questions: Questions, stated: Stated) -> None:
+    """Fill in a draft, and drop the questions that are answered or no longer matter.
+
+    Raises:
+        NoSuchModel: the preset or a value has no place in the draft.
+    """
+    features = {f"inputs/{name}": str(bound.get("feature")) for name, bound in document["inputs"].items()}
+    mels = [place for place, feature in features.items() if feature == "log_mel"]
+    if stated.preset and not mels:
+        raise NoSuchModel(f"--preset {stated.preset}: the model has no input that looks like a spectrogram")
+
+    def answer(place: str, value: Any) -> None:
+        _put(document, place, deepcopy(value))
+        for asked in [asked for asked in questions if f"{asked}/".startswith(f"{place}/")]:
+            del questions[asked]
+
+    for place, value in (
+        *(_of_preset(document, mels, stated.preset) if stated.preset else ()),
+        *(_of_recording(document, set(features.values()), stated.recording) if stated.recording else ()),
+        *((place, value) for key, value in stated.values.items() for place in _places(document, features, key)),
+    ):
+        answer(place, value)
+    if value_at(document, "receivers/slots"):
+        answer("receivers/set", None)
+        del document["receivers"]["set"]
+    for place, value in _implied(document, mels, stated.preset, masked="receiver_mask" in features.values()):
+        if place in questions and value is not None:
+            answer(place, value)
+
+
+def _of_preset(document: Document, mels: list[str], preset: Preset) -> Iterator[tuple[str, Any]]:
+    yield "level", "dbfs"
+    for mel in mels:
+        yield from ((f"{mel}/{key}", value) for key, value in _PRESETS[preset].items())
+        yield f"{mel}/axes", value_at(document, f"{mel}/axes")  # Both libraries put the frames after the bands.
+        if value_at(document, f"{mel}/frames"):
+            yield from ((f"{mel}/frames/place", "start"), (f"{mel}/frames/pad", "zeros"))
+
+
+def _of_recording(document: Document, features: set[str], recording: JobDataset) -> Iterator[tuple[str, Any]]:
+    yield "sample_rate", recording.sample_rate
+    if features <= _WITHOUT_PLACES and len(recording.receivers) == value_at(document, "receivers/set/max"):
+        slots = [one.model_dump(mode="json", include={"id", "geolocation"}) for one in recording.receivers]
+        yield "receivers/slots", slots
+
+
+def _places(document: Document, features: Mapping[str, str], key: str) -> list[str]:
+    """A place of the contract, or else that field of every input that has it."""
+    first = key.partition("/")[0]
+    if first in ModelContract.model_fields:
+        return [key]
+    if places := [
+        f"{place}/{key}"
+        for place, feature in features.items()
+        if first in (LogMelInput.model_fields if feature == "log_mel" else value_at(document, place))
+    ]:
+        return places
+    raise NoSuchModel(f"--set {key}: no input has this field; others need their whole place, like uncertainty/unit")
+
+
+def _implied(document: Document, mels: list[str], preset: Preset | None, *, masked: bool) -> Iterator[tuple[str, Any]]:
+    """Answers that follow from the graph and from other answers, including those before. None = it does not follow."""
+    known = partial(value_at, document)
+    slots = known("receivers/slots")
+    rows = len(slots) if isinstance(slots, list) else known("receivers/set/max")
+    yield "receivers/min_present", None if masked else rows  # Without a mask, the graph cannot tell an empty row.
+    if known("position/origin") is None and known("position/axes/0") in ("latitude", "longitude"):
+        yield "position/frame", "wgs84_deg"
+    for mel in mels:
+        yield f"{mel}/sample_rate", known("sample_rate")
+        yield f"{mel}/receiver_padding", "fill" if rows and known("receivers/min_present") == rows else None
+        n_fft, count = known(f"{mel}/n_fft"), known(f"{mel}/frames/count") or 1
+        if preset and isinstance(n_fft, int):
+            yield f"{mel}/hop", n_fft // 2
+            if isinstance(hop := known(f"{mel}/hop"), int) and isinstance(count, int):
+                # Shorter jobs are refused, because training may never have seen padding.
+                uncentred = n_fft if known(f"{mel}/boundary") == "none" else 0
+                yield "min_samples", max(n_fft, (count - 1) * hop + uncentred)
+
+
+def _put(document: Document, place: str, value: Any) -> None:
+    parent, _, key = place.rpartition("/")
+    if value_at(document, parent) is None:
+        _put(document, parent, {})
+    holder = value_at(document, parent)
+    if not isinstance(holder, dict):
+        raise NoSuchModel(f"--set {place}: {parent} has no fields; set it as a whole")
+    holder[key] = value

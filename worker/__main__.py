@@ -36,7 +36,7 @@ try:
     import uvloop
     from pydantic import ValidationError
 
-    from worker.config import ENV_PREFIX, Settings, refusals, unknown_variables
+    from worker.config import ENV_PREFIX, Settings, ignored_variables, refusals, unknown_variables
     from worker.errors import SettingRefused
     from worker.processes.count import count_processes
     from worker.processes.front import Front
@@ -84,6 +84,8 @@ def main() -> int:
     configure(settings.log_level, settings.log_format, settings.instance)
     for name, known in unknown_variables(os.environ).items():
         log.warning("settings.unknown", variable=name, resembles=known)
+    for name, reason in ignored_variables(settings, os.environ).items():
+        log.warning("settings.ignored", variable=name, reason=reason)
     try:
         count = count_processes(settings)
         return _serve(settings) if count == 1 else _supervise(settings, count)

@@ -14,7 +14,7 @@ from tests.support.models import tone
 from tests.support.station import Station, publisher
 
 FULL = 32
-ONLY_FULL_BATCHES = {"HEIMDALL_EAGER": "false", "HEIMDALL_MAX_WAIT_MS": "60000", "HEIMDALL_MAX_BATCH_SIZE": str(FULL)}
+ONLY_FULL_BATCHES = {"HEIMDALL_MAX_WAIT_MS": "60000", "HEIMDALL_MAX_BATCH_SIZE": str(FULL)}
 
 
 async def test_one_run_serves_a_full_batch_unless_a_sample_is_poison(own_station: Station) -> None:
@@ -41,7 +41,7 @@ async def test_one_run_serves_a_full_batch_unless_a_sample_is_poison(own_station
 @pytest.mark.slow
 async def test_a_lone_job_does_not_wait_for_a_window(own_station: Station) -> None:
     """An eager worker starts a single job at once, whatever the batching window."""
-    own_station.worker(HEIMDALL_MAX_WAIT_MS="600000")
+    own_station.worker(HEIMDALL_MAX_WAIT_MS="600000", HEIMDALL_EAGER="true")
     async with publisher(own_station.amqp_url) as jobs:
         assert (await jobs.locate(tone(1))).code is None
 

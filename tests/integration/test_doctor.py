@@ -521,6 +521,12 @@ def test_what_is_to_be_known(examine: Callable[..., Diagnosis]) -> None:
     assert "HEIMDALL_STATE_DIR" in diagnosis.of("note")["machine: settings"]["cure"]
 
 
+def test_a_setting_without_effect(examine) -> None:
+    """It is noted, with the reason."""
+    diagnosis = examine("--only", "machine", CACHE_ENABLED="false", CACHE_TTL_S="5")
+    assert "HEIMDALL_CACHE_TTL_S has no effect" in diagnosis.of("note")["machine: settings"]["found"]
+
+
 # --- A client's settings --------------------------------------------------------------------------------------------
 
 

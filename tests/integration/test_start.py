@@ -67,6 +67,13 @@ def test_a_misspelt_variable_and_a_port_in_use(taken: str) -> None:
     assert f"HEIMDALL_HTTP_HOST '127.0.0.1', HEIMDALL_HTTP_PORT {taken}: " in refusal["error"]
 
 
+def test_a_variable_without_effect(taken: str) -> None:
+    """The warning names it, and the setting that overrules it."""
+    warning, _ = events(started(MAX_WAIT_MS="50", EAGER="true", HTTP_PORT=taken))
+    assert (warning["event"], warning["level"]) == ("settings.ignored", "warning")
+    assert (warning["variable"], warning["reason"]) == ("HEIMDALL_MAX_WAIT_MS", "HEIMDALL_EAGER is true")
+
+
 @pytest.mark.parametrize("host", ["192.0.2.1", "a..b"])
 async def test_an_http_address_that_cannot_be_listened_on(host: str) -> None:
     """One of another machine, or an invalid one."""

@@ -7,7 +7,7 @@ from pydantic import ValidationError
 
 from deploy.local import apt
 from tests.chaos import injection
-from worker.config import ENV_PREFIX, Settings, aliases, refusals, unknown_variables
+from worker.config import ENV_PREFIX, Settings, aliases, ignored_variables, refusals, unknown_variables
 from worker.stack import broker, store
 
 SECRET = "hunter2"
@@ -343,3 +343,53 @@ def test_a_path_in_a_parameter_may_hold_an_at_sign():
     """As home directories of domain users do."""
     url = "amqps://host:5671/?cacertfile=/home/a@corp/ca.pem"
     assert Settings(amqp_url=url).amqp_url.get_secret_value() == url
+
+
+def read_from(monkeypatch, line):
+    """The settings of variables such as `A=1 B=2`."""
+    for assignment in line.split():
+        monkeypatch.setenv(*assignment.split("="))
+    return Settings()
+
+
+@pytest.mark.parametrize(
+    ("line", "eager"),
+    [
+        ("", True),
+        ("HEIMDALL_MAX_WAIT_MS=5", False),
+        ("heimdall_max_wait_ms=50", False),
+        ("HEIMDALL_MAX_WAIT_MS=50 HEIMDALL_EAGER=true", True),
+        ("HEIMDALL_EAGER=false", False),
+    ],
+)
+def test_setting_the_window_turns_it_on(monkeypatch, line, eager):
+    """Also at its default length; a stated HEIMDALL_EAGER decides."""
+    assert read_from(monkeypatch, line).eager is eager
+
+
+@pytest.mark.parametrize(
+    ("ignored", "others", "effective_with"),
+    [
+        ("HEIMDALL_MAX_WAIT_MS=50", "HEIMDALL_EAGER=true", "HEIMDALL_EAGER=false"),
+        ("HEIMDALL_MAX_WAIT_MS=50", "HEIMDALL_MAX_BATCH_SIZE=1", "HEIMDALL_MAX_BATCH_SIZE=2"),
+        ("HEIMDALL_CACHE_TTL_S=5", "HEIMDALL_CACHE_ENABLED=false", "HEIMDALL_CACHE_ENABLED=true"),
+        ("REDIS_CACHE_TTL_SECONDS=5", "HEIMDALL_CACHE_ENABLED=false", "HEIMDALL_CACHE_ENABLED=true"),
+        (
+            "HEIMDALL_CLAIM_IMMUTABLE_SOURCES=file:///iq",
+            "",
+            "HEIMDALL_CLAIM_SOURCES=file:///iq HEIMDALL_MAX_BATCH_SIZE=8",
+        ),
+        ("HEIMDALL_QUEUE_MAX_BYTES=9999999", "HEIMDALL_DECLARE_TOPOLOGY=false", "HEIMDALL_DECLARE_TOPOLOGY=true"),
+        ("HEIMDALL_ROUTING_KEY=localize.vhf", "HEIMDALL_DECLARE_TOPOLOGY=false", "HEIMDALL_DECLARE_TOPOLOGY=true"),
+        ("HEIMDALL_PROVIDER_FALLBACK=true", "", "HEIMDALL_PROVIDERS=CUDAExecutionProvider"),
+        ("REDIS_PASSWORD=secret", "", "REDIS_HOST=redis"),
+        ("RABBITMQ_PASSWORD=secret", "", "HEIMDALL_AMQP_URL=amqp://rabbitmq/"),
+    ],
+)
+def test_a_setting_without_effect_is_named_with_the_cause(monkeypatch, ignored, others, effective_with):
+    """Only if it is set, and only while the cause lasts."""
+    assert ignored_variables(read_from(monkeypatch, others), os.environ) == {}
+    ((variable, reason),) = ignored_variables(read_from(monkeypatch, ignored), os.environ).items()
+    assert variable == ignored.partition("=")[0]
+    assert reason.startswith(others.partition("=")[0])
+    assert ignored_variables(read_from(monkeypatch, effective_with), os.environ) == {}

@@ -66,10 +66,12 @@ class MicroBatcher(Generic[Item]):
         self._in_features: object | None = None
         self._wake = asyncio.Event()
         self.progress_at = time.monotonic()
-        """When a batch last started or ended, monotonic seconds. Used by the liveness check."""
+        """When a batch last started or ended, or idleness did, monotonic seconds. Used by the liveness check."""
 
     def put(self, item: Item) -> None:
         """Add an item."""
+        if self.idle:
+            self.progress_at = time.monotonic()
         if self._is_suspect(item):
             self._suspects.append(item)
         else:

@@ -1,5 +1,6 @@
 """Settings of a worker, and their alternative names in deployments of the Heimdall system."""
 
+from worker.config.ignored import ignored_variables
 from worker.config.settings import ENV_PREFIX, Settings, refusals, unknown_variables
 
-__all__ = ["ENV_PREFIX", "Settings", "refusals", "unknown_variables"]
+__all__ = ["ENV_PREFIX", "Settings", "ignored_variables", "refusals", "unknown_variables"]

@@ -2,7 +2,7 @@
 
 import os
 import socket
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from difflib import get_close_matches
 from importlib.util import find_spec
 from pathlib import Path
@@ -123,10 +123,12 @@ class Settings(BaseSettings):
         32, ge=1, le=1024, description="Maximum number of samples per ONNX run, and of jobs per micro-batch."
     )
     max_wait_ms: float = Field(
-        5.0, ge=0, description="Time a job waits for its batch to fill if HEIMDALL_EAGER is false, milliseconds."
+        5.0,
+        ge=0,
+        description="Time window: how long a job waits for its batch to fill, milliseconds. Setting it turns it on.",
     )
     eager: bool = Field(
-        True, description="Start a batch as soon as the worker is free, instead of waiting for more jobs."
+        True, description="Start a batch as soon as the worker is free. Default: false if HEIMDALL_MAX_WAIT_MS is set."
     )
     max_body_bytes: int = Field(4 * _MIB, ge=1024, description="Maximum size of a job's body, bytes.")
     memory_budget_bytes: int = Field(
@@ -204,6 +206,11 @@ class Settings(BaseSettings):
     log_format: Literal["json", "console"] = Field(
         "json", description="`json`: one object per line; `console`: for a terminal."
     )
+
+    @model_validator(mode="before")
+    @classmethod
+    def _window_is_used(cls, stated: dict[str, object]) -> dict[str, object]:
+        return {"eager": False} | stated if "max_wait_ms" in stated else stated
 
     @field_validator("control_users", "providers", "claim_sources", "claim_immutable_sources", mode="before")
     @classmethod
@@ -285,15 +292,16 @@ def refusals(error: ValidationError) -> list[str]:
     """Say what is wrong with each refused setting, after the variable that the operator has set."""
     # A check across several settings names them itself.
     return [
-        f"{_variable(setting)}: {wrong}" if setting else wrong
+        f"{variable_of(setting, os.environ)}: {wrong}" if setting else wrong
         for setting, wrong in faults(error, len(Settings.model_fields))
     ]
 
 
-def _variable(setting: str) -> str:
+def variable_of(setting: str, environment: Mapping[str, str]) -> str:
+    """The variable that a setting is read from: its own, or an alternative one."""
     own = f"{ENV_PREFIX}{setting.upper()}"
-    is_set = any(name.upper() == own for name in os.environ)
-    return own if is_set else variables_of(setting, os.environ) or own
+    is_set = any(name.upper() == own for name in environment)
+    return own if is_set else variables_of(setting, environment) or own
 
 
 def unknown_variables(environment: Iterable[str]) -> dict[str, str | None]:

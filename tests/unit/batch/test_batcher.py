@@ -362,3 +362,13 @@ async def test_what_waits_in_vain_is_dropped():
             batcher.put(arrival)
         batcher.drop(lambda arrival: arrival != "b")
         assert batcher.withdraw() == ["b"]
+
+
+async def test_idle_time_does_not_count_against_a_job_in_the_window():
+    """Otherwise the worker would look dead during the window. Later arrivals are no progress."""
+    async with running(Stage(), FOREVER) as batcher:
+        batcher.progress_at = 0.0
+        batcher.put("a")
+        first = batcher.progress_at
+        batcher.put("b")
+        assert batcher.progress_at == first > 0.0

@@ -19,7 +19,7 @@ import onnxruntime as ort
 from heimdall.doctor.finding import Finding, Findings, Part
 from heimdall.errors import reason_of
 from heimdall.job_errors import ClaimMissing, JobError
-from worker.config import Settings, unknown_variables
+from worker.config import Settings, ignored_variables, unknown_variables
 from worker.jobs.claim_stores import USER, ClaimStores
 from worker.memory import BASE_BYTES, memory_limit
 from worker.processes.count import wanted_processes
@@ -49,7 +49,7 @@ async def examine_host(settings: Settings, environment: Mapping[str, str]) -> Fi
         _descriptors(),
         _memory(settings, memory_limit()),
         *_folders(settings),
-        *_unknown(environment),
+        *_without_effect(settings, environment),
     ):
         yield finding
     yield await _port(settings)
@@ -126,10 +126,12 @@ def _temporary_folder() -> Path:
         return Path(os.environ.get("TMPDIR") or "/tmp")  # noqa: S108 - nothing is stored there
 
 
-def _unknown(environment: Mapping[str, str]) -> Iterator[Finding]:
+def _without_effect(settings: Settings, environment: Mapping[str, str]) -> Iterator[Finding]:
     for name, resembles in unknown_variables(environment).items():
         cure = f"did you mean {resembles}?" if resembles else "no setting has a similar name: see docs/configuration.md"
         yield HOST.note("settings", f"{name} is not a setting", cure)
+    for name, reason in ignored_variables(settings, environment).items():
+        yield HOST.note("settings", f"{name} has no effect: {reason}", "remove it, or change the other variable")
 
 
 async def _port(settings: Settings) -> Finding:

@@ -1,0 +1,44 @@
+"""Settings that are valid, but have no effect because of others."""
+
+from collections.abc import Callable, Mapping
+from typing import Final
+
+from worker.config.aliases import COMPOSED
+from worker.config.settings import Settings, variable_of
+
+_RULES: Final[tuple[tuple[tuple[str, ...], Callable[[Settings], bool], str], ...]] = (
+    (("max_wait_ms",), lambda s: s.eager, "HEIMDALL_EAGER is true"),
+    (("max_wait_ms",), lambda s: s.max_batch_size == 1, "HEIMDALL_MAX_BATCH_SIZE is 1"),
+    (("cache_ttl_s",), lambda s: not s.cache_enabled, "HEIMDALL_CACHE_ENABLED is false"),
+    (
+        ("claim_immutable_sources", "claim_max_bytes", "claim_memory_bytes", "claim_timeout_s"),
+        lambda s: not s.claim_sources,
+        "HEIMDALL_CLAIM_SOURCES is empty",
+    ),
+    (
+        ("routing_key", "queue_max_bytes", "dead_max_bytes", "events_durable"),
+        lambda s: not s.declare_topology,
+        "HEIMDALL_DECLARE_TOPOLOGY is false, so the broker's own definitions apply",
+    ),
+    (
+        ("provider_fallback",),
+        lambda s: s.providers == ("CPUExecutionProvider",),
+        "HEIMDALL_PROVIDERS names only the CPU",
+    ),
+)
+"""Settings, when they have no effect, and that condition in words."""
+
+
+def ignored_variables(settings: Settings, environment: Mapping[str, str]) -> dict[str, str]:
+    """Variables that are set without effect, each with the reason."""
+    ignored = {
+        variable_of(name, environment): reason
+        for names, applies, reason in _RULES
+        for name in names
+        if name in settings.model_fields_set and applies(settings)
+    }
+    # Beside a whole URL, such parts are meant for other programs, or are what Kubernetes composes it of.
+    for name, (host, *parts) in COMPOSED.items():
+        if name not in settings.model_fields_set:
+            ignored |= {part: f"{host} is not set" for part in parts if environment.get(part)}
+    return ignored

@@ -41,6 +41,10 @@ log = structlog.get_logger(__name__)
 
 MAX_COMMAND_BYTES: Final = 4096
 _REMEMBERED: Final = 1000
+_NO_USER: Final = (
+    "a message without the AMQP property user_id may not command this worker: set it to the name of your login, "
+    "which must be in HEIMDALL_CONTROL_USERS"
+)
 
 
 async def bind_control_queue(channel: AbstractChannel, instance: str) -> AbstractQueue:
@@ -132,7 +136,9 @@ class Control:
             log.warning("control.reply_lost", command_id=reply.command_id, error=str(error))
 
     async def _answer(self, message: AbstractIncomingMessage) -> CommandReply:
-        if message.user_id is None or message.user_id not in self._users:
+        if not message.user_id:
+            return self._reply(None, ok=False, detail=_NO_USER)
+        if message.user_id not in self._users:
             return self._reply(None, ok=False, detail=f"user {message.user_id!r} may not command this worker")
         if len(message.body) > MAX_COMMAND_BYTES:
             return self._reply(None, ok=False, detail=f"a command has at most {MAX_COMMAND_BYTES} bytes")

@@ -126,6 +126,7 @@ async def test_nobody_else_commands(desk, user):
     reply = await desk.send(RELOAD, user_id=user)
     assert not reply.ok
     assert "may not command" in reply.detail
+    assert ("without the AMQP property user_id" in reply.detail) == (not user)
     assert desk.reloads == []
     assert desk.count("refused") == 1
 

@@ -4,10 +4,11 @@
 #   gateway     http://127.0.0.1:8090   (curl -H "Authorization: Bearer token-of-a-laptop" …; docs/gateway.md)
 #   RabbitMQ    amqp://client:client@127.0.0.1:5672/   management http://127.0.0.1:15672 (operator, operator)
 #   Redis       redis://client:client@127.0.0.1:6379/0
-#   MLflow      http://127.0.0.1:5000      (a worker serves once a model has the alias `production` there)
+#   MLflow      http://127.0.0.1:5000      (workers serve the alias `production`, at first the built-in model)
 #   Prometheus  http://127.0.0.1:9090
 #   Grafana     http://127.0.0.1:3000      (anonymous viewer)
 #
+# If a port is taken, set its variable PORT_… below, in the environment or in `.env`. 0 lets Docker choose.
 # Health checks bypass `http_proxy`, which Docker may set in every container.
 # Logins here are for a laptop: every port is published on loopback only. docs/permissions.md says who may do what.
 
@@ -31,7 +32,7 @@ services:
     image: rabbitmq:4.3-management-alpine
     hostname: rabbitmq # Part of the node's name, and so of the path of its data.
     user: rabbitmq # Also for the health check, which may create the Erlang cookie first.
-    ports: ["127.0.0.1:5672:5672", "127.0.0.1:15672:15672"]
+    ports: ["127.0.0.1:${PORT_RABBITMQ:-5672}:5672", "127.0.0.1:${PORT_MANAGEMENT:-15672}:15672"]
     volumes:
       - rabbitmq:/var/lib/rabbitmq
       - ./deploy/rabbitmq/rabbitmq.conf:/etc/rabbitmq/conf.d/20-heimdall.conf:ro
@@ -78,7 +79,7 @@ services:
     environment:
       MLFLOW_SERVER_ENABLE_JOB_EXECUTION: "false"
       MLFLOW_SERVER_ALLOWED_HOSTS: "mlflow,mlflow:*,localhost,localhost:*,127.0.0.1,127.0.0.1:*"
-    ports: ["127.0.0.1:5000:5000"]
+    ports: ["127.0.0.1:${PORT_MLFLOW:-5000}:5000"]
     volumes: ["mlflow:/data"]
     healthcheck:
       test: ["CMD", "python", "-c", "import urllib.request as u; u.build_opener(u.ProxyHandler({})).open('http://127.0.0.1:5000/health', timeout=2)"]
@@ -101,13 +102,13 @@ services:
       HEIMDALL_PROOF_MEMORY_BYTES: "1073741824"
       HEIMDALL_GRACE_S: "30"
     deploy: { replicas: 2 }
-    ports: ["127.0.0.1:8080-8089:8080"]
+    ports: ["127.0.0.1:${PORT_WORKERS:-8080-8089}:8080"]
     mem_limit: 3g # Budget, proof of a new version, /tmp, and half a GiB for the program and the models that serve.
     stop_grace_period: 45s # Longer than HEIMDALL_GRACE_S.
     depends_on:
       rabbitmq: { condition: service_healthy }
       redis: { condition: service_healthy }
-      mlflow: { condition: service_healthy }
+      model: { condition: service_completed_successfully }
 
   gateway:
     <<: *worker
@@ -129,7 +130,7 @@ services:
         user = "operator"
         password = "operator"
         token = "operator-of-a-laptop"
-    ports: ["127.0.0.1:8090:8090"]
+    ports: ["127.0.0.1:${PORT_GATEWAY:-8090}:8090"]
     tmpfs: ["/tmp:size=256m,mode=1777"]
     mem_limit: 2g
     stop_grace_period: 40s # It finishes open requests for up to 25 s.
@@ -143,27 +144,20 @@ services:
       rabbitmq: { condition: service_healthy }
       redis: { condition: service_healthy }
 
-  # `docker compose --profile demo up --build`: registers the demo model, and locates the example scene once a second.
-  demo-model:
+  # Runs at every `up`, and gives an empty registry the built-in model.
+  model:
     <<: *worker
     pull_policy: never
-    profiles: [demo]
     restart: on-failure
     healthcheck: { disable: true }
     environment:
       HEIMDALL_MLFLOW_TRACKING_URI: http://mlflow:5000
       HEIMDALL_MODEL_NAME: heimdall
-    volumes: ["./examples/models:/models:ro"]
-    # Compose runs this again at every `up`: register the model only if none is in production.
-    entrypoint:
-      - sh
-      - -c
-      - >-
-        heimdall model check models:/heimdall@production > /dev/null 2>&1 ||
-        heimdall model register /models/torino.onnx --alias production
+    entrypoint: [heimdall, model, register, builtin, --alias, production, --if-empty]
     depends_on:
       mlflow: { condition: service_healthy }
 
+  # `docker compose --profile demo up --build`: locates the example scene once a second.
   demo:
     <<: *worker
     pull_policy: never
@@ -174,14 +168,13 @@ services:
     volumes: ["./examples:/examples:ro"]
     entrypoint: [sh, -c, "while heimdall locate --timeout 60 /examples/scene.sigmf-meta; do sleep 1; done"]
     depends_on:
-      demo-model: { condition: service_completed_successfully }
       worker: { condition: service_started }
 
   prometheus:
     <<: *hardened
     image: prom/prometheus:v3.5.0
     command: [--config.file=/etc/prometheus/prometheus.yml, --storage.tsdb.path=/prometheus, --storage.tsdb.retention.time=7d]
-    ports: ["127.0.0.1:9090:9090"]
+    ports: ["127.0.0.1:${PORT_PROMETHEUS:-9090}:9090"]
     volumes:
       - ./deploy/prometheus:/etc/prometheus:ro
       - prometheus:/prometheus
@@ -200,7 +193,7 @@ services:
       GF_ANALYTICS_REPORTING_ENABLED: "false"
       GF_ANALYTICS_CHECK_FOR_UPDATES: "false"
       GF_DASHBOARDS_DEFAULT_HOME_DASHBOARD_PATH: /etc/heimdall/dashboards/worker.json
-    ports: ["127.0.0.1:3000:3000"]
+    ports: ["127.0.0.1:${PORT_GRAFANA:-3000}:3000"]
     volumes:
       - ./deploy/grafana/provisioning:/etc/grafana/provisioning:ro
       - ./deploy/grafana/dashboards:/etc/heimdall/dashboards:ro

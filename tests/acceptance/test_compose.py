@@ -39,9 +39,9 @@ def composed(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Room]:
         servers = {name: it.start(Service.of(name)) for name in ("rabbitmq", "redis", "mlflow", "prometheus")}
         for name, process in servers.items():
             it.await_healthy(Service.of(name), process)
-        worker = it.start(Service.of("worker"))
-        register = Service.of("demo-model")
+        register = Service.of("model")
         it.run(register.argv, register.env)
+        worker = it.start(Service.of("worker"))
         it.until(["wget", "-q", "-O", "-", "http://127.0.0.1:8080/health/ready"], '"status":"ok"')
         it.await_healthy(Service.of("worker"), worker)
         yield it
@@ -57,15 +57,13 @@ def test_the_demo_is_located(composed: Room) -> None:
 
 def test_the_next_start_keeps_the_model(composed: Room) -> None:
     """`up` runs the finished step again: it succeeds, and registers nothing."""
-    register = Service.of("demo-model")
-    assert composed.run(register.argv, register.env) == ""
+    register = Service.of("model")
+    assert "nothing was registered" in composed.run(register.argv, register.env)
 
 
 def test_an_operator_promotes(composed: Room) -> None:
     """Another version is registered, promoted with the operator's login, and answers the client's next job."""
-    register = Service.of("demo-model")
-    (file,) = re.findall(r"/models/\S+", register.argv[-1])
-    composed.run(["heimdall", "model", "register", file], register.env)
+    composed.run(["heimdall", "model", "register", "/examples/models/torino.onnx"], Service.of("model").env)
     tracking = ["--tracking-uri", "http://mlflow:5000", "--name", "heimdall"]
     output = composed.run(["heimdall", "ctl", "promote", "2", *tracking, *OPERATOR])
     assert "2" in output

@@ -3,6 +3,7 @@
 import base64
 import hashlib
 import json
+import os
 import re
 import shutil
 import subprocess
@@ -27,7 +28,7 @@ from tests.support.composed import Service
 from tests.support.manifests import ROOT, amount
 from tests.support.secured import settings_of
 from tests.support.services import NOBODY
-from worker.config import ENV_PREFIX, Settings
+from worker.config import ENV_PREFIX, Settings, ignored_variables
 from worker.stack.broker import ALONE
 
 COMPOSE: dict[str, Any] = yaml.safe_load((ROOT / "docker-compose.yml").read_text(encoding="utf-8"))
@@ -50,9 +51,9 @@ def test_it_is_a_compose_file() -> None:
 
 def test_everything_is_there() -> None:
     """Servers, two workers, registry and monitoring, and the demo behind its profile."""
-    assert set(SERVICES) == {*LISTENS, "demo", "demo-model"}
+    assert set(SERVICES) == {*LISTENS, "demo", "model"}
     assert SERVICES["worker"]["deploy"]["replicas"] == 2
-    assert {name for name, service in SERVICES.items() if service.get("profiles") == ["demo"]} == {"demo", "demo-model"}
+    assert {name for name, service in SERVICES.items() if service.get("profiles") == ["demo"]} == {"demo"}
     assert SERVICES["rabbitmq"]["image"].startswith("rabbitmq:4.")
 
 
@@ -101,6 +102,33 @@ def test_published_ports_are_ones_that_the_service_listens_on() -> None:
         assert inside <= LISTENS.get(name, set())
 
 
+def test_workers_start_with_a_model() -> None:
+    """It is registered before them, under the name that they serve, and never replaces another."""
+    model, worker = SERVICES["model"], SERVICES["worker"]
+    assert worker["depends_on"]["model"] == {"condition": "service_completed_successfully"}
+    assert model["environment"].items() <= worker["environment"].items()
+    assert {"builtin", "production", "--if-empty"} <= set(model["entrypoint"])
+
+
+@pytest.mark.parametrize(
+    ("variables", "published"),
+    [
+        ({}, {"mlflow": "5000", "worker": "8080-8089"}),
+        ({"PORT_MLFLOW": "5001", "PORT_WORKERS": "0"}, {"mlflow": "5001", "worker": "0"}),
+    ],
+)
+def test_variables_move_published_ports(variables: dict[str, str], published: dict[str, str]) -> None:
+    """As compose itself reads the file; they stay on loopback."""
+    program = [found] if (found := shutil.which("docker-compose")) else [shutil.which("docker"), "compose"]
+    if not program[0] or subprocess.run([*program, "version"], capture_output=True, check=False).returncode:
+        pytest.skip("Docker Compose is not installed")
+    command = [*program, "--env-file", os.devnull, "config", "--format", "json"]
+    done = subprocess.run(command, cwd=ROOT, env=os.environ | variables, capture_output=True, check=True)
+    ports = {name: json.loads(done.stdout)["services"][name]["ports"][0] for name in published}
+    assert {name: port["published"] for name, port in ports.items()} == published
+    assert {port["host_ip"] for port in ports.values()} == {"127.0.0.1"}
+
+
 def test_the_worker_would_start_with_its_variables(monkeypatch: pytest.MonkeyPatch) -> None:
     """Every variable is a setting, and together they are valid; the client's variables are known too."""
     for name, service in SERVICES.items():
@@ -111,6 +139,7 @@ def test_the_worker_would_start_with_its_variables(monkeypatch: pytest.MonkeyPat
     for name, value in SERVICES["worker"]["environment"].items():
         monkeypatch.setenv(name, value)
     assert Settings().declare_topology is False
+    assert ignored_variables(Settings(), SERVICES["worker"]["environment"]) == {}
 
 
 def test_the_gateways_tokens_are_read() -> None:
@@ -176,7 +205,7 @@ def test_health_and_order_are_stated() -> None:
 
 def test_nothing_of_ours_runs_with_privileges() -> None:
     """No capabilities and no new privileges, and a read-only root file system for the worker."""
-    for name in ("worker", "gateway", "demo", "demo-model", "mlflow", "redis", "prometheus", "grafana"):
+    for name in ("worker", "gateway", "demo", "model", "mlflow", "redis", "prometheus", "grafana"):
         assert SERVICES[name]["cap_drop"] == ["ALL"]
         assert SERVICES[name]["security_opt"] == ["no-new-privileges:true"]
     assert SERVICES["worker"]["read_only"] is True

@@ -6,6 +6,7 @@ import subprocess
 import tomllib
 from functools import cache
 from pathlib import Path
+from shutil import copytree
 from textwrap import dedent
 from typing import Any
 from urllib.parse import urlsplit
@@ -32,7 +33,7 @@ from tests.support.manifests import (
     rendered,
 )
 from tests.support.secured import settings_of
-from worker.config import ENV_PREFIX, Settings
+from worker.config import ENV_PREFIX, Settings, ignored_variables
 from worker.operate.http import HttpServer
 from worker.stack.broker import ALONE
 from worker.telemetry.metrics import Metrics
@@ -63,11 +64,12 @@ def worker(manifests: tuple[Manifest, ...]) -> tuple[Manifest, Manifest]:
     return pod, container
 
 
-def environment(manifests: tuple[Manifest, ...]) -> dict[str, str]:
-    """The worker's variables as its process sees them, each password `secret`."""
-    _, container = worker(manifests)
-    (source,) = container["envFrom"]
-    variables = dict(only(manifests, "ConfigMap", source["configMapRef"]["name"])["data"])
+def environment(manifests: tuple[Manifest, ...], deployment: str = "heimdall-worker") -> dict[str, str]:
+    """A deployment's variables as its process sees them, each password `secret`."""
+    (container,) = _containers(only(manifests, "Deployment", deployment))
+    variables: dict[str, str] = {}
+    for source in container.get("envFrom", []):
+        variables |= only(manifests, "ConfigMap", source["configMapRef"]["name"])["data"]
     seen: dict[str, str] = {}
     for entry in container["env"]:
         value = entry.get("value", "secret")
@@ -135,6 +137,7 @@ def test_the_worker_would_start_with_its_variables(
         monkeypatch.setenv(name, value)
     settings = Settings()
     assert settings.control_users == ("operator",)
+    assert ignored_variables(settings, variables) == {}
     assert "secret" in settings.amqp_url.get_secret_value(), "the password is not filled in"
 
 
@@ -227,11 +230,15 @@ def test_selectors_and_names_find_something(manifests: tuple[Manifest, ...]) -> 
 
 def test_every_secret_is_made_by_the_page(manifests: tuple[Manifest, ...]) -> None:
     """Each Secret and each key of it is created by a command of docs/deployment.md."""
-    commands = re.findall(r"^-n heimdall create secret (?:generic|tls) ([\w-]+)(.*)", kubectl_of_page(), re.MULTILINE)
-    made = {(name, key) for name, options in commands for key in _keys(options)}
     wanted = set(_secret_keys(list(manifests)))
     assert wanted
-    assert wanted <= made, wanted - made
+    assert wanted - secrets_of_page() == set()
+
+
+def secrets_of_page() -> set[tuple[str, str]]:
+    """(name, key) of each Secret that the page creates in the namespace `heimdall`."""
+    commands = re.findall(r"^-n heimdall create secret (?:generic|tls) ([\w-]+)(.*)", kubectl_of_page(), re.MULTILINE)
+    return {(name, key) for name, options in commands for key in _keys(options)}
 
 
 def test_secrets_of_the_topology_operator_have_its_label(manifests: tuple[Manifest, ...]) -> None:
@@ -454,17 +461,6 @@ def test_gateways_run_the_image_of_the_workers(tmp_path: Path, base: str, compon
     assert len({image for image in images if image.startswith("heimdall-worker")}) == 1
 
 
-def test_an_overlay_names_the_registry(tmp_path: Path) -> None:
-    """The page's own overlay renames all images of the project, and keeps their tags."""
-    (text,) = re.findall(r"<!-- own overlay -->\n *```yaml\n(.*?)```", PAGE, re.DOTALL)
-    up = "../" * len(tmp_path.resolve().parts) + str(KUBERNETES).lstrip("/")
-    content = dedent(text).replace("[../../", f"[{up}/").replace("[../small", f"[{up}/overlays/small")
-    (tmp_path / "kustomization.yaml").write_text(content)
-    found = rendered(tmp_path)
-    images = {c["image"] for m in of_kind(found, "Deployment") for c in _containers(m)}
-    assert images == {f"registry.example/heimdall-{name}:{VERSION}" for name in ("worker", "mlflow")}
-
-
 def test_gateways_reach_the_brokers_of_the_clustered_overlay(tmp_path: Path) -> None:
     """They use TLS, and both network policies allow the port."""
     found = with_component(tmp_path, "clustered", "overlays/clustered/gateway")
@@ -475,3 +471,66 @@ def test_gateways_reach_the_brokers_of_the_clustered_overlay(tmp_path: Path) -> 
     incoming = only(found, "NetworkPolicy", "rabbitmq")["spec"]["ingress"]
     for rules in (outgoing, incoming):
         assert urls["HEIMDALL_AMQP_URL"].port in {port["port"] for rule in rules for port in rule["ports"]}
+
+
+GATEWAYS = {"small": "../../gateway", "clustered": "../clustered/gateway"}
+SITES = [
+    (base, [*gpu, *gateways])
+    for base, own in GATEWAYS.items()
+    for gpu in ([], ["../../gpu"])
+    for gateways in ([], [own])
+]
+
+
+def site(folder: Path, base: str, components: list[str], **changes: Any) -> tuple[Manifest, ...]:
+    """Render the page's own overlay at its place, with a base and components that the page names."""
+    assert all(name in PAGE for name in components)
+    (text,) = re.findall(r"<!-- own overlay -->\n *```yaml\n(.*?)```", PAGE, re.DOTALL)
+    content = yaml.safe_load(dedent(text)) | {"resources": [f"../{base}"], "components": components} | changes
+    place = copytree(KUBERNETES, folder / "kubernetes") / "overlays/site"
+    place.mkdir()
+    (place / "kustomization.yaml").write_text(yaml.safe_dump(content))
+    return rendered(place)
+
+
+@pytest.mark.parametrize(("base", "components"), SITES, ids=str)
+def test_every_documented_overlay_works_as_a_whole(tmp_path: Path, base: str, components: list[str]) -> None:
+    """Its objects lie beside their Secrets, its images in the user's registry, and the policies allow every URL."""
+    found = site(tmp_path, base, components)
+    assert {m["metadata"].get("namespace") for m in found if m["kind"] != "Namespace"} == {"heimdall"}
+    assert set(_secret_keys(list(found))) <= secrets_of_page()
+    images = {m["metadata"]["name"]: _containers(m)[0]["image"] for m in of_kind(found, "Deployment")}
+    names = {"heimdall-worker": "worker-gpu" if "../../gpu" in components else "worker"}
+    names |= {"heimdall-gateway": "worker"} if GATEWAYS[base] in components else {}
+    names |= {"mlflow": "mlflow"} if base == "small" else {}
+    assert images == {pod: f"registry.example/heimdall-{name}:{VERSION}" for pod, name in names.items()}
+    pods = {m["metadata"]["name"]: m["spec"]["template"]["metadata"]["labels"] for m in found if _containers(m)}
+    pods["rabbitmq"] = {"app.kubernetes.io/name": "rabbitmq"}
+    for client in names.keys() - {"mlflow"}:
+        urls = [urlsplit(value) for name, value in environment(found, client).items() if re.search("_UR[LI]$", name)]
+        assert len(urls) == 3
+        for url in urls:
+            server = None if url.hostname.endswith(ELSEWHERE) else pods[url.hostname]
+            port = url.port or {"https": 443}[url.scheme]
+            assert _allowed(found, "egress", pods[client], server, port), (client, url.hostname)
+            assert server is None or _allowed(found, "ingress", server, pods[client], port), (client, url.hostname)
+
+
+def _allowed(manifests: tuple[Manifest, ...], way: str, pod: Manifest, peer: Manifest | None, port: int) -> bool:
+    """Whether a rule of a policy for this pod allows the peer and port. Pods are their labels; None is outside."""
+
+    def selects(holder: Manifest, labels: Manifest | None) -> bool:
+        return "podSelector" in holder and holder["podSelector"]["matchLabels"].items() <= (labels or {}).items()
+
+    peers = {"ingress": "from", "egress": "to"}[way]
+    specs = [m["spec"] for m in of_kind(manifests, "NetworkPolicy") if selects(m["spec"], pod)]
+    rules = [rule for spec in specs for rule in spec.get(way, []) if port in {one["port"] for one in rule["ports"]}]
+    return any(peers not in rule or any(selects(one, peer) for one in rule[peers]) for rule in rules)
+
+
+@pytest.mark.parametrize("base", GATEWAYS)
+@pytest.mark.parametrize("namespace", [None, "radio"])
+def test_gateways_are_in_the_namespace_of_the_workers(tmp_path: Path, base: str, namespace: str | None) -> None:
+    """Also if the user's overlay names none, or another."""
+    found = site(tmp_path, base, [GATEWAYS[base]], namespace=namespace)
+    assert {m["metadata"].get("namespace") for m in found if m["kind"] != "Namespace"} == {namespace or "heimdall"}

@@ -12,7 +12,9 @@ spec:
     matchLabels: { app.kubernetes.io/name: heimdall-gateway }
   template:
     metadata:
-      labels: { app.kubernetes.io/name: heimdall-gateway }
+      labels:
+        app.kubernetes.io/name: heimdall-gateway
+        app.kubernetes.io/part-of: heimdall # The network policies of RabbitMQ and Redis admit it.
     spec:
       automountServiceAccountToken: false
       enableServiceLinks: false # Otherwise a variable of the Service would look like the setting HEIMDALL_GATEWAY_PORT.

@@ -11,3 +11,7 @@ resources:
 images:
   - name: heimdall-worker
     newTag: 0.4.0
+# An overlay's namespace does not reach what is added on top of it. The user's own `namespace` still takes precedence.
+patches:
+  - target: { name: heimdall-gateway|heimdall-worker-pages }
+    patch: '[{ "op": "add", "path": "/metadata/namespace", "value": "heimdall" }]'

@@ -1,0 +1,53 @@
+"""Run the service's blocks of README.md as written: a worker, a client, and a swap."""
+
+import json
+import re
+from pathlib import Path
+from typing import Any
+from urllib.parse import urlsplit
+
+import pytest
+
+from tests.support.pages import ROOT, Terminal, blocks
+from tests.support.station import Station
+
+pytestmark = pytest.mark.slow
+
+WORKER, CLIENT, SWAP = blocks("README.md")
+(SHOWN,) = re.findall(r"```json\n(.*?)```", (ROOT / "README.md").read_text(encoding="utf-8"), re.DOTALL)
+
+
+def test_a_worker_answers_and_swaps_its_model(own_station: Station, tmp_path: Path) -> None:
+    """Only the servers' addresses are replaced, and nothing is installed. The reply is the one that the page shows."""
+    terminal = Terminal(own_station, tmp_path)
+    own = {name: terminal.environment[name] for name in ("HEIMDALL_AMQP_URL", "HEIMDALL_REDIS_URL")}
+    own["HEIMDALL_MLFLOW_TRACKING_URI"] = f"sqlite:///{tmp_path}/empty.db"
+    own["HEIMDALL_CONTROL_USERS"] = urlsplit(own_station.amqp_url).username
+    install, *lines, serve = WORKER.text.splitlines()
+    assert install.startswith("pip install")
+    assert set(re.findall(r"(HEIMDALL_\w+)=", WORKER.text)) == set(own)
+    terminal.environment |= own | {"HEIMDALL_HTTP_PORT": "0"}
+    code, output = terminal.run(
+        WORKER._replace(text="\n".join(line for line in lines if not line.startswith("export")))
+    )
+    assert code == 0, output
+    ran = []
+
+    def use(log: str) -> bool:
+        if "consumer.started" in log:
+            ran.extend(terminal.run(block) for block in (CLIENT, SWAP, CLIENT))
+        return bool(ran)
+
+    code, log = terminal.run(WORKER._replace(text=serve, endless=True), use)
+    assert [code, *(code for code, _ in ran)] == [0] * 4, (ran, log)
+    before, swapped, after = (output for _, output in ran)
+    assert rounded_like(json.loads(SHOWN), json.loads(before)) == json.loads(SHOWN)
+    assert "1 of 1 workers agree" in swapped
+    assert json.loads(after)["model_version"] == "2"
+
+
+def rounded_like(shown: Any, reply: Any) -> Any:
+    """The fields of a reply that are shown, with as many decimals."""
+    if isinstance(shown, dict):
+        return {key: rounded_like(value, reply[key]) for key, value in shown.items()}
+    return reply if isinstance(shown, str) else round(reply, len(str(shown).partition(".")[2]))

@@ -83,7 +83,7 @@ def test_every_file_is_listed_and_every_listed_file_exists() -> None:
     listed, unlisted = set(), {file for file in KUBERNETES.rglob("*.yaml") if file.name != "kustomization.yaml"}
     for file in KUBERNETES.rglob("kustomization.yaml"):
         content = yaml.safe_load(file.read_text(encoding="utf-8"))
-        patches = [patch["path"] for patch in content.get("patches", [])]
+        patches = [patch["path"] for patch in content.get("patches", []) if "patch" not in patch]
         for entry in [*content.get("resources", []), *content.get("components", []), *patches]:
             path = (file.parent / entry).resolve()
             assert path.exists(), f"{file.relative_to(ROOT)} lists {entry}"

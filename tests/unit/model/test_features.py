@@ -339,9 +339,9 @@ def test_only_open_frames_keep_items_apart():
 
 
 def test_an_impossible_spectrogram_is_found_at_once():
-    """Filters without a bin are found when the plan is built."""
-    with pytest.raises(ValueError, match="filter"):
-        plan_of({"mel": mel_input(n_mels=512, mel_scale="htk", fmin=0)})
+    """A band beyond the sample rate is found when the plan is built."""
+    with pytest.raises(ValueError, match="must ascend and lie within"):
+        plan_of({"mel": mel_input(fmax=30_000)})
 
 
 def test_the_digest_of_a_row_tells_inputs_apart():

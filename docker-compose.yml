@@ -62,7 +62,7 @@ services:
       - noeviction
       - --aclfile
       - /etc/redis/users.acl
-    ports: ["127.0.0.1:6379:6379"]
+    ports: ["127.0.0.1:${PORT_REDIS:-6379}:6379"]
     volumes:
       - redis:/data
       - ./deploy/redis/users.acl:/etc/redis/users.acl:ro

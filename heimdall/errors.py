@@ -11,6 +11,13 @@ def reason_of(error: BaseException) -> str:
 class HeimdallError(Exception):
     """Base class of the errors that Heimdall raises on purpose."""
 
+    def __reduce__(self) -> tuple[object, ...]:
+        """Let errors be copied and pickled, whatever their constructors take.
+
+        Raise a copy of an error that you keep: its traceback would form a cycle that holds the job's samples.
+        """
+        return type(self).__new__, (type(self),), {**vars(self), "args": self.args}
+
 
 class CaptureError(HeimdallError, ValueError):
     """A file, a sample array or an option is not valid. Nothing was published."""

@@ -3,6 +3,7 @@
 import logging
 import os
 from collections.abc import Iterable, Iterator, Sequence
+from copy import copy
 from dataclasses import replace
 from functools import lru_cache
 from importlib.util import find_spec
@@ -191,7 +192,7 @@ def locate_all(  # noqa: PLR0913
     recording = replace(_given(capture, receivers, time_sigma_ns, reading), job_id=options.get("job_id"))
     searched = Search(recording, options, min_snr_db).run(here, progress)
     if searched.error:
-        raise searched.error
+        raise copy(searched.error)
     return searched.transmitters
 
 

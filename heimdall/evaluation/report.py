@@ -16,6 +16,7 @@ from heimdall.errors import CaptureError
 from heimdall.evaluation.intervals import Estimate, Rows, bootstrap, resampled_blocks, wilson
 from heimdall.evaluation.scenes import FailedScene, LocatedScene, Scene, blocks_of, scores_of
 from heimdall.evaluation.scoring import CONFIDENCES, Scores, pit_distance
+from heimdall.whole_files import write_whole
 from heimdall.wire.text import printable
 from heimdall.wire.validation import explain
 
@@ -148,7 +149,7 @@ def write_report(evaluation: Evaluation, datasets: Sequence[str], path: Path) ->
     """
     try:
         path.parent.mkdir(parents=True, exist_ok=True)
-        path.write_bytes(orjson.dumps(as_document(evaluation, datasets), option=orjson.OPT_SERIALIZE_NUMPY))
+        write_whole(path, orjson.dumps(as_document(evaluation, datasets), option=orjson.OPT_SERIALIZE_NUMPY))
     except OSError as error:
         raise CaptureError(f"--out {path.parent}: {error.strerror}") from None
 

@@ -103,12 +103,12 @@ def _receiver_cells(one: Receiver) -> dict[str, object]:
     return {
         "id": names[0],
         "name": names[1] if names[1:] else None,
-        **_position_cells(one),
+        **position_cells(one),
         **{name: getattr(one, name) for name in _STATED},
     }
 
 
-def _position_cells(one: Receiver) -> dict[str, float | None]:
+def position_cells(one: Receiver) -> dict[str, float | None]:
     """The cells that state a receiver's position in a table, in local metres if it was read in those."""
     longitude, latitude, *altitude = one.geolocation.coordinates
     height_m = altitude[0] if altitude else None

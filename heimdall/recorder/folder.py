@@ -1,8 +1,6 @@
 """The folder of a recording: a WAV file for each receiver and round, and the receivers' table."""
 
-import os
 import re
-import shutil
 import struct
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
@@ -18,6 +16,7 @@ from heimdall.receivers.table import read_receivers, receivers_table
 from heimdall.recorder.protocol import SAMPLE_BYTES, Block
 from heimdall.recorder.table import with_rows
 from heimdall.text.documents import read_bytes
+from heimdall.whole_files import write_whole
 from heimdall.wire.geo import Receiver
 
 _NOT_IN_NAMES: Final = re.compile(r"[^A-Za-z0-9]+")
@@ -64,14 +63,16 @@ class Folder:
             raise CaptureError(f"{self.table} is in local metres: add a row for {', '.join(one.id for one in new)}")
         before = self._content
         content = receivers_table(new, {}).encode() if before is None else with_rows(before, new, str(self.table))
-        self._write(self.table, content, sync=True)
+        with self._writing():
+            write_whole(self.table, content)
         self._content = content
         self.listed |= {one.id: one for one in new}
 
     def store(self, name: str, time_s: float, rate_hz: float, blocks: Sequence[Block]) -> Path:
         """Write a receiver's blocks, which began at about this Unix time."""
         path = self.path / self._file(name, time_s)
-        self._write(path, wav(rate_hz, blocks))
+        with self._writing():
+            write_whole(path, wav(rate_hz, blocks))
         return path
 
     def _file(self, name: str, time_s: float) -> str:
@@ -90,23 +91,6 @@ class Folder:
             found = () if content is None else read_receivers(self.table)
             self.listed = {name: one for one in found for name in names_of(one)} | {one.id: one for one in found}
             self._content = content
-
-    def _write(self, path: Path, content: bytes, *, sync: bool = False) -> None:
-        """Replace a file whole; with `sync`, also across a power cut. A link and the permissions stay."""
-        path = path.resolve()
-        unfinished = path.with_name(f".{path.name}.part")
-        with self._writing():
-            try:
-                with unfinished.open("wb") as file:
-                    file.write(content)
-                    if sync:
-                        file.flush()
-                        os.fsync(file.fileno())
-                if path.exists():
-                    shutil.copymode(path, unfinished)
-                unfinished.replace(path)
-            finally:
-                unfinished.unlink(missing_ok=True)
 
     @contextmanager
     def _writing(self) -> Iterator[None]:

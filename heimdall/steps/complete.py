@@ -1,6 +1,7 @@
 """Add to an answer what only the client knows: the receivers that it left out, frame, date, source and doubts."""
 
 from collections.abc import Mapping
+from copy import copy
 from typing import Any, Final
 
 from heimdall.errors import HeimdallError, LocalizationError
@@ -38,7 +39,7 @@ class Outcome:
     def result(self) -> Result:
         """The result. Raises the error instead, if there is one."""
         if isinstance(self._answer, HeimdallError):
-            raise self._answer
+            raise copy(self._answer)
         if isinstance(self._answer, dict):
             self._answer = parse_members(self._answer)
         return self._answer

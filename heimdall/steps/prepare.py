@@ -1,5 +1,6 @@
 """Make what has been cut ready to be located: only now is the time known at which its clocks must be read."""
 
+from copy import copy
 from dataclasses import replace
 
 from heimdall.capture import Capture, as_ci16
@@ -44,4 +45,4 @@ def job_of(one: Transmission) -> Job:
     """The job of a transmission that must have one. Raises its error, with the name of its file."""
     if isinstance(one.job, Capture | Arrivals):
         return one.job
-    raise CaptureError(f"{one.name}: {one.job}") if one.name and isinstance(one.job, CaptureError) else one.job
+    raise CaptureError(f"{one.name}: {one.job}") if one.name and isinstance(one.job, CaptureError) else copy(one.job)

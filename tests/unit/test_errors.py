@@ -1,7 +1,9 @@
+import pickle
+
 import pytest
 
 from heimdall import job_errors as errors
-from heimdall.errors import HeimdallError, ModelRejected
+from heimdall.errors import HeimdallError, LocalizationError, LocalizationTimeout, ModelRejected
 from heimdall.job_errors import InternalError, JobError
 from heimdall.wire.problems import ErrorCode, Problem, ProblemError, error_row
 from worker.errors import Unavailable
@@ -41,3 +43,16 @@ def test_only_job_errors_are_answers():
         assert not isinstance(error, JobError)
     assert ModelRejected("golden[0]").reason == str(ModelRejected("golden[0]")) == "golden[0]"
     assert str(InternalError("x")) == "x"
+
+
+@pytest.mark.parametrize(
+    "error",
+    [
+        LocalizationTimeout("job-1", "none came", confirmed=False),
+        LocalizationError(Problem.model_validate(InternalError("what was wrong").problem("job-1"))),
+    ],
+)
+def test_an_error_crosses_between_processes(error):
+    """As from a process pool."""
+    again = pickle.loads(pickle.dumps(error))
+    assert (type(again), str(again), vars(again)) == (type(error), str(error), vars(error))

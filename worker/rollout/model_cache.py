@@ -19,8 +19,9 @@ from typing import Final
 import orjson
 import structlog
 
+from heimdall.whole_files import write_whole
 from worker.errors import Unavailable
-from worker.rollout.files import CONTRACT_NAME, MODEL_NAME, file_digest, write_atomically
+from worker.rollout.files import CONTRACT_NAME, MODEL_NAME, file_digest
 from worker.rollout.plan import Rollout, VersionRecord
 from worker.rollout.registry.process import RegistryProcess
 
@@ -88,7 +89,8 @@ class ModelCache:
         if self._home is None:
             return
         self._home.mkdir(_PRIVATE, parents=True, exist_ok=True)
-        write_atomically(self._home / _ROLLOUT, orjson.dumps(asdict(rollout) | {"format_version": _FORMAT_VERSION}))
+        content = orjson.dumps(asdict(rollout) | {"format_version": _FORMAT_VERSION})
+        write_whole(self._home / _ROLLOUT, content, mode=0o600)
         used = {self._place(record) for record in rollout.versions}
         for directory in self._home.iterdir():
             # Another worker that shares this disk may be about to load a new version.

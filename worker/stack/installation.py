@@ -22,7 +22,7 @@ from worker.rollout.plan import VersionRecord, plan_rollout
 from worker.rollout.registry.client import Registry
 from worker.stack.broker import rabbitmq
 from worker.stack.errors import AlreadyRunning, LocalStackError
-from worker.stack.kept.folder import open_folder, write_whole
+from worker.stack.kept.folder import open_folder, write_private
 from worker.stack.server import Home, Server
 from worker.stack.service import WORKER, ServiceProcess
 from worker.stack.source import Source
@@ -250,4 +250,4 @@ def _write_state(folder: Path, installation: Installation) -> None:
     urls |= {"rabbitmq": installation.stack.broker.url, "redis": installation.stack.store.url}
     if installation.stack.directory == folder / "data":
         (folder / "ports.json").write_text(json.dumps({name: urlsplit(url).port for name, url in urls.items()}))
-    write_whole(folder / STATE, json.dumps({"variables": installation.variables, "urls": urls}, indent=2))
+    write_private(folder / STATE, json.dumps({"variables": installation.variables, "urls": urls}, indent=2))

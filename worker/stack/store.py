@@ -14,7 +14,7 @@ import redis as redis_client
 
 from worker.stack import conda, containers
 from worker.stack.errors import LocalStackError, NotControllable, StartFailed
-from worker.stack.kept.folder import write_whole
+from worker.stack.kept.folder import write_private
 from worker.stack.kept.power_cut import trim_zeros
 from worker.stack.ports import PortLease
 from worker.stack.process import OwnedProcess, SignalledProcess
@@ -128,7 +128,7 @@ class RedisProcess(SignalledProcess):
         self.url = _url(self._lease.port, password)
         own = {"bind": "127.0.0.1", "port": str(self._lease.port), "dir": str(self._home)}
         secret = self._home / "redis.conf"  # Other users can read a command line.
-        write_whole(secret, f"requirepass {password}\n" if password else "")
+        write_private(secret, f"requirepass {password}\n" if password else "")
         command = [path, str(secret), *arguments({**settings, **own})]
         self._process = OwnedProcess("Redis", command, {"PATH": os.defpath}, self._home / "redis.log")
 

@@ -58,7 +58,7 @@ def test_a_batch_has_a_fix_or_a_problem_per_window_and_reports_progress(model):
     iq = np.frombuffer(tone(n=2048), "<c8") * np.repeat(np.float32([1, 1e4]), 1024)
     batch, done = capture(samples=iq, windows=windows((0, 1024), (1024, 1024))), []
     first, second = Locator(model).request(batch, progress=done.append).predictions
-    assert (first.sample, second.sample, second.code, done) == (0, 1, "inference_failed", [0.5, 1.0])
+    assert (first.sample, second.sample, second.code, done) == (0, 1, "inference_failed", [1.0])
     with pytest.raises(CaptureError, match=r"Locator\.request"):
         locate(batch, model)
 

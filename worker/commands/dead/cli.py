@@ -17,6 +17,7 @@ from aio_pika.exceptions import AMQPError
 from heimdall.commands.common.exits import ExitCode, error_exit
 from heimdall.commands.common.messages import silence_amqp, stdout
 from heimdall.errors import BrokerUnreachable, CaptureError, HeimdallError
+from heimdall.whole_files import write_whole
 from worker.commands.dead import actions, view
 from worker.commands.dead import explain as dead_explain
 from worker.commands.dead import options as o
@@ -202,7 +203,7 @@ def _write(where: str, body: bytes) -> None:
         typer.echo(body, nl=False)
         return
     try:
-        Path(where).write_bytes(body)
+        write_whole(Path(where), body)
     except OSError as error:
         raise error_exit("dead", f"{where}: {error.strerror}", ExitCode.USAGE) from None
 

@@ -9,6 +9,7 @@ from typing import Annotated, Any, Final
 import orjson
 import typer
 
+from heimdall.whole_files import write_whole
 from worker.child import ChildLimits
 from worker.commands.model.inputs import NoSuchModel
 
@@ -86,4 +87,4 @@ class Target:
             sys.stdout.buffer.write(text)
             sys.stdout.buffer.flush()
         else:
-            self.output.write_bytes(text)
+            write_whole(self.output, text)

@@ -21,7 +21,7 @@ from typing import Any, Final
 import aiohttp
 import orjson
 
-from worker.rollout.files import write_atomically
+from heimdall.whole_files import write_whole
 from worker.rollout.plan import RegistryView, VersionRecord
 
 FINGERPRINT_S: Final = 2.0
@@ -155,7 +155,7 @@ class LastView:
         if self._file is not None and fingerprint is not None:
             with suppress(OSError):
                 self._file.parent.mkdir(0o700, parents=True, exist_ok=True)
-                write_atomically(self._file, orjson.dumps({"stamp": fingerprint, "view": asdict(view)}))
+                write_whole(self._file, orjson.dumps({"stamp": fingerprint, "view": asdict(view)}), mode=0o600)
 
     def _read(self) -> None:
         if self._file is None:

@@ -7,11 +7,11 @@
 """
 
 import json
-import os
 import secrets
 from pathlib import Path
 from typing import Final
 
+from heimdall.whole_files import write_whole
 from worker.stack.errors import LocalStackError
 
 FORMAT_VERSION: Final = 2
@@ -31,7 +31,7 @@ def open_folder(data: Path) -> str | None:
     if not marker.exists():
         used = any(entry.is_dir() or entry.name == "mlflow.db" for entry in data.iterdir())
         password = None if used else secrets.token_hex(16)
-        write_whole(marker, json.dumps({"format_version": FORMAT_VERSION, "password": password}))
+        write_private(marker, json.dumps({"format_version": FORMAT_VERSION, "password": password}))
     try:
         stored = json.loads(marker.read_bytes())
         if stored["format_version"] > FORMAT_VERSION:
@@ -46,12 +46,6 @@ def open_folder(data: Path) -> str | None:
         ) from error
 
 
-def write_whole(file: Path, text: str) -> None:
+def write_private(file: Path, text: str) -> None:
     """Write a file that only its owner may read. After a power cut, it has the old text or the new."""
-    draft = file.with_name(f"{file.name}.new")
-    draft.touch(0o600)
-    with draft.open("w") as opened:
-        opened.write(text)
-        opened.flush()
-        os.fsync(opened.fileno())
-    draft.replace(file)
+    write_whole(file, text.encode(), mode=0o600)

@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Final, TypeVar
 
 from worker.stack.errors import StartFailed
-from worker.stack.kept.folder import write_whole
+from worker.stack.kept.folder import write_private
 from worker.stack.server import Home
 
 LOG: Final = "rabbitmq.log"
@@ -73,7 +73,7 @@ def with_queues(home: Home, version: str, node_in: Callable[[Path], AbstractCont
     kept = kept_queues(home.directory)
     for one in kept:
         _restore(one.folder)  # After a power cut during an upgrade.
-        write_whole(one.folder / _VERSION, one.version)  # A start replaces the log, which may have told it so far.
+        write_private(one.folder / _VERSION, one.version)  # A start replaces the log, which may have told it so far.
     folder = next((one.folder for one in kept if series(one.version) == series(version)), None)
     earlier = next((one for one in kept if series(one.version) < series(version)), None)
     with ExitStack() as exits:
@@ -86,9 +86,9 @@ def with_queues(home: Home, version: str, node_in: Callable[[Path], AbstractCont
         else:
             folder = home.directory / secrets.token_hex(6)
             (folder / "data").mkdir(parents=True)
-            write_whole(folder / _VERSION, version)
+            write_private(folder / _VERSION, version)
             node = exits.enter_context(node_in(folder))
-        write_whole(folder / _VERSION, version)
+        write_private(folder / _VERSION, version)
         for other in kept:
             if other.folder != folder:
                 home.tell(_left_behind(other, folder, version))

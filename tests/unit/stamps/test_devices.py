@@ -3,14 +3,14 @@
 import math
 import tracemalloc
 from decimal import Decimal
+from itertools import chain
 
 import numpy as np
 import pytest
 
 from heimdall import Arrival, CaptureError, Point
 from heimdall.stamps.rows import Given
-from heimdall.stamps.stream import read_arrivals
-from heimdall.stamps.table import ArrivalsTable
+from heimdall.stamps.stream import open_arrivals, read_arrivals
 from heimdall.text.tables import MAX_TABLE_BYTES
 from tests.support.stamps import GATEWAYS, HEADER, NOON_NS, stamps, table, uplinks
 
@@ -163,7 +163,8 @@ def test_only_text_and_index_are_kept(tmp_path):
     size = (tmp_path / "sorted.csv").write_text(f"{HEADER}\n{''.join(rows)}")
     tracemalloc.start()
     try:
-        for index, one in enumerate(ArrivalsTable(tmp_path / "sorted.csv", Given(receivers=GATEWAYS))):
+        batches = open_arrivals(tmp_path / "sorted.csv", Given(receivers=GATEWAYS)).batches()
+        for index, one in enumerate(chain.from_iterable(batches)):
             assert (one.name, one.job.receivers[4].arrival_ns) == (f"t{index}", exact["g5"] + index * 10**6)
         peak = tracemalloc.get_traced_memory()[1]
     finally:

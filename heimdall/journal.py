@@ -15,7 +15,9 @@ Format 1 has the same lines or fewer. Such a file is given the present number wh
 """
 
 import json
+import math
 import uuid
+from collections import deque
 from contextlib import suppress
 from pathlib import Path
 from threading import Lock
@@ -35,18 +37,21 @@ class Journal:
 
     Args:
         path: of the file, which is created if necessary.
+        remembered: of the keys that this run adds, only the latest so many stay in memory; default: all.
 
     Raises:
         CaptureError: the file cannot be read, or is not a journal.
     """
 
-    def __init__(self, path: Path | None) -> None:
+    def __init__(self, path: Path | None, *, remembered: float = math.inf) -> None:
         self.run = uuid.uuid4().hex
         """Id shared by all runs with the same file."""
         self.written_ns = 0
         """Unix time at which an earlier run last wrote to it."""
         self._path = path
         self._done: dict[str, set[int]] = {}
+        self._added: deque[str] = deque()
+        self._remembered = remembered
         self._file: IO[str] | None = None
         self._writing = Lock()  # Folders are watched in another thread.
         if path is not None and is_file(path) and path.stat().st_size:
@@ -94,7 +99,11 @@ class Journal:
         Raises:
             HeimdallError: the file cannot be written.
         """
+        if key not in self._done:
+            self._added.append(key)
         self._done.setdefault(key, set()).add(index)
+        if len(self._added) > self._remembered:
+            del self._done[self._added.popleft()]
         self._write(f"{key} {index}")
 
     @property

@@ -188,16 +188,21 @@ class EmissionJobs:
         return f"{stem[:_KEPT_OF_ID]}-e{self._count}"
 
 
+def check_search(options: JobOptions, min_snr_db: float | None) -> None:
+    """Raise CaptureError if an option suits no search."""
+    if options.get("session_id") is not None:
+        raise CaptureError("a session is one transmitter's: give none when finding all transmitters")
+    if math.isnan(min_snr_db or 0.0):
+        raise CaptureError("the least signal-to-noise ratio must be a number of decibels, such as 10")
+
+
 def _check(capture: Capture, options: JobOptions, min_snr_db: float) -> None:
     if len(capture.receivers) < RECEIVERS_NEEDED:
         raise CaptureError(
             f"finding all transmitters needs the recordings of at least {RECEIVERS_NEEDED} receivers with their "
             f"positions, not {len(capture.receivers)}: name them with --receivers"
         )
-    if options.get("session_id") is not None:
-        raise CaptureError("a session is one transmitter's: give none when finding all transmitters")
-    if math.isnan(min_snr_db):
-        raise CaptureError("the least signal-to-noise ratio must be a number of decibels, such as 10")
+    check_search(options, min_snr_db)
     if capture.windows:
         raise CaptureError("the capture names samples to locate; all transmitters are searched in a whole recording")
     capture.metadata()

@@ -21,13 +21,13 @@ from heimdall.wire.result import LocalizationResult
 
 Array = NDArray[np.float64]
 
-_GATE: Final = -2 * math.log(1e-4)
+GATE: Final = -2 * math.log(1e-4)
 """Squared Mahalanobis distance that two fixes of one place exceed once in 10,000 times."""
 _LOOSE: Final = 4.0
 """Widens the gate for fixes whose ellipses cannot be trusted, to twice their size."""
 _TIGHT: Final = 0.5
 """Narrows the gate to once in 100 times, for fixes whose levels suggest different transmitters."""
-_NEAR_M: Final = 500.0
+NEAR_M: Final = 500.0
 """Echoes that are microseconds late scatter the parts of a wide signal this far, beyond their small ellipses."""
 _UNLIKE_DB: Final = 4.0
 """Ratios of levels that differ by this suggest different transmitters."""
@@ -145,12 +145,12 @@ class Group:
         if not any(shared(sighting.emission.band_hz, band_hz) > SAME for band_hz in self._bands_hz):
             return math.inf
         like, unlike = (_LOOSE, 1.0) if sighting.doubtful else (1.0, _TIGHT)
-        return self.estimate.distance(sighting.estimate) / (_GATE * (like if sighting.is_like(self.best) else unlike))
+        return self.estimate.distance(sighting.estimate) / (GATE * (like if sighting.is_like(self.best) else unlike))
 
     def misfit_of_group(self, other: "Group") -> float:
         """The same for another group, which may be a further part of the signal, or further hops."""
-        misfit = self.estimate.distance(other.estimate) / _GATE
-        is_near = math.hypot(*self.estimate.offset_m(other.estimate)) < _NEAR_M
+        misfit = self.estimate.distance(other.estimate) / GATE
+        is_near = math.hypot(*self.estimate.offset_m(other.estimate)) < NEAR_M
         if misfit > _LOOSE and not is_near:
             return math.inf
         gate = _gate(self.sightings, other.sightings, is_near=is_near)
@@ -192,7 +192,7 @@ def merge(sightings: Sequence[Sighting]) -> list[Group]:
 
 
 def _gate(group: Sequence[Sighting], other: Sequence[Sighting], *, is_near: bool) -> float:
-    """The factor on `_GATE` within which two groups are one transmitter; 0 if their emissions do not suit one.
+    """The factor on `GATE` within which two groups are one transmitter; 0 if their emissions do not suit one.
 
     Echoes shift a fix differently at each frequency. So the gate is wider for what is evidently one signal or hopper.
     """
@@ -258,4 +258,4 @@ def _is_caused(sighting: Sighting, cause: Sighting, *, is_mirrored: bool) -> boo
         gate = _LOOSE if cause.emission.snr_db - sighting.emission.snr_db > _IMAGE_DB else 1.0
     else:
         gate = float(sighting.doubtful)
-    return cause.estimate.distance(sighting.estimate) < gate * _GATE
+    return cause.estimate.distance(sighting.estimate) < gate * GATE

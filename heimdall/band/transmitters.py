@@ -1,8 +1,10 @@
-"""What is known of each transmitter: its position as a result, its emissions, and the doubts about it. Pure."""
+"""What is known of each transmitter: its position as a result, its emissions, and the doubts about it."""
 
 import math
+import os
 from collections import defaultdict
 from collections.abc import Iterable, Mapping, Sequence
+from pathlib import Path
 from typing import Any, Final, Literal
 
 import numpy as np
@@ -15,8 +17,10 @@ from heimdall.capture import Capture
 from heimdall.geo.ellipse import ellipse_members, error_ellipses, principal_axes
 from heimdall.geo.geojson import FixIdentity, feature_collections
 from heimdall.locating.confidence import default_confidence
-from heimdall.output.wording import format_frequency
+from heimdall.output import presenting
+from heimdall.output.wording import format_frequency, format_period
 from heimdall.wire.result import Cell, FixWarning, LocalizationResult, Quality, Signal
+from heimdall.wire.time import DateTime, later
 
 Kind = Literal["continuous", "intermittent", "hopping"]
 
@@ -35,12 +39,23 @@ _FRAGMENT_PRODUCT: Final = 1000.0
 class LocatedTransmitter(LocalizationResult):
     """The merged fixes of one transmitter. `job_id`, `signal`, `arrivals` and `quality` are those of the best."""
 
-    transmitter: str = Field(description="`t1` for the strongest, then `t2`, and so on.")
+    transmitter: str = Field(description="`t1` for the strongest, then `t2`; in a monitor, by first hearing.")
     kind: Kind
     band_hz: tuple[float, float] = Field(description="Of all its emissions, hertz from the centre frequency.")
     snr_db: float = Field(description="Median of its emissions over time, at the third best receiver.")
     active_s: float = Field(description="How long it was on.")
     emissions: list[Emission] = Field(description="In the order of time.")
+    first_heard: DateTime | None = Field(None, description="In a monitor: in any recording. Null without a date.")
+    last_heard: DateTime | None = None
+    recordings: int | None = Field(None, description="In a monitor: in how many it has been heard.")
+
+    def span_s(self) -> tuple[float, float]:
+        """From the start of its first emission to the end of its last, in seconds of the recording."""
+        return self.emissions[0].start_s, max(one.span_s[1] for one in self.emissions)
+
+    def begins_s(self) -> float:
+        """The start of its first emission."""
+        return self.emissions[0].start_s
 
     def parts(self) -> list[Signal]:
         """The band and span of each emission."""
@@ -59,6 +74,8 @@ class LocatedTransmitter(LocalizationResult):
             "snr_db": self.snr_db,
             "active_s": self.active_s,
             "emissions": len(self.emissions),
+            "first_heard": self.first_heard,
+            "last_heard": self.last_heard,
         }
 
     def caption(self) -> str:
@@ -68,7 +85,9 @@ class LocatedTransmitter(LocalizationResult):
         where = format_frequency(round(centre_hz + middle_hz, -2)) if centre_hz else f"{middle_hz / 1e3:+.1f} kHz"
         width = f"{(high_hz - low_hz) / 1e3:.{int(high_hz - low_hz < 1e4)}f} kHz wide"  # noqa: PLR2004 - two digits
         active = "" if self.kind == "continuous" else f", on for {round(self.active_s, 3):g} s"
-        return f"{where}, {width}, {self.snr_db:.0f} dB, {self.kind}{active}"
+        first, last = self.first_heard, self.last_heard
+        heard = f", heard {format_period(first, last)}" if self.recordings and first and last else ""
+        return f"{where}, {width}, {self.snr_db:.0f} dB, {self.kind}{active}{heard}"
 
 
 class Transmitters(list[LocatedTransmitter]):
@@ -82,6 +101,23 @@ class Transmitters(list[LocatedTransmitter]):
     def __init__(self, found: Iterable[LocatedTransmitter], unlocated: Mapping[str, int], notes: Sequence[str]) -> None:
         super().__init__(found)
         self.unlocated, self.notes = unlocated, notes
+
+    def rows(self) -> list[dict[str, Cell]]:
+        """The rows that `--all --csv` writes, as records for a DataFrame."""
+        return [one.row(one.transmitter) for one in self]
+
+    def write_map(
+        self,
+        path: str | os.PathLike[str],
+        *,
+        marks: Mapping[str, tuple[float, float]] | None = None,
+        capture: Capture | None = None,
+    ) -> None:
+        """Write the page of `--all --map`. The arguments are those of a result's `write_map`."""
+        presenting.page_of([(one.transmitter, one) for one in self], marks or {}, capture).write(Path(path))
+
+    def _repr_html_(self) -> str:
+        return presenting.page_of([(one.transmitter, one) for one in self], {}, None).fragment()
 
 
 def describe(groups: Iterable[Group], capture: Capture, *, compact: bool) -> list[LocatedTransmitter]:
@@ -97,12 +133,13 @@ def _transmitter(name: str, group: Group, capture: Capture, *, compact: bool) ->
     channels = _joined(one.emission.band_hz for one in group.used)
     hops = len(channels) >= _HOPPING_CHANNELS and 2 * active_s > sum(one.duration_s for one in emissions)
     flags, warnings = _doubts(group)
-    identity = FixIdentity(best.job_id, 0, None, capture.capture_time, best.model_version)
+    date = capture.capture_time
+    identity = FixIdentity(best.job_id, 0, None, date, best.model_version)
     return LocatedTransmitter.model_validate(
         dict(best)
         | _position(group, [one.confidence for one in best.ellipses], None if compact else identity)
         | {
-            "capture_time": capture.capture_time,
+            "capture_time": date,
             "center_frequency_hz": capture.center_frequency,
             "signal": Signal(band_hz=box.band_hz, start_s=box.start_s, duration_s=box.duration_s, source="found"),
             "quality": _reworded(best),
@@ -118,6 +155,8 @@ def _transmitter(name: str, group: Group, capture: Capture, *, compact: bool) ->
             "snr_db": _snr_db(group),
             "active_s": round(active_s, 6),
             "emissions": emissions,
+            "first_heard": date and later(date, emissions[0].start_s),
+            "last_heard": date and later(date, max(one.span_s[1] for one in emissions)),
         }
     )
 

@@ -39,7 +39,7 @@ from heimdall.steps.locate import locate_batch
 from heimdall.steps.prepare import job_of, prepared
 from heimdall.steps.read import Recordings, Stamps
 from heimdall.steps.review import Review
-from heimdall.steps.search import Search
+from heimdall.steps.search import Monitor, Search
 from heimdall.transmission import Transmission
 from heimdall.watching.scenes import WAIT_S
 from heimdall.wire.problems import ErrorCode
@@ -50,6 +50,8 @@ _NO_RECEIVERS: Final = (
     "heimdall: each file was a job of its own. For one fix from the files of several receivers, give --receivers: a "
     "table (CSV) with the columns name, latitude and longitude"
 )
+_REMEMBERED: Final = 20_000
+"""Files and groups that a watch keeps in memory as done: more than a day of five receivers and files of 30 s."""
 _watching: Final = p.panel("Receivers that are running")
 
 
@@ -138,7 +140,7 @@ def locate(  # noqa: PLR0913 - a command's options
         is_cut = part.window_ms is not None or band.all_transmitters or (output.tracks and not watching.watch)
         recordings = Recordings(files or [], reading, None if backend.is_local or is_cut else JOB_BYTES, job_id)
         if watching.watch:
-            raise typer.Exit(run.folders(recordings, watching))
+            raise typer.Exit(run.folders(recordings, watching, band))
         raise typer.Exit(run.transmitters(recordings, band) if band.all_transmitters else run.files(recordings))
 
 
@@ -166,10 +168,14 @@ class _Run:
             self.messages.print(_NO_RECEIVERS, soft_wrap=True)
         return report.exit_code
 
-    def folders(self, recordings: Recordings, watching: WatchOptions) -> ExitCode:
+    def folders(self, recordings: Recordings, watching: WatchOptions, band: BandOptions) -> ExitCode:
         """Ctrl-C is the normal end, and a scene without a fix is no failure."""
-        with Journal(watching.journal) as journal, suppress(KeyboardInterrupt):
-            self._locate(self._batches(recordings.watch(journal, watching.wait)), None)
+        with Journal(watching.journal, remembered=_REMEMBERED) as journal, suppress(KeyboardInterrupt):
+            if band.all_transmitters:
+                monitor = Monitor(self.options, band.min_snr_db, journal)
+                self._monitor(monitor, recordings.watch(journal, watching.wait))
+            else:
+                self._locate(self._batches(recordings.watch(journal, watching.wait)), None)
         return ExitCode.DONE
 
     def stamps(self, stamps: Stamps, review: Review) -> ExitCode:
@@ -199,6 +205,15 @@ class _Run:
     @property
     def _window_s(self) -> float | None:
         return None if self.part.window_ms is None else self.part.window_ms / 1000
+
+    def _monitor(self, monitor: Monitor, watched: Iterable[Transmission]) -> None:
+        writing = replace(replace(self.output, tracks=True).writing(), is_live=True, is_monitor=True)
+        with (
+            self.backend.opened(self.options["timeout"]) as backend,
+            Report(writing, self.messages, verbose=self.output.verbose) as report,
+        ):
+            for recording in watched:
+                report.add(monitor.search(recording, backend))
 
     def _batches(self, watched: Iterable[Transmission]) -> Iterator[Sequence[Transmission]]:
         for one in watched:

@@ -31,6 +31,7 @@ from heimdall.text.documents import read_as
 _NOT_IN_NAMES: Final = re.compile(r"[^A-Za-z0-9._-]+")
 _LONGEST_NAME: Final = 60
 _NAMED: Final = 5
+_FIRST_SWEEP: Final = 100
 logger = logging.getLogger(__name__)
 
 POLL_S: Final = 0.5
@@ -166,6 +167,7 @@ class WatchedFolder:
         self._finished: dict[Path, str] = {}
         self._done: dict[Path, _States] = {}
         self._others: set[Path] = set()
+        self._sweep_at = _FIRST_SWEEP
 
     def look(self) -> dict[Path, list[Source]]:
         """Return the files whose recordings became complete since the last call."""
@@ -177,8 +179,19 @@ class WatchedFolder:
             files = sorted(self._folder.glob(f"*{COLLECTION_SUFFIX}"))
         if self._by_file and self._folder / CHANNEL in files:
             files = [*(file for file in files if file.name != CHANNEL), *files_of(self._folder)]
+        self._forget_gone()
         looked = ((file, self._grown(file) if file.name == CHANNEL else self._look_at(file)) for file in files)
         return {file: sources for file, sources in looked if sources}
+
+    def _forget_gone(self) -> None:
+        """Keep memory in step with a folder from which old files are removed. Looks whenever their number doubles."""
+        if len(self._changed) + len(self._others) < self._sweep_at:
+            return
+        for file in [one for one in (*self._changed, *self._others) if not one.exists()]:
+            for known in (self._changed, self._finished, self._done):
+                known.pop(file, None)
+            self._others.discard(file)
+        self._sweep_at = max(_FIRST_SWEEP, 2 * (len(self._changed) + len(self._others)))
 
     def _recordings(self, given_up: Collection[Path]) -> list[Path]:
         """List the recordings; log each other file once."""

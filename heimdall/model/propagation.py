@@ -18,6 +18,10 @@ REFLECTION_SIGMA_M: Final = 60e3
 SKY_SIGMA_M: Final = 17e3
 """Of each path of a sky wave. Reflection heights are taken to differ by 10 km, which lengthens each of two legs by
 10 km times the sine of the elevation, here 60°."""
+PRIOR_RADII: Final = 10.0
+"""Sigma of transmitters about the receivers' middle, in distances from there to the farthest receiver.
+
+Chosen so wide that it does not move a fix which the arrivals determine, but still picks the nearer of two that fit."""
 MAX_PRIOR_M: Final = 3000e3
 """Largest sigma of transmitters about the receivers' middle: about the longest single hop of a sky wave."""
 _STATED_REFLECTION_SHARE: Final = 0.1

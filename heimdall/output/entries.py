@@ -15,6 +15,7 @@ from heimdall.tracking.track import TrackPoint
 from heimdall.wire.events import SampleResult
 from heimdall.wire.problems import Problem
 from heimdall.wire.result import BatchResult, Fix, JobFields, JobResult
+from heimdall.wire.time import later
 
 
 class Mark(NamedTuple):
@@ -109,7 +110,10 @@ def entries_of(name: str, answer: JobResult | SampleResult | Problem, source: st
     if isinstance(answer, Problem):
         return [Failed(name, answer, source)]
     if not isinstance(answer, BatchResult):
-        return [Found(name, answer, source)]
+        begins_s, date = answer.begins_s(), answer.capture_time
+        if begins_s and date:
+            answer = answer.model_copy(update={"capture_time": later(date, begins_s)})
+        return [Found(name, answer, source, time_s=None if date else begins_s)]
     job = {field: getattr(answer, field) for field in JobFields.model_fields}
     return [
         Failed(f"{name}[{one.sample}]", one, source)

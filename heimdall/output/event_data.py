@@ -6,7 +6,7 @@ import numpy as np
 
 from heimdall.geo.ellipse import ErrorEllipse, chi_square_scale, principal_axes
 from heimdall.geo.paths import MEAN_RADIUS_M
-from heimdall.output.places import Position, whereabouts
+from heimdall.output.places import Array, Position, whereabouts
 from heimdall.output.problems import format_cause
 from heimdall.output.wording import (
     details,
@@ -90,12 +90,17 @@ def ellipse_ring(centre: Coordinates | TrackPoint, ellipse: Ellipse | ErrorEllip
     turn = np.linspace(0, 2 * np.pi, 65)
     along, across = ellipse.semi_major_m * np.cos(turn), ellipse.semi_minor_m * np.sin(turn)
     bearing = np.radians(ellipse.azimuth_deg) - np.arctan2(across, along)
-    angle = np.minimum(np.hypot(along, across) / MEAN_RADIUS_M, np.pi / 2)
-    sin, cos = np.sin(np.radians(centre.latitude)), np.cos(np.radians(centre.latitude))
+    distance_m = np.minimum(np.hypot(along, across), np.pi / 2 * MEAN_RADIUS_M)
+    latitudes, longitudes = moved((centre.latitude, centre.longitude), distance_m, bearing)
+    return list(zip(latitudes.tolist(), longitudes.tolist(), strict=True))
+
+
+def moved(start: tuple[float, float], distance_m: Array, bearing: Array) -> tuple[Array, Array]:
+    """Latitudes and longitudes along great circles, on a sphere. Bearings are radians."""
+    sin, cos, angle = math.sin(math.radians(start[0])), math.cos(math.radians(start[0])), distance_m / MEAN_RADIUS_M
     north = np.sin(angle) * np.cos(bearing)
-    latitudes = np.arcsin(np.clip(sin * np.cos(angle) + cos * north, -1, 1))
     east = np.arctan2(np.sin(angle) * np.sin(bearing), cos * np.cos(angle) - sin * north)
-    return list(zip(np.degrees(latitudes).tolist(), (centre.longitude + np.degrees(east)).tolist(), strict=True))
+    return np.degrees(np.arcsin(np.clip(sin * np.cos(angle) + cos * north, -1, 1))), start[1] + np.degrees(east)
 
 
 def ellipse_rows(fix: Fix) -> list[tuple[str, str]]:

@@ -1,7 +1,7 @@
 """How a result presents itself in Python. Its methods import this module when they are called."""
 
 import os
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any, Final
 
@@ -16,7 +16,7 @@ from heimdall.wire.events import SampleResult
 from heimdall.wire.result import BatchResult, JobResult
 from heimdall.wire.text import printable
 
-__all__ = ["doubts", "flat_rows", "geo_interface", "html", "summary", "write_map"]
+__all__ = ["doubts", "flat_rows", "geo_interface", "html", "page_of", "summary", "write_map"]
 
 Result = JobResult | SampleResult
 
@@ -55,28 +55,35 @@ def geo_interface(result: Result) -> dict[str, Any]:
 
 def html(result: Result) -> str:
     """The page as an element of another one, such as a notebook."""
-    return _page(result, {}, None).fragment()
+    return page_of([("", result)], {}, None).fragment()
 
 
 def write_map(
     result: Result, path: str | os.PathLike[str], marks: Mapping[str, Position], capture: Capture | None
 ) -> None:
     """Write the page."""
-    _page(result, marks, capture).write(Path(path))
+    page_of([("", result)], marks, capture).write(Path(path))
+
+
+def page_of(results: Sequence[tuple[str, Result]], marks: Mapping[str, Position], capture: Capture | None) -> Page:
+    """The page of the results of one capture, each with the name of its transmitter or none."""
+    entries = [
+        entry
+        for name, one in results
+        for entry in entries_of(name or ("Sample" if isinstance(one, BatchResult) else "Fix"), one, name or None)
+    ]
+    fixes = [one for one in entries if isinstance(one, Found)]
+    frame = frame_of_fix(fixes[0].fix) if fixes else None
+    corrected = capture and capture.corrected()
+    for one in fixes:
+        one.capture = None if isinstance(one.fix, SampleResult) else corrected
+    page = Page([Mark(name, frame.degrees(*at) if frame else at) for name, at in marks.items()])
+    page.add(entries)
+    return page
 
 
 def _entries(result: Result, name: str | None = None) -> list[Entry]:
     return entries_of(name or result.job_id, result, getattr(result, "source", None) or result.session_id)
-
-
-def _page(result: Result, marks: Mapping[str, Position], capture: Capture | None) -> Page:
-    frame = next((frame_of_fix(one.fix) for one in _entries(result) if isinstance(one, Found)), None)
-    page = Page([Mark(name, frame.degrees(*at) if frame else at) for name, at in marks.items()])
-    if isinstance(result, BatchResult):
-        page.add(entries_of("Sample", result))
-    else:
-        page.add([Found("Fix", result, capture=capture and capture.corrected())])
-    return page
 
 
 def _sample(entry: Entry) -> str:

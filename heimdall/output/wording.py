@@ -17,6 +17,7 @@ from heimdall.wire.result import (
     Quality,
     SignalPath,
 )
+from heimdall.wire.time import format_datetime_ns, parse_datetime_ns
 
 FLAGS: Final[dict[str, str]] = {
     "few_receivers": "few receivers took part",
@@ -191,6 +192,13 @@ def format_frequency(hertz: float) -> str:
     """A radio frequency, to a hertz."""
     size, unit = (1e6, "MHz") if abs(hertz) >= 1e6 else (1e3, "kHz")  # noqa: PLR2004
     return f"{round(hertz) / size:.12g} {unit}"
+
+
+def format_period(first: str, last: str) -> str:
+    """Two times to the second; the date stands once if they share it, and so does the time."""
+    start, end = (format_datetime_ns(parse_datetime_ns(one))[:19].split("T") for one in (first, last))
+    until = "" if start == end else f" to {' '.join(end[start[0] == end[0] :])}"
+    return f"{' '.join(start)}{until} UTC"
 
 
 def format_age(age_ms: float) -> str:

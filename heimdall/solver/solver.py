@@ -19,7 +19,7 @@ from typing import Final
 import numpy as np
 import onnx
 
-from heimdall.model.propagation import MAX_PRIOR_M, SKY_SIGMA_M
+from heimdall.model.propagation import MAX_PRIOR_M, PRIOR_RADII, SKY_SIGMA_M
 from heimdall.solver.earth import (
     MEAN_RADIUS_KM,
     RADIAN,
@@ -40,10 +40,6 @@ INPUT: Final = "receivers"
 # The model of errors and priors.
 UNKNOWNS: Final = 3
 """East, north and the time of transmission. The height is a fourth, but its prior counts as a measurement."""
-PRIOR_RADII: Final = 10.0
-"""Sigma of transmitters about the receivers' middle, in distances from there to the farthest receiver.
-
-Chosen so wide that it does not move a fix which the arrivals determine, but still picks the nearer of two that fit."""
 MAX_PRIOR_KM: Final = MAX_PRIOR_M / 1e3
 SKY_SIGMA_KM: Final = SKY_SIGMA_M / 1e3
 _MIN_SIGMA_KM: Final = 1e-5

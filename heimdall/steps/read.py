@@ -26,6 +26,7 @@ from heimdall.stamps.stream import ArrivalsStream, open_arrivals
 from heimdall.steps.prepare import transmission_of
 from heimdall.steps.review import as_faulty_row
 from heimdall.transmission import Receipt, Transmission
+from heimdall.watching.pace import Pace
 from heimdall.watching.scenes import SceneWatcher, check_folders
 from heimdall.wire.geo import Receiver
 
@@ -75,17 +76,19 @@ class Recordings:
         """
         folders = [Path(name) for name in expanded(self.files)]
         check_folders(folders)
-        return self._watched(SceneWatcher(folders, self.reading, journal, wait_s=wait_s), journal)
+        return self._watched(SceneWatcher(folders, self.reading, journal, wait_s=wait_s), journal, Pace(wait_s))
 
-    def _watched(self, watcher: SceneWatcher, journal: Journal) -> Iterator[Transmission]:
+    def _watched(self, watcher: SceneWatcher, journal: Journal, pace: Pace) -> Iterator[Transmission]:
         logger.info("watching %s; Ctrl-C ends", ", ".join(self.files))
         while True:
             for scene in watcher.look():
                 try:
-                    key = f"located-{identity(file for source in scene for file in source.files)}"
+                    files = [file for source in scene for file in source.files]
+                    key = f"located-{identity(files)}"
                     if not journal.holds(key, 0):
                         loaded = load_sources(scene, self.reading, self.limit_bytes)
                         log_notes(logger, loaded.notes)
+                        pace.begin(files, loaded.capture.duration_s)
                         yield replace(transmission_of(loaded), receipt=Receipt(partial(journal.add, key, 0)))
                 except CaptureError as error:
                     logger.warning("skipped: %s", error)

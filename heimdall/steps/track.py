@@ -13,7 +13,7 @@ from heimdall.tracking.tracks import Tracks
 from heimdall.transmission import Transmission
 from heimdall.wire.events import SampleResult
 from heimdall.wire.job import Arrivals
-from heimdall.wire.time import NANOSECONDS, format_datetime_ns, parse_datetime_ns
+from heimdall.wire.time import NANOSECONDS, format_datetime_ns, later, parse_datetime_ns
 
 logger = logging.getLogger(__name__)
 
@@ -44,11 +44,10 @@ def place_in_time(found: Found, one: Transmission) -> None:
             offset_s = job.windows[fix.sample].sample_start / job.sample_rate
             found.start_s += offset_s
             if fix.capture_time:
-                date = format_datetime_ns(parse_datetime_ns(fix.capture_time) + round(offset_s * NANOSECONDS))
-                found.fix = fix.model_copy(update={"capture_time": date})
+                found.fix = fix.model_copy(update={"capture_time": later(fix.capture_time, offset_s)})
         else:
             found.capture = job
-        found.time_s = None if fix.capture_time else found.start_s
+        found.time_s = None if fix.capture_time else found.start_s + (found.time_s or 0.0)
 
 
 class _Channel(NamedTuple):

@@ -53,6 +53,7 @@ class Writing:
         shared_error: of tracks; None = no tracks.
         page: the file of the map.
         is_live: whether the input has no known end, so that the page is replaced as results come.
+        is_monitor: whether the page shows each source as it was last heard.
         is_table: whether each line of JSON names its transmission.
     """
 
@@ -62,6 +63,7 @@ class Writing:
     shared_error: float | None = None
     page: Path | None = None
     is_live: bool = False
+    is_monitor: bool = False
     is_table: bool = False
 
 
@@ -74,7 +76,8 @@ class Writer:
         export = EXPORTS.get(writing.form)
         self._export = export(write, replace(writing.export, marks=self._marks)) if export else None
         self._tracking = None if writing.shared_error is None else Tracking(writing.shared_error)
-        self._page = writing.page and _PageFile(writing.page, Page(self._marks), is_live=writing.is_live)
+        page = Page(self._marks, is_monitor=writing.is_monitor)
+        self._page = writing.page and _PageFile(writing.page, page, is_live=writing.is_live)
         # Parsing a result costs a good part of what locating time stamps does, and plain JSON can do without.
         self._parses = writing.form != "json" or self._tracking or writing.page or writing.marks
         self._has_fix = False
@@ -187,7 +190,7 @@ class _PageFile:
 
     def _save(self) -> None:
         try:
-            self._page.write(self._path)
+            self._page.write(self._path, is_live=self._is_live)
         except OSError as error:
             raise CaptureError(f"--map {self._path}: {error.strerror}") from None
 

@@ -200,6 +200,10 @@ class Fix(_Wire):
         """The parts of the recording that were located."""
         return [self.signal] if self.signal else []
 
+    def begins_s(self) -> float | None:
+        """Seconds after the capture's time at which a kind of fix has a time of its own."""
+        return None
+
     def caption(self) -> str:
         """What a kind of fix says about its transmitter, in a few words."""
         return ""

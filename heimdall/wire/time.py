@@ -47,6 +47,11 @@ def _parse_seconds(whole: str, zone: str) -> int:
     return round((instant - datetime(1970, 1, 1, tzinfo=UTC)).total_seconds())
 
 
+def later(text: str, seconds: float) -> str:
+    """The date and time so many seconds after another."""
+    return format_datetime_ns(parse_datetime_ns(text) + round(seconds * NANOSECONDS))
+
+
 def format_datetime_ns(instant_ns: int) -> str:
     """Format nanoseconds since the Unix epoch as RFC 3339 in UTC, with nine decimal places."""
     seconds, nanoseconds = divmod(instant_ns, NANOSECONDS)

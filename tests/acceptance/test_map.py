@@ -579,7 +579,7 @@ def test_the_page_of_an_answer(driver: webdriver.Chrome, tmp_path: Path) -> None
     try:
         emulate(driver, 390, 844, phone=True)
         driver.get((tmp_path / "one.html").as_uri())
-        assert driver.find_element(By.TAG_NAME, "h1").text == MARKUP
+        assert MARKUP in driver.find_element(By.TAG_NAME, "main").text
         assert driver.execute_script("return [document.images.length, document.documentElement.scrollWidth]") == [
             0,
             390,

@@ -45,6 +45,7 @@ LOCATE = {
     "all": f"--all {RECORDINGS}",
     "watch": "--watch iq",
     "watch in windows": "--watch --window-ms 200 --tracks iq",
+    "watch all": "--watch --all iq",
     "table": f"{STAMPS} stamps.csv",
     "stream": f"--tracks {STAMPS} -",
     "uplinks": f"{STAMPS} uplinks.json",

@@ -35,6 +35,8 @@ def timed(network, *, fix=None, propagation="ground", height_m=None, ids="rx", *
     ]
     fields = {
         "position": {"latitude": fix[0], "longitude": fix[1]},
+        "covariance_m2": [[98.4, 101.3], [101.3, 206.2]],
+        "ellipse": SMALL,
         "ellipses": [SMALL],
         "receivers_used": places,
         "receivers_ignored": [],

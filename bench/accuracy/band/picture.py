@@ -16,8 +16,11 @@ from examples.map.browser import browser, emulate, screenshot
 
 _SETTING: Final = Setting(duration_s=3.0, origin=(45.07, 7.68))
 _SEED: Final = 1
-_PAGE: Final = (784, 1122)
-"""Pixels that show the map and the spectrogram."""
+_WIDTH: Final = 784
+_FIT_TO_SPECTROGRAM: Final = """
+document.documentElement.style.overflow = "hidden";
+return Math.ceil(document.querySelector("figure.wide").getBoundingClientRect().bottom) + 8;
+"""
 
 
 def main(argv: Sequence[str] | None = None) -> None:
@@ -32,9 +35,9 @@ def main(argv: Sequence[str] | None = None) -> None:
         meta.with_suffix(".sigmf-data").write_bytes(capture.body())
         command = [sys.executable, "-m", "heimdall.cli", "locate", "--local", "--all", "--map", str(page), str(meta)]
         subprocess.run(command, check=True)
-        emulate(driver, *_PAGE)
+        emulate(driver, _WIDTH, _WIDTH)
         driver.get(page.as_uri())
-        driver.execute_script("document.documentElement.style.overflow = 'hidden'")
+        emulate(driver, _WIDTH, driver.execute_script(_FIT_TO_SPECTROGRAM))
         screenshot(driver, picture)
 
 

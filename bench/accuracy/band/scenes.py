@@ -33,6 +33,7 @@ class Setting:
         channel: `echoes` adds two to each path, 1 to 10 µs late and 0.1 to 0.4 as strong; `fading` is Rician with
             K = 6 dB and a Doppler shift of up to 5 Hz.
         origin: latitude and longitude of the network; None = anywhere.
+        network: seeds the receivers' places, for scenes that share them.
     """
 
     rate_hz: float = 240e3
@@ -41,6 +42,7 @@ class Setting:
     decoys_only: bool = False
     receivers: int = 5
     origin: tuple[float, float] | None = None
+    network: int | None = None
 
 
 class Placed(NamedTuple):
@@ -62,13 +64,15 @@ def simulate(setting: Setting, rng: np.random.Generator, chosen: Sequence[Statio
     """Draw receivers on a ring of about 18 km, places within it, and stations unless they are chosen."""
     count, size = setting.receivers, round(setting.rate_hz * setting.duration_s)
     origin = setting.origin or (rng.uniform(-60, 60), rng.uniform(-180, 180))
-    sites_m = rng.uniform(14e3, 22e3, count) * phasor((np.arange(count) + rng.uniform(-0.25, 0.25, count)) / count)
+    own = rng if setting.network is None else np.random.default_rng(setting.network)
+    sites_m = own.uniform(14e3, 22e3, count) * phasor((np.arange(count) + own.uniform(-0.25, 0.25, count)) / count)
     latitude, longitude = enu_to_wgs84(*origin, sites_m.real, sites_m.imag)
     clocks_s = rng.normal(0, 1e-9 * _CLOCK_SIGMA_NS, count)
     spectrum, placed = _noise((count, size), rng), []
     drawn = stations(setting.rate_hz, setting.duration_s, rng, decoys_only=setting.decoys_only)
     for station in drawn if chosen is None else chosen:
         place_m = 13e3 * np.sqrt(rng.uniform()) * np.exp(2j * np.pi * rng.uniform())
+        place_m = place_m if station.place_m is None else station.place_m
         north, east = map(float, enu_to_wgs84(*origin, place_m.real, place_m.imag))
         delays_s = travel_time_s((north, east, 0.0), (latitude, longitude, 0.0)) + clocks_s
         levels_db = rng.normal(0, 4, count) - 20 * np.log10(np.abs(sites_m - place_m) + 3e3)

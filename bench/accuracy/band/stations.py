@@ -76,6 +76,7 @@ class Station:
         channels: the spans in which it is on, by the frequency from the centre.
         snr_db: within its bandwidth, at the third best receiver.
         hearing: how many receivers hear it; None = all.
+        place_m: east + i·north of the network's middle; None = anywhere within it.
     """
 
     kind: str
@@ -83,6 +84,7 @@ class Station:
     channels: dict[float, list[Span]]
     snr_db: float
     hearing: int | None = None
+    place_m: complex | None = None
 
     @property
     def is_decoy(self) -> bool:

@@ -30,7 +30,7 @@ RULES: Final = (
     Rule("locate calibrate", "--tick-rate --counter-period", "it is for time stamps", needs="--arrivals"),
     Rule("locate publish", "--min-snr", "it limits the search for every transmitter", needs="--all"),
     Rule("locate publish", "--height-sigma", "give both, such as --height 10km", needs="--height --arrivals"),
-    Rule("locate", "--window-ms --watch", "choose one", not_with="--all"),
+    Rule("locate", "--window-ms", "choose one", not_with="--all"),
     Rule("locate", "--job-id", "it names one job", not_with="--watch"),
     Rule("locate", "--journal", "it records the groups of a watched folder", needs="--watch"),
     Rule("locate", "--duration", "choose one", not_with="--samples"),
@@ -47,6 +47,8 @@ RULES: Final = (
 
 def objections(command: str, given: Collection[str]) -> Iterator[tuple[str, bool]]:
     """What is wrong with each given option that would have no effect, and whether that is harmless."""
+    if "--watch" in given and "--all" in given:  # A monitor always has tracks.
+        given = [*given, "--tracks"]
     for rule in (one for one in RULES if command in one.commands.split()):
         needs, conflicts = rule.needs.split(), [name for name in rule.not_with.split() if name in given]
         if conflicts:

@@ -13,6 +13,10 @@ class BandOptions:
     """Whether to search, and for what."""
 
     all_transmitters: Annotated[
-        bool, _option("--all", "Locate every transmitter, not only the strongest. --band limits the search.")
+        bool,
+        _option(
+            "--all",
+            "Locate every transmitter, not only the strongest. --band limits the search; --watch goes on with it.",
+        ),
     ] = False
     min_snr_db: Annotated[float | None, _option("--min-snr DB", "With --all: leave out weaker emissions.")] = None

@@ -3,6 +3,7 @@
 import base64
 import struct
 import zlib
+from typing import Final
 
 import numpy as np
 from numpy.typing import ArrayLike, NDArray
@@ -11,6 +12,9 @@ from heimdall.output.page.svg_map import text, ticks
 from heimdall.output.places import Array
 
 Range = tuple[float, float]
+
+_LAST_START: Final = 90
+"""Per cent of the width."""
 
 
 class Chart:
@@ -36,6 +40,14 @@ class Chart:
         size = f'width="{max(right - left, 0.1):.2f}%" height="{max(bottom - top, 0.1):.2f}%"'
         self._shapes.append(
             f'<rect class="{kind}" x="{left:.2f}%" y="{top:.2f}%" {size}><title>{text(title)}</title></rect>'
+        )
+
+    def label(self, x: float, y: float, words: str, kind: str) -> None:
+        """Write to the right of a point, or to its left if it is near that edge."""
+        across, down = self._across(x), self._down(y)
+        side = 'dx="-3" text-anchor="end"' if across > _LAST_START else 'dx="3"'
+        self._shapes.append(
+            f'<text class="{kind}" x="{across:.2f}%" y="{down:.2f}%" dy="4" {side}>{text(words)}</text>'
         )
 
     def line(self, x: ArrayLike, y: ArrayLike, kind: str) -> None:

@@ -1,25 +1,31 @@
 """Put the page together: the answer, its doubts, maps, evidence and tables."""
 
+import base64
+import hashlib
 import math
 from collections import Counter
 from collections.abc import Sequence
-from dataclasses import replace
+from dataclasses import dataclass, replace
+from functools import cache
 from importlib.resources import files
 from pathlib import Path
-from typing import Final, NamedTuple
+from typing import Final
 
 from heimdall.output.entries import Entry, Failed, Found, Mark
 from heimdall.output.event_data import fix_rows, format_track, largest_ellipse, problem_lines
 from heimdall.output.page.maps import Overview, fix_maps
 from heimdall.output.page.panels import correlation_panels, spectrogram_panel
 from heimdall.output.page.svg_map import text
+from heimdall.output.page.title import Title
 from heimdall.output.places import swap_hint, whereabouts
 from heimdall.output.wording import doubts, format_capture, format_length, format_level, format_position
 from heimdall.whole_files import write_whole
 from heimdall.wire.result import MeasuredArrival
 
 _LISTED: Final = 500
-"""Answers that get a section of about 2 kB. Later fixes are only dots on the overview."""
+"""Answers that get a section of about 2 kB."""
+_WITH_LINES: Final = 1500
+"""Answers that get at least a line. Later fixes are only dots on the overview."""
 _ALL_WITH_MAPS_UP_TO: Final = 100
 """Fixes that get maps of their own, which take about 20 kB and 40 ms each. Of more, the first few are a sample."""
 _SAMPLE_WITH_MAPS: Final = 10
@@ -30,11 +36,14 @@ _HEAD: Final = """<!doctype html>
 <meta charset="utf-8">
 <meta name="viewport" content="width=device-width, initial-scale=1">
 <meta name="color-scheme" content="light dark">
-<meta http-equiv="Content-Security-Policy" content="default-src 'none'; style-src 'unsafe-inline'; img-src data:">
+<meta http-equiv="Content-Security-Policy"
+ content="default-src 'none'; style-src 'unsafe-inline'; img-src data:; script-src 'sha256-{script}'">
 <title>Heimdall: {title}</title>
 <style>body {{ margin: 0; background: #fff; }}
 @media (prefers-color-scheme: dark) {{ body {{ background: #161b22; }} }}</style>
 """
+_RELOAD: Final = '<noscript><meta http-equiv="refresh" content="10"></noscript>'
+_LIVE: Final = '<p class="note live">Results are still arriving. This page reloads itself.</p>'
 _CREDIT: Final = "Made by Heimdall. Land and borders: Natural Earth, right to about 3 km. Places: GeoNames (CC BY 4.0)."
 _INDOORS_NS: Final = 1000.0
 _OSM_ZOOMS: Final = (3, 18)
@@ -42,10 +51,15 @@ _OSM_WIDTH_M: Final = 1e7
 """At zoom 0, an ellipse of this size would look right; each step halves it."""
 
 
-class _Section(NamedTuple):
+@dataclass(slots=True)
+class _Section:
+    """An answer, with the maps that have been drawn for it."""
+
+    number: int
     entry: Entry
     colour: str = ""
     evidence: str = ""
+    maps: str = ""
 
 
 class Page:
@@ -53,12 +67,14 @@ class Page:
 
     Args:
         marks: known sites to draw, and to compare the fixes with.
+        is_monitor: list each source once, as it was last heard, with the latest spectrogram and the latest error.
     """
 
-    def __init__(self, marks: Sequence[Mark] = ()) -> None:
-        self._marks = marks
-        self._overview = Overview(marks)
-        self._sections: list[_Section] = []
+    def __init__(self, marks: Sequence[Mark] = (), *, is_monitor: bool = False) -> None:
+        self._marks, self._is_monitor = marks, is_monitor
+        self._overview, self._title = Overview(marks, is_monitor=is_monitor), Title()
+        self._sections: dict[int | str | None, _Section] = {}
+        self._lines: list[str] = []
         self._spectrograms: list[str] = []
         self._located = self._count = 0
 
@@ -70,77 +86,102 @@ class Page:
         fixes_of = Counter(id(one.capture) for one in entries if isinstance(one, Found) and one.capture)
         shared: dict[int, list[tuple[Found, str]]] = {}
         for entry in entries:
-            listed = len(self._sections) < _LISTED
-            section = _Section(entry)
+            key = entry.source if self._is_monitor else self._count
+            listed = self._is_monitor or self._count < _LISTED
+            earlier = self._sections.pop(key, None)
+            section = _Section(earlier.number if earlier else self._count, entry)
+            has_row = listed or self._count < _WITH_LINES
             if isinstance(entry, Found):
                 shares = fixes_of[id(entry.capture)] > 1
-                link = f"answer-{self._count}" if listed else ""
-                colour = self._overview.add(entry, entry.name if shares else entry.source, link)
+                source = entry.name if shares else entry.source
+                section.colour = self._overview.add(entry, source, section.number if has_row else None)
                 if shares and listed:
-                    shared.setdefault(id(entry.capture), []).append((entry, colour))
-                evidence = self._evidence(entry, colour, with_spectrogram=not shares)
-                section = _Section(replace(entry, capture=None), colour, evidence)
+                    shared.setdefault(id(entry.capture), []).append((entry, section.colour))
+                section.evidence = self._evidence(entry, section.colour, shares=shares)
+                section.entry = replace(entry, capture=None)
+                self._title.add(entry)
                 self._located += 1
             if listed:
-                self._sections.append(section)
+                self._sections[key] = section
+            elif has_row:
+                self._lines.append(f'<p id="answer-{section.number}">{_row(section)}</p>')
             self._count += 1
+        if self._is_monitor and entries:
+            self._spectrograms = []
+            self._forget_the_silent()
         self._spectrograms += map(spectrogram_panel, shared.values())
 
-    def write(self, path: Path) -> None:
-        """Write the page as a file of its own.
+    def write(self, path: Path, *, is_live: bool = False) -> None:
+        """Write the page as a file of its own. A live one reloads itself.
 
         Raises:
             OSError: it cannot be written.
         """
-        write_whole(path, f"{_HEAD.format(title=text(self._title()))}<main>{self.fragment()}</main></html>\n".encode())
+        digest = base64.b64encode(hashlib.sha256(_resource("page.js").encode()).digest()).decode()
+        head = _HEAD.format(title=text(self._heading()), script=digest) + _RELOAD * is_live
+        write_whole(path, f"{head}<main>{self._element(' data-file', _LIVE * is_live)}</main></html>\n".encode())
 
     def fragment(self) -> str:
-        """The page as one element, whose styles leave the rest of a document alone."""
-        style = files(__package__).joinpath("page.css").read_text("utf-8")
-        content = self._single(self._sections[0]) if self._count == 1 else self._several()
+        """The page as one element, whose styles and script leave the rest of a document alone."""
+        return self._element("", "")
+
+    def _element(self, attributes: str, note: str) -> str:
+        content = self._single(*self._sections.values()) if self._count == 1 else self._several()
+        what, comma, when = self._heading().partition(", ")
         return (
-            f'<div class="heimdall"><style>{style}</style>\n<h1>{text(self._title())}</h1>\n{content}\n'
-            f"<footer>{_CREDIT}</footer></div>"
+            f'<div class="heimdall"{attributes}><style>{_resource("page.css")}</style>\n'
+            f"<h1>{text(what)}{comma}<span>{text(when)}</span></h1>\n{note}{content}\n"
+            f"<footer>{_CREDIT}</footer><script>{_resource('page.js')}</script></div>"
         )
 
     @property
     def _with_maps(self) -> int:
-        return self._located if self._located <= _ALL_WITH_MAPS_UP_TO else _SAMPLE_WITH_MAPS
+        fixes = len(self._sections) if self._is_monitor else self._located
+        return self._located if fixes <= _ALL_WITH_MAPS_UP_TO else _SAMPLE_WITH_MAPS
 
-    def _evidence(self, found: Found, colour: str, *, with_spectrogram: bool) -> str:
-        if found.capture is None or self._located >= _WITH_EVIDENCE:
+    def _forget_the_silent(self) -> None:
+        for source in list(self._sections)[:-_LISTED]:
+            section = self._sections.pop(source)
+            if isinstance(source, str):
+                self._overview.forget(source, section.number)
+
+    def _evidence(self, found: Found, colour: str, *, shares: bool) -> str:
+        """A monitor has no time for the correlations of every transmitter of a band."""
+        if found.capture is None or (shares if self._is_monitor else self._located >= _WITH_EVIDENCE):
             return ""
-        return (spectrogram_panel([(found, colour)]) if with_spectrogram else "") + correlation_panels(found)
+        return ("" if shares else spectrogram_panel([(found, colour)])) + correlation_panels(found)
 
-    def _title(self) -> str:
-        return self._sections[0].entry.name if self._count == 1 else f"{self._located:,} of {self._count:,} located"
+    def _heading(self) -> str:
+        return self._title.words(sum(map(bool, self._sections)) if self._is_monitor else None)
 
     def _single(self, section: _Section) -> str:
-        return f'<p class="answer">{_headline(section.entry)}</p>{self._body(section, with_maps=True)}'
+        row = _headline(section.entry) if self._located else _row(section)
+        return f'<p class="answer">{row}</p>{self._body(section, with_maps=True)}'
 
     def _several(self) -> str:
         """Maps of all fixes, and a section for each answer, which a click on its fix or its line opens."""
-        parts = [self._overview.maps(), *self._spectrograms, f"<p>{self._guide()}</p>"] if self._located else []
+        parts = [f"<p>{self._located:,} of {self._count:,} located.</p>"] * (not 0 < self._located == self._count)
+        parts += [self._overview.maps(), *self._spectrograms, f"<p>{self._guide()}</p>"] if self._located else []
         fixes = 0
-        for index, section in enumerate(self._sections):
-            entry = section.entry
-            fixes += isinstance(entry, Found)
-            count = len(doubts(entry.fix)) if isinstance(entry, Found) else 0
-            warned = f"<span>⚠ {count} warning{'s' * (count > 1)}</span>" if count else ""
-            name = f'<b class="swatch {section.colour}">' if section.colour else "<b>"
+        for section in sorted(self._sections.values(), key=lambda one: one.number):
+            fixes += isinstance(section.entry, Found)
             parts.append(
-                f"<details{'' if self._located else ' open'}><summary><span>{name}{text(entry.name)}</b></span>"
-                f'{_headline(entry)}{warned}</summary><section id="answer-{index}">'
+                f"<details{'' if self._located else ' open'}><summary>{_row(section)}</summary>"
+                f'<section id="answer-{section.number}">'
                 f"{self._body(section, with_maps=fixes <= self._with_maps)}</section></details>"
+            )
+        if lines := "".join(self._lines):
+            parts.append(
+                f'<details class="lines"><summary>{len(self._lines):,} more</summary><div>{lines}</div></details>'
             )
         return "\n".join(parts)
 
     def _guide(self) -> str:
-        guide = "Open a line below for its details."
+        guide = "Tap a fix, or open a line below, for its details."
         if self._located > self._with_maps:
             guide += f" The first {self._with_maps} fixes have maps of their own."
-        if self._count > _LISTED:
-            guide += f" Only the first {_LISTED} answers are listed; <code>--csv</code> gives all."
+        if self._count > _WITH_LINES and not self._is_monitor:
+            guide += f" Only the first {_WITH_LINES:,} answers are listed; <code>--csv</code> gives all."
         return guide
 
     def _body(self, section: _Section, *, with_maps: bool) -> str:
@@ -150,8 +191,10 @@ class Page:
         fix = found.fix
         hint = swap_hint(fix) if with_maps else None
         items = "".join(f"<li>{text(doubt)}</li>" for doubt in (*doubts(fix), hint) if doubt)
+        section.maps = section.maps or (fix_maps(found, self._marks, section.colour) if with_maps else "")
         rows = [
             *fix_rows(fix, fix, found.start_s),
+            ("Input", found.name if self._count == 1 and found.name not in ("Fix", found.source) else None),
             ("Source", found.source),
             ("Track", found.track and format_track(fix, found.track)),
             ("Captured", format_capture(fix)),
@@ -163,13 +206,26 @@ class Page:
             [
                 f'<ul class="warnings" aria-label="Warnings">{items}</ul>' if items else "",
                 *(f"<p>{text(mark.compared_with(fix))}.</p>" for mark in self._marks),
-                fix_maps(found, self._marks, section.colour) if with_maps else "",
+                section.maps if with_maps else "",
                 _openstreetmap(found),
                 section.evidence,
                 _receiver_table(fix.arrivals),
                 f"<table>{facts}</table>",
             ]
         )
+
+
+@cache
+def _resource(name: str) -> str:
+    return files(__package__).joinpath(name).read_text("utf-8")
+
+
+def _row(section: _Section) -> str:
+    entry = section.entry
+    count = len(doubts(entry.fix)) if isinstance(entry, Found) else 0
+    warned = f"<span>⚠ {count} warning{'s' * (count > 1)}</span>" if count else ""
+    name = f'<b class="swatch {section.colour}">' if section.colour else "<b>"
+    return f"<span>{name}{text(entry.name)}</b></span>{_headline(entry)}{warned}"
 
 
 def _headline(entry: Entry) -> str:

@@ -4,7 +4,7 @@ from array import array
 from collections import defaultdict
 from collections.abc import Sequence
 from functools import partial
-from itertools import combinations
+from itertools import combinations, cycle
 from typing import Final, NamedTuple
 
 import numpy as np
@@ -13,6 +13,7 @@ from numpy.typing import ArrayLike
 from heimdall.geo.paths import travel_time_s
 from heimdall.output.entries import Found, Mark
 from heimdall.output.event_data import Receivers, ellipse_ring, format_motion, largest_ellipse, receivers_of
+from heimdall.output.page.regions import regions_of
 from heimdall.output.page.svg_map import Frame, SvgMap, text
 from heimdall.output.places import Array, Position
 from heimdall.output.wording import format_level, is_doubtful, local_xy_m
@@ -26,8 +27,13 @@ _CELLS: Final = 64
 """Of the grid on which hyperbolas are traced; a close-up, where they are nearly straight, needs fewer."""
 _SYMBOLS_UP_TO: Final = 100
 """More fixes than this become small dots without ellipses, because they would cover each other."""
-_NAMED_UP_TO: Final = 20
-"""Sources whose names are written on the overview."""
+_BOLD_UP_TO: Final = 20
+"""More ellipses than this are faint."""
+_FILLED_UP_TO: Final = 3
+"""More ellipses than this are outlines, because their fills would add up to a blot."""
+_UNFOLDED_UP_TO: Final = 6
+_KEPT: Final = 1000
+"""A monitor keeps at least so many of the latest points of a track, or of the dots of a colour, and at most twice."""
 _CLOSE_UP_BELOW: Final = 0.5
 """The overview gets a close-up if its fixes take less than this share of its width."""
 _MARK_WITHIN: Final = 4.0
@@ -53,13 +59,13 @@ class Pair(NamedTuple):
 
 
 class _Symbol(NamedTuple):
-    """A fix that is drawn with its ellipse, and the id of the section that it leads to."""
+    """A fix that is drawn with its ellipse, and the number of the answer that it leads to."""
 
     fix: Fix
     name: str
     colour: str = ""
     truth: Position | None = None
-    link: str = ""
+    answer: int | None = None
 
 
 def pairs_of(fix: Fix, *, with_deaf: bool = False) -> list[Pair]:
@@ -79,78 +85,107 @@ def fix_maps(found: Found, marks: Sequence[Mark], colour: str) -> str:
     receivers, axis_m = receivers_of(fix), largest_ellipse(fix).semi_major_m
     near = [found.at, *_outline(fix), *([found.truth] if found.truth else [])]
     far = [*(at for _, at in receivers), *(_outline(fix.second_position) if fix.second_position else ())]
+    regions = regions_of(fix)
+    far += [at for region in regions[:1] for ring in region.rings for at in ring]
     network = SvgMap([*near, *far, *(mark.at for mark in marks)], 0 if receivers else 20 * axis_m, frame)
     close = _close_up(near, 3 * axis_m, marks, frame)
     pairs, symbols = pairs_of(fix), [_Symbol(fix, "Fix", colour, found.truth)]
     for drawing in (network, close):
         cells = max(8, round(_CELLS * min(1, drawing.width_m / network.width_m)))
+        for region in regions:
+            drawing.line(region.rings, f"region {colour}".strip())
         for pair in pairs:
-            drawing.contour(partial(_misfit_s, fix, pair), f"hyperbola {pair.colour}", pair.name, cells=cells)
-        _draw(drawing, symbols, receivers, marks)
+            misfit_s = partial(_misfit_s, fix, pair)
+            drawing.contour(misfit_s, f"hyperbola {pair.colour}", pair.name, cells=cells, focus=found.at)
+        _draw(drawing, symbols, receivers, marks, filled=not regions)
     curves = " Each line holds the places that fit the delay between two receivers." if pairs else ""
     levels = " and ".join(map(format_level, sorted(fix.ellipses, key=lambda ellipse: ellipse.confidence)))
     inside = f"If the model is right, the transmitter lies within the ellipse with a probability of {levels}."
+    if regions:
+        curves += " Shaded are the places that fit: the 95 % region, and darker the 68 % region."
+        inside = "The ellipse is only an approximation here. Go by the shaded regions."
     legend = _legend(symbols, receivers, marks)
     return _figures([(network, "The network", f"{legend}.{curves}"), (close, "Close-up", inside)])
 
 
 class Overview:
-    """Any number of fixes with their tracks, at 16 bytes for each."""
+    """Any number of fixes with their tracks, at 16 bytes for each.
 
-    def __init__(self, marks: Sequence[Mark]) -> None:
-        self._marks = marks
-        self._symbols: list[_Symbol] = []
+    Args:
+        marks: known sites.
+        is_monitor: whether a fix replaces the earlier one of its number, which stays as a dot for a while.
+    """
+
+    def __init__(self, marks: Sequence[Mark], *, is_monitor: bool) -> None:
+        self._marks, self._is_monitor = marks, is_monitor
+        self._symbols: dict[int | None, _Symbol] = {}
+        self._taps: dict[int, Position] = {}
         self._dots: dict[str, array[float]] = defaultdict(lambda: array("d"))
         self._tracks: dict[tuple[str, str], array[float]] = defaultdict(lambda: array("d"))
         self._motions: dict[str, str] = {}
         self._colours: dict[str, str] = {}
         self._latest: dict[str, Position] = {}
         self._receivers: Receivers = {}
+        self._palette = cycle(range(_COLOURS))
 
-    def add(self, found: Found, source: str | None, link: str) -> str:
-        """Add a fix, and return the class of its source's colour; empty if it has no source."""
+    def add(self, found: Found, source: str | None, answer: int | None) -> str:
+        """Add a fix with the number of its answer, if that is listed. Returns the class of its source's colour."""
         fix, colour = found.fix, ""
         if source is not None:
-            colour = self._colours.setdefault(source, f"c{len(self._colours) % _COLOURS}")
+            colour = self._colours[source] = self._colours.get(source) or f"c{next(self._palette)}"
             self._latest[source] = found.at
-        if len(self._symbols) <= _SYMBOLS_UP_TO:
-            self._symbols.append(_Symbol(fix, found.name, colour, found.truth, link))
-        self._dots[_kind("dots", fix, colour)].extend(found.at)
+        if self._is_monitor or len(self._symbols) <= _SYMBOLS_UP_TO:
+            self._symbols[answer] = _Symbol(fix, found.name, colour, found.truth, answer)
+        if answer is not None:
+            self._taps[answer] = found.at
+        self._extend(self._dots[_kind("dots", fix, colour)], found.at)
         if track := found.track:
-            self._tracks[found.track_name, colour].extend((track.latitude, track.longitude))
+            self._extend(self._tracks[found.track_name, colour], (track.latitude, track.longitude))
             self._motions[found.track_name] = format_motion(track)
         for key, heard in receivers_of(fix).items():
             self._receivers[key] = heard or self._receivers.get(key, False)
         return colour
 
+    def forget(self, source: str, answer: int) -> None:
+        """Remove a monitor's transmitter."""
+        del self._symbols[answer], self._taps[answer], self._latest[source]
+        self._tracks.pop((source, self._colours.pop(source)), None)
+        self._motions.pop(source, None)
+
     def maps(self) -> str:
         """The network, and a close-up if the fixes are small in it."""
-        frame = _frame(self._symbols[0].fix)
+        symbols = list(self._symbols.values())
+        frame = _frame(symbols[0].fix)
         near = np.concatenate([_positions(dots) for dots in self._dots.values()])
-        near = np.array([*near, *(one.truth for one in self._symbols if one.truth)])
-        seconds = [_at(one.fix.second_position) for one in self._symbols if one.fix.second_position]
+        near = np.array([*near, *self._taps.values(), *(one.truth for one in symbols if one.truth)])
+        seconds = [_at(one.fix.second_position) for one in symbols if one.fix.second_position]
         far = [*(at for _, at in self._receivers), *seconds, *(mark.at for mark in self._marks)]
-        least_m = 4 * float(np.median([largest_ellipse(one.fix).semi_major_m for one in self._symbols]))
+        least_m = 4 * float(np.median([largest_ellipse(one.fix).semi_major_m for one in symbols]))
         network, close = SvgMap([*near, *far], least_m, frame), _close_up(list(near), least_m, self._marks, frame)
-        legend = _legend(self._symbols, self._receivers, self._marks) + (", ■&nbsp;end of a track" * bool(self._tracks))
-        if len(self._symbols) > _SYMBOLS_UP_TO and any("doubtful" in kind for kind in self._dots):
+        legend = _legend(symbols, self._receivers, self._marks) + (", ■&nbsp;end of a track" * bool(self._tracks))
+        if len(symbols) > _SYMBOLS_UP_TO and any("doubtful" in kind for kind in self._dots):
             legend += ". Doubtful fixes are pale"
-        figures = [(network, "All fixes", f"{legend}.")]
+        figures = [(network, "All fixes", f"{legend}.{' Small dots are earlier fixes.' * self._is_monitor}")]
         if close.width_m < _CLOSE_UP_BELOW * network.width_m:
             figures.append((close, "Close-up", "Lines are tracks." if self._tracks else "The fixes alone."))
         for drawing, _, _ in figures:
-            self._draw(drawing)
+            self._draw(drawing, symbols if len(symbols) <= _SYMBOLS_UP_TO else [])
         return _figures(figures) + self._track_list()
 
-    def _draw(self, drawing: SvgMap) -> None:
-        few = len(self._symbols) <= _SYMBOLS_UP_TO
-        for kind, dots in () if few else self._dots.items():
+    def _extend(self, positions: "array[float]", at: Position) -> None:
+        positions.extend(at)
+        if self._is_monitor and len(positions) > 4 * _KEPT:
+            del positions[: -2 * _KEPT]
+
+    def _draw(self, drawing: SvgMap, symbols: Sequence[_Symbol]) -> None:
+        for kind, dots in self._dots.items() if self._is_monitor or not symbols else ():
             drawing.dots(_positions(dots), kind)
-        _draw(drawing, self._symbols if few else [], self._receivers, self._marks)
+        _draw(drawing, symbols, self._receivers, self._marks, filled=len(symbols) <= _FILLED_UP_TO)
+        drawing.taps([*self._taps.items(), *_second_taps(symbols)])
         for (name, colour), positions in self._tracks.items():
-            drawing.line(list(_positions(positions)), f"track {colour}".strip())
+            drawing.line([_positions(positions)], f"track {colour}".strip())
             drawing.mark((positions[-2], positions[-1]), _SQUARE, f"track end {colour}".strip(), name)
-        for source, at in self._latest.items() if len(self._latest) <= _NAMED_UP_TO else ():
+        for source, at in self._latest.items() if len(self._latest) <= _SYMBOLS_UP_TO else ():
             drawing.label(at, source, f"source name {self._colours[source]}")
 
     def _track_list(self) -> str:
@@ -158,7 +193,13 @@ class Overview:
             f'<li><b class="swatch {colour or "c1"}">{text(name)}</b>: {self._motions[name]}</li>'
             for name, colour in list(self._tracks)[:_SYMBOLS_UP_TO]
         )
-        return f'<ul class="tracks" aria-label="Tracks">{items}</ul>' if items else ""
+        listed = f'<ul class="tracks" aria-label="Tracks">{items}</ul>' if items else ""
+        folded = f'<details class="legend"><summary>{len(self._tracks):,} tracks</summary>{listed}</details>'
+        return folded if len(self._tracks) > _UNFOLDED_UP_TO else listed
+
+
+def _second_taps(symbols: Sequence[_Symbol]) -> list[tuple[int, Position]]:
+    return [(n, _at(fix.second_position)) for fix, _, _, _, n in symbols if fix.second_position and n is not None]
 
 
 def _close_up(near: Sequence[Position], least_width_m: float, marks: Sequence[Mark], frame: Frame | None) -> SvgMap:
@@ -167,21 +208,23 @@ def _close_up(near: Sequence[Position], least_width_m: float, marks: Sequence[Ma
     return SvgMap([*near, *nearby], least_width_m, frame) if nearby else close
 
 
-def _draw(drawing: SvgMap, symbols: Sequence[_Symbol], receivers: Receivers, marks: Sequence[Mark]) -> None:
+def _draw(
+    drawing: SvgMap, symbols: Sequence[_Symbol], receivers: Receivers, marks: Sequence[Mark], *, filled: bool
+) -> None:
+    shape = "ellipse" + " bare" * (not filled) + " faint" * (len(symbols) > _BOLD_UP_TO)
     for fix, _, colour, _, _ in symbols:
         for ellipse in fix.ellipses if len(symbols) == 1 else [largest_ellipse(fix)]:
-            kind = _kind("ellipse" if len(symbols) <= _NAMED_UP_TO else "ellipse faint", fix, colour)
-            drawing.line(ellipse_ring(fix.position, ellipse), kind)
+            drawing.line([ellipse_ring(fix.position, ellipse)], _kind(shape, fix, colour))
         if second := fix.second_position:
-            drawing.line(_outline(second), "ellipse second")
+            drawing.line([_outline(second)], f"{shape} second")
     for (name, at), heard in receivers.items():
         drawing.mark(at, _TRIANGLE, "receiver" if heard else "receiver deaf", name)
-    for fix, name, colour, truth, link in symbols:
+    for fix, name, colour, truth, answer in symbols:
         if truth:
             drawing.mark(truth, _CROSS, "truth", "True position")
         if fix.second_position:
-            drawing.mark(_at(fix.second_position), _DIAMOND, "fix second", f"{name}: second position", link)
-        drawing.mark(_at(fix), _DOT, _kind("fix", fix, colour), name, link)
+            drawing.mark(_at(fix.second_position), _DIAMOND, "fix second", f"{name}: second position", answer)
+        drawing.mark(_at(fix), _DOT, _kind("fix", fix, colour), name, answer)
     for mark in marks:
         drawing.mark(mark.at, _CROSS, "truth", mark.name)
     for name, at in (*marks, *receivers):

@@ -12,7 +12,6 @@ from heimdall.output.page.chart import Chart, Range
 from heimdall.output.page.evidence import Correlation, PairSearch, correlations, spectrogram
 from heimdall.output.page.maps import Pair, pairs_of
 from heimdall.output.page.svg_map import text
-from heimdall.output.wording import format_frequency
 from heimdall.wire.result import Signal
 
 _VIEW_OVER_BAND: Final = 4
@@ -29,6 +28,8 @@ _PEAK_WIDTHS: Final = 3.0
 _POINTS: Final = 400
 _HEARD_SHARE: Final = 0.4
 """A slice of time with less than this share of the best one's peak has no signal, and its delay would be noise."""
+_IN_MHZ_FROM: Final = 30e6
+"""Short waves and below are known by their kilohertz."""
 _US: Final = 1e6
 
 
@@ -46,19 +47,26 @@ def spectrogram_panel(fixes: Sequence[tuple[Found, str]]) -> str:
     white_db = max(strongest_db, black_db + _RANGE_DB[0])
     grey = np.interp(level_db, (black_db, white_db), (0, 255)).astype(np.uint8) // _GREY_STEP * _GREY_STEP
 
-    def khz(band: Range) -> Range:
-        return band[0] / 1e3, band[1] / 1e3
+    centre_hz = capture.center_frequency or 0.0
+    size, unit = (1e6, "MHz") if centre_hz >= _IN_MHZ_FROM else (1e3, "kHz" if centre_hz else "kHz from the centre")
 
-    chart = Chart((found.start_s, found.start_s + capture.duration_s), khz(band_hz))
+    def on_axis(band: Range) -> Range:
+        return (centre_hz + band[0]) / size, (centre_hz + band[1]) / size
+
+    chart = Chart((found.start_s, found.start_s + capture.duration_s), on_axis(band_hz))
     chart.image(grey.astype(np.uint8))
     for one, part, colour in parts:
         start_s = one.start_s + part.start_s
-        chart.box((start_s, start_s + part.duration_s), khz(part.band_hz), f"part {colour}".strip(), one.name)
-    centre = format_frequency(capture.center_frequency) if capture.center_frequency else "the centre"
+        chart.box((start_s, start_s + part.duration_s), on_axis(part.band_hz), f"part {colour}".strip(), one.name)
+    for one, colour in fixes if len(fixes) > 1 else ():
+        if longest := max(one.fix.parts(), key=lambda part: part.duration_s, default=None):
+            chart.label(one.start_s + longest.start_s, sum(on_axis(longest.band_hz)) / 2, one.name, f"name {colour}")
     heard_by = f" at {text(capture.receivers[channel].id)}" if capture.receivers else ""
     boxes = "The box is the band and span that were used." if len(parts) == 1 else "Each box is an emission."
-    colours = " Its colour is that of its transmitter on the map." if len(fixes) > 1 else ""
-    picture = chart.svg("seconds", f"kHz from {centre}", "spectrogram tall" if len(fixes) > 1 else "spectrogram")
+    colours = (
+        " Its colour, and the name on the longest, are those of its transmitter on the map." if len(fixes) > 1 else ""
+    )
+    picture = chart.svg("seconds", unit, "spectrogram tall" if len(fixes) > 1 else "spectrogram")
     return (
         f'<figure class="wide">{picture}<figcaption><b>Spectrogram'
         f"{heard_by}</b>, {white_db - black_db:.0f} dB from black to white. {boxes}{colours}</figcaption></figure>"

@@ -33,8 +33,17 @@ _LETTER: Final = (7.5, 15.0)
 _LONGEST_LABEL: Final = 26
 _LABELS_BEGIN: Final = 60
 """Distance of the grid's labels from the corners."""
+_BUTTONS: Final = (WIDTH - 45, 20, WIDTH, 140)
+"""Where page.js puts those for zooming."""
 _LONG_LINE: Final = 1000
 """Points; more of them are a track, not an ellipse."""
+_FINEST: Final = 4
+"""Decimals of a pixel that still show at the largest zoom of page.js."""
+_STEPS: Final = 300
+"""A line is given to this part of its own size, so that it stays smooth when it is zoomed to fill the map."""
+_MOST_DOTS: Final = 3000
+_NEAR_FOCUS: Final = 2.0 ** np.arange(-6, 3)
+"""Pixels on either side of a fix at which curves are also traced, so that they still meet there when zoomed."""
 _KILOMETRE_M: Final = 1000.0
 
 
@@ -60,7 +69,9 @@ class SvgMap:
         self.width_m = width * metres_per_radian
         self._shapes: list[str] = []
         self._labels: list[str] = []
-        self._taken: list[tuple[float, float, float, float]] = []
+        self._spare_labels: list[str] = []
+        self._taps: list[str] = []
+        self._taken: list[tuple[float, float, float, float]] = [_BUTTONS]
         self._curves: list[tuple[list[complex], str, str]] = []
         self._frame = frame
         self._background = self._draw_ground()
@@ -71,42 +82,60 @@ class SvgMap:
         """Whether a map of so many times the size would show a position."""
         return bool((np.abs(self._pixel(position) - _SIZE / 2) < times * _SIZE / 2).all())
 
-    def line(self, positions: Sequence[Position], kind: str) -> None:
-        """Draw a line or a ring, with the CSS class `kind`."""
-        latitudes, longitudes = np.array(positions).T
-        plane = self._mercator(latitudes, longitudes)
-        plane[:, 0] = np.unwrap(plane[:, 0])
-        self._shapes.append(f'<path class="{kind}" d="{_path(_thinned(self._pixels(plane)))}"/>')
-
-    def dots(self, positions: Array, kind: str) -> None:
-        """Draw many positions (N, 2) as small dots, one for each pixel that has any."""
-        pixels = np.unique(self._pixels(self._mercator(*positions.T)).round(), axis=0)
-        visible = pixels[((pixels >= 0) & (pixels <= _SIZE)).all(axis=1)]
-        path = "".join(f"M{x:.0f} {y:.0f}h0" for x, y in visible.tolist())
+    def line(self, lines: Sequence[Sequence[Position] | Array], kind: str) -> None:
+        """Draw lines or rings as one shape, with the CSS class `kind`."""
+        path = ""
+        for positions in lines:
+            plane = self._mercator(*np.array(positions).T)
+            plane[:, 0] = np.unwrap(plane[:, 0])
+            pixels = self._pixels(plane)
+            decimals = _decimals(np.ptp(pixels, axis=0).min() / _STEPS)
+            path += _path(_thinned(pixels, decimals), decimals)
         self._shapes.append(f'<path class="{kind}" d="{path}"/>')
 
-    def contour(self, function: Callable[[Array, Array], Array], kind: str, name: str, *, cells: int) -> None:
+    def dots(self, positions: Array, kind: str) -> None:
+        """Draw many positions (N, 2) as small dots. The more there are, the nearer ones become one."""
+        pixels = self._pixels(self._mercator(*positions.T))
+        visible = pixels[((pixels >= 0) & (pixels <= _SIZE)).all(axis=1)] @ (1, 1j)
+        for decimals in range(_FINEST - 1, -1, -1):
+            if len(visible := np.unique(visible.round(decimals))) <= _MOST_DOTS:
+                break
+        path = "".join(f"M{at.real:.{decimals}f} {at.imag:.{decimals}f}h0" for at in visible.tolist())
+        self._shapes.append(f'<path class="{kind}" d="{path}"/>')
+
+    def contour(
+        self, function: Callable[[Array, Array], Array], kind: str, name: str, *, cells: int, focus: Position
+    ) -> None:
         """Draw and name the curve on which a function of latitudes and longitudes is zero, on `cells` by `cells`."""
-        x, y = np.meshgrid(np.linspace(0, WIDTH, cells + 1), np.linspace(0, HEIGHT, cells + 1))
-        segments = _zero_segments(x + 1j * y, function(*self._position(x, y)))
-        path = "".join(f"M{a.real:.1f} {a.imag:.1f}l{(b - a).real:.1f} {(b - a).imag:.1f}" for a, b in segments)
+        near = self._pixel(focus)[:, None] + np.append(-_NEAR_FOCUS, _NEAR_FOCUS)
+        x, y = np.meshgrid(*(np.union1d(np.linspace(0, _SIZE[axis], cells + 1), near[axis]) for axis in (0, 1)))
+        segments, path = _zero_segments(x + 1j * y, function(*self._position(x, y))), ""
+        for a, b in segments:
+            form = f".{_decimals(abs(a - complex(*near.mean(axis=1))) / _STEPS)}f"
+            path += f"M{a.real:{form}} {a.imag:{form}}l{(b - a).real:{form}} {(b - a).imag:{form}}"
         self._shapes.append(f'<path class="{kind}" d="{path}"><title>{text(name)}</title></path>')
         self._curves.append(([start for start, _ in segments], name, kind))
 
-    def mark(self, position: Position, shape: str, kind: str, title: str, link: str = "") -> None:
-        """Draw a symbol, given as an SVG path around the origin; `link` is the id of the element that it leads to."""
+    def mark(self, position: Position, shape: str, kind: str, title: str, answer: int | None = None) -> None:
+        """Draw a symbol, given as an SVG path around the origin, which may lead to the answer of a number."""
         x, y = self._pixel(position)
         if not (0 <= x <= WIDTH and 0 <= y <= HEIGHT):
             return
-        moved = f"translate({x:.1f} {y:.1f})"
+        moved = f"translate({x:.{_FINEST}f} {y:.{_FINEST}f})"
         mark = f'<path class="{kind}" transform="{moved}" d="{shape}"><title>{text(title)}</title></path>'
-        self._shapes.append(f'<a href="#{link}">{mark}</a>' if link else mark)
+        self._shapes.append(mark if answer is None else f'<a href="#answer-{answer}">{mark}</a>')
         self._taken.append((x - 5, y - 5, x + 5, y + 5))
 
-    def label(self, position: Position, name: str, kind: str) -> bool:
-        """Write a name beside a position, where it covers nothing. Returns whether there was such a place."""
+    def taps(self, answers: Sequence[tuple[int, Position]]) -> None:
+        """Let a tap near each position show the answer of its number."""
+        pixels = self._pixels(self._mercator(*np.reshape([at for _, at in answers], (-1, 2)).T)).tolist()
+        self._taps += [f"{x:.3f} {y:.3f} {number}" for (number, _), (x, y) in zip(answers, pixels, strict=True)]
+
+    def label(self, position: Position, name: str, kind: str) -> None:
+        """Write a name beside a position, where it covers nothing; without such a place, only once it is zoomed."""
         x, y = self._pixel(position)
-        return self._label(x, y, name, kind)
+        if not self._label(x, y, name, kind) and 0 <= x <= WIDTH and 0 <= y <= HEIGHT:
+            self._spare_labels.append(_text(x + 9, y + 4, _shortened(name), f"{kind} spare", at=(x, y)))
 
     def svg(self, description: str) -> str:
         """Name the curves and the largest places that fit, and return the element."""
@@ -117,12 +146,14 @@ class SvgMap:
                     break
         if self._frame is None and self.width_m >= _TOWNS_FROM_M:
             self._draw_places()
-        content = "".join([*self._shapes, *self._labels])
-        about = f'viewBox="0 0 {WIDTH} {HEIGHT}" role="group" aria-label="{text(description)}"'
-        return f'<svg class="map on-{self._background}" {about}>{content}</svg>'
+        content = "".join([*self._shapes, *self._labels, *self._spare_labels])
+        middle = math.radians(self._longitude) + self._centre[0], self._centre[1]
+        view = " ".join(f"{one:.15g}" for one in (*middle, self._scale, MEAN_RADIUS_M, _LAND_FROM_M))
+        about = f'viewBox="0 0 {WIDTH} {HEIGHT}" role="group" aria-label="{text(description)}" data-view="{view}"'
+        return f'<svg class="map on-{self._background}" {about} data-fixes="{",".join(self._taps)}">{content}</svg>'
 
     def _label(self, x: float, y: float, name: str, kind: str) -> bool:
-        name = name if len(name) <= _LONGEST_LABEL else name[: _LONGEST_LABEL - 1] + "…"
+        name = _shortened(name)
         width, height = _LETTER[0] * len(name), _LETTER[1]
         right, left = (x + 9, y - height / 2, "start", x + 9), (x - 9 - width, y - height / 2, "end", x - 9)
         above, below = (x - width / 2, y - 7 - height, "middle", x), (x - width / 2, y + 7, "middle", x)
@@ -131,7 +162,7 @@ class SvgMap:
             covers = any(start < c and a < end and top < d and b < bottom for a, b, c, d in self._taken)
             if not covers and start >= 0 and end <= WIDTH and top >= 0 and bottom <= HEIGHT:
                 self._taken.append((start, top, end, bottom))
-                self._write(at, bottom - 3, name, kind, anchor)
+                self._labels.append(_text(at, bottom - 3, name, kind, anchor, at=(x, y)))
                 return True
         return False
 
@@ -149,9 +180,6 @@ class SvgMap:
         east, north = self._centre[0] + (x - WIDTH / 2) / self._scale, self._centre[1] - (y - HEIGHT / 2) / self._scale
         return np.degrees(2 * np.arctan(np.tanh(north / 2))), np.degrees(east) + self._longitude
 
-    def _write(self, x: float, y: float, words: str, kind: str, anchor: str = "start") -> None:
-        self._labels.append(f'<text class="{kind}" x="{x:.0f}" y="{y:.0f}" text-anchor="{anchor}">{text(words)}</text>')
-
     def _draw_ground(self) -> str:
         """Draw land and borders, or say where a close-up is. Returns what lies beneath."""
         if self._frame is not None:
@@ -163,7 +191,7 @@ class SvgMap:
         centre = latitude, (longitude + 180) % 360 - 180
         beneath = surface(centre)
         where = {"land": "", "sea": "at sea, ", "coast": "near the coast, "}[beneath] + nearest_town(centre)
-        self._write(WIDTH - 8, HEIGHT - 34, where, "place", "end")
+        self._labels.append(_text(WIDTH - 8, HEIGHT - 34, where, "place", "end"))
         self._taken.append((WIDTH - _LETTER[0] * len(where), HEIGHT - 48, WIDTH, HEIGHT - 30))
         return "nothing" if beneath == "coast" else beneath
 
@@ -178,8 +206,11 @@ class SvgMap:
         pixels = self._pixels(self._mercator(*positions.T))
         shown = 0
         for index in np.flatnonzero(((pixels > 0) & (pixels < _SIZE)).all(axis=1))[: 4 * _PLACES]:
-            if shown < _PLACES and self.label(positions[index], names[index], "place"):
-                self._labels.append('<circle class="town" cx="{:.0f}" cy="{:.0f}" r="1.5"/>'.format(*pixels[index]))
+            x, y = pixels[index]
+            if shown < _PLACES and self._label(x, y, names[index], "place"):
+                self._labels.append(
+                    f'<circle class="town" cx="{x:.1f}" cy="{y:.1f}" r="1.5" data-at="{x:.1f} {y:.1f}"/>'
+                )
                 shown += 1
 
     def _draw_grid(self) -> None:
@@ -193,29 +224,45 @@ class SvgMap:
             rows = [((top - at) / (top - bottom) * HEIGHT, f"y {name} m") for at, name in ticks(bottom, top)]
             columns = [((at - left) / (right - left) * WIDTH, f"x {name} m") for at, name in ticks(left, right)]
         for y, name in rows:
-            self._shapes.append(f'<path class="grid" d="M0 {y:.1f}H{WIDTH}"/>')
+            self._shapes.append(f'<path class="grid" d="M0 {y:.{_FINEST}f}H{WIDTH}"/>')
             if _LABELS_BEGIN / 2 < y < HEIGHT - _LABELS_BEGIN:
-                self._write(3, y - 3, name, "tick")
+                self._labels.append(_text(3, y - 3, name, "tick", at=(0, y)))
                 self._taken.append((0, y - _LETTER[1], _LETTER[0] * len(name), y))
         for x, name in columns:
-            self._shapes.append(f'<path class="grid" d="M{x:.1f} 0V{HEIGHT}"/>')
+            self._shapes.append(f'<path class="grid" d="M{x:.{_FINEST}f} 0V{HEIGHT}"/>')
             if x < WIDTH - _LABELS_BEGIN:
-                self._write(x + 3, 12, name, "tick")
+                self._labels.append(_text(x + 3, 12, name, "tick", at=(x, 0)))
         self._taken.append((0, 0, WIDTH, _LETTER[1]))
 
     def _draw_scale(self) -> None:
         metres = _round_down(self.width_m / 4)
         length = metres / self.width_m * WIDTH
         self._labels.append(f'<path class="scale" d="M10 {HEIGHT - 15}v5h{length:.1f}v-5"/>')
-        self._write(
-            15, HEIGHT - 16, f"{metres:g} m" if metres < _KILOMETRE_M else f"{metres / _KILOMETRE_M:g} km", "name"
-        )
+        words = f"{metres:g} m" if metres < _KILOMETRE_M else f"{metres / _KILOMETRE_M:g} km"
+        self._labels.append(_text(15, HEIGHT - 16, words, "name length"))
         self._taken.append((0, HEIGHT - 30, length + 15, HEIGHT))
 
 
 def text(words: str) -> str:
     """Escape a user's text for HTML and SVG."""
     return escape(printable(words))
+
+
+def _text(  # noqa: PLR0913
+    x: float, y: float, words: str, kind: str, anchor: str = "start", *, at: tuple[float, float] | None = None
+) -> str:
+    """A label. When zoomed, it follows the point `at`; a coordinate of 0 stays at the map's edge."""
+    follows = f' data-at="{at[0]:.{_FINEST}f} {at[1]:.{_FINEST}f}"' if at else ""
+    return f'<text class="{kind}" x="{x:.0f}" y="{y:.0f}" text-anchor="{anchor}"{follows}>{text(words)}</text>'
+
+
+def _shortened(name: str) -> str:
+    return name if len(name) <= _LONGEST_LABEL else name[: _LONGEST_LABEL - 1] + "…"
+
+
+def _decimals(step: float) -> int:
+    """The decimals of a pixel that resolve a step."""
+    return max(1, math.ceil(-math.log10(max(step, 10.0**-_FINEST))))
 
 
 def _middle_longitude(longitudes: Array) -> float:
@@ -251,15 +298,16 @@ def _degree_ticks(low: float, high: float, hemispheres: str) -> list[tuple[float
     return named
 
 
-def _thinned(pixels: Array) -> Array:
-    """A line without the points that stay in the same tenth of a pixel, or pixel if it is a long one."""
-    cells = np.floor(pixels if len(pixels) > _LONG_LINE else 10 * pixels)
+def _thinned(pixels: Array, decimals: int) -> Array:
+    """A line without the points that stay within its last decimal. A long one is thinned to about `_STEPS` across."""
+    step = 10.0**-decimals
+    cells = np.floor(pixels / (max(step, np.ptp(pixels, axis=0).max() / _STEPS) if len(pixels) > _LONG_LINE else step))
     moves = np.diff(cells[:-1], axis=0, prepend=np.inf).any(axis=1)
     return np.asarray(pixels[np.append(moves, True)])
 
 
-def _path(pixels: Array) -> str:
-    return "M" + " ".join(f"{x:.1f} {y:.1f}" for x, y in pixels.tolist())
+def _path(pixels: Array, decimals: int = 1) -> str:
+    return "M" + " ".join(f"{x:.{decimals}f} {y:.{decimals}f}" for x, y in pixels.tolist())
 
 
 def _visible_paths(pixels: Array, starts: NDArray[np.intp]) -> str:

@@ -2,6 +2,7 @@
 
 import csv
 import json
+import re
 from dataclasses import replace
 from pathlib import Path
 
@@ -148,3 +149,27 @@ def test_the_table_of_figures_is_printed(capsys):
     *_, busy_row, decoys = (line.split("|") for line in capsys.readouterr().out.splitlines())
     assert float(busy_row[4].rstrip("%")) >= 90
     assert decoys[-3:] == ["0", "0", ""]
+
+
+@pytest.mark.parametrize("date", ["2026-03-01T12:00:00Z", None])
+def test_each_transmitter_has_its_own_time(tmp_path, date):
+    """In the table and in Python, with a date or in seconds of the recording."""
+    capture = replace(busy().capture, capture_time=date)
+    table = list(csv.DictReader(heimdall(tmp_path, capture, "--all", "--csv").stdout.splitlines()))
+    for rows in (table, locate_all(capture).rows()):
+        assert [row["transmission"] for row in rows] == ["t1", "t2", "t3", "t4"]
+        seconds = [float(row["time"][17:-1] if date else row["time_s"]) for row in rows]
+        assert seconds == pytest.approx([0, 0.05, 0.4, 0.1], abs=0.01)
+
+
+def test_the_list_shows_itself_as_one_page(tmp_path):
+    """The spectrogram has radio frequencies, and a name for each transmitter."""
+    found = locate_all(busy().capture)
+    found.write_map(tmp_path / "band.html", marks={"Mast": (50.0, 9.0)}, capture=busy().capture)
+    page = (tmp_path / "band.html").read_text()
+    assert isinstance(found, list)
+    assert re.search(r"<h1>4 transmitters from 145\.37\d* MHz to 145\.41\d* MHz, <span>2026-03-01 12:00:00 UTC<", page)
+    assert re.findall(r'<text class="name c\d"[^>]*>(\w+)<', page) == ["t1", "t2", "t3", "t4"]
+    assert (">145.40<" in page, page.count('class="chart spectrogram'), "Mast is" in page) == (True, 1, True)
+    assert found._repr_html_().count("<summary>") == 4
+    assert "No position" in locate_all(scene(*DECOYS).capture)._repr_html_()

@@ -9,6 +9,9 @@ from pathlib import Path
 import numpy as np
 import pytest
 
+from heimdall import Track
+from heimdall.output.entries import Found
+from heimdall.output.page import document
 from heimdall.output.static_map import write_map
 from heimdall.wire.problems import ErrorCode
 from tests.support.answers import EUROPE, FIJI, MARKUP, second_position, timed
@@ -162,6 +165,34 @@ def test_many_fixes_are_dots_on_a_page_of_bounded_size(tmp_path: Path) -> None:
     """Outlines would cover their neighbours."""
     fixes = [result("a", position={"latitude": 45 + n / 1e4, "longitude": 7.5}) for n in range(2000)]
     page = Page(tmp_path, *((str(n), fix) for n, fix in enumerate(fixes)))
-    assert "2,000 of 2,000 located" in page.text
+    assert "|2,000 fixes at 145.5 MHz, |2026-01-09 15:00:02 UTC|" in page.text
     assert page.of("dots")[0]["d"].count("M") > 200
     assert (tmp_path / "map.html").stat().st_size < 1e6
+
+
+@pytest.mark.parametrize(
+    ("changes", "title"),
+    [
+        ([{}], "Fix at 145.5 MHz, 2026-01-09 15:00:02 UTC"),
+        ([{"center_frequency_hz": None, "capture_time": None}], "Fix by 3 receivers"),
+        (
+            [{}, {"capture_time": "2026-01-09T16:30:00+01:00"}],
+            "2 fixes at 145.5 MHz, 2026-01-09 15:00:02 to 15:30:00 UTC",
+        ),
+        (
+            [{}, {"capture_time": "2026-01-08T00:00:00Z", "center_frequency_hz": 77.5e3}],
+            "2 fixes from 77.5 kHz to 145.5 MHz, 2026-01-08 00:00:00 to 2026-01-09 15:00:02 UTC",
+        ),
+    ],
+)
+def test_the_title_gives_frequency_and_time(tmp_path: Path, changes, title: str) -> None:
+    """Not the name of a row, which may be just a number."""
+    assert f"|Heimdall: {title}|" in Page(tmp_path, *(("1", timed(EUROPE, **one)) for one in changes)).text
+
+
+@pytest.mark.parametrize(("count", "crowded"), [(3, False), (10, True)])
+def test_many_ellipses_are_outlines_and_a_long_legend_is_folded(count: int, *, crowded: bool) -> None:
+    """Fills would add up to a blot."""
+    page, fix = document.Page(), timed(EUROPE)
+    page.add([Found(f"s{n}", fix, f"s{n}", track=Track().update(fix)) for n in range(count)])
+    assert ('"ellipse bare c2"' in page.fragment(), f"{count} tracks</summary>" in page.fragment()) == (crowded,) * 2

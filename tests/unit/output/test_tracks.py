@@ -84,4 +84,4 @@ def test_follow_has_the_formats_and_the_page_of_locate(tmp_path) -> None:
     assert float(rows[-2]["speed_m_s"]) == pytest.approx(100, abs=2)
     document = ET.fromstring("\n".join(lines("--tracks", "--kml", "--map", str(tmp_path / "all.html"))))
     assert len(document.findtext(".//{*}LineString/{*}coordinates").split()) == FIXES
-    assert f"{FIXES + 1} of {FIXES + 1} located" in (tmp_path / "all.html").read_text("utf-8")
+    assert f"<h1>{FIXES + 1} fixes" in (tmp_path / "all.html").read_text("utf-8")

@@ -1,0 +1,192 @@
+"""The places that fit a fix's times of arrival: where the solver's cost is little above its least. Pure.
+
+An ellipse is such a region of the linearised cost. A result states the residuals and the covariance, but not the
+weights, so those are chosen that give its covariance. The regions then differ from its ellipses by geometry alone.
+"""
+
+import math
+from collections import defaultdict
+from typing import Final, NamedTuple
+
+import numpy as np
+from numpy.typing import NDArray
+
+from heimdall.geo.paths import MEAN_RADIUS_M, SPEED_OF_LIGHT_M_S, earth_centred_m, travel_time_s
+from heimdall.model.propagation import MAX_PRIOR_M, PRIOR_RADII
+from heimdall.output.event_data import ellipse_at, ellipse_ring, moved
+from heimdall.output.places import Array
+from heimdall.wire.result import Fix
+
+LEVELS: Final = (0.95, 0.68)
+_FEWEST: Final = 3
+_VISIBLE: Final = 0.3
+"""A region is drawn if the ellipse's outline is off by this share of its size somewhere."""
+_ROUNDS: Final = 30
+"""Of fitting the weights. Each takes about half of the remaining difference away."""
+_MATCH: Final = 0.2
+"""If no weights give the ellipse's axes to this share, it has been widened for a reason that the cost does not know."""
+_FIRST_CELLS: Final = (24, 48)
+"""Outwards from the receivers' middle, and around it."""
+_SMOOTH_SIGMAS: Final = 0.3
+"""Cells are halved until the residuals change by less than this across one."""
+_MOST_CELLS, _MOST_HALVINGS = 4000, 48
+"""Bound the time for a long, thin region."""
+_CURVATURE: Final = 1.5
+"""Within a cell, the residuals are taken to stray up to this many times as far from their mean as at its corners."""
+_CORNERS: Final = np.array([[0, 0], [0, 1], [1, 1], [1, 0]])
+
+
+class Region(NamedTuple):
+    """A confidence, and closed outlines (N, 2) of latitudes and longitudes. One within another is a hole."""
+
+    confidence: float
+    rings: list[Array]
+
+
+def regions_of(fix: Fix) -> list[Region]:
+    """The regions of `LEVELS`; none if the ellipses show them, or the fix is not that of a solver of arrivals."""
+    used = {one.id for one in fix.receivers_used}
+    arrivals = [one for one in fix.arrivals if one.id in used and one.heard and one.residual_ns is not None]
+    if len(arrivals) < _FEWEST or fix.path is None or not fix.ellipse.semi_minor_m:
+        return []
+    sites = np.array([(at.latitude, at.longitude, at.altitude_m or 0) for at in (one.geolocation for one in arrivals)])
+    residuals_m = 1e-9 * SPEED_OF_LIGHT_M_S * np.array([one.residual_ns for one in arrivals])
+    try:
+        with np.errstate(all="raise", under="ignore"):
+            cost = _Cost(fix, sites, residuals_m)
+    except (np.linalg.LinAlgError, FloatingPointError):  # Receivers at one place, or an ellipse of no size.
+        return []
+    outline = np.array(ellipse_ring(fix.position, ellipse_at(fix.ellipse, LEVELS[0])))
+    reached = np.sqrt(np.abs(np.square(cost.residuals(*outline.T)).sum(axis=-1) - cost.least) / _rise(LEVELS[0]))
+    if not cost.matches or (fix.second_position is None and np.abs(reached - 1).max() < _VISIBLE):
+        return []
+    found = [Region(level, _outlines(cost, math.sqrt(cost.least + _rise(level)))) for level in LEVELS]
+    return found if all(one.rings for one in found) else []
+
+
+def _rise(confidence: float) -> float:
+    """The quantile of χ² with two degrees of freedom."""
+    return -2 * math.log1p(-confidence)
+
+
+class _Cost:
+    """The solver's cost as a sum of squares, with the time of transmission and the height eliminated.
+
+    Attributes:
+        least: at the fix.
+        matches: whether it gives the fix's covariance.
+    """
+
+    def __init__(self, fix: Fix, sites: Array, residuals_m: Array) -> None:
+        assert fix.path is not None
+        self._path, self._sites, at = fix.path, sites, (fix.position.latitude, fix.position.longitude)
+        points = earth_centred_m(sites[:, 0], sites[:, 1])
+        x, y, z = points.mean(axis=0)
+        self.middle = math.degrees(math.atan2(z, math.hypot(x, y))), math.degrees(math.atan2(y, x))
+        self._centre = points.mean(axis=0)
+        self.radius_m = float(np.linalg.norm(points - self._centre, axis=-1).max())
+        self.reach_m = min(PRIOR_RADII * self.radius_m, MAX_PRIOR_M)
+        self._step_m = 1e-4 * self.radius_m
+
+        lengths_m, upwards = self._lengths_m(*at)
+        self._measured_m = lengths_m + residuals_m
+        beside = moved(at, np.full(2, self._step_m), np.array([np.pi / 2, 0]))
+        slopes = np.vstack([(self._lengths_m(*beside)[0] - lengths_m) / self._step_m, upwards]).T
+        self._fit_weights(slopes, np.array(fix.covariance_m2))
+
+        # Other weights than the solver's would move the least cost away from the fix. This shift keeps it there.
+        self._shift = np.zeros(1)
+        here = self.residuals(*at)
+        directions = np.linalg.qr((self.residuals(*beside) - here).T)[0]
+        self._shift = directions @ (directions.T @ here)
+        self.least = float(np.square(here - self._shift).sum())
+
+    def residuals(self, latitudes: Array | float, longitudes: Array | float) -> Array:
+        """What is squared and summed, on a new last axis: of each receiver, of the height, and of the prior."""
+        lengths_m, upwards = self._lengths_m(latitudes, longitudes)
+        share, root = self._weights / self._weights.sum(), np.sqrt(self._weights)
+        misfit, slope = (root * (one - (one @ share)[..., None]) for one in (self._measured_m - lengths_m, upwards))
+        higher_m = (misfit * slope).sum(-1, keepdims=True) / (np.square(slope).sum(-1, keepdims=True) + self._of_height)
+        outwards = (earth_centred_m(latitudes, longitudes) - self._centre) / self.reach_m
+        parts = [misfit - slope * higher_m, higher_m * math.sqrt(self._of_height), outwards]
+        return np.asarray(np.concatenate(parts, axis=-1) - self._shift)
+
+    def _lengths_m(self, latitudes: Array | float, longitudes: Array | float) -> tuple[Array, Array]:
+        """The travel times to the receivers as lengths, and their slopes with the height."""
+        heights_m = (self._path.height_m or 0.0) + np.array([[0.0], [self._step_m]])
+        place = np.asarray(latitudes)[..., None, None], np.asarray(longitudes)[..., None, None], heights_m
+        propagation = self._path.propagation
+        if propagation in ("sky", "line_of_sight"):
+            both = travel_time_s(place, tuple(self._sites.T), "sky" if propagation == "sky" else "line_of_sight")
+        else:  # Along the ground, a receiver that states no altitude is as high as the transmitter.
+            altitudes_m = np.where(self._sites[:, 2], self._sites[:, 2], heights_m[0])
+            both = travel_time_s(place, (self._sites[:, 0], self._sites[:, 1], altitudes_m))
+        low, high = np.moveaxis(SPEED_OF_LIGHT_M_S * both, -2, 0)
+        return low, (high - low) / self._step_m
+
+    def _fit_weights(self, slopes: Array, covariance_m2: Array) -> None:
+        """Scale each weight by the information that is stated, over the present one, in its receiver's direction."""
+        stated, height_m2 = np.linalg.inv(covariance_m2), max(self._path.height_sigma_m or 0.0, self._step_m) ** 2
+        self._weights, self._of_height = np.full(len(slopes), np.trace(stated)), 1 / height_m2
+        for _ in range(_ROUNDS):
+            rows = slopes - self._weights @ slopes / self._weights.sum()
+            priors = np.diag([self.reach_m**-2, self.reach_m**-2, self._of_height])
+            covariance = np.linalg.inv(rows.T * self._weights @ rows + priors)
+            pulls, present = rows @ covariance[:, :2], np.linalg.inv(covariance[:2, :2])
+            self._weights *= (pulls @ stated * pulls).sum(axis=-1) / (pulls @ present * pulls).sum(axis=-1)
+            self._of_height = max(self._of_height + 1 / height_m2 - 1 / covariance[2, 2], self._of_height / 2)
+        axes = np.sqrt(np.linalg.eigvals(stated @ covariance[:2, :2]).real)
+        self.matches = bool(np.abs(axes - 1).max() < _MATCH)
+
+
+def _outlines(cost: _Cost, limit: float) -> list[Array]:
+    """Where the length of the residuals is `limit`. Only cells that the outline may cross are halved.
+
+    The grid is polar about the receivers' middle, with ever longer cells: far regions point away from the network.
+    """
+    farthest = math.asinh(min(2 * limit * cost.reach_m, 3 * MEAN_RADIUS_M) / cost.radius_m)
+    counts, cells = np.array(_FIRST_CELLS), np.indices(_FIRST_CELLS).reshape(2, -1).T
+
+    def places(points: Array) -> tuple[Array, Array]:
+        outwards, around = (points / counts).T
+        return moved(cost.middle, cost.radius_m * np.sinh(farthest * outwards), 2 * np.pi * around)
+
+    for halvings in range(_MOST_HALVINGS + 1):
+        corners = cells[:, None] + _CORNERS
+        numbers = corners[..., 0] * counts[1] + corners[..., 1] % counts[1]
+        unique, where = np.unique(numbers, return_inverse=True)
+        residuals = cost.residuals(*places(np.stack(np.divmod(unique, counts[1]), -1)))[where.reshape(-1, 4)]
+        mean = residuals.mean(axis=1)
+        stray = np.linalg.norm(residuals - mean[:, None], axis=-1).max(axis=1)
+        near = np.abs(np.linalg.norm(mean, axis=-1) - limit) <= _CURVATURE * stray
+        if not near.any():
+            return []
+        changes = np.linalg.norm(residuals[near][:, [3, 1]] - residuals[near][:, :1], axis=-1).mean(axis=0)
+        if changes.max() < _SMOOTH_SIGMAS or near.sum() > _MOST_CELLS or halvings == _MOST_HALVINGS:
+            break
+        halved = np.eye(2, dtype=int)[changes.argmax()]
+        counts, cells = counts * (1 + halved), cells[near] * (1 + halved)
+        cells = np.concatenate([cells, cells + halved])
+    rings = _rings(corners, numbers, np.linalg.norm(residuals, axis=-1) - limit)
+    return [np.stack(places(ring), axis=-1) for ring in rings]
+
+
+def _rings(corners: NDArray[np.intp], numbers: NDArray[np.intp], values: Array) -> list[Array]:
+    """Marching squares: where values (cells, 4) change sign along edges, joined from cell to cell."""
+    next_corners, next_numbers, next_values = (np.roll(one, -1, axis=1) for one in (corners, numbers, values))
+    crossed = (values < 0) != (next_values < 0)  # Two or four edges of a cell, so neighbours in the list are pairs.
+    share = values[crossed] / (values - next_values)[crossed]
+    edges = list(map(frozenset, zip(numbers[crossed].tolist(), next_numbers[crossed].tolist(), strict=True)))
+    points = dict(zip(edges, corners[crossed] + share[:, None] * (next_corners - corners)[crossed], strict=True))
+    joined: defaultdict[frozenset[int], list[frozenset[int]]] = defaultdict(list)
+    for index, edge in enumerate(edges):
+        joined[edge].append(edges[index ^ 1])
+    rings = []
+    for start in sorted(joined, key=lambda edge: len(joined[edge])):  # One that leaves the grid begins at an end.
+        ring, edge = [], start
+        while edge in points:
+            ring.append(points.pop(edge))
+            edge = next((one for one in joined[edge] if one in points), edge)
+        if len(ring) >= _FEWEST:
+            rings.append(np.array([*ring, ring[0]]))
+    return rings

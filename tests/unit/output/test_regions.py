@@ -1,0 +1,79 @@
+"""The regions of places that fit, which the page draws where an ellipse does not show them."""
+
+import numpy as np
+import pytest
+from geographiclib.geodesic import Geodesic
+from matplotlib.path import Path
+
+import heimdall
+from bench.accuracy.timing.regions import coverage
+from heimdall.geo.paths import SPEED_IN_AIR_M_S
+from heimdall.output.page.regions import regions_of
+from heimdall.simulation.situations import Situation
+from tests.unit.client.fakes import result
+from tests.unit.output.test_static_map import Page
+
+TRIANGLE = [(0.0, 0.0), (0.4, 0.1), (0.1, 0.5)]
+LINE = [(0.0, 0.0), (0.0, 0.2), (0.0, 0.5), (0.0, 0.9)]
+
+
+def delays_ns(at, sites):
+    """By geodesics, which the regions do not use."""
+    return np.array([1e9 * Geodesic.WGS84.Inverse(*at, *site)["s12"] / SPEED_IN_AIR_M_S for site in sites])
+
+
+def located(at, sites, sigmas_ns):
+    """The fix of exact stamps."""
+    arrivals = [
+        heimdall.Arrival(
+            **heimdall.receiver(f"r{n}", latitude=north, longitude=east, time_sigma_ns=sigma).model_dump(),
+            arrival_ns=delay,
+        )
+        for n, ((north, east), delay, sigma) in enumerate(zip(sites, delays_ns(at, sites), sigmas_ns, strict=True))
+    ]
+    return heimdall.locate(heimdall.Arrivals(receivers=arrivals), confidence=0.95)
+
+
+def test_far_outside_three_receivers_the_page_holds_the_truth():
+    """The ellipse does not."""
+    _, ellipse, page = coverage(Situation(receivers=3, outside=(3, 6), duration_s=0.2), 60, seed=7)
+    assert (ellipse < 0.7, page >= 0.88) == (True, True)
+
+
+@pytest.mark.parametrize("east", [9.0, 179.9], ids=["Europe", "antimeridian"])
+def test_an_outline_lies_where_the_cost_has_risen_by_its_quantile(east):
+    """The cost is computed here from the stated sigmas, which differ, and which the result does not tell."""
+    sites = [(50 + north, (east + by + 180) % 360 - 180) for north, by in TRIANGLE]
+    at, sigmas_ns = (50.2, east + 0.2 - 1.2), np.array([300.0, 900.0, 1500.0])
+    middle = np.mean(TRIANGLE, axis=0) + np.array([50, east])
+    reach_ns = 10 * delays_ns(middle, sites).max()
+
+    def cost(place):
+        misfit = delays_ns(at, sites) - delays_ns(place, sites)
+        misfit -= np.average(misfit, weights=sigmas_ns**-2)
+        return np.square(misfit / sigmas_ns).sum() + (delays_ns(place, [middle])[0] / reach_ns) ** 2
+
+    fix = located(at, sites, sigmas_ns)
+    least, regions = cost((fix.position.latitude, fix.position.longitude)), regions_of(fix)
+    for region, rise in zip(regions, (5.99, 2.28), strict=True):
+        assert [cost(place) - least for place in region.rings[0][::9]] == pytest.approx(
+            [rise] * len(region.rings[0][::9]), rel=0.1
+        )
+
+
+def test_a_second_position_has_a_region_of_its_own(tmp_path):
+    """Receivers on a line cannot tell its two sides apart."""
+    fix = located((0.2, 0.4), LINE, [50.0] * 4)
+    rings = regions_of(fix)[0].rings
+    assert sorted([Path(ring).contains_point((north, 0.4)) for north in (0.2, -0.2)] for ring in rings) == [
+        [False, True],
+        [True, False],
+    ]
+    page = Page(tmp_path, ("a", fix))
+    assert (len(page.of("region")), "Shaded are the places that fit" in page.text) == (4, True)
+
+
+def test_no_region_where_the_ellipse_says_it_all():
+    """Among the receivers, whatever their sigmas; and for a model that measures no arrivals."""
+    assert regions_of(located((0.2, 0.2), [*TRIANGLE, (0.5, 0.5)], [10.0, 30.0, 100.0, 300.0])) == []
+    assert regions_of(result("a")) == []

@@ -12,15 +12,18 @@ import numpy as np
 from scipy import ndimage, sparse
 from scipy.sparse.csgraph import connected_components
 
-from heimdall.calibration.lines import Lines, fit_lines, like_gnss
+from heimdall.calibration.lines import Lines, fit_lines, from_middle_ns, like_gnss
 from heimdall.calibration.misfit import FittedClock, refuse_misfit
 from heimdall.calibration.observations import OUTLIER_SIGMAS, Indices, Mask, Observations
 from heimdall.calibration.references import Reference
 from heimdall.calibration.variances import Floats, own_variances
 from heimdall.calibration.wander import fit_wander
 from heimdall.errors import CaptureError
+from heimdall.geo.paths import SPEED_IN_AIR_M_S
+from heimdall.geo.sites import separations_m
 from heimdall.receivers.clock import Clock
 from heimdall.receivers.curves import Curve, sample_times
+from heimdall.wire.geo import Receiver
 from heimdall.wire.time import NANOSECONDS
 
 GNSS_AGE_S: Final = 3600.0
@@ -31,6 +34,8 @@ MAX_DRIFT_PPM: Final = 100.0
 """The tolerance of the cheapest crystals."""
 SIGMA_NS: Final = 100.0
 """Of an arrival, unless stated. Chosen as an echo that is 30 m longer than the direct path."""
+_SIGMA_SHARE: Final = 0.02
+"""In a network of less than 1.5 km, that sigma is this share of the time to cross it: 8 cm in a room of 4 m."""
 WANDER_PPB: Final = 10.0
 """Change of frequency in a second, until references show it: a crystal of 1 ppm/K in air that changes by 0.01 K."""
 _RUN: Final = 5
@@ -51,10 +56,17 @@ class _Sampled(NamedTuple):
     variance_ns2: Floats
 
 
+def usual_sigma_ns(receivers: Sequence[Receiver]) -> float:
+    """The sigma of an arrival at these receivers, if none is stated."""
+    crossing_ns = max(separations_m(tuple(receivers)), default=0.0) / SPEED_IN_AIR_M_S * NANOSECONDS
+    return min(SIGMA_NS, float(f"{_SIGMA_SHARE * crossing_ns:.2g}")) or SIGMA_NS
+
+
 def fit_clocks(  # noqa: PLR0913 - independent options
     references: Sequence[Reference],
     *,
     sigma_ns: float = SIGMA_NS,
+    usual_ns: float = SIGMA_NS,
     max_age_s: float | None = None,
     max_drift_ppm: float = MAX_DRIFT_PPM,
     wander_ppb: float = WANDER_PPB,
@@ -66,6 +78,7 @@ def fit_clocks(  # noqa: PLR0913 - independent options
         references: of any transmitters and times.
         sigma_ns: standard deviation of a reference's arrival beyond its noise, mostly from echoes. No clock's
             scatter is stated as less; with 0, it is stated as measured.
+        usual_ns: the scatter to expect if `sigma_ns` is 0.
         max_age_s: how long before and after the references the clocks hold; default: `GNSS_AGE_S` or `FREE_AGE_S`.
         max_drift_ppm: greatest plausible drift.
         wander_ppb: by how much a free clock's frequency changes in a second, where the references do not show it.
@@ -79,7 +92,7 @@ def fit_clocks(  # noqa: PLR0913 - independent options
         raise CaptureError("no reference was heard by two receivers")
     ids = list(dict.fromkeys(name for one in references for name in one.sent_ns))
     origin_ns = sorted(one.time_ns for one in references)[len(references) // 2]
-    expected_ns = sigma_ns or SIGMA_NS
+    expected_ns = sigma_ns or usual_ns
     seen = Observations.of(references, ids, origin_ns, expected_ns)
     lines = fit_lines(seen, np.ones(len(ids), bool))
     steady, hidden_drifts = like_gnss(seen, lines)
@@ -92,8 +105,9 @@ def fit_clocks(  # noqa: PLR0913 - independent options
     if not any(len(one.sent_ns.keys() & ids) > 1 for one in references):
         raise CaptureError("no clock can be estimated: the drifts need references at two times or more")
     if steady.any() or not usable.all():
+        apart_ns = from_middle_ns(seen, lines)[usable]
         seen = Observations.of(references, ids, origin_ns, expected_ns)
-        lines = fit_lines(seen, ~steady[usable])
+        lines = fit_lines(seen, ~steady[usable], apart_ns)
     hidden_drifts = np.where([name in gnss for name in ids], 0.0, hidden_drifts[usable])
     fit = _Fit(seen, lines, ~steady[usable], wander_ppb, max_age_s)
     for index, (name, frequency_ppm) in enumerate(zip(ids, _frequencies_ppm(references, ids), strict=True)):

@@ -17,7 +17,7 @@ from heimdall.wire.time import NANOSECONDS
 _GNSS_WITHIN_NS: Final = 5000.0
 """Chosen above the delays of cables and filters, and far below the error of a clock that was set over a network."""
 _GNSS_PRIOR_NS: Final = 300.0
-"""Chosen as the delay of 60 m of cable."""
+"""Chosen as the delay of 60 m of cable. It is widened for a clock that the references show to be farther off."""
 _DRIFT_SIGMAS: Final = 3.5
 """A drift beyond this is significant: noise reaches it in one receiver of 2,000."""
 _GNSS_DRIFT: Final = 1e-8
@@ -63,10 +63,14 @@ class Lines:
     scatter: Scatter
 
 
-def fit_lines(seen: Observations, free: Mask) -> Lines:
-    """Fit offsets, and the drifts of the free clocks, by least squares that are reweighted against outliers."""
+def fit_lines(seen: Observations, free: Mask, apart_ns: Floats | float = 0.0) -> Lines:
+    """Fit offsets, and the drifts of the free clocks, by least squares that are reweighted against outliers.
+
+    `apart_ns` is `from_middle_ns` of an earlier fit. Without it, the few references of a long cable would pass for
+    outliers.
+    """
     count, rows = seen.receivers, np.arange(len(seen.receiver))
-    prior = np.concatenate([np.where(free, 0.0, _GNSS_PRIOR_NS**-2), np.zeros(count)])
+    prior = np.concatenate([~free / np.maximum(_GNSS_PRIOR_NS, apart_ns) ** 2, np.zeros(count)])
     places = np.tile(rows, 2), np.concatenate([seen.receiver, count + seen.receiver])
     unknowns, errors_ns = np.zeros(2 * count), np.zeros(len(rows))
     scatter = seen.weighted(errors_ns, np.full(count, seen.expected_ns**2))
@@ -101,6 +105,12 @@ def fit_lines(seen: Observations, free: Mask) -> Lines:
     return Lines(epoch_ns, offsets_ns, drifts, covariance, spans_ns, times_ns, errors_ns, residuals_ns, scatter)
 
 
+def from_middle_ns(seen: Observations, lines: Lines) -> Floats:
+    """How far each clock is from the middle one while it heard references; its line may be far off at other times."""
+    middle_ns = np.median(lines.offsets_ns) + np.median(lines.drifts) * (lines.times_ns - lines.epoch_ns)
+    return seen.totals(np.abs(lines.errors_ns - middle_ns)) / np.bincount(seen.receiver)
+
+
 def like_gnss(seen: Observations, lines: Lines) -> tuple[Mask, Floats]:
     """Which clocks stay with the middle one, if most do; and the drift (rms) that each may have nevertheless.
 
@@ -109,9 +119,7 @@ def like_gnss(seen: Observations, lines: Lines) -> tuple[Mask, Floats]:
         lines: fitted to them with all clocks free.
     """
     count, middle_drift = seen.receivers, np.median(lines.drifts)
-    # Each is compared while it heard references, since its line may be far off at other times.
-    apart_ns = lines.errors_ns - np.median(lines.offsets_ns) - middle_drift * (lines.times_ns - lines.epoch_ns)
-    near = seen.totals(np.abs(apart_ns)) <= _GNSS_WITHIN_NS * np.bincount(seen.receiver)
+    near = from_middle_ns(seen, lines) <= _GNSS_WITHIN_NS
     drifts = np.abs(lines.drifts - middle_drift)
     # In ns/s, since `own_variances` takes less than 1e-12 for nothing.
     sigmas = np.sqrt(own_variances(lines.covariance[count:, count:] * NANOSECONDS**2)) / NANOSECONDS

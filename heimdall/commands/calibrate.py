@@ -15,7 +15,7 @@ import orjson
 import typer
 from rich.table import Table
 
-from heimdall.calibration.fit import MAX_DRIFT_PPM, SIGMA_NS, WANDER_PPB, fit_clocks
+from heimdall.calibration.fit import MAX_DRIFT_PPM, WANDER_PPB, fit_clocks, usual_sigma_ns
 from heimdall.calibration.misfit import FittedClock, doubts, out_of_reach, refuse_uneven
 from heimdall.calibration.references import Reference, from_arrivals, from_capture
 from heimdall.calibration.wander import MOST_WANDER_PPB
@@ -137,12 +137,13 @@ def calibrate(  # noqa: PLR0913 - a command's options
             heard = _of_table((one for batch in table.batches() for one in batch), reading, place)
         if doubt := out_of_reach(heard.place, heard.receivers, heard.frequency_hz):
             _warn(doubt)
-        stated_ns = described.time_sigma_ns()
-        sigma_ns = SIGMA_NS if stated_ns is None else stated_ns
+        stated_ns, usual_ns = described.time_sigma_ns(), usual_sigma_ns(heard.receivers)
+        sigma_ns = usual_ns if stated_ns is None else stated_ns
         on_gnss = {one.id for one in heard.receivers if gnss or one.time_sigma_ns is not None}
         fitted = fit_clocks(
             heard.references,
             sigma_ns=sigma_ns,
+            usual_ns=usual_ns,
             max_age_s=max_age,
             max_drift_ppm=max_drift,
             wander_ppb=wander,
@@ -240,7 +241,7 @@ def _report(fitted: Mapping[str, FittedClock], *, json: bool) -> None:
             "receiver": name,
             "clock": "free" if one.free_running else "gnss",
             "references": one.references,
-            "offset_ns": round(one.clock.offset_ns, 1),
+            "offset_ns": round(one.clock.offset_ns, 2),
             "drift_ppm": round(one.clock.drift_ppm, 4),
             "residual_ns": round(one.residual_ns, 2),
             "wander_ppb": round(one.wander_ppb, 3),

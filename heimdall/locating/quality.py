@@ -49,6 +49,7 @@ _IMPOSSIBLE: Final = "no position could explain its time stamp"
 _CONTRADICTING: Final = "its time of arrival contradicts the others"
 _CHECK_STAMPS: Final = "Check the stamps' unit, the receivers' clocks and their positions"
 _NS_PER_S: Final = 1e9
+_TENTHS_BELOW_NS: Final = 10.0
 _REASONS: Final = {
     "inconsistent": "the receivers disagree",
     "poor_geometry": "poor geometry of the receivers",
@@ -188,7 +189,8 @@ class _Evidence:
         if sites < (needed := min(UNAMBIGUOUS_RECEIVERS, self._contract.receivers.min_present)):
             raise ReceiverMismatch(
                 f"{describe_sites(self._in_use, self._shared_sites)}. The model needs receivers at {needed} sites, "
-                f"and the job has {sites}: check their positions"
+                f"and the job has {sites}: check their positions, and that time_sigma_ns (--time-sigma) is less than "
+                "the time that a signal takes between them"
             )
 
     def positions(self, fix: Estimate) -> tuple[Estimate, Estimate | None]:
@@ -317,7 +319,7 @@ class _Evidence:
             by = ", ".join(f"{one / _NS_PER_S:+.3g} s" for one in compress(delays_ns, impossible))
             yield f"left out {self._names(impossible)}, whose time stamp is {by} from the others: {_IMPOSSIBLE}"
         if any(faulty := [heard and not used for heard, used in zip(self._heard, self._used, strict=True)]):
-            by = ", ".join(f"{one:+,.0f} ns" for one in compress(self._residual_ns or (), faulty))
+            by = ", ".join(map(_signed_ns, compress(self._residual_ns or (), faulty)))
             yield (
                 f"left out {self._names(faulty)}, whose arrival differs{by and f' by {by}'} from what the others agree "
                 "on: check its clock, its position, and its antenna for echoes"
@@ -343,6 +345,11 @@ class _Evidence:
 def _rounded(value: float) -> float | None:
     """To three decimals: picoseconds, millihertz or millimetres. None if it was not measured."""
     return round(value * 1e3) / 1e3 if math.isfinite(value) else None
+
+
+def _signed_ns(time_ns: float) -> str:
+    """Whole nanoseconds, or tenths where those count, as in a room."""
+    return f"{time_ns:+,.{int(abs(time_ns) < _TENTHS_BELOW_NS)}f} ns"
 
 
 def _second_members(second: Estimate, confidences: Sequence[float]) -> Members:

@@ -44,6 +44,13 @@ def test_free_clocks_are_interpolated(scale_ns):
     assert corrected_ns(fitted, references(*clocks, [4])[0]) < 1
 
 
+@pytest.mark.parametrize("offsets_ns", [(0, 800, -1200, 400, 2000), (0, 30, -20, 4000, 10)])
+def test_one_reference_gives_the_delays_of_cables(offsets_ns):
+    """A long one is neither an outlier nor a misplaced receiver."""
+    (only,) = references(offsets_ns, [0] * 5, [0])
+    assert corrected_ns(fit_clocks([only]), only) < 60
+
+
 def test_clocks_that_start_together_and_drift_are_not_taken_for_gnss():
     """They are never more than 2 µs from the middle one."""
     clocks = ([0] * 5, [0.5, -0.5, 0.4, 0, -0.4])

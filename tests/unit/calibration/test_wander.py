@@ -7,14 +7,18 @@ from functools import partial
 
 import numpy as np
 import pytest
+from scipy import stats
 from typer.testing import CliRunner
 
 from bench.accuracy import wander
 from heimdall import Arrivals, Calibration, CaptureError, Point, receiver
 from heimdall.calibration.fit import fit_clocks
+from heimdall.calibration.lines import fit_lines
 from heimdall.calibration.misfit import doubts, out_of_reach
+from heimdall.calibration.observations import Observations
 from heimdall.calibration.references import Reference
 from heimdall.calibration.variances import own_variances
+from heimdall.calibration.wander import fit_wander
 from heimdall.cli import app
 from heimdall.receivers.table import receivers_table
 from tests.unit.calibration.test_fit import CLOCK, NOON_NS, arrival, references
@@ -64,6 +68,15 @@ def test_a_long_gap_is_refused_and_a_short_one_bridged():
     assert sigma_ns(fitted, 1) < 500
     bridged_ns = sigma_ns(fit_clocks(references(*FREE, [0, 70], names="ABC")), 35)
     assert bridged_ns == pytest.approx((100 * 70**3 / 48) ** 0.5, rel=0.02)
+
+
+def test_a_strength_from_few_references_is_allowed_for():
+    """Its errors follow Student's t, here with 4 + 6 degrees of freedom, of whose share a line takes a third."""
+    seen = Observations.of(references(*FREE, range(10), names="ABC"), "ABC", NOON_NS, 100.0)
+    fitted = fit_wander(seen, fit_lines(seen, np.ones(3, bool)), np.ones(3, bool), 10.0)
+    few, many = (replace(fitted, freedom=np.full(3, one)).at(np.array([30.0]))[1] for one in (4.0, 1e6))
+    student = 2 * stats.f.ppf(0.95, 2, 10) / stats.chi2.ppf(0.95, 2)
+    assert few / many == pytest.approx(1 + 2 / 3 * (student - 1), rel=1e-3)
 
 
 def test_a_small_drift_is_not_taken_for_gnss():

@@ -12,6 +12,7 @@ from geographiclib.geodesic import Geodesic
 from typer.testing import CliRunner
 
 from heimdall.cli import app
+from tests.support import room
 from tests.support.stamps import DEVICE, NOON_NS, RECEIVERS, chirpstack, lines, stamps, table, uplinks
 
 
@@ -28,6 +29,18 @@ def locate(tmp_path, monkeypatch):
         return [json.loads(line) for line in ran.stdout.splitlines()], ran.stderr
 
     return saved_and_located
+
+
+def test_a_room_is_calibrated_without_a_sigma(locate):
+    """The default follows the network's size: with 100 ns, all anchors would be at one site."""
+    Path("anchors.csv").write_text(room.ANCHORS)
+    Path("references.csv").write_text(room.table(room.blinks({"beacon": (2, 2)}, 40), clocks=room.FREE))
+    line = "calibrate --receivers anchors.csv --arrivals references.csv --at 2,2,1 --out clocks.csv"
+    assert CliRunner().invoke(app, line.split()).exit_code == 0
+    text = room.table(room.blinks({"tag": (1, 3)}, 20), clocks=room.FREE)
+    results, _ = locate(text, "--height 1m", Path("clocks.csv").read_text())
+    assert max(room.error_m(one, (1, 3)) for one in results) < 0.2
+    assert max(one["ellipses"][-1]["semi_major_m"] for one in results) < 0.5
 
 
 def codes(result):

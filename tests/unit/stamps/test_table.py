@@ -4,6 +4,7 @@ import pytest
 
 from heimdall import CaptureError, receiver
 from heimdall.receivers.table import read_receivers
+from heimdall.stamps.dates import date_of
 from heimdall.stamps.stream import read_arrivals
 from heimdall.wire.transmitter import Transmitter
 
@@ -109,6 +110,13 @@ def test_two_transmissions_of_one_name_are_not_mixed(read):
     """A frame counter may have started again."""
     (only,) = read(TABLE + TABLE.replace(",17000", ",17001"))
     assert "give each transmission its own name" in str(only.job)
+
+
+def test_the_date_is_that_of_the_corrected_stamps(read):
+    """These clocks are an hour ahead."""
+    ahead = [one.model_copy(update={"time_error_ns": 3600e9}) for one in STATIONS]
+    (only,) = read(TABLE, ahead)
+    assert date_of(only.job) == "2023-11-14T21:13:20.123466001Z"
 
 
 def test_a_row_without_a_transmission_is_reported(read, caplog):

@@ -45,6 +45,9 @@ _GAIN: Final = "SET agc=1 hang=0 thresh=-100 slope=6 decay=1000 manGain=50"
 _POSITION: Final = re.compile(r"\(?\s*([+-]?\d{1,2}(?:\.\d+)?)\s*,\s*([+-]?\d{1,3}(?:\.\d+)?)\s*\)?", re.ASCII)
 _NOT_SET: Final = ((0.0, 0.0), (-37.63112, 176.17221), (-69.0, 90.0))
 """Positions of receivers whose owners have entered none: empty, the factory's, and the status page's stand-in."""
+_FROM_GPS: Final = ("GPS_update_web_hires", "GPS_update_web_lores")
+"""With one of these settings, the status page shows what the GPS measures: with six decimals, or with two."""
+_COARSE_DEG: Final = 0.01
 _BUSY: Final = "all its channels are in use"
 _DOWN: Final = "it is out of service"
 _REFUSALS: Final = {
@@ -155,13 +158,13 @@ class Dialogue:
     Attributes:
         commands: to be sent; the caller removes them.
         rate_hz: nominal sample rate; 0 until the receiver has stated it.
-        position: as the receiver states it; None if it does not.
+        position: as the receiver measures or states it; None if it does neither.
     """
 
     def __init__(self, status: Status, frequency_hz: float, ident: str, password: str = "") -> None:
         self.commands = [f"SET auth t=kiwi p={quote(password, safe='')}"]
         self.rate_hz = 0.0
-        self.position = status.position
+        self.position = self._shown = status.position
         self._frequency_hz, self._ident = frequency_hz, ident
         self._offset_khz, self._bandwidth_hz = status.offset_khz, math.inf
 
@@ -196,13 +199,18 @@ class Dialogue:
             self._tune()
 
     def _settings(self, encoded: str) -> None:
-        """They overrule the status page, which guesses a position from the address if none is set."""
+        """A typed position overrules the status page, which may guess one from the address, unless that is measured."""
         try:
             settings = orjson.loads(unquote(encoded))
         except orjson.JSONDecodeError:
             return
-        if isinstance(settings, dict) and "rx_gps" in settings:
-            self.position = _position(settings["rx_gps"])
+        if not isinstance(settings, dict) or "rx_gps" not in settings:
+            return
+        typed, shown = _position(settings["rx_gps"]), self._shown
+        if shown is None or not any(settings.get(name) is True for name in _FROM_GPS):
+            self.position = typed
+        elif typed and not settings.get(_FROM_GPS[0]) and math.dist(typed, shown) < _COARSE_DEG:
+            self.position = typed  # The measured position confirms it, and has fewer digits.
 
     def _tune(self) -> None:
         tuned_khz = self._frequency_hz / 1000 - self._offset_khz

@@ -11,6 +11,7 @@ import sys
 import threading
 from contextlib import suppress
 from functools import partial
+from urllib.parse import quote
 
 import pytest
 from geographiclib.geodesic import Geodesic
@@ -201,6 +202,25 @@ def test_positions_in_the_table_overrule_stated_ones(record, out):
     assert "states a position 11.2 km from" in ran.stderr
     assert (out / "receivers.csv").read_text().startswith(text)
     assert errors_m(ran) == pytest.approx([0], abs=500)
+
+
+@pytest.mark.parametrize(
+    ("setting", "typed", "shown", "used"),
+    [
+        ("hires", (52.37, 4.9), (51.5005, 3.60069), "shown"),
+        ("hires", (0, 0), (51.5005, 3.60069), "shown"),
+        ("hires", (52.37, 4.9), None, "typed"),
+        ("lores", (52.37, 4.9), (51.5, 3.6), "shown"),
+        ("lores", (51.5005, 3.60069), (51.5, 3.6), "typed"),
+        ("grid", (52.37, 4.9), (51.5, 3.6), "typed"),
+    ],
+)
+def test_a_measured_position_overrules_a_typed_one(setting, typed, shown, used):
+    """Unless it is the same with fewer digits. Without a setting, the status page may be guessing."""
+    dialogue = Dialogue(Status(position=shown), 77.5e3, "Heimdall")
+    settings = json.dumps({"rx_gps": str(typed), f"GPS_update_web_{setting}": True})
+    dialogue.receive(f"MSG load_cfg={quote(settings)}".encode())
+    assert dialogue.position == {"typed": typed, "shown": shown}[used]
 
 
 def test_a_converter_s_offset_is_subtracted_and_a_password_cannot_add_commands():

@@ -31,7 +31,9 @@ JSON_LINE: Final = re.compile(r"\s*(?:[^\s,;{]+/[^\s,;{]*\s+)?(?=\{)")
 """What may precede a line's object: `mosquitto_sub -v` writes the topic first."""
 _DURATION: Final = re.compile(r"\d{1,19}(?:\.(\d{1,9}))?s", re.ASCII)
 _LONGEST_NAME: Final = 64
+_FORWARDER: Final = ("gateway_id", "gateway_eui", "net_id", "tenant_id")
 _FEW_GATEWAYS: Final = "fewer than three gateways heard them"
+_RELAYED: Final = "a relay forwarded them, so their stamps tell only where the relay is"
 _NO_STAMP: Final = "no fine time stamp, which needs GNSS and a packet forwarder that sends it"
 _ENCRYPTED: Final = "an encrypted fine time stamp"
 _COARSE: Final = "a time stamp in whole milliseconds, in which no position is left"
@@ -55,6 +57,7 @@ class _Uplink(NamedTuple):
     frame: Any
     time: Any
     gateways: list[_Gateway]
+    is_relayed: bool = False
 
 
 class JsonReader:
@@ -120,7 +123,7 @@ class JsonReader:
         if len(uplink.gateways) > MOST_ROWS:
             raise CaptureError(f"{where}: more than {MOST_ROWS} receptions")
         receptions, lacking = self._receptions(uplink.gateways)
-        if len({one["id"] for one in receptions}) < FEWEST_STAMPS:
+        if uplink.is_relayed or len({one["id"] for one in receptions}) < FEWEST_STAMPS:
             self._skip(uplink, list(lacking.values()), where)
             return None
         time_ns = _instant_ns(uplink.time)
@@ -172,7 +175,9 @@ class JsonReader:
 
     def _skip(self, uplink: _Uplink, lacking: Sequence[str], where: str) -> None:
         why = _FEW_GATEWAYS
-        if lacking and len({one.names[0] for one in uplink.gateways}) >= FEWEST_STAMPS:
+        if uplink.is_relayed:
+            why = _RELAYED
+        elif lacking and len({one.names[0] for one in uplink.gateways}) >= FEWEST_STAMPS:
             why = f"too many of their gateways have {Counter(lacking).most_common(1)[0][0]}"
         if why not in self._skipped:  # Said at once, because a live stream has no end.
             logger.warning("%s: this uplink and its like are not located: %s", where, why)
@@ -200,27 +205,50 @@ def _chirpstack(event: dict[str, Any]) -> _Uplink | None:
         fine_ns = int((stamp[1] or "").ljust(9, "0")) if stamp else None
         gateways.append(_Gateway(_names(_member(one, "gatewayId")), fine_ns, _member(one, "location")))
     device = _names(_member(event, "deviceInfo", "devEui"))
-    return _Uplink(
-        next(iter(device), None), event.get("fCnt"), event.get("time"), [one for one in gateways if one.names]
-    )
+    named, is_relayed = [one for one in gateways if one.names], event.get("relayRxInfo") is not None
+    return _Uplink(next(iter(device), None), event.get("fCnt"), event.get("time"), named, is_relayed)
 
 
 def _things_stack(event: dict[str, Any]) -> _Uplink | None:
     message = event.get("uplink_message")
     if not isinstance(message, dict):
         return None
-    receptions, gateways = message.get("rx_metadata"), []
-    for one in receptions if isinstance(receptions, list) else ():
-        # All gateways of other networks are named `packetbroker`.
-        roaming = (_member(one, "packet_broker", key) for key in ("forwarder_gateway_id", "forwarder_gateway_eui"))
+    receptions = listed if isinstance(listed := message.get("rx_metadata"), list) else []
+    gateways = []
+    for one, roaming in zip(receptions, _roaming_names(receptions), strict=True):
         own = (_member(one, "gateway_ids", key) for key in ("gateway_id", "eui"))
         stamp = str(_member(one, "fine_timestamp"))
         fine_ns = int(stamp) % NANOSECONDS if re.fullmatch(r"[0-9]{1,20}", stamp) else None
         encrypted = bool(_member(one, "encrypted_fine_timestamp"))
-        gateways.append(_Gateway(_names(*roaming) or _names(*own), fine_ns, _member(one, "location"), encrypted))
+        gateways.append(_Gateway(roaming or _names(*own), fine_ns, _member(one, "location"), encrypted))
     device = _names(*(_member(event, "end_device_ids", key) for key in ("dev_eui", "device_id")))
     time = message.get("received_at") or event.get("received_at")
-    return _Uplink(next(iter(device), None), message.get("f_cnt"), time, [one for one in gateways if one.names])
+    named, is_relayed = [one for one in gateways if one.names], any(_member(one, "relay") for one in receptions)
+    return _Uplink(next(iter(device), None), message.get("f_cnt"), time, named, is_relayed)
+
+
+def _roaming_names(receptions: Sequence[Any]) -> list[list[str]]:
+    """The names of each gateway of another network, which The Things Stack calls `packetbroker`; none for its own.
+
+    An id is unique only within its tenant, and a network may withhold both id and EUI. Then the place is the name.
+    """
+    owners: dict[str, set[tuple[str, ...]]] = {}
+    stated = []
+    for one in receptions:
+        name, eui, net, tenant = (_names(_member(one, "packet_broker", f"forwarder_{key}")) for key in _FORWARDER)
+        stated.append((name, eui, tenant or net))
+        for own in name or _names(_member(one, "gateway_ids", "gateway_id")):
+            owners.setdefault(own, set()).add((*eui, *net, *tenant))
+    found = []
+    for one, (name, eui, owner) in zip(receptions, stated, strict=True):
+        if name and len(owners[name[0]]) > 1:
+            found.append(eui + _names("@".join(name + owner)))
+        elif name or eui or _member(one, "packet_broker") is None:
+            found.append(name + eui)
+        else:
+            place = _place(_member(one, "location"))
+            found.append([f"packetbroker@{place.latitude:.5f},{place.longitude:.5f}" if place else "packetbroker"])
+    return found
 
 
 def _member(value: Any, *keys: str) -> Any:

@@ -122,6 +122,36 @@ def test_roaming_gateways_keep_their_names_and_the_table_places_them():
     assert only.job.receivers[0].geolocation.coordinates == (2, 1)
 
 
+@pytest.mark.parametrize(
+    ("stated", "first"),
+    [
+        ({}, "packetbroker@52.15000,5.00000"),
+        ({"gateway_id": "roof"}, "roof@tenant-g1"),
+        ({"gateway_id": "roof", "gateway_eui": "EUI-{}"}, "EUI-g1"),
+    ],
+)
+def test_roaming_gateways_without_unique_ids_stay_apart(stated, first):
+    """A second antenna at one of them is still the same gateway."""
+    event = things_stack(stamps())
+    receptions = event["uplink_message"]["rx_metadata"]
+    for one in receptions:
+        name, one["gateway_ids"] = one["gateway_ids"]["gateway_id"], {"gateway_id": "packetbroker"}
+        own = stated | {"tenant_id": "tenant-{}"}
+        one["packet_broker"] = {f"forwarder_{key}": text.format(name) for key, text in own.items()}
+    receptions.append(receptions[0])
+    (only,), _ = read(lines(event))
+    assert list(heard(only).values()) == list(stamps().values())
+    assert only.job.receivers[0].id == first
+
+
+def test_a_relay_is_not_taken_for_the_device():
+    """The gateways have heard the relay."""
+    forwarded = things_stack({"g1": NOON_NS})
+    forwarded["uplink_message"]["rx_metadata"][0]["relay"] = {"device_id": "relay"}
+    found, (note,) = read(lines(chirpstack(stamps()) | {"relayRxInfo": {"devEui": "02"}}, forwarded))
+    assert (found, note.split(",")[0]) == ([], "2 of 2 uplinks were not located: a relay forwarded them")
+
+
 def test_uplinks_without_three_stamps_are_counted_by_cause(caplog):
     """Each cause is also said once, when it first occurs."""
     plain = lines(things_stack(stamps()))

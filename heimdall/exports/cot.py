@@ -8,7 +8,7 @@
 | `time`, `start` | time of the fix; time of the capture |
 | `point` | the position; `ce` = 1 sigma of a circle with the same mean variance, metres; unknown height |
 | `detail/shape/ellipse` | the largest ellipse: whole axes (not semi-axes) in metres, degrees clockwise from north |
-| `detail/track` | of a track: course in degrees clockwise from north, speed in metres per second |
+| `detail/track` | of a track whose speed is known: course in degrees clockwise from north, speed in m/s |
 """
 
 import math
@@ -62,7 +62,10 @@ def _track_event(found: Found, point: TrackPoint, stale_s: float) -> str:
     ellipse = track_ellipse(fix, point)
     remarks = [f"track of {format_motion(point)}", f"ellipse {ellipse.confidence:.0%}"]
     detail = _add_detail(event, f"{found.track_name} track", ellipse, remarks)
-    ET.SubElement(detail, "track", course=f"{round(point.course_deg, 1) % 360:.1f}", speed=f"{point.speed_m_s:.2f}")
+    if point.speed_known:
+        motion = {"course": f"{round(point.course_deg, 1) % 360:.1f}", "speed": f"{point.speed_m_s:.2f}"}
+        # The element must have a course; its error says that it may be any.
+        ET.SubElement(detail, "track", motion if point.course_known else motion | {"course": "0.0", "eCourse": "180"})
     return ET.tostring(event, encoding="unicode")
 
 

@@ -76,6 +76,9 @@ def track_members(found: Found) -> dict[str, Any]:
         "speed_m_s": track.speed_m_s,
         "course_deg": track.course_deg,
         "fixes": track.fixes,
+        "speed_sigma_m_s": track.speed_sigma_m_s,
+        "speed_known": track.speed_known,
+        "course_known": track.course_known,
     }
 
 

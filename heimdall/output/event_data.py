@@ -1,6 +1,7 @@
 """What the outputs show of an answer: ids, ellipses, and rows of text."""
 
 import math
+from typing import Final
 
 import numpy as np
 
@@ -29,6 +30,8 @@ Located = LocalizationResult | SampleResult
 """A fix of a job, or of one sample of a batch job."""
 Receivers = dict[tuple[str, Position], bool]
 """Whether each receiver heard the signal, by id and position."""
+_RESTING_M_S: Final = 0.2
+"""Far slower than a walk."""
 
 
 def fix_id(fix: Located) -> str:
@@ -68,10 +71,14 @@ def track_ellipse(fix: Fix, point: TrackPoint) -> ErrorEllipse:
 
 
 def format_motion(point: TrackPoint) -> str:
-    """A track's number of fixes, speed and course."""
+    """A track's number of fixes, and its speed and course as far as they are known."""
     fixes = "1 fix" if point.fixes == 1 else f"{point.fixes} fixes"
-    speed = f"{point.speed_m_s:.1f}"
-    return f"{fixes}, {speed} m/s, course {point.course_deg:.0f}°" if float(speed) else f"{fixes}, at rest"
+    if not point.speed_known:
+        return f"{fixes}, speed unknown"
+    speed = f"{point.speed_m_s:.1f} ± {point.speed_sigma_m_s:.1f} m/s"
+    if point.course_known:
+        return f"{fixes}, {speed}, course {point.course_deg:.0f}°"
+    return f"{fixes}, {'at rest' if point.speed_m_s + point.speed_sigma_m_s < _RESTING_M_S else speed}"
 
 
 def format_track(fix: Fix, point: TrackPoint) -> str:

@@ -40,7 +40,7 @@ COLUMNS: Final = (
 )
 """The columns that every row has."""
 LOCAL_COLUMNS: Final = ("x_m", "y_m", "z_m")
-TRACK_COLUMNS: Final = ("track_latitude", "track_longitude", "speed_m_s", "course_deg")
+TRACK_COLUMNS: Final = ("track_latitude", "track_longitude", "speed_m_s", "course_deg", "speed_sigma_m_s")
 LOCAL_TRACK_COLUMNS: Final = ("track_x_m", "track_y_m", *TRACK_COLUMNS[2:])
 _EMPTY: Final[Row] = dict.fromkeys(COLUMNS)
 _DEGREE_DECIMALS: Final = 8
@@ -79,7 +79,11 @@ def row(entry: Entry) -> Row:
         cells |= _place(entry, "second_", second.position.latitude, second.position.longitude)
     if track := entry.track:
         cells |= _place(entry, "track_", track.latitude, track.longitude)
-        cells |= {"speed_m_s": _metres(track.speed_m_s), "course_deg": round(track.course_deg, 1)}
+        cells |= {
+            "speed_m_s": _metres(track.speed_m_s) if track.speed_known else None,
+            "course_deg": round(track.course_deg, 1) if track.course_known else None,
+            "speed_sigma_m_s": _metres(track.speed_sigma_m_s) if track.speed_known else None,
+        }
     for mark in entry.marks:
         cells[f"distance_to_{printable(mark.name)}_m"] = _metres(mark.seen_from(fix)[0])
     return cells | fix.further_columns()

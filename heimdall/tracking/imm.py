@@ -91,9 +91,10 @@ class ImmFilter:
             weights, means @ step.T, step @ covariances @ step.T + np.multiply.outer(self.acceleration_noise, noise)
         )
 
-    def update(self, state: Mixture, position_m: Array, covariance_m2: Array) -> Mixture:
-        """Take a fix into account."""
+    def update(self, state: Mixture, position_m: Array, covariance_m2: Array, doubt: float = 1.0) -> Mixture:
+        """Take a fix into account. `doubt` is a factor on the probability that it is an outlier."""
         priors, multiples = np.array(self.noise_hypotheses).T
+        priors[1:] *= doubt
         innovations = position_m - state.means[:, :2]
         spreads = state.covariances[:, np.newaxis, :2, :2] + np.multiply.outer(multiples, covariance_m2)
         precisions = np.linalg.inv(spreads)  # (model, hypothesis, 2, 2)

@@ -26,6 +26,15 @@ _OUTLIER_SIGMAS: Final = 5.0
 """From the prediction. A normal error in two dimensions is farther in exp(-5²/2), or 4 of a million fixes."""
 _ESTABLISHED: Final = 3
 """Fixes that agree. Two fix a speed, so the third is the first to confirm a track."""
+_UNKNOWNS: Final = 3
+"""East, north and the time of transmission. Further receivers are spare: they check the fix."""
+_DOUBT_IF_CONFIRMED: Final = 1e-5
+"""Factor on the chance of an outlier, if spare receivers confirm a fix. Chosen so that a step after a long rest is
+believed, and a leap that no transmitter could make is not."""
+_KNOWN_SIGMAS: Final = 3.0
+"""A transmitter moves if its speed exceeds so many sigmas. Its course is then known to 20°."""
+_KNOWN_M_S: Final = 1.0
+"""A speed with a smaller sigma is known, even if it may be zero: that tells a walk from a ride."""
 _LEAST_VARIANCE_M2: Final = 1e-6
 """A millimetre squared: below any radio fix, and it keeps a covariance of zero invertible."""
 _LEAST_VARIANCE_RATIO: Final = 1e-10
@@ -41,9 +50,10 @@ class TrackPoint:
         latitude: degrees north, WGS84.
         longitude: degrees east.
         covariance_m2: [[ee, en], [en, nn]], east and north.
-        speed_m_s: over the ground.
-        course_deg: clockwise from true north; meaningless while the transmitter rests.
+        speed_m_s: over the ground; meaningless unless `speed_known`.
+        course_deg: clockwise from true north; meaningless unless `course_known`.
         fixes: number of fixes since the track began.
+        speed_sigma_m_s: standard deviation of the velocity, in the direction in which it is known least.
     """
 
     time_s: float
@@ -53,6 +63,17 @@ class TrackPoint:
     speed_m_s: float
     course_deg: float
     fixes: int
+    speed_sigma_m_s: float = 0.0
+
+    @property
+    def course_known(self) -> bool:
+        """Whether the transmitter clearly moves."""
+        return self.speed_m_s > _KNOWN_SIGMAS * self.speed_sigma_m_s
+
+    @property
+    def speed_known(self) -> bool:
+        """Whether it clearly moves, or clearly is slow."""
+        return self.course_known or self.speed_sigma_m_s < _KNOWN_M_S
 
 
 class _Observation(NamedTuple):
@@ -60,6 +81,7 @@ class _Observation(NamedTuple):
     latitude: float
     longitude: float
     covariance_m2: Array
+    is_confirmed: bool = False
 
 
 class _Step(NamedTuple):
@@ -116,6 +138,7 @@ class Track:
         """Add a fix, given as a result or as four values, and return the track's latest point.
 
         A repeated fix changes nothing. A late one is put into its place, or counted in `late` if it is too old.
+        A result without flags, whose spare receivers agree, is hardly ever taken for an outlier.
 
         Args:
             time_s: of the transmission, seconds from any origin. Or a result, alone: its time is its `capture_time`,
@@ -130,7 +153,8 @@ class Track:
         if isinstance(time_s, LocalizationResult | SampleResult):
             result, position = time_s, time_s.position
             seconds = parse_datetime_ns(result.capture_time or result.timestamp) / NANOSECONDS
-            return self._add(_checked(seconds, position.latitude, position.longitude, result.covariance_m2))
+            fix = _checked(seconds, position.latitude, position.longitude, result.covariance_m2)
+            return self._add(fix._replace(is_confirmed=_is_confirmed(result)))
         if latitude is None or longitude is None or covariance_m2 is None:
             raise TypeError("update() takes a result, or time_s, latitude, longitude and covariance_m2")
         return self._add(_checked(time_s, latitude, longitude, covariance_m2))
@@ -183,17 +207,20 @@ class Track:
         apart_m, _ = _seen_from(step.point, rival.point.latitude, rival.point.longitude)
         chance = rival.support / (rival.support + step.support)
         covariance = _tuples(step.point.covariance_m2 + chance * np.outer(apart_m, apart_m))
-        return step._replace(point=replace(step.point, covariance_m2=covariance), rival=rival)
+        speed_sigma_m_s = max(step.point.speed_sigma_m_s, rival.point.speed_sigma_m_s)
+        point = replace(step.point, covariance_m2=covariance, speed_sigma_m_s=speed_sigma_m_s)
+        return step._replace(point=point, rival=rival)
 
     def _first(self, fix: _Observation) -> _Step:
-        point = TrackPoint(fix.time_s, fix.latitude, fix.longitude, _tuples(fix.covariance_m2), 0.0, 0.0, 1)
-        return _Step(fix, self._imm.start(fix.covariance_m2), point, support=1)
+        state = self._imm.start(fix.covariance_m2)
+        point = TrackPoint(*fix[:3], _tuples(fix.covariance_m2), 0.0, 0.0, 1, _speed_sigma_m_s(state.merged()[1]))
+        return _Step(fix, state, point, support=1)
 
     def _filtered(self, last: _Step, fix: _Observation) -> _Step:
         position_m, back = _seen_from(last.point, fix.latitude, fix.longitude)
         covariance_m2 = back @ fix.covariance_m2 @ back.T
         predicted = self._imm.predict(last.state, fix.time_s - last.fix.time_s)
-        state = self._imm.update(predicted, position_m, covariance_m2)
+        state = self._imm.update(predicted, position_m, covariance_m2, _DOUBT_IF_CONFIRMED if fix.is_confirmed else 1.0)
         east_m, north_m = centre_m = state.weights @ state.means[:, :2]
         origin = last.point.latitude, last.point.longitude
         line = Geodesic.WGS84.Direct(*origin, math.degrees(math.atan2(east_m, north_m)), math.hypot(east_m, north_m))
@@ -207,9 +234,22 @@ class Track:
             speed_m_s=math.hypot(*mean[2:]),
             course_deg=(math.degrees(math.atan2(*mean[2:])) + 360) % 360,
             fixes=last.point.fixes + 1,
+            speed_sigma_m_s=_speed_sigma_m_s(spread),
         )
         expected = predicted.sigmas_from(position_m, covariance_m2) <= _OUTLIER_SIGMAS
         return _Step(fix, state, point, last.support + expected)
+
+
+def _is_confirmed(result: LocalizationResult | SampleResult) -> bool:
+    """Whether more receivers agree on a fix than it needs. That it was stale when located says nothing against it."""
+    is_tested = result.quality is not None and result.quality.consistency is not None
+    return is_tested and len(result.receivers_used) > _UNKNOWNS and set(result.flags) <= {"stale"}
+
+
+def _speed_sigma_m_s(covariance: Array) -> float:
+    """From the covariance (4, 4) of position and velocity."""
+    (east, cross), (_, north) = covariance[2:, 2:].tolist()
+    return math.sqrt(max((east + north) / 2 + math.hypot((east - north) / 2, cross), 0.0))
 
 
 def _seen_from(origin: TrackPoint, latitude: float, longitude: float) -> tuple[Array, Array]:

@@ -1,3 +1,5 @@
+import re
+
 import numpy as np
 import pytest
 from filterpy.common import Q_continuous_white_noise
@@ -6,8 +8,11 @@ from geographiclib.geodesic import Geodesic
 
 from bench.accuracy.tracks import read_series, score, simulate
 from heimdall import CaptureError, Track
+from heimdall.output.event_data import format_motion
 from heimdall.tracking.imm import ImmFilter
 from heimdall.tracking.tracks import Tracks
+from heimdall.wire.time import format_datetime_ns
+from tests.support.networks import Layout, builtin
 from tests.support.real_data import real_data
 from tests.unit.client.fakes import result
 
@@ -54,6 +59,56 @@ def test_real_fixes_whose_errors_are_shared():
     assert 0.85 <= powder.covered(0.9).mean() <= 0.95
     _, dcf77 = score(list(read_series(real_data("tracks/dcf77/fixes.csv"))))
     assert dcf77.covered(0.9).mean() >= 0.9
+
+
+def located(second, east_m, count=8, **changes):
+    """The result of exact stamps of 5 ns at a ring of receivers, with its layout."""
+    ring = 250 * np.exp(2j * np.pi * np.arange(count) / count)
+    layout = Layout.of(np.column_stack([ring.real, ring.imag]), (east_m, 0))
+    job = layout.arrivals(layout.ground_m(), 5.0, capture_time=format_datetime_ns(round(second * 1e9)))
+    return builtin().request(job).model_copy(update=changes), layout
+
+
+@pytest.mark.parametrize(
+    ("count", "flags", "interval_s", "step_m", "is_followed"),
+    [(8, [], 30, 20, True), (4, [], 30, 20, True), (3, [], 30, 20, False), (8, ["inconsistent"], 30, 20, False),
+     (8, [], 0.1, 150, False)],
+)  # fmt: skip
+def test_a_step_is_believed_at_once_if_spare_receivers_confirm_it(count, flags, interval_s, step_m, is_followed):
+    """After a rest. A leap at four times the speed of sound is not."""
+    track = Track()
+    for number in range(6):
+        track.update(located(number * interval_s, 0, count)[0])
+    fix, layout = located(6 * interval_s, step_m, count, flags=flags)
+    assert (distance_m(track.update(fix), *layout.truth) < 2) == is_followed
+
+
+def test_speed_and_course_are_known_only_when_fixes_show_them():
+    """Two fixes of a resting transmitter may lie 60 m apart; 250 m in each second are a flight."""
+    noisy = [[900.0, 0.0], [0.0, 900.0]]
+    resting, flying = Track(), Track()
+    at_rest = [resting.update(step / 2, 45 + step % 2 * 5.4e-4, 7, noisy) for step in range(200)]
+    in_flight = [flying.update(step, 45 + step * 2.25e-3, 7, noisy) for step in range(8)]
+    assert not any(one.course_known for one in at_rest)
+    assert [format_motion(one) for one in (*at_rest[:2], in_flight[0])] == [
+        "1 fix, speed unknown",
+        "2 fixes, speed unknown",
+        "1 fix, speed unknown",
+    ]
+    assert at_rest[-1].speed_known
+    assert re.fullmatch(r"8 fixes, 2[45]\d\.\d ± \d+\.\d m/s, course 0°", format_motion(in_flight[-1]))
+
+
+@pytest.mark.parametrize("speed_m_s", [0, 1.5, 15, 200])
+def test_the_sigma_of_the_speed_covers_its_error(speed_m_s):
+    """From the third fix on, also among outliers."""
+    covered = []
+    for seed in range(5):
+        track, series = Track(), simulate(seed, speed_m_s=speed_m_s, outliers=0.05, count=80)
+        for time_s, (east_m, north_m), _, covariance in zip(*series, strict=True):
+            point = track.update(time_s, north_m / 110_574, east_m / 111_319, covariance)
+            covered += [abs(point.speed_m_s - speed_m_s) < 2.5 * point.speed_sigma_m_s] * (point.fixes > 2)
+    assert np.mean(covered) > 0.9
 
 
 @pytest.mark.parametrize(("start", "course"), [((45, 7), 60), ((10, 179.5), 90), ((89.5, 20), 1)])

@@ -56,6 +56,7 @@ class Transmission:
         frame: of receivers in local metres; default: the job's.
         job_id: default: a new one.
         start_s: seconds of the files before the recording's first sample.
+        time_s: when it was sent, from any origin, if neither a date nor its stamps tell that.
         doubts: code and text of each warning that its reader has raised.
         reread: reads it again at another sample rate.
         receipt: of a watched input.
@@ -70,6 +71,7 @@ class Transmission:
     _: KW_ONLY
     job_id: str | None = None
     start_s: float = 0.0
+    time_s: float | None = None
     doubts: Mapping[str, str] | None = None
     reread: "Callable[[float], Transmission] | None" = None
     receipt: Receipt | None = None

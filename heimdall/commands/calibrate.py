@@ -133,7 +133,7 @@ def calibrate(  # noqa: PLR0913 - a command's options
         else:
             assert stamps.arrivals is not None
             given = stamps.given(replace(unstated, rx=None, receivers=None, propagation=None))
-            table = open_arrivals(stamps.arrivals, replace(given, receivers=reading.receivers))
+            table = open_arrivals(stamps.arrivals, replace(given, receivers=reading.receivers, is_synchronised=False))
             heard = _of_table((one for batch in table.batches() for one in batch), reading, place)
         if doubt := out_of_reach(heard.place, heard.receivers, heard.frequency_hz):
             _warn(doubt)

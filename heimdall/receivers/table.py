@@ -2,12 +2,13 @@
 
 | column                                              | value                                              |
 |-----------------------------------------------------|----------------------------------------------------|
-| `id`, `name`, `receiver`, `station` or `callsign`   | the first is the id; the others are further names  |
+| `id`, `name`, `receiver` or `station`               | the first is the id; the others are further names  |
+| `callsign`, `serial`                                | further names; the id if there is no other         |
 | `latitude` or `lat`                                 | degrees north, WGS84; see `heimdall.geo.degrees`   |
 | `longitude`, `lon`, `lng` or `long`                 | degrees east                                       |
 | `altitude`, `alt`, `altitude_m` or `elevation`      | metres; optional                                   |
 | `locator`                                           | Maidenhead, instead of latitude and longitude      |
-| `x_m`, `y_m`, `z_m`                                 | local metres, instead of all these                 |
+| `x_m`, `y_m`, `z_m`                                 | local metres, instead of these; also `_cm`, `_mm`  |
 | `time_error_ns`, `time_sigma_ns`, `full_scale_dbm`  | as in `heimdall:receivers`; optional               |
 | `clock_…`, `frequency_error_ppm`                    | see `heimdall.receivers.clock_cells`; optional     |
 """
@@ -43,6 +44,7 @@ RECEIVER_COLUMNS: Final = {
     **dict.fromkeys(("longitude", "lon", "lng", "long", "longitude_deg", "lon_deg"), "longitude"),
     **dict.fromkeys(("altitude", "alt", "altitude_m", "alt_m", "elevation", "elevation_m"), "altitude_m"),
     **dict.fromkeys(("callsign", "call_sign", "call"), "name_callsign"),
+    **dict.fromkeys(("serial", "serial_number"), "name_serial"),
     **dict.fromkeys(("locator", "maidenhead", "grid", "gridsquare", "grid_square", "qth_locator"), "locator"),
     **{name: name for name in (*_LOCAL, *_STATED, *CLOCK_COLUMNS)},
 }
@@ -169,12 +171,12 @@ def _rows(rows: Sequence[TableRow], where: str) -> tuple[Receiver, ...]:
 
 
 def _names(row: TableRow) -> list[str]:
-    names = [cell for field, cell in row.cells.items() if field.startswith("name") and "callsign" not in field]
-    return names + [cell for field, cell in row.cells.items() if "callsign" in field]
+    fields = (field for field in row.cells if field.startswith("name"))
+    return [row.cells[field] for field in sorted(fields, key=lambda one: ("serial" in one, "callsign" in one))]
 
 
 def _row(row: TableRow, frame: LocalFrame | None) -> Receiver:
-    if "name_callsign" not in row.cells:
+    if row.cells.keys().isdisjoint({"name_callsign", "name_serial"}):
         row.require(["name"])
     (name, *others), (numbers, known) = _names(row), _position(row, frame)
     try:

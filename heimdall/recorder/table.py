@@ -33,12 +33,13 @@ def with_rows(table: bytes, receivers: Sequence[Receiver], where: str) -> bytes:
     rows = (dict(zip(header.fields, row, strict=False)) for row in written)
     mark = "," if any("," in row.get(axis, "") for row in rows for axis in _DEGREES) else "."
     line_end = lines[0].removeprefix(lines[0].rstrip("\r\n"))
+    name_field = next(one for one in ("name", "name_callsign", "name_serial") if one in header.fields)
     added = io.StringIO()
     added.write("" if lines[-1].endswith(("\r", "\n")) else line_end)
     writer = csv.writer(added, delimiter=header.delimiter, lineterminator=line_end)
     for one in receivers:
         place = one.geolocation.latitude, one.geolocation.longitude
-        cells: dict[str | None, str] = {"name" if "name" in header.fields else "name_callsign": one.id}
+        cells: dict[str | None, str] = {name_field: one.id}
         if set(_DEGREES) <= set(header.fields):
             cells |= {axis: str(degrees).replace(".", mark) for axis, degrees in zip(_DEGREES, place, strict=True)}
         else:

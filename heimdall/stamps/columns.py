@@ -11,7 +11,8 @@ from pydantic import ValidationError
 
 from heimdall.errors import CaptureError
 from heimdall.geo.local_frame import LocalFrame
-from heimdall.stamps.counters import NO_VALUE, STAMP_COLUMNS
+from heimdall.stamps.counters import NO_VALUE, STAMP_COLUMNS, Exact, are_hexadecimal, parse_stamp
+from heimdall.stamps.dates import read_time
 from heimdall.text.tables import Header, TableRow
 from heimdall.wire.geo import Point
 from heimdall.wire.text import printable
@@ -21,12 +22,18 @@ from heimdall.wire.validation import explain
 logger = logging.getLogger(__name__)
 
 Row = tuple[int, list[str]]
-"""The number of a row's line, and its cells as they are written."""
+"""The number of a row's line, and its cells as they are written: at least one for each column."""
 
 _NEEDED: Final = ("transmission", "receiver", "arrival_ns")
+_NAMES: Final = ("transmission", "sequence", "time")
 _HEIGHTS: Final = ("height_m", "altitude_m", "z_m")
 _COLUMNS: Final = {
     **{name: name for name in (*_NEEDED, *STAMP_COLUMNS, "arrival_sigma_ns", "source", "height_m")},
+    **{name.replace("difference", "tdoa"): name for name in STAMP_COLUMNS if name.startswith("difference")},
+    **dict.fromkeys(("other_receiver", "reference_receiver", "reference"), "other_receiver"),
+    **dict.fromkeys(("sequence", "sequence_number", "seq"), "sequence"),
+    **dict.fromkeys(("time", "time_s", "timestamp"), "time"),
+    "serial": "serial",
     **dict.fromkeys(("altitude", "alt", "altitude_m", "alt_m"), "altitude_m"),
     **dict.fromkeys(("latitude", "lat"), "latitude"),
     **dict.fromkeys(("longitude", "lon"), "longitude"),
@@ -70,8 +77,16 @@ class Columns:
         self.at = {name: index for index, name in enumerate(self.header.fields) if name}
         """Field → index of its cell."""
         self.stamp, self._height = self._first_of(STAMP_COLUMNS), self._first_of(_HEIGHTS)
+        self.name = next(name for name in _NAMES if name in self.at)
+        self.has_pairs = self.stamp.startswith("difference")
+        self.receivers = [self._first_of(("receiver", "serial")), *["other_receiver"] * self.has_pairs]
+        """The fields that name a row's receiver, or its pair."""
+        self._stamp_at, self._is_hexadecimal = self.at[self.stamp], False
+        if self.has_pairs and "other_receiver" not in self.at:
+            raise CaptureError(f"{where}: {self.stamp} needs the column other_receiver, whose arrival it subtracts")
         self._frame, self._axes = frame, ("x_m", "y_m") if frame else ("latitude", "longitude")
         self._share()
+        self._reads_times = True
         self._stated = Described(transmitter)
         self._with_height = transmitter.model_dump() if transmitter else {}
         self._with_height["height_sigma_m"] = height_sigma_m or self._with_height.get("height_sigma_m")
@@ -91,6 +106,17 @@ class Columns:
         self._height = ""
         self._share()
 
+    def judge_base(self, rows: Sequence[Row]) -> None:
+        """Read ticks as hexadecimal from now on, if these rows show that they are."""
+        if self.stamp.endswith("ticks") and not self._is_hexadecimal:
+            self._is_hexadecimal = are_hexadecimal([cells[self._stamp_at] for _, cells in rows])
+
+    def stamp_in(self, cells: list[str]) -> Exact | None:
+        """A row's stamp or difference, as `parse_stamp`."""
+        return parse_stamp(
+            cells[self._stamp_at], self.stamp, self.header.delimiter, is_hexadecimal=self._is_hexadecimal
+        )
+
     def where(self, line: int) -> str:
         """File and line, for messages."""
         return f"{self.header.where}: line {line}"
@@ -101,10 +127,10 @@ class Columns:
         numbers = {}
         for name in names:
             cell = cells[self.at[name]]
-            if self.header.delimiter == ";" or not _PLAIN_NUMBER.fullmatch(cell):
+            if self.header.delimiter == ";" or self.header.units or not _PLAIN_NUMBER.fullmatch(cell):
                 written = {name: cells[self.at[name]].strip() for name in names}
                 filled = {name: cell for name, cell in written.items() if cell.lower() not in NO_VALUE}
-                return TableRow(self.where(line), filled, self.header.delimiter).numbers(names)
+                return TableRow(self.where(line), filled, self.header.delimiter, self.header.units).numbers(names)
             numbers[name] = float(cell)
         return numbers
 
@@ -131,7 +157,21 @@ class Columns:
         """The name of a transmission's transmitter, from the first row that has one."""
         if (at := self.at.get("source")) is None:
             return None
-        return next((printable(name) for _, cells in rows if len(cells) > at and (name := cells[at].strip())), None)
+        return next((printable(name) for _, cells in rows if (name := cells[at].strip())), None)
+
+    def time_ns(self, row: Row) -> int | None:
+        """A row's `time`: a date, or seconds from any origin. None if it has none that can be read."""
+        line, cells = row
+        if (at := self.at.get("time")) is None or (cell := cells[at].strip()).lower() in NO_VALUE:
+            return None
+        if (time_ns := read_time(cell, self.header.delimiter)) is None and self._reads_times:
+            self._reads_times = False
+            logger.warning(
+                "%s: time: %r is neither seconds nor a date such as 2026-03-04T12:00:00Z; such times are ignored",
+                self.where(line),
+                printable(cell[:40]),
+            )
+        return time_ns
 
     def _share(self) -> None:
         """Find the cells that all rows of a transmission share."""
@@ -140,7 +180,7 @@ class Columns:
 
     def _is_no_height(self, rows: Sequence[Row]) -> bool:
         at = self.at[self._height]
-        differing = {cells[at]: (line, cells) for line, cells in rows if len(cells) > at}.values()
+        differing = {cells[at]: (line, cells) for line, cells in rows}.values()
         try:
             heights_m = {one for row in differing for one in self.numbers(row, [self._height]).values()}
             return len(list(map(self._at_height, heights_m))) > 1

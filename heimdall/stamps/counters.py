@@ -8,6 +8,7 @@ from statistics import median_low
 from typing import Final, Self
 
 from heimdall.errors import CaptureError
+from heimdall.geo.paths import SPEED_IN_AIR_M_S
 from heimdall.wire.text import printable
 from heimdall.wire.time import NANOSECONDS
 
@@ -18,12 +19,19 @@ STAMP_COLUMNS: Final = {
     "arrival_ticks": "a number of ticks such as 123456789",
     "arrival_us": "a number of microseconds such as 1700000000123456.789",
     "arrival_s": "a number of seconds such as 1700000000.123456789",
+    "difference_ns": "a number of nanoseconds such as -12.345",
+    "difference_ticks": "a number of ticks such as -789",
+    "difference_us": "a number of microseconds such as -12.345",
+    "difference_s": "a number of seconds such as -0.000012345",
+    "difference_m": "a number of metres such as -3.456",
 }
 """Column → what it holds. Of several, a table's first in this order is used."""
 _UNITS_NS: Final = {"ns": 1, "us": 1_000, "µs": 1_000, "ms": 1_000_000, "s": NANOSECONDS}
+_METRE_NS: Final = NANOSECONDS / Decimal(SPEED_IN_AIR_M_S)
 _DIGITS: Final = 19
 """Of a 64-bit integer."""
 _STAMP: Final = re.compile(r"[+-]?\d{1,19}(?:[.,]\d{1,24})?(?:[eE][+-]?\d{1,2})?", re.ASCII)
+_HEXADECIMAL: Final = re.compile(r"(?P<sign>[+-]?)(?P<prefix>0x)?(?P<digits>[\da-f]{1,16})", re.ASCII | re.IGNORECASE)
 _GROUPED: Final = re.compile(
     r"(?P<whole>[+-]?[1-9]\d{0,2}(?P<mark>[,.'\u2019\s_])\d{3}(?:(?P=mark)\d{3}){0,5})"
     r"(?:(?!(?P=mark))[.,](?P<decimals>\d{1,24}))?"
@@ -32,7 +40,7 @@ NO_VALUE: Final = frozenset({"", "-", "nan", "na", "n/a", "#n/a", "<na>", "null"
 """What spreadsheets, data frames and databases write into an empty cell."""
 _PERIOD: Final = re.compile(r"(\d{1,19}(?:\.\d{1,24})?) ?-?(bits?|ticks|ns|us|µs|ms|s)", re.ASCII)
 _WIDEST_COUNTER_BITS: Final = 63
-_FRACTIONS_BELOW_NS: Final = 10**14
+FRACTIONS_BELOW_NS: Final = 10**14
 """Beyond this, a float's steps exceed a hundredth of a nanosecond, and the wire soon takes only integers."""
 _BACKWARDS: Final = Decimal("0.05")
 """Share of a period by which a transmission may precede the one above it. Chosen to allow for rows slightly out of
@@ -41,19 +49,29 @@ _FOLLOWING: Final = Decimal("0.1")
 """Share of its change that a counter's offset takes on: chosen to follow drift, but not a few absurd stamps."""
 
 
-def parse_stamp(cell: str, column: str, delimiter: str) -> Exact | None:
-    """The number in a cell, however a spreadsheet wrote it; None if it is empty.
+def are_hexadecimal(cells: Sequence[str]) -> bool:
+    """Whether most of these cells can only be hexadecimal. A few are mistakes in decimal ones."""
+    texts = [text for cell in cells if (text := cell.strip().lstrip("'=").strip('"'))]
+    return 2 * sum(bool(_HEXADECIMAL.fullmatch(one)) and not _STAMP.fullmatch(one) for one in texts) > len(texts)
+
+
+def parse_stamp(cell: str, column: str, delimiter: str, *, is_hexadecimal: bool = False) -> Exact | None:
+    """The number in a cell, however a spreadsheet wrote it; None if it is empty. With `0x`, it is always hexadecimal.
 
     Raises:
         ValueError: it is no number, or an ambiguous one. The message starts with the column.
     """
-    if cell.isdigit() and cell.isascii() and len(cell) <= _DIGITS:
+    if cell.isdigit() and cell.isascii() and len(cell) <= _DIGITS and not is_hexadecimal:
         return int(cell)
     # Spreadsheets keep '123 and ="123" as text.
     text = cell.strip().lstrip("'=").strip('"').replace("\N{MINUS SIGN}", "-")
     if text.lower() in NO_VALUE:
         return None
-    number = text.removesuffix(column.removeprefix("arrival_")).rstrip()
+    number = text.removesuffix(column.partition("_")[2]).rstrip()
+    if (found := _HEXADECIMAL.fullmatch(number)) and (is_hexadecimal or found["prefix"]):
+        return int(found["sign"] + found["digits"], 16)
+    if is_hexadecimal:
+        raise ValueError(f"{column}: {printable(text[:32])!r} is not hexadecimal, as the other stamps are")
     if grouped := _GROUPED.fullmatch(number):
         mark, digits = grouped["mark"], grouped["whole"].replace(grouped["mark"], "")
         if grouped["decimals"] or number.count(mark) > 1 or mark not in ",.":
@@ -65,10 +83,12 @@ def parse_stamp(cell: str, column: str, delimiter: str) -> Exact | None:
     return Decimal(number.replace(",", "."))
 
 
-def on_the_wire(stamp_ns: Exact) -> int | float:
-    """A stamp as `Arrival` takes it: a fraction is kept only where a float holds it."""
+def on_the_wire(stamp_ns: Exact, error_ns: float | None) -> dict[str, float]:
+    """The fields of an `Arrival` with this `time_error_ns`, which takes over a fraction that a float would lose."""
     whole = round(stamp_ns)
-    return whole if whole == stamp_ns or abs(whole) >= _FRACTIONS_BELOW_NS else float(stamp_ns)
+    if abs(whole) < FRACTIONS_BELOW_NS:
+        return {"arrival_ns": whole if whole == stamp_ns else float(stamp_ns)}
+    return {"arrival_ns": whole, "time_error_ns": (error_ns or 0.0) + float(whole - stamp_ns)}
 
 
 @dataclass(frozen=True, slots=True)
@@ -86,20 +106,23 @@ class Counter:
     period: Decimal | None
 
     @classmethod
-    def of(cls, column: str, tick_rate_hz: float | None, period: str | None) -> Self:
+    def of(cls, column: str, tick_rate_hz: float | None, period: str | None, per_metre: int = 1) -> Self:
         """The counter of a column, as the options `--tick-rate` and `--counter-period` describe it.
 
         Raises:
             CaptureError: an option is missing, is not valid, or does not suit the column.
         """
-        if column != "arrival_ticks":
+        kind, _, unit = column.partition("_")
+        if kind == "difference" and period is not None:
+            raise CaptureError(f"--counter-period applies to stamps, and the table has {column}")
+        if unit != "ticks":
             if tick_rate_hz is not None:
                 raise CaptureError(f"--tick-rate applies to a column arrival_ticks, and the table has {column}")
-            unit_ns: Exact = _UNITS_NS[column.removeprefix("arrival_")]
+            unit_ns: Exact = _METRE_NS / per_metre if unit == "m" else _UNITS_NS[unit]
         elif tick_rate_hz is not None and 1 <= tick_rate_hz <= NANOSECONDS**2:
             unit_ns = NANOSECONDS / Decimal(str(tick_rate_hz))
         else:
-            raise CaptureError("the column arrival_ticks needs the ticks per second: give --tick-rate, such as 12M")
+            raise CaptureError(f"the column {column} needs the ticks per second: give --tick-rate, such as 12M")
         return cls(column, unit_ns, None if period is None else _period(period, column, unit_ns))
 
 
@@ -110,6 +133,11 @@ def _period(text: str, column: str, unit_ns: Exact) -> Decimal:
         raise CaptureError(f"--counter-period: {text!r} is not a period such as 40bit, 1000000ticks or 1s")
     if unit in _UNITS_NS:
         return number * _UNITS_NS[unit] / unit_ns
+    if column == "arrival_s" and unit.startswith("bit"):
+        raise CaptureError(
+            f"--counter-period {text} would be 2^{number} seconds, because the table has arrival_s: give a duration, "
+            "such as 17.207401025641s for 40 bits at 63.8976 GHz"
+        )
     if unit == "ticks" and column != "arrival_ticks":
         raise CaptureError(f"--counter-period {text}: the table has {column}, not ticks: give a duration")
     return number if unit == "ticks" else 2**number

@@ -1,14 +1,20 @@
 """When a transmission was sent, by its stamps. Jobs need no date, but rows, maps and tracks do."""
 
 import time
+from contextlib import suppress
+from functools import lru_cache
 from statistics import median_low
 from typing import Final
 
+from heimdall.errors import CaptureError
+from heimdall.stamps.counters import parse_stamp
+from heimdall.text.instants import read_instant
 from heimdall.wire.job import Arrivals
 from heimdall.wire.time import NANOSECONDS, format_datetime_ns
 
 _YEAR_2000_NS: Final = 946_684_800 * NANOSECONDS
 _DAY_NS: Final = 86_400 * NANOSECONDS
+_LATEST_NS: Final = 2**63
 
 
 def stamp_ns(arrivals: Arrivals) -> int:
@@ -17,8 +23,26 @@ def stamp_ns(arrivals: Arrivals) -> int:
 
 
 def date_of(arrivals: Arrivals) -> str | None:
-    """The stated time, or the stamps as Unix time if that lies between the year 2000 and tomorrow; RFC 3339."""
+    """The stated time, or the stamps if they are Unix time; RFC 3339."""
     if arrivals.capture_time is not None:
         return arrivals.capture_time
     stamp = stamp_ns(arrivals)
-    return format_datetime_ns(stamp) if _YEAR_2000_NS < stamp < time.time_ns() + _DAY_NS else None
+    return format_datetime_ns(stamp) if is_date(stamp) else None
+
+
+def is_date(time_ns: int) -> bool:
+    """Whether a time is Unix time between the year 2000 and tomorrow."""
+    return _YEAR_2000_NS < time_ns < time.time_ns() + _DAY_NS
+
+
+@lru_cache(maxsize=1024)  # The rows of a transmission often share it.
+def read_time(cell: str, delimiter: str) -> int | None:
+    """Nanoseconds, from a date or from seconds; Unix time may also be in a finer unit. None for anything else."""
+    with suppress(ValueError):
+        number = parse_stamp(cell, "arrival_s", delimiter) or 0
+        as_dates = (round(number * unit_ns) for unit_ns in (10**6, 10**3, 1))
+        time_ns = next(filter(is_date, as_dates), round(number * NANOSECONDS))
+        return time_ns if abs(time_ns) < _LATEST_NS else None
+    with suppress(CaptureError):
+        return read_instant(cell, "time")
+    return None

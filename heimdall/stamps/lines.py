@@ -104,3 +104,8 @@ def lines_in(pieces: Iterable[Piece], where: str) -> Iterator[Line | Pause]:
 
 def _line(number: int, text: str) -> Line:
     return Line(number, unicodedata.normalize("NFC", text) if len(text) <= LONGEST_LINE else None)
+
+
+def too_long(line: Line, where: str) -> CaptureError:
+    """The error of a line without text."""
+    return CaptureError(f"{where}: line {line.number} has more than {LONGEST_LINE:,} characters")

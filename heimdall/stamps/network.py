@@ -46,6 +46,11 @@ class Network:
         """The fields of the receiver that has this name; None if none has, or several."""
         return self.by_id.get(name) or self._by_spelling.get(_plain(name))
 
+    def true_ns(self, listed: Reception, stamp_ns: float) -> float:
+        """A receiver's stamp without the errors that are known of its clock."""
+        clock = self._calibration.clocks.get(listed["id"])
+        return float(stamp_ns - listed.get("time_error_ns", 0.0) - (clock.error_ns(stamp_ns) if clock else 0.0))
+
     def prepared(self, job: Arrivals) -> Arrivals:
         """The job with the receivers' calibrated clocks applied, and with their frame.
 

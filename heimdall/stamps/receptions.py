@@ -16,7 +16,7 @@ Reception = dict[str, Any]
 
 FEWEST_STAMPS: Final = 3
 """Two coordinates and the time of transmission are unknown."""
-_APART_NS: Final = 10e6
+APART_NS: Final = 10e6
 """Stamps that differ by more are not of one transmission: in this time, a signal travels 3,000 km."""
 
 
@@ -48,14 +48,15 @@ def _best_of_each(receptions: Sequence[Reception], ignored: list[IgnoredReceiver
     for one in receptions:
         by_receiver.setdefault(one["id"], []).append(one)
     stamps = [[one["arrival_ns"] for one in own] for own in by_receiver.values()]
-    if sum(max(own) - min(own) > _APART_NS for own in stamps) > 1:
+    if sum(max(own) - min(own) > APART_NS for own in stamps) > 1:
         raise CaptureError(
-            f"{where}: several receivers have more than one arrival, far apart: give each transmission its own name"
+            f"{where}: several receivers have more than one arrival, far apart: put the rows into the order of time, "
+            "or give each transmission its own name"
         )
     middle_ns = median_low(one["arrival_ns"] for one in receptions)
 
     def rank(one: Reception) -> tuple[bool, float, float]:
-        return abs(one["arrival_ns"] - middle_ns) > _APART_NS, one.get("arrival_sigma_ns") or 0.0, one["arrival_ns"]
+        return abs(one["arrival_ns"] - middle_ns) > APART_NS, one.get("arrival_sigma_ns") or 0.0, one["arrival_ns"]
 
     ignored += [
         IgnoredReceiver(id=name, reason=f"{where}: receiver {name!r} has more than one arrival; only one counts")

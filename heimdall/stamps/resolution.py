@@ -12,9 +12,9 @@ import numpy as np
 
 from heimdall.errors import CaptureError
 from heimdall.geo.paths import SPEED_IN_AIR_M_S, earth_centred_m
-from heimdall.stamps.counters import Counter, Exact
+from heimdall.stamps.counters import FRACTIONS_BELOW_NS, Counter, Exact
 from heimdall.stamps.receptions import FEWEST_STAMPS, Reception
-from heimdall.wire.job import Arrivals
+from heimdall.wire.job import Arrival, Arrivals
 from heimdall.wire.time import NANOSECONDS
 
 logger = logging.getLogger(__name__)
@@ -124,7 +124,7 @@ class Rounding:
         if isinstance(found := self._found, CaptureError):
             raise CaptureError(str(found))
         # A table's sigmas have been through the same arithmetic, but for its last digits.
-        lacking = [1.01 * (one.arrival_sigma_ns or 0.0) < found.sigma_ns.get(one.id, 0.0) for one in job.receivers]
+        lacking = [1.01 * _allowed_for_ns(one) < found.sigma_ns.get(one.id, 0.0) for one in job.receivers]
         if not any(lacking):
             return job
         if found.note not in {None, self._said}:
@@ -137,6 +137,12 @@ class Rounding:
             for one, lacks in zip(job.receivers, lacking, strict=True)
         ]
         return job.model_copy(update={"receivers": arrivals})
+
+
+def _allowed_for_ns(one: Arrival) -> float:
+    """The rounding that a stamp's sigma covers. A whole nanosecond may have its fraction in `time_error_ns`."""
+    has_fraction = one.time_error_ns is not None and abs(one.arrival_ns) >= FRACTIONS_BELOW_NS
+    return max(one.arrival_sigma_ns or 0.0, has_fraction / STEPS_PER_SIGMA)
 
 
 def duration(time_ns: float, digits: int = 3) -> str:

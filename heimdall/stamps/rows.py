@@ -6,12 +6,15 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from decimal import Decimal
 from itertools import islice
-from typing import Final
+from typing import Any, Final
 
 from heimdall.errors import CaptureError
 from heimdall.stamps.columns import Columns, Row
-from heimdall.stamps.counters import Counter, Exact, Unwrapper, on_the_wire, parse_stamp
+from heimdall.stamps.counters import Counter, Exact, Unwrapper, on_the_wire
+from heimdall.stamps.dates import is_date
+from heimdall.stamps.grouping import Grouping
 from heimdall.stamps.network import Network
+from heimdall.stamps.pairs import stamps_of
 from heimdall.stamps.receptions import Reception, job_of
 from heimdall.stamps.resolution import STEPS_PER_SIGMA, SURVEYED, Resolution, Stamps, resolution_of
 from heimdall.transmission import Transmission
@@ -19,17 +22,24 @@ from heimdall.wire.geo import Receiver
 from heimdall.wire.job import MAX_SIGMA_NS
 from heimdall.wire.result import IgnoredReceiver
 from heimdall.wire.text import printable
+from heimdall.wire.time import NANOSECONDS, format_datetime_ns
 from heimdall.wire.transmitter import Transmitter
 
 logger = logging.getLogger(__name__)
 
 MOST_ROWS: Final = 256
 """Of one transmission: four antennas for each receiver that a job may have."""
+_Stamped = tuple[Row, str, Exact | None]
+"""A row, the name of a receiver, and its stamp."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Given:
-    """What the user states beside the stamps. `heimdall.read_arrivals` describes the fields."""
+    """What the user states beside the stamps. `heimdall.read_arrivals` describes the fields.
+
+    Attributes:
+        is_synchronised: false if the clocks' errors are yet to be found.
+    """
 
     receivers: Sequence[Receiver]
     time_sigma_ns: float | None = None
@@ -38,6 +48,7 @@ class Given:
     tick_rate_hz: float | None = None
     counter_period: str | None = None
     center_frequency: float | None = None
+    is_synchronised: bool = True
 
 
 class RowReader:
@@ -59,9 +70,15 @@ class RowReader:
         self._network = Network(given.receivers, given.time_sigma_ns, where)
         self.columns = Columns(lines, where, self._network.frame, given.transmitter, given.height_sigma_m)
         self.header, at = self.columns.header, self.columns.at
-        self._counter = Counter.of(self.columns.stamp, given.tick_rate_hz, given.counter_period)
+        stamp = self.columns.stamp
+        self._counter = Counter.of(stamp, given.tick_rate_hz, given.counter_period, self.header.per_unit(stamp))
+        self.grouping = Grouping(self.columns, self._counter, self._network, is_synchronised=given.is_synchronised)
         self._width, self._sigma_at = len(self.header.fields), at.get("arrival_sigma_ns")
-        self._name_at, self._receiver_at, self._stamp_at = at["transmission"], at["receiver"], at[self._counter.column]
+        self._name_at, self._receiver_at, self._stamp_at = (
+            at[self.columns.name],
+            at[self.columns.receivers[0]],
+            at[stamp],
+        )
         self._unwrapper: Unwrapper | None = None
         self._nameless = False
         self._sample: list[Stamps] = []
@@ -75,7 +92,7 @@ class RowReader:
             self._unwrapper = Unwrapper(self._counter.period, list(self._network.by_id))
 
     def name_in(self, line: int, cells: list[str]) -> str | None:
-        """The transmission to which a row belongs; None if it holds no stamp of any.
+        """The transmission to which a row belongs; None if it holds no stamp of any. Missing cells are added.
 
         Raises:
             CaptureError: as `Header.row`.
@@ -87,10 +104,21 @@ class RowReader:
         ):
             return name
         row = self.header.row(cells, line)
-        if row and "transmission" not in row.cells and not self._nameless:
+        self.filled(cells)
+        if row and self.columns.name not in row.cells and not self._nameless:
             self._nameless = True
             logger.warning("%s: no transmission; all such rows are left out", row.where)
-        return row.cells.get("transmission") if row else None
+        return row.cells.get(self.columns.name) if row else None
+
+    def filled(self, cells: list[str]) -> list[str]:
+        """The cells, to which those that a short row lacks are added."""
+        cells += [""] * (self._width - len(cells))
+        return cells
+
+    def learn(self, rows: Sequence[Row]) -> None:
+        """See from some rows how stamps are written and how they count, before any are grouped."""
+        self.columns.judge_base(rows)
+        self.grouping.learn(rows)
 
     def survey(self, transmissions: Iterable[Sequence[Row]]) -> None:
         """Learn the stamps' resolution from the rows of more transmissions, and log it if it is news.
@@ -124,37 +152,58 @@ class RowReader:
             receptions, stamps = self._receptions(rows, ignored)
             self._set_stamps(receptions, stamps)
             transmitter, place = self.columns.described(rows)
-            fields = {"transmitter": transmitter, "center_frequency": self._given.center_frequency}
+            fields: dict[str, Any] = {"transmitter": transmitter, "center_frequency": self._given.center_frequency}
+            time_ns = self._time_ns(rows) if "time" in self.columns.at else None
+            if time_ns is not None and is_date(time_ns):
+                fields["capture_time"], time_ns = format_datetime_ns(time_ns), None
             job = self._network.prepared(job_of(receptions, ignored, self.columns.where(line), fields))
         except CaptureError as error:
             return Transmission(name, error, source=source)
-        return Transmission(
-            name, job, place, tuple(ignored), source, self._network.frame, doubts=self.resolution.doubts
-        )
+        time_s, doubts = None if time_ns is None else time_ns / NANOSECONDS, self.resolution.doubts
+        return Transmission(name, job, place, tuple(ignored), source, self._network.frame, time_s=time_s, doubts=doubts)
+
+    def _time_ns(self, rows: Sequence[Row]) -> int | None:
+        """The column `time`, unless the stamps tell the time, which they do far more finely."""
+        times_ns = map(self.columns.time_ns, rows if self.grouping.stamps_start_anew else ())
+        return next((one for one in times_ns if one is not None), None)
 
     def _receptions(self, rows: Sequence[Row], ignored: list[IgnoredReceiver]) -> tuple[list[Reception], list[Exact]]:
         """The receptions, and apart from them their stamps. Rows without a stamp or a known receiver join `ignored`."""
         if len(rows) > MOST_ROWS:
             raise CaptureError(f"{self.columns.where(rows[0][0])}: its transmission has more than {MOST_ROWS} rows")
         receptions, stamps = [], []
-        by_id, column, delimiter = self._network.by_id, self._counter.column, self.header.delimiter
-        for line, cells in rows:
-            if len(cells) < self._width:
-                cells.extend([""] * (self._width - len(cells)))
-            name = cells[self._receiver_at].strip()
-            listed = by_id.get(name) or self._network.find(name)
+        by_id, stamp_in, at = self._network.by_id, self.columns.stamp_in, self._receiver_at
+        found = []
+        for row in rows:
             try:
-                stamp = parse_stamp(cells[self._stamp_at], column, delimiter)
+                found.append((row, row[1][at].strip(), stamp_in(row[1])))
             except ValueError as error:
-                raise CaptureError(f"{self.columns.where(line)}: {error}") from None
+                raise CaptureError(f"{self.columns.where(row[0])}: {error}") from None
+        for row, name, stamp in self._of_pairs(found, ignored) if self.columns.has_pairs else found:
+            listed = by_id.get(name) or self._network.find(name)
             if listed is None or stamp is None:
-                ignored.append(self._left_out(line, listed["id"] if listed else printable(name[:64]), stamp))
+                ignored.append(self._left_out(row[0], listed["id"] if listed else printable(name[:64]), stamp))
                 continue
             receptions.append(listed.copy())
             stamps.append(stamp)
             if self._sigma_at is not None:
-                receptions[-1].update(self.columns.numbers((line, cells), ["arrival_sigma_ns"]))
+                receptions[-1].update(self.columns.numbers(row, ["arrival_sigma_ns"]))
         return receptions, stamps
+
+    def _of_pairs(self, differences: Sequence[_Stamped], ignored: list[IgnoredReceiver]) -> list[_Stamped]:
+        """A stamp for each receiver, with the first row that names it."""
+        pairs, rows = [], dict[str, Row]()
+        for row, first, difference in differences:
+            names = first, row[1][self.columns.at["other_receiver"]].strip()
+            name, other = (listed["id"] if (listed := self._network.find(one)) else one for one in names)
+            rows = {name: row, other: row} | rows
+            if difference is not None and name and other:
+                pairs.append((name, other, difference))
+        stamps = stamps_of(pairs)
+        for name in (one for one in rows if one not in stamps):
+            why = f"{self.columns.where(rows[name][0])}: no difference links {printable(name[:64])!r} to the other receivers"
+            ignored.append(IgnoredReceiver(id=printable(name[:64]), reason=why))
+        return [(rows[name], name, stamp) for name, stamp in stamps.items()]
 
     def _left_out(self, line: int, name: str, stamp: Exact | None) -> IgnoredReceiver:
         empty = ["receiver"] * (not name) + [self._counter.column] * (stamp is None)
@@ -169,7 +218,7 @@ class RowReader:
             reception["arrival_ns"] = stamp_ns = unwrapped[index] * unit_ns
             sigma_ns = rounding_ns.get(reception["id"], 0.0) if rounding_ns else 0.0
             if type(stamp_ns) is not int:
-                reception["arrival_ns"] = on_the_wire(stamp_ns)
+                reception.update(on_the_wire(stamp_ns, reception.get("time_error_ns")))
                 # A spreadsheet may have cut off this cell alone, as 1.7E+18.
                 if (last_digit := int(Decimal(stamps[index]).as_tuple().exponent)) > 0:
                     sigma_ns = max(sigma_ns, 10.0**last_digit * float(unit_ns) / STEPS_PER_SIGMA)

@@ -3,7 +3,6 @@
 import logging
 import os
 from collections.abc import Iterable, Iterator, Sequence
-from dataclasses import dataclass, field
 from itertools import chain, islice
 from pathlib import Path
 from typing import Final
@@ -12,25 +11,19 @@ import orjson
 
 from heimdall.errors import CaptureError
 from heimdall.receivers.table import read_receivers
-from heimdall.stamps.columns import Row
-from heimdall.stamps.lines import LONGEST_LINE, Line, Pause, Piece, lines_in
-from heimdall.stamps.rows import MOST_ROWS, Given, RowReader
+from heimdall.stamps.lines import Line, Pause, Piece, lines_in, too_long
+from heimdall.stamps.live_table import LiveTable
+from heimdall.stamps.rows import Given, RowReader
 from heimdall.stamps.table import BATCH, TOO_LONG, ArrivalsTable
 from heimdall.stamps.uplinks import JSON_LINE, JsonReader
-from heimdall.text.tables import lines_of, parsed, read_text
+from heimdall.text.tables import lines_of, read_text
 from heimdall.transmission import Transmission
 from heimdall.wire.geo import Receiver
-from heimdall.wire.text import printable
 from heimdall.wire.transmitter import Transmitter
 
 logger = logging.getLogger(__name__)
 
 _WHERE: Final = "--arrivals -"
-_QUIET_S: Final = 1.0
-"""A transmission is complete when none of its rows has come for this long. Chosen to cover the receivers' different
-delays through the internet."""
-_HELD_CHARACTERS: Final = 1 << 20
-"""Or when its first row lies this far back, some 25,000 rows. That bounds the memory for a pipe that never pauses."""
 
 
 def read_arrivals(  # noqa: PLR0913 - the options of `heimdall locate --arrivals`
@@ -87,31 +80,16 @@ def open_arrivals(path: Path, given: Given) -> "ArrivalsTable | ArrivalsStream":
     return ArrivalsTable(text, where, given)
 
 
-@dataclass(slots=True)
-class _Open:
-    """A transmission that may get more rows.
-
-    Attributes:
-        start: the characters before its first row.
-        heard_s: when its last row came; None until the next pause tells the time.
-    """
-
-    start: int
-    heard_s: float | None = None
-    rows: list[Row] = field(default_factory=list)
-    error: CaptureError | None = None
-
-
 class ArrivalsStream:
     """The transmissions in a pipe. Its first lines tell whether it is a table or JSON."""
 
     def __init__(self, pieces: Iterable[Piece], given: Given, where: str = _WHERE) -> None:
         self._events, self._given, self._where = lines_in(pieces, where), given, where
-        self._json: JsonReader | None = None
+        self._reader: JsonReader | LiveTable | None = None
 
     def notes(self) -> list[str]:
         """What has been skipped so far, and why."""
-        return self._json.notes() if self._json else []
+        return self._reader.notes() if self._reader else []
 
     def batches(self) -> Iterator[list[Transmission]]:
         """The transmissions that are complete; blocks until there are some.
@@ -124,17 +102,18 @@ class ArrivalsStream:
         if not (head := list(islice(filled, 1))):
             raise CaptureError(f"{self._where}: it contains no arrivals")
         if head[0].text is None:
-            raise _too_long(head[0])
+            raise too_long(head[0], self._where)
         if head[0].text.count("}") > head[0].text.count("{"):
             head += islice(filled, 1)  # A pipe may have been joined within a line.
         if JSON_LINE.match(head[-1].text or ""):
             if head[1:]:
                 logger.warning("%s: line %d is only the end of one, and is skipped", self._where, head[0].number)
-            self._json = JsonReader(self._where, self._given)
-            yield from _of_json(chain(head[-1:], self._events), self._json)
+            self._reader = JsonReader(self._where, self._given)
+            yield from _of_json(chain(head[-1:], self._events), self._reader)
         else:
-            reader = RowReader((one.text or "" for one in chain(head, lines)), self._where, self._given)
-            yield from _of_rows(self._events, reader)
+            texts = (one.text or "" for one in chain(head, lines))
+            self._reader = LiveTable(RowReader(texts, self._where, self._given))
+            yield from self._reader.batches(self._events)
 
 
 def _as_lines(text: str) -> bytes:
@@ -151,7 +130,7 @@ def _of_json(events: Iterable[Line | Pause], reader: JsonReader) -> Iterator[lis
     for event in events:
         if isinstance(event, Line):
             if event.text is None:
-                batch.append(Transmission(f"line-{event.number}", _too_long(event)))
+                batch.append(Transmission(f"line-{event.number}", too_long(event, _WHERE)))
             elif event.text.strip() and (one := reader.transmission(event.number, event.text)):
                 batch.append(one)
         if batch and (isinstance(event, Pause) or len(batch) == BATCH):
@@ -159,58 +138,3 @@ def _of_json(events: Iterable[Line | Pause], reader: JsonReader) -> Iterator[lis
             batch = []
     if batch:
         yield batch
-
-
-def _of_rows(events: Iterable[Line | Pause], reader: RowReader) -> Iterator[list[Transmission]]:
-    held: dict[str, _Open] = {}
-    characters, last = 0, None
-    for event in events:
-        if isinstance(event, Line):
-            characters += len(event.text or "") + 1
-            last = _hold(event, reader, held, characters) or last
-            continue
-        complete = []
-        for name, one in held.items():
-            one.heard_s = event.clock_s if one.heard_s is None else one.heard_s
-            # A writer that buffers its output stops within a line, which probably continues the last transmission.
-            quiet = event.clock_s - one.heard_s >= _QUIET_S and not (event.within_line and name == last)
-            if quiet or characters - one.start > _HELD_CHARACTERS:
-                complete.append(name)
-        yield from _closed({name: held.pop(name) for name in complete}, reader)
-    yield from _closed(held, reader)
-
-
-def _hold(line: Line, reader: RowReader, held: dict[str, _Open], characters: int) -> str | None:
-    """Add a row to its transmission. Returns that one's name."""
-    if line.text is None:
-        held[f"line-{line.number}"] = _Open(characters, error=_too_long(line))
-        return None
-    cells, error = next(parsed(reader.header.reader([line.text]), _WHERE), []), None
-    try:
-        name = reader.name_in(line.number, cells)
-    except CaptureError as fault:
-        if len(cells) <= len(reader.header.fields):  # A row of units, which concerns all stamps.
-            raise
-        name, error = cells[reader.header.fields.index("transmission")].strip(), fault
-    if name is not None:
-        one = held.get(name) or held.setdefault(name, _Open(characters))
-        one.heard_s, one.error = None, one.error or error
-        if len(one.rows) <= MOST_ROWS:
-            one.rows.append((line.number, cells))
-    return name
-
-
-def _closed(complete: dict[str, _Open], reader: RowReader) -> Iterator[list[Transmission]]:
-    whole = [one.rows for one in complete.values() if not one.error]
-    reader.columns.judge_altitude(whole)
-    reader.survey(whole)
-    named = list(complete.items())
-    for first in range(0, len(named), BATCH):
-        yield [
-            Transmission(printable(name), one.error) if one.error else reader.transmission(one.rows)
-            for name, one in named[first : first + BATCH]
-        ]
-
-
-def _too_long(line: Line) -> CaptureError:
-    return CaptureError(f"{_WHERE}: line {line.number} has more than {LONGEST_LINE:,} characters")

@@ -2,7 +2,7 @@
 
 from array import array
 from collections.abc import Iterator
-from itertools import pairwise
+from itertools import chain, pairwise
 from typing import Final
 
 import numpy as np
@@ -15,10 +15,15 @@ from heimdall.stamps.rows import MOST_ROWS, Given, RowReader
 from heimdall.text.tables import lines_of, parsed
 from heimdall.transmission import Transmission
 
+Numbers = NDArray[np.int32]
+
 BATCH: Final = 256
 """Transmissions that are read and located together; chosen to share a model's run among many, in a few MB."""
 _MOST_TRANSMISSIONS: Final = 5_000_000
 """Their names take some 130 bytes each while the rows are grouped."""
+_MOST_OF_A_NAME: Final = 1_000_000
+"""Rows that are split into transmissions at once; they take some 600 bytes each."""
+_HASH_BITS: Final = (1 << 31) - 1
 TOO_LONG: Final = "; pipe a longer one into --arrivals -"
 
 
@@ -35,17 +40,22 @@ class ArrivalsTable:
         self._text = text
         lines = lines_of(self._text)
         self._reader = RowReader(lines, where, given)
-        numbers, last_lines = self._group(lines, where)
+        numbers, last_lines, receivers, sources = self._scan(lines, where)
         self._last_lines = np.append(np.int32(self._reader.header.line), last_lines)
         """Of the header, and then of each row. A quoted cell may span lines."""
         line_ends = np.cumsum(np.fromiter(map(len, lines_of(self._text)), np.int32), dtype=np.int32)
         self._ends = line_ends[self._last_lines - 1]
-        self._order = np.argsort(numbers, kind="stable")
-        self._starts = np.cumsum(np.bincount(numbers + 1, minlength=1))
-        """Where each transmission starts in `_order`, after the rows that belong to none; then the end."""
+        self._index(numbers)
         if not len(self):
             raise CaptureError(f"{where}: it contains no arrivals")
         self._refuse_open_quote(where)
+        named = np.flatnonzero(numbers >= 0)
+        self._reader.learn(self._rows_at(named[:: -(-len(named) // SURVEYED)]))
+        if len(shared := _shared_names(numbers[named], receivers[named], sources[named])):
+            self._reader.grouping.begin(
+                self._rows_at(named[np.unique(receivers[named], return_index=True)[1]][:SURVEYED])
+            )
+            self._split(numbers, shared)
         self._reader.columns.judge_altitude(rows for batch in self._batches() for rows in batch)
         self._reader.survey(self._rows(range(0, len(self), -(-len(self) // SURVEYED))))
 
@@ -60,11 +70,12 @@ class ArrivalsTable:
     def _batches(self) -> Iterator[list[list[Row]]]:
         return (self._rows(range(first, min(first + BATCH, len(self)))) for first in range(0, len(self), BATCH))
 
-    def _group(self, lines: Iterator[str], where: str) -> tuple[NDArray[np.int32], NDArray[np.int32]]:
-        """For each row, the number of its transmission or -1, and its last line."""
+    def _scan(self, lines: Iterator[str], where: str) -> list[Numbers]:
+        """For each row: the number of its name or -1, its last line, and hashes of its receiver and of its source."""
         known: dict[str | None, int] = {None: -1}
-        numbers, last_lines = array("i"), array("i")
-        header, name_in = self._reader.header, self._reader.name_in
+        numbers, last_lines, receivers, sources = found = [array("i") for _ in range(4)]
+        header, name_in, receiver_in = self._reader.header, self._reader.name_in, self._reader.grouping.receiver_in
+        source_at = self._reader.columns.at.get("source")
         reader = header.reader(lines)
         for cells in parsed(reader, where):
             line = header.line + reader.line_num
@@ -73,7 +84,28 @@ class ArrivalsTable:
                 raise CaptureError(f"{where}: a table may have at most {_MOST_TRANSMISSIONS:,} transmissions{TOO_LONG}")
             numbers.append(number)
             last_lines.append(line)
-        return np.frombuffer(numbers, np.int32), np.frombuffer(last_lines, np.int32)
+            receivers.append(hash(receiver_in(cells)) & _HASH_BITS)
+            sources.append(0 if source_at is None else hash(cells[source_at]) & _HASH_BITS)
+        return [np.frombuffer(one, np.int32) for one in found]
+
+    def _index(self, numbers: Numbers) -> None:
+        self._order = np.argsort(numbers, kind="stable")
+        self._starts = np.cumsum(np.bincount(numbers + 1, minlength=1))
+        """Where each transmission starts in `_order`, after the rows that belong to none; then the end."""
+
+    def _split(self, numbers: Numbers, shared: Numbers) -> None:
+        """Index the transmissions that share names. If some names recur, so may those that other receivers heard."""
+        grouping, firsts = self._reader.grouping, np.append(self._order[self._starts[:-1]], -1)[numbers]
+        pending = chain(shared, (one for one in np.setdiff1d(np.arange(len(self)), shared) if grouping.names_recur))
+        for number in pending:
+            indices = self._order[self._starts[number] : self._starts[number + 1]]
+            for rows in grouping.split(self._rows_at(indices)) if len(indices) <= _MOST_OF_A_NAME else ():
+                own = np.searchsorted(self._last_lines, [line for line, _ in rows]) - 1
+                firsts[own] = own[0]
+        named = numbers >= 0
+        renumbered = np.full_like(numbers, -1)
+        renumbered[named] = np.unique(firsts[named], return_inverse=True)[1]
+        self._index(renumbered)
 
     def _refuse_open_quote(self, where: str) -> None:
         """A quote that is never closed has made one cell of the table's rest."""
@@ -86,8 +118,19 @@ class ArrivalsTable:
         starts = self._starts[numbers]
         counts = np.minimum(self._starts[1:][numbers] - starts, MOST_ROWS + 1)
         bounds = np.append(0, np.cumsum(counts))
-        indices = self._order[np.repeat(starts - bounds[:-1], counts) + np.arange(bounds[-1])]
-        spans = map(slice, self._ends[indices].tolist(), self._ends[indices + 1].tolist())
-        cells = self._reader.header.reader(map(self._text.__getitem__, spans))
-        rows = list(zip(self._last_lines[indices + 1].tolist(), cells, strict=True))
+        rows = self._rows_at(self._order[np.repeat(starts - bounds[:-1], counts) + np.arange(bounds[-1])])
         return [rows[start:end] for start, end in pairwise(bounds.tolist())]
+
+    def _rows_at(self, indices: NDArray[np.intp]) -> list[Row]:
+        spans = map(slice, self._ends[indices].tolist(), self._ends[indices + 1].tolist())
+        cells = list(self._reader.header.reader(map(self._text.__getitem__, spans)))
+        if min(map(len, cells), default=0) < len(self._reader.header.fields):
+            cells = list(map(self._reader.filled, cells))
+        return list(zip(self._last_lines[indices + 1].tolist(), cells, strict=True))
+
+
+def _shared_names(numbers: Numbers, receivers: Numbers, sources: Numbers) -> Numbers:
+    """The numbers of the names that have a receiver twice, or more than one source."""
+    shifted = numbers.astype(np.int64) << 32
+    heard, sent = np.sort(shifted | receivers), np.unique(shifted | sources) >> 32
+    return np.union1d(heard[1:][heard[1:] == heard[:-1]] >> 32, sent[1:][sent[1:] == sent[:-1]]).astype(np.int32)

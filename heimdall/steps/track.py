@@ -27,7 +27,7 @@ _FEWEST_UNTIMELY, _UNTIMELY_SHARE = 3, 1 / 3
 """Chosen so that a live stream's few late fixes pass. Of stamps that tell no time, at least half go backwards."""
 _UNTIMELY: Final = (
     "warning: the tracks may be wrong, because the stamps do not advance: --tracks needs the transmissions in order of "
-    "time, and stamps of a running clock, not differences; for a clock that wraps, give --counter-period"
+    "time, and stamps of a running clock or a column time; for a clock that wraps, give --counter-period"
 )
 _CROWDED: Final = f"warning: more than {_MOST_TRACKS:,} sources are active at once, so some tracks begin again"
 _NO_SESSION: Final = "fixes without a session have no track: publish them with --session"
@@ -37,7 +37,8 @@ def place_in_time(found: Found, one: Transmission) -> None:
     """Give a fix without a date the time of its stamps, and one of a recording its part of that."""
     fix, job = found.fix, one.job
     if isinstance(job, Arrivals):
-        found.time_s = None if fix.capture_time else stamp_ns(job) / NANOSECONDS
+        if not fix.capture_time:
+            found.time_s = stamp_ns(job) / NANOSECONDS if one.time_s is None else one.time_s
     elif isinstance(job, Capture):
         found.start_s = one.start_s
         if isinstance(fix, SampleResult) and job.windows:

@@ -27,6 +27,7 @@ _DELIMITERS: Final = ",;\t|"
 HEADER_WITHIN: Final = 20
 """Rows searched for the header; a title may stand above it."""
 _BETWEEN_WORDS: Final = re.compile(r"[\W_]+")
+_SMALL_UNIT: Final = re.compile(r"_(cm|mm)$")
 _NUMBER: Final = re.compile(r"[+-]?(?:\d+(?:[.,]\d*)?|[.,]\d+)(?:[eE][+-]?\d+)?", re.ASCII)
 _THOUSANDS: Final = re.compile(r"[+-]?[1-9]\d{0,2}[.,]\d{3}", re.ASCII)
 _GROUPING_SPACE: Final = re.compile(r"(?<=\d)\s(?=\d{3}(?!\d))")
@@ -50,12 +51,19 @@ _UNITS: Final = {
 }
 """What a row of units may hold, in lower case → the unit."""
 _SUBSTITUTES: Final = {
-    "name": ("name_callsign",),
+    "name": ("name_callsign", "name_serial"),
     "latitude": ("locator", "y_m"),
     "longitude": ("locator", "x_m"),
-    "arrival_ns": ("arrival_us", "arrival_s", "arrival_ticks"),
+    "transmission": ("sequence", "time"),
+    "receiver": ("serial",),
+    "arrival_ns": (
+        *(f"arrival_{unit}" for unit in ("us", "s", "ticks")),
+        *(f"difference_{unit}" for unit in ("ns", "us", "s", "ticks", "m")),
+    ),
 }
 """A field that a header needs → the fields that may stand in for it."""
+_PER_METRE: Final = {"m": 1, "cm": 100, "mm": 1000}
+"""A column of metres may be in any of these, if its name or its cells say so."""
 _FENCE: Final = "```"
 """Ends a table that was copied from Markdown."""
 _LONGEST_CELL: Final = 16 << 20
@@ -72,11 +80,13 @@ class TableRow:
         where: file and line, for messages.
         cells: the text of each field; empty cells are absent.
         delimiter: of the table.
+        units: of the fields of metres whose columns are in a smaller unit.
     """
 
     where: str
     cells: Mapping[str, str]
-    delimiter: str = ","
+    delimiter: str
+    units: Mapping[str, str]
 
     def require(self, fields: Iterable[str]) -> None:
         """Raise CaptureError if one of the fields is empty."""
@@ -103,7 +113,7 @@ class TableRow:
                 f"{self.where}: {field}: the {name} in {cell} may separate thousands or decimals: "
                 "write it without separators, or with another number of decimals"
             )
-        return {field: _number(cell, field, self.where) for field, cell in cells.items()}
+        return {field: _number(cell, field, self.units.get(field), self.where) for field, cell in cells.items()}
 
 
 @dataclass(frozen=True, slots=True)
@@ -115,6 +125,7 @@ class Header:
         line: its number, from 1.
         written: its cells.
         fields: of each column, up to the last that has a name; None for a column that is not used.
+        units: see `TableRow`.
     """
 
     where: str
@@ -122,6 +133,7 @@ class Header:
     written: list[str]
     fields: list[str | None]
     delimiter: str
+    units: Mapping[str, str]
 
     @classmethod
     def find(cls, lines: Iterable[str], where: str, columns: Mapping[str, str], needed: Sequence[str]) -> Self:
@@ -131,6 +143,7 @@ class Header:
             CaptureError: there is no such header.
         """
         nearest: Collection[str] = ()
+        hint = ""
         for number, line in enumerate(islice(lines, HEADER_WITHIN), 1):
             for delimiter in _DELIMITERS:
                 cells = next(parsed(csv.reader([line], delimiter=delimiter, skipinitialspace=True), where), [])
@@ -139,11 +152,17 @@ class Header:
                 if len(found) == len(needed):
                     _log_ignored(cells, fields, columns, where)
                     width = max(index for index, cell in enumerate(cells, 1) if cell.strip())
-                    return cls(where, number, cells, fields[:width], delimiter)
+                    return cls(where, number, cells, fields[:width], delimiter, _small_units(cells, fields))
                 nearest = max(nearest, found, key=len)
+                if "longitude" in needed and {"x", "y"} <= set(map(_column_name, cells)):
+                    hint = "; x and y need their unit: name them x_m and y_m (or _cm, _mm), or longitude and latitude"
         missing = f"; it has no {' and no '.join(one for one in needed if one not in nearest)}" if nearest else ""
         names = f"{', '.join(needed[:-1])} and {needed[-1]}" if needed[1:] else needed[0]
-        raise CaptureError(f"{where}: it must be a table (CSV) whose header names the columns {names}{missing}")
+        raise CaptureError(f"{where}: it must be a table (CSV) whose header names the columns {names}{missing}{hint}")
+
+    def per_unit(self, field: str) -> int:
+        """By how much a column's numbers exceed those in its field's unit."""
+        return _PER_METRE[self.units.get(field, "m")]
 
     def reader(self, lines: Iterable[str]) -> "Reader":
         """Split lines into cells; see `parsed`."""
@@ -163,9 +182,9 @@ class Header:
             count = max(index for index, cell in enumerate(cells, 1) if cell)
             raise CaptureError(f"{where}: the row has {count} cells for {width} columns, probably {cause}")
         row = {field: cell for field, cell in zip(self.fields, cells, strict=False) if field and cell}
-        if not row or written == self.written or cells == [_FENCE] or _holds_units(row, where):
+        if not row or written == self.written or cells == [_FENCE] or _holds_units(row, self.units, where):
             return None
-        return TableRow(where, row, self.delimiter)
+        return TableRow(where, row, self.delimiter, self.units)
 
 
 def read_text(path: Path, where: str, if_too_large: str = "") -> str:
@@ -262,9 +281,10 @@ def _column_name(cell: str) -> str:
     return _BETWEEN_WORDS.sub("_", cell.casefold().replace(_MICRO, "u")).strip("_")
 
 
-def _holds_units(row: Mapping[str, str], where: str) -> bool:
+def _holds_units(row: Mapping[str, str], units: Mapping[str, str], where: str) -> bool:
     """Whether a row has units where others have numbers. Raises CaptureError if one is not its column's."""
     expected = {field: "deg" if field in _DEGREES else _UNITS.get(field.rpartition("_")[2]) for field in row}
+    expected |= {field: unit for field, unit in units.items() if field in row}
     cells = {field: row[field].strip("[]() ").casefold() for field, unit in expected.items() if unit}
     stated = {field: _UNITS[cell] for field, cell in cells.items() if cell in _UNITS}
     if not stated or any(map(_NUMBER.match, cells.values())):
@@ -276,13 +296,18 @@ def _holds_units(row: Mapping[str, str], where: str) -> bool:
 
 
 def _fields(header: Sequence[str], columns: Mapping[str, str]) -> list[str | None]:
-    named = [columns.get(_column_name(cell)) for cell in header]
+    named = [columns.get(name) or columns.get(_SMALL_UNIT.sub("_m", name)) for name in map(_column_name, header)]
     seen: dict[str | None, int] = {}
     fields: list[str | None] = []
     for field in named:
         seen[field] = seen.get(field, 0) + 1
         fields.append(field if field is None or seen[field] == 1 else f"{field}_{seen[field]}")
     return fields
+
+
+def _small_units(header: Sequence[str], fields: Sequence[str | None]) -> dict[str, str]:
+    found = zip(fields, map(_SMALL_UNIT.search, map(_column_name, header)), strict=True)
+    return {field: unit[1] for field, unit in found if field and unit}
 
 
 def parsed(reader: Iterable[list[str]], where: str) -> Iterator[list[str]]:
@@ -293,11 +318,14 @@ def parsed(reader: Iterable[list[str]], where: str) -> Iterator[list[str]]:
         raise CaptureError(f"{where}: not a valid table: {error}") from None
 
 
-def _number(cell: str, field: str, where: str) -> float:
-    text = cell.replace("\N{MINUS SIGN}", "-").removesuffix(field.rpartition("_")[2])  # Its unit.
+def _number(cell: str, field: str, unit: str | None, where: str) -> float:
+    unit = unit or field.rpartition("_")[2]
+    if unit in _PER_METRE:
+        unit = next((own for own in ("cm", "mm", "m") if cell.endswith(own)), unit)
+    text = cell.replace("\N{MINUS SIGN}", "-").removesuffix(unit)
     text = _GROUPING_SPACE.sub("", text.removesuffix("°").rstrip())
     if _NUMBER.fullmatch(text):
-        return float(text.replace(",", "."))
+        return float(text.replace(",", ".")) / _PER_METRE.get(unit, 1)
     try:
         if field in _DEGREES:
             return parse_degrees(cell, field)

@@ -18,8 +18,8 @@ _receivers: Final = panel("Receivers")
 _raw: Final = panel("Raw IQ and .npy: what the file does not state")
 _transmitter: Final = panel("What is known of the transmitter")
 _BAND: Final = re.compile(r"(.+?)\s*(?::|\.\.|,|(?<=[\dkKMGz])-)\s*(.+)")
-_LENGTH: Final = re.compile(r"([+-]?(?:\d+\.?\d*|\.\d+))\s*(m|km|ft)?", re.ASCII)
-_METRES: Final = {None: 1.0, "m": 1.0, "km": 1000.0, "ft": 0.3048}
+_LENGTH: Final = re.compile(r"([+-]?(?:\d+\.?\d*|\.\d+))\s*(mm|cm|m|km|ft)?", re.ASCII)
+_METRES: Final = {None: 1.0, "mm": 0.001, "cm": 0.01, "m": 1.0, "km": 1000.0, "ft": 0.3048}
 
 
 @dataclass(frozen=True, slots=True)

@@ -108,8 +108,9 @@ def test_a_useless_row_is_left_out_and_named(read, row, name, reason):
 
 def test_two_transmissions_of_one_name_are_not_mixed(read):
     """A frame counter may have started again."""
-    (only,) = read(TABLE + TABLE.replace(",17000", ",17001"))
-    assert "give each transmission its own name" in str(only.job)
+    first, second = read(TABLE + TABLE.replace(",17000", ",17001"))
+    assert [one.arrival_ns for one in first.job.receivers] == STAMPS
+    assert [one.arrival_ns - 10**14 for one in second.job.receivers] == STAMPS
 
 
 def test_the_date_is_that_of_the_corrected_stamps(read):

@@ -1,0 +1,129 @@
+"""A table in a pipe. Its rows are held until their transmission is complete, in bounded memory."""
+
+import logging
+from collections import OrderedDict, deque
+from collections.abc import Iterable, Iterator
+from itertools import islice
+from typing import Final
+
+from heimdall.errors import CaptureError
+from heimdall.stamps.columns import Row
+from heimdall.stamps.lines import Line, Pause, too_long
+from heimdall.stamps.resolution import SURVEYED
+from heimdall.stamps.rows import RowReader
+from heimdall.stamps.table import BATCH
+from heimdall.text.tables import parsed
+from heimdall.transmission import Transmission
+from heimdall.wire.text import printable
+
+logger = logging.getLogger(__name__)
+
+_QUIET_S: Final = 1.0
+"""A transmission is complete when none of its rows has come for this long. Chosen to cover the receivers' different
+delays through the internet."""
+_HELD_CHARACTERS: Final = 1 << 20
+"""Or when its first row lies this far back, some 25,000 rows. That bounds the memory for a pipe that never pauses.
+Twice as much is gathered first, so that the rows of a recurring name are split only twice."""
+_REMEMBERED_ROWS: Final = 25_000
+"""Of answered transmissions, by which a late row is known."""
+_LATE: Final = f"more than {_QUIET_S:g} s after the others, when their transmission has been answered"
+
+
+class LiveTable:
+    """Makes transmissions of the lines below a header."""
+
+    def __init__(self, reader: RowReader) -> None:
+        self._reader, self._where = reader, reader.header.where
+        self._held: dict[str, list[Row]] = {}
+        self._errors: dict[int, CaptureError] = {}
+        self._answered: OrderedDict[tuple[str, str | None], list[Row]] = OrderedDict()
+        self._remembered = self._late = 0
+
+    def notes(self) -> list[str]:
+        """What has been skipped so far, and why."""
+        return [f"late rows left out: {self._late:,}; they come {_LATE}"] * bool(self._late)
+
+    def batches(self, events: Iterable[Line | Pause]) -> Iterator[list[Transmission]]:
+        """The transmissions that are complete at each pause, and the rest at the end."""
+        times: deque[tuple[int, float]] = deque()  # The last line at each pause, with the clock
+        sizes: deque[tuple[int, int]] = deque()  # and with the characters so far.
+        characters = line = quiet = old = 0
+        for event in events:
+            if isinstance(event, Line):
+                characters, line = characters + len(event.text or "") + 1, event.number
+                self._hold(event)
+                continue
+            if not sizes or line > sizes[-1][0]:
+                times.append((line, event.clock_s))
+                sizes.append((line, characters))
+            if characters - sizes[0][1] > 2 * _HELD_CHARACTERS:
+                while characters - sizes[0][1] > _HELD_CHARACTERS:
+                    old = sizes.popleft()[0]
+            while times and (event.clock_s - times[0][1] >= _QUIET_S or times[0][0] <= old):
+                quiet = times.popleft()[0]
+            # A writer that buffers its output stops within a line, which probably continues the last transmission.
+            yield from self._close(min(quiet, line - event.within_line), old)
+        yield from self._close(line, line)
+
+    def _hold(self, line: Line) -> None:
+        reader, name = self._reader, None
+        cells = next(parsed(reader.header.reader([line.text or ""]), self._where), [])
+        try:
+            name = reader.name_in(line.number, cells)
+        except CaptureError as error:
+            if len(cells) <= len(reader.header.fields):  # A row of units, which concerns all stamps.
+                raise
+            name, self._errors[line.number] = cells[reader.columns.at[reader.columns.name]].strip(), error
+        if line.text is None:
+            name, self._errors[line.number] = f"line-{line.number}", too_long(line, self._where)
+        if name is not None:
+            self._held.setdefault(name, []).append((line.number, cells))
+
+    def _close(self, quiet: int, old: int) -> Iterator[list[Transmission]]:
+        """The transmissions that end by the line `quiet`, or begin by the line `old`."""
+        reader, last = self._reader, max(quiet, old)
+        if not (due := {name: rows for name, rows in self._held.items() if rows[0][0] <= last}):
+            return
+        reader.learn(list(islice((row for rows in reversed(due.values()) for row in reversed(rows)), SURVEYED)))
+        complete = []
+        for name, held in due.items():
+            waiting = []
+            for rows in reader.grouping.split(held):
+                if rows[-1][0] <= quiet or rows[0][0] <= old:
+                    complete.append((rows, name))
+                else:
+                    waiting += rows
+            self._held[name] = sorted(waiting)
+            if not waiting:
+                del self._held[name]
+        named = [(name, rows, self._error(rows)) for rows, name in sorted(complete)]
+        named = [(name, rows, error) for name, rows, error in named if error or not self._is_late(name, rows)]
+        whole = [rows for _, rows, error in named if not error]
+        reader.columns.judge_altitude(whole)
+        reader.survey(whole)
+        for first in range(0, len(named), BATCH):
+            yield [
+                Transmission(printable(name), error) if error else reader.transmission(rows)
+                for name, rows, error in named[first : first + BATCH]
+            ]
+
+    def _error(self, rows: list[Row]) -> CaptureError | None:
+        errors = [self._errors.pop(line) for line, _ in rows if line in self._errors] if self._errors else []
+        return errors[0] if errors else None
+
+    def _is_late(self, name: str, rows: list[Row]) -> bool:
+        """Count the rows if they are late, and else remember them."""
+        source = self._reader.columns.source(rows)
+        answered = self._answered.get((name, source))
+        if answered and self._reader.grouping.is_late(rows, answered):
+            if not self._late:  # Said at once, because a live stream has no end.
+                logger.warning(
+                    "%s: late rows are left out; they come %s", self._reader.columns.where(rows[0][0]), _LATE
+                )
+            self._late += len(rows)
+            return True
+        self._remembered += len(rows) - len(self._answered.pop((name, source), ()))
+        self._answered[name, source] = rows
+        while self._remembered > _REMEMBERED_ROWS:
+            self._remembered -= len(self._answered.popitem(last=False)[1])
+        return False

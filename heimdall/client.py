@@ -49,7 +49,7 @@ class HeimdallClient:
     publishes unanswered and unconfirmed jobs again under the same job id.
 
     Args:
-        url: `amqp://user:password@host:port/vhost`, or `amqps://`.
+        url: `amqp://user:password@host:port/vhost`, or `amqps://`; for a cluster several, separated by white space.
         connect_timeout: for connecting, with retries, seconds.
 
     Example:
@@ -264,6 +264,7 @@ class HeimdallClient:
             cache_enabled=options.get("cache_enabled", True),
             continue_on_error=options.get("continue_on_error", True),
             compact=options.get("compact", False),
+            truth=options.get("truth"),
         )
         reply = await self.ask(job, timeout=timeout, attempt_timeout=options.get("attempt_timeout"))
         answer = read_reply(job.job_id, reply.content_type, reply.body, batch=_is_batch(capture))
@@ -289,6 +290,7 @@ class HeimdallClient:
             cache_enabled=options.get("cache_enabled", True),
             continue_on_error=options.get("continue_on_error", True),
             compact=options.get("compact", False),
+            truth=options.get("truth"),
             reply_to=None,
             max_body_bytes=MAX_BODY_BYTES if store is None else sys.maxsize,
         )

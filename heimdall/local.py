@@ -75,7 +75,7 @@ class Locator:
         Args:
             job: what to locate.
             progress: called with the fraction of the work that is done, from 0 to 1.
-            **options: see `JobOptions`. Those about timeouts and the cache have no effect here.
+            **options: see `JobOptions`. Those about timeouts and the cache, and `truth`, have no effect here.
 
         Raises:
             CaptureError: the job or an option is not valid.

@@ -6,12 +6,16 @@ from typing import Final, Protocol, TypedDict, Unpack
 
 from heimdall.capture import Capture
 from heimdall.claim_store import ClaimStore
+from heimdall.wire.geo import Point
 from heimdall.wire.job import Arrivals
 from heimdall.wire.result import JobResult
 
 DEFAULT_TIMEOUT_S: Final = 10.0
 DEFAULT_PATIENCE_S: Final = 60.0
 DEFAULT_OUTSTANDING: Final = 64
+
+Place = Point | Sequence[float] | str
+"""Latitude and longitude, as a pair or as the text `LAT,LON`; x and y if the receivers are in local metres."""
 
 
 class JobOptions(TypedDict, total=False):
@@ -31,6 +35,7 @@ class JobOptions(TypedDict, total=False):
         cache_enabled: whether cached model output may be used; default true.
         continue_on_error: for batch jobs: whether the others are located if one sample fails; default true.
         compact: whether to omit the features of `geojson`, which are two thirds of the answer's bytes; default false.
+        truth: where the transmitter really is, for the workers' figures of accuracy. The answer does not depend on it.
     """
 
     job_id: str | None
@@ -43,6 +48,7 @@ class JobOptions(TypedDict, total=False):
     cache_enabled: bool
     continue_on_error: bool
     compact: bool
+    truth: Place | None
 
 
 class Requester(Protocol):
@@ -64,6 +70,7 @@ class PublishOptions(TypedDict, total=False):
         cache_enabled: whether cached model output may be used; default true.
         continue_on_error: for batch jobs: whether the others are located if one sample fails; default true.
         compact: whether to omit the features of `geojson`, which are two thirds of the answer's bytes; default false.
+        truth: where the transmitter really is, for the workers' figures of accuracy. The answer does not depend on it.
     """
 
     session_id: str | None
@@ -74,6 +81,7 @@ class PublishOptions(TypedDict, total=False):
     cache_enabled: bool
     continue_on_error: bool
     compact: bool
+    truth: Place | None
 
 
 def check_options(given: Mapping[str, object], known: Mapping[str, object]) -> None:

@@ -233,6 +233,7 @@ class Publishing:
                 job_id=job_id,
                 session_id=session,
                 confidence=options.get("confidence"),
+                truth=options.get("truth") if whole else None,  # Otherwise the window would count twice.
                 timeout=self._how.ask_s,
                 expire=False,  # The job may wait for the first worker to start and must not expire.
             )

@@ -1,5 +1,6 @@
 """Make the messages of jobs."""
 
+import re
 import uuid
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
@@ -12,8 +13,12 @@ from pydantic import ValidationError
 
 from heimdall.capture import Capture
 from heimdall.errors import CaptureError
+from heimdall.geo.local_frame import LocalFrame
+from heimdall.options import Place
+from heimdall.quantities import parse_place
 from heimdall.transmission import frame_of_job
 from heimdall.wire.claim import Claim
+from heimdall.wire.geo import Point
 from heimdall.wire.job import (
     JOB_ID,
     JSON_CONTENT_TYPE,
@@ -35,6 +40,7 @@ MAX_BODY_BYTES: Final = 16 * 1024 * 1024
 _PERSISTENT: Final = 2
 _KEPT_OF_ID: Final = 100
 _DECIMALS: Final = 9  # AMQP decimals are a 32-bit integer and a power of ten.
+_MAY_BE_METRES: Final = re.compile(r"\s*-?[\d.]+(\s*,\s*-?[\d.]+){1,2}\s*")
 
 
 @dataclass(frozen=True, slots=True)
@@ -102,6 +108,7 @@ def make_job(  # noqa: PLR0913 - the options of a job
     cache_enabled: bool = True,
     continue_on_error: bool = True,
     compact: bool = False,
+    truth: Place | None = None,
     reply_to: str | None = REPLY_TO,
     max_body_bytes: int = MAX_BODY_BYTES,
 ) -> JobMessage:
@@ -117,6 +124,7 @@ def make_job(  # noqa: PLR0913 - the options of a job
         cache_enabled: whether cached model output may be used.
         continue_on_error: for batch jobs: whether the others are located if one sample fails.
         compact: whether to omit the features of `geojson`.
+        truth: where the transmitter really is.
         reply_to: address for the reply; None = no reply.
         max_body_bytes: maximum size of the body.
 
@@ -142,6 +150,7 @@ def make_job(  # noqa: PLR0913 - the options of a job
         continue_on_error=None if continue_on_error else False,
         answer="compact" if compact else None,
         frame=frame and orjson.dumps([frame.origin_x_m, frame.origin_y_m]).decode(),
+        truth=truth_header(truth, frame),
         sigmf=sigmf,
     )
 
@@ -178,6 +187,21 @@ def check_job_options(job_id: str | None, session_id: str | None, confidence: fl
     """Raise CaptureError if `make_job` would refuse one of these."""
     levels = confidence_header(confidence)
     make_raw_job(b"", JSON_CONTENT_TYPE, user_id=None, job_id=job_id, session_id=session_id, confidence=levels)
+
+
+def check_truth(text: str | None) -> None:
+    """Raise CaptureError if `--truth` is no place, whether the receivers turn out to be in degrees or in metres."""
+    if text is not None and not _MAY_BE_METRES.fullmatch(text):
+        truth_header(text, None)
+
+
+def truth_header(truth: Place | None, frame: LocalFrame | None, what: str = "--truth") -> str | None:
+    """Convert a place in the receivers' coordinates; raise a `CaptureError` about `what` if it is not valid."""
+    if truth is None:
+        return None
+    if not isinstance(truth, Point | str):
+        truth, what = ",".join(map(str, truth)) if isinstance(truth, Iterable) else str(truth), "truth"
+    return (parse_place(truth, what, frame) if isinstance(truth, str) else truth).model_dump_json()
 
 
 def with_claim(job: JobMessage, claim: Claim) -> JobMessage:

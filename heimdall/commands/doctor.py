@@ -14,7 +14,7 @@ import typer
 
 from heimdall.commands.common.exits import ExitCode, command_app, reporting_errors
 from heimdall.commands.common.messages import silence_amqp, stderr, stdout
-from heimdall.commands.common.parameters import DEFAULT_URL
+from heimdall.commands.common.parameters import DEFAULT_URL, URL_HELP
 from heimdall.doctor.checks import examine_client
 from heimdall.doctor.finding import Finding, Findings
 from heimdall.doctor.view import document, is_wrong, line, summary
@@ -26,7 +26,7 @@ _WORKER: Final = "worker"
 OfClient = Annotated[bool, typer.Option("--client", help="Check what a client needs, instead of a worker.")]
 Url = Annotated[
     str,
-    typer.Option("--amqp-url", "--url", envvar="HEIMDALL_AMQP_URL", help="URL of RabbitMQ, with --client."),
+    typer.Option("--amqp-url", "--url", envvar="HEIMDALL_AMQP_URL", help=f"With --client: {URL_HELP}"),
 ]
 RedisUrl = Annotated[
     str | None,

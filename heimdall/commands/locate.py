@@ -14,7 +14,7 @@ from typing import Annotated, Final
 import typer
 from rich.console import Console
 
-from heimdall.amqp.job_message import check_job_options, make_job
+from heimdall.amqp.job_message import check_job_options, check_truth, make_job
 from heimdall.capture import Capture
 from heimdall.commands.common import parameters as p
 from heimdall.commands.common.backend import BackendOptions
@@ -108,6 +108,7 @@ def locate(  # noqa: PLR0913 - a command's options
     backend: BackendOptions,
     confidence: p.Confidence = None,
     session: p.Session = None,
+    truth: p.Truth = None,
     timeout: p.Timeout = DEFAULT_TIMEOUT_S,
     job_id: p.JobId = None,
     described: FileOptions,
@@ -118,13 +119,14 @@ def locate(  # noqa: PLR0913 - a command's options
 ) -> None:
     """Locate the transmitter. Files that several receivers recorded at the same time give one fix."""
     messages = stderr()
-    options: JobOptions = {"session_id": session, "confidence": confidence or None, "timeout": timeout}
+    options: JobOptions = {"session_id": session, "confidence": confidence or None, "timeout": timeout, "truth": truth}
     with reporting_errors(messages), showing_log(messages, verbose=output.verbose):
         if bool(files) == (stamps.arrivals is not None):
             raise CaptureError("give recordings (FILE…), or a table of times of arrival (--arrivals); see --help")
         if files and files.count(STDIN) > 1:
             raise CaptureError("standard input can be read once: give - once")
         check_job_options(job_id, session, options["confidence"])
+        check_truth(truth)
         if backend.is_local:  # A worker's answer is also stored and published, for others who may want to draw it.
             options["compact"] = not output.needs_geojson
         run = _Run(backend, options | {"resample": True}, output, part, messages)

@@ -15,6 +15,7 @@ from heimdall.amqp.channel import check_url
 from heimdall.commands.common import parameters as p
 from heimdall.commands.common.exits import ExitCode, command_app, reporting_errors
 from heimdall.commands.common.messages import showing_log, stderr
+from heimdall.commands.common.parameters import URL_HELP
 from heimdall.errors import CaptureError
 from heimdall.map.feeds import Feeds
 from heimdall.map.state import LiveState, MapLimits
@@ -23,7 +24,7 @@ _EXTRA: Final = ".[map]"
 _DEFAULT_PORT: Final = 8080
 _LIMITS: Final = MapLimits()
 
-Url = Annotated[str, typer.Option("--amqp-url", "--url", "--amqp", envvar="HEIMDALL_AMQP_URL", help="URL of RabbitMQ.")]
+Url = Annotated[str, typer.Option("--amqp-url", "--url", "--amqp", envvar="HEIMDALL_AMQP_URL", help=URL_HELP)]
 Host = Annotated[str, typer.Option("--host", help="Address to listen on. The page has no login: see docs/map.md.")]
 Port = Annotated[int, typer.Option("--port", min=0, max=65535, help="Port to listen on; 0 = any free port.")]
 Keep = Annotated[int, typer.Option("--keep", min=1, max=2000, metavar="N", help="Number of fixes to keep per session.")]

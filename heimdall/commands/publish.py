@@ -17,6 +17,7 @@ import typer
 import typer.core
 from rich.console import Console
 
+from heimdall.amqp.job_message import check_truth
 from heimdall.claim_store import ClaimStore
 from heimdall.client import HeimdallClient
 from heimdall.commands.common import parameters as p
@@ -131,6 +132,7 @@ def publish(  # noqa: PLR0913 - a command's options
     session: Annotated[
         str | None, p.broker("--session", "Groups the fixes of one source; default: the file name.")
     ] = None,
+    truth: p.Truth = None,
     window_ms: p.WindowMs = None,
     windows_per_s: Annotated[
         str | None, p.windows("--windows-per-s N", "Windows per second of recording; default: back to back.")
@@ -148,9 +150,11 @@ def publish(  # noqa: PLR0913 - a command's options
         rate = described.rate
         if rate is not None and window_ms is not None and windows_per_s is None and _meant_as_windows(rate):
             described, windows_per_s = replace(described, rate=None), rate
+        check_truth(truth)
         options: PublishOptions = {
             "session_id": session,
             "confidence": confidence or None,
+            "truth": truth,
             "store": None if flow.claims is None else ClaimStore(flow.claims, above_bytes=flow.claims_above),
             "patience_s": flow.patience,
         }

@@ -50,6 +50,9 @@ class JobQuery(BaseModel):
     )
     cache_enabled: bool = Field(True, description="Whether a cached model output may be used.")
     continue_on_error: bool = Field(True, description="Batch jobs: false = the first error fails the whole job.")
+    truth: Annotated[str, Field(max_length=128)] | None = Field(
+        None, description="Where the transmitter really is: LAT,LON, or X,Y in the `receivers`' metres. Needs a token."
+    )
     band_hz: Annotated[str, Field(max_length=64)] | None = Field(
         None, description="The signal's band as LOW:HIGH, hertz from the centre frequency, such as -2k:2k."
     )

@@ -11,7 +11,7 @@ import numpy as np
 import orjson
 from fastapi import Request
 
-from heimdall.amqp.job_message import JobMessage, confidence_header, make_job, make_raw_job
+from heimdall.amqp.job_message import JobMessage, confidence_header, make_job, make_raw_job, truth_header
 from heimdall.amqp.replies import RawReply
 from heimdall.capture import Capture, with_time_sigma
 from heimdall.gateway.bodies import Body
@@ -22,8 +22,14 @@ from heimdall.gateway.uploads import MULTIPART, Form, read_files, read_form
 from heimdall.jobs.reading import read_json
 from heimdall.steps.complete import Outcome
 from heimdall.steps.prepare import transmission_of
-from heimdall.transmission import Transmission
-from heimdall.wire.job import JSON_CONTENT_TYPE, MAX_JSON_BODY_BYTES, MAX_SIGMF_HEADER_BYTES, SIGMF_CONTENT_TYPE
+from heimdall.transmission import Transmission, frame_of_job
+from heimdall.wire.job import (
+    JSON_CONTENT_TYPE,
+    MAX_JSON_BODY_BYTES,
+    MAX_SIGMF_HEADER_BYTES,
+    NO_TRUTH,
+    SIGMF_CONTENT_TYPE,
+)
 from heimdall.wire.sigmf import SampleRange
 
 Value = TypeVar("Value")
@@ -175,8 +181,18 @@ class Submission:
             "confidence": confidence_header(query.confidence or None),
             "cache_enabled": None if query.cache_enabled else False,
             "continue_on_error": None if query.continue_on_error else False,
+            "truth": self._truth(content_type),
         }
         return make_raw_job(body, content_type, user_id=self.caller.user, job_id=key, **(trace | asked | headers))
+
+    def _truth(self, content_type: str) -> str | None:
+        """The header `truth`. Workers may trust the gateway's own login, which is not that of an anonymous caller."""
+        if not self.caller.anonymous:
+            frame = frame_of_job(self.upload.job) if self.upload else None
+            return truth_header(self.query.truth, frame, "query/truth")
+        if self.query.truth is not None:
+            raise GatewayProblem("forbidden", "query/truth: it can roll a model back, so it needs a token (--tokens)")
+        return NO_TRUTH if content_type == SIGMF_CONTENT_TYPE else None
 
 
 async def _in_thread(function: Callable[..., Value], *arguments: Any) -> Value:

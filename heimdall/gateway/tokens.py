@@ -38,12 +38,14 @@ class Caller:
         role: the token's role.
         url: the broker's URL, with the token's login.
         user: the login's name. The caller may see this user's jobs; None if only the broker knows it.
+        anonymous: whether it has shown no token, and borrows the gateway's login.
     """
 
     name: str
     role: Role
     url: str
     user: str | None
+    anonymous: bool = False
 
     def owns(self, publisher: object) -> bool:
         """Whether the caller may see an outcome of this publisher."""
@@ -114,7 +116,7 @@ def read_tokens(text: str, url: str) -> Tokens:
 
 def everybody(url: str) -> Caller:
     """The caller when no tokens are configured: it uses the gateway's own login, with every role."""
-    return Caller("everybody", Role.OPERATE, url, user_of(check_url(url)))
+    return Caller("everybody", Role.OPERATE, url, user_of(check_url(url)), anonymous=True)
 
 
 def _caller(name: str, token: _Token, url: str) -> Caller:

@@ -10,14 +10,14 @@ from typing import TYPE_CHECKING, Any, Final, Protocol, TypeVar, Unpack, cast
 
 from pydantic import ValidationError
 
-from heimdall.amqp.job_message import check_job_id, new_job_id
+from heimdall.amqp.job_message import check_job_id, new_job_id, truth_header
 from heimdall.capture import Capture
 from heimdall.errors import CaptureError, HeimdallError, LocalizationError
 from heimdall.options import JobOptions, Requester, check_options
 from heimdall.steps.complete import Answer, Outcome
 from heimdall.steps.prepare import job_of, prepared
 from heimdall.steps.review import Review
-from heimdall.transmission import Job, Transmission
+from heimdall.transmission import Job, Transmission, frame_of_job
 from heimdall.wire.job import Arrivals, JobHeaders
 from heimdall.wire.problems import model_rate
 from heimdall.wire.result import JobResult
@@ -59,6 +59,9 @@ def locate_batch(
     ready = list(map(prepared, batch))
     ready = review.before(ready) if review else ready
     valid = [one for one in ready if not isinstance(one.job, HeimdallError)]
+    if (truth := options.get("truth")) is not None:  # One error for the option, not one for each job.
+        for frame in {frame_of_job(one.job) for one in valid}:
+            truth_header(truth, frame)
     answers = iter(backend.answers(valid, options, progress or (lambda _: None)))
     done = [Outcome(one, one.job if isinstance(one.job, HeimdallError) else next(answers)).complete() for one in ready]
     return review.after(done) if review else done

@@ -40,6 +40,8 @@ class Search:
     """
 
     def __init__(self, recording: Transmission, options: JobOptions, min_snr_db: float | None) -> None:
+        if options.get("truth") is not None:
+            raise CaptureError("truth is the place of one transmitter, so it does not apply to a search for all")
         try:
             from heimdall.band.search import BandSearch  # noqa: PLC0415 - others need neither its time nor the extra
         except ModuleNotFoundError as error:

@@ -8,7 +8,16 @@ import re
 from numbers import Integral, Real
 from typing import Annotated, Any, Final, Literal, Self
 
-from pydantic import BaseModel, ConfigDict, Field, Json, WithJsonSchema, field_validator, model_validator
+from pydantic import (
+    BaseModel,
+    ConfigDict,
+    Field,
+    Json,
+    SkipValidation,
+    WithJsonSchema,
+    field_validator,
+    model_validator,
+)
 
 from heimdall.wire.claim import ClaimHeader
 from heimdall.wire.geo import Receiver
@@ -24,6 +33,8 @@ JSON_CONTENT_TYPE: Final = "application/json"
 PROBLEM_CONTENT_TYPE: Final = "application/problem+json"
 JOB_ID: Final = re.compile(r"[A-Za-z0-9._-]{1,128}", re.ASCII)
 MAX_CORRELATION_ID: Final = 255
+NO_TRUTH: Final = "null"
+"""As the header `truth`: the job has none, whatever its annotations say."""
 MAX_SIGMF_HEADER_BYTES: Final = 64 * 1024
 MAX_JSON_BODY_BYTES: Final = 1024 * 1024
 MAX_SESSION_ID: Final = 128
@@ -65,6 +76,10 @@ class JobHeaders(BaseModel):
     )
     frame: Json[tuple[Metres, Metres]] | None = Field(
         None, description="For `local_position`: [x, y] of 0° N 0° E in the receivers' local metres, as JSON text."
+    )
+    # A header, because released workers refuse unknown fields of a body. Not checked here: it never fails a job.
+    truth: SkipValidation[str | None] = Field(
+        None, description="Where the transmitter really is, as JSON text: a GeoJSON Point or null. Changes no answer."
     )
     sigmf: str | None = Field(None, description="SigMF metadata as JSON text, at most 64 KiB.")
     claim: Json[ClaimHeader] | None = Field(

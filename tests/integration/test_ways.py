@@ -12,6 +12,7 @@ from pathlib import Path
 from types import SimpleNamespace
 from uuid import uuid4
 
+import aio_pika
 import numpy as np
 import pytest
 import typer
@@ -20,11 +21,13 @@ from typer.testing import CliRunner
 import heimdall
 from heimdall.cli import app
 from heimdall.commands.common.applying import RULES
+from heimdall.receivers.listed import frame_of
 from heimdall.solver import BUILTIN
 from heimdall.steps import read
 from heimdall.wire.events import EXCHANGE
 from tests.support import wandering
-from tests.support.gateways import running_gateway
+from tests.support.gateways import ALICE, running_gateway, write_tokens
+from tests.support.models import metadata, tone
 from tests.support.stack import management
 from tests.support.stamps import NOON
 from tests.support.station import command
@@ -232,6 +235,91 @@ async def test_files_in_python_and_at_the_gateway(scene, shared_station):
     assert (refused.status_code, "time_sigma_ns" in refused.text) == (400, True)
 
 
+@pytest.fixture
+async def truths(shared_station):
+    """Gives the latitude and longitude that each job has stated since the last call; None for a job without."""
+    async with await aio_pika.connect(shared_station.amqp_url) as connection:
+        copies = await (await connection.channel()).declare_queue(exclusive=True)
+        await copies.bind("heimdall.iq", "localize")
+
+        async def stated():
+            found = []
+            while message := await copies.get(no_ack=True, fail=False):
+                text = message.headers.get("truth")
+                if not message.message_id.endswith(".trial"):  # A part of a window that is published afterwards.
+                    found.append(text if text in {None, "null"} else json.loads(text)["coordinates"][::-1])
+            return found
+
+        yield stated
+
+
+def check_truths(stated, scene):
+    """Every job has the truth on Earth, where a frame of local metres lies at 0° N 0° E."""
+    frame = frame_of(heimdall.read_receivers(TABLE))
+    assert stated
+    assert stated == [pytest.approx(frame.degrees(*scene.truth) if frame else scene.truth)] * len(stated)
+
+
+@pytest.mark.parametrize("way", [*(one for one in LOCATE if one != "uplinks"), *PUBLISH])
+async def test_the_truth_reaches_the_workers(run, scene, way, truths):
+    """With each job of each way; a search for all transmitters refuses it."""
+    line = f"publish {PUBLISH[way]}" if way in PUBLISH else f"locate --timeout=120 {LOCATE[way]}"
+    ran = await run(f"{line} --truth {scene.mark.removeprefix('Van=')}")
+    if way.endswith("all"):
+        assert (ran.exit_code, "--truth does not apply with --all" in ran.stderr, await truths()) == (2, True, [])
+    else:
+        check_truths(await truths(), scene)
+
+
+@pytest.mark.parametrize("line", [f"locate {RECORDINGS}", f"locate {STAMPS} stamps.csv", f"publish {RECORDINGS}"])
+@pytest.mark.parametrize("truth", ["Torino", "45.1", "99999999,99999999", "45,1,7,6", "nan,7"])
+async def test_a_truth_that_is_no_place_is_refused_once(run, line, truth, truths):
+    """Nothing is sent."""
+    ran = await run(f"{line} --truth {truth}")
+    assert (ran.exit_code, ran.stderr.count("--truth"), await truths()) == (2, 1, []), ran.output
+
+
+@pytest.mark.usefixtures("run")
+async def test_the_truth_in_python(scene, shared_station, truths):
+    """The answer is the same as without it."""
+    async with heimdall.HeimdallClient(shared_station.amqp_url) as client:
+        for job in (make() for make in GIVEN.values()):
+            plain = await client.locate(job, timeout=120, cache_enabled=False)
+            assert await truths() == [None]
+            told = await client.locate(job, timeout=120, cache_enabled=False, truth=scene.truth)
+            await client.locate_many([job], timeout=120, truth=np.array(scene.truth))
+            await client.publish_many([job], truth=scene.truth)
+            check_truths(await truths(), scene)
+            assert (told.position, told.input_digest) == (plain.position, plain.input_digest)
+    with pytest.raises(heimdall.CaptureError, match="truth is the place of one transmitter"):
+        heimdall.locate_all(loaded(), truth=scene.truth)
+
+
+@pytest.mark.usefixtures("run")
+async def test_the_truth_at_the_gateway(scene, shared_station, broker, truths, tmp_path):
+    """It is sent for a caller with a token."""
+    files = [("file", (path.name, path.read_bytes())) for path in Path("iq").glob("*.sigmf-*")]
+    files.append(("receivers", ("r.csv", Path(TABLE).read_bytes())))
+    with running_gateway(shared_station, "--tokens", str(write_tokens(broker, shared_station, tmp_path))) as gateway:
+        async with gateway.client(ALICE) as http:
+            await http.post("/predict", files=files, params={"truth": scene.mark.removeprefix("Van=")})
+            check_truths(await truths(), scene)
+            await http.post("/predict", json={"iq_data": [[0, 1]]}, params={"truth": "-33.9,151.2"})
+            refused = await http.post("/predict", json={"iq_data": [[0, 1]]}, params={"truth": "151.2,-33.9"})
+    assert await truths() == [[-33.9, 151.2]]
+    assert (refused.status_code, "query/truth" in refused.text) == (400, True)
+
+
+async def test_a_caller_without_a_token_states_no_truth(shared_station, truths):
+    """It borrows the gateway's login, so the parameter is refused, and annotations are made void."""
+    parts = {"metadata": json.dumps(metadata()).encode(), "dataset": tone()}
+    with running_gateway(shared_station) as gateway:
+        async with gateway.client() as http:
+            refused = await http.post("/predict", files=parts, params={"truth": "45,7"})
+            await http.post("/predict", files=parts)
+    assert (refused.status_code, "query/truth" in refused.text, await truths()) == (403, True, ["null"])
+
+
 def options_of(name):
     """A command's options by their first names."""
     return {one.opts[0]: one for one in typer.main.get_command(app).load(name).params}
@@ -269,6 +357,6 @@ def test_every_option_for_stamps_has_an_effect_or_is_in_the_table():
     in_table |= {one for rule in RULES if rule.needs in {"--all", "--watch"} for one in rule.options.split()}
     outputs = {*OUTPUTS, "--mark", "--tracks", "--shared-error", "--stale"}
     effective = "--arrivals --tick-rate --counter-period --rx --receivers --time-sigma --freq --propagation --height"
-    effective += " --height-sigma --amqp-url --local --model --confidence --session --timeout --job-id"
+    effective += " --height-sigma --amqp-url --local --model --confidence --session --truth --timeout --job-id"
     rest = options_of("locate").keys() - in_table - outputs - set(effective.split())
     assert rest == {"files", "--install-completion", "--show-completion"}

@@ -33,7 +33,7 @@ _UUID_URN: Final = re.compile(r"urn:uuid:[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{1
 # How RabbitMQ marks AMQP 1.0 messages that AMQP 0-9-1 cannot express: by their `type`, and by a header.
 _AMQP_1_0: Final = "amqp-1.0"
 _BINARY_MESSAGE_ID: Final = "x-message-id"
-_READ: Final = frozenset(JobHeaders.model_fields)
+_READ: Final = frozenset(JobHeaders.model_fields) - {"truth"}  # It is read after the job is answered.
 _METADATA: Final = frozenset({"sigmf"})
 
 

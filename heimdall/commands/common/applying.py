@@ -31,6 +31,7 @@ RULES: Final = (
     Rule("locate publish", "--min-snr", "it limits the search for every transmitter", needs="--all"),
     Rule("locate publish", "--height-sigma", "give both, such as --height 10km", needs="--height --arrivals"),
     Rule("locate", "--window-ms --watch", "choose one", not_with="--all"),
+    Rule("locate publish", "--truth", "it is the place of one transmitter", not_with="--all"),
     Rule("locate", "--job-id", "it names one job", not_with="--watch"),
     Rule("locate", "--journal", "it records the groups of a watched folder", needs="--watch"),
     Rule("locate", "--duration", "choose one", not_with="--samples"),
@@ -40,6 +41,7 @@ RULES: Final = (
     Rule("publish", "--claims-above", "there is no store", needs="--claims", is_harmless=True),
     Rule("locate publish", "--ci16 --ask", "each emission is a small job", not_with="--all", is_harmless=True),
     Rule("locate evaluate", "--amqp-url --timeout --concurrency", "no worker is asked", "", "--local --model", True),
+    Rule("locate", "--truth", "it is for workers; --mark shows a fix's distance", "", "--local --model", True),
     Rule("locate follow result", "--stale", "it is for Cursor on Target", needs="--cot", is_harmless=True),
     Rule("locate follow result", "--shared-error", "it is for tracks", needs="--tracks", is_harmless=True),
 )

@@ -29,11 +29,16 @@ Files = Annotated[
         help="WAV (KiwiSDR, SDR#, …), SigMF, .npy, raw IQ and all that `heimdall formats` lists; - for stdin.",
     ),
 ]
-Url = Annotated[str, broker("--amqp-url --url", "URL of RabbitMQ.", envvar="HEIMDALL_AMQP_URL")]
+URL_HELP = "URL of RabbitMQ; for a cluster several, separated by spaces."
+Url = Annotated[str, broker("--amqp-url --url", URL_HELP, envvar="HEIMDALL_AMQP_URL")]
 Confidence = Annotated[
     list[float] | None, broker("--confidence", "Confidence level of an ellipse, such as 0.95; repeatable.")
 ]
 Session = Annotated[str | None, broker("--session", "Groups the fixes of one source.")]
+Truth = Annotated[
+    str | None,
+    broker("--truth LAT,LON", "Where the transmitter really is, in the receivers' degrees or metres: for the workers."),
+]
 Timeout = Annotated[float, broker("--timeout", "Time limit per file, seconds.", min=0.1)]
 JobId = Annotated[str | None, broker("--job-id", "Id of the job; repeat one to get its stored outcome.")]
 Resample = Annotated[

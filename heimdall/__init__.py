@@ -54,7 +54,7 @@ if TYPE_CHECKING:
     from heimdall.wire.problems import ErrorCode, Problem
     from heimdall.wire.result import BatchResult, LocalizationResult
     from heimdall.wire.sigmf import SampleRange
-    from heimdall.wire.transmitter import Transmitter
+    from heimdall.wire.transmitter import Transmitter, Within
 
 __all__ = [
     "Arrival",
@@ -92,6 +92,7 @@ __all__ = [
     "Transmitter",
     "Transmitters",
     "Window",
+    "Within",
     "cut",
     "follow",
     "load",
@@ -152,7 +153,7 @@ _MODULES: Final = {
     "wire.problems": ("ErrorCode", "Problem"),
     "wire.result": ("BatchResult", "LocalizationResult"),
     "wire.sigmf": ("SampleRange",),
-    "wire.transmitter": ("Transmitter",),
+    "wire.transmitter": ("Transmitter", "Within"),
 }
 
 if not TYPE_CHECKING:  # Type checkers would accept any misspelt name.

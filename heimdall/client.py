@@ -14,7 +14,7 @@ from typing import Self, Unpack, cast
 from heimdall.amqp.job_message import MAX_BODY_BYTES, JobMessage, make_job, resampled_id, with_claim
 from heimdall.amqp.publisher import Sender
 from heimdall.amqp.reconnecting import Connection
-from heimdall.amqp.replies import RawReply, read_reply, unused_statements
+from heimdall.amqp.replies import WITHIN_UNKNOWN, RawReply, noting_unused_within, read_reply, unused_statements
 from heimdall.amqp.rpc import RpcClient
 from heimdall.capture import Capture
 from heimdall.errors import CaptureError, HeimdallError, LocalizationError
@@ -32,12 +32,13 @@ from heimdall.options import (
 from heimdall.receivers.listed import clock_of
 from heimdall.steps.complete import Outcome
 from heimdall.steps.cut import batches_of
-from heimdall.steps.prepare import Locatable, job_of, prepared, transmission_of
+from heimdall.steps.prepare import Locatable, job_of, prepared, transmission_of, within_of
 from heimdall.steps.review import Review
 from heimdall.transmission import Transmission
 from heimdall.wire.job import Arrivals
 from heimdall.wire.problems import ErrorCode, model_rate
 from heimdall.wire.result import BatchResult, JobResult, LocalizationResult
+from heimdall.wire.transmitter import Within
 
 logger = logging.getLogger(__name__)
 
@@ -127,7 +128,8 @@ class HeimdallClient:
 
         async def outcome(one: Transmission) -> Outcome:
             try:
-                answer = one.job if isinstance(one.job, HeimdallError) else await self.locate(one.job, **options)
+                own = options | {"within": within_of(options.get("within"), one)}
+                answer = one.job if isinstance(one.job, HeimdallError) else await self.locate(one.job, **own)
                 return Outcome(one, answer).complete()
             except HeimdallError as error:
                 return Outcome(one, error)
@@ -152,6 +154,7 @@ class HeimdallClient:
         """Locate a capture, as a single or batch job. Raises the same errors as `locate`."""
         check_options(options, JobOptions.__annotations__)
         one = await _prepared(capture)
+        options["within"] = within_of(options.get("within"), one)
         return cast(JobResult, Outcome(one, await self._request(job_of(one), options)).complete().result)
 
     async def _request(self, capture: Capture | Arrivals, options: JobOptions) -> JobResult:
@@ -265,8 +268,14 @@ class HeimdallClient:
             continue_on_error=options.get("continue_on_error", True),
             compact=options.get("compact", False),
             truth=options.get("truth"),
+            within=cast(Within | None, options.get("within")),
         )
         reply = await self.ask(job, timeout=timeout, attempt_timeout=options.get("attempt_timeout"))
+        if "within" in job.headers and (noted := noting_unused_within(reply)) is not reply:
+            reply = noted
+            if "within" not in self._warned_of:  # `publish` shows no answers.
+                self._warned_of.add("within")
+                logger.warning("%s", WITHIN_UNKNOWN)
         answer = read_reply(job.job_id, reply.content_type, reply.body, batch=_is_batch(capture))
         if unused := [name for name in unused_statements(capture, answer) if name not in self._warned_of]:
             self._warned_of.update(unused)
@@ -279,7 +288,8 @@ class HeimdallClient:
     async def prepared(self, capture: Locatable, job_id: str | None, options: PublishOptions) -> JobMessage:
         """Make a job without a reply address. Stores the body first if it is too large for a message."""
         check_options(options, PublishOptions.__annotations__)
-        store, capture = options.get("store"), job_of(await _prepared(capture))
+        one = await _prepared(capture)
+        store, capture = options.get("store"), job_of(one)
         job = make_job(
             capture,
             user_id=self._connection.user,
@@ -291,6 +301,7 @@ class HeimdallClient:
             continue_on_error=options.get("continue_on_error", True),
             compact=options.get("compact", False),
             truth=options.get("truth"),
+            within=within_of(options.get("within"), one),
             reply_to=None,
             max_body_bytes=MAX_BODY_BYTES if store is None else sys.maxsize,
         )

@@ -9,6 +9,7 @@ from heimdall.claim_store import ClaimStore
 from heimdall.wire.geo import Point
 from heimdall.wire.job import Arrivals
 from heimdall.wire.result import JobResult
+from heimdall.wire.transmitter import Within
 
 DEFAULT_TIMEOUT_S: Final = 10.0
 DEFAULT_PATIENCE_S: Final = 60.0
@@ -16,6 +17,8 @@ DEFAULT_OUTSTANDING: Final = 64
 
 Place = Point | Sequence[float] | str
 """Latitude and longitude, as a pair or as the text `LAT,LON`; x and y if the receivers are in local metres."""
+Circle = Within | float | Sequence[float] | str
+"""A radius in metres around the receivers' middle; or a place and a radius, as three numbers or as for `--within`."""
 
 
 class JobOptions(TypedDict, total=False):
@@ -36,6 +39,7 @@ class JobOptions(TypedDict, total=False):
         continue_on_error: for batch jobs: whether the others are located if one sample fails; default true.
         compact: whether to omit the features of `geojson`, which are two thirds of the answer's bytes; default false.
         truth: where the transmitter really is, for the workers' figures of accuracy. The answer does not depend on it.
+        within: where the transmitter can be; see `Circle`. It steadies coarse fixes, and draws others inwards.
     """
 
     job_id: str | None
@@ -49,6 +53,7 @@ class JobOptions(TypedDict, total=False):
     continue_on_error: bool
     compact: bool
     truth: Place | None
+    within: Circle | None
 
 
 class Requester(Protocol):
@@ -71,6 +76,7 @@ class PublishOptions(TypedDict, total=False):
         continue_on_error: for batch jobs: whether the others are located if one sample fails; default true.
         compact: whether to omit the features of `geojson`, which are two thirds of the answer's bytes; default false.
         truth: where the transmitter really is, for the workers' figures of accuracy. The answer does not depend on it.
+        within: where the transmitter can be; see `Circle`. It steadies coarse fixes, and draws others inwards.
     """
 
     session_id: str | None
@@ -82,6 +88,7 @@ class PublishOptions(TypedDict, total=False):
     continue_on_error: bool
     compact: bool
     truth: Place | None
+    within: Circle | None
 
 
 def check_options(given: Mapping[str, object], known: Mapping[str, object]) -> None:

@@ -234,6 +234,7 @@ class Publishing:
                 session_id=session,
                 confidence=options.get("confidence"),
                 truth=options.get("truth") if whole else None,  # Otherwise the window would count twice.
+                within=options.get("within"),
                 timeout=self._how.ask_s,
                 expire=False,  # The job may wait for the first worker to start and must not expire.
             )

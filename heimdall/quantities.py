@@ -11,11 +11,14 @@ from heimdall.geo.degrees import Axis, parse_degrees
 from heimdall.geo.local_frame import LocalFrame
 from heimdall.receivers.table import read_receivers
 from heimdall.wire.geo import Point, Receiver
+from heimdall.wire.transmitter import Within
 
 _NUMBER: Final = re.compile(r"([+-]?(?:\d+\.?\d*|\.\d+)(?:[eE][+-]?\d+)?)\s*([kKMG]?)(?:Hz|S/s|s)?", re.ASCII)
 _PREFIX: Final = {"": 1, "k": 1e3, "K": 1e3, "M": 1e6, "G": 1e9}
 _DURATION: Final = re.compile(r"(\d+\.?\d*|\.\d+)\s*(ns|us|µs|ms|s)", re.ASCII)
 _NANOSECONDS: Final = {"ns": 1, "us": 1_000, "µs": 1_000, "ms": 1_000_000, "s": 1_000_000_000}
+_LENGTH: Final = re.compile(r"([+-]?(?:\d+\.?\d*|\.\d+))\s*(mm|cm|m|km|ft)?", re.ASCII)
+_METRES: Final = {None: 1.0, "mm": 0.001, "cm": 0.01, "m": 1.0, "km": 1000.0, "ft": 0.3048}
 
 
 def parse_quantity(text: str, what: str) -> float:
@@ -65,6 +68,27 @@ def parse_duration_ns(text: str, what: str) -> float:
     if match is None:
         raise CaptureError(f"{what}: {text!r} is not a duration such as 100ns, 0.5us or 2ms")
     return float(match[1]) * _NANOSECONDS[match[2]]
+
+
+def parse_length_m(text: str, what: str) -> float:
+    """Parse a length such as `300m`, `10km` or `35000ft`; without a unit, metres. Raises CaptureError about `what`."""
+    match = _LENGTH.fullmatch(text.strip())
+    if match is None:
+        raise CaptureError(f"{what}: {text!r} is not a length such as 300m, 10km or 35000ft")
+    return float(match[1]) * _METRES[match[2]]
+
+
+def parse_within(text: str, what: str, frame: LocalFrame | None) -> Within:
+    """Parse `RADIUS` or `LAT,LON,RADIUS`; with a frame, `X,Y,RADIUS`. Raises CaptureError about `what`."""
+    place, _, radius = text.rpartition(",")
+    form = f"{what} {text!r}: it must be RADIUS or {'X,Y' if frame else 'LAT,LON'},RADIUS, with 1cm to 10000km"
+    if text.count(",") not in {0, 2}:
+        raise CaptureError(form)
+    try:
+        centre = parse_place(place, what, frame) if place else None
+        return Within(radius_m=parse_length_m(radius, what), centre=centre)
+    except (CaptureError, ValueError):
+        raise CaptureError(form) from None
 
 
 def parse_receiver(text: str) -> Receiver:

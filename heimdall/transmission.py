@@ -56,6 +56,7 @@ class Transmission:
         frame: of receivers in local metres; default: the job's.
         job_id: default: a new one.
         start_s: seconds of the files before the recording's first sample.
+        middle: of all receivers of its table, of which only some may have heard it.
         time_s: when it was sent, from any origin, if neither a date nor its stamps tell that.
         doubts: code and text of each warning that its reader has raised.
         reread: reads it again at another sample rate.
@@ -71,6 +72,7 @@ class Transmission:
     _: KW_ONLY
     job_id: str | None = None
     start_s: float = 0.0
+    middle: Point | None = None
     time_s: float | None = None
     doubts: Mapping[str, str] | None = None
     reread: "Callable[[float], Transmission] | None" = None

@@ -28,6 +28,7 @@ from heimdall.wire.job import (
     Arrivals,
     JobHeaders,
 )
+from heimdall.wire.transmitter import Within
 from heimdall.wire.validation import explain
 
 if TYPE_CHECKING:
@@ -109,6 +110,7 @@ def make_job(  # noqa: PLR0913 - the options of a job
     continue_on_error: bool = True,
     compact: bool = False,
     truth: Place | None = None,
+    within: Within | None = None,
     reply_to: str | None = REPLY_TO,
     max_body_bytes: int = MAX_BODY_BYTES,
 ) -> JobMessage:
@@ -125,6 +127,7 @@ def make_job(  # noqa: PLR0913 - the options of a job
         continue_on_error: for batch jobs: whether the others are located if one sample fails.
         compact: whether to omit the features of `geojson`.
         truth: where the transmitter really is.
+        within: where it can be.
         reply_to: address for the reply; None = no reply.
         max_body_bytes: maximum size of the body.
 
@@ -151,6 +154,7 @@ def make_job(  # noqa: PLR0913 - the options of a job
         answer="compact" if compact else None,
         frame=frame and orjson.dumps([frame.origin_x_m, frame.origin_y_m]).decode(),
         truth=truth_header(truth, frame),
+        within=within and within.model_dump_json(exclude_none=True),
         sigmf=sigmf,
     )
 

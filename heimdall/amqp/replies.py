@@ -1,8 +1,9 @@
 """Parse workers' replies."""
 
 from dataclasses import dataclass
-from typing import TypeVar
+from typing import Final, TypeVar
 
+import orjson
 from pydantic import BaseModel, ValidationError
 
 from heimdall.capture import Capture
@@ -13,6 +14,9 @@ from heimdall.wire.result import BatchResult, Fix, JobResult, LocalizationResult
 from heimdall.wire.validation import explain
 
 Model = TypeVar("Model", bound=BaseModel)
+
+WITHIN_UNKNOWN: Final = "the worker ignored where the transmitter can be (within): it is of an older release"
+_IGNORED: Final = {"code": "within_ignored", "detail": WITHIN_UNKNOWN}
 
 
 @dataclass(frozen=True, slots=True)
@@ -64,6 +68,20 @@ def unused_statements(job: Capture | Arrivals, answer: JobResult) -> list[str]:
         "propagation": stated.propagation not in {None, "ground"} and fix.path is None,
     }
     return [name for name, holds in unused.items() if holds]
+
+
+def noting_unused_within(reply: RawReply) -> RawReply:
+    """The reply to a job with `within`, with a warning in each fix if the worker is too old to know that header."""
+    try:
+        answer = orjson.loads(reply.body)
+        fixes = [one for one in answer.get("predictions", [answer]) if "position" in one and "within" not in one]
+        fixes = [one for one in fixes if all(each["code"] != _IGNORED["code"] for each in one.get("warnings", ()))]
+        for fix in fixes:
+            fix["flags"] = list(dict.fromkeys([*fix["flags"], "unfamiliar"]))
+            fix["warnings"] = [*fix.get("warnings", ()), _IGNORED]
+    except (ValueError, LookupError, TypeError, AttributeError):  # Whoever reads it will say what is wrong.
+        return reply
+    return RawReply(reply.content_type, orjson.dumps(answer)) if fixes else reply
 
 
 def _validate(model: type[Model], job_id: str, body: bytes) -> Model:

@@ -183,6 +183,7 @@ class EmissionJobs:
         self._count += 1
         if (stem := self._options.get("job_id")) is None:
             digest = hashlib.sha256(orjson.dumps([capture.metadata(), self._options.get("confidence")]))
+            digest.update(b"" if (within := self._options.get("within")) is None else repr(within).encode())
             digest.update(capture.array().data)
             stem = digest.hexdigest()[:16]
         return f"{stem[:_KEPT_OF_ID]}-e{self._count}"

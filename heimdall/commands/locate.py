@@ -36,7 +36,7 @@ from heimdall.quantities import parse_rate
 from heimdall.steps.complete import Outcome
 from heimdall.steps.cut import batches_of, count_windows, track_window_s, windows_of
 from heimdall.steps.locate import locate_batch
-from heimdall.steps.prepare import job_of, prepared
+from heimdall.steps.prepare import check_within, job_of, prepared
 from heimdall.steps.read import Recordings, Stamps
 from heimdall.steps.review import Review
 from heimdall.steps.search import Search
@@ -109,6 +109,7 @@ def locate(  # noqa: PLR0913 - a command's options
     confidence: p.Confidence = None,
     session: p.Session = None,
     truth: p.Truth = None,
+    within: p.Within = None,
     timeout: p.Timeout = DEFAULT_TIMEOUT_S,
     job_id: p.JobId = None,
     described: FileOptions,
@@ -119,7 +120,8 @@ def locate(  # noqa: PLR0913 - a command's options
 ) -> None:
     """Locate the transmitter. Files that several receivers recorded at the same time give one fix."""
     messages = stderr()
-    options: JobOptions = {"session_id": session, "confidence": confidence or None, "timeout": timeout, "truth": truth}
+    options: JobOptions = {"session_id": session, "confidence": confidence or None, "timeout": timeout}
+    options |= {"truth": truth, "within": within}
     with reporting_errors(messages), showing_log(messages, verbose=output.verbose):
         if bool(files) == (stamps.arrivals is not None):
             raise CaptureError("give recordings (FILE…), or a table of times of arrival (--arrivals); see --help")
@@ -127,6 +129,7 @@ def locate(  # noqa: PLR0913 - a command's options
             raise CaptureError("standard input can be read once: give - once")
         check_job_options(job_id, session, options["confidence"])
         check_truth(truth)
+        check_within(within)
         if backend.is_local:  # A worker's answer is also stored and published, for others who may want to draw it.
             options["compact"] = not output.needs_geojson
         run = _Run(backend, options | {"resample": True}, output, part, messages)

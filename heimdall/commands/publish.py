@@ -40,6 +40,7 @@ from heimdall.journal import Journal
 from heimdall.options import DEFAULT_OUTSTANDING, DEFAULT_TIMEOUT_S, PublishOptions
 from heimdall.publishing import Publishing, RecordingOptions
 from heimdall.quantities import parse_quantity, parse_rate
+from heimdall.steps.prepare import check_within
 from heimdall.watching.scenes import WAIT_S, SceneWatcher, check_folders
 
 logger = logging.getLogger(__name__)
@@ -133,6 +134,7 @@ def publish(  # noqa: PLR0913 - a command's options
         str | None, p.broker("--session", "Groups the fixes of one source; default: the file name.")
     ] = None,
     truth: p.Truth = None,
+    within: p.Within = None,
     window_ms: p.WindowMs = None,
     windows_per_s: Annotated[
         str | None, p.windows("--windows-per-s N", "Windows per second of recording; default: back to back.")
@@ -151,10 +153,12 @@ def publish(  # noqa: PLR0913 - a command's options
         if rate is not None and window_ms is not None and windows_per_s is None and _meant_as_windows(rate):
             described, windows_per_s = replace(described, rate=None), rate
         check_truth(truth)
+        check_within(within)
         options: PublishOptions = {
             "session_id": session,
             "confidence": confidence or None,
             "truth": truth,
+            "within": within,
             "store": None if flow.claims is None else ClaimStore(flow.claims, above_bytes=flow.claims_above),
             "patience_s": flow.patience,
         }

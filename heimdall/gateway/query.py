@@ -53,6 +53,9 @@ class JobQuery(BaseModel):
     truth: Annotated[str, Field(max_length=128)] | None = Field(
         None, description="Where the transmitter really is: LAT,LON, or X,Y in the `receivers`' metres. Needs a token."
     )
+    within: Annotated[str, Field(max_length=128)] | None = Field(
+        None, description="Where the transmitter can be: RADIUS or LAT,LON,RADIUS; X,Y in the `receivers`' metres."
+    )
     band_hz: Annotated[str, Field(max_length=64)] | None = Field(
         None, description="The signal's band as LOW:HIGH, hertz from the centre frequency, such as -2k:2k."
     )

@@ -12,7 +12,7 @@ import orjson
 from fastapi import Request
 
 from heimdall.amqp.job_message import JobMessage, confidence_header, make_job, make_raw_job, truth_header
-from heimdall.amqp.replies import RawReply
+from heimdall.amqp.replies import RawReply, noting_unused_within
 from heimdall.capture import Capture, with_time_sigma
 from heimdall.gateway.bodies import Body
 from heimdall.gateway.problems import GatewayProblem
@@ -20,6 +20,7 @@ from heimdall.gateway.query import JobQuery
 from heimdall.gateway.tokens import Caller
 from heimdall.gateway.uploads import MULTIPART, Form, read_files, read_form
 from heimdall.jobs.reading import read_json
+from heimdall.quantities import parse_within
 from heimdall.steps.complete import Outcome
 from heimdall.steps.prepare import transmission_of
 from heimdall.transmission import Transmission, frame_of_job
@@ -80,7 +81,8 @@ class Submission:
         )
 
     def completed(self, reply: RawReply) -> RawReply:
-        """The reply, with what only the reader of uploaded files knows."""
+        """The reply, with what only the query and the reader of uploaded files know."""
+        reply = reply if self.query.within is None else noting_unused_within(reply)
         if self.upload is None or reply.content_type != JSON_CONTENT_TYPE:
             return reply
         return replace(reply, body=orjson.dumps(Outcome(self.upload, orjson.loads(reply.body)).complete().members))
@@ -182,8 +184,15 @@ class Submission:
             "cache_enabled": None if query.cache_enabled else False,
             "continue_on_error": None if query.continue_on_error else False,
             "truth": self._truth(content_type),
+            "within": self._within(),
         }
         return make_raw_job(body, content_type, user_id=self.caller.user, job_id=key, **(trace | asked | headers))
+
+    def _within(self) -> str | None:
+        if self.query.within is None:
+            return None
+        frame = frame_of_job(self.upload.job) if self.upload else None
+        return parse_within(self.query.within, "query/within", frame).model_dump_json(exclude_none=True)
 
     def _truth(self, content_type: str) -> str | None:
         """The header `truth`. Workers may trust the gateway's own login, which is not that of an anonymous caller."""

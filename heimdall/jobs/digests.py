@@ -5,6 +5,8 @@ from typing import Final
 
 from blake3 import blake3
 
+from heimdall.wire.transmitter import Within
+
 _LENGTH: Final = struct.Struct(">Q")
 
 
@@ -22,3 +24,8 @@ def input_digest(publisher: str | None, content_type: str | None, sigmf: str | b
     # The lengths keep different inputs from concatenating to the same bytes.
     described = b"".join([_LENGTH.pack(len(part)) + part for part in (user, kind, metadata, body_digest)])
     return f"blake3:{blake3(described).hexdigest()}"
+
+
+def digest_with(digest: str, within: Within | None) -> str:
+    """The `input_digest` of a job whose header `within` is part of its input, because it changes the fix."""
+    return digest if within is None else f"blake3:{blake3((digest + within.model_dump_json()).encode()).hexdigest()}"

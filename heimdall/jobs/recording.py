@@ -12,7 +12,7 @@ from heimdall.dsp.streamed import HELD_SAMPLES, StreamedSamples
 from heimdall.job_errors import TooLarge
 from heimdall.wire.geo import Receiver
 from heimdall.wire.sigmf import Datatype
-from heimdall.wire.transmitter import Transmitter
+from heimdall.wire.transmitter import Transmitter, Within
 
 CLIPPED_FRACTION: Final = 0.01
 _LARGEST_DECODED_BYTES: Final = 4 * 1024**3
@@ -49,6 +49,7 @@ class IqCapture(NamedTuple):
         arrivals: of a job without IQ, whose `samples` have the length 0.
         streamed: the samples of a long recording that stays in its files; `samples` then have the length 0.
         windows: number of samples to locate in its job, which share the budget of the search.
+        within: where the job expects the transmitter.
     """
 
     samples: NDArray[np.complex64]
@@ -61,6 +62,7 @@ class IqCapture(NamedTuple):
     arrivals: StatedArrivals | None = None
     streamed: StreamedSamples | None = None
     windows: int = 1
+    within: Within | None = None
 
 
 class JobDataset(NamedTuple):
@@ -72,6 +74,7 @@ class JobDataset(NamedTuple):
         ranges: (start, count) per sample to locate, counted per channel.
         batch: whether the job lists its samples, so that its result is a list.
         arrivals: of a job without IQ. Its body is the JSON, and its one range is empty.
+        within: from the job's header.
     """
 
     datatype: Datatype | None
@@ -87,6 +90,7 @@ class JobDataset(NamedTuple):
     cache_enabled: bool | None = None
     transmitter: Transmitter | None = None
     arrivals: StatedArrivals | None = None
+    within: Within | None = None
 
     @property
     def is_streamed(self) -> bool:
@@ -99,7 +103,8 @@ class JobDataset(NamedTuple):
         head = orjson.dumps([datatype, self.channels, self.sample_rate, self.center_frequency_hz])
         stated = self.transmitter.model_dump_json().encode() if self.transmitter else b""
         windows = b"%d" % len(self.ranges) if len(self.ranges) > 1 else b""  # They share the budget of the search.
-        return head + _RECEIVERS.dump_json(self.receivers) + stated + windows
+        within = self.within.model_dump_json().encode() if self.within else b""
+        return head + _RECEIVERS.dump_json(self.receivers) + stated + windows + within
 
 
 def decode_capture(recording: JobDataset, index: int, level: Level = "dbfs", *, may_stream: bool = False) -> IqCapture:
@@ -133,6 +138,7 @@ def decode_capture(recording: JobDataset, index: int, level: Level = "dbfs", *, 
         recording.arrivals,
         streamed,
         len(recording.ranges),
+        recording.within,
     )
 
 

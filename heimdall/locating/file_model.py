@@ -12,7 +12,7 @@ from heimdall.capture import Capture
 from heimdall.dsp.progress import reporting_progress
 from heimdall.errors import LocalizationError, ModelRejected
 from heimdall.job_errors import InferenceFailed, JobError
-from heimdall.jobs.digests import input_digest
+from heimdall.jobs.digests import digest_with, input_digest
 from heimdall.jobs.reading import read_arrivals_job
 from heimdall.jobs.recording import JobDataset
 from heimdall.locating.captures import read_capture
@@ -97,7 +97,7 @@ class FileModel:
             recording, digest = read_capture(content) if isinstance(content, Capture) else _read_arrivals(content)
         except JobError as error:
             return _refusal(error.problem(job_id) | {"session_id": headers.session_id})
-        spec = JobSpec.of(job_id, recording, headers, digest, None)
+        spec = JobSpec.of(job_id, recording, headers, digest_with(digest, headers.within), None)
         try:
             self.model.admission.check(recording)
         except JobError as error:

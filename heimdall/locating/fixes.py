@@ -46,6 +46,8 @@ class JobSpec:
             headers.session_id or recording.session_id,
             recording.capture_time or headers.capture_time,
         )
+        if headers.within is not None:
+            recording = recording._replace(within=headers.within)
         return cls(job_id, recording, headers, digest, publisher, session_id, captured, headers.confidences)
 
     @property

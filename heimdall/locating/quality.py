@@ -24,6 +24,7 @@ from heimdall.locating.members import Members
 from heimdall.locating.path_warnings import PATH_WARNING_FLAGS, ignored_statement, path_warnings
 from heimdall.locating.receivers import geolocation_json, receiver_json
 from heimdall.locating.signal_warnings import SIGNAL_WARNING_FLAGS, causes_of_no_signal, signal_warnings
+from heimdall.locating.within import UNUSED, WITHIN_WARNING_FLAGS, Circle
 from heimdall.model.contract.checks import Check, CheckFlag
 from heimdall.model.hops import allowing_for_hops
 from heimdall.model.measures import ARRIVAL_FIGURES, ARRIVALS, HEARD, SIGNAL, SIGNAL_SOURCES, UNFAMILIARITY
@@ -42,6 +43,7 @@ WARNING_FLAGS: Final = {
     "receiver_left_out": "inconsistent",
     **PATH_WARNING_FLAGS,
     **SIGNAL_WARNING_FLAGS,
+    **WITHIN_WARNING_FLAGS,
 }
 """The code of each warning, and the flag that is raised with it for clients that know no warnings."""
 _UNHEARD: Final = "it does not hear the signal"
@@ -103,16 +105,23 @@ def assess(  # noqa: PLR0913, PLR0917
         ReceiverMismatch: they are at too few sites.
     """
     warnings = dict(ignored_statement(model, recording)) if recording.transmitter else {}
-    if HEARD not in row:
-        return _assessment(warnings, {}) if warnings else UNCHECKED
-    sample = _Evidence(model, recording, rows, row)
     members: Members = {}
+    if circle := Circle.of(recording) if model.plan.uses_within else None:
+        members["within"] = circle.member()
+    elif recording.within:
+        warnings["within_ignored"] = UNUSED
+    if HEARD not in row:
+        return _assessment(warnings, members) if warnings or members else UNCHECKED
+    sample = _Evidence(model, recording, rows, row)
     if model.plan.uses_arrivals:
         sample.require_common_signal()
         sample.require_sites()
         fix, second = sample.positions(fix)
         fix, second = sample.widened(fix), second and sample.widened(second)
         members |= sample.receiver_members(fix) | sample.signal_members()
+        if circle:
+            warnings |= circle.warnings(fix)
+            second = None if second and circle.beyond_m(fix) <= 0 < circle.beyond_m(second) else second
         if second is not None:
             members["second_position"] = _second_members(second, confidences)
             warnings["second_position"] = "the times of arrival also fit {:.4f}, {:.4f}".format(*second)

@@ -52,6 +52,7 @@ class FeaturePlan:
         self._contract = contract
         self.uses_arrivals = contract.needs_arrivals
         self.uses_path = contract.needs_path
+        self.uses_within = contract.needs_within
         self.assigner = RowAssigner(contract)
         """Assigns receivers to rows."""
         self._measures = Measures(contract)

@@ -15,7 +15,7 @@ from heimdall.model.arrival_columns import ArrivalMeasurement, Columns, TimingJo
 from heimdall.model.contract.document import ModelContract
 from heimdall.model.contract.inputs import Column
 from heimdall.model.propagation import path_prior
-from heimdall.model.receiver_rows import Item, ItemGroup
+from heimdall.model.receiver_rows import Item, ItemGroup, centre_of
 from heimdall.model.stated_arrivals import stated_columns
 
 _DB_PER_KILO: Final = 30.0
@@ -45,7 +45,7 @@ class ReceiverColumns:
     def __init__(self, contract: ModelContract) -> None:
         self._contract = contract
         self._spec = contract.measurement.spec
-        self._needs_path = contract.needs_path
+        self._needs_path, self._needs_within = contract.needs_path, contract.needs_within
         self._needs_metres = bool({"north_m", "east_m"} & contract.column_names)
         self._inputs = {
             name: _Scaling(columns)
@@ -120,7 +120,8 @@ class ReceiverColumns:
         if items[0].rows.origin is None:
             return values
         origin = np.array([item.rows.origin for item in items]).T[:, :, np.newaxis]
-        return values | self._relative(latitude, longitude, origin)
+        values |= self._relative(latitude, longitude, origin)
+        return values | _within_columns(items) if self._needs_within else values
 
     def _common_columns(self, item: Item) -> dict[str, float]:
         job = item.capture
@@ -144,6 +145,16 @@ class ReceiverColumns:
         rate = capture.sample_rate or self._contract.sample_rate
         assert rate is not None, "admission settles the rate"
         return rate
+
+
+def _within_columns(items: Sequence[Item]) -> Columns:
+    """The columns (B, 1) of each job's `within`; zeros if it states none."""
+    values = np.zeros((3, len(items), 1))
+    for index, item in enumerate(items):
+        if (within := item.capture.within) and (origin := item.rows.origin):
+            latitude, longitude = centre_of(within, item.capture.receivers)
+            values[:, index, 0] = latitude - origin[0], (longitude - origin[1] + 180.0) % 360.0 - 180.0, within.radius_m
+    return dict(zip(("within_delta_lat", "within_delta_lon", "within_radius_m"), values, strict=True))
 
 
 class _Scaling:

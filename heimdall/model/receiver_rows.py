@@ -13,6 +13,7 @@ from heimdall.jobs.recording import IqCapture, Level
 from heimdall.model.contract.document import ModelContract, Origin
 from heimdall.model.contract.receivers import Slots
 from heimdall.wire.geo import Point, Receiver
+from heimdall.wire.transmitter import Within
 
 Silent = Callable[[Sequence[int]], tuple[int, ...]]
 """Returns those of the given channels that have no signal."""
@@ -167,6 +168,12 @@ def centroid(places: Sequence[Point]) -> tuple[float, float]:
         east += (place.coordinates[0] - first + 180.0) % 360.0 - 180.0
         north += place.coordinates[1]
     return north / len(places), (first + east / len(places) + 180.0) % 360.0 - 180.0
+
+
+def centre_of(within: Within, receivers: Sequence[Receiver]) -> tuple[float, float]:
+    """Latitude and longitude of the middle of the circle in which a job expects its transmitter."""
+    centre = within.centre
+    return (centre.latitude, centre.longitude) if centre else centroid([one.geolocation for one in receivers])
 
 
 def _never_needed() -> NDArray[np.float64]:

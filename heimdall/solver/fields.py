@@ -76,6 +76,9 @@ class Inputs(Record):
     sky = _Column("path_sky")
     height = _Column("path_height_m", _M_PER_KM)
     height_sigma = _Column("path_height_sigma_m", _M_PER_KM)
+    within_north = _Column("within_delta_lat")
+    within_east = _Column("within_delta_lon")
+    within_radius = _Column("within_radius_m", _M_PER_KM)
 
 
 COLUMNS: Final = {field.column: field.scale for field in Inputs.fields if isinstance(field, _Column)}
@@ -88,7 +91,7 @@ class Candidate(Record):
     normal = Field(3)
     height = Field()
     cost = Field()
-    """`chi_square`, plus the prior of the position."""
+    """`chi_square`, plus the priors of the position."""
     chi_square = Field()
     covariance = Field(3)
     """East and north: ee, en, nn."""

@@ -34,6 +34,7 @@ from heimdall.solver.earth import (
 )
 from heimdall.solver.fields import COLUMNS, NS_PER_KM, Candidate, Inputs, Step, Summary
 from heimdall.solver.graph import Graph, Symbol, concat, loop
+from heimdall.solver.within import WithinPrior
 
 INPUT: Final = "receivers"
 
@@ -184,6 +185,7 @@ class _Fit:
         self._radius = (self._offsets.norm2() * heard).op("ReduceMax", axes=[-1]).at_least(_MIN_RADIUS_KM**2).sqrt()
         self._reach = (self._radius * PRIOR_RADII).at_most(MAX_PRIOR_KM)
         self._priors = 1.0 / concat(self._reach, self._reach, mean.height_sigma.at_least(_MIN_SIGMA_KM)).squared()
+        self._within = WithinPrior.of(mean, self._origin)
 
         floor = (self._radius * _RESOLUTION).at_least(_MIN_SIGMA_KM).squared()
         variance = self._variance(inputs, noise) + inputs.clock_sigma.squared() + mean.sky * SKY_SIGMA_KM**2
@@ -276,7 +278,10 @@ class _Fit:
         root = (b.squared() - a * c).op("Abs").sqrt()
         roots = (root * np.reshape([1.0, -1.0], (2, 1, 1)) - b) * a / (a.squared() + _ROUNDING)
         offset = (base + along * roots).take([0, 1]) * self._radius
-        return moved(self._middle, axes, offset * _shortening(offset, self._reach * _START_PRIORS))
+        # Far outside a stated circle its pull is weak, so the search starts near it.
+        near = self._within.extent(self._centre).at_least(self._radius)
+        limit = self._within.is_stated.where(near, self._reach * _START_PRIORS)
+        return moved(self._middle, axes, offset * _shortening(offset, limit))
 
     def _step(self, number: Symbol, state: Symbol, change: Symbol, residual: Symbol) -> tuple[Symbol, list[Symbol]]:
         """Try a step of each candidate. If it lowers the cost, take it and plan the next; otherwise shorten it.
@@ -318,8 +323,13 @@ class _Fit:
         gradient = gradient + concat(axes @ inwards, lower) * self._priors
         distance2 = inwards.dot(inwards)
         chi_square = residual_square + lower.squared() * self._priors.take([2])
+
+        # A stated circle pulls towards its centre, with a weight that falls with the distance.
+        within_cost, within_weight, to_centre = self._within.at(point)
+        gradient = gradient + concat(axes @ to_centre, lower * 0.0) * within_weight
+        priors = self._priors + within_weight * column(1, 1, 0)
         # Rounding must not make the matrix singular if the receivers determine only one direction.
-        covariance = _inverse(information * (1 + _ROUNDING * np.eye(3)) + self._priors * np.eye(3))
+        covariance = _inverse(information * (1 + _ROUNDING * np.eye(3)) + priors * np.eye(3))
 
         step = covariance @ gradient
         level, up = step.split(2, 1)
@@ -330,7 +340,7 @@ class _Fit:
         candidate = Candidate.of(
             normal=normal,
             height=height,
-            cost=chi_square + distance2 / self._reach.squared(),
+            cost=chi_square + distance2 / self._reach.squared() + within_cost,
             chi_square=chi_square,
             covariance=_entries(covariance, (0, 0), (0, 1), (1, 1)),
             height_variance=_entries(covariance, (2, 2)),

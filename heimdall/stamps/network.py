@@ -8,10 +8,11 @@ from typing import Final
 
 from heimdall.calibration.clocks import Calibration
 from heimdall.errors import CaptureError
+from heimdall.model.receiver_rows import centroid
 from heimdall.receivers.listed import clock_of, frame_of, names_of
 from heimdall.stamps.receptions import Reception
 from heimdall.transmission import LocalArrivals
-from heimdall.wire.geo import Receiver
+from heimdall.wire.geo import Point, Receiver
 from heimdall.wire.job import Arrivals
 
 _WHOLE_NUMBER: Final = re.compile(r"^0*(\d+)(?:[.,]0+)?$")
@@ -33,6 +34,7 @@ class Network:
         if twice := [name for name, count in Counter(one.id for one in set(receivers)).items() if count > 1]:
             raise CaptureError(f"{where}: the receiver {twice[0]!r} is listed twice, with different values")
         self.frame = frame_of(receivers)
+        self.middle = Point(coordinates=centroid([one.geolocation for one in receivers])[::-1]) if receivers else None
         self._calibration = Calibration(
             {name: clock for one in receivers if (clock := clock_of(one)) for name in names_of(one)}
         )

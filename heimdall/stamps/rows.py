@@ -159,8 +159,10 @@ class RowReader:
             job = self._network.prepared(job_of(receptions, ignored, self.columns.where(line), fields))
         except CaptureError as error:
             return Transmission(name, error, source=source)
-        time_s, doubts = None if time_ns is None else time_ns / NANOSECONDS, self.resolution.doubts
-        return Transmission(name, job, place, tuple(ignored), source, self._network.frame, time_s=time_s, doubts=doubts)
+        found = Transmission(name, job, place, tuple(ignored), source, self._network.frame)
+        found.middle, found.doubts = self._network.middle, self.resolution.doubts
+        found.time_s = None if time_ns is None else time_ns / NANOSECONDS
+        return found
 
     def _time_ns(self, rows: Sequence[Row]) -> int | None:
         """The column `time`, unless the stamps tell the time, which they do far more finely."""
@@ -201,8 +203,8 @@ class RowReader:
                 pairs.append((name, other, difference))
         stamps = stamps_of(pairs)
         for name in (one for one in rows if one not in stamps):
-            why = f"{self.columns.where(rows[name][0])}: no difference links {printable(name[:64])!r} to the other receivers"
-            ignored.append(IgnoredReceiver(id=printable(name[:64]), reason=why))
+            where, shown = self.columns.where(rows[name][0]), printable(name[:64])
+            ignored.append(IgnoredReceiver(id=shown, reason=f"{where}: no difference links {shown!r} to the others"))
         return [(rows[name], name, stamp) for name, stamp in stamps.items()]
 
     def _left_out(self, line: int, name: str, stamp: Exact | None) -> IgnoredReceiver:

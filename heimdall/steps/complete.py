@@ -16,7 +16,8 @@ from heimdall.wire.result import JobResult, LocalizationResult
 Result = JobResult | SampleResult
 Answer = Result | HeimdallError | Members
 
-_OMITTED: Final = {name: field.default for name, field in LocalizationResult.model_fields.items() if name != "source"}
+_IF_STATED: Final = ("source", "within")
+_OMITTED: Final = {name: one.default for name, one in LocalizationResult.model_fields.items() if name not in _IF_STATED}
 """Every key of a result, in its order. Workers omit empty members, but `--json` has always had them."""
 
 

@@ -5,6 +5,8 @@ import logging
 from collections.abc import Callable, Coroutine, Iterator, Sequence
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, contextmanager
 from dataclasses import dataclass
+from functools import partial
+from itertools import groupby
 from threading import Thread
 from typing import TYPE_CHECKING, Any, Final, Protocol, TypeVar, Unpack, cast
 
@@ -15,7 +17,7 @@ from heimdall.capture import Capture
 from heimdall.errors import CaptureError, HeimdallError, LocalizationError
 from heimdall.options import JobOptions, Requester, check_options
 from heimdall.steps.complete import Answer, Outcome
-from heimdall.steps.prepare import job_of, prepared
+from heimdall.steps.prepare import job_of, prepared, within_of
 from heimdall.steps.review import Review
 from heimdall.transmission import Job, Transmission, frame_of_job
 from heimdall.wire.job import Arrivals, JobHeaders
@@ -74,9 +76,17 @@ class Here:
     model: "FileModel"
 
     def answers(self, batch: Sequence[Transmission], options: JobOptions, progress: Progress) -> Sequence[Answer]:
-        """Locate the jobs together."""
+        """Locate the jobs together, as far as they have the same headers."""
+        headers, within = _headers(options), options.get("within")
+        answers: list[Answer] = []
+        for own, alike in groupby(batch, partial(within_of, within)):
+            answers += self._answers(list(alike), headers.model_copy(update={"within": own}), options, progress)
+        return answers
+
+    def _answers(
+        self, batch: Sequence[Transmission], headers: JobHeaders, options: JobOptions, progress: Progress
+    ) -> Sequence[Answer]:
         jobs = [(job_of(one), new_job_id() if one.job_id is None else check_job_id(one.job_id)) for one in batch]
-        headers = _headers(options)
         answers = self.model.answer(jobs, headers, progress)
         for index, ((job, job_id), answer) in enumerate(zip(jobs, answers, strict=True)):
             if isinstance(job, Capture) and options.get("resample") and (rate := _wanted_rate(answer)):
@@ -138,8 +148,9 @@ class Workers:
         return await asyncio.gather(*map(answer, batch))
 
     async def _ask(self, job: Job, one: Transmission, options: JobOptions) -> Answer:
+        within = within_of(options.get("within"), one)  # Its error is the option's, not this job's.
         try:
-            return await self.requester.request(job, **options | {"job_id": one.job_id})
+            return await self.requester.request(job, **options | {"job_id": one.job_id, "within": within})
         except HeimdallError as error:
             return error
 

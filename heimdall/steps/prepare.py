@@ -1,13 +1,20 @@
 """Make what has been cut ready to be located: only now is the time known at which its clocks must be read."""
 
+from collections.abc import Iterable
 from copy import copy
 from dataclasses import replace
+from functools import lru_cache
 
 from heimdall.capture import Capture, as_ci16
 from heimdall.errors import CaptureError
 from heimdall.files.reading import Loaded
-from heimdall.transmission import Job, Transmission
+from heimdall.geo.local_frame import LocalFrame
+from heimdall.options import Circle
+from heimdall.quantities import parse_within
+from heimdall.transmission import Job, Transmission, frame_of_job
+from heimdall.wire.geo import Point
 from heimdall.wire.job import Arrivals
+from heimdall.wire.transmitter import Within
 
 Locatable = Job | Loaded | Transmission
 
@@ -39,6 +46,32 @@ def prepared(one: Transmission, *, ci16: bool = False) -> Transmission:
     except CaptureError as error:
         return replace(one, job=error.with_traceback(None))
     return replace(one, job=as_ci16(capture) if ci16 and capture.datatype != "ci16_le" else capture)
+
+
+def within_of(given: Circle | None, one: Transmission) -> Within | None:
+    """The option `within` for a transmission, in its receivers' coordinates. Raises CaptureError if it is invalid."""
+    if given is None:
+        return None
+    what = "--within"
+    if not isinstance(given, Within | str):
+        given, what = ",".join(map(str, given)) if isinstance(given, Iterable) else str(given), "within"
+    return _within(given, one.frame or frame_of_job(one.job), one.middle, what)
+
+
+@lru_cache(maxsize=64)
+def _within(given: Within | str, frame: LocalFrame | None, middle: Point | None, what: str) -> Within:
+    within = parse_within(given, what, frame) if isinstance(given, str) else given
+    return Within(radius_m=within.radius_m, centre=within.centre or middle)
+
+
+def check_within(text: str | None) -> None:
+    """Raise CaptureError if `--within` is no circle, whether the receivers turn out to be in degrees or in metres."""
+    if text is None:
+        return
+    try:
+        parse_within(text, "--within", LocalFrame())
+    except CaptureError:
+        parse_within(text, "--within", None)
 
 
 def job_of(one: Transmission) -> Job:

@@ -24,7 +24,7 @@ from heimdall.wire.geo import Receiver
 from heimdall.wire.sigmf import MAX_CHANNELS, MAX_SAMPLES_PER_JOB
 from heimdall.wire.text import ShownText
 from heimdall.wire.time import DateTime
-from heimdall.wire.transmitter import Transmitter
+from heimdall.wire.transmitter import Transmitter, Within
 
 EXCHANGE: Final = "heimdall.iq"
 ROUTING_KEY: Final = "localize"
@@ -77,7 +77,9 @@ class JobHeaders(BaseModel):
     frame: Json[tuple[Metres, Metres]] | None = Field(
         None, description="For `local_position`: [x, y] of 0° N 0° E in the receivers' local metres, as JSON text."
     )
-    # A header, because released workers refuse unknown fields of a body. Not checked here: it never fails a job.
+    # These two are headers, because released workers refuse unknown fields of a body.
+    within: Json[Within] | None = Field(None, description="Where the transmitter can be, as JSON text.")
+    # Not checked here: it never fails a job.
     truth: SkipValidation[str | None] = Field(
         None, description="Where the transmitter really is, as JSON text: a GeoJSON Point or null. Changes no answer."
     )

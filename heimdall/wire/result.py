@@ -11,6 +11,7 @@ from heimdall.wire.job import MAX_CONFIDENCE
 from heimdall.wire.presenter import presenter
 from heimdall.wire.problems import Problem
 from heimdall.wire.time import DateTime
+from heimdall.wire.transmitter import Within
 
 RESULT_KEY_PREFIX: Final = "heimdall:result:"
 
@@ -185,6 +186,11 @@ class Fix(_Wire):
     signal: Signal | None = None
     path: SignalPath | None = None
     second_position: SecondPosition | None = None
+    within: Within | None = Field(
+        None,
+        description="The job's header `within` with its centre, if the model has used it.",
+        exclude_if=lambda within: within is None,
+    )
     local_position: LocalPosition | None = Field(
         None,
         description="If the receivers have local coordinates: see the job's header `frame`.",

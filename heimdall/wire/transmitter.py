@@ -4,12 +4,23 @@ from typing import Annotated, Final, Literal, Self
 
 from pydantic import BaseModel, ConfigDict, Field, model_validator
 
+from heimdall.wire.geo import Point
+
 Propagation = Literal["ground", "sky", "line_of_sight"]
 MAX_HEIGHT_M: Final = 100_000
 """Of a transmitter: the edge of space."""
 REFLECTION_RANGE_M: Final = (50_000, 1_000_000)
 """The heights of the ionosphere."""
 _Hertz = Annotated[float, Field(allow_inf_nan=False)]
+
+
+class Within(BaseModel):
+    """The circle in which the transmitter is expected. Good measurements overrule it."""
+
+    model_config = ConfigDict(extra="forbid", frozen=True)
+
+    radius_m: Annotated[float, Field(ge=0.01, le=10_000_000)]
+    centre: Point | None = Field(None, description="Default: the middle of the job's receivers.")
 
 
 class Transmitter(BaseModel):

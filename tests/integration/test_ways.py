@@ -320,6 +320,67 @@ async def test_a_caller_without_a_token_states_no_truth(shared_station, truths):
     assert (refused.status_code, "query/truth" in refused.text, await truths()) == (403, True, ["null"])
 
 
+def elsewhere(scene):
+    """A small circle 2 km from the truth, in the receivers' coordinates."""
+    place_m = np.add(wandering.TRUTH_M, (2000, 0))
+    return *map(float, place_m if scene.in_metres else wandering.degrees(place_m)), 500
+
+
+def check_circle(fix):
+    """The fix has used that circle, in the right frame, and contradicts it."""
+    (detail,) = (one["detail"] for one in fix["warnings"] if one["code"] == "outside_within")
+    assert float(re.search(r"lies ([\d,.]+) m", detail)[1].replace(",", "")) == pytest.approx(1500, abs=40)
+
+
+@pytest.mark.parametrize("where", ["--local", "--timeout=120"])
+@pytest.mark.parametrize("way", [one for one in LOCATE if one != "uplinks"])
+async def test_locate_within(run, scene, way, where):
+    """Also after the same input without it, whose outputs the worker has cached and whose outcomes it has stored."""
+    await run(f"locate {where} --json {LOCATE[way]}")
+    ran = await run(f"locate {where} --json --within {','.join(map(str, elsewhere(scene)))} {LOCATE[way]}")
+    check_circle(next(one for one in map(json.loads, ran.stdout.splitlines()) if "position" in one))
+
+
+@pytest.mark.parametrize("way", PUBLISH)
+async def test_publish_within(run, scene, way):
+    """The stored outcome has it."""
+    ran = await run(f"publish --json --within {','.join(map(str, elsewhere(scene)))} {PUBLISH[way]}")
+    job_id = json.loads(ran.stdout.splitlines()[0])["job_id"]
+    check_circle(json.loads((await run(f"result --wait 120 --json {job_id}")).stdout))
+
+
+@pytest.mark.usefixtures("run")
+async def test_within_in_python_and_at_the_gateway(scene, shared_station):
+    """It is part of a job's input: neither the cache nor a stored outcome answers for another circle."""
+    within = elsewhere(scene)
+    async with heimdall.HeimdallClient(shared_station.amqp_url) as client:
+        for job in (make() for make in GIVEN.values()):
+            plain = await client.locate(job, timeout=120)
+            fixes = [heimdall.locate(job, within=within), await client.locate(job, timeout=120, within=within)]
+            for fix in (*fixes, *await client.locate_many([job], timeout=120, within=within)):
+                check_circle(fix.model_dump())
+                assert fix.position != plain.position
+        with pytest.raises(heimdall.LocalizationError) as caught:
+            await client.locate(job, timeout=120, within=within, job_id=plain.job_id)
+        assert caught.value.code == "job_id_conflict"
+    files = [("file", (path.name, path.read_bytes())) for path in Path("iq").glob("*.sigmf-*")]
+    files.append(("receivers", ("r.csv", Path(TABLE).read_bytes())))
+    with running_gateway(shared_station) as gateway:
+        async with gateway.client() as http:
+            check_circle(
+                (await http.post("/predict", files=files, params={"within": ",".join(map(str, within))})).json()
+            )
+            refused = await http.post("/predict", files=files, params={"within": "45,7"})
+    assert (refused.status_code, "query/within" in refused.text) == (400, True)
+
+
+@pytest.mark.parametrize("line", [f"locate --local {STAMPS} stamps.csv", f"publish {RECORDINGS}"])
+async def test_a_circle_that_is_none_is_refused_once(run, line):
+    """Before anything is located."""
+    ran = await run(f"{line} --within 7,5m")
+    assert (ran.exit_code, ran.stdout, ran.stderr.count("--within")) == (2, "", 1)
+
+
 def options_of(name):
     """A command's options by their first names."""
     return {one.opts[0]: one for one in typer.main.get_command(app).load(name).params}
@@ -357,6 +418,6 @@ def test_every_option_for_stamps_has_an_effect_or_is_in_the_table():
     in_table |= {one for rule in RULES if rule.needs in {"--all", "--watch"} for one in rule.options.split()}
     outputs = {*OUTPUTS, "--mark", "--tracks", "--shared-error", "--stale"}
     effective = "--arrivals --tick-rate --counter-period --rx --receivers --time-sigma --freq --propagation --height"
-    effective += " --height-sigma --amqp-url --local --model --confidence --session --truth --timeout --job-id"
+    effective += " --height-sigma --amqp-url --local --model --confidence --session --truth --timeout --job-id --within"
     rest = options_of("locate").keys() - in_table - outputs - set(effective.split())
     assert rest == {"files", "--install-completion", "--show-completion"}

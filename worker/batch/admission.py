@@ -7,7 +7,7 @@ import structlog
 from blake3 import blake3
 
 from heimdall.job_errors import InternalError, JobError, TooLarge
-from heimdall.jobs.digests import input_digest
+from heimdall.jobs.digests import digest_with, input_digest
 from heimdall.jobs.reading import read_json, read_sigmf
 from heimdall.jobs.recording import JobDataset
 from heimdall.jobs.records import record
@@ -108,7 +108,8 @@ def _digests(delivery: Delivery, body: bytes) -> tuple[bytes, str]:
     """The digests of the body and of the whole input. A claim that states its digest saves hashing the dataset."""
     claim = delivery.headers.claim
     body_digest = (None if claim is None or body else claimed_digest(claim)) or blake3(body).digest()
-    return body_digest, input_digest(delivery.message.user_id, delivery.content_type, delivery.sigmf, body_digest)
+    digest = input_digest(delivery.message.user_id, delivery.content_type, delivery.sigmf, body_digest)
+    return body_digest, digest_with(digest, delivery.headers.within)
 
 
 def _identity(delivery: Delivery, digest: str) -> JobIdentity:

@@ -10,7 +10,7 @@ from pydantic import ValidationError
 from heimdall.commands.common.parameters import panel
 from heimdall.errors import CaptureError
 from heimdall.files.reading import ReadOptions
-from heimdall.quantities import given_receivers, parse_duration_ns, parse_quantity, parse_rate
+from heimdall.quantities import given_receivers, parse_duration_ns, parse_length_m, parse_quantity, parse_rate
 from heimdall.wire.transmitter import Transmitter
 from heimdall.wire.validation import explain
 
@@ -18,8 +18,6 @@ _receivers: Final = panel("Receivers")
 _raw: Final = panel("Raw IQ and .npy: what the file does not state")
 _transmitter: Final = panel("What is known of the transmitter")
 _BAND: Final = re.compile(r"(.+?)\s*(?::|\.\.|,|(?<=[\dkKMGz])-)\s*(.+)")
-_LENGTH: Final = re.compile(r"([+-]?(?:\d+\.?\d*|\.\d+))\s*(mm|cm|m|km|ft)?", re.ASCII)
-_METRES: Final = {None: 1.0, "mm": 0.001, "cm": 0.01, "m": 1.0, "km": 1000.0, "ft": 0.3048}
 
 
 @dataclass(frozen=True, slots=True)
@@ -137,9 +135,4 @@ class FileOptions:
 
 
 def _metres(text: str | None, option: str) -> float | None:
-    if text is None:
-        return None
-    match = _LENGTH.fullmatch(text.strip())
-    if match is None:
-        raise CaptureError(f"{option}: {text!r} is not a length such as 300m, 10km or 35000ft")
-    return float(match[1]) * _METRES[match[2]]
+    return None if text is None else parse_length_m(text, option)

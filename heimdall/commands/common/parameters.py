@@ -39,6 +39,13 @@ Truth = Annotated[
     str | None,
     broker("--truth LAT,LON", "Where the transmitter really is, in the receivers' degrees or metres: for the workers."),
 ]
+Within = Annotated[
+    str | None,
+    panel("What is known of the transmitter")(
+        "--within [LAT,LON,]RADIUS",
+        "Where it can be: 7m around the receivers' middle, or around a place in their degrees or metres.",
+    ),
+]
 Timeout = Annotated[float, broker("--timeout", "Time limit per file, seconds.", min=0.1)]
 JobId = Annotated[str | None, broker("--job-id", "Id of the job; repeat one to get its stored outcome.")]
 Resample = Annotated[

@@ -17,6 +17,7 @@ from heimdall.model.contract.inputs import (
     IQ_COLUMNS,
     PATH_COLUMNS,
     RELATIVE_COLUMNS,
+    WITHIN_COLUMNS,
     Document,
     Input,
     LogMelInput,
@@ -293,6 +294,11 @@ class ModelContract(Document):
     def needs_path(self) -> bool:
         """Whether a column says how the signal travelled."""
         return bool(PATH_COLUMNS & self.column_names)
+
+    @property
+    def needs_within(self) -> bool:
+        """Whether a column says where the transmitter can be."""
+        return bool(WITHIN_COLUMNS & self.column_names)
 
     @property
     def needs_iq_for(self) -> list[str]:

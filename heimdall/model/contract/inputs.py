@@ -120,7 +120,8 @@ class LogMelInput(_Input):
         )
 
 
-_RelativeColumn = Literal["north_m", "east_m", "delta_lat", "delta_lon"]
+_WithinColumn = Literal["within_delta_lat", "within_delta_lon", "within_radius_m"]
+_RelativeColumn = Literal["north_m", "east_m", "delta_lat", "delta_lon", _WithinColumn]
 _ArrivalColumn = Literal[
     "arrival_ns",
     "arrival_sigma_ns",
@@ -151,6 +152,8 @@ ARRIVAL_COLUMNS: Final = frozenset(get_args(_ArrivalColumn))
 """Columns that need `timing`."""
 PATH_COLUMNS: Final = frozenset(get_args(_PathColumn))
 """Columns that say how the signal travelled."""
+WITHIN_COLUMNS: Final = frozenset(get_args(_WithinColumn))
+"""Columns that say where the transmitter can be."""
 IQ_COLUMNS: Final = frozenset(
     {"snr_db", "psd_dbm_hz", "freq_offset_hz", "rssi_dbm", "signal_present", "arrival_coherence", "arrival_offset_hz"}
 )

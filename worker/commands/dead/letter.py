@@ -16,7 +16,7 @@ from blake3 import blake3
 from pydantic import ValidationError
 
 from heimdall.job_errors import JobError
-from heimdall.jobs.digests import input_digest
+from heimdall.jobs.digests import digest_with, input_digest
 from heimdall.wire.claim import CLAIM_HEADER, claimed_digest
 from heimdall.wire.job import JOB_ID, JobHeaders
 from heimdall.wire.problems import DEAD_CODES
@@ -214,7 +214,11 @@ def _input_digest(message: AbstractIncomingMessage, publisher: str | None, heade
     body = decompressed(message.body, message.content_encoding)
     sigmf = headers.get("sigmf")
     metadata = sigmf if isinstance(sigmf, str) else None  # JavaScript clients tend to send an object by mistake.
-    return input_digest(publisher, message.content_type, metadata, claimed or blake3(body).digest())
+    digest = input_digest(publisher, message.content_type, metadata, claimed or blake3(body).digest())
+    try:
+        return digest_with(digest, JobHeaders.model_validate({"within": headers.get("within")}).within)
+    except ValidationError:
+        return digest
 
 
 def _claimed_digest(headers: Mapping[str, Any]) -> bytes | None:

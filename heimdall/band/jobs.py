@@ -183,6 +183,7 @@ class EmissionJobs:
         self._count += 1
         if (stem := self._options.get("job_id")) is None:
             digest = hashlib.sha256(orjson.dumps([capture.metadata(), self._options.get("confidence")]))
+            digest.update(b"" if (within := self._options.get("within")) is None else repr(within).encode())
             digest.update(capture.array().data)
             stem = digest.hexdigest()[:16]
         return f"{stem[:_KEPT_OF_ID]}-e{self._count}"
@@ -192,6 +193,8 @@ def check_search(options: JobOptions, min_snr_db: float | None) -> None:
     """Raise CaptureError if an option suits no search."""
     if options.get("session_id") is not None:
         raise CaptureError("a session is one transmitter's: give none when finding all transmitters")
+    if options.get("truth") is not None:
+        raise CaptureError("truth is the place of one transmitter, so it does not apply to a search for all")
     if math.isnan(min_snr_db or 0.0):
         raise CaptureError("the least signal-to-noise ratio must be a number of decibels, such as 10")
 

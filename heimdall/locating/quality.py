@@ -24,6 +24,7 @@ from heimdall.locating.members import Members
 from heimdall.locating.path_warnings import PATH_WARNING_FLAGS, ignored_statement, path_warnings
 from heimdall.locating.receivers import geolocation_json, receiver_json
 from heimdall.locating.signal_warnings import SIGNAL_WARNING_FLAGS, causes_of_no_signal, signal_warnings
+from heimdall.locating.within import UNUSED, WITHIN_WARNING_FLAGS, Circle
 from heimdall.model.contract.checks import Check, CheckFlag
 from heimdall.model.hops import allowing_for_hops
 from heimdall.model.measures import ARRIVAL_FIGURES, ARRIVALS, HEARD, SIGNAL, SIGNAL_SOURCES, UNFAMILIARITY
@@ -42,6 +43,7 @@ WARNING_FLAGS: Final = {
     "receiver_left_out": "inconsistent",
     **PATH_WARNING_FLAGS,
     **SIGNAL_WARNING_FLAGS,
+    **WITHIN_WARNING_FLAGS,
 }
 """The code of each warning, and the flag that is raised with it for clients that know no warnings."""
 _UNHEARD: Final = "it does not hear the signal"
@@ -49,6 +51,7 @@ _IMPOSSIBLE: Final = "no position could explain its time stamp"
 _CONTRADICTING: Final = "its time of arrival contradicts the others"
 _CHECK_STAMPS: Final = "Check the stamps' unit, the receivers' clocks and their positions"
 _NS_PER_S: Final = 1e9
+_TENTHS_BELOW_NS: Final = 10.0
 _REASONS: Final = {
     "inconsistent": "the receivers disagree",
     "poor_geometry": "poor geometry of the receivers",
@@ -102,16 +105,23 @@ def assess(  # noqa: PLR0913, PLR0917
         ReceiverMismatch: they are at too few sites.
     """
     warnings = dict(ignored_statement(model, recording)) if recording.transmitter else {}
-    if HEARD not in row:
-        return _assessment(warnings, {}) if warnings else UNCHECKED
-    sample = _Evidence(model, recording, rows, row)
     members: Members = {}
+    if circle := Circle.of(recording) if model.plan.uses_within else None:
+        members["within"] = circle.member()
+    elif recording.within:
+        warnings["within_ignored"] = UNUSED
+    if HEARD not in row:
+        return _assessment(warnings, members) if warnings or members else UNCHECKED
+    sample = _Evidence(model, recording, rows, row)
     if model.plan.uses_arrivals:
         sample.require_common_signal()
         sample.require_sites()
         fix, second = sample.positions(fix)
         fix, second = sample.widened(fix), second and sample.widened(second)
         members |= sample.receiver_members(fix) | sample.signal_members()
+        if circle:
+            warnings |= circle.warnings(fix)
+            second = None if second and circle.beyond_m(fix) <= 0 < circle.beyond_m(second) else second
         if second is not None:
             members["second_position"] = _second_members(second, confidences)
             warnings["second_position"] = "the times of arrival also fit {:.4f}, {:.4f}".format(*second)
@@ -188,7 +198,8 @@ class _Evidence:
         if sites < (needed := min(UNAMBIGUOUS_RECEIVERS, self._contract.receivers.min_present)):
             raise ReceiverMismatch(
                 f"{describe_sites(self._in_use, self._shared_sites)}. The model needs receivers at {needed} sites, "
-                f"and the job has {sites}: check their positions"
+                f"and the job has {sites}: check their positions, and that time_sigma_ns (--time-sigma) is less than "
+                "the time that a signal takes between them"
             )
 
     def positions(self, fix: Estimate) -> tuple[Estimate, Estimate | None]:
@@ -317,7 +328,7 @@ class _Evidence:
             by = ", ".join(f"{one / _NS_PER_S:+.3g} s" for one in compress(delays_ns, impossible))
             yield f"left out {self._names(impossible)}, whose time stamp is {by} from the others: {_IMPOSSIBLE}"
         if any(faulty := [heard and not used for heard, used in zip(self._heard, self._used, strict=True)]):
-            by = ", ".join(f"{one:+,.0f} ns" for one in compress(self._residual_ns or (), faulty))
+            by = ", ".join(map(_signed_ns, compress(self._residual_ns or (), faulty)))
             yield (
                 f"left out {self._names(faulty)}, whose arrival differs{by and f' by {by}'} from what the others agree "
                 "on: check its clock, its position, and its antenna for echoes"
@@ -343,6 +354,11 @@ class _Evidence:
 def _rounded(value: float) -> float | None:
     """To three decimals: picoseconds, millihertz or millimetres. None if it was not measured."""
     return round(value * 1e3) / 1e3 if math.isfinite(value) else None
+
+
+def _signed_ns(time_ns: float) -> str:
+    """Whole nanoseconds, or tenths where those count, as in a room."""
+    return f"{time_ns:+,.{int(abs(time_ns) < _TENTHS_BELOW_NS)}f} ns"
 
 
 def _second_members(second: Estimate, confidences: Sequence[float]) -> Members:

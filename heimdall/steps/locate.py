@@ -5,19 +5,21 @@ import logging
 from collections.abc import Callable, Coroutine, Iterator, Sequence
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, contextmanager
 from dataclasses import dataclass
+from functools import partial
+from itertools import groupby
 from threading import Thread
 from typing import TYPE_CHECKING, Any, Final, Protocol, TypeVar, Unpack, cast
 
 from pydantic import ValidationError
 
-from heimdall.amqp.job_message import check_job_id, new_job_id
+from heimdall.amqp.job_message import check_job_id, new_job_id, truth_header
 from heimdall.capture import Capture
 from heimdall.errors import CaptureError, HeimdallError, LocalizationError
 from heimdall.options import JobOptions, Requester, check_options
 from heimdall.steps.complete import Answer, Outcome
-from heimdall.steps.prepare import job_of, prepared
+from heimdall.steps.prepare import job_of, prepared, within_of
 from heimdall.steps.review import Review
-from heimdall.transmission import Job, Transmission
+from heimdall.transmission import Job, Transmission, frame_of_job
 from heimdall.wire.job import Arrivals, JobHeaders
 from heimdall.wire.problems import model_rate
 from heimdall.wire.result import JobResult
@@ -59,6 +61,9 @@ def locate_batch(
     ready = list(map(prepared, batch))
     ready = review.before(ready) if review else ready
     valid = [one for one in ready if not isinstance(one.job, HeimdallError)]
+    if (truth := options.get("truth")) is not None:  # One error for the option, not one for each job.
+        for frame in {frame_of_job(one.job) for one in valid}:
+            truth_header(truth, frame)
     answers = iter(backend.answers(valid, options, progress or (lambda _: None)))
     done = [Outcome(one, one.job if isinstance(one.job, HeimdallError) else next(answers)).complete() for one in ready]
     return review.after(done) if review else done
@@ -71,9 +76,17 @@ class Here:
     model: "FileModel"
 
     def answers(self, batch: Sequence[Transmission], options: JobOptions, progress: Progress) -> Sequence[Answer]:
-        """Locate the jobs together."""
+        """Locate the jobs together, as far as they have the same headers."""
+        headers, within = _headers(options), options.get("within")
+        answers: list[Answer] = []
+        for own, alike in groupby(batch, partial(within_of, within)):
+            answers += self._answers(list(alike), headers.model_copy(update={"within": own}), options, progress)
+        return answers
+
+    def _answers(
+        self, batch: Sequence[Transmission], headers: JobHeaders, options: JobOptions, progress: Progress
+    ) -> Sequence[Answer]:
         jobs = [(job_of(one), new_job_id() if one.job_id is None else check_job_id(one.job_id)) for one in batch]
-        headers = _headers(options)
         answers = self.model.answer(jobs, headers, progress)
         for index, ((job, job_id), answer) in enumerate(zip(jobs, answers, strict=True)):
             if isinstance(job, Capture) and options.get("resample") and (rate := _wanted_rate(answer)):
@@ -135,8 +148,9 @@ class Workers:
         return await asyncio.gather(*map(answer, batch))
 
     async def _ask(self, job: Job, one: Transmission, options: JobOptions) -> Answer:
+        within = within_of(options.get("within"), one)  # Its error is the option's, not this job's.
         try:
-            return await self.requester.request(job, **options | {"job_id": one.job_id})
+            return await self.requester.request(job, **options | {"job_id": one.job_id, "within": within})
         except HeimdallError as error:
             return error
 

@@ -91,7 +91,7 @@ class Sighting:
         """Keep an emission with its fix."""
         estimate = Estimate(fix.position.latitude, fix.position.longitude, np.array(fix.covariance_m2))
         codes = {warning.code for warning in fix.warnings}
-        mixed = "two_transmitters" in codes
+        mixed = not codes.isdisjoint({"two_transmitters", "fading_or_two_transmitters"})
         # A fix without a faulty receiver is better than one that was too coarse to notice the fault.
         doubtful = mixed or ("inconsistent" in fix.flags and "receiver_left_out" not in codes)
         return cls(emission, levels, estimate, mixed, doubtful, fix.model_dump_json())

@@ -6,6 +6,7 @@ from typing import Final
 import numpy as np
 from numpy.typing import NDArray
 
+from heimdall.dsp.arrival.searching.fading import Company
 from heimdall.dsp.arrival.searching.faults import Fault
 from heimdall.model.measures import FAULTS, HEARD, SIGNAL
 from heimdall.model.receiver_rows import UNAMBIGUOUS_RECEIVERS
@@ -19,6 +20,7 @@ SIGNAL_WARNING_FLAGS: Final = {
     "lost_samples": "inconsistent",
     "ambiguous_delay": "poor_geometry",
     "two_transmitters": "inconsistent",
+    "fading_or_two_transmitters": "inconsistent",
 }
 """The code of each warning, and the flag that is raised with it for clients that know no warnings."""
 _RECORDING_FAULTS: Final = {
@@ -41,11 +43,25 @@ _TWO_TRANSMITTERS: Final = (
     "the receivers seem to hear more than one transmitter, and the fix may be neither: "
     "state the band of one, choose another time, or try `heimdall locate --all`"
 )
+_FADING_OR_TWO: Final = (
+    "either the signal comes by several paths that fade, or there is a second transmitter; the recordings do not tell "
+    "which. A fix of another time or frequency may"
+)
+_COMPANY: Final = {
+    Company.SECOND_TRANSMITTER: ("two_transmitters", _TWO_TRANSMITTERS),
+    Company.FADING_OR_SECOND: ("fading_or_two_transmitters", _FADING_OR_TWO),
+}
+_TOO_SHORT: Final = (
+    "{} have a clear pulse, but it is too short to correlate: that needs a bandwidth times duration of 20 to 30. "
+    "Measure when it arrives at each receiver, and locate those time stamps (--arrivals)"
+)
 
 
 def causes_of_no_signal(row: Row, names: Mapping[int, str]) -> list[str]:
     """What is known of why too few receivers hear a signal."""
     causes = [text for _, text in _recording_faults(row, names)]
+    if FAULTS in row and (short := _having(Fault.TOO_SHORT, row, names)):
+        causes.append(_TOO_SHORT.format(", ".join(short)))
     return [*causes, _NOT_SEARCHED] if FAULTS in row and _having(Fault.NOT_SEARCHED, row, names) else causes
 
 
@@ -74,8 +90,8 @@ def signal_warnings(row: Row, names: Mapping[int, str]) -> Iterator[tuple[str, s
         if ambiguous and np.count_nonzero(row[HEARD]) - len(ambiguous) <= UNAMBIGUOUS_RECEIVERS:
             yield "ambiguous_delay", _AMBIGUOUS.format(", ".join(ambiguous))
     # The distortion of clipped recordings is a second signal that they have in common.
-    if SIGNAL in row and row[SIGNAL][-1] == 1 and "clipped_recording" not in faults:
-        yield "two_transmitters", _TWO_TRANSMITTERS
+    if SIGNAL in row and (warning := _COMPANY.get(row[SIGNAL].item(-1))) and "clipped_recording" not in faults:
+        yield warning
 
 
 def _having(fault: Fault, row: Row, names: Mapping[int, str]) -> list[str]:

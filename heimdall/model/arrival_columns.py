@@ -13,6 +13,7 @@ from numpy.typing import NDArray
 from heimdall.dsp.arrival.fixed_band.correlator import arrivals_in_parts, arrivals_together
 from heimdall.dsp.arrival.recordings import AlignedRecordings
 from heimdall.dsp.arrival.searching.comparison import SearchSpec
+from heimdall.dsp.arrival.searching.fading import Company
 from heimdall.dsp.arrival.searching.faults import Fault
 from heimdall.dsp.arrival.searching.search import FoundSignal, find_signal
 from heimdall.dsp.arrival.searching.segments import Jump
@@ -23,6 +24,7 @@ from heimdall.geo.paths import SPEED_OF_LIGHT_M_S
 from heimdall.geo.receiver_geometry import longest_baseline_m
 from heimdall.job_errors import NonFiniteIq
 from heimdall.model.contract.timing import Timing
+from heimdall.model.propagation import stated_propagation
 from heimdall.wire.geo import Receiver
 from heimdall.wire.result import Signal
 from heimdall.wire.transmitter import Transmitter
@@ -83,7 +85,7 @@ class ArrivalMeasurement:
 
     columns: Columns
     signal: Signal
-    second_transmitter: bool = False
+    second_transmitter: Company = Company.NONE
     echo_ns: float = 0.0
     faults: Mapping[int, Fault] = field(default_factory=dict)
     jump: Jump | None = None
@@ -170,6 +172,9 @@ def _searched(job: TimingJob, timing: Timing, bands: tuple[Band, ...] | None) ->
         max_offset_hz=_max_offset_hz(timing, job.center_frequency_hz),
         false_alarm=timing.false_alarm,
         windows=job.windows,
+        centre_hz=job.center_frequency_hz or 0.0,
+        may_retune=timing.max_offset_hz == "auto",
+        may_fly=stated_propagation(job.transmitter) == "line_of_sight",
     )
     recordings = AlignedRecordings.aligned(job.samples, job.sample_rate_hz, np.array(_time_errors_s(job.receivers)))
     try:

@@ -1,7 +1,7 @@
-"""Sky waves that may have taken more than the one hop that the solver assumes (docs/methods.md, "Solver"). Pure.
+"""What the ionosphere does beyond the one hop at one height that the solver assumes (docs/methods.md, "Solver"). Pure.
 
 Times of arrival rarely tell: with few receivers, another position and height explain a further hop just as well. So
-the fix stays, and its covariance grows by what that hop would do to it.
+the fix stays, and its covariance grows by what other heights and modes would do to it.
 """
 
 import math
@@ -9,7 +9,7 @@ from collections.abc import Sequence
 from typing import Final
 
 import numpy as np
-from numpy.typing import NDArray
+from numpy.typing import ArrayLike, NDArray
 
 from heimdall.geo.paths import MEAN_RADIUS_M, Place, path_length_m
 from heimdall.geo.wgs84 import enu_to_wgs84
@@ -22,6 +22,14 @@ _LOWEST_ELEVATION: Final = math.radians(10)
 up to 2,000 km by the F layer, and 950 km by the E layer."""
 _CHANCE: Final = 0.5
 """That such a path has taken the further hops: nothing says which is more likely."""
+_HEIGHT_SHARE: Final = 30 / 260
+"""The virtual heights of two paths by the F layer differ by 30 km: they rise with the elevation, and with the time of
+day and the latitude below each. Those of a lower layer differ by less."""
+_FURTHER_HOP, _E_LAYER = 0.1, 0.05
+"""Chance that the strongest mode has a further hop, or is reflected by the E layer."""
+_NOTICED: Final = 4.0
+"""χ² in the residuals, two sigmas, at which such a mode is noticed half of the time."""
+_E_LAYER_M: Final = 110e3
 _STEP_M: Final = 1e3
 """For the slopes of the paths: small against their lengths."""
 
@@ -36,23 +44,36 @@ def hop_counts(fix: Estimate, prior: PathPrior, receivers: Sequence[Receiver]) -
 
 
 def allowing_for_hops(fix: Estimate, prior: PathPrior, receivers: Sequence[Receiver]) -> Estimate:
-    """The fix of a sky wave, with a covariance that includes the hops of `hop_counts`."""
-    hops = hop_counts(fix, prior, receivers)
-    if hops.max() == 1:
-        return fix
-    places = _places(receivers)
+    """The fix of a sky wave, with a covariance that includes other heights, other modes, and `hop_counts`."""
+    hops, places = hop_counts(fix, prior, receivers), _places(receivers)
     # The fix, then a step from it towards east, north and up.
     east_m, north_m, up_m = (_STEP_M * np.eye(3, 4, 1))[..., np.newaxis]
     tried = (*enu_to_wgs84(fix.latitude_deg, fix.longitude_deg, east_m, north_m), prior.height_m + up_m)
     one_hop_m, *stepped_m = path_length_m(tried, places, "sky")
-    longer_m = path_length_m((fix.latitude_deg, fix.longitude_deg, prior.height_m), places, "sky", hops) - one_hop_m
+    slopes = (np.array(stepped_m) - one_hop_m) / _STEP_M
+
+    of_height_m2 = np.maximum(np.square(_HEIGHT_SHARE * prior.height_m * slopes[2]), SKY_SIGMA_M**2)
 
     # The solver's gain: how far the fix moves for each metre of a path. The ionosphere gives all the same weight.
-    slopes = (np.array(stepped_m) - one_hop_m) / _STEP_M
     slopes -= slopes.mean(axis=1, keepdims=True)
     priors = np.diag(np.square(SKY_SIGMA_M / np.array([MAX_PRIOR_M, MAX_PRIOR_M, prior.height_sigma_m])))
-    shifts_m = np.linalg.solve(slopes @ slopes.T + priors, slopes)[:2] * longer_m
-    (ee, en), (_, nn) = (np.array(fix.covariance_m2) + _CHANCE * shifts_m @ shifts_m.T).tolist()
+    gain = np.linalg.solve(slopes @ slopes.T + priors, slopes)
+    in_residual = 1 - 1 / len(receivers) - (gain * slopes).sum(axis=0)
+
+    def longer_m2(height_m: float, count: ArrayLike) -> NDArray[np.float64]:
+        return np.asarray((path_length_m((*fix[:2], height_m), places, "sky", count) - one_hop_m) ** 2)
+
+    def unnoticed_m2(chance: float, square_m2: NDArray[np.float64]) -> NDArray[np.float64]:
+        """A mode that shows in the residuals has mostly widened the covariance, or had its receiver left out."""
+        return np.asarray(chance * square_m2 / (1 + in_residual * square_m2 / (_NOTICED * of_height_m2)))
+
+    further_m2 = longer_m2(prior.height_m, np.maximum(hops, 2))
+    variances_m2 = (
+        (of_height_m2 - SKY_SIGMA_M**2)
+        + np.where(hops > 1, _CHANCE * further_m2, unnoticed_m2(_FURTHER_HOP, further_m2))
+        + unnoticed_m2(_E_LAYER, longer_m2(min(prior.height_m, _E_LAYER_M), 1))
+    )
+    (ee, en), (_, nn) = (np.array(fix.covariance_m2) + gain[:2] * variances_m2 @ gain[:2].T).tolist()
     return fix._replace(covariance_m2=((ee, en), (en, nn)))
 
 

@@ -25,7 +25,7 @@ ARRIVALS: Final = "heimdall.arrivals"
 """(B, 3, R): the `ARRIVAL_FIGURES` of each receiver; NaN = not measured."""
 ARRIVAL_FIGURES: Final = ("arrival_coherence", "arrival_ns", "arrival_offset_hz")
 SIGNAL: Final = "heimdall.signal"
-"""(B, 6): edges of the band, start, duration, index into `SIGNAL_SOURCES`, and 1 if there seems to be a second
+"""(B, 6): edges of the band, start, duration, index into `SIGNAL_SOURCES`, and the `Company` of a second
 transmitter; NaN for a job without IQ."""
 SIGNAL_SOURCES: Final = ("found", "stated", "contract")
 FAULTS: Final = "heimdall.faults"

@@ -32,6 +32,10 @@ _HALF_CHANNEL_HZ: Final = 8_000.0
 _REFLECTION_M: Final = (200e3, 320e3)
 _ECHO_AMPLITUDE: Final = (0.1, 0.5)
 _SECOND_TRANSMITTER_DB: Final = 6.0
+_PATH_POWERS: Final = (4 / 7, 2 / 7, 1 / 7)
+_SCATTERERS: Final = 12
+_OVERSAMPLING: Final = 32
+"""Straight lines between so many points per sample are right to 60 dB."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -43,6 +47,10 @@ class Situation:
         spacing_m: distance from each receiver to its nearest neighbour.
         outside: distance of the transmitter from the receivers' centre, in radii of the network; None = among them.
         oscillator_hz: greatest error of a receiver's frequency.
+        crystal_ppm: greatest error of the one crystal that both tunes a receiver and times its samples.
+        speed_m_s: of the transmitter, in any direction. Its true place is that at the first sample.
+        fading: if given, the signal comes by three paths that fade independently: the greatest delay of the later two,
+            and the greatest Doppler shift in hertz.
         off_centre: whether the signal may be anywhere in the recorded band.
         burst: share of the recording that each of the transmitter's bursts lasts.
         bursts: their number. The recording is cut into as many equal parts, and each has one at any time.
@@ -67,6 +75,9 @@ class Situation:
     snr_db: float = 20.0
     clock_sigma_ns: float = 100.0
     oscillator_hz: float = 0.0
+    crystal_ppm: float = 0.0
+    speed_m_s: float = 0.0
+    fading: tuple[float, float] | None = None
     off_centre: bool = False
     burst: float = 1.0
     bursts: int = 1
@@ -118,7 +129,18 @@ def simulate(situation: Situation, rng: np.random.Generator) -> SimulatedCapture
         if situation.burst < 1:
             sent *= _keyed(situation, time_s / situation.duration_s, rng)
         gain = 10 ** (index * rng.uniform(-_SECOND_TRANSMITTER_DB, _SECOND_TRANSMITTER_DB, (count, 1)) / 20)
-        heard += gain.astype(np.float32) * _propagated(sent, rate, delays_s[-1], situation.echo_s, rng)
+        if situation.fading is None:
+            paths = _propagated(sent, rate, delays_s[-1], situation.echo_s, rng)
+        else:
+            paths = _faded(sent, rate, delays_s[-1], situation.fading, rng)
+        if situation.speed_m_s:
+            away = enu_to_wgs84(north, east, *situation.speed_m_s * _direction(rng))
+            before_m, after_m = (geodesic_distance_m(*at, latitude, longitude) for at in ((north, east), away))
+            paths = _stretched(paths, time_s, (after_m - before_m) / SPEED_IN_AIR_M_S, situation.frequency_hz)
+        heard += gain.astype(np.float32) * paths
+    if situation.crystal_ppm:
+        errors = 1e-6 * rng.uniform(-situation.crystal_ppm, situation.crystal_ppm, count)
+        heard = _stretched(heard, time_s, errors, situation.frequency_hz)
     if situation.hearing is not None:
         heard[rng.permutation(count)[situation.hearing :]] = 0
     if situation.interferer_db is not None:
@@ -202,3 +224,29 @@ def _propagated(
         echo = phasor(rng.uniform(size=shape) - frequency_hz * rng.uniform(*echo_s, shape))
         channel *= 1 + rng.uniform(*_ECHO_AMPLITUDE, shape).astype(np.float32) * echo
     return np.asarray(scipy.fft.ifft(scipy.fft.fft(sent) * channel, overwrite_x=True))
+
+
+def _faded(
+    sent: Samples, rate_hz: float, delays_s: Array, fading: tuple[float, float], rng: np.random.Generator
+) -> Samples:
+    """The signal at each receiver by paths with Rayleigh fading, each from scatterers all around (Clarke 1968)."""
+    heard, coarse = np.zeros((len(delays_s), len(sent)), np.complex64), np.arange(0, len(sent) + 32, 32)
+    for index, power in enumerate(_PATH_POWERS):
+        late_s = rng.uniform(0, fading[0] * bool(index), len(delays_s))
+        for row, path in zip(heard, _propagated(sent, rate_hz, delays_s + late_s, None, rng), strict=True):
+            shifts_hz, phases = fading[1] * np.cos(rng.uniform(0, np.pi, _SCATTERERS)), rng.uniform(size=_SCATTERERS)
+            gain = phasor(np.outer(coarse / rate_hz, shifts_hz) + phases).sum(axis=-1) * np.sqrt(power / _SCATTERERS)
+            row[:] += path * np.interp(np.arange(len(sent)), coarse, gain)
+    return heard
+
+
+def _stretched(heard: Samples, time_s: Array, shares: Array, frequency_hz: float) -> Samples:
+    """Each row later by its share of the time since the first sample, as is its carrier."""
+    steps = np.arange(len(time_s) * _OVERSAMPLING) / _OVERSAMPLING
+    fine_s, half = time_s[0] + (time_s[1] - time_s[0]) * steps, len(time_s) // 2
+    rows = []
+    for spectrum, share in zip(scipy.fft.fft(heard), shares, strict=True):
+        padded = np.insert(spectrum, half, np.zeros(len(steps) - len(time_s)))
+        late = np.interp(time_s * (1 - share), fine_s, scipy.fft.ifft(padded) * _OVERSAMPLING)
+        rows.append(late * phasor(-frequency_hz * share * time_s))
+    return np.array(rows, np.complex64)

@@ -119,6 +119,10 @@ _HOPPING: Final = replace(_signal(waveforms.hopping, 60e6, 250e3, 0.128), clock_
 _FMCW: Final = replace(_signal(waveforms.fmcw, 4.5e6, 12e3, 2), oscillator_hz=3)
 _LORA: Final = replace(_signal(waveforms.lora, 868.1e6, 250e3, 0.128), oscillator_hz=100)
 _SKY: Final = Situation(spacing_m=(400e3, 750e3), frequency_hz=7e6, sample_rate_hz=12e3, duration_s=1, sky_wave_m=10e3)
+_MODES: Final = replace(_SKY, receivers=5, duration_s=8, sky_wave_m=45e3, fading=(1e-3, 0.5), waveform=waveforms.ssb)
+_CAR: Final = Situation(receivers=5, spacing_m=(8e3, 25e3), frequency_hz=435e6, duration_s=1, fading=(2e-6, 20))
+_LONGER: Final = Situation(receivers=5, frequency_hz=435e6, duration_s=2)
+_FAST: Final = replace(_LONGER, frequency_hz=1e9, duration_s=0.5, speed_m_s=250)
 CONDITIONS: Final = (
     SituationTargets("clean", Situation(), max_median_m=60, max_flagged=0.05),
     *_with_7_and_3("oscillators ±150 Hz", Situation(oscillator_hz=150, frequency_hz=433.5e6), (150, 300)),
@@ -128,6 +132,13 @@ CONDITIONS: Final = (
     SituationTargets("only two hear", Situation(receivers=3, hearing=2), min_refused=0.99, max_refused=1),
     SituationTargets("interferer at one, +30 dB", Situation(off_centre=True, interferer_db=30), max_median_m=150),
     *(SituationTargets("sky wave", replace(_SKY, receivers=count), min_covered=0.85) for count in (4, 3)),
+    SituationTargets("sky wave, three modes that fade", _MODES, min_covered=0.85),
+    SituationTargets("car in a city", _CAR, min_covered=0.88, max_warned=0.15),
+    *(
+        SituationTargets(f"one crystal, ±{ppm} ppm", replace(_LONGER, crystal_ppm=ppm), 60, min_covered=0.88)
+        for ppm in (1, 30)
+    ),
+    SituationTargets("250 m/s at 1 GHz", _FAST, max_median_m=60, min_covered=0.88, max_warned=0.1),
     *_with_7_and_3("two transmitters", Situation(second_transmitter=True)),
     *_with_7_and_3("echoes of 2 to 20 µs", Situation(echo_s=(2e-6, 20e-6))),
     *_with_7_and_3("3 to 6 radii outside", Situation(outside=(3, 6))),

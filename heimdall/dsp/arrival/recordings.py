@@ -1,12 +1,14 @@
 """Recordings that are aligned by their stated clock errors, and read in parts of bounded size."""
 
+import math
 from dataclasses import dataclass
 from typing import Final, Self
 
 import numpy as np
 import numpy.typing as npt
 
-from heimdall.dsp.arrival.bins import Floats
+from heimdall.dsp.arrival.bins import Floats, phasors
+from heimdall.dsp.resampling import MARGIN, resample
 from heimdall.dsp.streamed import StreamedSamples
 
 Samples = npt.NDArray[np.complex64]
@@ -29,6 +31,8 @@ class AlignedRecordings:
         skipped: samples left out at the start of each row.
         length: samples that all rows have after that.
         time_error_s: what remains of each clock's error (R,).
+        tuning_hz: by how much each row is shifted down as it is read; None = not at all.
+        stretch: by which share each row is compressed towards its first sample as it is read; likewise.
     """
 
     iq: Samples | StreamedSamples
@@ -36,6 +40,8 @@ class AlignedRecordings:
     skipped: tuple[int, ...]
     length: int
     time_error_s: Floats
+    tuning_hz: Floats | None = None
+    stretch: Floats | None = None
 
     @classmethod
     def aligned(cls, iq: Samples | StreamedSamples, rate_hz: float, time_error_s: Floats) -> Self:
@@ -57,6 +63,8 @@ class AlignedRecordings:
 
     def cut(self, start: int, stop: int) -> Samples:
         """Samples (R, stop - start) of all receivers, which may be a view."""
+        if self.tuning_hz is not None or self.stretch is not None:
+            return np.array([self._corrected(row, start + by, stop + by) for row, by in enumerate(self.skipped)])
         if isinstance(self.iq, StreamedSamples):
             return self.iq.shifted(self.skipped).read(start, stop)
         if not any(self.skipped):
@@ -68,11 +76,27 @@ class AlignedRecordings:
     def frames(self, row: int, start: int, shape: tuple[int, int], hop: int) -> Samples:
         """A view of one recording as (frames, samples), with `hop` samples from one frame to the next."""
         first, size = self.skipped[row] + start, np.dtype(np.complex64).itemsize
-        if isinstance(self.iq, StreamedSamples):
-            samples, first = self.iq.rows([row]).read(first, first + (shape[0] - 1) * hop + shape[1])[0], 0
+        samples = self._corrected(row, first, first + (shape[0] - 1) * hop + shape[1])
+        return np.ndarray(shape, np.complex64, samples, 0, (hop * size, size))
+
+    def _corrected(self, row: int, start: int, stop: int) -> Samples:
+        if self.stretch is None or not (stretch := float(self.stretch[row])):
+            samples = self._stored(row, start, stop)
         else:
-            samples = self.iq[row]
-        return np.ndarray(shape, np.complex64, samples, first * size, (hop * size, size))
+            last = self.iq.shape[-1] - 1
+            first = min(max(math.floor(start * (1 + stretch)) - MARGIN, 0), last)
+            stored = self._stored(row, first, max(math.ceil(stop * (1 + stretch)) + MARGIN, first + 1))[None]
+            late = stretch * np.arange(start, stop, dtype=np.float64)
+            samples = resample(stored, 1.0, 1.0, first=start - first, count=stop - start, late=late)[0]
+        if self.tuning_hz is None:
+            return samples
+        step = -self.tuning_hz[row, None] / self.rate_hz
+        return np.asarray(samples * phasors(step * start, step, stop - start)[0])
+
+    def _stored(self, row: int, start: int, stop: int) -> Samples:
+        if isinstance(self.iq, StreamedSamples):
+            return np.asarray(self.iq.rows([row]).read(start, stop)[0])
+        return self.iq[row, start:stop]
 
     def parts(self, span: Span, at_least: int = 1) -> list[Span]:
         """Divide a span into equal parts that fit into memory, unless they would be shorter than `at_least`."""

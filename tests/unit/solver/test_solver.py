@@ -8,6 +8,7 @@ from heimdall.errors import LocalizationError
 from heimdall.geo.paths import refractive_index
 from heimdall.geo.wgs84 import enu_to_wgs84, wgs84_to_enu
 from heimdall.jobs.reading import read_json
+from heimdall.locating import quality
 from heimdall.locating.loading import load_model
 from heimdall.model.session import SessionOptions
 from heimdall.solver import BUILTIN
@@ -43,7 +44,7 @@ def test_exact_arrivals_give_the_place_in_networks_of_any_size(origin, radius_m,
     ],
 )
 def test_the_graph_agrees_with_scipy_in_double_precision(
-    radius_m, sigma_ns, transmitter, lengths, true_height_m, prior
+    radius_m, sigma_ns, transmitter, lengths, true_height_m, prior, monkeypatch
 ):
     """Position, height and covariance of the same least-squares problem, to a few per cent of a sigma."""
     rng = np.random.default_rng(2)
@@ -60,6 +61,7 @@ def test_the_graph_agrees_with_scipy_in_double_precision(
 
     solved = least_squares(misfit, np.ones(3), diff_step=1e-3, jac="3-point")
     covariance = np.linalg.inv(solved.jac.T @ solved.jac) * sigma_m**2
+    monkeypatch.setattr(quality, "allowing_for_hops", lambda fix, *_: fix)  # That is added to the graph's covariance.
     fix = builtin().request(job)
     found = np.ravel(wgs84_to_enu(*layout.truth, fix.position.latitude, fix.position.longitude))
     assert found == pytest.approx(solved.x[:2] * sigma_m, abs=0.03 * sigma_m)

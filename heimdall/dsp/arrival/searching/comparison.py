@@ -61,6 +61,9 @@ class SearchSpec:
         max_offset_hz: greatest difference of two receivers' frequencies.
         false_alarm: probability, per receiver, that noise is taken for the signal.
         windows: number of windows in the job, of which these recordings are one.
+        centre_hz: the radio frequency of 0 Hz; 0 = unknown.
+        may_retune: whether offsets beyond `max_offset_hz` are looked for if receivers are missing.
+        may_fly: whether the transmitter may be fast.
     """
 
     bands: tuple[Band, ...] | None
@@ -68,6 +71,9 @@ class SearchSpec:
     max_offset_hz: float
     false_alarm: float = FALSE_ALARM
     windows: int = 1
+    centre_hz: float = 0.0
+    may_retune: bool = False
+    may_fly: bool = False
 
 
 class Comparison:
@@ -80,6 +86,12 @@ class Comparison:
         self._min_piece = math.ceil(_LAGS_IN_PIECE * self._max_lag_s * recordings.rate_hz)
         self._cells_left = _JOB_CELLS // spec.windows
         self._test_cells = min(_TEST_CELLS, self._cells_left // _MIN_TESTS)
+
+    def of(self, recordings: AlignedRecordings) -> "Comparison":
+        """Compares corrected recordings, with the budget that is left."""
+        other = Comparison(recordings, self._spec)
+        other._cells_left = self._cells_left
+        return other
 
     @property
     def exhausted(self) -> bool:

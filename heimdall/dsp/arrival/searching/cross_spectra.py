@@ -9,7 +9,7 @@ import itertools
 import math
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import Final
+from typing import Final, NamedTuple
 
 import numpy as np
 import numpy.typing as npt
@@ -69,6 +69,14 @@ _LANES: Final = 4
 """DFTs that scipy computes together in one vector register."""
 
 
+class BlockLags(NamedTuple):
+    """The middle of each block (B,), its lags' reciprocal variance (H, B), and that times what is left of them."""
+
+    time_s: Floats
+    weight: Floats
+    score: Floats
+
+
 @dataclass(frozen=True, eq=False, slots=True)
 class CrossSpectra:
     """Cross-spectra of H aligned recordings in J groups of bins. The reference of the detection is the first.
@@ -100,6 +108,7 @@ class CrossSpectra:
     drift_s2: Floats
     moved: float
     change: Span | None
+    blocks: BlockLags
 
 
 @dataclass(frozen=True, slots=True)
@@ -186,7 +195,7 @@ def cross_spectra(
         return np.asarray(blocks.transform(recordings, rows[:1], starts, windows[:1] * time, numbers)[0] * turn[0])
 
     centroid = (centroid_hz - frequency_hz[0]) * (blocks.size / (rate_hz * len(numbers))) - 0.5
-    rotation, track, steady, used = _align(grouped, values, step * blocks.hop, centroid, timed)
+    rotation, track, steady, used, (score, information) = _align(grouped, values, step * blocks.hop, centroid, timed)
 
     covariance = _covariance(grouped, rotation)
     amplitude = np.sqrt(covariance.diagonal(axis1=1, axis2=2).real + TINY)
@@ -205,12 +214,17 @@ def cross_spectra(
         drift_s2=steady.drift * lag_unit_s**2,
         moved=max(np.abs(track.lag).max() / blocks.groups, np.abs(track.offset).max()) / (2 * np.pi),
         change=(changed - blocks.hop, changed + blocks.size) if steady.change else None,
+        blocks=BlockLags(
+            (start + blocks.size / 2 + blocks.hop * np.arange(blocks.count)) / rate_hz,
+            information / lag_unit_s**2,
+            score / lag_unit_s,
+        ),
     )
 
 
 def _align(
     grouped: Samples, values: Floats, turns: Floats, centroid: Floats, timed: Callable[[], Samples]
-) -> tuple[Samples, PhaseTrack, Steadiness, float]:
+) -> tuple[Samples, PhaseTrack, Steadiness, float, Floats]:
     """Find the factors (H, B, J) that turn all cells to the phase of the reference, and weight their blocks.
 
     Args:
@@ -221,7 +235,8 @@ def _align(
         timed: computes the spectra (B, K) of the reference times the time from the middle of its block, in hops.
 
     Returns:
-        These factors, the phases that they take out, how steady the blocks are, and their mean weight.
+        These factors, the phases that they take out, how steady the blocks are, their mean weight, and the
+        score and the information (2, H, B) of their own lags.
     """
     _, blocks, groups, bins = grouped.shape
     reference, parts = grouped[0], grouped.view(np.float32)
@@ -250,10 +265,10 @@ def _align(
     rotation = np.zeros(power.shape, np.complex64)
     rotation[:, present] = track.rotation * (advance * np.sqrt(weight[present, None]))
 
-    score, information = np.zeros((2, *coherence.shape))
+    score, information = own = np.zeros((2, *coherence.shape))
     score[:, present], information[:, present] = track.score, track.information
     loud = block_power > _LOUD * (block_power @ weight)[:, None] / (used * blocks)
-    return rotation, track, steadiness(score, information, coherence, 1.0 * (loud[0] & loud)), used
+    return rotation, track, steadiness(score, information, coherence, 1.0 * (loud[0] & loud)), used, own
 
 
 def _sweeps(spectra: Samples) -> bool:

@@ -13,7 +13,7 @@ from heimdall.dsp.arrival.bins import TINY, Floats
 from heimdall.dsp.arrival.recordings import AlignedRecordings, Span
 from heimdall.dsp.arrival.searching.ambiguity import Detection
 from heimdall.dsp.arrival.searching.closure import has_second_transmitter
-from heimdall.dsp.arrival.searching.cross_spectra import MAX_SNR, CrossSpectra, cross_spectra
+from heimdall.dsp.arrival.searching.cross_spectra import MAX_SNR, BlockLags, CrossSpectra, cross_spectra
 from heimdall.dsp.arrival.searching.echoes import echo_variances, own_tilt_variances, tilts
 from heimdall.dsp.arrival.searching.line_fit import LineFit
 from heimdall.dsp.arrival.spec import Band
@@ -50,17 +50,20 @@ class Delays:
         rows: which receivers these are.
         noise_s2: variance of each lag that a longer recording would reduce.
         bias_s2: variance that it would not: echoes and drift.
+        drift_s2: the drift's part of that.
         ambiguity_s2: variance because another peak of the correlation may be the right one.
         coherence: with the receiver that hears best.
         echo_s: standard deviation of the lags due to echoes.
         band: where the receivers are coherent.
         change: the samples within which a lag may have jumped, if there are any.
+        blocks: their own lags, for the slope over time.
     """
 
     rows: list[int]
     lag_s: Floats
     noise_s2: Floats
     bias_s2: Floats
+    drift_s2: Floats
     ambiguity_s2: Floats
     tilt_s: Floats
     offset_hz: Floats
@@ -69,6 +72,7 @@ class Delays:
     second_transmitter: bool
     band: Band
     change: Span | None
+    blocks: BlockLags
 
     @property
     def variance_s2(self) -> Floats:
@@ -124,6 +128,7 @@ def _fitted(spectra: CrossSpectra, rows: list[int], found: Detection) -> Delays:
         noise_s2=_own_variances(variance * np.maximum.outer(widening, widening), best)
         + np.square(_STEP_ERROR * step_s),
         bias_s2=echoes_s2 + drift_s2,
+        drift_s2=drift_s2,
         ambiguity_s2=found.ambiguity_s2[rows],
         tilt_s=tilt_s,
         offset_hz=spectra.offset_hz,
@@ -132,6 +137,7 @@ def _fitted(spectra: CrossSpectra, rows: list[int], found: Detection) -> Delays:
         second_transmitter=has_second_transmitter(spectra, magnitude, misfit, weight),
         band=(float(spectra.edges_hz[coherent[0]]), float(spectra.edges_hz[coherent[-1] + 1])),
         change=spectra.change,
+        blocks=spectra.blocks,
     )
 
 

@@ -1,11 +1,11 @@
-"""Faults of recordings that a look at their samples shows: clipping, and one recording under two names."""
+"""Faults of recordings that a look at their samples shows: clipping, one recording under two names, a mere pulse."""
 
 from collections import defaultdict
-from dataclasses import replace
 from enum import IntFlag
 from typing import Final
 
 import numpy as np
+import scipy.fft
 
 from heimdall.dsp.arrival.recordings import AlignedRecordings, Samples, around
 
@@ -17,6 +17,11 @@ _SHOULDER: Final = 0.75
 """A clipped signal has fewer values from this share of its extreme up than at the extreme; even a sine has more."""
 _MIN_LEVELS: Final = 3
 """Pieces with fewer different samples, such as silence, are equal by chance."""
+_PULSE_SAMPLES: Final = 1 << 16
+_PULSE_LEVEL: Final = 40.0
+"""Power of a clean pulse over the median. Noise reaches it in one sample of 10¹²."""
+_PULSE_VALUES: Final = 30.0
+"""Bandwidth times duration. A detection needs a score of about 20, and no score exceeds the number of values."""
 
 
 class Fault(IntFlag):
@@ -27,14 +32,28 @@ class Fault(IntFlag):
     MIRRORED = 4
     AMBIGUOUS = 8
     NOT_SEARCHED = 16
+    TOO_SHORT = 32
 
 
 def sample_faults(recordings: AlignedRecordings, sample: int) -> dict[Fault, list[int]]:
     """The rows that are clipped, and those that equal another, around a sample."""
     # A copy may be stated with another clock error, so the samples are taken where they lie in their files.
-    stored = replace(recordings, skipped=(0,) * len(recordings)) if any(recordings.skipped) else recordings
+    stored = AlignedRecordings.unaligned(recordings.iq, recordings.rate_hz, recordings.time_error_s)
     piece = stored.cut(*around(sample, _SAMPLES, (0, recordings.length)))
     return {Fault.CLIPPED: _clipped(piece), Fault.IDENTICAL: _identical(piece)}
+
+
+def short_pulses(recordings: AlignedRecordings, sample: int) -> list[int]:
+    """The rows whose signal around a sample is a clean pulse with too few independent values to be correlated."""
+    found = []
+    for row, samples in enumerate(recordings.cut(*around(sample, _PULSE_SAMPLES, (0, recordings.length)))):
+        power = np.square(np.abs(samples), dtype=np.float64)
+        is_on = power > max(_PULSE_LEVEL * np.median(power), power.max() / _PULSE_LEVEL)
+        if is_on.any():
+            spectrum = np.square(np.abs(scipy.fft.fft(samples * is_on)), dtype=np.float64)
+            bandwidth = spectrum.sum() ** 2 / (spectrum @ spectrum) / len(spectrum)
+            found += [row] * bool(bandwidth * is_on.sum() < _PULSE_VALUES)
+    return found
 
 
 def _clipped(piece: Samples) -> list[int]:

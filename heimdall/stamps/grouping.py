@@ -7,7 +7,7 @@ from statistics import median_low
 
 from heimdall.stamps.columns import Columns, Row
 from heimdall.stamps.counters import Counter
-from heimdall.stamps.network import Network
+from heimdall.stamps.network import Network, plain_name
 from heimdall.stamps.receptions import APART_NS, FEWEST_STAMPS
 from heimdall.stamps.repeats import Heard, Repeats
 from heimdall.wire.time import NANOSECONDS
@@ -53,7 +53,10 @@ class Grouping:
         source = next(filter(None, sources))
         for row, stated in zip(rows, sources, strict=True):
             source = stated or source
-            by_source.setdefault(source, []).append(row)
+            by_source.setdefault(plain_name(source), []).append(row)
+        repeats = self._repeats()
+        if sum(len(own) >= repeats.fewest for own in by_source.values()) <= 1 and repeats.are_one(self._heard(rows)):
+            return [rows]  # Some rows name the source otherwise.
         return [one for own in by_source.values() for one in self._by_time(own)]
 
     def is_late(self, rows: Sequence[Row], answered: Sequence[Row]) -> bool:

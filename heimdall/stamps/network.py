@@ -40,13 +40,13 @@ class Network:
         )
         self.by_id: dict[str, Reception] = {one.id: _fields(one.with_time_sigma(time_sigma_ns)) for one in receivers}
         """The fields that each receiver's arrivals share."""
-        spellings = {(_plain(name), one.id) for one in receivers for name in names_of(one)}
+        spellings = {(plain_name(name), one.id) for one in receivers for name in names_of(one)}
         counts = Counter(name for name, _ in spellings)
         self._by_spelling = {name: self.by_id[own] for name, own in spellings if counts[name] == 1}
 
     def find(self, name: str) -> Reception | None:
         """The fields of the receiver that has this name; None if none has, or several."""
-        return self.by_id.get(name) or self._by_spelling.get(_plain(name))
+        return self.by_id.get(name) or self._by_spelling.get(plain_name(name))
 
     def true_ns(self, listed: Reception, stamp_ns: float) -> float:
         """A receiver's stamp without the errors that are known of its clock."""
@@ -67,6 +67,6 @@ def _fields(receiver: Receiver) -> Reception:
     return {name: value for name in Receiver.model_fields if (value := getattr(receiver, name)) is not None}
 
 
-def _plain(name: str) -> str:
+def plain_name(name: str) -> str:
     """A name without what typing and spreadsheets change: capitals, wide letters, a full stop, a number's zeros."""
     return _WHOLE_NUMBER.sub(r"\1", unicodedata.normalize("NFKC", name).casefold().removesuffix("."))

@@ -66,6 +66,11 @@ class Repeats:
         ways += [_cut(heard, measure, self._gap(heard, measure)) for measure in measures]
         return min([*ways, [heard]], key=self._misfit)
 
+    def are_one(self, heard: Group) -> bool:
+        """Whether the stamps alone show that rows are one transmission."""
+        are_distinct = len({one.receiver for one in heard}) == len(heard)
+        return self._stamps_agree and are_distinct and len(_cut(heard, _STAMP, APART_NS)) == 1
+
     def is_late(self, heard: Group, answered: Group) -> bool:
         """Whether rows are the rest of an answered transmission. They are not if only they can give its fix."""
         is_close = self._stamps_agree and any(abs(heard[0].stamp_ns - one.stamp_ns) < APART_NS for one in answered)

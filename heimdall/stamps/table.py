@@ -49,12 +49,12 @@ class ArrivalsTable:
         if not len(self):
             raise CaptureError(f"{where}: it contains no arrivals")
         self._refuse_open_quote(where)
-        named = np.flatnonzero(numbers >= 0)
+        named = self._order[self._starts[0] :]
         self._reader.learn(self._rows_at(named[:: -(-len(named) // SURVEYED)]))
-        if len(shared := _shared_names(numbers[named], receivers[named], sources[named])):
-            self._reader.grouping.begin(
-                self._rows_at(named[np.unique(receivers[named], return_index=True)[1]][:SURVEYED])
-            )
+        if len(shared := _shared_names(numbers, receivers, sources)):
+            named = np.sort(named)
+            firsts = named[np.unique(receivers[named], return_index=True)[1]]
+            self._reader.grouping.begin(self._rows_at(np.sort(firsts)[:SURVEYED]))
             self._split(numbers, shared)
         self._reader.columns.judge_altitude(rows for batch in self._batches() for rows in batch)
         self._reader.survey(self._rows(range(0, len(self), -(-len(self) // SURVEYED))))
@@ -131,6 +131,9 @@ class ArrivalsTable:
 
 def _shared_names(numbers: Numbers, receivers: Numbers, sources: Numbers) -> Numbers:
     """The numbers of the names that have a receiver twice, or more than one source."""
-    shifted = numbers.astype(np.int64) << 32
-    heard, sent = np.sort(shifted | receivers), np.unique(shifted | sources) >> 32
-    return np.union1d(heard[1:][heard[1:] == heard[:-1]] >> 32, sent[1:][sent[1:] == sent[:-1]]).astype(np.int32)
+    heard = np.sort(numbers.astype(np.int64) << 32 | receivers)
+    shared = heard[1:][heard[1:] == heard[:-1]] >> 32
+    if sources.any():
+        sent = np.unique(numbers.astype(np.int64) << 32 | sources) >> 32
+        shared = np.append(shared, sent[1:][sent[1:] == sent[:-1]])
+    return np.unique(shared[shared >= 0]).astype(np.int32)

@@ -147,7 +147,8 @@ def test_a_table_of_fixes_keeps_its_columns():
     written = csv.DictReader(ran.stdout.splitlines())
     assert written.fieldnames[: len(stored.fieldnames)] == stored.fieldnames
     for old, new in zip(stored, written, strict=True):
-        assert all(new[name] for name, cell in old.items() if cell)
+        # Three fixes that leap back and forth show no speed or course, which that release stated all the same.
+        assert all(new[name] for name, cell in old.items() if cell and name not in {"speed_m_s", "course_deg"})
         assert all(new[name] == old[name] for name in ("transmission", "locator", "receiver_count", "receivers"))
         for name in ("latitude", "longitude"):
             assert float(new[name]) == pytest.approx(float(old[name]), abs=5e-4)

@@ -84,6 +84,13 @@ def test_sequence_numbers_wrap_and_each_tag_has_its_own(order):
     check(found, heard, 16)
 
 
+@pytest.mark.parametrize(("written", "count"), [("LEFT.", 4), ("a remark", 1)])
+def test_a_source_that_one_row_spells_otherwise_splits_nothing(written, count):
+    """Capitals do not count, and stamps that agree show the rest."""
+    found = read(room.table(room.blinks({"left": (1, 3)}, count), wrap=2).replace("left,c", f"{written},c", 1))
+    assert [(one.source, len(one.job.receivers)) for one in found] == [("left", 6)] * count
+
+
 def test_rounds_of_a_number_may_have_no_receiver_in_common():
     """A tag has walked into another room."""
     heard = [

@@ -128,7 +128,8 @@ class HeimdallClient:
 
         async def outcome(one: Transmission) -> Outcome:
             try:
-                own = options | {"within": within_of(options.get("within"), one)}
+                within = within_of(options.get("within"), one)
+                own = options | {"within": within} if within else options
                 answer = one.job if isinstance(one.job, HeimdallError) else await self.locate(one.job, **own)
                 return Outcome(one, answer).complete()
             except HeimdallError as error:

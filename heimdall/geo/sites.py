@@ -1,4 +1,4 @@
-"""Distances between receivers, and which of them share a site. Pure.
+"""Distances between receivers, their middle, and which of them share a site. Pure.
 
 These run for every job, on a handful of points, so they use Python's floats: each call of numpy would take longer.
 """
@@ -10,7 +10,7 @@ from itertools import combinations, starmap
 from typing import Final
 
 from heimdall.geo.paths import SPEED_IN_AIR_M_S, earth_centred_m
-from heimdall.wire.geo import Receiver
+from heimdall.wire.geo import Point, Receiver
 
 _M_PER_NS: Final = SPEED_IN_AIR_M_S / 1e9
 _SITE_SHARE: Final = 1e-3
@@ -43,6 +43,15 @@ def shared_sites(receivers: tuple[Receiver, ...]) -> Sequence[Sequence[int]]:
             site[b] = a
     members = ([index for index, own in enumerate(site) if own == first] for first in dict.fromkeys(site))
     return [indices for indices in members if len(indices) > 1]
+
+
+def centroid(places: Sequence[Point]) -> tuple[float, float]:
+    """Mean latitude and longitude, degrees. Longitudes are taken relative to the first, to be correct near ±180°."""
+    first, east, north = places[0].longitude, 0.0, 0.0
+    for place in places:
+        east += (place.coordinates[0] - first + 180.0) % 360.0 - 180.0
+        north += place.coordinates[1]
+    return north / len(places), (first + east / len(places) + 180.0) % 360.0 - 180.0
 
 
 def count_sites(count: int, shared: Sequence[Sequence[int]]) -> int:

@@ -9,10 +9,11 @@ import numpy as np
 from numpy.typing import NDArray
 
 from heimdall.dsp.receiver_features import ReceiverFeatures
+from heimdall.geo.sites import centroid
 from heimdall.jobs.recording import IqCapture, Level
 from heimdall.model.contract.document import ModelContract, Origin
 from heimdall.model.contract.receivers import Slots
-from heimdall.wire.geo import Point, Receiver
+from heimdall.wire.geo import Receiver
 from heimdall.wire.transmitter import Within
 
 Silent = Callable[[Sequence[int]], tuple[int, ...]]
@@ -159,15 +160,6 @@ def slot_rows(contract: ModelContract) -> dict[str, int]:
     """The row of each receiver with a slot of its own; empty if the contract has no slots."""
     receivers = contract.receivers
     return {slot.id: row for row, slot in enumerate(receivers.slots)} if isinstance(receivers, Slots) else {}
-
-
-def centroid(places: Sequence[Point]) -> tuple[float, float]:
-    """Mean latitude and longitude, degrees. Longitudes are taken relative to the first, to be correct near ±180°."""
-    first, east, north = places[0].longitude, 0.0, 0.0
-    for place in places:
-        east += (place.coordinates[0] - first + 180.0) % 360.0 - 180.0
-        north += place.coordinates[1]
-    return north / len(places), (first + east / len(places) + 180.0) % 360.0 - 180.0
 
 
 def centre_of(within: Within, receivers: Sequence[Receiver]) -> tuple[float, float]:

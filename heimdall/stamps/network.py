@@ -8,7 +8,7 @@ from typing import Final
 
 from heimdall.calibration.clocks import Calibration
 from heimdall.errors import CaptureError
-from heimdall.model.receiver_rows import centroid
+from heimdall.geo.sites import centroid
 from heimdall.receivers.listed import clock_of, frame_of, names_of
 from heimdall.stamps.receptions import Reception
 from heimdall.transmission import LocalArrivals

@@ -74,11 +74,8 @@ class RowReader:
         self._counter = Counter.of(stamp, given.tick_rate_hz, given.counter_period, self.header.per_unit(stamp))
         self.grouping = Grouping(self.columns, self._counter, self._network, is_synchronised=given.is_synchronised)
         self._width, self._sigma_at = len(self.header.fields), at.get("arrival_sigma_ns")
-        self._name_at, self._receiver_at, self._stamp_at = (
-            at[self.columns.name],
-            at[self.columns.receivers[0]],
-            at[stamp],
-        )
+        self._name_at, self._stamp_at = at[self.columns.name], at[stamp]
+        self._receiver_at = at[self.columns.receivers[0]]
         self._unwrapper: Unwrapper | None = None
         self._nameless = False
         self._sample: list[Stamps] = []

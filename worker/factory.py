@@ -1,10 +1,13 @@
 """Build the parts of a worker from its settings. Nothing is started here; `worker.service` does that."""
 
-from collections.abc import Callable
+from collections import deque
+from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Final
 
 from heimdall.model.session import SessionOptions
+from heimdall.wire.urls import split_urls
+from worker.amqp.connect import on_next_node
 from worker.amqp.session import AmqpSession, open_session
 from worker.amqp.topology import Topology, published_routes
 from worker.batch.intake import Intake
@@ -137,15 +140,16 @@ def topology_of(settings: Settings) -> Topology:
     )
 
 
-async def open_worker_session(settings: Settings) -> AmqpSession:
-    """Open a session with the broker. Raises the errors of `worker.amqp.session.open_session`."""
-    return await open_session(
-        settings.amqp_url.get_secret_value(),
-        topology_of(settings),
+def session_opener(settings: Settings) -> Callable[[], Awaitable[AmqpSession]]:
+    """Build the function that opens a session on one of the broker's nodes, or raises `Unavailable`."""
+    on_node = partial(
+        open_session,
+        topology=topology_of(settings),
         prefetch_count=settings.prefetch_count,
         confirm_timeout=settings.confirm_timeout_s,
         name=settings.instance,
     )
+    return partial(on_next_node, deque(split_urls(settings.amqp_url.get_secret_value())), on_node)
 
 
 def load_options(settings: Settings) -> LoadOptions:

@@ -4,7 +4,6 @@ import asyncio
 import signal
 from collections.abc import Coroutine, Iterable
 from contextlib import suppress
-from functools import partial
 from typing import Any, Final
 
 import pyproj  # noqa: F401 - the library imports it late; here it precedes the fork, so processes share it
@@ -24,7 +23,7 @@ from worker.factory import (
     build_store,
     build_swapper,
     compute_limits,
-    open_worker_session,
+    session_opener,
 )
 from worker.memory import return_memory_soon, tune_memory
 from worker.operate.control import Control
@@ -75,7 +74,7 @@ class Service:
         self._pipeline = build_pipeline(settings, self._models, self._store, settler, self._monitor, metrics)
         self._intake = build_intake(settings, self._pipeline, metrics)
         self._broker = Broker(
-            partial(open_worker_session, settings),
+            session_opener(settings),
             self._readiness.flow,
             self._intake.take,
             on_open=self._on_open,

@@ -11,7 +11,7 @@ from typing import Final
 
 from aiormq.abc import DeliveredMessage
 
-from heimdall.amqp.channel import check_url
+from heimdall.amqp.channel import nodes_of
 from heimdall.amqp.connect import connect, disconnect
 from heimdall.amqp.subscriber import Feed, RawEvent, declare_feed
 
@@ -80,7 +80,7 @@ async def open_backlog(url: str, length: int, take: Take, *, timeout: float) -> 
         InvalidUrl: the URL is not a valid AMQP URL.
         BrokerUnreachable: no connection in time, or there is no event exchange.
     """
-    feed = await connect(check_url(url), partial(declare_feed, length=length), timeout=timeout)
+    feed = await connect(nodes_of(url), partial(declare_feed, length=length), timeout=timeout)
     try:
         yield Backlog(feed, take)
     finally:

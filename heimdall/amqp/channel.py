@@ -16,12 +16,12 @@ from aiormq.abc import AbstractChannel as BareChannel
 from aiormq.abc import DeliveredMessage
 from yarl import URL
 
-from heimdall.amqp.connect import connect, disconnect, was_cancelled, why_lost
+from heimdall.amqp.connect import Nodes, connect, disconnect, was_cancelled, why_lost
 from heimdall.amqp.job_message import REPLY_TO, JobMessage
 from heimdall.amqp.replies import RawReply
 from heimdall.errors import InvalidUrl, PublishRefused
 from heimdall.wire.job import EXCHANGE, ROUTING_KEY
-from heimdall.wire.urls import parse_url
+from heimdall.wire.urls import parse_url, split_urls
 
 _DEFAULT_USER: Final = "guest"
 _TOO_LARGE: Final = re.compile(r"message size (\d+) is larger than")
@@ -36,19 +36,27 @@ OnReply = Callable[[str, RawReply], None]
 """Called with the correlation id of a job, and the reply to it."""
 
 
-def check_url(url: str) -> URL:
-    """Parse a broker's URL.
+def nodes_of(url: str) -> Nodes:
+    """Parse a broker's URL, or those of its nodes, separated by white space.
 
     Raises:
         InvalidUrl: no AMQP URL; the message omits it, because it may contain a password.
     """
     try:
-        parsed = parse_url(url)
+        urls = [parse_url(one) for one in split_urls(url)]
     except ValueError as error:
         raise InvalidUrl(f"the broker's URL {error}") from None
-    if parsed.scheme not in ("amqp", "amqps") or not parsed.host:
+    if any(one.scheme not in ("amqp", "amqps") or not one.host for one in urls):
         raise InvalidUrl("the broker's URL must be amqp://user:password@host:port/vhost, or amqps://")
-    return parsed
+    if len({(user_of(one), one.path.removeprefix("/") or "/") for one in urls}) > 1:
+        # A job that is sent again by another user conflicts with its own outcome.
+        raise InvalidUrl("the broker's URLs must all have the same user and virtual host")
+    return Nodes(urls)
+
+
+def check_url(url: str) -> URL:
+    """The first URL of `nodes_of`, for the user and the virtual host. Raises the same error."""
+    return nodes_of(url).urls[0]
 
 
 def user_of(url: URL) -> str | None:
@@ -138,18 +146,18 @@ class JobChannel:
         return LinkLost(reason)
 
 
-async def open_channel(url: URL, on_reply: OnReply, *, timeout: float) -> JobChannel:
+async def open_channel(nodes: Nodes, on_reply: OnReply, *, timeout: float) -> JobChannel:
     """Open a link, with retries.
 
     Args:
-        url: of the broker, `amqp://user:password@host:port/vhost`.
+        nodes: of the broker.
         on_reply: called with every reply; must not block.
         timeout: for all attempts together, seconds.
 
     Raises:
         BrokerUnreachable: no connection within the timeout, or the login was refused.
     """
-    return await connect(url, lambda connection: _prepare(connection, on_reply), timeout=timeout)
+    return await connect(nodes, lambda connection: _prepare(connection, on_reply), timeout=timeout)
 
 
 async def _prepare(connection: AbstractConnection, on_reply: OnReply) -> JobChannel:

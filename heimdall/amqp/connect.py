@@ -2,9 +2,11 @@
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable, Iterator
+import math
+from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import contextmanager
-from functools import cache
+from functools import cache, partial
+from itertools import cycle, islice
 from typing import Final, TypeVar
 
 import aio_pika
@@ -30,19 +32,55 @@ _HEARTBEAT_S: Final = 10
 _CLOSE_TIMEOUT_S: Final = 2.0
 _FIRST_WAIT_S: Final = 0.1
 _LONGEST_WAIT_S: Final = 2.0
+_LONGEST_TURN_S: Final = 5.0
+"""Then a silent node is left for the next one. A connection takes a dozen round trips."""
 
 _NO_VHOST: Final = "the virtual host does not exist, the login may not use it, or its connection limit is reached"
 
 Prepared = TypeVar("Prepared")
 
 
+class Nodes:
+    """The URLs of a broker's nodes. Each attempt goes to the next one, so a node that has failed is tried last."""
+
+    def __init__(self, urls: Sequence[URL]) -> None:
+        self.urls = urls
+        self._turns = cycle(urls)
+
+    def __str__(self) -> str:
+        return " or ".join(map(without_password, self.urls))
+
+    async def first(self, attempt: Callable[[URL], Awaitable[Prepared]], timeout: float = math.inf) -> Prepared:
+        """The result of the first node that does not fail. Each is tried once, for its share of `timeout` seconds.
+
+        Raises:
+            BrokerUnreachable: the attempt raised it for every node.
+            ConnectionError: all failed, with the reason of each. The error of an only node is raised as it is.
+        """
+        if len(self.urls) == 1:
+            return await attempt(self.urls[0])
+        errors: dict[URL, Exception] = {}
+        for url in islice(self._turns, len(self.urls)):
+            try:
+                async with asyncio.timeout(min(_LONGEST_TURN_S, timeout / (len(self.urls) + 1))):
+                    return await attempt(url)
+            except Exception as error:
+                if why_lost(error) is None and not isinstance(error, BrokerUnreachable):
+                    raise
+                errors[url] = error
+        if all(isinstance(error, BrokerUnreachable) for error in errors.values()):
+            raise errors.popitem()[1]
+        reasons = (f"{url.host_port_subcomponent}: {reason_of(error)}" for url, error in errors.items())
+        raise ConnectionError("; ".join(reasons))
+
+
 async def connect(
-    url: URL, prepare: Callable[[AbstractConnection], Awaitable[Prepared]], *, timeout: float
+    nodes: Nodes, prepare: Callable[[AbstractConnection], Awaitable[Prepared]], *, timeout: float
 ) -> Prepared:
     """Connect and prepare the connection, with retries.
 
     Args:
-        url: of the broker.
+        nodes: of the broker.
         prepare: returns the result for a connection, such as `as_it_is`; if it fails, the connection is closed.
         timeout: seconds for all attempts together; closing a failed connection may take a few seconds more.
 
@@ -58,10 +96,10 @@ async def connect(
     )
     try:
         async with asyncio.timeout(timeout):
-            return await retrying(_connect_once, url, prepare)
+            return await retrying(nodes.first, partial(_connect_once, prepare=prepare), timeout)
     except (RetryError, TimeoutError) as error:
         last = failures[-1] if failures else "it does not answer"
-        raise BrokerUnreachable(f"no connection to {without_password(url)} within {timeout:.3g} s: {last}") from error
+        raise BrokerUnreachable(f"no connection to {nodes} within {timeout:.3g} s: {last}") from error
 
 
 async def as_it_is(connection: AbstractConnection) -> AbstractConnection:

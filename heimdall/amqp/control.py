@@ -13,8 +13,8 @@ from aio_pika.abc import AbstractChannel, AbstractConnection, AbstractIncomingMe
 from aio_pika.exceptions import ChannelClosed, DeliveryError, PublishError
 from pydantic import ValidationError
 
-from heimdall.amqp.channel import check_url, user_of
-from heimdall.amqp.connect import broker_errors, disconnect, open_connection, was_cancelled, without_password
+from heimdall.amqp.channel import check_url, nodes_of, user_of
+from heimdall.amqp.connect import broker_errors, disconnect, open_connection, was_cancelled
 from heimdall.amqp.job_message import REPLY_TO
 from heimdall.errors import BrokerUnreachable
 from heimdall.wire.control import ALL_WORKERS, COMMAND, EXCHANGE, CommandReply
@@ -190,10 +190,10 @@ async def connect(url: str, timeout: float = _PATIENCE_S) -> AbstractConnection:
         CaptureError: the URL is not valid.
         BrokerUnreachable: no connection within the timeout, or the login was refused.
     """
-    parsed = check_url(url)
-    with broker_errors(f"no connection to {without_password(parsed)}"):
+    nodes = nodes_of(url)
+    with broker_errors(f"no connection to {nodes}"):
         async with asyncio.timeout(timeout):
-            return await open_connection(parsed, "heimdall ctl")
+            return await nodes.first(lambda node: open_connection(node, "heimdall ctl"), timeout)
 
 
 def all_of(expected: Collection[str]) -> Callable[[Replies], bool]:

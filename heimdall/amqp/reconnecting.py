@@ -4,7 +4,7 @@ import asyncio
 import time
 from copy import copy
 
-from heimdall.amqp.channel import JobChannel, OnReply, check_url, open_channel, user_of
+from heimdall.amqp.channel import JobChannel, OnReply, nodes_of, open_channel, user_of
 from heimdall.errors import BrokerUnreachable, HeimdallError
 
 
@@ -12,7 +12,7 @@ class Connection:
     """Keeps a link to the broker open. Any number of tasks may share it.
 
     Args:
-        url: `amqp://user:password@host:port/vhost`, or `amqps://`.
+        url: `amqp://user:password@host:port/vhost`, or `amqps://`; for a cluster several.
         timeout: for connecting, with retries, seconds.
         on_reply: called with every reply; must not block.
 
@@ -21,7 +21,7 @@ class Connection:
     """
 
     def __init__(self, url: str, timeout: float, on_reply: OnReply) -> None:
-        self._url = check_url(url)
+        self._nodes = nodes_of(url)
         self._timeout = timeout
         self._on_reply = on_reply
         self._link: JobChannel | None = None
@@ -32,7 +32,7 @@ class Connection:
     @property
     def user(self) -> str | None:
         """The user that jobs state as their publisher; None if only the broker knows it."""
-        return user_of(self._url)
+        return user_of(self._nodes.urls[0])
 
     async def open(self) -> None:
         """Connect.
@@ -77,7 +77,7 @@ class Connection:
 
     async def _new_link(self, timeout: float) -> JobChannel:
         try:
-            link = await open_channel(self._url, self._on_reply, timeout=timeout)
+            link = await open_channel(self._nodes, self._on_reply, timeout=timeout)
         except BrokerUnreachable as error:
             self._failure = copy(error)  # The original's traceback would keep the caller's job in memory.
             raise

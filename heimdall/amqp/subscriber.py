@@ -15,7 +15,7 @@ from aio_pika.abc import AbstractChannel, AbstractConnection, AbstractIncomingMe
 from aio_pika.exceptions import ChannelNotFoundEntity
 from pydantic import ValidationError
 
-from heimdall.amqp.channel import check_url
+from heimdall.amqp.channel import nodes_of
 from heimdall.amqp.connect import connect, disconnect, was_cancelled, why_lost
 from heimdall.errors import BrokerUnreachable, reason_of
 from heimdall.options import DEFAULT_PATIENCE_S, DEFAULT_TIMEOUT_S
@@ -166,9 +166,9 @@ async def listen(
     on_lost: Callable[[str], None] = lambda _: None,
 ) -> AsyncGenerator[RawEvent, None]:
     """Like `follow`, with the same arguments and errors, but yields unparsed events."""
-    parsed, prepare, timeout = check_url(url), subscribe, connect_timeout
+    nodes, prepare, timeout = nodes_of(url), subscribe, connect_timeout
     while True:
-        feed = await connect(parsed, prepare, timeout=timeout)
+        feed = await connect(nodes, prepare, timeout=timeout)
         prepare, timeout = _subscribe_again, patience_s
         on_ready()
         try:

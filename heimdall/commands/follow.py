@@ -15,8 +15,7 @@ import orjson
 import typer
 from rich.console import Console
 
-from heimdall.amqp.channel import check_url
-from heimdall.amqp.connect import without_password
+from heimdall.amqp.channel import nodes_of
 from heimdall.amqp.subscriber import Event, follow
 from heimdall.commands.common import parameters as p
 from heimdall.commands.common.exits import ExitCode, command_app, reporting_errors
@@ -122,7 +121,7 @@ def follow_command(
 
 
 async def _follow(url: str, session: str | None, count: int | None, timeout: float | None, writer: _Events) -> None:
-    where = without_password(check_url(url))
+    where = str(nodes_of(url))
     ends = None if timeout is None else asyncio.get_running_loop().time() + timeout
     limit = asyncio.timeout(None)
 

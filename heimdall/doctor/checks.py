@@ -4,6 +4,7 @@ The test job has already expired. It is answered, stored and published as an eve
 inference and no dead letter.
 """
 
+import asyncio
 import time
 from collections.abc import Iterator
 from contextlib import suppress
@@ -12,8 +13,8 @@ from typing import Final
 
 import numpy as np
 
-from heimdall.amqp.channel import check_url
-from heimdall.amqp.connect import connect, disconnect
+from heimdall.amqp.channel import nodes_of
+from heimdall.amqp.connect import broker_errors, connect, disconnect, open_connection
 from heimdall.amqp.job_message import JobMessage, make_job
 from heimdall.amqp.reconnecting import Connection
 from heimdall.amqp.replies import read_reply
@@ -31,6 +32,7 @@ from heimdall.errors import (
 )
 from heimdall.outcomes import Outcomes
 from heimdall.wire.problems import ErrorCode, Problem
+from heimdall.wire.urls import parse_url, split_urls
 
 _BROKER: Final = Part("RabbitMQ")
 _WORKER: Final = Part("worker")
@@ -69,6 +71,8 @@ async def examine_client(url: str, redis_url: str | None, timeout_s: float) -> F
         yield _WORKER.skipped("answer", "no connection")
     else:
         yield _BROKER.well("connection", "the login is accepted")
+        async for finding in examine_nodes(url, timeout_s):
+            yield finding
         job = make_job(_capture(), user_id=connection.user, deadline_ms=_LONG_AGO_MS)
         async for finding in _sent(rpc, connection, job, timeout_s):
             yield finding
@@ -77,6 +81,24 @@ async def examine_client(url: str, redis_url: str | None, timeout_s: float) -> F
         await connection.close()
     if redis_url is not None:
         yield await _stored(redis_url)
+
+
+async def examine_nodes(url: str, timeout_s: float) -> Findings:
+    """Connect to each of several nodes, since a mistake in a spare URL would only show when it is needed.
+
+    Yields:
+        A finding for each.
+    """
+    urls = [parse_url(one) for one in split_urls(url)]
+    for node in urls if urls[1:] else ():
+        what = f"node {node.host_port_subcomponent}"
+        try:
+            with broker_errors("no connection"):
+                await disconnect(await asyncio.wait_for(open_connection(node, "heimdall doctor"), timeout_s))
+        except BrokerUnreachable as error:
+            yield _BROKER.note(what, str(error), "start the node, or correct its URL; the others are used meanwhile")
+        else:
+            yield _BROKER.well(what, "the login is accepted")
 
 
 async def _sent(rpc: RpcClient, connection: Connection, job: JobMessage, timeout_s: float) -> Findings:
@@ -130,7 +152,7 @@ def _clock(expired: Problem, sent_at: float, answered_at: float) -> Iterator[Fin
 async def _events(url: str, timeout_s: float) -> Finding:
     what = "follow heimdall.events"
     try:
-        feed = await connect(check_url(url), subscribe, timeout=timeout_s)
+        feed = await connect(nodes_of(url), subscribe, timeout=timeout_s)
     except BrokerUnreachable as error:
         return _BROKER.note(
             what,

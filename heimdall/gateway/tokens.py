@@ -9,7 +9,7 @@ from typing import Annotated, Final, Self
 
 from pydantic import BaseModel, ConfigDict, Field, TypeAdapter, ValidationError, model_validator
 
-from heimdall.amqp.channel import check_url, user_of
+from heimdall.amqp.channel import check_url, nodes_of, user_of
 from heimdall.errors import CaptureError
 from heimdall.wire.validation import explain
 
@@ -120,8 +120,8 @@ def everybody(url: str) -> Caller:
 
 
 def _caller(name: str, token: _Token, url: str) -> Caller:
-    login = check_url(url).with_user(token.user).with_password(token.password)
-    return Caller(name, Role[token.role.upper()], str(login), token.user)
+    urls = (str(node.with_user(token.user).with_password(token.password)) for node in nodes_of(url).urls)
+    return Caller(name, Role[token.role.upper()], " ".join(urls), token.user)
 
 
 def _digest(token: bytes) -> bytes:

@@ -10,8 +10,8 @@ from typing import Final
 
 from aio_pika.abc import AbstractConnection
 
-from heimdall.amqp.channel import check_url
-from heimdall.amqp.connect import as_it_is, connect, disconnect, was_cancelled, without_password
+from heimdall.amqp.channel import nodes_of
+from heimdall.amqp.connect import as_it_is, connect, disconnect, was_cancelled
 from heimdall.amqp.subscriber import follow
 from heimdall.errors import BrokerUnreachable, reason_of
 from heimdall.map.state import LiveState
@@ -56,7 +56,7 @@ class Feeds:
     @property
     def broker(self) -> str:
         """The broker's URL without its password."""
-        return without_password(check_url(self.url))
+        return str(nodes_of(self.url))
 
     def now_s(self) -> float:
         """The clock that all times here refer to."""
@@ -102,7 +102,7 @@ async def _probe(feeds: Feeds) -> None:
     """Probe the broker regularly, on a separate connection."""
     while not was_cancelled():
         try:
-            connection = await connect(check_url(feeds.url), as_it_is, timeout=_PROBE_S)
+            connection = await connect(nodes_of(feeds.url), as_it_is, timeout=_PROBE_S)
         except Exception as error:  # Mostly `BrokerUnreachable`.
             feeds.silence = reason_of(error)
         else:

@@ -13,7 +13,7 @@ from nicegui import ui
 from starlette.responses import PlainTextResponse
 from starlette.types import ASGIApp
 
-from heimdall.amqp.channel import check_url
+from heimdall.amqp.channel import nodes_of
 from heimdall.amqp.connect import as_it_is, connect, disconnect
 from heimdall.http_server import Guard, UvicornServer, listening, on_end, url_of
 from heimdall.map.feeds import Feeds, receiving
@@ -109,4 +109,4 @@ def _is_address(name: str) -> bool:
 
 
 async def _check_broker(url: str) -> None:
-    await disconnect(await connect(check_url(url), as_it_is, timeout=DEFAULT_TIMEOUT_S))
+    await disconnect(await connect(nodes_of(url), as_it_is, timeout=DEFAULT_TIMEOUT_S))

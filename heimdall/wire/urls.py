@@ -17,8 +17,22 @@ _INVALID: Final = "is not a valid URL: its port must be a number, and / # ? @ : 
 _AUTHORITY: Final = re.compile(r"//([^/?#]*)(.*)", re.DOTALL)
 _FILE_PARAMETER: Final = re.compile(r"[?&]\w+=/[^&#]*$")
 _SECOND_HOST: Final = re.compile(r"[^=]*@[^@/:]+[:/]|.*#.*@", re.DOTALL)
+_BEFORE_NEXT_URL: Final = re.compile(r"\s+(?=[A-Za-z]+://)")  # A password or a file name may contain spaces.
+_SECOND_LOGIN: Final = re.compile(r"://(.*amqps?://|[^?]*/[^?]*\s\S*:\S*@)", re.DOTALL | re.IGNORECASE)
 _VERIFYING: Final = {"no_verify_ssl": "0", "ssl_cert_reqs": "required", "ssl_check_hostname": "true"}
 """Parameters of the AMQP and Redis libraries, each with the one value that verifies the server's certificate."""
+
+
+def split_urls(text: str) -> list[str]:
+    """Split the URLs of a broker's nodes at white space.
+
+    Raises:
+        ValueError: they are joined in another way, so that a password would be read as part of a path.
+    """
+    urls = _BEFORE_NEXT_URL.split(text.strip())
+    if any(map(_SECOND_LOGIN.search, urls)):
+        raise ValueError("may be several URLs, but each must be complete, and only white space may separate them")
+    return urls
 
 
 def parse_url(text: str) -> URL:

@@ -1,7 +1,9 @@
 """Open and close connections to the broker, and say why one cannot be opened."""
 
 import asyncio
-from typing import Final
+from collections import deque
+from collections.abc import Awaitable, Callable
+from typing import Final, TypeVar
 
 import aiormq.exceptions
 import structlog
@@ -24,10 +26,28 @@ CLOSE_TIMEOUT_S: Final = 3.0
 LOST: Final = (aiormq.exceptions.AMQPError, ConnectionError, OSError, TimeoutError, RuntimeError)
 """Exceptions that aio-pika and aiormq raise when a channel or connection is lost."""
 
+Opened = TypeVar("Opened")
+
 
 def unavailable(url: str, error: BaseException) -> Unavailable:
     """The error for a session that cannot be opened because of one of `LOST`. It contains no secrets."""
     return Unavailable(f"RabbitMQ at {_where(url)}: {explain(error, encrypted=_encrypted(url))}")
+
+
+async def on_next_node(urls: deque[str], attempt: Callable[[str], Awaitable[Opened]]) -> Opened:
+    """The result of the first node that is available. The URLs rotate, so that the next call tries that node last.
+
+    Raises:
+        Unavailable: none is, with the reason of each.
+    """
+    reasons = []
+    for _ in range(len(urls)):
+        urls.rotate(-1)
+        try:
+            return await attempt(urls[-1])
+        except Unavailable as error:
+            reasons.append(str(error))
+    raise Unavailable("; ".join(reasons))
 
 
 async def connect(url: str, name: str) -> StreamConnection:

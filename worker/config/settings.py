@@ -73,7 +73,8 @@ class Settings(BaseSettings):
         return init_settings, env_settings, InitSettingsSource(settings_cls, specified(os.environ))
 
     amqp_url: SecretStr = Field(
-        SecretStr("amqp://guest:guest@127.0.0.1/"), description="URL of RabbitMQ; with TLS: amqps://…?cafile=…"
+        SecretStr("amqp://guest:guest@127.0.0.1/"),
+        description="URL of RabbitMQ; for a cluster several, separated by white space. With TLS: amqps://…?cafile=…",
     )
     redis_url: SecretStr = Field(
         SecretStr("redis://127.0.0.1:6379/0"),

@@ -6,7 +6,7 @@ from typing import Any, Final
 from redis.asyncio import BlockingConnectionPool
 from redis.exceptions import RedisError
 
-from heimdall.wire.urls import parse_redis_url, parse_url
+from heimdall.wire.urls import parse_redis_url, parse_url, split_urls
 from worker.tls import check_url
 
 # URIs that MLflow's client accepts for both tracking and registry. It also accepts bare paths, and so would take a host
@@ -17,10 +17,11 @@ _REGISTRY_URI: Final = re.compile(
 
 
 def check_amqp_url(url: str) -> None:
-    """Refuse a URL that is not that of RabbitMQ."""
-    if not url.startswith(("amqp://", "amqps://")):
-        raise ValueError("must start with amqp:// or amqps://")
-    check_url(url)
+    """Refuse anything but the URL of RabbitMQ, or those of its nodes."""
+    for node in split_urls(url):
+        if not node.startswith(("amqp://", "amqps://")):
+            raise ValueError("must start with amqp:// or amqps://")
+        check_url(node)
 
 
 def check_redis_url(url: str) -> None:

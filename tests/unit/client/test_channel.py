@@ -28,7 +28,7 @@ from heimdall import (
     PublishRefused,
 )
 from heimdall.amqp.channel import JobChannel, LinkLost
-from heimdall.amqp.connect import connect
+from heimdall.amqp.connect import Nodes, connect
 from heimdall.amqp.job_message import JobMessage, make_job
 from heimdall.amqp.reconnecting import Connection
 from heimdall.amqp.rpc import RpcClient
@@ -123,7 +123,7 @@ async def test_a_connection_that_does_not_close_is_left(monkeypatch: pytest.Monk
     monkeypatch.setattr("heimdall.amqp.connect.open_connection", opened)
     async with asyncio.timeout(60):
         with pytest.raises(BrokerUnreachable):
-            await connect(URL("amqp://localhost"), for_ever, timeout=0.1)
+            await connect(Nodes([URL("amqp://localhost")]), for_ever, timeout=0.1)
 
 
 def silent_at_once(_: ssl.SSLSocket) -> None:
@@ -161,7 +161,7 @@ async def test_a_peer_that_falls_silent_behind_tls_is_left(
         accepting.start()
         url = URL(f"amqps://localhost:{listener.getsockname()[1]}/?cafile={tmp_path}/ca.crt")
         with pytest.raises(BrokerUnreachable, match=r"within 1 s: it does not answer"):
-            await connect(url, prepare, timeout=1)
+            await connect(Nodes([url]), prepare, timeout=1)
         accepting.join()
     held[0].close()
 

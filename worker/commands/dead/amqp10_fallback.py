@@ -7,11 +7,11 @@ are taken by AMQP 1.0 first; those with such properties are kept, and the others
 """
 
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import replace
 from typing import Any, Final, cast
 
-from heimdall.amqp.channel import check_url
+from heimdall.amqp.channel import nodes_of
 from heimdall.errors import BrokerUnreachable, reason_of
 from worker.amqp.topology import DEAD
 from worker.commands.dead.amqp10.connection import Amqp10Error, Amqp10Receiver, Received, open_receiver
@@ -81,7 +81,8 @@ async def open_amqp10_letters(url: str, limit: int) -> AsyncIterator[Amqp10Lette
         BrokerUnreachable: the broker does not support AMQP 1.0, refuses the login, or the connection was lost.
     """
     try:
-        async with open_receiver(check_url(url), DEAD) as receiver:
+        async with AsyncExitStack() as exits:
+            receiver = await nodes_of(url).first(lambda node: exits.enter_async_context(open_receiver(node, DEAD)))
             amqp10 = Amqp10Letters(receiver)
             await amqp10.collect(limit)
             yield amqp10

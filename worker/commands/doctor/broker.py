@@ -1,5 +1,6 @@
 """Check RabbitMQ: connection, release, exchanges, queues, permissions, and other workers of the same name."""
 
+from collections import deque
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
 from functools import partial
@@ -14,10 +15,12 @@ from aiormq.exceptions import (
 )
 
 from heimdall.amqp.control import ROLL_CALL_S, open_fleet
+from heimdall.doctor.checks import examine_nodes
 from heimdall.doctor.finding import Finding, Findings, Part, State
 from heimdall.errors import BrokerUnreachable, CaptureError, reason_of
 from heimdall.wire.job import EXCHANGE
-from worker.amqp.connect import LOST, STEP_TIMEOUT_S, connect, unavailable
+from heimdall.wire.urls import split_urls
+from worker.amqp.connect import LOST, STEP_TIMEOUT_S, connect, on_next_node, unavailable
 from worker.amqp.stream import StreamConnection
 from worker.amqp.topology import (
     BINDING,
@@ -34,6 +37,7 @@ from worker.amqp.topology import (
 )
 from worker.commands.doctor.host import older
 from worker.config import Settings
+from worker.errors import Unavailable
 from worker.factory import topology_of
 from worker.operate.control import bind_control_queue
 
@@ -63,11 +67,17 @@ async def examine_broker(settings: Settings) -> Findings:
         The result of each check.
     """
     url = settings.amqp_url.get_secret_value()
+
+    async def connected(node: str) -> StreamConnection:
+        try:
+            return await connect(node, f"heimdall doctor {settings.instance}")
+        except LOST as error:
+            raise unavailable(node, error) from error
+
     try:
-        connection = await connect(url, f"heimdall doctor {settings.instance}")
-    except LOST as error:
-        message = str(unavailable(url, error))
-        yield BROKER.wrong("connection", message, _connection_remedy(message))
+        connection = await on_next_node(deque(split_urls(url)), connected)
+    except Unavailable as error:
+        yield BROKER.wrong("connection", str(error), _connection_remedy(str(error)))
         yield BROKER.skipped("exchanges, queues and rights", "no connection")
         return
     try:
@@ -76,6 +86,8 @@ async def examine_broker(settings: Settings) -> Findings:
             yield finding
     finally:
         await connection.close()
+    async for finding in examine_nodes(url, STEP_TIMEOUT_S):
+        yield finding
 
 
 async def _permissions(connection: StreamConnection, topology: Topology, instance: str) -> Findings:

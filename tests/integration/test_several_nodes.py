@@ -1,0 +1,141 @@
+"""Several URLs of a broker: each program uses the next when one fails, and shows no password."""
+
+import asyncio
+import json
+import socket
+from contextlib import aclosing
+
+import pytest
+from pydantic import ValidationError
+from typer.testing import CliRunner
+from yarl import URL
+
+import heimdall
+from heimdall.amqp.channel import nodes_of
+from heimdall.cli import app
+from tests.chaos import cluster
+from tests.support.gateways import ALICE, running_gateway, write_tokens
+from tests.support.models import SAMPLE_RATE, metadata, tone
+from tests.support.own_servers import OWN_SERVERS, may_configure
+from tests.support.services import NOBODY, running_service
+from tests.support.station import PATIENCE_S, Station
+from tests.support.waiting import until
+from worker.config import Settings
+
+SECRET = "c4nary-password"
+
+
+def capture(seed):
+    """A recording for the test model."""
+    return heimdall.Capture(
+        samples=tone(seed), sample_rate=SAMPLE_RATE, receivers=[heimdall.receiver("a", latitude=45, longitude=7.5)]
+    )
+
+
+def behind(dead, url):
+    """The URL after that of a dead node."""
+    port = int(dead.rpartition(":")[2])
+    return f"{URL(url).with_host('127.0.0.1').with_port(port).with_password(SECRET)}\n {url}"
+
+
+@pytest.mark.parametrize("line", ["doctor --client", "doctor", "ctl info", "dead list", "top --once"])
+async def test_commands_pass_a_dead_node(shared_station, line):
+    """Each ends well; the doctor names the dead one."""
+    env = {
+        "HEIMDALL_AMQP_URL": behind(NOBODY, shared_station.amqp_url),
+        "HEIMDALL_REDIS_URL": shared_station.redis_url,
+        "HEIMDALL_MLFLOW_TRACKING_URI": shared_station.tracking_uri,
+        "HEIMDALL_HTTP_PORT": "0",
+    }
+    ran = await asyncio.to_thread(CliRunner().invoke, app, line.split(), env=env)
+    assert (ran.exit_code, SECRET in ran.output) == (0, False), ran.output
+    assert (f"node {NOBODY}" in ran.output) == line.startswith("doctor")
+
+
+async def test_the_gateway_passes_a_dead_node(shared_station, broker, tmp_path):
+    """A token's login replaces that of every URL."""
+    tokens = write_tokens(broker, shared_station, tmp_path)
+    parts = {"metadata": json.dumps(metadata()).encode(), "dataset": tone()}
+    urls = behind(NOBODY, shared_station.amqp_url)
+    with running_gateway(shared_station, "--tokens", str(tokens), HEIMDALL_AMQP_URL=urls) as gateway:
+        async with gateway.client(ALICE) as http:
+            assert (await http.post("/predict", files=parts)).json()["publisher"] == "alice"
+        assert SECRET not in gateway.process.log_text()
+
+
+async def test_the_client_passes_a_silent_node(shared_station):
+    """A node that accepts the connection and says nothing gets only its share of the time."""
+    with socket.create_server(("127.0.0.1", 0)) as silent:
+        urls = behind(f":{silent.getsockname()[1]}", shared_station.amqp_url)
+        async with heimdall.HeimdallClient(urls, connect_timeout=6) as client:
+            assert (await client.locate(capture(0), timeout=PATIENCE_S)).position
+
+
+async def test_errors_name_every_node_and_no_password(own_station):
+    """Of the client and of the worker, if no node can be used."""
+    live = URL(own_station.amqp_url).with_password(SECRET)
+    urls = behind(NOBODY, str(live))
+    with pytest.raises(heimdall.BrokerUnreachable, match=f"{NOBODY}: .*refused the login") as raised:
+        await heimdall.HeimdallClient(urls, connect_timeout=2).__aenter__()
+    with pytest.raises(heimdall.BrokerUnreachable, match="refused the login") as refused:
+        await heimdall.HeimdallClient(f"{live} {live}").__aenter__()
+    async with running_service(own_station, ready=False, amqp_url=urls) as worker:
+        (line, *_) = await until(lambda: worker.logged("broker.unavailable"))
+    assert (NOBODY in line["error"], "ACCESS_REFUSED" in line["error"], refused.value.final) == (True, True, True)
+    assert SECRET not in f"{raised.value} {refused.value} {worker.log}"
+
+
+@pytest.mark.parametrize("joint", [",amqp://", ";amqp://", "/,amqp://", "/ ", " http://"])
+def test_urls_that_are_joined_wrongly_are_refused(joint):
+    """The second password would be shown as a part of the first URL's path."""
+    urls = f"amqp://u:p@a{joint}u:{SECRET}@b"
+    with pytest.raises(heimdall.CaptureError) as of_client:
+        nodes_of(urls)
+    with pytest.raises(ValidationError) as of_worker:
+        Settings(amqp_url=urls)
+    assert SECRET not in f"{of_client.value} {of_worker.value}"
+
+
+def test_a_space_within_a_url_does_not_split_it():
+    """As in a password, or in the name of a certificate's file."""
+    (url,) = nodes_of("amqps://u:two words@a/?cafile=/my files/ca.crt").urls
+    assert (url.password, url.query["cafile"]) == ("two words", "/my files/ca.crt")
+
+
+@pytest.mark.parametrize("second", ["amqp://v:p@b/", "amqp://u:p@b/other"])
+def test_the_urls_of_a_client_share_user_and_virtual_host(second):
+    """Otherwise a job that is sent again would not be the same job."""
+    with pytest.raises(heimdall.CaptureError, match="same user and virtual host"):
+        heimdall.HeimdallClient(f"amqp://u:p@a {second}")
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(not may_configure(), reason=OWN_SERVERS)
+async def test_worker_and_client_outlive_their_node(redis_url, registry_file):
+    """Their node of three is killed while jobs are under way. Every job is answered, and events come again."""
+    with cluster.running() as brokers:
+        own, other, _ = brokers.members
+        station = Station(other.url, redis_url, f"sqlite:///{registry_file}")
+        async with running_service(station):  # The queues' leaders are elsewhere: see `Cluster.has_stale_record`.
+            assert await asyncio.to_thread(brokers.until_whole, "heimdall.inference")
+        urls = " ".join(member.url for member in brokers.members)
+        async with (
+            running_service(station, amqp_url=urls) as worker,
+            heimdall.HeimdallClient(urls) as client,
+            aclosing(heimdall.follow(urls, session_id="after")) as events,
+        ):
+            event = asyncio.ensure_future(anext(events))
+            asking = asyncio.ensure_future(client.locate_many(map(capture, range(600)), timeout=PATIENCE_S))
+            sending = asyncio.ensure_future(client.publish_many(map(capture, range(600, 1200))))
+            await until(lambda: len(worker.logged("job.located")) > 50)
+            assert not asking.done()
+            own.kill()
+            results, job_ids = await asking, await sending
+            assert [one for one in results if isinstance(one, Exception)] == []
+            await until(lambda: all(station.redis.mget([f"heimdall:result:{one}" for one in job_ids])))
+            await until(lambda: event.done() or _ask_again(client), "an event")
+            assert (event.result().data.session_id, len(worker.logged("broker.connected"))) == ("after", 2)
+
+
+async def _ask_again(client):
+    await client.locate(capture(0), session_id="after", timeout=PATIENCE_S)

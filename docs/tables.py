@@ -35,7 +35,8 @@ LABELS: Final = {
     "stage": ", ".join(f"`{stage}`" for stage in STAGES),
     "level": "`front`, `row`",
     "result": "cache: `hit`, `miss`; commands: `done`, `refused`; swaps: `succeeded`, `failed`; "
-    "shadow: `compared`, `failed`, `dropped`",
+    "shadow: `compared`, `failed`, `dropped`; truth: `scored`, `repeated`, `invalid`, `dropped`, `failed`; "
+    "kept: `kept`, `over_memory`, `over_quota`, `failed`",
     "flag": "the flags of a result, in [wire.md](wire.md)",
     "name": "the registered model",
     "alias": "the role of a version: `production`, `canary`, `shadow`",

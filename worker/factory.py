@@ -1,7 +1,7 @@
 """Build the parts of a worker from its settings. Nothing is started here; `worker.service` does that."""
 
 from collections import deque
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from typing import Final
 
@@ -10,6 +10,7 @@ from heimdall.wire.urls import split_urls
 from worker.amqp.connect import on_next_node
 from worker.amqp.session import AmqpSession, open_session
 from worker.amqp.topology import Topology, published_routes
+from worker.batch.answers import Answer
 from worker.batch.intake import Intake
 from worker.batch.pipeline import Pipeline
 from worker.batch.plan import BatchPolicy, ComputeLimits
@@ -17,6 +18,9 @@ from worker.batch.settle import AnswerPolicy, Settler
 from worker.batch.version_monitor import VersionMonitor
 from worker.child import ChildLimits
 from worker.config import Settings
+from worker.feedback.accuracy import Accuracy
+from worker.feedback.feedback import Feedback
+from worker.feedback.keeper import Keeper, KeepPolicy
 from worker.jobs.claim_stores import ClaimStores
 from worker.jobs.claims import Claims
 from worker.rollout.loading import LoadOptions
@@ -29,6 +33,7 @@ from worker.rollout.versions import Models
 from worker.store.cache import OutputCache
 from worker.store.client import connect
 from worker.store.connection import StoreConnection
+from worker.store.evidence import EvidenceStore
 from worker.store.outcomes import OutcomeStore
 from worker.store.shares import Shares
 from worker.telemetry.metrics import Metrics
@@ -66,10 +71,26 @@ def build_pipeline(  # noqa: PLR0913, PLR0917 - its parts
     settler: Settler,
     monitor: VersionMonitor,
     metrics: Metrics,
+    on_settled: Callable[[Sequence[Answer]], None] = lambda _: None,
 ) -> Pipeline:
     """Build the part that runs micro-batches, with a cache of raw outputs if enabled."""
     cache = OutputCache(store, settings.cache_ttl_s) if settings.cache_enabled else None
-    return Pipeline(models, settler, monitor, metrics, compute_limits(settings), cache=cache)
+    return Pipeline(models, settler, monitor, metrics, compute_limits(settings), cache=cache, on_settled=on_settled)
+
+
+def build_feedback(  # noqa: PLR0913, PLR0917 - its parts
+    settings: Settings,
+    models: Models,
+    store: StoreConnection,
+    monitor: VersionMonitor,
+    metrics: Metrics,
+    performance: Performance,
+) -> Feedback:
+    """Build the part that scores jobs with a truth, and keeps jobs for retraining."""
+    evidence = EvidenceStore(store.commands, max(settings.result_ttl_s, settings.cache_ttl_s))
+    accuracy = Accuracy(models, evidence, metrics, performance, compute_limits(settings), monitor.begin_to_fail)
+    keep = KeepPolicy(settings.keep_to, settings.keep_share, settings.keep_bytes_per_day, settings.keep_memory_bytes)
+    return Feedback(settings.truth_users, accuracy, Keeper(keep, metrics) if settings.keep_to else None)
 
 
 def build_swapper(

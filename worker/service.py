@@ -17,6 +17,7 @@ from worker.batch.shadow import Shadow
 from worker.batch.version_monitor import VersionMonitor
 from worker.config import Settings
 from worker.factory import (
+    build_feedback,
     build_intake,
     build_pipeline,
     build_settler,
@@ -30,7 +31,7 @@ from worker.operate.control import Control
 from worker.operate.health import DISCONNECTED, OBSTACLES, LoopBeat, Probes, Readiness
 from worker.operate.http import HttpServer, Pages
 from worker.operate.operations import Operations
-from worker.operate.pages import LATENCIES, SNAPSHOT, ServedModelPages, SharedPages
+from worker.operate.pages import LATENCIES, SNAPSHOT, TRUTHS, ServedModelPages, SharedPages
 from worker.rollout.versions import Models, ModelVersion
 from worker.store.shares import Shares
 from worker.tasks import cancel_all
@@ -71,7 +72,10 @@ class Service:
         self._monitor = VersionMonitor(self._fail, shadow, metrics)
         self._shares = Shares(self._store, settings.publisher_share, settings.result_ttl_s)
         settler = build_settler(settings, self._store, self._shares, metrics, self._performance)
-        self._pipeline = build_pipeline(settings, self._models, self._store, settler, self._monitor, metrics)
+        self._feedback = build_feedback(settings, self._models, self._store, self._monitor, metrics, self._performance)
+        self._pipeline = build_pipeline(
+            settings, self._models, self._store, settler, self._monitor, metrics, self._feedback.offer
+        )
         self._intake = build_intake(settings, self._pipeline, metrics)
         self._broker = Broker(
             session_opener(settings),
@@ -109,6 +113,7 @@ class Service:
         self._swapper.close()
         await cancel_all({stop, *tasks, *self._reloads}, _CANCEL_AGAIN_S)
         await self._intake.cancel()
+        await self._feedback.close()
         await http.close()
         await self._shares.close()
         await self._store.close()
@@ -133,6 +138,7 @@ class Service:
             self._shared_pages.run(),
             self._follow_registry(),
             self._intake.run(),
+            self._feedback.accuracy.run(),
             self._broker.run(),
         ]
 
@@ -259,6 +265,7 @@ class Service:
             shares: Pages = {
                 SNAPSHOT: lambda: snapshot(self._metrics.registry),
                 LATENCIES: self._performance.latencies,
+                TRUTHS: self._performance.truths,
             }
             server = HttpServer(self._metrics, probes, pages | shares)
             await server.start_privately(self._address)

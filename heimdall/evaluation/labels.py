@@ -12,7 +12,7 @@ from itertools import chain
 from pathlib import Path
 from typing import Final
 
-from pydantic import BaseModel, ConfigDict, Field
+from pydantic import Field
 
 from heimdall.errors import CaptureError
 from heimdall.files.reading import ReadOptions, Window
@@ -20,11 +20,12 @@ from heimdall.files.sigmf.collection import stream_path
 from heimdall.files.sigmf.metadata import COLLECTION_SUFFIX, META_SUFFIX, CollectionOnDisk, MetadataOnDisk
 from heimdall.text.documents import read_as
 from heimdall.wire.geo import Point
+from heimdall.wire.labels import BLOCK as BLOCK  # noqa: PLC0414 - its released place
+from heimdall.wire.labels import KEPT, KEPT_VERSION, Annotation
+from heimdall.wire.labels import TRUTH as TRUTH  # noqa: PLC0414
 from heimdall.wire.sigmf import SampleRange
 from heimdall.wire.text import printable
 
-TRUTH: Final = "heimdall:truth"
-BLOCK: Final = "heimdall:block"
 _WANTED: Final = f"a dataset is a directory of SigMF recordings whose annotations carry {TRUTH}"
 
 
@@ -58,28 +59,14 @@ class Labelled:
     options: ReadOptions
 
 
-class _Annotation(BaseModel):
-    model_config = ConfigDict(extra="ignore", frozen=True)
-
-    sample_start: int = Field(0, alias="core:sample_start", ge=0)
-    sample_count: int | None = Field(None, alias="core:sample_count", ge=0)
-    truth: Point | None = Field(None, alias=TRUTH)
-    block: str | int | None = Field(None, alias=BLOCK)
-
-    def covers(self, sample: SampleRange | None) -> bool:
-        """Whether the annotation overlaps a sample; None = the whole recording."""
-        if sample is None:
-            return True
-        end = float("inf") if self.sample_count is None else self.sample_start + self.sample_count
-        return self.sample_start < sample.sample_start + sample.sample_count and sample.sample_start < end
-
-
 class _Meta(MetadataOnDisk):
-    annotations: list[_Annotation] = Field(default_factory=list)
+    annotations: list[Annotation] = Field(default_factory=list)
 
 
 def find_labelled(dataset: Path) -> list[Labelled]:
     """Read the labels of every recording and collection under a directory.
+
+    Recordings that a worker has kept without a truth are left out.
 
     Raises:
         CaptureError: the directory is missing or empty, or a recording has no valid label; the message names it.
@@ -92,6 +79,8 @@ def find_labelled(dataset: Path) -> list[Labelled]:
     recordings = [path for path in sorted(dataset.rglob(f"*{META_SUFFIX}")) if path not in taken]
     found = list(chain.from_iterable(_recording(path, _name(path, dataset)) for path in recordings))
     found += [_collection(path, _name(path, dataset), metas) for path, metas in streams.items()]
+    if recordings and not found:
+        raise CaptureError(f"{dataset}: none of its {len(recordings)} kept recordings has a truth; {_WANTED}")
     if not found:
         raise CaptureError(f"{dataset}: no {META_SUFFIX} or {COLLECTION_SUFFIX} file in it; {_WANTED}")
     return found
@@ -115,10 +104,14 @@ def _recording(path: Path, name: str) -> Iterator[Labelled]:
     """Yield a recording with the label of each sample that it lists, or each annotated part of it."""
     document = read_as(_Meta, path)
     annotations = _with_truth(document)
-    if samples := document.global_.samples:
-        yield Labelled(path, name, tuple(_label(path, annotations, sample) for sample in samples), ReadOptions())
+    is_kept = _is_kept(path, document)
+    if is_kept and not annotations:
         return
-    parts: dict[tuple[int, int | None], list[_Annotation]] = {}
+    if samples := document.global_.samples:
+        labels = (_label(path, _exactly(annotations, one) if is_kept else annotations, one) for one in samples)
+        yield Labelled(path, name, tuple(labels), ReadOptions())
+        return
+    parts: dict[tuple[int, int | None], list[Annotation]] = {}
     for one in annotations:
         parts.setdefault((one.sample_start, one.sample_count), []).append(one)
     if not parts:
@@ -128,11 +121,24 @@ def _recording(path: Path, name: str) -> Iterator[Labelled]:
         yield Labelled(path, named, (_label(path, part, None),), _selected(document, part[0]))
 
 
-def _with_truth(document: _Meta) -> list[_Annotation]:
+def _is_kept(path: Path, document: _Meta) -> bool:
+    version = (document.global_.model_extra or {}).get(KEPT)
+    if version not in (None, KEPT_VERSION):
+        raise CaptureError(f"{path}: {KEPT} is {version!r}, and this release reads {KEPT_VERSION}: upgrade Heimdall")
+    return version is not None
+
+
+def _exactly(annotations: Sequence[Annotation], sample: SampleRange) -> list[Annotation]:
+    """A worker annotates each sample of a batch, and samples may overlap."""
+    span = sample.sample_start, sample.sample_count
+    return [one for one in annotations if (one.sample_start, one.sample_count) == span]
+
+
+def _with_truth(document: _Meta) -> list[Annotation]:
     return [one for one in document.annotations if one.truth is not None]
 
 
-def _selected(document: _Meta, annotation: _Annotation) -> ReadOptions:
+def _selected(document: _Meta, annotation: Annotation) -> ReadOptions:
     """Options that read the annotated samples, of the capture in which they begin."""
     rate = document.global_.sample_rate
     first, *later = [one.sample_start for one in document.captures] or [document.global_.offset]
@@ -142,7 +148,7 @@ def _selected(document: _Meta, annotation: _Annotation) -> ReadOptions:
     return ReadOptions(capture=capture, window=Window(after_s, at_most=annotation.sample_count or None))
 
 
-def _label(path: Path, annotations: Sequence[_Annotation], sample: SampleRange | None) -> Label:
+def _label(path: Path, annotations: Sequence[Annotation], sample: SampleRange | None) -> Label:
     where = f"{path}" if sample is None else f"{path}: the sample from {sample.sample_start} on"
     labels = set(_labels(annotations, sample))
     if not labels:
@@ -159,7 +165,7 @@ def _unlabelled(where: str) -> CaptureError:
     )
 
 
-def _labels(annotations: Sequence[_Annotation], sample: SampleRange | None) -> Iterator[Label]:
+def _labels(annotations: Sequence[Annotation], sample: SampleRange | None) -> Iterator[Label]:
     for annotation in annotations:
         if annotation.truth is not None and annotation.covers(sample):
             yield Label(annotation.truth, None if annotation.block is None else str(annotation.block))

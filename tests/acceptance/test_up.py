@@ -67,8 +67,9 @@ def test_it_serves_ends_cleanly_and_keeps_its_data(tmp_path):
     (interrupted / "registry.unfinished").touch()
     (interrupted / "mlflow.db").write_text("half a database")
     with heimdall_up(tmp_path, "--model", str(TORINO_MODEL)) as up:
-        located = heimdall(tmp_path, "locate", SCENE, "--job-id", "kept", "--json")
+        located = heimdall(tmp_path, "locate", SCENE, "--job-id", "kept", "--json", "--truth", "45,7.6")
         assert located.returncode == 0, located.stderr
+        wait_until(lambda: json.loads(read_page(f"{pages(up)['gateway']}/model/performance")[1])[0]["truth_count"])
         assert heimdall(tmp_path, "locate", SCENE, "--job-id", "too-short", "--samples", "16").returncode == 1
         second = heimdall(tmp_path, "up")
         assert second.returncode == 2

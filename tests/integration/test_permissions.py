@@ -19,6 +19,7 @@ from redis.exceptions import NoPermissionError
 
 from tests.support.secured import DEFINITIONS, Secured, with_login
 from worker.commands.dead.replay import _TAKE_IF_SAME
+from worker.store.evidence import _MARK
 from worker.store.outcomes import _SAVE
 from worker.store.shares import _FILL
 
@@ -261,6 +262,7 @@ REDIS_ACTIONS: dict[str, Callable[[redis_client.Redis], object]] = {
     "read the users": lambda client: client.acl_list(),
     "store results with the worker's script": script(_SAVE, "heimdall:result:a", b"{}", 10),
     "count the bytes that a publisher has stored": script(_FILL, "heimdall:publisher:a", 100, 1000, 10, 1.0),
+    "count jobs with a truth": script(_MARK, "heimdall:truth:a", 10),
     "remove an error with the replay script": script(_TAKE_IF_SAME, "heimdall:result:a", b"{}"),
     "run a script that reads another key": script("return redis.call('GET', KEYS[1])", "session:somebody"),
     "subscribe to a channel": lambda client: client.execute_command("SUBSCRIBE", "news"),

@@ -7,7 +7,7 @@
 
 import asyncio
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import Final
@@ -61,6 +61,7 @@ class Pipeline:
         metrics: counts batches and runs.
         limits: limits on concurrent work.
         cache: cache of raw outputs, or None.
+        on_settled: called with answers once they are acknowledged; must not block.
     """
 
     def __init__(  # noqa: PLR0913 - its parts
@@ -72,9 +73,11 @@ class Pipeline:
         limits: ComputeLimits,
         *,
         cache: OutputCache | None = None,
+        on_settled: Callable[[Sequence[Answer]], None] = lambda _: None,
     ) -> None:
         self._models = models
         self._settler = settler
+        self._on_settled = on_settled
         self._monitor = monitor
         self._metrics = metrics
         self._limits = limits
@@ -196,7 +199,9 @@ class Pipeline:
         )
 
     async def _settle(self, batch: _Batch, answers: Sequence[Answer]) -> None:
-        batch.settled += await self._settler.settle(answers, batch.deliveries)
+        settled = await self._settler.settle(answers, batch.deliveries)
+        batch.settled += settled
+        self._on_settled(settled)
 
     # Large jobs
 

@@ -12,6 +12,7 @@ import numpy as np
 import structlog
 
 from heimdall.geo.wgs84 import wgs84_to_enu
+from heimdall.job_errors import JobError
 from heimdall.locating.fixes import LocatedSample, RawOutput
 from heimdall.locating.runs import Run, Sample
 from heimdall.model.outputs import Estimate
@@ -66,16 +67,7 @@ class Shadow:
             log.warning("shadow.failed", version=version.label, error=repr(error))
 
     def _compare(self, jobs: Sequence[ComputedJob], version: ModelVersion) -> None:
-        again = [readmit(one.job, version, AdmissionRules()) for one in jobs]
-        admitted = [job for job in again if isinstance(job, AdmittedJob)]
-        outputs: dict[Sample, RawOutput | Exception] = {}
-        for group in plan(admitted, (), self._limits):
-            outputs.update(group.oversized)
-            for planned in group.runs:
-                outputs.update(_compute(planned))
-        computed = iter(read_outputs(admitted, outputs))
-        for one, job in zip(jobs, again, strict=True):
-            shadows = next(computed).results if isinstance(job, AdmittedJob) else [job.error] * len(one.results)
+        for one, shadows in zip(jobs, locate_again(jobs, version, self._limits), strict=True):
             for result, shadow in zip(one.results, shadows, strict=True):
                 if isinstance(result, LocatedSample):
                     self._note(result.estimate, shadow.estimate if isinstance(shadow, LocatedSample) else None)
@@ -92,6 +84,24 @@ class Shadow:
         metrics.shadow_mahalanobis.observe(float(np.sqrt(offset @ np.linalg.solve(fix.covariance_m2, offset))))
         areas = np.sqrt(np.linalg.det(shadow.covariance_m2) / np.linalg.det(fix.covariance_m2))
         metrics.shadow_area.observe(float(areas))
+
+
+def locate_again(
+    jobs: Sequence[ComputedJob], version: ModelVersion, limits: ComputeLimits
+) -> list[Sequence[LocatedSample | JobError]]:
+    """The results of each job on another version, without the cache. Blocks; raises RuntimeError if a run fails."""
+    again = [readmit(one.job, version, AdmissionRules()) for one in jobs]
+    admitted = [job for job in again if isinstance(job, AdmittedJob)]
+    outputs: dict[Sample, RawOutput | Exception] = {}
+    for group in plan(admitted, (), limits):
+        outputs.update(group.oversized)
+        for planned in group.runs:
+            outputs.update(_compute(planned))
+    computed = iter(read_outputs(admitted, outputs))
+    return [
+        next(computed).results if isinstance(job, AdmittedJob) else [job.error] * len(one.results)
+        for one, job in zip(jobs, again, strict=True)
+    ]
 
 
 def _compute(planned: PlannedRun) -> dict[Sample, RawOutput | Exception]:

@@ -50,7 +50,7 @@ class VersionMonitor:
         self._metrics.failures.labels(version.label).inc(failed)
         reason = self._watches.setdefault(version, ProductionWatch()).observe(_samples(tried), failed)
         if reason is not None:
-            self._begin_to_fail(version, reason)
+            self.begin_to_fail(version, reason)
             raise VersionAtFault(rollout)
 
     def compare(self, jobs: Sequence[ComputedJob], rollout: Rollout[ModelVersion]) -> None:
@@ -64,7 +64,14 @@ class VersionMonitor:
         self._metrics.failures.labels(version.label).inc(failed)
         reason = self._trials.setdefault(version, CanaryWatch()).observe(_samples(tried), failed)
         if reason is not None:
-            self._begin_to_fail(version, reason)
+            self.begin_to_fail(version, reason)
+
+    def begin_to_fail(self, version: ModelVersion, reason: str) -> None:
+        """Roll a version back; returns at once."""
+        if version not in self._failing:
+            task = asyncio.ensure_future(self._fail(version, reason))
+            self._failing[version] = task
+            task.add_done_callback(lambda _: self._failing.pop(version, None))
 
     def forget(self, version: ModelVersion) -> None:
         """Forget a retired version."""
@@ -77,12 +84,6 @@ class VersionMonitor:
             task.cancel()
         await asyncio.gather(*self._failing.values(), return_exceptions=True)
         await self._shadow.close()
-
-    def _begin_to_fail(self, version: ModelVersion, reason: str) -> None:
-        if version not in self._failing:
-            task = asyncio.ensure_future(self._fail(version, reason))
-            self._failing[version] = task
-            task.add_done_callback(lambda _: self._failing.pop(version, None))
 
 
 def _samples(jobs: Sequence[ComputedJob]) -> int:

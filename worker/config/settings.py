@@ -21,7 +21,7 @@ from pydantic_settings import (
 from heimdall.wire.validation import faults
 from worker.config.aliases import specified, variables_of
 from worker.config.urls import check_amqp_url, check_redis_url, check_registry_uri
-from worker.jobs.claim_stores import source_prefix
+from worker.jobs.claim_stores import USER, source_prefix
 
 ENV_PREFIX = "HEIMDALL_"
 _MIB = 1024 * 1024
@@ -177,6 +177,12 @@ class Settings(BaseSettings):
         description="Maximum random delay before a reload, so that workers do not all reload at once, seconds.",
     )
 
+    truth_users: Names = Field((), description="Publishers whose true positions count. They can fail a canary.")
+    keep_to: str = Field("", description="Where IQ jobs are kept for retraining: file:///folder, s3://bucket/prefix.")
+    keep_share: float = Field(0.01, ge=0, le=1, description="Share of the jobs without a truth that are kept.")
+    keep_bytes_per_day: int = Field(10_240 * _MIB, ge=1024, description="Bytes that a process keeps per day (UTC).")
+    keep_memory_bytes: int = Field(128 * _MIB, ge=_MIB, description="Memory for jobs that wait to be kept, bytes.")
+
     result_ttl_s: int = Field(3600, ge=1, description="Time to live of stored outcomes, seconds.")
     max_outcome_bytes: int = Field(_MIB, ge=16 * 1024, description="Maximum size of a result, bytes.")
     publisher_share: float = Field(
@@ -213,7 +219,9 @@ class Settings(BaseSettings):
     def _window_is_used(cls, stated: dict[str, object]) -> dict[str, object]:
         return {"eager": False} | stated if "max_wait_ms" in stated else stated
 
-    @field_validator("control_users", "providers", "claim_sources", "claim_immutable_sources", mode="before")
+    @field_validator(
+        "control_users", "truth_users", "providers", "claim_sources", "claim_immutable_sources", mode="before"
+    )
     @classmethod
     def _split(cls, value: object) -> object:
         return tuple(part.strip() for part in value.split(",") if part.strip()) if isinstance(value, str) else value
@@ -242,10 +250,14 @@ class Settings(BaseSettings):
     @field_validator("claim_sources", "claim_immutable_sources")
     @classmethod
     def _are_claim_sources(cls, value: tuple[str, ...]) -> tuple[str, ...]:
-        prefixes = tuple(map(source_prefix, value))
-        if any(prefix.startswith("s3://") for prefix in prefixes) and find_spec("boto3") is None:
-            raise ValueError('s3:// needs boto3: pip install ".[worker,s3]"')
-        return prefixes
+        return tuple(map(_usable_prefix, value))
+
+    @field_validator("keep_to")
+    @classmethod
+    def _is_store(cls, value: str) -> str:
+        if USER in value:
+            raise ValueError(f"must not contain {USER}: no name comes from a job")
+        return value and _usable_prefix(value)
 
     @model_validator(mode="after")
     def _claims_fit(self) -> Self:
@@ -287,6 +299,13 @@ class Settings(BaseSettings):
         """Bytes of the memory budget left for decoding and computing when all bodies are in memory."""
         fetched = self.claim_memory_bytes if self.claim_sources else 0
         return self.memory_budget_bytes - self.prefetch_count * self.max_body_bytes - fetched
+
+
+def _usable_prefix(text: str) -> str:
+    prefix = source_prefix(text)
+    if prefix.startswith("s3://") and find_spec("boto3") is None:
+        raise ValueError('s3:// needs boto3: pip install ".[worker,s3]"')
+    return prefix
 
 
 def refusals(error: ValidationError) -> list[str]:

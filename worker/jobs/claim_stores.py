@@ -133,6 +133,11 @@ class S3Store:
         with closing(answer["Body"]) as body:
             yield answer["ContentLength"], _pieces(url, body)
 
+    def put(self, url: str, content: bytes) -> None:
+        """Write an object. Raises boto3's errors."""
+        bucket, _, key = url.removeprefix(S3).partition("/")
+        self._connected().put_object(Bucket=bucket, Key=key, Body=content)
+
     def _connected(self) -> Any:
         with self._lock:  # Create it once, because boto3 reads its service descriptions from files.
             if self._client is None:

@@ -24,6 +24,7 @@ PERFORMANCE: Final = "/model/performance"
 SNAPSHOT: Final = "/share/metrics"
 """Metrics of one of several processes, to be merged."""
 LATENCIES: Final = "/share/latencies"
+TRUTHS: Final = "/share/truths"
 _SHARED_INTERVAL_S: Final = 2.0
 _SHARED_TTL_S: Final = 10
 

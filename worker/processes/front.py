@@ -9,7 +9,7 @@ from typing import Any, Final
 import aiohttp
 
 from worker.operate.http import HttpServer, Pages
-from worker.operate.pages import INFO, LATENCIES, PERFORMANCE, SNAPSHOT, VERSIONS
+from worker.operate.pages import INFO, LATENCIES, PERFORMANCE, SNAPSHOT, TRUTHS, VERSIONS
 from worker.telemetry.performance import Performance
 from worker.telemetry.sums import Snapshot, Sums
 
@@ -90,7 +90,7 @@ class Front:
     async def _figures(self, *versions: str) -> dict[str, dict[str, Any]]:
         """The figures of these versions over all processes."""
         await self.render()
-        together = Performance.of((await self._ask(LATENCIES)).values())
+        together = Performance.of((await self._ask(LATENCIES)).values(), (await self._ask(TRUTHS)).values())
         rate = {"cache_hit_rate": round(self._sums.cache_hit_rate, 4)}
         return {version: together.summary(version) | rate for version in versions}
 

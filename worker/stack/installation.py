@@ -185,8 +185,10 @@ def _production(registry: Registry) -> VersionRecord | None:
 
 def _start_services(stack: Stack, logs: Path, ports: Mapping[str, int], exits: ExitStack) -> dict[str, ServiceProcess]:
     logs.mkdir(exist_ok=True)
+    user = urlsplit(stack.broker.url).username or "guest"
     env = stack.worker_env() | {
-        "HEIMDALL_CONTROL_USERS": urlsplit(stack.broker.url).username or "guest",
+        "HEIMDALL_CONTROL_USERS": user,
+        "HEIMDALL_TRUTH_USERS": os.environ.get("HEIMDALL_TRUTH_USERS", user),
         "HEIMDALL_STATE_DIR": str(stack.directory / "worker"),
     }
 

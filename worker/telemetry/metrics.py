@@ -24,6 +24,7 @@ MILLISECONDS: Final = tuple(1000 * bound for bound in SECONDS)
 SIZES: Final = (1, 2, 4, 8, 16, 32, 64, 128, 256, 512, 1024)
 SQUARE_METRES: Final = (1.0, 1e1, 1e2, 1e3, 1e4, 1e5, 1e6, 1e7, 1e8, 1e9, 1e10)
 METRES: Final = (1.0, 10.0, 30.0, 100.0, 300.0, 1000.0, 3000.0, 10_000.0, 100_000.0)
+ERROR_METRES: Final = tuple(step * 10.0**power for power in range(6) for step in (1, 2, 5))
 SIGMAS: Final = (0.1, 0.3, 1.0, 2.0, 3.0, 5.0, 10.0)
 RATIOS: Final = (0.1, 0.3, 0.5, 0.8, 1.25, 2.0, 3.0, 10.0)
 STAGES: Final = ("queue", "decode", "features", "inference", "geometry", "store", "reply", "total")
@@ -131,6 +132,10 @@ class Metrics:
         "version",
     )
     shadow_area = histogram("heimdall_shadow_area_ratio", "Area of the shadow's ellipse over production's.", RATIOS)
+    truth_jobs = counter("heimdall_truth_jobs", "Located jobs that state a truth, of trusted publishers.", "result")
+    truth_error = histogram("heimdall_truth_error_meters", "Distance of a fix from its truth.", ERROR_METRES, "version")
+    truth_covered = counter("heimdall_truth_covered", "Such fixes whose 95 % ellipse holds the truth.", "version")
+    kept = counter("heimdall_kept_jobs", "Jobs chosen for HEIMDALL_KEEP_TO; all but `kept` are dropped.", "result")
     model = gauge("heimdall_model_info", "1 for each version that serves.", "name", "version", "alias")
     providers = gauge("heimdall_provider_info", "1 for each ONNX Runtime provider that runs production.", "provider")
     missing = gauge("heimdall_providers_missing", "Configured providers that production does not run on.")
@@ -172,6 +177,10 @@ class Metrics:
             self.swaps.labels(result)
         for alias in ("production", "canary"):
             self.rollbacks.labels(alias)
+        for result in ("scored", "repeated", "invalid", "dropped", "failed"):
+            self.truth_jobs.labels(result)
+        for result in ("kept", "over_memory", "over_quota", "failed"):
+            self.kept.labels(result)
         # A lookup by label takes as long as the observation itself.
         self._stages = {name: self.stage.labels(name) for name in STAGES}
         self._outcomes = {name: self.jobs.labels(name) for name in ("result", "error")}
@@ -228,6 +237,11 @@ class Metrics:
         """Observe the area of each fix's 1-sigma ellipse, in square metres."""
         self.ellipse_area.labels(version).observe_all(areas_m2)
 
+    def scored(self, version: str, errors_m: Sequence[float], covered: int) -> None:
+        """Observe the errors of fixes with a truth, and count those whose 95 % ellipse holds it."""
+        self.truth_error.labels(version).observe_all(errors_m)
+        self.truth_covered.labels(version).inc(covered)
+
     def flagged(self, flags: Iterable[str]) -> None:
         """Count the flags of samples."""
         for flag, count in collections.Counter(flags).items():
@@ -240,7 +254,8 @@ class Metrics:
 
     def retire(self, version: str) -> None:
         """Remove the series of a model version that no longer serves."""
-        for metric in (self.samples, self.runs, self.job, self.failures, self.ellipse_area):
+        of_truth = self.truth_error, self.truth_covered
+        for metric in (self.samples, self.runs, self.job, self.failures, self.ellipse_area, *of_truth):
             with suppress(KeyError):
                 metric.remove(version)
 

@@ -1,3 +1,5 @@
+import json
+
 import numpy as np
 import pytest
 
@@ -24,6 +26,10 @@ def test_before_the_first_job_there_are_no_figures():
         "latency_p50_ms": None,
         "latency_p95_ms": None,
         "latency_p99_ms": None,
+        "truth_count": 0,
+        "truth_error_p50_m": None,
+        "truth_error_p90_m": None,
+        "truth_coverage95": None,
     }
 
 
@@ -46,3 +52,12 @@ def test_a_retired_version_is_forgotten():
     performance.retire("never")
     assert performance.summary("1")["inference_count"] == 0
     assert performance.summary("2")["inference_count"] == 1
+
+
+def test_the_truths_of_several_processes_are_merged():
+    """As they arrive, through JSON."""
+    first, second = Performance(), Performance()
+    first.record_truths("1", [(10.0, True), (20.0, True)])
+    second.record_truths("1", [(30.0, True), (40.0, False)])
+    figures = Performance.of([], [json.loads(json.dumps(one.truths())) for one in (first, second)]).summary("1")
+    assert [value for name, value in figures.items() if name.startswith("truth")] == [4, 25.0, 37.0, 0.75]

@@ -23,7 +23,7 @@ from redis.exceptions import RedisError
 from heimdall.amqp.connect import why_lost
 from heimdall.errors import BrokerUnreachable
 from heimdall.outcomes import open_redis
-from heimdall.wire.job import EXCHANGE, ROUTING_KEY
+from heimdall.wire.job import EXCHANGE, NO_TRUTH, ROUTING_KEY
 from heimdall.wire.result import RESULT_KEY_PREFIX
 from worker.commands.dead.letter import Letter, Selection, is_job_id
 from worker.commands.dead.queue import DeadLetters, Held
@@ -167,9 +167,11 @@ class ReplayOptions:
     def message(self, held: Held) -> aio_pika.Message:
         """The job's message: body, properties, and the headers that workers read."""
         letter = held.letter
+        # Workers may trust the truths of this user, and not those of the job's publisher.
+        is_foreign = self.new_id and self.user != letter.publisher
         return aio_pika.Message(
             held.body,
-            headers=dict(letter.headers),
+            headers={**letter.headers, **({"truth": NO_TRUTH} if is_foreign else {})},
             message_id=self.job_id(letter),
             content_type=letter.content_type,
             content_encoding=letter.content_encoding,

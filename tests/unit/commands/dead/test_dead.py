@@ -97,6 +97,15 @@ def test_where_a_replay_goes() -> None:
 
 
 @pytest.mark.parametrize(
+    ("new_id", "user", "truth"), [(False, "op", "{}"), (True, "alice", "{}"), (True, "op", "null")]
+)
+def test_a_replay_lends_no_trust_to_a_truth(*, new_id: bool, user: str, truth: str) -> None:
+    """Under another user's name, the job has none."""
+    held = SimpleNamespace(letter=letter(headers=HEADERS | {"truth": "{}"}), body=b"")
+    assert ReplayOptions(new_id, user).message(held).headers["truth"] == truth
+
+
+@pytest.mark.parametrize(
     ("text", "ago_s"), [("90s", 90), ("30m", 1800), ("2h", 7200), ("1.5d", 129_600), ("1970-01-01T00:16:40Z", None)]
 )
 def test_since(text: str, ago_s: int | None) -> None:

@@ -1,0 +1,116 @@
+"""The canary's test on simulated errors: how soon it fails a wrong canary, and how rarely a good one."""
+
+import re
+from dataclasses import dataclass
+
+import numpy as np
+import pytest
+
+from worker.rollout.comparison import PLACES, Comparison, Pair, Score
+
+SIGMA_M = 100.0
+
+
+@dataclass(frozen=True)
+class World:
+    """Errors whose 95 % ellipse is honest.
+
+    Attributes:
+        beacons: places that take turns, 10 km apart.
+        lasting: share of the variance that each model repeats at a beacon, independently of the other model.
+        freedom: of Student's t, for heavy tails; None = Gaussian.
+        long: ratio of the ellipse's axes.
+        overconfidence: factor by which the ellipses of both models are too small.
+    """
+
+    beacons: int = 1
+    lasting: float = 0.0
+    freedom: int | None = None
+    long: float = 1.0
+    overconfidence: float = 1.0
+
+    def errors(self, rng, jobs):
+        """East and north of one model, in standard deviations."""
+        bias = rng.standard_normal((self.beacons, 2))[np.arange(jobs) % self.beacons]
+        noise = rng.standard_normal((jobs, 2))
+        if self.freedom:
+            at_95 = np.sqrt(self.freedom * (20 ** (2 / self.freedom) - 1) / (2 * np.log(20)))
+            noise /= at_95 * np.sqrt(rng.chisquare(self.freedom, (jobs, 1)) / self.freedom)
+        return np.sqrt(self.lasting) * bias + np.sqrt(1 - self.lasting) * noise
+
+    def verdict(self, seed, jobs, *, shift=0.0, error=1.0, ellipse=1.0):
+        """The reason of one run, or None. A shift is in median errors, and moves production's own fixes."""
+        rng, axes_m = np.random.default_rng(seed), SIGMA_M * np.array([self.long, 1.0])
+        theirs = self.errors(rng, jobs) * axes_m
+        usual_m = np.median(np.hypot(*(self.errors(rng, 1000) * axes_m).T)) if not self.lasting else 1.1774 * SIGMA_M
+        angle = rng.uniform(0, 2 * np.pi)
+        moved = theirs + shift * usual_m * np.array([np.cos(angle), np.sin(angle)])
+        ours = moved if shift else error * self.errors(rng, jobs) * axes_m
+        axes_m /= self.overconfidence
+        columns = scores(theirs, axes_m), scores(ours, ellipse * axes_m), scores(ours, axes_m), theirs.tolist()
+        comparison = Comparison()
+        for job, (production, canary, crossed, offset_m) in enumerate(zip(*columns, strict=True)):
+            pair = Pair((1e4 * (job % self.beacons), 0), production, canary, crossed.squared, offset_m)
+            if reason := comparison.observe(pair):
+                return reason
+        return None
+
+
+def scores(errors_m, axes_m):
+    """Score errors against an ellipse."""
+    squared, sigma_m = ((errors_m / axes_m) ** 2).sum(axis=1), float(np.sqrt(axes_m.prod()))
+    return [Score(*both, sigma_m) for both in zip(np.hypot(*errors_m.T).tolist(), squared.tolist(), strict=True)]
+
+
+def share_failed(world, runs, jobs, **canary):
+    """The share of runs in which the canary is rolled back."""
+    return np.mean([world.verdict(seed, jobs, **canary) is not None for seed in range(runs)])
+
+
+@pytest.mark.parametrize("world", [World(), World(5), World(50), World(50, freedom=3), World(50, long=3)], ids=str)
+def test_a_shift_of_three_usual_errors_fails_within_50_jobs(world):
+    """At one beacon or many."""
+    assert share_failed(world, 100, 50, shift=3) >= 0.95
+
+
+@pytest.mark.parametrize(
+    ("canary", "finding"),
+    [({"error": 3, "ellipse": 3}, "its error"), ({"ellipse": 1 / 3}, "ellipse"), ({"ellipse": 4}, "far larger")],
+)
+def test_larger_errors_and_dishonest_ellipses_fail(canary, finding):
+    """The reason has the figures of both versions."""
+    for seed in range(20):
+        reason = World(200).verdict(seed, 200, **canary)
+        assert finding in reason
+        assert re.search(r"\d+ of \d+ .* mean error is [\d.]+ m \(production: [\d.]+ m\).* held \d+", reason)
+
+
+def test_one_beacon_is_enough_for_a_smaller_shift_in_time():
+    """Its fixes scatter as their ellipse says, so the canary's errors cannot be bad luck that lasts."""
+    assert share_failed(World(), 20, 200, shift=2.2) >= 0.8
+
+
+def test_an_overconfident_production_does_not_shield_a_canary():
+    """Its ellipse rarely holds the truth, and there is only one beacon."""
+    assert share_failed(World(overconfidence=4), 20, 50, shift=20) == 1
+
+
+@pytest.mark.parametrize("canary", [{"error": 0.3}, {"error": 0.3, "ellipse": 0.3}, {"error": 1.2, "ellipse": 1.2}])
+def test_a_better_or_slightly_worse_canary_stays(canary):
+    """Also if its ellipses have not shrunk with its errors."""
+    assert share_failed(World(200), 10, 400, **canary) == 0
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("world", [World(1, lasting=0.9), World(10, lasting=0.5, freedom=2)], ids=str)
+def test_an_equally_good_canary_fails_in_at_most_1_of_100_runs(world):
+    """Of 10,000 jobs, each followed by a look; with heavy tails, and with errors that a beacon repeats."""
+    assert share_failed(world, 100, 10_000) <= 0.01
+
+
+def test_the_evidence_is_bounded():
+    """A beacon that moves fills no store."""
+    comparison, fix = Comparison(), Score(1.0, 1.0, 1.0)
+    for place in range(2 * PLACES):
+        comparison.observe(Pair((10.0 * place,), fix, fix, 1.0, (1.0, 0.0)))
+    assert (comparison.places, len(comparison.known_m)) == (2 * PLACES, PLACES)

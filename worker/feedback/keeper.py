@@ -1,0 +1,124 @@
+"""Write answered jobs to a folder or an object store. What cannot be written is dropped and counted."""
+
+import asyncio
+import random
+import threading
+from contextlib import suppress
+from dataclasses import dataclass
+from datetime import UTC, datetime
+from pathlib import Path
+from queue import SimpleQueue
+from typing import Final
+
+import structlog
+
+from heimdall.whole_files import write_whole
+from worker.feedback.kept import JOB_BYTES, KeptJob, dataset_bytes
+from worker.jobs.claim_stores import FILE, S3Store, plain_url
+from worker.telemetry.metrics import Metrics
+
+log = structlog.get_logger(__name__)
+
+_WITHOUT_TRUTH: Final = 0.8
+"""Share of each limit up to which jobs without a truth are kept, so that they never crowd out those with one."""
+_CLOSE_S: Final = 1.0
+
+
+@dataclass(frozen=True, slots=True)
+class KeepPolicy:
+    """What is kept, and where.
+
+    Attributes:
+        prefix: `file:///folder/` or `s3://bucket/prefix/`.
+        share: of the jobs without a truth.
+        memory_bytes: for jobs that wait to be written.
+    """
+
+    prefix: str
+    share: float
+    bytes_per_day: int
+    memory_bytes: int
+
+
+class Keeper:
+    """Writes in a daemon thread, so that a store that hangs delays neither jobs nor the end of the process."""
+
+    def __init__(self, policy: KeepPolicy, metrics: Metrics) -> None:
+        self._policy = policy
+        self._count = metrics.kept.labels
+        self._s3 = S3Store()
+        self._waiting: SimpleQueue[KeptJob | None] = SimpleQueue()
+        self._taken_bytes = self._done_bytes = 0  # Each is changed by one thread only.
+        self._day, self._day_bytes, self._failing = "", 0, False
+        self._thread = threading.Thread(target=self._write_all, name="keep", daemon=True)
+
+    def draws(self) -> bool:
+        """Whether to keep a job without a truth."""
+        return random.random() < self._policy.share  # noqa: S311 - no secret
+
+    def offer(self, job: KeptJob) -> None:
+        """Offer a job; returns at once."""
+        if self._taken_bytes - self._done_bytes + _size(job) > _limit(job, self._policy.memory_bytes):
+            self._count("over_memory").inc()
+            return
+        if self._thread.ident is None:
+            self._thread.start()
+        self._taken_bytes += _size(job)
+        self._waiting.put(job)
+
+    async def close(self) -> None:
+        """Write what waits, for a moment at most."""
+        self._waiting.put(None)
+        if self._thread.is_alive():
+            await asyncio.to_thread(self._thread.join, _CLOSE_S)
+
+    def _write_all(self) -> None:
+        while (job := self._waiting.get()) is not None:
+            try:
+                self._count(self._write(job)).inc()
+                self._failing = False
+            except Exception as error:
+                self._count("failed").inc()
+                if not self._failing:  # Once for each outage.
+                    log.warning("keep.failed", to=self._policy.prefix, error=f"{type(error).__name__}: {error}")
+                self._failing = True
+            self._done_bytes += _size(job)
+
+    def _write(self, job: KeptJob) -> str:
+        if (today := datetime.now(UTC).date().isoformat()) != self._day:
+            self._day, self._day_bytes = today, 0
+        files, folder = job.files(), f"{self._policy.prefix}{today}/"
+        size = sum(map(len, files.values()))
+        if self._day_bytes + size > _limit(job, self._policy.bytes_per_day):
+            return "over_quota"
+        if folder.startswith(FILE):
+            _write_files(Path(plain_url(folder).removeprefix(FILE)), files)
+            self._day_bytes += size
+        else:
+            for name, content in files.items():
+                self._s3.put(folder + name, content)
+                self._day_bytes += len(content)  # It stays, even if the next one fails.
+        return "kept"
+
+
+def _write_files(folder: Path, files: dict[str, bytes]) -> None:
+    """Write all files of a job, or leave none."""
+    if all((folder / name).exists() for name in files):
+        return
+    folder.mkdir(parents=True, exist_ok=True)
+    try:
+        for name, content in files.items():
+            write_whole(folder / name, content)
+    except OSError:
+        for name in reversed(files):
+            with suppress(OSError):
+                (folder / name).unlink()
+        raise
+
+
+def _size(job: KeptJob) -> int:
+    return JOB_BYTES + dataset_bytes(job.recording) + len(job.result)
+
+
+def _limit(job: KeptJob, limit_bytes: int) -> float:
+    return limit_bytes if job.truths else _WITHOUT_TRUTH * limit_bytes

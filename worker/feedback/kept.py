@@ -1,0 +1,87 @@
+"""The files of a kept job: a SigMF recording with its truths, and its result. Pure."""
+
+from dataclasses import dataclass
+from typing import Any, Final
+
+import numpy as np
+import orjson
+from blake3 import blake3
+
+from heimdall.jobs.recording import JobDataset
+from heimdall.wire.labels import BLOCK, KEPT, KEPT_VERSION, TRUTH
+from heimdall.wire.sigmf import EXTENSION_NAME, EXTENSION_VERSION
+from heimdall.wire.time import format_datetime_ns, parse_datetime_ns
+from worker.feedback.truths import Truths
+
+JOB_BYTES: Final = 16 << 10
+"""The memory that a job takes beside its dataset, roughly."""
+_CF32_BYTES: Final = 8
+
+
+def dataset_bytes(recording: JobDataset) -> int:
+    """The size of a job's dataset once it is read."""
+    body = recording.body
+    return len(body) if isinstance(body, bytes) else _CF32_BYTES * sum(part.size for part in body)
+
+
+@dataclass(frozen=True, slots=True)
+class KeptJob:
+    """What is kept of a job. The metadata is written anew, so it holds no truth of a publisher who is not trusted.
+
+    Attributes:
+        recording: with the sample rate and the time at which it was located.
+        result: JSON, as it was sent.
+    """
+
+    recording: JobDataset
+    truths: Truths
+    result: bytes
+
+    def files(self) -> dict[str, bytes]:
+        """Contents by name, in the order in which to write them: readers look for the metadata, so it comes last."""
+        dataset, ranges = self._dataset()
+        metadata = orjson.dumps(self._metadata(ranges))
+        name = blake3(dataset).update(metadata).hexdigest(16)  # A repeat replaces its first copy.
+        return {f"{name}.sigmf-data": dataset, f"{name}.result.json": self.result, f"{name}.sigmf-meta": metadata}
+
+    def _dataset(self) -> tuple[bytes, list[tuple[int, int]]]:
+        body, counts = self.recording.body, [count for _, count in self.recording.ranges]
+        if isinstance(body, bytes):
+            return body, list(self.recording.ranges)
+        interleaved = np.concatenate(body, axis=1).T.astype("<c8").tobytes()
+        return interleaved, [(sum(counts[:index]), count) for index, count in enumerate(counts)]
+
+    def _metadata(self, ranges: list[tuple[int, int]]) -> dict[str, Any]:
+        job, time = self.recording, self.recording.capture_time
+        described = {
+            "core:version": "1.2.0",
+            "core:datatype": job.datatype.name if job.datatype else "cf32_le",
+            "core:sample_rate": job.sample_rate,
+            "core:num_channels": job.channels,
+            "core:extensions": [{"name": EXTENSION_NAME, "version": EXTENSION_VERSION, "optional": False}],
+            KEPT: KEPT_VERSION,
+            "heimdall:receivers": [one.model_dump(mode="json", exclude_none=True) for one in job.receivers] or None,
+            "heimdall:samples": [{"sample_start": a, "sample_count": n} for a, n in ranges] if job.batch else None,
+            "heimdall:transmitter": job.transmitter and job.transmitter.model_dump(mode="json", exclude_none=True),
+        }
+        capture = {
+            "core:sample_start": 0,
+            "core:frequency": job.center_frequency_hz,
+            "core:datetime": time and format_datetime_ns(parse_datetime_ns(time)),
+        }
+        annotations = [
+            {
+                "core:sample_start": start,
+                "core:sample_count": count,
+                TRUTH: stated.truth.model_dump(),
+                # The fixes of one beacon are not independent.
+                BLOCK: f"{stated.truth.latitude},{stated.truth.longitude}" if stated.block is None else stated.block,
+            }
+            for (start, count), stated in sorted(zip(ranges, self.truths, strict=False), key=lambda both: both[0])
+            if stated.truth is not None
+        ]
+        return {"global": _stated(described), "captures": [_stated(capture)], "annotations": annotations}
+
+
+def _stated(fields: dict[str, Any]) -> dict[str, Any]:
+    return {name: value for name, value in fields.items() if value is not None}

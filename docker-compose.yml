@@ -97,6 +97,7 @@ services:
       HEIMDALL_MLFLOW_TRACKING_URI: http://mlflow:5000
       HEIMDALL_MODEL_NAME: heimdall
       HEIMDALL_CONTROL_USERS: operator
+      HEIMDALL_TRUTH_USERS: ${HEIMDALL_TRUTH_USERS:-} # Logins that publish beacons: see docs/beacons.md.
       HEIMDALL_DECLARE_TOPOLOGY: "false" # It comes from deploy/rabbitmq/definitions.json.
       HEIMDALL_MEMORY_BUDGET_BYTES: "1073741824"
       HEIMDALL_PROOF_MEMORY_BYTES: "1073741824"

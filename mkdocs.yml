@@ -71,6 +71,7 @@ nav:
       - Use the answers: docs/outputs.md
       - Watch the map: docs/map.md
       - Evaluate a model: docs/evaluation.md
+      - Beacons and retraining: docs/beacons.md
       - Real data: docs/data.md
       - Contribute: CONTRIBUTING.md
       - Report a vulnerability: SECURITY.md

@@ -394,3 +394,23 @@ tests:
             exp_annotations:
               summary: The registry names what w:8080 does not serve.
               runbook: docs/runbook.md#heimdallregistrynotserved
+  - name: HeimdallBeaconsMissed
+    interval: 1m
+    input_series:
+      - series: 'heimdall_truth_error_meters_count{job="heimdall-worker",instance="w:8080",version="1"}'
+        values: 0+20x150
+      - series: 'heimdall_truth_covered_total{job="heimdall-worker",instance="w:8080",version="1"}'
+        values: 0+19x60 1150+10x90
+      - series: 'heimdall_truth_error_meters_count{job="heimdall-worker",instance="w:8080",version="2"}'
+        values: 0+0.2x150
+      - series: 'heimdall_truth_covered_total{job="heimdall-worker",instance="w:8080",version="2"}'
+        values: 0x150
+    alert_rule_test:
+      - { eval_time: 60m, alertname: HeimdallBeaconsMissed, exp_alerts: [] }
+      - eval_time: 120m
+        alertname: HeimdallBeaconsMissed
+        exp_alerts:
+          - exp_labels: { severity: warning, version: "1" }
+            exp_annotations:
+              summary: The 95 % ellipses of version 1 miss over a fifth of the known positions.
+              runbook: docs/runbook.md#heimdallbeaconsmissed

@@ -166,3 +166,13 @@ groups:
         annotations:
           summary: "Over a fifth of the fixes are flagged {{ $labels.flag }}."
           runbook: docs/runbook.md#heimdallfixesdoubtful
+      - alert: HeimdallBeaconsMissed
+        # Of 30 honest fixes, fewer than 80 % hold the truth once in 1,700 times.
+        expr: >-
+          sum by (version) (increase(heimdall_truth_covered_total[1h]))
+          / (sum by (version) (increase(heimdall_truth_error_meters_count[1h])) >= 30) < 0.8
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: "The 95 % ellipses of version {{ $labels.version }} miss over a fifth of the known positions."
+          runbook: docs/runbook.md#heimdallbeaconsmissed

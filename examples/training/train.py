@@ -8,6 +8,8 @@ dependencies. `python -m examples.training.familiar` then adds the check `unfami
 Recording every training scene would take hours. A bank of waveforms and noises is recorded once through the same signal
 processing that serves, and mixed at the powers of each fresh scene: band power is linear in signal power, noise power
 and their cross term, so this is exact up to quantisation.
+
+With `--recordings FOLDER`, every step also learns from real recordings with a truth, such as those that workers keep.
 """
 
 import argparse
@@ -22,9 +24,13 @@ import torch
 from torch import Tensor
 
 from examples.training.export import export
-from examples.training.features import LOG_MEL
+from examples.training.features import LOG_MEL, FeaturePath
 from examples.training.model import BandPowers, DemoModel, Locator, negative_log_likelihood, received_level
-from examples.training.model_file import MIN_PRESENT
+from examples.training.model_file import MIN_PRESENT, contract
+from examples.training.recordings import recorded_scenes
+from heimdall.errors import HeimdallError
+from heimdall.geo.wgs84 import wgs84_to_enu
+from heimdall.model.contract.document import ModelContract
 from heimdall.simulation.fm_voice import fm_voice
 from heimdall.simulation.network import NETWORKS, Network
 from heimdall.simulation.propagation import Scenes, draw_present, draw_scenes, thermal_noise_dbm
@@ -47,6 +53,8 @@ WARM_UP_STEPS: Final = 200
 CALIBRATION_SCENES: Final = 50_000
 # Share of training scenes in which many receivers may be absent, so that accuracy then degrades gradually.
 SPARSE_SHARE: Final = 0.15
+# Most recordings per step: a few beacons must not outweigh the rest of the area.
+RECORDED_PER_STEP: Final = BATCH // 4
 
 
 @dataclass(frozen=True, slots=True)
@@ -115,6 +123,27 @@ def draw_batch(network: Network, bank: Bank, count: int, rng: np.random.Generato
     )
 
 
+def read_batch(network: Network, folder: Path) -> Batch:
+    """The labelled recordings of a folder, as the model measures them. Raises HeimdallError if one does not fit it."""
+    features, rows = FeaturePath(ModelContract.model_validate(contract(network, 1.0))), []
+    for scene in recorded_scenes(folder):
+        inputs = {name: torch.from_numpy(values) for name, values in features([scene]).items()}
+        truth_m = np.array([wgs84_to_enu(*network.origin, scene.latitude_deg, scene.longitude_deg)], np.float32)
+        level = received_level(BandPowers()(inputs["log_mel"]))
+        rows.append((level, inputs["receiver_mask"], torch.from_numpy(truth_m / 1e3)))
+    return Batch(*map(torch.cat, zip(*rows, strict=True)))
+
+
+def with_recorded(batch: Batch, recorded: Batch, rng: np.random.Generator) -> Batch:
+    """A batch, and a random choice of recordings."""
+    pick = torch.from_numpy(rng.permutation(len(recorded.truth))[:RECORDED_PER_STEP])
+    return Batch(
+        torch.cat([batch.level, recorded.level[pick]]),
+        torch.cat([batch.mask, recorded.mask[pick]]),
+        torch.cat([batch.truth, recorded.truth[pick]]),
+    )
+
+
 def learning_rate(step: int, steps: int) -> float:
     """Linear warm-up, then half a cosine down to zero, as a share of the peak."""
     if step < WARM_UP_STEPS:
@@ -122,14 +151,16 @@ def learning_rate(step: int, steps: int) -> float:
     return 0.5 * (1.0 + math.cos(math.pi * (step - WARM_UP_STEPS) / (steps - WARM_UP_STEPS)))
 
 
-def fit(network: Network, bank: Bank, steps: int, rng: np.random.Generator) -> Locator:
-    """Train every member on the same stream of fresh scenes; no scene is seen twice."""
+def fit(network: Network, bank: Bank, steps: int, rng: np.random.Generator, recorded: Batch | None = None) -> Locator:
+    """Train every member on the same stream of fresh scenes, and on the recordings."""
     locator = Locator(network)
     optimiser = torch.optim.AdamW(locator.parameters(), lr=LEARNING_RATE, weight_decay=1e-4)
     schedule = torch.optim.lr_scheduler.LambdaLR(optimiser, lambda step: learning_rate(step, steps))
     started = time.monotonic()
     for step in range(steps):
         batch = draw_batch(network, bank, BATCH, rng, SPARSE_SHARE)
+        if recorded is not None:
+            batch = with_recorded(batch, recorded, rng)
         loss = negative_log_likelihood(*locator.members(batch.level, batch.mask), batch.truth).mean()
         optimiser.zero_grad(set_to_none=True)
         loss.backward()  # type: ignore[no-untyped-call]
@@ -157,7 +188,7 @@ def calibrate(locator: Locator, batch: Batch) -> float:
     return math.sqrt(torch.quantile(squared, 0.9).item() / (-2.0 * math.log(0.1)))
 
 
-def train(network: Network, seed: int, steps: int = STEPS) -> tuple[DemoModel, float]:
+def train(network: Network, seed: int, steps: int = STEPS, recorded: Batch | None = None) -> tuple[DemoModel, float]:
     """Train a model. Returns it with the scale of its uncertainty."""
     torch.manual_seed(seed)
     torch.set_num_threads(1)  # The order of sums, and so the model, must not depend on the number of cores.
@@ -166,7 +197,7 @@ def train(network: Network, seed: int, steps: int = STEPS) -> tuple[DemoModel, f
         np.random.default_rng(child) for child in np.random.SeedSequence([0x7124, seed]).spawn(3)
     )
     bank = record_bank(network, bank_rng)
-    locator = fit(network, bank, steps, fit_rng)
+    locator = fit(network, bank, steps, fit_rng, recorded)
     scale = calibrate(locator, draw_batch(network, bank, CALIBRATION_SCENES, held_out_rng))
     return DemoModel(locator).eval(), round(scale, 4)
 
@@ -178,9 +209,14 @@ def main() -> None:
     parser.add_argument("--seed", type=int, default=1)
     parser.add_argument("--steps", type=int, default=STEPS)
     parser.add_argument("--out", type=Path, default=MODELS)
+    parser.add_argument("--recordings", type=Path, help="folder of labelled SigMF recordings to learn from as well")
     arguments = parser.parse_args()
     network = NETWORKS[arguments.network]
-    model, scale = train(network, arguments.seed, arguments.steps)
+    try:
+        recorded = arguments.recordings and read_batch(network, arguments.recordings)
+    except HeimdallError as error:
+        parser.error(f"--recordings: {error}")
+    model, scale = train(network, arguments.seed, arguments.steps, recorded)
     path = export(model, network, scale, arguments.steps * BATCH, arguments.out / f"{network.name}.onnx")
     print(f"wrote {path} (uncertainty scale {scale})")
 

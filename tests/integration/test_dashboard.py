@@ -15,7 +15,7 @@ import pytest
 import yaml
 
 from deploy.local.prometheus import prometheus
-from tests.support.models import tone
+from tests.support.models import LATITUDE, LONGITUDE, tone
 from tests.support.stack import fresh_database
 from tests.support.station import Station, publisher, station
 from tests.support.waiting import wait_until
@@ -72,7 +72,7 @@ def world(
     """A worker on that broker."""
     uri = copied_registry(registry_file, tmp_path_factory.mktemp("dashboard"))
     with fresh_database(redis_server) as redis_url, station(measured_broker[0].url, redis_url, uri) as it:
-        it.worker()
+        it.worker(HEIMDALL_TRUTH_USERS="guest")
         yield it
 
 
@@ -105,6 +105,8 @@ async def work(world: Station, *, seconds: float) -> None:
         while time.monotonic() < until:
             number += 1
             stamp = {"timestamp": int(time.time())}
+            truth = {"truth": json.dumps({"type": "Point", "coordinates": [LONGITUDE, LATITUDE]})}
+            await jobs.locate(tone(-number % 2**16), headers=truth, properties={"user_id": "guest"})
             await jobs.locate(tone(number), job_id=f"good-{number}", properties=stamp)
             await jobs.locate(tone(number)[:-3], job_id=f"bad-{number}", properties=stamp)
             await jobs.locate(tone(number), job_id=f"good-{number}", properties=stamp)

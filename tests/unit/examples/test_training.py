@@ -1,5 +1,7 @@
 """The shortcut of training against whole recordings; runs where PyTorch is installed."""
 
+import json
+
 import numpy as np
 import pytest
 
@@ -8,10 +10,13 @@ torch = pytest.importorskip("torch", reason="PyTorch: `make torch` installs it")
 from examples.training import model, train  # noqa: E402 - only where PyTorch is
 from examples.training.features import FeaturePath  # noqa: E402
 from examples.training.model_file import contract  # noqa: E402
+from heimdall.jobs.reading import read_sigmf  # noqa: E402
 from heimdall.model.contract.document import ModelContract  # noqa: E402
 from heimdall.simulation.network import TORINO  # noqa: E402
 from heimdall.simulation.propagation import Scenes  # noqa: E402
 from heimdall.simulation.scenes import fresh_draws, fresh_scenes  # noqa: E402
+from heimdall.wire.labels import TRUTH, Annotation  # noqa: E402
+from worker.feedback.kept import KeptJob  # noqa: E402
 
 
 def test_levels_from_the_bank_are_those_of_recordings() -> None:
@@ -69,3 +74,19 @@ def test_the_same_seed_gives_the_same_model() -> None:
     assert first[1] == second[1]
     for a, b in zip(first[0].state_dict().values(), second[0].state_dict().values(), strict=True):
         assert torch.equal(a, b)
+
+
+def test_kept_recordings_are_trained_on(tmp_path) -> None:
+    """Those with a truth are measured as the worker measures them, and change the model."""
+    scenes = list(fresh_scenes(TORINO, 3, 1))
+    for number, scene in enumerate(scenes):
+        truth = Annotation.model_validate({TRUTH: {"coordinates": (scene.longitude_deg, scene.latitude_deg)}})
+        kept = KeptJob(read_sigmf(json.dumps(scene.metadata), scene.body), [] if number else [truth], b"{}")
+        for name, content in kept.files().items():
+            (tmp_path / name).write_bytes(content)
+    recorded = train.read_batch(TORINO, tmp_path)
+    tensors = FeaturePath(ModelContract.model_validate(contract(TORINO, 1.0)))(scenes[:1])
+    assert torch.equal(recorded.level, model.received_level(model.BandPowers()(torch.from_numpy(tensors["log_mel"]))))
+    assert 1e3 * recorded.truth.numpy() == pytest.approx(fresh_draws(TORINO, 3, 1)[0].truth_m[:1], abs=1)
+    with_them, without = (train.train(TORINO, 5, 2, one)[0].locator.geometry.weights[0] for one in (recorded, None))
+    assert not torch.equal(with_them, without)

@@ -1,0 +1,19 @@
+"""Read labelled recordings, such as those that workers keep, as scenes to train on."""
+
+from collections.abc import Iterator
+from dataclasses import replace
+from pathlib import Path
+
+from heimdall.evaluation.labels import find_labelled
+from heimdall.files.load import load
+from heimdall.simulation.scenes import FreshScene
+from heimdall.simulation.simulator import SAMPLE_RATE_HZ
+
+
+def recorded_scenes(folder: Path) -> Iterator[FreshScene]:
+    """Each sample with a truth in a folder that `heimdall evaluate` reads, at the model's sample rate."""
+    for labelled in find_labelled(folder):
+        capture = load(labelled.path, replace(labelled.options, resample=SAMPLE_RATE_HZ)).capture
+        parts = [capture.part(one.sample_start, one.sample_start + one.sample_count) for one in capture.windows]
+        for part, label in zip(parts or [capture], labelled.labels, strict=True):
+            yield FreshScene(part.metadata(), part.body(), label.truth.latitude, label.truth.longitude)

@@ -1,0 +1,270 @@
+"""Jobs with a truth on real servers: scored once, only of trusted publishers, kept, and read again."""
+
+import asyncio
+import json
+import shutil
+import socket
+import subprocess
+import sys
+from pathlib import Path
+
+import numpy as np
+import pytest
+from mlflow import MlflowClient
+from pydantic import ValidationError
+from sigmf import sigmffile
+from typer.testing import CliRunner
+
+import heimdall
+from examples.training.model_file import read_contract, write_contract
+from heimdall.cli import app
+from heimdall.evaluation.labels import find_labelled
+from heimdall.geo.wgs84 import destination, distance_m
+from heimdall.simulation.network import TORINO
+from heimdall.simulation.scenes import fresh_scenes
+from tests.support.metrics import page, value
+from tests.support.models import LATITUDE, LONGITUDE, SAMPLE_RATE, metadata, tone, write_model
+from tests.support.object_store import LOGIN, object_store
+from tests.support.services import running_service
+from tests.support.station import PATIENCE_S, publisher
+from tests.support.waiting import until
+from worker.config import Settings
+from worker.rollout.plan import CANARY, FAILED_TAG, SHADOW, WEIGHT_TAG
+
+DEMO_MODEL = Path(__file__).parents[2] / "examples/models/torino.onnx"
+GUEST = {"user_id": "guest"}
+
+
+def point(latitude=LATITUDE, longitude=LONGITUDE):
+    """A GeoJSON Point."""
+    return {"type": "Point", "coordinates": [longitude, latitude]}
+
+
+def stating(*place):
+    """The arguments of a job of `guest` with the header `truth`."""
+    return {"headers": {"truth": json.dumps(point(*place))}, "properties": GUEST}
+
+
+def annotated(document, *truths):
+    """Metadata with annotations: each is a first sample, a count and a place."""
+    names = ("core:sample_start", "core:sample_count", "heimdall:truth")
+    return document | {"annotations": [dict(zip(names, one, strict=True)) for one in truths]}
+
+
+async def counted(worker, name, **expected):
+    """Wait until a counter has these values, by its label `result`."""
+
+    async def reached():
+        text = await worker.get("/metrics")
+        return all(f'{name}{{result="{result}"}} {count}.0' in text for result, count in expected.items())
+
+    await until(reached, f"{name}: {expected}")
+
+
+def make_canary(station, model):
+    """Register a canary; returns a function that gives the reason why it failed."""
+    version, mlflow = station.registry.register(model, alias=CANARY), MlflowClient(station.tracking_uri)
+    mlflow.set_model_version_tag("heimdall", version, WEIGHT_TAG, "10")
+    return lambda: mlflow.get_model_version("heimdall", version).tags.get(FAILED_TAG)
+
+
+async def test_each_version_is_scored_once_per_recording(own_station, tmp_path):
+    """Repeats, cached and uncached copies count once, even if the first answer had no truth; answers stay the same."""
+    own_station.registry.register(write_model(tmp_path / "far.onnx", latitude=LATITUDE + 0.5), alias=SHADOW)
+    async with running_service(own_station, truth_users="guest") as worker, publisher(own_station.amqp_url) as jobs:
+        plain = (await jobs.locate(tone(1), properties=GUEST)).json
+        fix = plain["position"]["latitude"], plain["position"]["longitude"]
+        truth = destination(*fix, 0.0, 300.0)
+        told = (await jobs.locate(tone(1), job_id="a", **stating(*truth))).json
+        await jobs.locate(tone(1), job_id="a", **stating(*truth))
+        await jobs.locate(tone(1), **stating(*truth))
+        uncached = {"cache_enabled": False}
+        sigmf = annotated(metadata(), (0, 1024, point(*truth)))
+        await jobs.locate(tone(1), sigmf=sigmf, headers=uncached, properties=GUEST)
+        await counted(worker, "heimdall_truth_jobs_total", scored=1, repeated=2)
+        production, shadow = await worker.get("/model/performance")
+        assert await worker.metric("heimdall_truth_error_meters_count") == 2
+        assert await worker.metric("heimdall_truth_covered_total") == 1
+    assert (told["position"], told["uncertainty"]) == (plain["position"], plain["uncertainty"])
+    assert [(one["truth_count"], one["truth_coverage95"]) for one in (production, shadow)] == [(1, 1), (1, 0)]
+    assert production["truth_error_p50_m"] == pytest.approx(300, abs=0.5)
+    assert shadow["truth_error_p50_m"] == pytest.approx(distance_m(fix[0] + 0.5, fix[1], *truth), abs=2)
+
+
+async def test_a_bad_truth_fails_no_job(own_station):
+    """It is counted and logged. `null` voids the annotations."""
+    two = annotated(metadata(), (0, 10, point()), (10, 10, point(46.0)))
+    bad = [{"headers": {"truth": one}} for one in ("45,7", 7, json.dumps(point(91.0)), {"a": 1})]
+    bad += [{"sigmf": two}, {"sigmf": annotated(metadata(), (0, 10, "here"))}]
+    async with running_service(own_station, truth_users="guest") as worker, publisher(own_station.amqp_url) as jobs:
+        for job in [{"sigmf": annotated(metadata(), (0, 10, point())), "headers": {"truth": "null"}}, *bad]:
+            assert (await jobs.locate(properties=GUEST, **job)).code is None
+        await counted(worker, "heimdall_truth_jobs_total", invalid=len(bad), scored=0)
+        assert len(worker.logged("truth.invalid")) == len(bad)
+
+
+@pytest.mark.parametrize(("users", "properties"), [("beacon", GUEST), ("guest", {})])
+async def test_a_publisher_who_is_not_listed_changes_nothing(own_station, tmp_path, users, properties):
+    """Nor one whom the broker has not verified: no figure, nothing in Redis, and no label in what is kept."""
+    settings = {"truth_users": users, "keep_to": (tmp_path / "kept").as_uri(), "keep_share": 1}
+    async with running_service(own_station, **settings) as worker, publisher(own_station.amqp_url) as jobs:
+        await jobs.locate(tone(1), **stating() | {"properties": properties})
+        await jobs.locate(tone(2), sigmf=annotated(metadata(), (0, 1024, point())), properties=properties)
+        await counted(worker, "heimdall_kept_jobs_total", kept=2)
+        assert await worker.metric("heimdall_truth_jobs_total") == 0
+    assert own_station.redis.keys("heimdall:truth:*") == []
+    with pytest.raises(heimdall.CaptureError, match="none of its 2 kept recordings has a truth"):
+        find_labelled(tmp_path / "kept")
+
+
+@pytest.mark.slow
+async def test_a_shifted_canary_is_rolled_back_within_50_jobs(own_station, tmp_path):
+    """The demo model, moved by three times its median error. Two workers share the jobs, and so the evidence."""
+    own_station.registry.register(DEMO_MODEL)
+    shifted = Path(shutil.copy(DEMO_MODEL, tmp_path))
+    contract = read_contract(shifted)
+    origin = contract["position"]["origin"]
+    origin["latitude"], _ = destination(*TORINO.origin, 0.0, 3 * contract["card"]["accuracy_m"])
+    write_contract(shifted, contract)
+    reason = make_canary(own_station, shifted)
+    workers = [own_station.worker(HEIMDALL_TRUTH_USERS="guest") for _ in range(2)]
+    async with publisher(own_station.amqp_url) as jobs:
+        for scene in fresh_scenes(TORINO, 50, 7):
+            job = stating(scene.latitude_deg, scene.longitude_deg)
+            assert (await jobs.locate(scene.body, sigmf=scene.metadata, **job)).code is None
+    assert "its mean error is" in await until(reason)
+    assert all(value(one, "heimdall_truth_jobs_total", result="scored") for one in workers)
+    await until(lambda: any(len(page(one, "/model/versions")) == 1 for one in workers))
+
+
+async def test_one_beacon_fails_a_canary_that_is_far_off(own_station, tmp_path):
+    """The jobs come at once, and production answers nearly all of them."""
+    reason = make_canary(own_station, write_model(tmp_path / "far.onnx", latitude=LATITUDE + 0.5))
+    async with running_service(own_station, truth_users="guest") as worker, publisher(own_station.amqp_url) as jobs:
+        fix = (await jobs.locate(tone(0), headers={"session_id": "a"})).json["position"]
+        truth = fix["latitude"] - 0.5 * (fix["latitude"] > LATITUDE + 0.25), fix["longitude"]
+        await asyncio.gather(*(jobs.locate(tone(seed), **stating(*truth)) for seed in range(20)))
+        assert "clearly exceeded production's" in await until(reason)
+        assert [one["version"] for one in await worker.get("/model/versions")] == ["1"]
+
+
+async def test_the_circle(own_station, tmp_path):
+    """Publish with a truth, keep, evaluate the folder: its figure is the live one. Jobs without a truth are skipped."""
+    kept, file = tmp_path / "kept here", tmp_path / "beacon.sigmf-meta"
+    file.write_text(json.dumps(metadata(2)))
+    file.with_suffix(".sigmf-data").write_bytes(tone(n=4800, channels=2))
+
+    async def run(*words):
+        ran = await asyncio.to_thread(CliRunner().invoke, app, [*map(str, words), "--amqp-url", own_station.amqp_url])
+        assert ran.exit_code == 0, ran.output
+        return ran.stdout
+
+    async with running_service(own_station, truth_users="guest", keep_to=kept.as_uri(), keep_share=1) as worker:
+        await run("publish", file, "--window-ms", 20, "--truth", "45.01,7.61", "--session", "../../out")
+        await run("locate", file)
+        await counted(worker, "heimdall_kept_jobs_total", kept=6)
+        await counted(worker, "heimdall_truth_jobs_total", scored=5)
+        recordings = list(kept.glob("????-??-??/*.sigmf-meta"))
+        report = json.loads(await run("evaluate", kept, "--json"))
+        (live,) = await worker.get("/model/performance")
+    assert (len(recordings), report["n"], live["truth_count"]) == (6, 5, 5)
+    assert report["figures"]["median_m"]["value"] == pytest.approx(live["truth_error_p50_m"], abs=0.5)
+    for path in recordings:
+        sigmffile.fromfile(path).validate()
+        assert json.loads(path.with_suffix(".result.json").read_text())["model_version"] == "1"
+    recordings[0].write_text(recordings[0].read_text().replace('"heimdall:kept":1', '"heimdall:kept":2'))
+    with pytest.raises(heimdall.CaptureError, match="heimdall:kept is 2"):
+        find_labelled(kept)
+
+
+async def test_batches_and_json_are_kept_as_they_were_located(own_station, tmp_path):
+    """Each sample keeps its own truth, also where samples overlap."""
+    ranges = [{"sample_start": 400, "sample_count": 624}, {"sample_start": 0, "sample_count": 600}]
+    batch = annotated(metadata(**{"heimdall:samples": ranges}), (0, 1, point(45.1)), (1000, 1, point(45.2)))
+    iq = np.frombuffer(tone(3, channels=2), np.complex64).reshape(-1, 2).T
+    pairs = np.stack([iq.real, iq.imag], axis=-1).tolist()
+    body = json.dumps({"iq_samples": [pairs, pairs], "receivers": metadata(2)["global"]["heimdall:receivers"]})
+    settings = {"truth_users": "guest", "keep_to": (tmp_path / "kept").as_uri(), "keep_share": 0}
+    async with running_service(own_station, **settings) as worker, publisher(own_station.amqp_url) as jobs:
+        await jobs.locate(tone(1))
+        await jobs.locate(tone(2), sigmf=batch, properties=GUEST)
+        await jobs.locate(body.encode(), content_type="application/json", **stating(45.3))
+        await counted(worker, "heimdall_kept_jobs_total", kept=2)
+        await counted(worker, "heimdall_truth_jobs_total", scored=2)
+    found = {tuple(label.truth.latitude for label in one.labels): one for one in find_labelled(tmp_path / "kept")}
+    assert (found.keys(), len(list(tmp_path.glob("kept/*/*")))) == ({(45.2, 45.1), (45.3, 45.3)}, 6)
+    capture = heimdall.load(found[45.3, 45.3].path).capture
+    assert (capture.sample_rate, capture.array().tolist()) == (SAMPLE_RATE, np.tile(iq, 2).tolist())
+
+
+async def test_the_bytes_of_a_day_are_bounded(own_station, tmp_path):
+    """Jobs without a truth leave room for one with a truth."""
+    settings = {"truth_users": "guest", "keep_to": (tmp_path / "kept").as_uri(), "keep_share": 1}
+    async with (
+        running_service(own_station, keep_bytes_per_day=1_000_000, **settings) as worker,
+        publisher(own_station.amqp_url) as jobs,
+    ):
+        for seed in range(7):
+            await jobs.locate(tone(seed, n=22_000), **(stating() if seed > 4 else {}))
+        await counted(worker, "heimdall_kept_jobs_total", kept=5, over_quota=2)
+    assert len(find_labelled(tmp_path / "kept")) == 1
+    assert sum(path.stat().st_size for path in tmp_path.glob("kept/*/*")) <= 1_000_000
+
+
+async def test_a_full_disk_loses_no_job(own_station, tmp_path):
+    """And no part of a recording stays on it. The worker has a disk of 64 KiB to itself."""
+    (kept := tmp_path / "kept").mkdir()
+    on_small_disk = ["unshare", "-rm", "sh", "-c", 'mount -t tmpfs -o size=64k tmpfs "$0" && exec "$@"', str(kept)]
+    if not shutil.which("unshare") or (await asyncio.to_thread(subprocess.run, [*on_small_disk, "true"])).returncode:
+        pytest.skip("a small disk needs unshare(1), and the right to mount in a user namespace")
+    settings = {"HEIMDALL_KEEP_TO": kept.as_uri(), "HEIMDALL_KEEP_SHARE": "1"}
+    worker = own_station.worker(argv=[*on_small_disk, sys.executable, "-m", "worker"], **settings)
+    async with publisher(own_station.amqp_url) as jobs:
+        assert [(await jobs.locate(tone(seed))).code for seed in range(10)] == [None] * 10
+    await until(lambda: value(worker, "heimdall_kept_jobs_total") == 10)
+    written = value(worker, "heimdall_kept_jobs_total", result="kept")
+    assert (0 < written < 10, worker.log_text().count("No space left")) == (True, 1)
+    assert len(list(Path(f"/proc/{worker.pid}/root{kept}").glob("*/*"))) == 3 * written
+
+
+async def test_an_object_store_that_hangs_loses_no_job(own_station, monkeypatch):
+    """All jobs are answered while the first write waits, and those beyond the memory are dropped."""
+    settings = {"keep_to": "s3://kept", "keep_share": 1, "keep_memory_bytes": 1 << 20}
+    with socket.create_server(("127.0.0.1", 0)) as silent:
+        for name, text in (LOGIN | {"AWS_ENDPOINT_URL_S3": f"http://127.0.0.1:{silent.getsockname()[1]}"}).items():
+            monkeypatch.setenv(name, text)
+        monkeypatch.setattr("worker.jobs.claim_stores.READ_TIMEOUT_S", PATIENCE_S)
+        monkeypatch.setattr("worker.jobs.claim_stores.ATTEMPTS", 1)
+        async with running_service(own_station, **settings) as worker, publisher(own_station.amqp_url) as jobs:
+            assert [(await jobs.locate(tone(seed, n=30_000))).code for seed in range(8)] == [None] * 8
+            await counted(worker, "heimdall_kept_jobs_total", over_memory=5, failed=0)
+            silent.close()
+            await counted(worker, "heimdall_kept_jobs_total", failed=3, kept=0)
+
+
+@pytest.mark.slow
+async def test_an_object_store_takes_recordings_until_it_dies(own_station, tmp_path, monkeypatch):
+    """A copy of the bucket is a data set. Afterwards jobs are still answered."""
+    settings = {"truth_users": "guest", "keep_to": "s3://kept/site-1"}
+    monkeypatch.setattr("worker.jobs.claim_stores.ATTEMPTS", 1)
+    async with running_service(own_station, **settings) as worker, publisher(own_station.amqp_url) as jobs:
+        with object_store(tmp_path) as store:
+            store.make_bucket("kept")
+            for name, text in store.env.items():
+                monkeypatch.setenv(name, text)
+            await jobs.locate(tone(1), **stating())
+            await counted(worker, "heimdall_kept_jobs_total", kept=1)
+            (tmp_path / "copy").mkdir()
+            for one in store.client.list_objects_v2(Bucket="kept", Prefix="site-1/")["Contents"]:
+                store.client.download_file("kept", one["Key"], str(tmp_path / "copy" / Path(one["Key"]).name))
+        assert (await jobs.locate(tone(2), **stating())).code is None
+        await counted(worker, "heimdall_kept_jobs_total", failed=1)
+    (labelled,) = find_labelled(tmp_path / "copy")
+    assert heimdall.load(labelled.path, labelled.options).capture.body() == tone(1)
+
+
+@pytest.mark.parametrize("target", ["/var/kept", "https://example.org/kept", "s3://kept/{user}"])
+def test_other_targets_are_refused(target):
+    """At the start."""
+    with pytest.raises(ValidationError, match="keep_to"):
+        Settings(keep_to=target)

@@ -144,7 +144,7 @@ def test_every_query_of_the_alerts_asks_for_metrics_that_exist(server: str) -> N
     rules = ask(server, "rules")["groups"][0]["rules"]
     assert rules
     known = set(ask(server, "metadata")) | {"up"}
-    known |= {f"{name}_bucket" for name in known} | {f"{name}_total" for name in known}
+    known |= {f"{name}_{suffix}" for name in known for suffix in ("bucket", "count", "total")}
     for rule in rules:
         assert rule["health"] == "ok", rule.get("lastError")
         assert set(re.findall(r"\b(?:(?:heimdall|rabbitmq|redis)_[a-z_]+|up)\b", rule["query"])) <= known

@@ -4,7 +4,6 @@ import asyncio
 import signal
 from collections.abc import Coroutine, Iterable
 from contextlib import suppress
-from functools import partial
 from typing import Any, Final
 
 import pyproj  # noqa: F401 - the library imports it late; here it precedes the fork, so processes share it
@@ -18,20 +17,21 @@ from worker.batch.shadow import Shadow
 from worker.batch.version_monitor import VersionMonitor
 from worker.config import Settings
 from worker.factory import (
+    build_feedback,
     build_intake,
     build_pipeline,
     build_settler,
     build_store,
     build_swapper,
     compute_limits,
-    open_worker_session,
+    session_opener,
 )
 from worker.memory import return_memory_soon, tune_memory
 from worker.operate.control import Control
 from worker.operate.health import DISCONNECTED, OBSTACLES, LoopBeat, Probes, Readiness
 from worker.operate.http import HttpServer, Pages
 from worker.operate.operations import Operations
-from worker.operate.pages import LATENCIES, SNAPSHOT, ServedModelPages, SharedPages
+from worker.operate.pages import LATENCIES, SNAPSHOT, TRUTHS, ServedModelPages, SharedPages
 from worker.rollout.versions import Models, ModelVersion
 from worker.store.shares import Shares
 from worker.tasks import cancel_all
@@ -72,10 +72,13 @@ class Service:
         self._monitor = VersionMonitor(self._fail, shadow, metrics)
         self._shares = Shares(self._store, settings.publisher_share, settings.result_ttl_s)
         settler = build_settler(settings, self._store, self._shares, metrics, self._performance)
-        self._pipeline = build_pipeline(settings, self._models, self._store, settler, self._monitor, metrics)
+        self._feedback = build_feedback(settings, self._models, self._store, self._monitor, metrics, self._performance)
+        self._pipeline = build_pipeline(
+            settings, self._models, self._store, settler, self._monitor, metrics, self._feedback.offer
+        )
         self._intake = build_intake(settings, self._pipeline, metrics)
         self._broker = Broker(
-            partial(open_worker_session, settings),
+            session_opener(settings),
             self._readiness.flow,
             self._intake.take,
             on_open=self._on_open,
@@ -110,6 +113,7 @@ class Service:
         self._swapper.close()
         await cancel_all({stop, *tasks, *self._reloads}, _CANCEL_AGAIN_S)
         await self._intake.cancel()
+        await self._feedback.close()
         await http.close()
         await self._shares.close()
         await self._store.close()
@@ -134,6 +138,7 @@ class Service:
             self._shared_pages.run(),
             self._follow_registry(),
             self._intake.run(),
+            self._feedback.accuracy.run(),
             self._broker.run(),
         ]
 
@@ -260,6 +265,7 @@ class Service:
             shares: Pages = {
                 SNAPSHOT: lambda: snapshot(self._metrics.registry),
                 LATENCIES: self._performance.latencies,
+                TRUTHS: self._performance.truths,
             }
             server = HttpServer(self._metrics, probes, pages | shares)
             await server.start_privately(self._address)

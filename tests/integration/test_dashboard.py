@@ -15,7 +15,7 @@ import pytest
 import yaml
 
 from deploy.local.prometheus import prometheus
-from tests.support.models import tone
+from tests.support.models import LATITUDE, LONGITUDE, tone
 from tests.support.stack import fresh_database
 from tests.support.station import Station, publisher, station
 from tests.support.waiting import wait_until
@@ -72,7 +72,7 @@ def world(
     """A worker on that broker."""
     uri = copied_registry(registry_file, tmp_path_factory.mktemp("dashboard"))
     with fresh_database(redis_server) as redis_url, station(measured_broker[0].url, redis_url, uri) as it:
-        it.worker()
+        it.worker(HEIMDALL_TRUTH_USERS="guest")
         yield it
 
 
@@ -105,6 +105,8 @@ async def work(world: Station, *, seconds: float) -> None:
         while time.monotonic() < until:
             number += 1
             stamp = {"timestamp": int(time.time())}
+            truth = {"truth": json.dumps({"type": "Point", "coordinates": [LONGITUDE, LATITUDE]})}
+            await jobs.locate(tone(-number % 2**16), headers=truth, properties={"user_id": "guest"})
             await jobs.locate(tone(number), job_id=f"good-{number}", properties=stamp)
             await jobs.locate(tone(number)[:-3], job_id=f"bad-{number}", properties=stamp)
             await jobs.locate(tone(number), job_id=f"good-{number}", properties=stamp)
@@ -142,7 +144,7 @@ def test_every_query_of_the_alerts_asks_for_metrics_that_exist(server: str) -> N
     rules = ask(server, "rules")["groups"][0]["rules"]
     assert rules
     known = set(ask(server, "metadata")) | {"up"}
-    known |= {f"{name}_bucket" for name in known} | {f"{name}_total" for name in known}
+    known |= {f"{name}_{suffix}" for name in known for suffix in ("bucket", "count", "total")}
     for rule in rules:
         assert rule["health"] == "ok", rule.get("lastError")
         assert set(re.findall(r"\b(?:(?:heimdall|rabbitmq|redis)_[a-z_]+|up)\b", rule["query"])) <= known

@@ -22,6 +22,8 @@ PRIOR_RADII: Final = 10.0
 """Sigma of transmitters about the receivers' middle, in distances from there to the farthest receiver.
 
 Chosen so wide that it does not move a fix which the arrivals determine, but still picks the nearer of two that fit."""
+WITHIN_DEGREES: Final = 4.0
+"""Of freedom, of the Student prior of a stated circle: a usual choice for robust fits."""
 MAX_PRIOR_M: Final = 3000e3
 """Largest sigma of transmitters about the receivers' middle: about the longest single hop of a sky wave."""
 _STATED_REFLECTION_SHARE: Final = 0.1

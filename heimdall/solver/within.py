@@ -2,21 +2,19 @@
 
 At the distance d from the centre of a circle with the radius R, it is Student's t in two dimensions:
 
-    cost = (n + 2)·ln(1 + d²/(n·R²))        n = `DEGREES`
+    cost = (n + 2)·ln(1 + d²/(n·R²))        n = `WITHIN_DEGREES`
 
 Its tails are long, so it holds coarse measurements together, and yields to good ones. A scale smaller than R
 would leave transmitters near the edge outside their ellipses. Lengths are kilometres.
 """
 
 from dataclasses import dataclass
-from typing import Final, Self
+from typing import Self
 
+from heimdall.model.propagation import WITHIN_DEGREES
 from heimdall.solver.earth import RADIAN, normal_at, surface
 from heimdall.solver.fields import Inputs
 from heimdall.solver.graph import Symbol
-
-DEGREES: Final = 4.0
-"""Of freedom: a usual choice for robust fits."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -42,8 +40,8 @@ class WithinPrior:
         radius = common.within_radius
         is_stated = radius > 0.0
         centre = surface(normal_at(origin_latitude + common.within_north * RADIAN, common.within_east * RADIAN))
-        width2 = is_stated.where(radius.squared() * DEGREES, 1.0)
-        return cls(is_stated, centre, radius, is_stated.double() * (DEGREES + 2), width2)
+        width2 = is_stated.where(radius.squared() * WITHIN_DEGREES, 1.0)
+        return cls(is_stated, centre, radius, is_stated.double() * (WITHIN_DEGREES + 2), width2)
 
     def at(self, point: Symbol) -> tuple[Symbol, Symbol, Symbol]:
         """The cost of a point; and the weight of the normal prior with the same slope, with the way to its centre."""

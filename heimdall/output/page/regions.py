@@ -12,7 +12,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from heimdall.geo.paths import MEAN_RADIUS_M, SPEED_OF_LIGHT_M_S, earth_centred_m, travel_time_s
-from heimdall.model.propagation import MAX_PRIOR_M, PRIOR_RADII
+from heimdall.model.propagation import MAX_PRIOR_M, PRIOR_RADII, WITHIN_DEGREES
 from heimdall.output.event_data import ellipse_at, ellipse_ring, moved
 from heimdall.output.places import Array
 from heimdall.wire.result import Fix
@@ -87,12 +87,13 @@ class _Cost:
         self.radius_m = float(np.linalg.norm(points - self._centre, axis=-1).max())
         self.reach_m = min(PRIOR_RADII * self.radius_m, MAX_PRIOR_M)
         self._step_m = 1e-4 * self.radius_m
+        self._within = fix.within
 
         lengths_m, upwards = self._lengths_m(*at)
         self._measured_m = lengths_m + residuals_m
         beside = moved(at, np.full(2, self._step_m), np.array([np.pi / 2, 0]))
         slopes = np.vstack([(self._lengths_m(*beside)[0] - lengths_m) / self._step_m, upwards]).T
-        self._fit_weights(slopes, np.array(fix.covariance_m2))
+        self._fit_weights(slopes, np.array(fix.covariance_m2), self.reach_m**-2 + self._circle(*at)[1].item())
 
         # Other weights than the solver's would move the least cost away from the fix. This shift keeps it there.
         self._shift = np.zeros(1)
@@ -102,14 +103,25 @@ class _Cost:
         self.least = float(np.square(here - self._shift).sum())
 
     def residuals(self, latitudes: Array | float, longitudes: Array | float) -> Array:
-        """What is squared and summed, on a new last axis: of each receiver, of the height, and of the prior."""
+        """What is squared and summed, on a new last axis: of each receiver, of the height, and of the priors."""
         lengths_m, upwards = self._lengths_m(latitudes, longitudes)
         share, root = self._weights / self._weights.sum(), np.sqrt(self._weights)
         misfit, slope = (root * (one - (one @ share)[..., None]) for one in (self._measured_m - lengths_m, upwards))
         higher_m = (misfit * slope).sum(-1, keepdims=True) / (np.square(slope).sum(-1, keepdims=True) + self._of_height)
         outwards = (earth_centred_m(latitudes, longitudes) - self._centre) / self.reach_m
-        parts = [misfit - slope * higher_m, higher_m * math.sqrt(self._of_height), outwards]
+        of_circle, _ = self._circle(latitudes, longitudes)
+        parts = [misfit - slope * higher_m, higher_m * math.sqrt(self._of_height), outwards, of_circle]
         return np.asarray(np.concatenate(parts, axis=-1) - self._shift)
+
+    def _circle(self, latitudes: Array | float, longitudes: Array | float) -> tuple[Array, Array]:
+        """For a stated circle: a vector whose square is its cost, and the weight with which it enters a covariance."""
+        points = earth_centred_m(latitudes, longitudes)
+        if self._within is None or (centre := self._within.centre) is None:
+            return points[..., :0], np.zeros(1)
+        away_m = points - earth_centred_m(centre.latitude, centre.longitude)
+        away_m2 = np.square(away_m).sum(axis=-1, keepdims=True) + self._step_m**2
+        strength, width_m2 = WITHIN_DEGREES + 2, WITHIN_DEGREES * self._within.radius_m**2
+        return away_m * np.sqrt(strength * np.log1p(away_m2 / width_m2) / away_m2), strength / (width_m2 + away_m2)
 
     def _lengths_m(self, latitudes: Array | float, longitudes: Array | float) -> tuple[Array, Array]:
         """The travel times to the receivers as lengths, and their slopes with the height."""
@@ -124,13 +136,13 @@ class _Cost:
         low, high = np.moveaxis(SPEED_OF_LIGHT_M_S * both, -2, 0)
         return low, (high - low) / self._step_m
 
-    def _fit_weights(self, slopes: Array, covariance_m2: Array) -> None:
+    def _fit_weights(self, slopes: Array, covariance_m2: Array, of_place: float) -> None:
         """Scale each weight by the information that is stated, over the present one, in its receiver's direction."""
         stated, height_m2 = np.linalg.inv(covariance_m2), max(self._path.height_sigma_m or 0.0, self._step_m) ** 2
         self._weights, self._of_height = np.full(len(slopes), np.trace(stated)), 1 / height_m2
         for _ in range(_ROUNDS):
             rows = slopes - self._weights @ slopes / self._weights.sum()
-            priors = np.diag([self.reach_m**-2, self.reach_m**-2, self._of_height])
+            priors = np.diag([of_place, of_place, self._of_height])
             covariance = np.linalg.inv(rows.T * self._weights @ rows + priors)
             pulls, present = rows @ covariance[:, :2], np.linalg.inv(covariance[:2, :2])
             self._weights *= (pulls @ stated * pulls).sum(axis=-1) / (pulls @ present * pulls).sum(axis=-1)

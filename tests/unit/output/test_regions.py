@@ -22,7 +22,7 @@ def delays_ns(at, sites):
     return np.array([1e9 * Geodesic.WGS84.Inverse(*at, *site)["s12"] / SPEED_IN_AIR_M_S for site in sites])
 
 
-def located(at, sites, sigmas_ns):
+def located(at, sites, sigmas_ns, **options):
     """The fix of exact stamps."""
     arrivals = [
         heimdall.Arrival(
@@ -31,7 +31,7 @@ def located(at, sites, sigmas_ns):
         )
         for n, ((north, east), delay, sigma) in enumerate(zip(sites, delays_ns(at, sites), sigmas_ns, strict=True))
     ]
-    return heimdall.locate(heimdall.Arrivals(receivers=arrivals), confidence=0.95)
+    return heimdall.locate(heimdall.Arrivals(receivers=arrivals), confidence=0.95, **options)
 
 
 def test_far_outside_three_receivers_the_page_holds_the_truth():
@@ -77,3 +77,13 @@ def test_no_region_where_the_ellipse_says_it_all():
     """Among the receivers, whatever their sigmas; and for a model that measures no arrivals."""
     assert regions_of(located((0.2, 0.2), [*TRIANGLE, (0.5, 0.5)], [10.0, 30.0, 100.0, 300.0])) == []
     assert regions_of(result("a")) == []
+
+
+def test_a_stated_circle_bounds_the_regions():
+    """Without it, they reach hundreds of kilometres outwards."""
+    at, reach_m = (0.2, -1.0), []
+    for options in ({}, {"within": (*at, 60e3)}):
+        fix = located(at, TRIANGLE, [1500.0] * 3, **options)
+        (ring,) = regions_of(fix)[0].rings
+        reach_m.append(max(Geodesic.WGS84.Inverse(*at, *place)["s12"] for place in ring))
+    assert (reach_m[0] > 200e3, reach_m[1] < 120e3) == (True, True)

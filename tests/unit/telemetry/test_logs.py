@@ -18,13 +18,13 @@ from worker.telemetry.logs import configure, count_dropped_lines
 def _restore():
     """Restore the logging configuration."""
     root = logging.getLogger()
-    handlers, level = list(root.handlers), root.level
+    handlers, level, config = list(root.handlers), root.level, structlog.get_config()
     logging.captureWarnings(False)  # A test elsewhere may have left them captured, by what is gone now.
     yield
     logging.captureWarnings(False)
     root.handlers[:] = handlers
     root.setLevel(level)
-    structlog.reset_defaults()
+    structlog.configure(**config)
 
 
 def lines(capsys):

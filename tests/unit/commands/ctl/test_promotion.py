@@ -29,9 +29,10 @@ def quick(monkeypatch: pytest.MonkeyPatch):
 
     monkeypatch.setattr(asyncio, "to_thread", at_once)
     monkeypatch.setattr(asyncio.BaseEventLoop, "run_in_executor", lambda _, __, *call: at_once(*call))
+    config = structlog.get_config()
     structlog.configure(wrapper_class=structlog.make_filtering_bound_logger(50))
     yield
-    structlog.reset_defaults()
+    structlog.configure(**config)
 
 
 async def a_site(workers: int = 2) -> Site:

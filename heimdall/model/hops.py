@@ -25,10 +25,13 @@ _CHANCE: Final = 0.5
 _HEIGHT_SHARE: Final = 30 / 260
 """The virtual heights of two paths by the F layer differ by 30 km: they rise with the elevation, and with the time of
 day and the latitude below each. Those of a lower layer differ by less."""
-_FURTHER_HOP, _E_LAYER = 0.1, 0.05
-"""Chance that the strongest mode has a further hop, or is reflected by the E layer."""
-_NOTICED: Final = 4.0
-"""χ² in the residuals, two sigmas, at which such a mode is noticed half of the time."""
+_FURTHER_HOP: Final = 11
+"""The chance that two hops are the strongest mode is the ratio of the paths to this power. It is fitted to rays traced
+through a model ionosphere: 1 % at 550 km, where two hops are far longer and weaker, and 25 % at 1,600 km."""
+_E_LAYER: Final = 0.05
+"""Chance that the E layer reflects it."""
+_NOTICED: Final = 9.0
+"""χ² in the residuals, three sigmas, at which such a mode is noticed half of the time."""
 _E_LAYER_M: Final = 110e3
 _STEP_M: Final = 1e3
 """For the slopes of the paths: small against their lengths."""
@@ -63,14 +66,15 @@ def allowing_for_hops(fix: Estimate, prior: PathPrior, receivers: Sequence[Recei
     def longer_m2(height_m: float, count: ArrayLike) -> NDArray[np.float64]:
         return np.asarray((path_length_m((*fix[:2], height_m), places, "sky", count) - one_hop_m) ** 2)
 
-    def unnoticed_m2(chance: float, square_m2: NDArray[np.float64]) -> NDArray[np.float64]:
+    def unnoticed_m2(chance: NDArray[np.float64] | float, square_m2: NDArray[np.float64]) -> NDArray[np.float64]:
         """A mode that shows in the residuals has mostly widened the covariance, or had its receiver left out."""
         return np.asarray(chance * square_m2 / (1 + in_residual * square_m2 / (_NOTICED * of_height_m2)))
 
     further_m2 = longer_m2(prior.height_m, np.maximum(hops, 2))
+    of_further = (one_hop_m / (one_hop_m + np.sqrt(further_m2))) ** _FURTHER_HOP
     variances_m2 = (
         (of_height_m2 - SKY_SIGMA_M**2)
-        + np.where(hops > 1, _CHANCE * further_m2, unnoticed_m2(_FURTHER_HOP, further_m2))
+        + np.where(hops > 1, _CHANCE * further_m2, unnoticed_m2(of_further, further_m2))
         + unnoticed_m2(_E_LAYER, longer_m2(min(prior.height_m, _E_LAYER_M), 1))
     )
     (ee, en), (_, nn) = (np.array(fix.covariance_m2) + gain[:2] * variances_m2 @ gain[:2].T).tolist()

@@ -56,7 +56,11 @@ class RunningService:
             found = await self.problems(check)
             return text in found if text else not found
 
-        await until(reported, f"/health/{check} to report {text!r}")
+        try:
+            await until(reported, f"/health/{check} to report {text!r}")
+        except TimeoutError as error:
+            error.add_note(f"it reports {await self.problems(check)!r}; the log ends with {self.log[-5:]}")
+            raise
 
     async def metric(self, name):
         """The sum of a metric's series."""

@@ -546,7 +546,7 @@ async def test_the_track_and_a_second_position(page: Page, events: Teller) -> No
         position = {"latitude": 45.0 + 0.002 * (-1) ** second, "longitude": 7.6 + 0.01 * second}
         changes = {
             "position": position,
-            "capture_time": f"2026-01-01T00:0{second}:00Z",
+            "capture_time": f"2026-01-01T00:00:{5 * second:02}Z",
             "covariance_m2": [[9e4, 0], [0, 9e4]],
         }
         other = second_position(45.01, 7.6) if second == KEEP - 1 else None

@@ -54,4 +54,4 @@ def test_the_dashboard_and_alerts_ask_for_known_metrics() -> None:
     catalogue = set(re.findall(r'"(heimdall_\w+)"', (ROOT / "worker/telemetry/metrics.py").read_text()))
     for file in ("deploy/grafana/dashboards/worker.json", "deploy/prometheus/alerts.yml"):
         requested = set(re.findall(r"heimdall_[a-z_]+", (ROOT / file).read_text()))
-        assert {re.sub(r"_(total|bucket)$", "", name) for name in requested} <= catalogue
+        assert {re.sub(r"_(total|bucket|count)$", "", name) for name in requested} <= catalogue

@@ -1,6 +1,5 @@
 """Make the messages of jobs."""
 
-import re
 import uuid
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
@@ -15,7 +14,7 @@ from heimdall.capture import Capture
 from heimdall.errors import CaptureError
 from heimdall.geo.local_frame import LocalFrame
 from heimdall.options import Place
-from heimdall.quantities import parse_place
+from heimdall.quantities import MAY_BE_METRES, parse_place
 from heimdall.transmission import frame_of_job
 from heimdall.wire.claim import Claim
 from heimdall.wire.geo import Point
@@ -41,7 +40,6 @@ MAX_BODY_BYTES: Final = 16 * 1024 * 1024
 _PERSISTENT: Final = 2
 _KEPT_OF_ID: Final = 100
 _DECIMALS: Final = 9  # AMQP decimals are a 32-bit integer and a power of ten.
-_MAY_BE_METRES: Final = re.compile(r"\s*-?[\d.]+(\s*,\s*-?[\d.]+){1,2}\s*")
 
 
 @dataclass(frozen=True, slots=True)
@@ -195,7 +193,7 @@ def check_job_options(job_id: str | None, session_id: str | None, confidence: fl
 
 def check_truth(text: str | None) -> None:
     """Raise CaptureError if `--truth` is no place, whether the receivers turn out to be in degrees or in metres."""
-    if text is not None and not _MAY_BE_METRES.fullmatch(text):
+    if text is not None and not MAY_BE_METRES.fullmatch(text):
         truth_header(text, None)
 
 

@@ -10,12 +10,12 @@ from heimdall.commands.common import parameters as p
 from heimdall.commands.common.messages import begins_a_file
 from heimdall.errors import CaptureError
 from heimdall.exports.export import DEFAULT_STALE_S, ExportOptions
-from heimdall.quantities import parse_mark
+from heimdall.quantities import MAY_BE_METRES, parse_mark
 from heimdall.receivers.listed import frame_of
 from heimdall.steps.write import EXPORTS, Writing
 from heimdall.wire.geo import Receiver
 
-_PLAIN_MARK: Final = re.compile(r".+=\s*-?[\d.]+(\s*,\s*-?[\d.]+){1,2}\s*")
+_PLAIN_MARK: Final = re.compile(f".+={MAY_BE_METRES.pattern}")
 """What may be local metres."""
 
 

@@ -11,6 +11,7 @@ from typing import Final, NamedTuple
 import numpy as np
 from numpy.typing import NDArray
 
+from heimdall.geo.ellipse import chi_square_scale
 from heimdall.geo.paths import MEAN_RADIUS_M, SPEED_OF_LIGHT_M_S, earth_centred_m, travel_time_s
 from heimdall.model.propagation import MAX_PRIOR_M, PRIOR_RADII, WITHIN_DEGREES
 from heimdall.output.event_data import ellipse_at, ellipse_ring, moved
@@ -66,7 +67,7 @@ def regions_of(fix: Fix) -> list[Region]:
 
 def _rise(confidence: float) -> float:
     """The quantile of χ² with two degrees of freedom."""
-    return -2 * math.log1p(-confidence)
+    return float(chi_square_scale(confidence)) ** 2
 
 
 class _Cost:

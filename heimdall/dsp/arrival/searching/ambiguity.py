@@ -146,8 +146,8 @@ class Ambiguity:
         turn = surface[rows, :, column].argmax(axis=-1)
         peak = profile[rows, column].astype(np.float64)
         near = np.array([[-1], [1]])
-        lag = self._reach - (column + _vertex(peak, surface[rows, turn, (column + near) % lags])) / 2
-        cycles = (turn + _vertex(peak, surface[rows, (turn + near) % turns, column])) / turns
+        lag = self._reach - (column + vertex(peak, surface[rows, turn, (column + near) % lags])) / 2
+        cycles = (turn + vertex(peak, surface[rows, (turn + near) % turns, column])) / turns
         offset_hz = (cycles - np.rint(cycles)) * self._rate_hz / self._segment
 
         # The variance of A by chance is the sum of both powers' product, also if the noise comes in clicks.
@@ -205,7 +205,7 @@ def _rival_variance(profile: Floats, own: Floats, column: npt.NDArray[np.intp], 
     return found
 
 
-def _vertex(peak: Floats, neighbours: npt.NDArray[np.float32]) -> Floats:
+def vertex(peak: Floats, neighbours: npt.NDArray[np.float32]) -> Floats:
     """Distance of a parabola's vertex from the highest of three values, in steps."""
     before, after = neighbours
     found: Floats = (after - before) / np.maximum(2 * (2 * peak - before - after), TINY)

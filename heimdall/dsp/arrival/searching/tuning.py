@@ -9,8 +9,9 @@ from typing import Final
 import numpy as np
 import scipy.fft
 
-from heimdall.dsp.arrival.bins import TINY, Floats, tapered, tukey
+from heimdall.dsp.arrival.bins import Floats, tapered, tukey
 from heimdall.dsp.arrival.recordings import AlignedRecordings, Span, around
+from heimdall.dsp.arrival.searching.ambiguity import vertex
 
 _FRAME: Final = (64, 8192)
 """Least and greatest length. Frames must be long beside the delays, and resolve what a search of offsets covers."""
@@ -41,8 +42,8 @@ def tuning_offsets_hz(recordings: AlignedRecordings, span: Span, middle: int, re
     match = scipy.fft.irfft((fine * fine[reference].conj()).sum(axis=1))
     offsets_hz = scipy.fft.fftfreq(2 * size, 1 / recordings.rate_hz)
     rows, top = np.arange(len(match)), (match * (np.abs(offsets_hz) <= most_hz)).argmax(axis=-1)
-    before, peak, after = match[rows, (top + np.arange(-1, 2)[:, None]) % (2 * size)]
-    between = (after - before) / np.maximum(2 * (2 * peak - before - after), TINY)
+    peak = match[rows, top]
+    between = vertex(peak, match[rows, (top + np.array([[-1], [1]])) % (2 * size)])
     found_hz = offsets_hz[top] + between.clip(-1, 1) * offsets_hz[1]
     is_clear = peak > _SIGMAS * match.std(axis=-1)
     is_clear[reference] = True

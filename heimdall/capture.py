@@ -263,7 +263,6 @@ def with_time_sigma(capture: Capture, sigma_ns: float | None) -> Capture:
     """Set the clock uncertainty of receivers that do not state one.
 
     Args:
-        capture: to change.
         sigma_ns: standard deviation, nanoseconds; None = leave the capture as it is.
     """
     if sigma_ns is None:

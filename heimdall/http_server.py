@@ -40,7 +40,6 @@ class Guard:
     known one. It can send forms and open WebSockets in any case, so the origin must be the server's own, or allowed.
 
     Args:
-        app: the protected application.
         knows_host: gets the requested host name in lower case, without port and brackets; empty if there is none.
         allows_origin: gets the headers of a request whose `Origin` is another than the requested host.
         refusal: makes the response to a refused request.
@@ -77,7 +76,6 @@ def listening(host: str, port: int) -> Iterator[socket.socket]:
     """Listen before the server starts, so that its port is known.
 
     Args:
-        host: address to listen on.
         port: port to listen on; 0 = any free port.
 
     Raises:

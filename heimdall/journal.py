@@ -94,7 +94,6 @@ class Journal:
 
         Args:
             key: identifies the recording and how it is cut; without spaces.
-            index: of the window.
 
         Raises:
             HeimdallError: the file cannot be written.

@@ -95,7 +95,6 @@ def check_options(given: Mapping[str, object], known: Mapping[str, object]) -> N
     """Refuse unknown options, which would have no effect: Python does not check the names in a `TypedDict`.
 
     Args:
-        given: the options.
         known: the annotations of `JobOptions` or `PublishOptions`.
 
     Raises:

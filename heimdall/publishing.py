@@ -61,7 +61,6 @@ class RecordingOptions:
     """Options for publishing recordings.
 
     Attributes:
-        windows: how to cut them.
         options: of each job; without `session_id`, the recording's name is the session.
         resample: rate in hertz; None = the recording's, or the model's if it differs.
         ask_s: time to wait for a worker's reply to the first window, seconds; 0 = do not ask.
@@ -89,10 +88,6 @@ class Publishing:
     """Publishes recordings through a client.
 
     Args:
-        client: open.
-        sender: on the client's connection.
-        how: options.
-        journal: of confirmed windows.
         confirmed: called with each confirmed window.
     """
 

@@ -47,8 +47,6 @@ def build_store(settings: Settings, metrics: Metrics, on_change: Callable[[bool]
     """Build the connection to Redis.
 
     Args:
-        settings: settings of the worker.
-        metrics: counts failures.
         on_change: called when the store goes up or down.
     """
     return StoreConnection(
@@ -99,9 +97,7 @@ def build_swapper(
     """Build the part that keeps the serving versions in line with the registry.
 
     Args:
-        settings: settings of the worker.
         models: holds the versions that serve.
-        metrics: counts swaps.
         on_registry: called after each look at the registry with who paused the fleet, or None.
     """
     registry = build_registry(settings, keep_view=True)
@@ -114,7 +110,6 @@ def build_registry(settings: Settings, *, keep_view: bool = False) -> RegistryPr
     """Build the client of the model registry.
 
     Args:
-        settings: settings of the worker.
         keep_view: keep the last view in the state directory, and use it while the registry is unchanged.
     """
     return RegistryProcess(

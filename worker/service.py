@@ -53,7 +53,6 @@ class Service:
     """One worker process.
 
     Args:
-        settings: validated settings.
         address: address of its HTTP server if it is one of several processes whose pages are merged.
     """
 

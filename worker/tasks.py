@@ -14,7 +14,6 @@ async def cancel_all(tasks: AbstractSet[asyncio.Future[Any]], again_s: float) ->
     A cancellation may be lost: in Python 3.11, `asyncio.wait_for` ignores one that arrives while its awaitable ends.
 
     Args:
-        tasks: tasks to cancel.
         again_s: after this time, tasks that still run are cancelled again. It must be longer than their clean-up, which
             another cancellation would interrupt.
     """

@@ -48,7 +48,6 @@ def explain(error: BaseException, *, encrypted: bool) -> str:
 
     Args:
         error: exception of the library, which contains no secrets.
-        encrypted: whether TLS was requested.
     """
     message = " ".join(str(error).split()) or type(error).__name__
     meaning = next(filter(None, (_meaning(cause, encrypted=encrypted) for cause in _causes(error))), "")

@@ -24,7 +24,6 @@ class Backlog:
     """The latest events, in a queue at the broker. Made by `open_backlog`.
 
     Args:
-        feed: the queue.
         take: called with each event that is read; must not block.
     """
 
@@ -71,7 +70,6 @@ async def open_backlog(url: str, length: int, take: Take, *, timeout: float) -> 
     """Have the broker keep events until the block ends.
 
     Args:
-        url: of the broker.
         length: number of events to keep.
         take: see `Backlog`.
         timeout: for connecting, seconds.

@@ -150,7 +150,6 @@ async def open_channel(nodes: Nodes, on_reply: OnReply, *, timeout: float) -> Jo
     """Open a link, with retries.
 
     Args:
-        nodes: of the broker.
         on_reply: called with every reply; must not block.
         timeout: for all attempts together, seconds.
 

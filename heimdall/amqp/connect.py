@@ -80,7 +80,6 @@ async def connect(
     """Connect and prepare the connection, with retries.
 
     Args:
-        nodes: of the broker.
         prepare: returns the result for a connection, such as `as_it_is`; if it fails, the connection is closed.
         timeout: seconds for all attempts together; closing a failed connection may take a few seconds more.
 
@@ -123,7 +122,6 @@ async def open_connection(url: URL, name: str = "heimdall client") -> AbstractCo
     """Connect, without retries.
 
     Args:
-        url: of the broker.
         name: of the connection in the broker's management page.
 
     Raises:

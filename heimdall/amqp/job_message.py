@@ -53,7 +53,6 @@ class JobMessage:
         headers: see `heimdall.wire.job.JobHeaders`.
         user_id: the publisher, validated by the broker; None = not stated.
         reply_to: address for the reply; None = no reply.
-        content_type: of the body.
     """
 
     job_id: str
@@ -115,8 +114,6 @@ def make_job(  # noqa: PLR0913 - the options of a job
     """Make a job from a capture, or from times of arrival.
 
     Args:
-        capture: to locate.
-        user_id: of the connection.
         job_id: 1-128 of `[A-Za-z0-9._-]`; default: a new one.
         session_id: groups the fixes of one source.
         confidence: of the ellipses, each in (0, 0.999]; default: the worker's.
@@ -170,8 +167,6 @@ def make_raw_job(
 
     Args:
         body: SigMF dataset, or JSON document.
-        content_type: of the body.
-        user_id: of the connection.
         job_id: 1-128 of `[A-Za-z0-9._-]`; default: a new one.
         reply_to: address for the reply; None = no reply.
         **headers: see `heimdall.wire.job.JobHeaders`; None = not given.

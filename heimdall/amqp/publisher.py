@@ -31,7 +31,6 @@ class Sender:
     """Publishes jobs with a limited number of outstanding confirms.
 
     Args:
-        connection: to the broker.
         outstanding: maximum number of unconfirmed jobs.
         patience_s: how long to retry if the broker refuses a job or is unreachable, seconds.
     """
@@ -48,7 +47,6 @@ class Sender:
         """Start publishing a job. Waits while too many are unconfirmed.
 
         Args:
-            job: to publish.
             confirmed: called once the broker has it.
 
         Raises:

@@ -31,9 +31,6 @@ def read_reply(job_id: str, content_type: str | None, body: bytes, *, batch: boo
     """Parse a reply.
 
     Args:
-        job_id: of the job.
-        content_type: of the reply.
-        body: of the reply.
         batch: whether the job was a batch job.
 
     Raises:

@@ -53,8 +53,6 @@ class Feed:
     """A queue of events on one connection. Made by `declare_feed`.
 
     Args:
-        connection: its connection.
-        channel: its channel.
         queue: bound to the event exchange.
         sentinel: a second queue that was bound with it; see `_watch_binding`.
     """

@@ -111,7 +111,6 @@ class Group:
     Attributes:
         sightings: all, in that order.
         used: those that the position is made of: the undoubted ones, if there are any.
-        estimate: of its position.
     """
 
     def __init__(self, sightings: Sequence[Sighting]) -> None:

@@ -80,7 +80,6 @@ def fit_clocks(  # noqa: PLR0913 - independent options
             scatter is stated as less; with 0, it is stated as measured.
         usual_ns: the scatter to expect if `sigma_ns` is 0.
         max_age_s: how long before and after the references the clocks hold; default: `GNSS_AGE_S` or `FREE_AGE_S`.
-        max_drift_ppm: greatest plausible drift.
         wander_ppb: by how much a free clock's frequency changes in a second, where the references do not show it.
         gnss: receivers that are said to follow GNSS. If they seem to, their uncertainty does not grow with time.
 

@@ -115,7 +115,6 @@ def like_gnss(seen: Observations, lines: Lines) -> tuple[Mask, Floats]:
     """Which clocks stay with the middle one, if most do; and the drift (rms) that each may have nevertheless.
 
     Args:
-        seen: the references.
         lines: fitted to them with all clocks free.
     """
     count, middle_drift = seen.receivers, np.median(lines.drifts)

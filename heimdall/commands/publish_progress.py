@@ -27,8 +27,6 @@ class Progress:
     """Shows a progress bar on a terminal, a summary at the end, and optionally a line of JSON per job.
 
     Args:
-        messages: standard error.
-        windows: how recordings are cut.
         by_line: print each confirmed job to standard output.
     """
 

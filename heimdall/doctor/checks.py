@@ -52,7 +52,6 @@ async def examine_client(url: str, redis_url: str | None, timeout_s: float) -> F
     """Check what a client needs.
 
     Args:
-        url: of the broker.
         redis_url: of the workers' Redis; None = do not check stored outcomes.
         timeout_s: for the broker and for a worker's reply, seconds.
 

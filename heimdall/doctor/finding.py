@@ -24,7 +24,6 @@ class Finding:
     Attributes:
         part: component, such as `RabbitMQ`.
         what: the thing checked, such as `queue heimdall.dead`.
-        state: the result.
         found: details in a sentence, without secrets.
         cure: what to do about it; empty if nothing.
         figures: its numbers, for programs.
@@ -43,11 +42,7 @@ Findings = AsyncIterator[Finding]
 
 @dataclass(frozen=True, slots=True)
 class Part:
-    """Creates the findings of one component.
-
-    Attributes:
-        name: of the component.
-    """
+    """Creates the findings of one component."""
 
     name: str
 

@@ -36,7 +36,6 @@ def crop_or_pad(x: npt.NDArray[_Scalar], length: int, place: Place, pad_mode: Pa
         x: any dtype (…, available); at least one element along the last axis unless `pad_mode` is `zeros`.
         length: target length, 1 or more.
         place: where to crop and pad.
-        pad_mode: what to pad with.
 
     Returns:
         (…, length), same dtype as `x`; a view of `x` if nothing is padded.

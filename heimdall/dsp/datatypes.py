@@ -47,7 +47,6 @@ def decode(
 
     Args:
         body: the dataset alone.
-        datatype: datatype of all channels.
         channels: number of channels, 1 or more.
         full_scales_dbm: power of a full-scale tone in each channel. If given, |x|² of the result is in milliwatts.
 
@@ -85,7 +84,6 @@ def decode_into(
     Args:
         out: (len(chosen), samples) with contiguous rows.
         body: the interleaved samples.
-        datatype: of all channels.
         channels: number of channels in the body.
         chosen: the channel for each row of `out`.
     """
@@ -102,8 +100,6 @@ def count_clipped(body: bytes, datatype: Datatype, channels: int, origin: tuple[
 
     Args:
         body: one or more interleaved samples.
-        datatype: of all channels.
-        channels: number of channels.
         origin: channel and sample at which the body begins in the recording, for the message.
 
     Raises:

@@ -72,7 +72,6 @@ class Stream:
 
     Attributes:
         channel: of the stored samples.
-        rate_hz: of the stored samples.
         first: position of the first sample that is wanted; it may lie between two.
         shift_hz: raises the centre frequency.
         at: with `late`, as in `Oscillator`, in stored samples.

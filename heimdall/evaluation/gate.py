@@ -42,7 +42,6 @@ def parse_gate(text: str, metrics: tuple[str, ...]) -> Gate:
 
     Args:
         text: such as `coverage90<0.8`.
-        metrics: the known names.
 
     Raises:
         CaptureError: the condition is invalid, or its metric unknown.

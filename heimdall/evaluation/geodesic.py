@@ -17,9 +17,6 @@ def offset_m(
 
     Args:
         latitude1_deg: degrees north; all four broadcast against each other.
-        longitude1_deg: degrees east.
-        latitude2_deg: degrees north.
-        longitude2_deg: degrees east.
 
     Returns:
         East and north in metres, float64 of the broadcast shape.

@@ -34,7 +34,6 @@ class Label:
     """The true position for one sample.
 
     Attributes:
-        truth: position of the transmitter.
         block: name shared by scenes that are not independent; None = independent.
     """
 

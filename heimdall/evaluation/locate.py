@@ -25,9 +25,6 @@ async def ask_all(
 
     Args:
         client: a connected client, or whatever else locates jobs.
-        labelled: the recordings.
-        options: options of each job.
-        concurrency: number of concurrent jobs.
         done: called after each recording with the notes of `load`.
 
     Returns:

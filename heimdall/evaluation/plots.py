@@ -32,7 +32,6 @@ def draw_all(evaluation: Evaluation, directory: Path) -> list[Path]:
     """Draw all plots.
 
     Args:
-        evaluation: the scored scenes.
         directory: existing directory for `errors.png`, `pit.png`, `error-map.png` and `ellipse-map.png`.
 
     Returns:

@@ -24,11 +24,9 @@ class LocatedScene(_Kept):
     """A scene with its fix, as stored in a report for later scoring.
 
     Attributes:
-        name: name of the recording.
         sample: index in a batch recording; 0 otherwise.
         block: see `Label`.
         truth: true position of the transmitter.
-        position: position of the fix.
         covariance_m2: covariance of the fix, [[ee, en], [en, nn]].
         model: the model that computed the fix.
     """

@@ -17,7 +17,6 @@ class ExportOptions:
 
     Attributes:
         tracks: whether fixes may come with tracks.
-        marks: known sites.
         stale_s: seconds after which clients of Cursor on Target may grey an event out.
         begins_file: whether the output is the beginning of a file, and not read by another program at once.
     """

@@ -68,7 +68,6 @@ class Aligned:
         center_frequency: hertz; the middle of that band, or None if unknown.
         transmitter: what the files or the user state about it.
         ignored: receivers that were left out.
-        index: of the span.
         notes: messages for the user about how it was read.
     """
 

@@ -142,7 +142,6 @@ class WatchedFolder:
     """The state of one watched folder.
 
     Args:
-        folder: the folder.
         options: how to read its files.
         settled_s: seconds without a change until a file counts as complete.
         is_expected: tells the other files that need not be mentioned.

@@ -103,7 +103,6 @@ def read_best(source: Source, options: ReadOptions, limit_bytes: int | None) -> 
     """Read from `options.window.start_s` to the end, or what gives the best fix within a size.
 
     Args:
-        source: the recording.
         options: with a window that has no length.
         limit_bytes: maximum size of the body; None = `options.unpacked_bytes`, with the samples unchanged.
 

@@ -69,7 +69,6 @@ class Windows:
 
         Args:
             start_ns: Unix time of the recording's first sample.
-            duration_s: of the recording.
         """
         assert self.window_s is not None, "a recording without an end cannot be one window"
         hop_ns, rounding_ns = max(1, round(self._hop_s * NANOSECONDS)), round(_ROUNDING_S * NANOSECONDS)

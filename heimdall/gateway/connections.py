@@ -31,12 +31,7 @@ _HEAD_TOO_LARGE: Final = (
 
 
 class Connections:
-    """All client connections.
-
-    Args:
-        limits: for connections.
-        metrics: counts aborted connections.
-    """
+    """All client connections."""
 
     def __init__(self, limits: GatewayLimits, metrics: GatewayMetrics) -> None:
         self.limits = limits

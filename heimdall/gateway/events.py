@@ -38,8 +38,6 @@ class SentEvent:
 
     Attributes:
         name: the event's id, from the job id and the sample number; a listener sends it back when it reconnects.
-        session: the job's session.
-        publisher: the job's publisher.
         frame: the Server-Sent Event.
     """
 

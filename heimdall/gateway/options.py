@@ -48,7 +48,6 @@ class GatewayOptions:
         tokens: the callers and their roles; None = no token is required, which is only allowed on loopback.
         origins: foreign web origins that may call the gateway.
         timeout_s: default time to wait for a reply.
-        limits: resource limits.
     """
 
     url: str

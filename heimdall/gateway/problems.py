@@ -76,7 +76,6 @@ class GatewayProblem(Exception):
     Args:
         code: a key of `TABLE`.
         detail: what is wrong, and what would be right.
-        job_id: the job concerned.
         allow: the methods that the path accepts.
     """
 

@@ -26,8 +26,6 @@ async def serve(options: GatewayOptions, host: str, port: int, on_ready: Callabl
     """Serve until SIGINT or SIGTERM, then finish pending requests.
 
     Args:
-        options: the gateway's options.
-        host: address to listen on.
         port: port to listen on; 0 = any free port.
         on_ready: called with the URL when the gateway is listening.
 

@@ -35,11 +35,7 @@ _CONNECT_S: Final = 3.0
 
 
 class Gateway:
-    """Connects the parts of one gateway.
-
-    Args:
-        options: the gateway's options.
-    """
+    """Connects the parts of one gateway."""
 
     def __init__(self, options: GatewayOptions) -> None:
         self.options = options

@@ -46,8 +46,6 @@ class Submission:
     """A request for a job.
 
     Attributes:
-        request: the POST request.
-        query: its parsed query.
         caller: the job is published with this caller's login.
         batch: whether it must be a batch job.
         model_rate: looks up the sample rate of the model that serves; None if it takes any.

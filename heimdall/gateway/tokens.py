@@ -35,7 +35,6 @@ class Caller:
 
     Attributes:
         name: the token's name, for limits and logs.
-        role: the token's role.
         url: the broker's URL, with the token's login.
         user: the login's name. The caller may see this user's jobs; None if only the broker knows it.
         anonymous: whether it has shown no token, and borrows the gateway's login.
@@ -93,7 +92,6 @@ def read_tokens(text: str, url: str) -> Tokens:
     """Parse a TOML document with a table for each token: `role`, `user`, `password`, and `token` or `sha256`.
 
     Args:
-        text: the document.
         url: the broker's URL; each token's login replaces the one in it.
 
     Raises:

@@ -98,8 +98,6 @@ def second_position(
     image.
 
     Args:
-        latitude_deg: of the fix.
-        longitude_deg: of the fix.
         covariance_m2: of the fix (2, 2), east and north.
         places_deg: latitude and longitude of the receivers (n, 2).
 

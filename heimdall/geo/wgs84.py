@@ -34,9 +34,6 @@ def _geod() -> "Geod":
 def normalise_longitude(longitude_deg: ArrayLike) -> NDArray[np.float64]:
     """Normalise longitudes to [-180, 180). Those already in the range are not changed.
 
-    Args:
-        longitude_deg: degrees east, any shape.
-
     Returns:
         float64 of the same shape, which may be the argument itself; NaN for non-finite values.
     """
@@ -69,8 +66,6 @@ def enu_to_wgs84(
     """Move origins by horizontal offsets, along the geodesic (direct problem).
 
     Args:
-        latitude_deg: origins, degrees north.
-        longitude_deg: origins, degrees east.
         east_m: metres east; all four broadcast against each other.
         north_m: metres north. At a pole, the origin's longitude defines the direction "north".
 
@@ -101,8 +96,6 @@ def enu_to_wgs84_near(
     Args:
         latitude_deg: origins, degrees north, not a pole.
         longitude_deg: origins, degrees east; all four broadcast against each other.
-        east_m: metres east.
-        north_m: metres north.
 
     Returns:
         Latitude and longitude in degrees, float64 of the broadcast shape; longitude in [-180, 180).
@@ -132,10 +125,7 @@ def wgs84_to_enu(
     """Horizontal offsets of points from origins: the inverse of `enu_to_wgs84`.
 
     Args:
-        origin_latitude_deg: origins, degrees north.
-        origin_longitude_deg: origins, degrees east.
         latitude_deg: points, degrees north; all four broadcast against each other.
-        longitude_deg: points, degrees east.
 
     Returns:
         East and north in metres, float64 of the broadcast shape.
@@ -153,9 +143,6 @@ def geodesic_distance_m(
 
     Args:
         latitude1_deg: degrees north; all four broadcast against each other.
-        longitude1_deg: degrees east.
-        latitude2_deg: degrees north.
-        longitude2_deg: degrees east.
 
     Returns:
         Metres, float64 of the broadcast shape.
@@ -174,9 +161,6 @@ def metres_per_degree(latitude_deg: ArrayLike) -> tuple[NDArray[np.float64], NDA
 
     M = a(1 - e²)/(1 - e² sin² φ)^1.5 and N = a/√(1 - e² sin² φ) are the WGS84 radii of curvature in the meridian and in
     the prime vertical. Use them to convert a small sigma from degrees to metres.
-
-    Args:
-        latitude_deg: degrees north, any shape.
 
     Returns:
         Metres per degree of latitude and metres per degree of longitude, float64 of the same shape.
@@ -209,8 +193,6 @@ def plane_to_wgs84(
     Args:
         latitude_deg: of the origin, degrees north.
         longitude_deg: of the origin, degrees east.
-        east_m: metres east.
-        north_m: metres north.
         metres_per_degree_lat_lon: length of a degree of latitude and of longitude on that plane.
 
     Returns:

@@ -15,7 +15,6 @@ def input_digest(publisher: str | None, content_type: str | None, sigmf: str | b
 
     Args:
         publisher: the job's user, as validated by the broker; None if not set.
-        content_type: of the body.
         sigmf: the job's header `sigmf`.
         body_digest: BLAKE3 of the body, 32 bytes.
     """

@@ -111,8 +111,6 @@ def decode_capture(recording: JobDataset, index: int, level: Level = "dbfs", *, 
     """Decode one sample to locate; reads only its own bytes.
 
     Args:
-        recording: of the job.
-        index: of the sample.
         level: `dbm` scales each receiver by its `full_scale_dbm`, so that |x|² is the power of a tone at the antenna,
             in milliwatts; `dbfs` leaves full scale at 1.
         may_stream: whether the model only measures times of arrival, for which the samples need not be in memory.

@@ -93,7 +93,6 @@ def assess(  # noqa: PLR0913, PLR0917
     """Judge a fix. `row` may come from the cache, so the IQ is not read.
 
     Args:
-        model: located the sample.
         recording: the job's metadata.
         rows: the receivers' rows in the model's tensors.
         row: the sample's raw outputs and measures.

@@ -42,7 +42,6 @@ class Listen:
     """The address of the page.
 
     Attributes:
-        host: address to listen on.
         port: port to listen on; 0 = any free port.
         names: allowed host names, in addition to `localhost`, IP addresses and `host`.
     """

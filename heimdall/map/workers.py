@@ -65,7 +65,6 @@ async def ask_workers(url: str, workers: Workers) -> None:
     """Ask until refused; reconnects after a lost connection.
 
     Args:
-        url: the broker's URL.
         workers: stores the replies.
     """
     while workers.refusal is None and not was_cancelled():

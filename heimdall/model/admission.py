@@ -33,9 +33,6 @@ Stated = tuple[float, float, float, float] | dict[str, Any] | None
 class Admission:
     """Applies the contract's rules to jobs and fixes.
 
-    Args:
-        contract: the model's.
-
     Raises:
         ValueError, shapely.errors.ShapelyError: the contract's area is not a polygon.
     """

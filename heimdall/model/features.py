@@ -41,9 +41,6 @@ _IQ_COMPONENTS: Final = 2
 class FeaturePlan:
     """Computes the inputs of a contract; prepares everything that does not depend on the job.
 
-    Args:
-        contract: the model's.
-
     Raises:
         ValueError: the parameters of a spectrogram contradict each other.
     """

@@ -44,12 +44,7 @@ class Tensor:
 
 @dataclass(frozen=True, slots=True)
 class Difference:
-    """Where contract and graph do not fit together.
-
-    Attributes:
-        found: what differs.
-        remedy: what to change.
-    """
+    """Where contract and graph do not fit together."""
 
     found: str
     remedy: str

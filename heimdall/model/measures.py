@@ -38,11 +38,7 @@ Floats = NDArray[np.float64]
 
 
 class Measures:
-    """Measures what a contract's checks and the result need.
-
-    Args:
-        contract: the model's.
-    """
+    """Measures what a contract's checks and the result need."""
 
     def __init__(self, contract: ModelContract) -> None:
         statistics = next((check.statistics for check in contract.checks if check.statistics), None)

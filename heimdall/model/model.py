@@ -90,7 +90,6 @@ class Model:
         """Read positions and covariances of a batch from the outputs.
 
         Args:
-            outputs: of `run`.
             origins: origin of relative positions per item: latitude and longitude, degrees.
 
         Raises:

@@ -67,7 +67,6 @@ def read_outputs(contract: ModelContract, outputs: Outputs, origins: Sequence[tu
     """Read the raw outputs of a batch.
 
     Args:
-        contract: the model's.
         outputs: name → (B, …) arrays.
         origins: per item, (latitude, longitude) of the origin; None for absolute positions.
 

@@ -93,9 +93,7 @@ def path_prior(
     """Choose the propagation and the prior of the height. What the job states replaces what the contract states.
 
     Args:
-        receivers: of the job.
         channels: those in use; negative ones are skipped.
-        frequency_hz: the job's centre frequency.
         job: its statement.
         contract: the model's default.
     """

@@ -36,11 +36,7 @@ class GroupArrivals(NamedTuple):
 
 
 class ReceiverColumns:
-    """Computes the columns of the receivers of a group's items, all at once.
-
-    Args:
-        contract: the model's.
-    """
+    """Computes the columns of the receivers of a group's items, all at once."""
 
     def __init__(self, contract: ModelContract) -> None:
         self._contract = contract
@@ -83,7 +79,6 @@ class ReceiverColumns:
         """Compute an input's columns for the items of a group, (B, R, columns).
 
         Args:
-            name: of the input.
             group: the captures with their rows.
             timed: the columns from `arrivals`, if the contract needs them.
         """

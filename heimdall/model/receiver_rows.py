@@ -62,11 +62,7 @@ class ReceiverRows:
 
 
 class RowAssigner:
-    """Assigns receivers to rows by the contract: to their slots, or the strongest in the order of their channels.
-
-    Args:
-        contract: the model's.
-    """
+    """Assigns receivers to rows by the contract: to their slots, or the strongest in the order of their channels."""
 
     def __init__(self, contract: ModelContract) -> None:
         self._contract = contract
@@ -86,7 +82,6 @@ class RowAssigner:
 
         Args:
             receivers: one per channel, or empty if the job names none.
-            n_channels: of the recording.
             powers: returns the mean power per channel; called only if there are more channels than rows.
             silent: returns the channels without a signal; called only if the contract depends on it.
         """
@@ -236,7 +231,6 @@ class ItemGroup:
 
         Args:
             items: one or more.
-            level: the contract's.
 
         Raises:
             ValueError: the items differ in layout or level.

@@ -50,7 +50,6 @@ class OnnxSession:
 
     Args:
         path: of the verified file. Loading from bytes would block the caller ten times longer.
-        options: providers and threads.
 
     Raises:
         ModelRejected: the runtime cannot load it, or cannot start a configured provider.

@@ -16,7 +16,6 @@ def write_map(
     """Write a page that shows where each fix is, and why.
 
     Args:
-        path: the HTML file.
         answers: each with a name, such as that of its file.
         truths: latitude and longitude of the transmitter, for each answer.
 

@@ -50,7 +50,6 @@ def fix_row(fix: Located, width: int | None) -> str:
     """Format a fix as a row, with its largest ellipse, and then its place and doubts.
 
     Args:
-        fix: to show.
         width: of the terminal; a wider row is split into two lines. None = no limit.
     """
     warned = f"  ({'; '.join(words)})" if (words := doubts(fix)) else ""

@@ -59,7 +59,6 @@ def details(fix: Fix, start_s: float = 0.0) -> list[tuple[str, str]]:
     """Labels and texts for what a fix says beyond its position, ellipses and doubts.
 
     Args:
-        fix: to describe.
         start_s: seconds of the recording that come before the part that was located.
     """
     rows = []

@@ -64,8 +64,6 @@ class Recorder:
     """Carries out a plan, once.
 
     Args:
-        plan: what to record.
-        folder: where to.
         warn: is told of each receiver that fails or is doubtful.
         written: is given the files of each round.
     """

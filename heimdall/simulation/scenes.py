@@ -23,8 +23,6 @@ class FreshScene(NamedTuple):
     Attributes:
         metadata: SigMF metadata of the recording.
         body: its dataset, channels interleaved.
-        latitude_deg: of the transmitter.
-        longitude_deg: of the transmitter.
     """
 
     metadata: dict[str, Any]
@@ -104,10 +102,6 @@ def fresh_scenes(  # noqa: PLR0913 - a script's own parameters
     """Simulate scenes that no model was trained on, one job each. The same arguments give the same bytes.
 
     Args:
-        network: of the receivers.
-        count: number of scenes.
-        seed: of everything random.
-        datatype: of the recording.
         samples: per receiver.
         conditions: clocks and echoes.
     """

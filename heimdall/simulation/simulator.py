@@ -95,7 +95,6 @@ def delayed(signal: Complex, delay_s: Array, sample_rate_hz: float, carrier_hz: 
     Args:
         signal: (samples,).
         delay_s: (R,).
-        sample_rate_hz: of the signal.
         carrier_hz: the frequency that was mixed to zero.
 
     Returns:
@@ -155,12 +154,10 @@ def at_antennas(  # noqa: PLR0913 - a script's own parameters
     """Signal and noise at every receiver of a network, |x|² in mW (R, samples).
 
     Args:
-        network: its receivers.
         truth_m: east and north of the transmitter (2,).
         received_dbm: power at each antenna (R,).
         rng: random generator for waveform, clocks and noise.
         samples: number of samples to record.
-        conditions: clocks and echoes.
     """
     receivers = len(network.sites)
     sent = conditions.waveform(1, samples + 2 * GUARD_SAMPLES, SAMPLE_RATE_HZ, rng)[0]

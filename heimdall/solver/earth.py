@@ -73,7 +73,6 @@ def to_degrees(normal: Symbol, covariance_km2: Symbol, origin_latitude: Symbol) 
     """Longitude and latitude from an origin on the meridian 0, and the covariance's factor l11, l21, l22; degrees.
 
     Args:
-        normal: of the place.
         covariance_km2: east and north: ee, en, nn.
         origin_latitude: radians.
     """
@@ -114,7 +113,6 @@ class Paths:
     """The paths from a transmitter to the receivers.
 
     Attributes:
-        normals: of the receivers.
         sites: their points on the ellipsoid.
         altitude: of the receivers; 0 for a sky wave.
         rises: how often the height counts in the rise.
@@ -150,7 +148,6 @@ class Paths:
         """Length of each path from a place times its refractive index, and the slopes towards east, north and up.
 
         Args:
-            normal: of the place.
             point: its `surface`.
             axes: its `horizontal` axes.
             height: of the transmitter, or of a sky wave's reflection.

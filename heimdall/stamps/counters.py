@@ -96,8 +96,6 @@ class Counter:
     """How a table's stamps count.
 
     Attributes:
-        column: that holds them.
-        unit_ns: of that column.
         period: after which the counter wraps, in the column's unit; None if it never does.
     """
 
@@ -150,7 +148,6 @@ class Unwrapper:
     others hear. A pause of all receivers that is longer than a period goes unnoticed; it shifts all stamps alike.
 
     Args:
-        period: of the counters.
         ids: of all receivers. The first of them that hears the first transmission sets the time, so that two tables
             which start in the same period of that counter get the same times.
     """

@@ -22,7 +22,6 @@ class Network:
     """The receivers of a table, by all their names.
 
     Args:
-        receivers: as listed.
         time_sigma_ns: standard deviation of the clocks of those that state none.
         where: the stamps' file, for messages.
 

@@ -57,7 +57,6 @@ class RowReader:
     Args:
         lines: of the table; they are taken up to its header.
         where: the file, for messages.
-        given: beside the table.
 
     Raises:
         CaptureError: there is no header, or what is given does not suit it.

@@ -28,7 +28,6 @@ def read_bytes(path: Path, where: str) -> bytes:
     """Read a file.
 
     Args:
-        path: the file.
         where: for the message.
 
     Raises:
@@ -46,7 +45,6 @@ def decode_text(data: bytes, where: str) -> str:
     """Decode a text file: UTF-8, unless its byte order mark says otherwise.
 
     Args:
-        data: the file's content.
         where: for the message.
 
     Raises:

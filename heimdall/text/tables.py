@@ -79,7 +79,6 @@ class TableRow:
     Attributes:
         where: file and line, for messages.
         cells: the text of each field; empty cells are absent.
-        delimiter: of the table.
         units: of the fields of metres whose columns are in a smaller unit.
     """
 

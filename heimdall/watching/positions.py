@@ -31,7 +31,6 @@ class Positions:
     """The receivers of some folders, which may appear or change while these are watched.
 
     Args:
-        folders: to look into.
         given: the user's receivers; they replace those of the same name.
     """
 

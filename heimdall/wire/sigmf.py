@@ -38,7 +38,6 @@ class Datatype:
     """A complex SigMF datatype such as `ci16_le`.
 
     Attributes:
-        name: as written in `core:datatype`.
         kind: of one component: `f` floating point, `i` signed, `u` unsigned.
         component_bytes: bytes of one component (I or Q).
         endian: `<` little, `>` big, `|` for one-byte components.

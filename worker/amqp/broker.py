@@ -38,8 +38,6 @@ class SessionEnd:
 
     Attributes:
         lasted_s: duration of the session, seconds.
-        delivered: number of delivered messages.
-        settled: number of acknowledged messages.
         refused: whether the broker closed a channel, for example because it refused a message.
         undeliverable: whether the broker failed during a delivery (code 541), because it could not convert a message.
     """
@@ -95,7 +93,6 @@ class Broker:
 
     Args:
         open_session: opens a session; raises `Unavailable` if it cannot.
-        flow: whether jobs are consumed.
         take: receives each message, with the session that can settle it. Must not block or raise.
         on_open: called with each new session, before it consumes.
         prefetch_count: prefetch count of the sessions.

@@ -54,7 +54,6 @@ async def connect(url: str, name: str) -> StreamConnection:
     """Open one connection.
 
     Args:
-        url: URL of the broker.
         name: connection name shown by the broker.
 
     Raises:

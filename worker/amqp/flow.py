@@ -4,11 +4,7 @@ import asyncio
 
 
 class Flow:
-    """Open while there is no reason to stop. It only controls consumption; jobs already held continue.
-
-    Args:
-        reasons: initial reasons to stop.
-    """
+    """Open while there is no reason to stop. It only controls consumption; jobs already held continue."""
 
     def __init__(self, *reasons: str) -> None:
         self._reasons: set[str] = set(reasons)

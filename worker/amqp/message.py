@@ -132,7 +132,6 @@ def read_delivery_frames(method: bytes, header: bytes, body: bytes) -> Message:
     Args:
         method: payload of Basic.Deliver: consumer tag, delivery tag, redelivered, exchange, routing key.
         header: payload of the content header.
-        body: the complete body.
 
     Raises:
         InvalidFrameError: a frame is truncated. Values set by the publisher are decoded leniently.

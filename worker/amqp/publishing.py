@@ -226,7 +226,6 @@ def fitted(publication: Publication, message_id: str | None, limit: int) -> Publ
     """Drop optional headers until the content header fits into one frame.
 
     Args:
-        publication: the message.
         message_id: ID to send with the message; counts towards the header size.
         limit: largest payload of a frame, bytes.
 

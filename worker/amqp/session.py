@@ -38,8 +38,6 @@ class AmqpSession:
     """An open session, created by `open_session`.
 
     Args:
-        consumer: connection that consumes.
-        publisher: connection that publishes.
         reply_nodes: which cluster nodes direct replies can reach.
         confirm_timeout: seconds to wait for a confirm before the session is given up.
     """
@@ -105,7 +103,6 @@ class AmqpSession:
         new consumer would otherwise receive a full prefetch in addition to the jobs already held.
 
         Args:
-            flow: whether jobs are consumed.
             take: receives each message. Must not block or raise.
             one_by_one: number of jobs to acknowledge before several are taken at a time.
         """

@@ -84,7 +84,6 @@ class FrameReader(asyncio.StreamReader):
         """Intercept methods of a channel. Call it before the broker can send them.
 
         Args:
-            channel: channel number.
             methods: method ids from `worker.amqp.frames`.
             take: receives each intercepted method.
         """

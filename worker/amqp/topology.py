@@ -63,7 +63,6 @@ async def prove_may_publish(connection: AbstractConnection, route: Route, timeou
     therefore refused with 406 if the login has the permission, and with 403 if it does not.
 
     Args:
-        connection: connection of the login.
         route: exchange and routing key. Brokers before version 4 also check a permission for the key.
         timeout: seconds to wait for the broker.
 
@@ -125,7 +124,6 @@ class Topology:
     """Exchanges and queues of a deployment.
 
     Attributes:
-        queue: the job queue.
         routing_key: routing key of the job queue.
         queue_max_bytes: size at which the job queue refuses publishers; far below the broker's memory alarm.
         dead_max_bytes: maximum size of the dead-letter queue.

@@ -25,7 +25,6 @@ class Intake:
         claims: fetches datasets that are stored outside the message.
         policy: decides when a batch is dispatched.
         run_batch: runs one micro-batch to completion.
-        metrics: counts deliveries and releases.
         max_body_bytes: maximum size of a message body.
     """
 

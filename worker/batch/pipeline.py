@@ -57,9 +57,6 @@ class Pipeline:
     Args:
         models: the model versions that serve.
         settler: looks up stored outcomes, and settles jobs.
-        monitor: detects faulty model versions.
-        metrics: counts batches and runs.
-        limits: limits on concurrent work.
         cache: cache of raw outputs, or None.
         on_settled: called with answers once they are acknowledged; must not block.
     """

@@ -55,9 +55,7 @@ class BatchPolicy:
         """Seconds until the next batch is due.
 
         Args:
-            waiting: number of waiting items.
             first_arrival: when the oldest of them arrived, on the clock of `now`.
-            now: monotonic seconds.
             stage_free: whether the features stage can take a batch now.
 
         Returns:

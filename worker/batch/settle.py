@@ -37,7 +37,6 @@ class AnswerPolicy:
 
     Attributes:
         instance: name of this worker, for dead letters.
-        events_enabled: whether events are published.
         stale_after_s: age above which a result is flagged as stale, seconds.
         max_outcome_bytes: maximum size of the outcome of one job.
     """
@@ -52,10 +51,7 @@ class Settler:
     """Stores outcomes, publishes answers, and acknowledges jobs.
 
     Args:
-        outcomes: the store.
-        metrics: counts outcomes.
         performance: latencies by version.
-        policy: how jobs are answered.
         shares: limit on stored results per publisher, or None.
     """
 

@@ -30,8 +30,6 @@ class Shadow:
     """Runs the shadow version and compares its fixes with production's.
 
     Args:
-        metrics: records the differences.
-        limits: limits on one run.
         under_load: whether the worker is too busy for comparisons.
     """
 

@@ -27,7 +27,6 @@ class VersionMonitor:
     Args:
         fail: marks a version as failed and lets another one serve.
         shadow: compares a version that does not answer jobs.
-        metrics: counts failures.
     """
 
     def __init__(self, fail: Callable[[ModelVersion, str], Awaitable[None]], shadow: Shadow, metrics: Metrics) -> None:

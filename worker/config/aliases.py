@@ -27,9 +27,6 @@ _KUBERNETES: Final = "tcp://"
 def specified(environment: Mapping[str, str]) -> dict[str, str]:
     """Read settings from their alternative variables.
 
-    Args:
-        environment: all environment variables.
-
     Raises:
         ValueError: a stage that is not served, or an invalid port; the message names the variable.
     """

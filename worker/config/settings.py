@@ -325,11 +325,7 @@ def variable_of(setting: str, environment: Mapping[str, str]) -> str:
 
 
 def unknown_variables(environment: Iterable[str]) -> dict[str, str | None]:
-    """Variables with the prefix of settings that are none, each with the setting of a similar name, if there is one.
-
-    Args:
-        environment: names of all variables.
-    """
+    """Variables with the prefix of settings that are none, each with the setting of a similar name, if there is one."""
     known = [ENV_PREFIX + name.upper() for name in Settings.model_fields]
     ours = [name for name in sorted(environment) if name.upper().startswith(ENV_PREFIX)]
     unknown = [name for name in ours if name.upper() not in known and not name.upper().startswith(_OF_TOOLS)]

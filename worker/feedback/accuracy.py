@@ -50,7 +50,6 @@ class Accuracy:
     """Scores jobs in the background.
 
     Attributes:
-        limits: limits on one run.
         fail: rolls a version back, for a reason.
     """
 

@@ -239,7 +239,6 @@ class ClaimStores:
         """Return the store for a reference, without accessing it.
 
         Args:
-            url: the reference.
             user: the publisher, as validated by the broker; None if unknown.
 
         Raises:

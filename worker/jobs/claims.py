@@ -63,7 +63,6 @@ class Claims:
         """Pass a job on: at once, or when its dataset is fetched. Never blocks, never raises.
 
         Args:
-            delivery: from intake.
             put: takes the job, with `fetched` or `error` if it has a claim.
         """
         header = delivery.headers.claim
@@ -129,8 +128,6 @@ class Claims:
         """Access a store in a thread. The time limit does not include the wait for a free thread.
 
         Args:
-            delivery: the job.
-            claims: the job's.
             ask: called with the time at which to give up, monotonic seconds.
         """
         await self._thread_free.acquire()

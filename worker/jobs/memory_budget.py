@@ -7,11 +7,7 @@ from contextlib import asynccontextmanager
 
 
 class MemoryBudget:
-    """A budget of bytes. Requests that do not fit wait, and are granted in order.
-
-    Args:
-        limit: total size in bytes.
-    """
+    """A budget of bytes. Requests that do not fit wait, and are granted in order."""
 
     def __init__(self, limit: int) -> None:
         self.limit = limit

@@ -68,11 +68,8 @@ class Control:
     """Receives and carries out commands.
 
     Args:
-        instance: name of this worker.
         users: users who may send commands. The broker validates the sender.
-        operations: carries out the commands.
         models: the model versions that serve.
-        metrics: counts commands.
     """
 
     def __init__(

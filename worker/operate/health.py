@@ -30,7 +30,6 @@ class Readiness:
         before_first: called once, before the first job can be taken.
 
     Attributes:
-        flow: controls the broker's consumer.
         started: whether the worker was ever ready, or kept from it only by a pause.
         cleared_at: when a reason to stop was last removed, monotonic seconds.
     """

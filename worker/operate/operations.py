@@ -21,7 +21,6 @@ class Operations:
     Those of commands return a description of what they did, or raise a `HeimdallError`.
 
     Args:
-        readiness: whether jobs are taken.
         swapper: changes the versions that serve.
         broker: the connection to the broker.
         intake: the jobs that are held.

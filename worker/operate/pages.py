@@ -34,7 +34,6 @@ class ServedModelPages:
 
     Args:
         models: the model versions that serve.
-        performance: latencies by version.
         metrics: provides the cache's hit rate.
     """
 
@@ -105,7 +104,6 @@ class SharedPages:
 
     Args:
         pages: the pages of this worker.
-        store: connection to Redis.
     """
 
     def __init__(self, pages: ServedModelPages, store: StoreConnection) -> None:

@@ -52,7 +52,6 @@ def load_version(directory: Path, record: VersionRecord, options: LoadOptions) -
 
     Args:
         directory: with `model.onnx` and optionally `contract.json`.
-        record: its registry entry.
         options: the limits of the child process are ignored here.
 
     Raises:

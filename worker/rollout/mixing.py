@@ -27,7 +27,6 @@ def check_independence(model: Model, feeds: Iterable[Tensors], max_batch_size: i
     """Run items of golden vectors alone and in batches of several sizes, and compare the outputs.
 
     Args:
-        model: to check.
         feeds: inputs of golden vectors in the graph's axis order, each with one or more items.
         max_batch_size: largest run that jobs will cause.
 

@@ -52,9 +52,7 @@ class ModelCache:
     """Files of versions; each is downloaded once.
 
     Args:
-        registry: to download from.
         directory: to keep them in; None = keep nothing.
-        name: of the registered model.
     """
 
     def __init__(self, registry: RegistryProcess, directory: Path | None, name: str) -> None:

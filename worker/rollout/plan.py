@@ -37,7 +37,6 @@ class Rollout(Generic[Version]):
     """The versions that serve, and how jobs are divided among them.
 
     Attributes:
-        primary: the production version.
         canary: the version that answers a share of the sessions, or None.
         canary_weight: share of sessions for the canary, percent.
         shadow: a version that runs for comparison and never answers, or None.

@@ -23,7 +23,6 @@ def prove_in_child(directory: Path, record: VersionRecord, options: LoadOptions)
 
     Args:
         directory: with the version's files.
-        record: its registry entry.
         options: for loading it, with the limits of the child.
 
     Raises:

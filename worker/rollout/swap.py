@@ -86,7 +86,6 @@ class Installer:
     """Changes the versions that serve. One call at a time.
 
     Args:
-        source: of versions.
         models: holds the versions that serve.
         failures: versions that must not return.
     """
@@ -177,9 +176,7 @@ class Swapper:
     """Changes the versions that serve.
 
     Args:
-        source: of versions.
         models: holds the versions that serve.
-        metrics: counts swaps.
         on_changed: called after each look at the registry with who paused the fleet, or None.
     """
 

@@ -29,7 +29,6 @@ class VersionSource:
 
     Args:
         registry: names the versions and their roles.
-        cache: provides their files.
         load: proves and loads a version from its directory; runs in a thread.
     """
 

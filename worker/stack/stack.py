@@ -25,8 +25,6 @@ class Stack:
     """The services that a worker needs.
 
     Attributes:
-        broker: RabbitMQ.
-        store: Redis.
         directory: private directory (0700) with the registry.
     """
 

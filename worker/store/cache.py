@@ -60,7 +60,6 @@ class OutputCache:
     """Both cache levels in Redis.
 
     Args:
-        connection: connection to Redis.
         ttl_s: lifetime of an entry, seconds.
     """
 

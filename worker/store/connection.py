@@ -62,9 +62,7 @@ class StoreConnection:
     """A Redis client that tracks whether Redis accepts writes.
 
     Args:
-        client: Redis client.
         hold: how long a call is retried, seconds.
-        failures: counts failed calls.
         on_change: called with `True` when writes work again, and with `False` when a call fails.
     """
 

@@ -29,7 +29,6 @@ class EvidenceStore:
     """The keys in Redis. Methods raise the client's errors.
 
     Args:
-        commands: the client.
         counted_ttl_s: how long a counted job is remembered, seconds.
     """
 

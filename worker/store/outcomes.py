@@ -38,7 +38,6 @@ class OutcomeStore:
     Unless noted otherwise, methods retry while Redis is down, and raise `Unavailable` if this takes too long.
 
     Args:
-        connection: connection to Redis.
         ttl_s: lifetime of an outcome, seconds.
     """
 

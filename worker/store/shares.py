@@ -91,7 +91,6 @@ class Shares:
     """The buckets of all publishers. Without a known `maxmemory`, nothing is counted or limited.
 
     Args:
-        connection: connection to Redis.
         share: fraction of `maxmemory` that one publisher may fill.
         life_s: full lifetime of an outcome, seconds.
     """

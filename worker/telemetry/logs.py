@@ -25,7 +25,6 @@ def configure(level: str, log_format: str, instance: str) -> None:
     """Set up logging for the process.
 
     Args:
-        level: minimum level.
         log_format: `json` or `console`.
         instance: name of the worker, in each line.
     """

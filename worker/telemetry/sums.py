@@ -42,7 +42,6 @@ class Snapshot:
     """Metrics of a process at one time, in a form that JSON can represent.
 
     Attributes:
-        pid: id of the process.
         families: name, type, help text, and samples as name, labels, value.
     """
 

@@ -169,7 +169,6 @@ def configure(instance: str, queue: str) -> None:
     """Enable tracing if the environment asks for it. Never raises, because a worker works without traces.
 
     Args:
-        instance: name of this worker.
         queue: the queue that it takes jobs from.
     """
     global _spans  # noqa: PLW0603 - one per process, like the SDK's provider

@@ -18,7 +18,6 @@ def print_table(console: Console, columns: Sequence[str], rows: Sequence[Sequenc
 
     Args:
         console: to print on; column names are dim on a terminal.
-        columns: names of the columns.
         rows: with one cell per column.
         right: names of right-aligned columns, separated by spaces.
     """

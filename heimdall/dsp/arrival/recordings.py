@@ -27,7 +27,6 @@ class AlignedRecordings:
 
     Attributes:
         iq: (R, N), streamed or complex64 with contiguous rows; never copied as a whole, and never written to.
-        rate_hz: sample rate.
         skipped: samples left out at the start of each row.
         length: samples that all rows have after that.
         time_error_s: what remains of each clock's error (R,).

@@ -43,9 +43,6 @@ class LogMel:
     Far below an added floor, the logarithm differs from that of the floor only in its last bits, and normalisation
     would amplify their rounding errors. In this range, ln(1 + power/floor) is computed instead, which is accurate.
 
-    Args:
-        spec: what to compute.
-
     Raises:
         ValueError: the band does not fit the sample rate.
     """

@@ -43,7 +43,6 @@ class LogMelSpec:
         window: window function, periodic.
         boundary: how the signal is extended first; see `heimdall.dsp.spectrogram.stft.extension`.
         sides: `two` (-f … +f) for `iq`; either for the others.
-        n_mels: number of filters.
         fmin_hz: lower corner of the first filter.
         fmax_hz: upper corner of the last filter.
         sample_rate_hz: nominal sample rate that the filterbank is built for.

@@ -70,7 +70,6 @@ def mel_filterbank(  # noqa: PLR0913 - all describe one filterbank
     Args:
         sample_rate_hz: sample rate of the signal, or the nominal one of a model's training data.
         n_fft: points of the DFT.
-        n_mels: number of filters.
         fmin_hz: lower corner of the first filter; may be negative for two sides.
         fmax_hz: upper corner of the last filter.
         scale: `htk`, `slaney`, or `linear` in Hz.

@@ -23,7 +23,6 @@ def read_in_child(path: Path, kind: str, unpacked_bytes: int, given: bytes = b""
     """Read a file, and give the folder with the results.
 
     Args:
-        path: the file.
         kind: `mat`, `hdf5` or `digital_rf`.
         unpacked_bytes: maximum size of an array.
         given: the process's standard input.

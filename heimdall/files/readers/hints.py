@@ -35,7 +35,6 @@ class Hints:
         sample_rate: hertz.
         center_frequency: hertz.
         start_ns: Unix nanoseconds; most file names only give whole seconds.
-        datatype: SigMF datatype.
     """
 
     where: str

@@ -46,7 +46,6 @@ class SigmfPair:
     Attributes:
         name: base name of the files.
         where: the metadata file, for messages.
-        document: the metadata.
         data: the entire dataset.
         files: the files that contain both.
     """
@@ -89,7 +88,6 @@ def captures_of(found: SigmfPair, options: ReadOptions, *, separate: bool = Fals
     """Make a recording of each capture that holds samples, or one of all if the file lists samples to locate.
 
     Args:
-        found: the recording.
         options: what the file itself does not say.
         separate: make a recording of each capture in any case.
 

@@ -112,7 +112,6 @@ class Overview:
     """Any number of fixes with their tracks, at 16 bytes for each.
 
     Args:
-        marks: known sites.
         is_monitor: whether a fix replaces the earlier one of its number, which stays as a dot for a while.
     """
 

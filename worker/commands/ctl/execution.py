@@ -29,8 +29,6 @@ async def carry_out(fleet: Fleet, order: Order, timeout: float, watch: Watch = l
     """Carry out an order that has no promotion, and wait until the workers agree.
 
     Args:
-        fleet: the workers.
-        order: to carry out.
         timeout: for replies, seconds.
         watch: called with the status after every change.
 
@@ -120,8 +118,6 @@ async def promote(fleet: Fleet, order: Order, timeout: float, watch: Watch = lam
     """Carry out an order that has a promotion.
 
     Args:
-        fleet: the workers.
-        order: to carry out.
         timeout: for each round of replies, seconds.
         watch: called with the status after every change.
 

@@ -60,7 +60,6 @@ class Order:
 
     Attributes:
         title: as the user typed it.
-        command: to broadcast.
         model: registered model; workers that serve another model are ignored.
         instance: the only worker addressed; None = all.
         change: made once the workers have accepted the user; None = the registry stays as it is.

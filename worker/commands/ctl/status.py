@@ -18,11 +18,9 @@ class OrderStatus:
     """The status of an order, updated while it is carried out.
 
     Attributes:
-        order: the operator's order.
         called: replies to the ping sent first.
         other_models: registered models of the workers that were ignored because they serve another one.
         proofs: replies of workers that were asked to prove a version; None if none were.
-        replies: replies to the command.
         change: made in the registry; None = no change.
         reverted: the change that undid it; None = it stands.
         command_id: id of the broadcast command; None = nothing was broadcast.

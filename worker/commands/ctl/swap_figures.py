@@ -25,7 +25,6 @@ class SwapFigures:
     """Figures of one or more changes; None = not observable where they were taken.
 
     Attributes:
-        swaps: number of changes.
         jobs: all jobs, answered or not.
         lost: jobs without an answer.
         refused: jobs that the broker refused.

@@ -29,7 +29,6 @@ class Explanation:
     """The result of running the job again.
 
     Attributes:
-        letter: of the job.
         version: of the model used; None if none was available.
         missing: why no model was available; None if one was.
         notes: further information for the user.
@@ -95,9 +94,7 @@ def explain(letter: Letter, body: bytes, registry: Registry, version: str | None
     """Run the job of a letter again.
 
     Args:
-        letter: of the job.
         body: of the job, as it was sent.
-        registry: of the model.
         version: to use; None = the one in the letter, or production if it names none.
         timeout: CPU time limit of the child process, seconds.
     """

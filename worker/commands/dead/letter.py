@@ -271,8 +271,6 @@ class Selection:
     """A filter: a letter must meet every condition given.
 
     Attributes:
-        jobs: job ids.
-        codes: error codes.
         since_ns: Unix time in nanoseconds; letters without a time of failure never match.
     """
 

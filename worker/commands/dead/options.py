@@ -91,7 +91,6 @@ async def confirmed(question: str, *, err: bool) -> bool:
     once there is some: until then, heartbeats continue and Ctrl-C works.
 
     Args:
-        question: to ask.
         err: ask on standard error.
     """
     typer.echo(f"{question} [y/N]: ", nl=False, err=err)

@@ -54,7 +54,6 @@ class Held:
 
     Attributes:
         letter: without its body.
-        body: of the job.
         place: to acknowledge it.
     """
 
@@ -183,7 +182,6 @@ async def open_dead_letters(url: str, amqp10: Amqp10Letters | None = None) -> As
     """Open the dead-letter queue of a broker's virtual host.
 
     Args:
-        url: of the broker.
         amqp10: letters of the same queue that are already held, to be handled with the others.
 
     Raises:

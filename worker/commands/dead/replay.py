@@ -53,9 +53,6 @@ class StoredState(StrEnum):
 class StoredOutcomes:
     """The outcomes in Redis.
 
-    Args:
-        url: of Redis.
-
     Raises:
         CaptureError: the URL is not valid.
     """

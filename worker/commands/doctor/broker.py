@@ -197,7 +197,6 @@ async def examine_name(settings: Settings, operator_url: str | None, *, named: b
     """Ping this worker's name to see whether another worker replies.
 
     Args:
-        settings: of the worker.
         operator_url: of the broker, with a login that may command workers; None = the worker's login.
         named: whether the name was set; otherwise it is generated from host name and process id.
 

@@ -36,10 +36,6 @@ _NOBODY: Final = "heimdall-doctor"
 async def examine_host(settings: Settings, environment: Mapping[str, str]) -> Findings:
     """Check the machine that a worker runs on.
 
-    Args:
-        settings: of the worker.
-        environment: its environment variables.
-
     Yields:
         What was found.
     """

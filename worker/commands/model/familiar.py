@@ -36,7 +36,6 @@ def familiar_contract(found: Candidate, recordings: Sequence[Path], false_alarm:
         recordings: SigMF recordings like those in jobs, or folders of them; each sample to locate counts as a job. Two
             or more, because the jobs of half of them determine the limit.
         false_alarm: share of such jobs that may be flagged.
-        messages: for people.
 
     Raises:
         NoSuchModel: a file cannot be read or is not valid, or there are too few jobs.

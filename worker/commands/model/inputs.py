@@ -69,7 +69,6 @@ def candidate(source: str, contract: Path | None, tracking_uri: str, *, weights:
     Args:
         source: a path, `builtin`, `models:/NAME@ALIAS`, `models:/NAME/VERSION`, `runs:/RUN/PATH` or `models:/m-ID`.
         contract: to use instead of the model's own.
-        tracking_uri: of the registry.
         weights: whether they are needed. If they are in other files, the model is then a temporary copy with them.
 
     Raises:

@@ -63,9 +63,7 @@ class WorkerRates:
     Attributes:
         name: of the worker; None if unknown, or if it has several processes.
         serving: role → version.
-        jobs_per_s, errors_per_s: rates of outcomes.
         p95_ms: 95th percentile from delivery to result; None without results.
-        in_flight: jobs in progress.
     """
 
     name: str | None

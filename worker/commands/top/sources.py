@@ -106,11 +106,7 @@ class Sources:
     """Reads all sources.
 
     Args:
-        connection: to the broker.
-        url: of the connection.
-        queue: of the jobs.
         management_url: of the broker's HTTP API with user and password, without `/api`; None = do not use it.
-        worker_urls: of workers' HTTP servers.
     """
 
     def __init__(

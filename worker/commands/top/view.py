@@ -21,7 +21,6 @@ def render(view: View, width: int | None = None) -> RenderableType:
     """Format queues, workers and problems, without wrapping or cutting lines.
 
     Args:
-        view: to show.
         width: of the terminal; if rows do not fit, names get their own line. None = no limit.
     """
     parts: list[RenderableType] = [*_queues(view.queues), _line("")]

@@ -56,7 +56,6 @@ class Registry:
 
     Args:
         tracking_uri: of the MLflow server, or `sqlite:///…`.
-        name: of the registered model.
     """
 
     def __init__(self, tracking_uri: str, name: str) -> None:
@@ -115,7 +114,6 @@ class Registry:
         """Provide a temporary directory with `model.onnx` and, if there is one, `contract.json` of a version.
 
         Args:
-            record: the version.
             weights: also provide the files beside the model, which may contain its weights.
 
         Raises:

@@ -35,10 +35,6 @@ _MAX_VERSIONS: Final = 1000
 def registry_fingerprint(tracking_uri: str, name: str) -> str | None:
     """A value that changes with the aliases, tags and versions of a registered model. Blocking.
 
-    Args:
-        tracking_uri: of the registry.
-        name: of the registered model.
-
     Returns:
         None if changes cannot be detected.
     """

@@ -97,7 +97,6 @@ def translated(error: Exception, failing: str) -> ModelRejected | Unavailable:
     """The worker's error for one of MLflow, or of the client library of any tracking or artifact store.
 
     Args:
-        error: to translate.
         failing: what the error means if the registry does not refuse.
     """
     if not isinstance(error, load_mlflow().exceptions.MlflowException):

@@ -34,7 +34,6 @@ class RegistryProcess:
 
     Args:
         tracking_uri: of the MLflow server, or `sqlite:///…`.
-        name: of the registered model.
         look_s: time limit for reading the registry or marking a version, seconds.
         download_s: time limit for a download, seconds.
         kept: file for the last view, so that a start needs no child while the registry is unchanged; None = no file.

@@ -24,8 +24,6 @@ def source_files(client: Any, source: str, tracking_uri: str) -> dict[str, str]:
 
     Args:
         client: MLflow's, for the registry.
-        source: of the version.
-        tracking_uri: of the registry.
 
     Raises:
         ModelRejected: see `check_source`.

@@ -63,7 +63,6 @@ def with_queues(home: Home, version: str, node_in: Callable[[Path], AbstractCont
     """Run a node with the queues that its version can open, and tell where any others are.
 
     Args:
-        home: of the broker.
         version: of RabbitMQ's programs.
         node_in: runs a node in a folder.
 

@@ -35,7 +35,6 @@ class BandBins:
         sum_moments: `moments_of` the sums' frequencies relative to the middle of the bands, over their half-width, (J,
             3).
         unit_rad_s: half-width of the bands, rad/s.
-        spacing_hz: distance between bins.
         runs: number of bins in each band that has any.
     """
 

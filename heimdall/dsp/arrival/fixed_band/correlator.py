@@ -66,8 +66,6 @@ def arrivals(
 
     Args:
         iq: complex64 (R, N); all recordings start at the same time by their receivers' clocks.
-        sample_rate_hz: true sample rate.
-        spec: how to measure.
         time_error_s: clock error of each receiver (R,): true time = time stamp - error.
 
     Raises:
@@ -127,7 +125,6 @@ class _Correlator:
         bins: bins within the bands.
         moments: 1, g and g² of each bin, float32 (3, K); g is its frequency relative to the middle of the bands, over
             their half-width.
-        half_width_hz: half-width of the bands.
         lags_s: lags to search (L,).
         to_lags: e^{j2πfτ}, complex64 (J, L).
         threshold: minimum coherence of a receiver that hears the transmission.

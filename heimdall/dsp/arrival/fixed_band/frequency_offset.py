@@ -26,7 +26,6 @@ class OffsetSearch:
 
     Attributes:
         segment: samples per segment.
-        count: number of segments.
         n_fft: DFT points per segment.
         bins: bins of that DFT.
         taper: weight of each segment, float32 (count,).

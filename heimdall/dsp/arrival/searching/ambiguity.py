@@ -94,9 +94,7 @@ class Ambiguity:
 
     Args:
         iq: complex64 (R, N).
-        rate_hz: sample rate.
         bands: what lies outside is ignored.
-        max_lag_s: greatest lag to search.
         max_offset_hz: greatest frequency offset to search.
         max_cells: limit of `cells`, beyond which only the middle of the piece is used.
 

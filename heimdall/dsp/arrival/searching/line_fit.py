@@ -14,7 +14,6 @@ class LineFit:
     Attributes:
         weight: reciprocal variance of each value.
         lever: angular frequency from the weighted mean.
-        variance: variance of the slope.
     """
 
     weight: Floats

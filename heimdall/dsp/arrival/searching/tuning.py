@@ -26,11 +26,9 @@ def tuning_offsets_hz(recordings: AlignedRecordings, span: Span, middle: int, re
     """By how much each receiver (R,) has the signal higher than the median one; 0 where nothing tells.
 
     Args:
-        recordings: to compare.
         span: that has the signal.
         middle: the sample around which it is strongest.
         reference: a receiver that probably hears it.
-        most_hz: greatest offset to consider.
     """
     length = span[1] - span[0]
     size = scipy.fft.prev_fast_len(min(max(length // 2, _FRAME[0]), _FRAME[1], length))

@@ -175,7 +175,6 @@ async def open_receiver(url: URL, queue: str) -> AsyncIterator[Amqp10Receiver]:
 
     Args:
         url: of the broker, as for AMQP 0-9-1.
-        queue: its name.
 
     Raises:
         Amqp10Error: the broker refuses.

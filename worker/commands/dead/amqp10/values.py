@@ -47,7 +47,6 @@ class Foreign:
 
     Attributes:
         kind: the type's name in AMQP 1.0.
-        text: the value as text.
     """
 
     kind: str
@@ -66,9 +65,6 @@ class Ulong(int):
 
 class Reader:
     """Decodes consecutive values.
-
-    Args:
-        octets: to decode.
 
     Raises:
         ValueError: from `value`: the octets are not valid.

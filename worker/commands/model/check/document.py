@@ -34,7 +34,6 @@ def read_document(inside: dict[str, str], beside: Path | None, report: Report) -
     Args:
         inside: metadata of the model file.
         beside: the contract's own file, which takes precedence.
-        report: to add to.
     """
     where = f"{METADATA_KEY} in the model" if beside is None else beside.name
     text = inside.get(METADATA_KEY, "").encode() if beside is None else beside.read_bytes()

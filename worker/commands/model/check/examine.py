@@ -44,7 +44,6 @@ def examine(candidate: Candidate, max_batch: int, report: Report, begin: Callabl
     Args:
         candidate: the model's files and registry entry.
         max_batch: largest batch that a worker would run.
-        report: takes the findings.
         begin: called with the name of each check before it runs the model, which may crash the process.
     """
     file = _check_file(candidate, report)

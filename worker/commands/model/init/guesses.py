@@ -57,7 +57,6 @@ def guess_input(tensor: Tensor, rows: int | None) -> Guess:
     """Draft the binding of an input.
 
     Args:
-        tensor: the input.
         rows: size of the receiver axis according to the other inputs; None if unknown.
     """
     feature = _feature(tensor)

@@ -14,7 +14,7 @@ from worker.stack.errors import LocalStackError, NotControllable
 from worker.stack.kept.queues import kept_queues, series, with_queues
 from worker.stack.ports import PortLease
 from worker.stack.rabbit_node import Programs, RabbitNode
-from worker.stack.server import Controls, Home, NoControls, Server
+from worker.stack.server import Controls, Home, Server
 from worker.stack.source import Source, choose, last_source, remember
 
 URL_VARIABLE = "HEIMDALL_TEST_AMQP_URL"
@@ -99,8 +99,7 @@ def rabbitmq(
 
 @contextmanager
 def _external(config: Mapping[str, str], url: str) -> Iterator[BrokerServer]:
-    controls = NoControls.given_by(URL_VARIABLE)
-    controls.configure(config)
+    controls = Controls.given_by(URL_VARIABLE, config)
     parts = urlsplit(url)
     host, port = parts.hostname or "localhost", parts.port or 5672
     if parts.scheme == "amqp" and not answers(host, port):

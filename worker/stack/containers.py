@@ -46,7 +46,7 @@ def engine_answers() -> bool:
         return False
 
 
-class ContainerControls:
+class ContainerControls(Controls):
     """Controls a container. Its ports are fixed, so its URL stays the same after a restart."""
 
     def __init__(self, container: "DockerContainer", answers: Callable[[], bool]) -> None:

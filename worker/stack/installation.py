@@ -16,7 +16,7 @@ from urllib.parse import urlsplit
 
 from heimdall.commands.common.up_state import LOCK, STATE
 from heimdall.errors import ModelRejected
-from heimdall.locating.loading import file_digest
+from heimdall.model.files import file_digest
 from heimdall.solver import BUILTIN
 from worker.rollout.plan import VersionRecord, plan_rollout
 from worker.rollout.registry.client import Registry

@@ -8,6 +8,7 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from worker.stack.errors import LocalStackError, StartFailed
+from worker.stack.server import Controls
 
 TAIL_LINES = 60
 """RabbitMQ reports why it cannot boot about fifty lines before the end of its log."""
@@ -169,7 +170,7 @@ class OwnedProcess:
         return self._popen
 
 
-class SignalledProcess:
+class SignalledProcess(Controls):
     """A program that runs as one `OwnedProcess`, which gets its signals."""
 
     _process: OwnedProcess

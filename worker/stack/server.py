@@ -3,7 +3,7 @@
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
-from typing import NoReturn, Protocol, Self
+from typing import NoReturn, Self
 
 from worker.stack.errors import NotControllable
 
@@ -23,92 +23,60 @@ class Home:
     tell: Callable[[str], object] = print
 
 
-class Controls(Protocol):
-    """Controls one server. Data and port are kept after `stop` and `kill`; `start` returns when the server is ready."""
+class Controls:
+    """Controls one server. Its data and its port are kept after `stop` and `kill`.
 
-    @property
-    def pid(self) -> int:
-        """Process id of the server; changes after a restart."""
+    A kind of server overrides what it can do. The rest raises `NotControllable`, as everything does for a server that
+    belongs to somebody else.
+    """
 
-    @property
-    def running(self) -> bool:
-        """Whether the server is running or paused."""
-
-    def news(self) -> str:
-        """What the server has logged since the last call."""
-
-    def start(self) -> None:
-        """Start a stopped or killed server with the same port and data. Returns when it responds."""
-
-    def stop(self) -> None:
-        """Stop the server gracefully."""
-
-    def kill(self) -> None:
-        """Kill the server with SIGKILL."""
-
-    def pause(self) -> None:
-        """Pause the server: connections stay open, but it does not respond."""
-
-    def resume(self) -> None:
-        """Resume a paused server."""
-
-    def execute(self, argv: Sequence[str]) -> str:
-        """Run one of the server's own tools, and return its output."""
-
-
-class NoControls:
-    """Controls of a server that belongs to somebody else. Every method raises `NotControllable` with the reason."""
+    _reason = "this kind of server cannot do that"
 
     def __init__(self, reason: str) -> None:
         self._reason = reason
 
     @classmethod
-    def given_by(cls, variable: str) -> Self:
-        """Controls of the server whose URL is in an environment variable."""
-        return cls(f"this server comes from {variable} and cannot be controlled; unset it to start a private one")
+    def given_by(cls, variable: str, config: Mapping[str, str]) -> Self:
+        """Controls of the server whose URL is in an environment variable. It would ignore a `config`."""
+        controls = cls(f"this server comes from {variable} and cannot be controlled; unset it to start a private one")
+        return controls._refuse() if config else controls
 
     @property
     def pid(self) -> int:
-        """Raise `NotControllable`."""
+        """Process id of the server, in a container the one on the host; changes after a restart."""
         self._refuse()
 
     @property
     def running(self) -> bool:
-        """True: its owner watches it."""
+        """Whether the server is running or paused."""
         return True
 
     def news(self) -> str:
-        """Nothing: its log is elsewhere."""
+        """What the server has logged since the last call."""
         return ""
 
-    def configure(self, config: Mapping[str, str]) -> None:
-        """Raise `NotControllable` if there are any settings: the server would ignore them."""
-        if config:
-            self._refuse()
-
     def start(self) -> None:
-        """Raise `NotControllable`."""
+        """Start a stopped or killed server. Returns when it responds."""
         self._refuse()
 
     def stop(self) -> None:
-        """Raise `NotControllable`."""
+        """Stop the server gracefully."""
         self._refuse()
 
     def kill(self) -> None:
-        """Raise `NotControllable`."""
+        """Kill the server with SIGKILL, as in a power failure."""
         self._refuse()
 
     def pause(self) -> None:
-        """Raise `NotControllable`."""
+        """Pause the server: connections stay open, but it does not respond."""
         self._refuse()
 
     def resume(self) -> None:
-        """Raise `NotControllable`."""
+        """Resume a paused server."""
         self._refuse()
 
-    def execute(self, argv: Sequence[str]) -> str:
-        """Raise `NotControllable`."""
-        del argv
+    def execute(self, argv: Sequence[str]) -> str:  # noqa: ARG002 - for those that can
+        """Run one of the server's own tools, and return its output."""
         self._refuse()
 
     def _refuse(self) -> NoReturn:
@@ -116,38 +84,19 @@ class NoControls:
 
 
 class Server:
-    """A running server with its URL and controls."""
+    """A running server with its URL, and the methods of its `Controls`."""
 
     def __init__(self, url: str, controls: Controls) -> None:
-        self.url = url
-        self._controls = controls
+        self.url, self._controls = url, controls
+        self.start, self.stop, self.kill = controls.start, controls.stop, controls.kill
+        self.pause, self.resume = controls.pause, controls.resume
 
     @property
     def pid(self) -> int:
-        """Process id of the server; in a container, the one on the host."""
+        """See `Controls`."""
         return self._controls.pid
 
     @property
     def running(self) -> bool:
-        """Whether the server is running or paused."""
+        """See `Controls`."""
         return self._controls.running
-
-    def start(self) -> None:
-        """Restart after `stop` or `kill`, with the same data and port. Returns when the server is ready."""
-        self._controls.start()
-
-    def stop(self) -> None:
-        """Stop the server gracefully. Its data is kept for `start`."""
-        self._controls.stop()
-
-    def kill(self) -> None:
-        """Kill the server with SIGKILL, as in a power failure."""
-        self._controls.kill()
-
-    def pause(self) -> None:
-        """Pause the server (SIGSTOP): connections stay open, but it does not respond."""
-        self._controls.pause()
-
-    def resume(self) -> None:
-        """Resume a paused server."""
-        self._controls.resume()

@@ -87,7 +87,7 @@ class ServiceProcess(SignalledProcess):
 
     def terminate(self) -> None:
         """Send SIGTERM, and return immediately."""
-        self._process.resume()
+        self.resume()
         self._process.signal(signal.SIGTERM)
 
     def wait(self, timeout: float) -> int:

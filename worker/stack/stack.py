@@ -9,7 +9,8 @@ from pathlib import Path
 
 from heimdall.demo import NoServers
 from heimdall.errors import HeimdallError
-from heimdall.locating.loading import CONTRACT_NAME, read_contract
+from heimdall.locating.loading import read_contract
+from heimdall.model.files import CONTRACT_NAME
 from heimdall.model.session import OnnxSession, SessionOptions
 from worker.rollout.registry.client import Registry
 from worker.stack.broker import BrokerServer, rabbitmq

@@ -3,7 +3,7 @@
 import os
 import shutil
 import tempfile
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping
 from contextlib import AbstractContextManager, contextmanager
 from functools import partial
 from pathlib import Path
@@ -13,12 +13,12 @@ from urllib.parse import urlsplit
 import redis as redis_client
 
 from worker.stack import conda, containers
-from worker.stack.errors import LocalStackError, NotControllable, StartFailed
+from worker.stack.errors import LocalStackError, StartFailed
 from worker.stack.kept.folder import write_private
 from worker.stack.kept.power_cut import trim_zeros
 from worker.stack.ports import PortLease
 from worker.stack.process import OwnedProcess, SignalledProcess
-from worker.stack.server import Home, NoControls, Server
+from worker.stack.server import Controls, Home, Server
 from worker.stack.source import Source, choose, last_source, remember
 
 URL_VARIABLE = "HEIMDALL_TEST_REDIS_URL"
@@ -83,8 +83,7 @@ def redis(
 
 @contextmanager
 def _external(config: Mapping[str, str], url: str) -> Iterator[RedisServer]:
-    controls = NoControls.given_by(URL_VARIABLE)
-    controls.configure(config)
+    controls = Controls.given_by(URL_VARIABLE, config)
     if not answers(url):
         where = urlsplit(url)
         raise LocalStackError(
@@ -159,10 +158,6 @@ class RedisProcess(SignalledProcess):
     def stop(self) -> None:
         """Send SIGTERM, which shuts Redis down gracefully."""
         self._process.stop(STOP_TIMEOUT_S)
-
-    def execute(self, argv: Sequence[str]) -> str:
-        """Raise `NotControllable`, because Redis is configured through its own connection."""
-        raise NotControllable(f"{argv[0]}: Redis takes CONFIG SET and the like through its URL; no tool runs beside it")
 
 
 def program() -> str:

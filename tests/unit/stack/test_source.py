@@ -11,7 +11,7 @@ from tests.support.stack import skipped_without_control
 from worker.stack import conda, containers, rabbit_node
 from worker.stack.broker import rabbitmq
 from worker.stack.errors import LocalStackError, MissingProgram, NotControllable
-from worker.stack.server import Home, NoControls, Server
+from worker.stack.server import Controls, Home, Server
 from worker.stack.source import SOURCE_VARIABLE, Source, choose, last_source, remember
 from worker.stack.store import redis
 
@@ -163,7 +163,7 @@ def test_a_container_is_removed_by_a_guard_without_a_port(tmp_path: Path, monkey
 
 def test_a_server_by_url_refuses_control() -> None:
     """The error names the variable with the URL of the external server."""
-    server = Server("redis://x", NoControls.given_by("SOME_URL"))
+    server = Server("redis://x", Controls.given_by("SOME_URL", {}))
     for control in (server.start, server.stop, server.kill, server.pause, server.resume, lambda: server.pid):
         with pytest.raises(NotControllable, match="SOME_URL"):
             control()

@@ -14,7 +14,7 @@ from typer.testing import CliRunner
 from heimdall.cli import app
 from heimdall.commands.common import up_state
 from heimdall.demo import TORINO_MODEL
-from heimdall.locating.loading import file_digest
+from heimdall.model.files import file_digest
 from heimdall.solver import BUILTIN
 from tests.support.worlds import copied_registry
 from worker.rollout.registry.client import Registry

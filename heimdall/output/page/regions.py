@@ -15,6 +15,7 @@ from heimdall.geo.ellipse import chi_square_scale
 from heimdall.geo.paths import MEAN_RADIUS_M, SPEED_OF_LIGHT_M_S, earth_centred_m, travel_time_s
 from heimdall.model.propagation import MAX_PRIOR_M, PRIOR_RADII, WITHIN_DEGREES
 from heimdall.output.event_data import ellipse_at, ellipse_ring, moved
+from heimdall.output.page.svg_map import crossings
 from heimdall.output.places import Array
 from heimdall.wire.result import Fix
 
@@ -185,12 +186,10 @@ def _outlines(cost: _Cost, limit: float) -> list[Array]:
 
 
 def _rings(corners: NDArray[np.intp], numbers: NDArray[np.intp], values: Array) -> list[Array]:
-    """Marching squares: where values (cells, 4) change sign along edges, joined from cell to cell."""
-    next_corners, next_numbers, next_values = (np.roll(one, -1, axis=1) for one in (corners, numbers, values))
-    crossed = (values < 0) != (next_values < 0)  # Two or four edges of a cell, so neighbours in the list are pairs.
-    share = values[crossed] / (values - next_values)[crossed]
-    edges = list(map(frozenset, zip(numbers[crossed].tolist(), next_numbers[crossed].tolist(), strict=True)))
-    points = dict(zip(edges, corners[crossed] + share[:, None] * (next_corners - corners)[crossed], strict=True))
+    """Where values (cells, 4) change sign along edges, joined from cell to cell."""
+    crossed, at = crossings(corners @ np.array([1, 1j]), values)
+    edges = list(map(frozenset, np.stack([numbers, np.roll(numbers, -1, axis=1)], axis=-1)[crossed].tolist()))
+    points = dict(zip(edges, np.stack([at.real, at.imag], axis=-1), strict=True))
     joined: defaultdict[frozenset[int], list[frozenset[int]]] = defaultdict(list)
     for index, edge in enumerate(edges):
         joined[edge].append(edges[index ^ 1])

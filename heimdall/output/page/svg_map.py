@@ -324,17 +324,22 @@ def _visible_paths(pixels: Array, starts: NDArray[np.intp]) -> str:
     return "".join(_path(pixels[a:b][needed[a:b]]) for a, b in zip(starts[visible], ends[visible], strict=True))
 
 
+def crossings(corners: NDArray[Any], values: Array) -> tuple[NDArray[np.bool_], NDArray[Any]]:
+    """Marching squares: the edges of cells (…, 4) along which values change sign, and where, as complex numbers."""
+    next_corners, next_values = np.roll(corners, -1, axis=-1), np.roll(values, -1, axis=-1)
+    crossed = (values < 0) != (next_values < 0)  # Two or four edges of a cell, so neighbours in the list are pairs.
+    share = values[crossed] / (values - next_values)[crossed]
+    return crossed, corners[crossed] + share * (next_corners - corners)[crossed]
+
+
 def _zero_segments(grid: NDArray[Any], values: Array) -> list[list[complex]]:
-    """Marching squares: a segment for each cell in which the values change sign. Points are complex numbers."""
+    """A segment for each cell in which the values change sign. Points are complex numbers."""
 
     def corners(array: NDArray[Any]) -> NDArray[Any]:
         return np.stack([array[:-1, :-1], array[:-1, 1:], array[1:, 1:], array[1:, :-1]], axis=-1)
 
-    points, levels = corners(grid), corners(values)
-    next_points, next_levels = np.roll(points, -1, axis=-1), np.roll(levels, -1, axis=-1)
-    crossed = (levels < 0) != (next_levels < 0)  # Two or four edges of a cell, so neighbours in the list are pairs.
-    share = levels[crossed] / (levels - next_levels)[crossed]
-    segments: list[list[complex]] = (points[crossed] + share * (next_points - points)[crossed]).reshape(-1, 2).tolist()
+    _, points = crossings(corners(grid), corners(values))
+    segments: list[list[complex]] = points.reshape(-1, 2).tolist()
     return segments
 
 

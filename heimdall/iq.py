@@ -28,6 +28,7 @@ _COMPONENTS: Final = frozenset(
     f"{domain}{number}" for domain in "cr" for number in ("f64", "f32", "i32", "i16", "i8", "u32", "u16", "u8")
 )
 _CI16_FULL_SCALE: Final = 32768
+CF32_BYTES: Final = 8
 SENDABLE: Final = ("cf32_le", "ci16_le")
 """Datatypes that `encode` writes: exact, or half the size."""
 

@@ -21,6 +21,7 @@ from heimdall.files.reading import ReadOptions
 from heimdall.files.reduction import read_best
 from heimdall.files.sources import Source, is_growing
 from heimdall.files.windows import Stretch, Windows
+from heimdall.iq import CF32_BYTES
 from heimdall.journal import Journal
 from heimdall.options import JobOptions, PublishOptions
 from heimdall.steps.prepare import job_of, prepared
@@ -38,7 +39,6 @@ TRIAL_SESSION: Final = "heimdall-publish-trial"
 """Session of such tests, to keep them out of the recording's session."""
 GROWING_WINDOW_S: Final = 1.0
 """Default window of a recording that has no end: the usual length of a file of Digital RF."""
-_CF32_BYTES: Final = 8
 _OF_THE_JOB_ALONE: Final = frozenset(
     {ErrorCode.INTERNAL, ErrorCode.CRASHES_WORKER, ErrorCode.EXPIRED, ErrorCode.INFERENCE_FAILED}
 )
@@ -295,5 +295,5 @@ class Publishing:
 
 
 def _beginning(capture: Capture) -> Capture:
-    count = max(1, LARGEST_TRIAL_BYTES // (_CF32_BYTES * capture.num_channels))
+    count = max(1, LARGEST_TRIAL_BYTES // (CF32_BYTES * capture.num_channels))
     return replace(capture, samples=capture.array()[:, :count], datatype="cf32_le", channels=None, windows=())

@@ -13,6 +13,7 @@ from heimdall.files.notes import Routine
 from heimdall.files.reading import MILLISECOND_NS, Loaded, ReadOptions, retuned
 from heimdall.files.recording import StoredCapture
 from heimdall.files.windows import Stretch
+from heimdall.iq import CF32_BYTES
 from heimdall.text.instants import write_instant
 from heimdall.wire.geo import Receiver
 from heimdall.wire.result import IgnoredReceiver
@@ -31,7 +32,6 @@ _ZONE_S: Final = 900
 _FARTHEST_ZONE_S: Final = 14 * 3600
 _TIME_SCALES: Final = {18: "GPS time", 37: "TAI"}
 """Seconds by which other time scales have been ahead of UTC since 2017."""
-_CF32_BYTES: Final = 8
 
 
 @dataclass(frozen=True, slots=True)
@@ -123,7 +123,7 @@ class Aligned:
             CaptureError: the window is outside the span; also whatever `read` raises.
         """
         rate = options.resample or self.sample_rate
-        first, count, note = options.window.select(self.length_at(rate), rate, _CF32_BYTES * self.channels, self.title)
+        first, count, note = options.window.select(self.length_at(rate), rate, CF32_BYTES * self.channels, self.title)
         capture = self._capture(self.start_ns + round(first * NANOSECONDS / rate), rate, count, 0.0).in_memory()
         return Loaded(self.title, capture, (*self.notes_at(rate), *filter(None, [note])), self.ignored, first / rate)
 

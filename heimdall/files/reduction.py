@@ -24,12 +24,11 @@ from heimdall.files.notes import Reduced
 from heimdall.files.reading import Loaded, ReadOptions, Window
 from heimdall.files.sources import Source
 from heimdall.files.windows import Stretch
-from heimdall.iq import sample_bytes
+from heimdall.iq import CF32_BYTES, sample_bytes
 from heimdall.wire.geo import Receiver
 from heimdall.wire.time import NANOSECONDS
 
 _CI16_BYTES: Final = 4
-_CF32_BYTES: Final = 8
 _LARGEST: Final = 32767 / 32768
 _WEAKEST_RMS: Final = 16 / 32768
 """At this level, rounding to 16 bits adds noise 32 dB below the recording's power."""
@@ -114,7 +113,7 @@ def read_best(source: Source, options: ReadOptions, limit_bytes: int | None) -> 
     first, _, _ = Window(options.window.start_s, samples=1).select(length, rate, 1, source.title)
     start_s, left = first / rate, length - first
     stored = None if isinstance(source, Aligned) or rate != source.sample_rate else source.samples.datatype
-    size = _CF32_BYTES if stored is None else sample_bytes(stored)
+    size = CF32_BYTES if stored is None else sample_bytes(stored)
     fitting = max(1, (limit_bytes or options.unpacked_bytes) // (size * source.channels))
     changes: list[str] = []
     if left <= fitting or limit_bytes is None or (stored or "c").startswith("r"):
@@ -162,7 +161,7 @@ class _Reduction:
             return capture, start_s, changes
         if compact := _as_16_bits(capture):
             return compact[0], start_s, [compact[1], *changes]
-        capture, start_s, changes = self._best(_CF32_BYTES, _CF32_BYTES)
+        capture, start_s, changes = self._best(CF32_BYTES, CF32_BYTES)
         return replace(capture, samples=capture.array(), datatype="cf32_le", channels=None), start_s, changes
 
     def _best(self, plain_bytes: int, filtered_bytes: int) -> tuple[Capture, float, list[str]]:

@@ -7,6 +7,7 @@ import numpy as np
 import orjson
 from blake3 import blake3
 
+from heimdall.iq import CF32_BYTES
 from heimdall.jobs.recording import JobDataset
 from heimdall.wire.labels import BLOCK, KEPT, KEPT_VERSION, TRUTH
 from heimdall.wire.sigmf import EXTENSION_NAME, EXTENSION_VERSION
@@ -15,13 +16,12 @@ from worker.feedback.truths import Truths
 
 JOB_BYTES: Final = 16 << 10
 """The memory that a job takes beside its dataset, roughly."""
-_CF32_BYTES: Final = 8
 
 
 def dataset_bytes(recording: JobDataset) -> int:
     """The size of a job's dataset once it is read."""
     body = recording.body
-    return len(body) if isinstance(body, bytes) else _CF32_BYTES * sum(part.size for part in body)
+    return len(body) if isinstance(body, bytes) else CF32_BYTES * sum(part.size for part in body)
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,7 +1,6 @@
 """Pages generated from the code: errors, configuration, metrics."""
 
 from collections.abc import Iterable, Iterator, Sequence
-from itertools import chain
 from typing import Any, Final
 
 from prometheus_client.metrics import MetricWrapperBase
@@ -117,8 +116,8 @@ def _page(head: str, body: str) -> str:
 
 
 def _table(head: Sequence[str], rows: Iterable[Sequence[str]]) -> str:
-    lines = ["| " + " | ".join(row) + " |" for row in chain([head, ["---"] * len(head)], rows)]
-    return "\n".join(lines)
+    first, *others = ("| " + " | ".join(row) + " |" for row in (head, *rows))
+    return "\n".join([first, "|---" * len(head) + "|", *others])
 
 
 def _error_words() -> dict[str, str]:
@@ -170,7 +169,7 @@ def _default(name: str, field: FieldInfo) -> str:
         return _DESCRIBED_DEFAULTS[name]
     if isinstance(field.default, SecretStr):
         return f"`{_masked(field.default.get_secret_value())}`"
-    return f"`{_plain(field.default)}`"
+    return "none" if field.default in (None, (), "") else f"`{_plain(field.default)}`"
 
 
 def _masked(url: str) -> str:
@@ -207,7 +206,7 @@ def _metrics() -> str:
     own = [row for row in described if row[0].startswith(f"`{_OWN_PREFIX}")]
     others = [row for row in described if row not in own]
     used = sorted({label for metric in metrics for label in _labels(metric)})
-    head = ("name", "type", "labels", "meaning")
+    head = ("name and labels", "type", "meaning")
     return "\n".join(
         (
             "## Worker metrics\n",
@@ -225,8 +224,8 @@ def _labels(metric: MetricWrapperBase) -> tuple[str, ...]:
     return tuple(metric._labelnames)  # noqa: SLF001 - the library shows label names of used series only
 
 
-def _describe(metric: MetricWrapperBase) -> tuple[str, str, str, str]:
+def _describe(metric: MetricWrapperBase) -> tuple[str, str, str]:
     (family,) = metric.describe()
     name = f"{family.name}_total" if family.type == "counter" else family.name
-    labels = ", ".join(f"`{label}`" for label in _labels(metric))
-    return f"`{name}`", family.type, labels, family.documentation
+    labels = f"{{{','.join(_labels(metric))}}}" if _labels(metric) else ""
+    return f"`{name}{labels}`", family.type, family.documentation

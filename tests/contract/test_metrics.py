@@ -10,7 +10,7 @@ from tests.support.metrics import UPSTREAM
 from worker.telemetry.metrics import Metrics
 
 PAGE = (ROOT / "docs/metrics.md").read_text(encoding="utf-8")
-ROWS = dict(re.findall(r"^\| `([a-z_]+)` \| (counter|gauge|histogram) \|", PAGE, re.MULTILINE))
+ROWS = dict(re.findall(r"^\| `([a-z_]+)(?:\{.*\})?` \| (counter|gauge|histogram) \|", PAGE, re.MULTILINE))
 
 
 def test_documented_metrics_are_the_exported_ones() -> None:
@@ -31,11 +31,5 @@ def test_the_names_that_other_dashboards_use_are_there() -> None:
 
 def test_every_label_that_is_used_is_explained_and_no_other() -> None:
     """Labels have fixed sets of values, which the page lists."""
-    used = {label for row in PAGE.split("## Labels")[0].splitlines() for label in labels(row)}
+    used = {label for labels in re.findall(r"^\| `[a-z_]+\{(.*)\}`", PAGE, re.MULTILINE) for label in labels.split(",")}
     assert used == set(LABELS)
-
-
-def labels(row: str) -> list[str]:
-    """Read the labels in a row of the table."""
-    cells = row.split(" | ")
-    return re.findall(r"`([a-z_]+)`", cells[2]) if row.startswith("| `") else []

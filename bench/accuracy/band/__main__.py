@@ -14,7 +14,7 @@ from heimdall.local import locate_all
 _RECORDINGS: Final = ((240e3, 6.0), (240e3, 6.0), (2.4e6, 2.0))
 _CHANNELS: Final[tuple[Channel, ...]] = ("direct", "echoes", "direct", "fading", "direct")
 _HEADER: Final = (
-    "|paths|scenes|transmitters|found|in the 95 % ellipse|median error|when told|false, warned|false, silent|\n"
+    "|paths|scenes|transmitters|found|in the 95 % ellipse|median error|with true bands|false, warned|false, silent|\n"
     "|---|--:|--:|--:|--:|--:|--:|--:|--:|"
 )
 

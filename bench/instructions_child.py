@@ -22,6 +22,7 @@ import uvloop
 
 from bench.instructions import BATCH
 from bench.workloads import WORKLOADS, Workload
+from heimdall.model.files import MODEL_NAME, file_digest
 from worker.amqp.direct_reply import ReplyNodes
 from worker.amqp.frames import ACK, MULTIPLE
 from worker.amqp.message import read_delivery_frames
@@ -35,7 +36,6 @@ from worker.batch.shadow import Shadow
 from worker.batch.version_monitor import VersionMonitor
 from worker.jobs.delivery import Delivery, read_delivery
 from worker.memory import tune_memory
-from worker.rollout.files import MODEL_NAME, file_digest
 from worker.rollout.loading import LoadOptions, load_version
 from worker.rollout.plan import Rollout, VersionRecord
 from worker.rollout.versions import Models, ModelVersion

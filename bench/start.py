@@ -33,7 +33,7 @@ IMPORT: Final = "import worker.__main__"
 LOAD: Final = """
 import sys, time
 from pathlib import Path
-from worker.rollout.files import MODEL_NAME, file_digest
+from heimdall.model.files import MODEL_NAME, file_digest
 from worker.rollout.loading import LoadOptions, load_version
 from worker.rollout.plan import VersionRecord
 directory = Path(sys.argv[1])

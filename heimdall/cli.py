@@ -8,6 +8,7 @@ import typer
 
 from heimdall.commands.common import up_state
 from heimdall.commands.common.loading import ARGUMENTS, LazyCommands
+from heimdall.commands.common.parameters import option
 
 app = typer.Typer(
     name="heimdall",
@@ -37,7 +38,7 @@ def main(
     context: typer.Context,
     *,
     show_version: Annotated[  # noqa: ARG001 - its callback reads it
-        bool, typer.Option("--version", callback=_print_version, is_eager=True, help="Print the version and exit.")
+        bool, option("--version", "Print the version and exit.", callback=_print_version, is_eager=True)
     ] = False,
 ) -> None:
     """Locate radio transmitters from IQ recordings."""

@@ -5,11 +5,11 @@ import logging
 import math
 import sys
 import time
-from collections.abc import AsyncIterable, Callable, Iterable
+from collections.abc import AsyncIterable, Callable, Iterable, Mapping
 from functools import partial
 from itertools import chain
 from types import TracebackType
-from typing import Self, Unpack, cast
+from typing import Any, Self, Unpack, cast
 
 from heimdall.amqp.job_message import MAX_BODY_BYTES, JobMessage, make_job, resampled_id, with_claim
 from heimdall.amqp.publisher import Sender
@@ -24,6 +24,7 @@ from heimdall.options import (
     DEFAULT_OUTSTANDING,
     DEFAULT_PATIENCE_S,
     DEFAULT_TIMEOUT_S,
+    CommonOptions,
     JobOptions,
     PublishOptions,
     check_options,
@@ -38,7 +39,6 @@ from heimdall.transmission import Transmission
 from heimdall.wire.job import Arrivals
 from heimdall.wire.problems import ErrorCode, model_rate
 from heimdall.wire.result import BatchResult, JobResult, LocalizationResult
-from heimdall.wire.transmitter import Within
 
 logger = logging.getLogger(__name__)
 
@@ -258,19 +258,8 @@ class HeimdallClient:
 
     async def _ask(self, capture: Capture | Arrivals, timeout: float, options: JobOptions) -> JobResult:
         expires = options.get("expire", True) and math.isfinite(timeout)
-        job = make_job(
-            capture,
-            user_id=self._connection.user,
-            job_id=options.get("job_id"),
-            session_id=options.get("session_id"),
-            confidence=options.get("confidence"),
-            deadline_ms=int((time.time() + timeout) * 1000) if expires else None,
-            cache_enabled=options.get("cache_enabled", True),
-            continue_on_error=options.get("continue_on_error", True),
-            compact=options.get("compact", False),
-            truth=options.get("truth"),
-            within=cast(Within | None, options.get("within")),
-        )
+        deadline_ms = int((time.time() + timeout) * 1000) if expires else None
+        job = self._message(capture, options, job_id=options.get("job_id"), deadline_ms=deadline_ms)
         reply = await self.ask(job, timeout=timeout, attempt_timeout=options.get("attempt_timeout"))
         if "within" in job.headers and (noted := noting_unused_within(reply)) is not reply:
             reply = noted
@@ -291,24 +280,21 @@ class HeimdallClient:
         check_options(options, PublishOptions.__annotations__)
         one = await _prepared(capture)
         store, capture = options.get("store"), job_of(one)
-        job = make_job(
+        job = self._message(
             capture,
-            user_id=self._connection.user,
+            options | {"within": within_of(options.get("within"), one)},
             job_id=job_id,
-            session_id=options.get("session_id"),
-            confidence=options.get("confidence"),
             deadline_ms=options.get("deadline_ms"),
-            cache_enabled=options.get("cache_enabled", True),
-            continue_on_error=options.get("continue_on_error", True),
-            compact=options.get("compact", False),
-            truth=options.get("truth"),
-            within=within_of(options.get("within"), one),
             reply_to=None,
             max_body_bytes=MAX_BODY_BYTES if store is None else sys.maxsize,
         )
         if store is None or isinstance(capture, Arrivals) or len(job.body) <= store.above_bytes:
             return job
         return with_claim(job, await store.deposit(job.body))
+
+    def _message(self, capture: Capture | Arrivals, options: Mapping[str, Any], **more: Any) -> JobMessage:
+        common = {name: options[name] for name in CommonOptions.__annotations__ if name in options}
+        return make_job(capture, user_id=self._connection.user, **common, **more)
 
 
 async def _prepared(given: Locatable) -> Transmission:

@@ -21,20 +21,12 @@ Circle = Within | float | Sequence[float] | str
 """A radius in metres around the receivers' middle; or a place and a radius, as three numbers or as for `--within`."""
 
 
-class JobOptions(TypedDict, total=False):
-    """Options of a job that is answered.
+class CommonOptions(TypedDict, total=False):
+    """Options of every job.
 
     Attributes:
-        job_id: 1-128 of `[A-Za-z0-9._-]`; default: a new one. The same id with the same capture returns the stored
-            outcome.
         session_id: groups the fixes of one source.
         confidence: of the ellipses, one or several in (0, 0.999]; default: 0.68 and 0.95.
-        timeout: for everything, with repeats and reconnects, seconds; default 10.
-        attempt_timeout: time without a reply after which the job is published again, seconds; default: 0.6 of the
-            timeout. Repeats are answered from the store, without a second inference.
-        expire: whether the worker may skip the job after the timeout; default true.
-        resample: whether to resample to the model's rate and send a new job if the worker answers
-            `sample_rate_mismatch`; default false.
         cache_enabled: whether cached model output may be used; default true.
         continue_on_error: for batch jobs: whether the others are located if one sample fails; default true.
         compact: whether to omit the features of `geojson`, which are two thirds of the answer's bytes; default false.
@@ -42,18 +34,34 @@ class JobOptions(TypedDict, total=False):
         within: where the transmitter can be; see `Circle`. It steadies coarse fixes, and draws others inwards.
     """
 
-    job_id: str | None
     session_id: str | None
     confidence: float | Sequence[float] | None
-    timeout: float
-    attempt_timeout: float | None
-    expire: bool
-    resample: bool
     cache_enabled: bool
     continue_on_error: bool
     compact: bool
     truth: Place | None
     within: Circle | None
+
+
+class JobOptions(CommonOptions, total=False):
+    """Options of a job that is answered: the `CommonOptions`, and these.
+
+    Attributes:
+        job_id: 1-128 of `[A-Za-z0-9._-]`; default: a new one. The same id with the same capture returns the stored
+            outcome.
+        timeout: for everything, with repeats and reconnects, seconds; default 10.
+        attempt_timeout: time without a reply after which the job is published again, seconds; default: 0.6 of the
+            timeout. Repeats are answered from the store, without a second inference.
+        expire: whether the worker may skip the job after the timeout; default true.
+        resample: whether to resample to the model's rate and send a new job if the worker answers
+            `sample_rate_mismatch`; default false.
+    """
+
+    job_id: str | None
+    timeout: float
+    attempt_timeout: float | None
+    expire: bool
+    resample: bool
 
 
 class Requester(Protocol):
@@ -63,32 +71,18 @@ class Requester(Protocol):
         """Locate one job, or raise a `HeimdallError`."""
 
 
-class PublishOptions(TypedDict, total=False):
-    """Options of a job that is only published.
+class PublishOptions(CommonOptions, total=False):
+    """Options of a job that is only published: the `CommonOptions`, and these.
 
     Attributes:
-        session_id: groups the fixes of one source.
-        confidence: of the ellipses, one or several in (0, 0.999]; default: 0.68 and 0.95.
         deadline_ms: Unix time in milliseconds after which the job expires; default: none.
         patience_s: how long to retry if the broker refuses the job or is unreachable, seconds; default 60.
         store: for bodies that are too large for a message; default: refuse them.
-        cache_enabled: whether cached model output may be used; default true.
-        continue_on_error: for batch jobs: whether the others are located if one sample fails; default true.
-        compact: whether to omit the features of `geojson`, which are two thirds of the answer's bytes; default false.
-        truth: where the transmitter really is, for the workers' figures of accuracy. The answer does not depend on it.
-        within: where the transmitter can be; see `Circle`. It steadies coarse fixes, and draws others inwards.
     """
 
-    session_id: str | None
-    confidence: float | Sequence[float] | None
     deadline_ms: int | None
     patience_s: float
     store: ClaimStore | None
-    cache_enabled: bool
-    continue_on_error: bool
-    compact: bool
-    truth: Place | None
-    within: Circle | None
 
 
 def check_options(given: Mapping[str, object], known: Mapping[str, object]) -> None:

@@ -2,7 +2,7 @@
 
 from heimdall.aliases import alias_modules
 
-# What the examples of 0.2.0 imported from here is now in the library.
+# What the examples of earlier releases imported from here is now in the library.
 _SAME_PATH = (
     "geo.ellipse",
     "geo.receiver_geometry",
@@ -25,6 +25,7 @@ alias_modules(
         "worker.model.contract": "heimdall.model.contract.document",
         "worker.model.contract_inputs": "heimdall.model.contract.inputs",
         "worker.model.items": "heimdall.model.receiver_rows",
+        "worker.rollout.files": "heimdall.model.files",
     },
     renamed={
         "worker.model.features": {"FeaturePlan.seat": "item"},

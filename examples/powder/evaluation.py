@@ -16,7 +16,7 @@ from examples.powder.model_file import campus_of
 from examples.powder.recordings import write_recordings
 from examples.powder.survey import Survey
 from examples.training.model_file import read_contract
-from worker.rollout.files import file_digest
+from heimdall.model.files import file_digest
 from worker.rollout.registry.client import Registry
 from worker.stack import ServiceProcess, Stack
 

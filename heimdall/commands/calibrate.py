@@ -1,7 +1,4 @@
-"""`heimdall calibrate FILE…`: estimate the receivers' clocks from a transmitter at a known place.
-
-Exit codes: 0 the table is written; 2 wrong input, or the references do not allow a calibration.
-"""
+"""`heimdall calibrate FILE…`: estimate the receivers' clocks from a transmitter at a known place."""
 
 import logging
 import re
@@ -24,6 +21,7 @@ from heimdall.commands.common.exits import command_app, reporting_errors
 from heimdall.commands.common.file_options import FileOptions
 from heimdall.commands.common.messages import showing_log, stderr, stdout
 from heimdall.commands.common.option_groups import grouped
+from heimdall.commands.common.parameters import option
 from heimdall.commands.common.stamp_options import StampOptions
 from heimdall.errors import CaptureError
 from heimdall.files.load import load_scenes
@@ -48,40 +46,36 @@ Files = Annotated[
 ]
 At = Annotated[
     str | None,
-    typer.Option(
-        "--at", metavar="LAT,LON[,ALT]", help="Place of the reference; a table of arrivals may state its own."
-    ),
+    option("--at LAT,LON[,ALT]", "Place of the reference; a table of arrivals may state its own."),
 ]
 Parts = Annotated[
     list[str] | None,
-    typer.Option("--part", metavar="FROM:TO", help="Seconds of the recording that hold the reference; repeatable."),
+    option("--part FROM:TO", "Seconds of the recording that hold the reference; repeatable."),
 ]
 Captures = Annotated[
-    list[int] | None, typer.Option("--capture", min=0, help="Index of a capture that holds the reference; repeatable.")
+    list[int] | None, option("--capture", "Index of a capture that holds the reference; repeatable.", min=0)
 ]
-Out = Annotated[Path, typer.Option("--out", metavar="FILE", help="The receivers' table to write, with the clocks.")]
+Out = Annotated[Path, option("--out FILE", "The receivers' table to write, with the clocks.")]
 MaxAge = Annotated[
     float | None,
-    typer.Option(
-        "--max-age",
+    option(
+        "--max-age SECONDS",
+        "How long before and after the references the table holds; default: 30, or 3600 for clocks on GNSS.",
         min=0,
         max=1e8,
-        metavar="SECONDS",
-        help="How long before and after the references the table holds; default: 30, or 3600 for clocks on GNSS.",
     ),
 ]
-MaxDrift = Annotated[float, typer.Option("--max-drift", min=0, metavar="PPM", help="Greatest plausible drift.")]
+MaxDrift = Annotated[float, option("--max-drift PPM", "Greatest plausible drift.", min=0)]
 WanderPpb = Annotated[
     float,
-    typer.Option(
-        "--wander",
+    option(
+        "--wander PPB",
+        "Change of a free clock's frequency in a second, unless the references show it: about 0.5 for a TCXO.",
         min=0.001,
         max=MOST_WANDER_PPB,
-        metavar="PPB",
-        help="Change of a free clock's frequency in a second, unless the references show it: about 0.5 for a TCXO.",
     ),
 ]
-Gnss = Annotated[bool, typer.Option("--gnss", help="Trust clocks that seem to follow GNSS not to drift.")]
+Gnss = Annotated[bool, option("--gnss", "Trust clocks that seem to follow GNSS not to drift.")]
 
 app = command_app()
 

@@ -1,7 +1,4 @@
-"""`heimdall demo`: locate simulated transmitters, and show how near the fixes are.
-
-Exit codes: 0 every job has a fix; 1 one has none; 2 wrong option or model, or an extra is absent; 3 a server failed.
-"""
+"""`heimdall demo`: locate simulated transmitters, and show how near the fixes are."""
 
 from enum import StrEnum
 from pathlib import Path
@@ -11,6 +8,7 @@ import typer
 
 from heimdall.commands.common.exits import ExitCode, command_app, error_exit
 from heimdall.commands.common.messages import stdout
+from heimdall.commands.common.parameters import option
 from heimdall.demo import TORINO_MODEL
 from heimdall.errors import CaptureError, HeimdallError, ModelRejected
 from heimdall.solver import BUILTIN
@@ -35,7 +33,7 @@ def demo(  # noqa: PLR0913 - a command's options
         NetworkName, typer.Argument(help="Sixteen receivers round Torino, or seven in north-west Italy.")
     ] = NetworkName.TORINO,
     *,
-    local: Annotated[bool, typer.Option("--local", help="Locate in this process, without any server.")] = False,
+    local: Annotated[bool, option("--local", "Locate in this process, without any server.")] = False,
     model: Annotated[
         Path | None,
         typer.Option(metavar="FILE.onnx", help="Model with a contract. Default: one that uses times of arrival."),

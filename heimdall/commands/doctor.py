@@ -1,7 +1,4 @@
-"""`heimdall doctor`: find configuration errors of a worker or a client, and say how to fix them.
-
-Exit codes: 0 no problem; 1 a problem was found; 2 a setting or an option is not valid, or the worker is not installed.
-"""
+"""`heimdall doctor`: find configuration errors of a worker or a client, and say how to fix them."""
 
 import asyncio
 import sys
@@ -14,7 +11,7 @@ import typer
 
 from heimdall.commands.common.exits import ExitCode, command_app, reporting_errors
 from heimdall.commands.common.messages import silence_amqp, stderr, stdout
-from heimdall.commands.common.parameters import DEFAULT_URL, URL_HELP
+from heimdall.commands.common.parameters import DEFAULT_URL, URL_HELP, option
 from heimdall.doctor.checks import examine_client
 from heimdall.doctor.finding import Finding, Findings
 from heimdall.doctor.view import document, is_wrong, line, summary
@@ -23,29 +20,28 @@ from heimdall.errors import CaptureError
 _EXAMINATIONS: Final = "heimdall.doctor"
 _WORKER: Final = "worker"
 
-OfClient = Annotated[bool, typer.Option("--client", help="Check what a client needs, instead of a worker.")]
+OfClient = Annotated[bool, option("--client", "Check what a client needs, instead of a worker.")]
 Url = Annotated[
     str,
-    typer.Option("--amqp-url", "--url", envvar="HEIMDALL_AMQP_URL", help=f"With --client: {URL_HELP}"),
+    option("--amqp-url --url", f"With --client: {URL_HELP}", envvar="HEIMDALL_AMQP_URL"),
 ]
 RedisUrl = Annotated[
     str | None,
-    typer.Option("--redis-url", envvar="HEIMDALL_REDIS_URL", help="URL of the workers' Redis, with --client."),
+    option("--redis-url", "URL of the workers' Redis, with --client.", envvar="HEIMDALL_REDIS_URL"),
 ]
 OperatorUrl = Annotated[
     str | None,
-    typer.Option(
-        "--operator-url",
-        metavar="URL",
-        help="URL of RabbitMQ with an operator's login, to find workers with the same name; default: the worker's own.",
+    option(
+        "--operator-url URL",
+        "URL of RabbitMQ with an operator's login, to find workers with the same name; default: the worker's own.",
     ),
 ]
-Timeout = Annotated[float, typer.Option("--timeout", min=0.1, help="Time limit for a reply, with --client, seconds.")]
+Timeout = Annotated[float, option("--timeout", "Time limit for a reply, with --client, seconds.", min=0.1)]
 Only = Annotated[
     list[str] | None,
-    typer.Option("--only", metavar="PART", help="Component to check, such as redis; repeatable. Not with --client."),
+    option("--only PART", "Component to check, such as redis; repeatable. Not with --client."),
 ]
-AsJson = Annotated[bool, typer.Option("--json", help="Print one JSON object.")]
+AsJson = Annotated[bool, option("--json", "Print one JSON object.")]
 
 _OF_CLIENT: Final = {"url": "--amqp-url", "redis_url": "--redis-url", "timeout": "--timeout"}
 _OF_WORKER: Final = {"only": "--only", "operator_url": "--operator-url"}
@@ -84,11 +80,11 @@ def doctor(  # noqa: PLR0913 - a command's options
 
 def _refuse_unused(context: typer.Context, *, client: bool) -> None:
     """Refuse options that would have no effect: the user would believe that they had been checked."""
-    for name, option in (_OF_WORKER if client else _OF_CLIENT).items():
+    for name, typed in (_OF_WORKER if client else _OF_CLIENT).items():
         source = context.get_parameter_source(name)
         if source is not None and source.name == "COMMANDLINE":
             where = "not possible with" if client else "a worker's settings are read from the environment; or add"
-            raise typer.BadParameter(f"{where} --client", param_hint=option)
+            raise typer.BadParameter(f"{where} --client", param_hint=typed)
 
 
 async def _collect(examination: Findings, tell: Callable[[Finding], None]) -> list[Finding]:

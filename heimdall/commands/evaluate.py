@@ -1,8 +1,4 @@
-"""`heimdall evaluate DATASET`: measure the accuracy of a model on labelled recordings.
-
-Exit codes: 0 evaluated; 1 a `--fail-if` is true, or a scene has no fix; 2 wrong input or option, nothing was
-sent; 3 the broker did not answer.
-"""
+"""`heimdall evaluate DATASET`: measure the accuracy of a model on labelled recordings."""
 
 import asyncio
 from collections.abc import Sequence
@@ -18,7 +14,7 @@ from heimdall.commands.common.backend import BackendOptions
 from heimdall.commands.common.exits import ExitCode, command_app, reporting_errors
 from heimdall.commands.common.messages import progress_bar, silence_amqp, stderr, stdout
 from heimdall.commands.common.option_groups import grouped
-from heimdall.commands.common.parameters import AsJson
+from heimdall.commands.common.parameters import AsJson, option
 from heimdall.errors import CaptureError
 from heimdall.evaluation.gate import Gate, parse_gate
 from heimdall.evaluation.labels import Labelled, find_labelled
@@ -41,11 +37,11 @@ Datasets = Annotated[
 ]
 FailIf = Annotated[
     list[str] | None,
-    typer.Option("--fail-if", metavar="CONDITION", help='Exit with 1 if true, such as "coverage90<0.8"; repeatable.'),
+    option("--fail-if CONDITION", 'Exit with 1 if true, such as "coverage90<0.8"; repeatable.'),
 ]
-Out = Annotated[Path | None, typer.Option("--out", metavar="DIR", help="Folder for report.json and plots.")]
-Timeout = Annotated[float, typer.Option("--timeout", min=0.1, help="Time limit per recording, seconds.")]
-Concurrency = Annotated[int, typer.Option("--concurrency", min=1, max=256, help="Number of concurrent jobs.")]
+Out = Annotated[Path | None, option("--out DIR", "Folder for report.json and plots.")]
+Timeout = Annotated[float, option("--timeout", "Time limit per recording, seconds.", min=0.1)]
+Concurrency = Annotated[int, option("--concurrency", "Number of concurrent jobs.", min=1, max=256)]
 
 
 app = command_app()

@@ -1,8 +1,6 @@
 """`heimdall follow`: print live results, as a table or for pipes.
 
 Fixes are printed to standard output, failures and messages to standard error; with `--json`, failures to both.
-Exit codes: 0 ended as requested; 1 `--count` reached, with failures; 2 wrong option; 3 no broker,
-or `--timeout` passed before `--count` was reached.
 """
 
 import asyncio

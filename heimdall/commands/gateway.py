@@ -1,7 +1,4 @@
-"""`heimdall gateway`: offer jobs, results and events over HTTP.
-
-Exit codes: 0 ended by SIGTERM or Ctrl-C; 2 an option is wrong, or FastAPI is absent.
-"""
+"""`heimdall gateway`: offer jobs, results and events over HTTP."""
 
 import asyncio
 from collections.abc import Callable
@@ -16,6 +13,7 @@ from heimdall.amqp.job_message import MAX_BODY_BYTES
 from heimdall.commands.common import parameters as p
 from heimdall.commands.common.exits import ExitCode, command_app, reporting_errors
 from heimdall.commands.common.messages import showing_log, stderr
+from heimdall.commands.common.parameters import option
 from heimdall.errors import CaptureError
 from heimdall.gateway.options import DEFAULT_TIMEOUT_S, GatewayLimits, GatewayOptions
 from heimdall.gateway.tokens import read_tokens
@@ -29,48 +27,35 @@ _limit: Final = p.panel("Limits")
 _LOCAL_FILE: Final = "null"
 """The origin of a page that was opened from a file."""
 
-Redis = Annotated[
-    str, typer.Option("--redis-url", "--redis", envvar="HEIMDALL_REDIS_URL", help="URL of the workers' Redis.")
-]
+Redis = Annotated[str, option("--redis-url --redis", "URL of the workers' Redis.", envvar="HEIMDALL_REDIS_URL")]
 Host = Annotated[
     str,
-    typer.Option(
-        "--host", envvar="HEIMDALL_GATEWAY_HOST", help="Address to listen on; any but loopback requires tokens."
-    ),
+    option("--host", "Address to listen on; any but loopback requires tokens.", envvar="HEIMDALL_GATEWAY_HOST"),
 ]
 Port = Annotated[
     int,
-    typer.Option(
-        "--port", envvar="HEIMDALL_GATEWAY_PORT", min=0, max=65535, help="Port to listen on; 0 = any free port."
-    ),
+    option("--port", "Port to listen on; 0 = any free port.", envvar="HEIMDALL_GATEWAY_PORT", min=0, max=65535),
 ]
 TokensFile = Annotated[
     Path | None,
-    typer.Option(
-        "--tokens", envvar="HEIMDALL_GATEWAY_TOKENS_FILE", metavar="FILE", help="TOML file with tokens and permissions."
-    ),
+    option("--tokens FILE", "TOML file with tokens and permissions.", envvar="HEIMDALL_GATEWAY_TOKENS_FILE"),
 ]
 TokensText = Annotated[str | None, typer.Option(envvar="HEIMDALL_GATEWAY_TOKENS", hidden=True, show_default=False)]
 WorkerUrl = Annotated[
     str | None,
-    typer.Option(
-        "--worker-url", envvar="HEIMDALL_GATEWAY_WORKER_URL", help="Ask this worker for /model/*, instead of Redis."
-    ),
+    option("--worker-url", "Ask this worker for /model/*, instead of Redis.", envvar="HEIMDALL_GATEWAY_WORKER_URL"),
 ]
 Origins = Annotated[
     list[str] | None,
-    typer.Option(
-        "--cors-origin",
+    option(
+        "--cors-origin ORIGIN",
+        "Allowed origin of web pages on other servers; repeatable.",
         envvar="HEIMDALL_GATEWAY_CORS_ORIGINS",
-        metavar="ORIGIN",
-        help="Allowed origin of web pages on other servers; repeatable.",
     ),
 ]
 Timeout = Annotated[
     float,
-    typer.Option(
-        "--timeout", envvar="HEIMDALL_GATEWAY_TIMEOUT_S", min=1, max=60, help="Time limit for a reply, seconds."
-    ),
+    option("--timeout", "Time limit for a reply, seconds.", envvar="HEIMDALL_GATEWAY_TIMEOUT_S", min=1, max=60),
 ]
 MaxBody = Annotated[
     int,

@@ -1,7 +1,4 @@
-"""`heimdall map`: show live results on a map in the browser.
-
-Exit codes: 0 ended by Ctrl-C; 2 wrong option, or NiceGUI is not installed; 3 no broker.
-"""
+"""`heimdall map`: show live results on a map in the browser."""
 
 import asyncio
 import re
@@ -15,7 +12,7 @@ from heimdall.amqp.channel import check_url
 from heimdall.commands.common import parameters as p
 from heimdall.commands.common.exits import ExitCode, command_app, reporting_errors
 from heimdall.commands.common.messages import showing_log, stderr
-from heimdall.commands.common.parameters import URL_HELP
+from heimdall.commands.common.parameters import URL_HELP, option
 from heimdall.errors import CaptureError
 from heimdall.map.feeds import Feeds
 from heimdall.map.state import LiveState, MapLimits
@@ -24,25 +21,23 @@ _EXTRA: Final = ".[map]"
 _DEFAULT_PORT: Final = 8080
 _LIMITS: Final = MapLimits()
 
-Url = Annotated[str, typer.Option("--amqp-url", "--url", "--amqp", envvar="HEIMDALL_AMQP_URL", help=URL_HELP)]
-Host = Annotated[str, typer.Option("--host", help="Address to listen on. The page has no login: see docs/map.md.")]
-Port = Annotated[int, typer.Option("--port", min=0, max=65535, help="Port to listen on; 0 = any free port.")]
-Keep = Annotated[int, typer.Option("--keep", min=1, max=2000, metavar="N", help="Number of fixes to keep per session.")]
+Url = Annotated[str, option("--amqp-url --url --amqp", URL_HELP, envvar="HEIMDALL_AMQP_URL")]
+Host = Annotated[str, option("--host", "Address to listen on. The page has no login: see docs/map.md.")]
+Port = Annotated[int, option("--port", "Port to listen on; 0 = any free port.", min=0, max=65535)]
+Keep = Annotated[int, option("--keep N", "Number of fixes to keep per session.", min=1, max=2000)]
 Forget = Annotated[
     float,
-    typer.Option("--forget", min=1, metavar="SECONDS", help="Age at which sessions, receivers and errors are removed."),
+    option("--forget SECONDS", "Age at which sessions, receivers and errors are removed.", min=1),
 ]
 TileUrl = Annotated[
     str,
-    typer.Option("--tiles", metavar="URL", help="URL of a tile server, with {z}, {x} and {y}; default: none."),
+    option("--tiles URL", "URL of a tile server, with {z}, {x} and {y}; default: none."),
 ]
 AllowHost = Annotated[
     list[str] | None,
-    typer.Option(
-        "--allow-host", metavar="NAME", help="Additional host name of the page, such as behind a proxy; repeatable."
-    ),
+    option("--allow-host NAME", "Additional host name of the page, such as behind a proxy; repeatable."),
 ]
-Attribution = Annotated[str, typer.Option("--attribution", metavar="TEXT", help="Copyright notice of the tiles.")]
+Attribution = Annotated[str, option("--attribution TEXT", "Copyright notice of the tiles.")]
 
 
 app = command_app()

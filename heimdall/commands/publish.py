@@ -1,8 +1,6 @@
 """`heimdall publish FILE…`: cut recordings into windows, and publish each as a job.
 
-Confirmed jobs go to standard output with `--json`, everything else to standard error. Exit codes: 0 all confirmed;
-1 a worker refuses the first window, or nothing was published; 2 wrong input; 3 the broker does not accept a job;
-130 Ctrl-C.
+Confirmed jobs go to standard output with `--json`, everything else to standard error.
 """
 
 import asyncio

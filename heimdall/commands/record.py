@@ -1,7 +1,4 @@
-"""`heimdall record`: record KiwiSDRs at the same time, with their GNSS stamps.
-
-Exit codes: 0 all rounds are written; 2 wrong input, or a file cannot be written; 3 fewer than three receivers are left.
-"""
+"""`heimdall record`: record KiwiSDRs at the same time, with their GNSS stamps."""
 
 import asyncio
 import shlex
@@ -12,6 +9,7 @@ import typer
 
 from heimdall.commands.common.exits import INTERRUPTED, ExitCode, command_app, error_exit, reporting_errors
 from heimdall.commands.common.messages import stderr
+from heimdall.commands.common.parameters import option
 from heimdall.errors import CaptureError
 from heimdall.quantities import parse_quantity
 from heimdall.recorder.connection import Address
@@ -24,22 +22,16 @@ _FREQUENCIES_HZ: Final = (5e3, 1e11)
 
 Kiwis = Annotated[
     list[str],
-    typer.Option(
-        "--kiwi",
-        metavar="HOST:PORT",
-        help="A receiver; give three or more. NAME=HOST:PORT names it, and :PASSWORD@HOST:PORT logs in.",
+    option(
+        "--kiwi HOST:PORT", "A receiver; give three or more. NAME=HOST:PORT names it, and :PASSWORD@HOST:PORT logs in."
     ),
 ]
-Frequency = Annotated[str, typer.Option("--freq", metavar="FREQ", help="Centre frequency: 77.5k, 9.996M.")]
-Out = Annotated[Path, typer.Option("--out", metavar="FOLDER", help="For the WAV files and receivers.csv.")]
+Frequency = Annotated[str, option("--freq FREQ", "Centre frequency: 77.5k, 9.996M.")]
+Out = Annotated[Path, option("--out FOLDER", "For the WAV files and receivers.csv.")]
 # A file's name has whole seconds, and a round is held in memory: 24 MB per receiver at most.
-Duration = Annotated[int, typer.Option("--duration", min=1, max=300, metavar="SECONDS", help="Length of each file.")]
-Repeat = Annotated[
-    int, typer.Option("--repeat", min=1, metavar="N", help="Files per receiver, without a pause, for a watched folder.")
-]
-Ident = Annotated[
-    str, typer.Option("--ident", metavar="TEXT", help="What the receivers show as our name, such as your call sign.")
-]
+Duration = Annotated[int, option("--duration SECONDS", "Length of each file.", min=1, max=300)]
+Repeat = Annotated[int, option("--repeat N", "Files per receiver, without a pause, for a watched folder.", min=1)]
+Ident = Annotated[str, option("--ident TEXT", "What the receivers show as our name, such as your call sign.")]
 
 app = command_app()
 

@@ -1,7 +1,6 @@
 """`heimdall result JOB…`: look up the outcomes of jobs.
 
-Results go to standard output, everything else to standard error. Exit codes: 0 all located; 1 a job ended with an
-error; 2 wrong input; 3 no outcome is stored, or Redis does not answer.
+Results go to standard output, everything else to standard error.
 """
 
 import asyncio

@@ -18,7 +18,7 @@ from heimdall.jobs.recording import JobDataset
 from heimdall.locating.captures import read_capture
 from heimdall.locating.cores import using_all_cores
 from heimdall.locating.fixes import JobSpec, LocatedSample, read_fixes
-from heimdall.locating.loading import check_golden, file_digest, load_model
+from heimdall.locating.loading import check_golden, load_model
 from heimdall.locating.members import Members
 from heimdall.locating.results import (
     STALE_AFTER_S,
@@ -30,6 +30,7 @@ from heimdall.locating.results import (
     sample_at_fault,
 )
 from heimdall.locating.runs import Run, Sample, StepTimes, samples_of, split
+from heimdall.model.files import file_digest
 from heimdall.model.session import SessionOptions
 from heimdall.wire.job import JSON_CONTENT_TYPE, Arrivals, JobHeaders
 from heimdall.wire.problems import Problem

@@ -1,6 +1,5 @@
 """Load an ONNX file with its contract, and check that it reproduces the contract's golden vectors."""
 
-import hashlib
 from pathlib import Path
 from typing import Final
 
@@ -13,23 +12,12 @@ from heimdall.errors import ModelRejected
 from heimdall.job_errors import JobError
 from heimdall.model.contract.document import METADATA_KEY, Golden, ModelContract, Tolerance, parse_contract
 from heimdall.model.features import Tensors
+from heimdall.model.files import CONTRACT_NAME, MODEL_NAME
 from heimdall.model.model import Model
 from heimdall.model.session import OnnxSession, SessionOptions
 from heimdall.wire.validation import explain
 
-MODEL_NAME: Final = "model.onnx"
-CONTRACT_NAME: Final = "contract.json"
 _MAX_REPORTED: Final = 3
-
-
-def file_digest(path: Path) -> str:
-    """Return a file's digest, `sha256:…`.
-
-    Raises:
-        OSError: it cannot be read.
-    """
-    with path.open("rb") as file:
-        return "sha256:" + hashlib.file_digest(file, "sha256").hexdigest()
 
 
 def load_model(path: Path, options: SessionOptions) -> tuple[Model, bytes]:

@@ -109,7 +109,7 @@ class ArrivalsStream:
             if head[1:]:
                 logger.warning("%s: line %d is only the end of one, and is skipped", self._where, head[0].number)
             self._reader = JsonReader(self._where, self._given)
-            yield from _of_json(chain(head[-1:], self._events), self._reader)
+            yield from _of_json(chain(head[-1:], self._events), self._reader, self._where)
         else:
             texts = (one.text or "" for one in chain(head, lines))
             self._reader = LiveTable(RowReader(texts, self._where, self._given))
@@ -125,12 +125,12 @@ def _as_lines(text: str) -> bytes:
     return b"\n".join(map(orjson.dumps, document if isinstance(document, list) else [document]))
 
 
-def _of_json(events: Iterable[Line | Pause], reader: JsonReader) -> Iterator[list[Transmission]]:
+def _of_json(events: Iterable[Line | Pause], reader: JsonReader, where: str) -> Iterator[list[Transmission]]:
     batch: list[Transmission] = []
     for event in events:
         if isinstance(event, Line):
             if event.text is None:
-                batch.append(Transmission(f"line-{event.number}", too_long(event, _WHERE)))
+                batch.append(Transmission(f"line-{event.number}", too_long(event, where)))
             elif event.text.strip() and (one := reader.transmission(event.number, event.text)):
                 batch.append(one)
         if batch and (isinstance(event, Pause) or len(batch) == BATCH):

@@ -59,7 +59,7 @@ class Search:
         try:
             self._search = BandSearch(capture, options | {"job_id": recording.job_id}, min_snr_db)
         except CaptureError as error:
-            job_of(replace(recording, job=error))
+            raise CaptureError(f"{recording.name}: {error}" if recording.name else str(error)) from None
         self._recording = replace(recording, job=self._search.steadied)
         # An expired job would be stored as such, and fail a repeated search, whose ids are the same.
         self._options = options | {"compact": True, "expire": False, "resample": True}

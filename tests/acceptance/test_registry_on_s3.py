@@ -5,10 +5,10 @@ from pathlib import Path
 
 import pytest
 
+from heimdall.model.files import file_digest
 from tests.chaos.passages import through
 from tests.support.mlflow_server import ROOT, mlflow_server
 from tests.support.object_store import ObjectStore, object_store
-from worker.rollout.files import file_digest
 from worker.rollout.registry.client import Registry
 
 MODEL = ROOT / "examples/models/torino-timing.onnx"

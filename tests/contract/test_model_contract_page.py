@@ -12,8 +12,8 @@ from onnx import TensorProto, helper, numpy_helper
 from heimdall.errors import ModelRejected
 from heimdall.model.contract.document import METADATA_KEY, ModelContract
 from heimdall.model.contract.inputs import FEATURE_AXES
+from heimdall.model.files import MODEL_NAME, file_digest
 from tests.contract.examples import ROOT, example
-from worker.rollout.files import MODEL_NAME, file_digest
 from worker.rollout.loading import LoadOptions, load_version
 from worker.rollout.versions import ModelVersion, VersionRecord
 

@@ -19,7 +19,7 @@ from bench.subjects import HEIMDALL, PLAIN_SCRIPT, Program, RunConditions, Runni
 from bench.traffic.control import Traffic, traffic
 from bench.workloads import WORKLOADS, Workload
 from worker.stack import BrokerServer, RedisServer, Stack, StartFailed
-from worker.stack.server import NoControls
+from worker.stack.server import Controls
 
 pytestmark = pytest.mark.slow
 
@@ -52,8 +52,8 @@ def workload(tmp_path: Path) -> SmallWorkload:
 def where(amqp_url: str, redis_url: str, registry_file: Path, tmp_path: Path) -> Place:
     """A place with the test's own virtual host and database."""
     shutil.copy(registry_file, tmp_path / "mlflow.db")
-    broker = BrokerServer(amqp_url, NoControls("shared"), None)
-    store = RedisServer(redis_url, NoControls("shared"))
+    broker = BrokerServer(amqp_url, Controls("shared"), None)
+    store = RedisServer(redis_url, Controls("shared"))
     return Place(Stack(broker, store, tmp_path), [], [])
 
 

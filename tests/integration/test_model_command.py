@@ -22,12 +22,12 @@ from typer.testing import CliRunner
 
 from heimdall.cli import app
 from heimdall.model.contract.document import METADATA_KEY, ModelContract
+from heimdall.model.files import file_digest
 from heimdall.solver import BUILTIN
 from tests.support.children import children_in_process  # noqa: F401
 from tests.support.graphs import Shape, contract, metadata, tone, write
 from tests.unit.commands.models import proven
 from worker.commands.model.onnx_file import read_onnx
-from worker.rollout.files import file_digest
 from worker.rollout.loading import LoadOptions, load_version
 from worker.rollout.registry.client import Registry
 

@@ -13,7 +13,7 @@ from multiprocessing.connection import Client, Listener
 import pytest
 
 from worker.stack import BrokerServer, LocalStackError, rabbitmq
-from worker.stack.server import NoControls
+from worker.stack.server import Controls
 
 _ADDRESS = pytest.StashKey[str]()
 
@@ -42,7 +42,7 @@ def shared_broker(config: pytest.Config, settings: Mapping[str, str]) -> BrokerS
     if isinstance(answer, Exception):
         raise answer
     url, management_url = answer
-    return BrokerServer(url, NoControls("all tests share this broker; open `rabbitmq()` for your own"), management_url)
+    return BrokerServer(url, Controls("all tests share this broker; open `rabbitmq()` for your own"), management_url)
 
 
 @contextmanager

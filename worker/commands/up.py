@@ -17,6 +17,7 @@ import typer
 from heimdall.commands.common import up_state
 from heimdall.commands.common.exits import ExitCode, command_app, error_exit
 from heimdall.commands.common.messages import stderr
+from heimdall.commands.common.parameters import option
 from heimdall.errors import HeimdallError
 from heimdall.local import Locator
 from heimdall.solver import BUILTIN
@@ -49,7 +50,7 @@ Model = Annotated[
         help="Put this model into production, or `builtin`. Default: the last run's, at first the built-in one.",
     ),
 ]
-Temporary = Annotated[bool, typer.Option("--temporary", help="Start with an empty registry, and keep nothing.")]
+Temporary = Annotated[bool, option("--temporary", "Start with an empty registry, and keep nothing.")]
 Servers = Annotated[
     Source | None,
     typer.Option(help="Where RabbitMQ and Redis come from. Default: the last run's, or the first that is available."),

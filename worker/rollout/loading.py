@@ -13,10 +13,10 @@ from typing import Final
 from heimdall.errors import ModelRejected
 from heimdall.locating.loading import check_golden, load_model
 from heimdall.model.features import Tensors
+from heimdall.model.files import MODEL_NAME, file_digest
 from heimdall.model.model import Model
 from heimdall.model.session import SessionOptions
 from worker.child import ChildLimits
-from worker.rollout.files import MODEL_NAME, file_digest
 from worker.rollout.mixing import check_independence
 from worker.rollout.plan import VersionRecord
 from worker.rollout.versions import ModelVersion

@@ -19,9 +19,9 @@ from typing import Final
 import orjson
 import structlog
 
+from heimdall.model.files import CONTRACT_NAME, MODEL_NAME, file_digest
 from heimdall.whole_files import write_whole
 from worker.errors import Unavailable
-from worker.rollout.files import CONTRACT_NAME, MODEL_NAME, file_digest
 from worker.rollout.plan import Rollout, VersionRecord
 from worker.rollout.registry.process import RegistryProcess
 

@@ -3,7 +3,7 @@
 from collections.abc import Iterator
 from contextlib import contextmanager
 from enum import IntEnum
-from typing import Final
+from typing import Any, Final
 
 import typer
 from rich.console import Console
@@ -33,11 +33,12 @@ def exit_code_of(error: HeimdallError) -> ExitCode:
     return ExitCode.FAILED if isinstance(error, LocalizationError | BadReply) else ExitCode.UNREACHABLE
 
 
-def command_app() -> typer.Typer:
-    """Create a typer app for one command."""
+def command_app(**of_group: Any) -> typer.Typer:
+    """Create a typer app for one command, or for a group of them."""
     return typer.Typer(
         pretty_exceptions_show_locals=False,  # Local variables may contain the broker's password.
         context_settings={"help_option_names": ["-h", "--help"]},
+        **of_group,
     )
 
 

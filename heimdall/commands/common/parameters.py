@@ -6,18 +6,18 @@ from typing import Annotated, Any
 import typer
 
 
-def panel(title: str) -> Callable[..., Any]:
+def panel(title: str | None) -> Callable[..., Any]:
     """A function that declares options in a panel of `--help`, from their names with a metavar, and their help."""
 
-    def option(usage: str, words: str, **more: Any) -> Any:
+    def declare(usage: str, words: str, **more: Any) -> Any:
         names = [one for one in usage.split() if one.startswith("-")]
         metavar = next((one for one in usage.split() if one not in names), None)
         return typer.Option(*names, help=words, metavar=metavar, rich_help_panel=title, **more)
 
-    return option
+    return declare
 
 
-broker, part, output, windows = map(panel, ("Broker and job", "Part to locate", "Output", "Windows"))
+option, broker, part, output, windows = map(panel, (None, "Broker and job", "Part to locate", "Output", "Windows"))
 
 DEFAULT_URL = "amqp://guest:guest@localhost:5672/"
 DEFAULT_REDIS_URL = "redis://localhost:6379/0"

@@ -7,6 +7,7 @@ from typing import Final
 import onnx
 from mlflow.tracking import MlflowClient
 
+from heimdall.model.files import file_digest
 from tests.chaos import broker_side
 from tests.chaos.scenarios.broker_faults import MAX_GROWTH_MIB, MIB, check_no_dead_task
 from tests.chaos.scenarios.registry_faults import small_disk
@@ -14,7 +15,6 @@ from tests.chaos.workers import Worker, wait_for
 from tests.chaos.world import World
 from tests.support.deadly_graphs import endless, greedy
 from tests.support.models import LATITUDE, write_model
-from worker.rollout.files import file_digest
 from worker.rollout.registry.client import DIGEST_TAG, Registry
 
 _READY_S: Final = 90.0

@@ -7,7 +7,7 @@ import pytest
 
 from bench import instructions
 from bench.workloads import WORKLOADS
-from worker.rollout.files import MODEL_NAME
+from heimdall.model.files import MODEL_NAME
 
 
 def test_what_is_counted_locates_every_job(tmp_path):

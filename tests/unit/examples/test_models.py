@@ -11,9 +11,9 @@ from examples.training.features import FeaturePath
 from examples.training.mmse import errors_m
 from examples.training.model_file import INPUTS, OUTPUTS, read_contract
 from heimdall.model.contract.document import ModelContract
+from heimdall.model.files import file_digest
 from heimdall.simulation.network import NETWORKS, Network
 from heimdall.simulation.scenes import fresh_draws, fresh_scenes
-from worker.rollout.files import file_digest
 from worker.rollout.loading import LoadOptions, load_version
 from worker.rollout.versions import VersionRecord
 

@@ -25,8 +25,8 @@ from heimdall.evaluation.labels import find_labelled
 from heimdall.evaluation.report import METRICS
 from heimdall.files.load import load
 from heimdall.model.contract.document import ModelContract
+from heimdall.model.files import file_digest
 from heimdall.simulation.scenes import FreshScene
-from worker.rollout.files import file_digest
 from worker.rollout.loading import LoadOptions, load_version
 from worker.rollout.versions import VersionRecord
 

@@ -21,6 +21,7 @@ from heimdall.jobs.recording import decode_capture
 from heimdall.model.admission import Admission
 from heimdall.model.contract.document import ModelContract
 from heimdall.model.features import FeaturePlan
+from heimdall.model.files import file_digest
 from heimdall.model.outputs import read_outputs
 from heimdall.model.session import OnnxSession, SessionOptions
 from tests.support.families import (
@@ -40,7 +41,6 @@ from tests.support.families import (
     triangulation_columns,
 )
 from tests.support.graphs import record
-from worker.rollout.files import file_digest
 from worker.rollout.loading import LoadOptions, load_version
 
 # Metres per degree of latitude and of longitude at 60° N, as tables of the WGS84 ellipsoid have them.

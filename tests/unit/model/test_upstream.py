@@ -14,6 +14,7 @@ from heimdall.errors import ModelRejected
 from heimdall.job_errors import TooFewSamples
 from heimdall.jobs.reading import read_sigmf
 from heimdall.model.contract.document import ModelContract
+from heimdall.model.files import file_digest
 from tests.support.families import NETWORK, RATE
 from tests.support.graphs import record
 from tests.support.upstream import (
@@ -26,7 +27,6 @@ from tests.support.upstream import (
     recording,
     triangulation_model,
 )
-from worker.rollout.files import file_digest
 from worker.rollout.loading import LoadOptions, load_version
 
 SPEC = MeasurementSpec(epsilon=1e-12, epsilon_in_signal=False, chunk_s=0.2, max_chunks=5)

@@ -7,6 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from heimdall.errors import ModelRejected
+from heimdall.model.files import file_digest
 from heimdall.model.session import OnnxSession
 from tests.support.graphs import (
     ANSWERS_NAN,
@@ -20,7 +21,6 @@ from tests.support.graphs import (
     write,
 )
 from worker.rollout import loading
-from worker.rollout.files import file_digest
 from worker.rollout.loading import LoadOptions, batch_buckets, load_version
 
 

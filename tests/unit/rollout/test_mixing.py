@@ -6,8 +6,8 @@ import pytest
 from onnx import helper, numpy_helper
 
 from heimdall.errors import ModelRejected
+from heimdall.model.files import file_digest
 from tests.support.graphs import LINEAR, Shape, contract, iq_golden, record, tensor_golden, write
-from worker.rollout.files import file_digest
 from worker.rollout.loading import LoadOptions, load_version
 
 

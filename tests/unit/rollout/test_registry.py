@@ -16,9 +16,9 @@ from mlflow.exceptions import MlflowException
 from mlflow.protos.databricks_pb2 import PERMISSION_DENIED, REQUEST_LIMIT_EXCEEDED
 
 from heimdall.errors import ModelRejected
+from heimdall.model.files import file_digest
 from tests.support.graphs import contract, write
 from worker.errors import Unavailable
-from worker.rollout.files import file_digest
 from worker.rollout.plan import plan_rollout
 from worker.rollout.registry.client import Registry
 

@@ -1,8 +1,4 @@
-"""`heimdall ctl`: change the roll-out in the registry, command the workers, and check that they agree.
-
-Exit codes: 0 the fleet agrees; 1 the registry or a worker refuses, or a worker differs; 2 wrong argument, nothing was
-sent; 3 the broker, the registry or a worker does not answer.
-"""
+"""`heimdall ctl`: change the roll-out in the registry, command the workers, and check that they agree."""
 
 import asyncio
 import os
@@ -14,7 +10,7 @@ from aio_pika.exceptions import AMQPError
 
 from heimdall.amqp.channel import check_url, user_of
 from heimdall.amqp.control import open_fleet
-from heimdall.commands.common.exits import ExitCode, error_exit
+from heimdall.commands.common.exits import ExitCode, command_app, error_exit
 from heimdall.commands.common.messages import silence_amqp, stdout
 from heimdall.commands.common.option_groups import grouped
 from heimdall.errors import BrokerUnreachable, CaptureError, ModelRejected
@@ -31,12 +27,10 @@ from worker.rollout.plan import CANARY, SHADOW
 
 _ALL_PERCENT = 100.0
 
-app = typer.Typer(
+app = command_app(
     name="ctl",
     help="Change which model versions serve, and command the workers.",
     no_args_is_help=True,
-    pretty_exceptions_show_locals=False,  # A local may hold the broker's password.
-    context_settings={"help_option_names": ["-h", "--help"]},
     epilog="Exit codes: 0 the fleet agrees; 1 the registry or a worker refuses, or a worker differs; 2 wrong argument, "
     "nothing was sent; 3 the broker, the registry or a worker does not answer.",
 )
@@ -223,7 +217,3 @@ def _known_versions(status: OrderStatus) -> set[str]:
     """Versions that may answer during the change."""
     replies = [*status.called.values(), *status.replies.values()]
     return {version for reply in replies for version in parts_of(reply).values()}
-
-
-if __name__ == "__main__":
-    app()

@@ -7,14 +7,14 @@ from typing import Annotated, Final
 
 import typer
 
-from heimdall.commands.common.parameters import DEFAULT_URL, Url
+from heimdall.commands.common.parameters import DEFAULT_URL, Url, option, panel
 
 DEFAULT_TRACKING_URI: Final = "http://127.0.0.1:5000"
 DEFAULT_NAME: Final = "heimdall"
 DEFAULT_TIMEOUT_S: Final = 60.0
 """Longer than a version may compute to prove itself (HEIMDALL_PROOF_TIMEOUT_S)."""
 
-_REGISTRY: Final = "Registry"
+_registry: Final = panel("Registry")
 
 
 def _matching(pattern: str, demand: str) -> Callable[[str | None], str | None]:
@@ -55,41 +55,30 @@ OptionalVersion = Annotated[
 ]
 Weight = Annotated[
     float | None,
-    typer.Option("--weight", metavar="PERCENT", help="Share of the sessions, above 0 and at most 100."),
+    option("--weight PERCENT", "Share of the sessions, above 0 and at most 100."),
 ]
-Off = Annotated[bool, typer.Option("--off", help="Stop it.")]
-Report = Annotated[
-    bool, typer.Option("--report", help="Follow heimdall.events and print how jobs fared during the promotion.")
-]
-Reason = Annotated[str, typer.Option("--reason", help="Recorded in the registry, with your user name.")]
+Off = Annotated[bool, option("--off", "Stop it.")]
+Report = Annotated[bool, option("--report", "Follow heimdall.events and print how jobs fared during the promotion.")]
+Reason = Annotated[str, option("--reason", "Recorded in the registry, with your user name.")]
 Instance = Annotated[
     str | None,
-    typer.Option(
-        "--instance", metavar="NAME", callback=_instance, help="Command one worker only; the registry stays as it is."
-    ),
+    option("--instance NAME", "Command one worker only; the registry stays as it is.", callback=_instance),
 ]
 TrackingUri = Annotated[
     str,
-    typer.Option(
+    _registry(
         "--tracking-uri",
+        "URL of the MLflow server, or of its database: sqlite:///…",
         envvar="HEIMDALL_MLFLOW_TRACKING_URI",
         callback=_registry_uri,
-        help="URL of the MLflow server, or of its database: sqlite:///…",
-        rich_help_panel=_REGISTRY,
     ),
 ]
 Name = Annotated[
     str,
-    typer.Option(
-        "--name",
-        envvar="HEIMDALL_MODEL_NAME",
-        callback=_name,
-        help="Name of the registered model.",
-        rich_help_panel=_REGISTRY,
-    ),
+    _registry("--name", "Name of the registered model.", envvar="HEIMDALL_MODEL_NAME", callback=_name),
 ]
-Timeout = Annotated[float, typer.Option("--timeout", min=0.1, help="Time for the fleet to agree, seconds.")]
-AsJson = Annotated[bool, typer.Option("--json", help="Print one JSON object.")]
+Timeout = Annotated[float, option("--timeout", "Time for the fleet to agree, seconds.", min=0.1)]
+AsJson = Annotated[bool, option("--json", "Print one JSON object.")]
 
 
 @dataclass(frozen=True, slots=True)

@@ -2,7 +2,7 @@
 
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import Any
+from typing import Any, Concatenate, ParamSpec
 
 from heimdall.errors import ModelRejected
 from worker.commands.ctl.order import Change, Choice, Promotion
@@ -18,6 +18,8 @@ from worker.rollout.plan import (
     planned_parts,
 )
 from worker.rollout.registry.client import Registry
+
+_Given = ParamSpec("_Given")
 
 
 @dataclass(frozen=True, slots=True)
@@ -109,6 +111,13 @@ class UndoableRegistry(Registry):
         return {str(alias): str(version) for alias, version in aliases.items()}
 
 
+def _changing(
+    act: Callable[Concatenate["Rollouts", _Given], list[str]],
+) -> Callable[Concatenate["Rollouts", _Given], Change]:
+    """Make a method that returns its messages one `Change`, which `undo` can take back."""
+    return lambda self, /, *given, **named: self._change(lambda: act(self, *given, **named))
+
+
 class Rollouts(UndoableRegistry):
     """The registry with write access. Every change is idempotent.
 
@@ -142,23 +151,13 @@ class Rollouts(UndoableRegistry):
 
     def rollback_choice(self, serving: str | None) -> Choice:
         """The version to roll back to: the one workers serve if it is not production's, else the latest that served."""
-        return self._ask(lambda: self._rollback_choice(serving))
-
-    def promote(self, choice: Choice, before: str | None = None) -> Change:
-        """Make a version production, and record the one that workers served before."""
-        return self._change(lambda: self._promote(choice, before))
-
-    def rollback(self, user: str, choice: Choice) -> Change:
-        """Make an earlier version production again, and mark the one that it leaves as failed."""
-        return self._change(lambda: self._rollback(user, choice))
+        if (left := self._ask(self._production)) is None:
+            raise ModelRejected(f"the registry names no version for {PRODUCTION}: there is nothing to roll back")
+        return Choice(self._ask(lambda: self._rollback_target(left, serving)), served=True, left=left)
 
     def note_served(self, version: str) -> None:
         """Record that workers now serve a version."""
         self._ask(lambda: self._note_served(version))
-
-    def canary(self, version: str, weight: float) -> Change:
-        """Make a version the canary for a share of the sessions, in percent."""
-        return self._change(lambda: self._canary(version, weight))
 
     def shadow(self, version: str) -> Change:
         """Run a version beside production, without effect on replies."""
@@ -168,15 +167,9 @@ class Rollouts(UndoableRegistry):
         """Remove the canary or the shadow."""
         return self._change(lambda: self._end(part))
 
-    def pause(self, user: str, reason: str) -> Change:
-        """Stop all workers from taking jobs, including those that start later."""
-        return self._change(lambda: self._pause(f"{user}: {reason}"))
-
-    def resume(self) -> Change:
-        """Let workers take jobs again."""
-        return self._change(self._resume)
-
-    def _promote(self, choice: Choice, before: str | None) -> list[str]:
+    @_changing
+    def promote(self, choice: Choice, before: str | None = None) -> list[str]:
+        """Make a version production, and record the one that workers served before."""
         self._refuse_outdated(choice)
         version, messages = choice.version, []
         found = self._version(version)
@@ -203,12 +196,6 @@ class Rollouts(UndoableRegistry):
     def _production(self) -> str | None:
         return self._view().aliases.get(PRODUCTION)
 
-    def _rollback_choice(self, serving: str | None) -> Choice:
-        left = self._production()
-        if left is None:
-            raise ModelRejected(f"the registry names no version for {PRODUCTION}: there is nothing to roll back")
-        return Choice(self._rollback_target(left, serving), served=True, left=left)
-
     def _rollback_target(self, left: str, serving: str | None) -> str:
         sound = {str(found.version): found.tags for found in self._versions() if FAILED_TAG not in found.tags}
         if serving in sound and serving != left:
@@ -223,7 +210,9 @@ class Rollouts(UndoableRegistry):
             f"no version but {left} has served without failing: promote the version you want to return to"
         )
 
-    def _rollback(self, user: str, choice: Choice) -> list[str]:
+    @_changing
+    def rollback(self, user: str, choice: Choice) -> list[str]:
+        """Make an earlier version production again, and mark the one that it leaves as failed."""
         self._refuse_outdated(choice)
         left = self._version(str(choice.left))
         # Alias first: once the current version is marked as failed, there may be none to take its place.
@@ -239,7 +228,9 @@ class Rollouts(UndoableRegistry):
             # Not recorded for `undo`: that a version served stays true.
             self._client().set_model_version_tag(self._name, version, SERVED_TAG, str(last + 1))
 
-    def _canary(self, version: str, weight: float) -> list[str]:
+    @_changing
+    def canary(self, version: str, weight: float) -> list[str]:
+        """Make a version the canary for a share of the sessions, in percent."""
         self._refuse_production(CANARY, version)
         # Weight first: an alias without it, or with that of an earlier canary, would mean another share.
         messages = self._tag(self._version(version), WEIGHT_TAG, f"{weight:g}")
@@ -266,13 +257,18 @@ class Rollouts(UndoableRegistry):
         messages = [f"{part} is none, was version {version}"]
         return messages + (self._tag(self._version(version), WEIGHT_TAG, None) if part == CANARY else [])
 
-    def _pause(self, reason: str) -> list[str]:
+    @_changing
+    def pause(self, user: str, reason: str) -> list[str]:
+        """Stop all workers from taking jobs, including those that start later."""
+        reason = f"{user}: {reason}"
         if self._view().paused == reason:
             return []
         self._client().set_registered_model_tag(self._name, PAUSED_TAG, reason)
         return [f"the fleet is paused ({reason})"]
 
-    def _resume(self) -> list[str]:
+    @_changing
+    def resume(self) -> list[str]:
+        """Let workers take jobs again."""
         paused = self._view().paused
         if paused is None:
             return []

@@ -1,8 +1,4 @@
-"""`heimdall dead`: inspect failed jobs, replay them after a fix, or drop them.
-
-Exit codes: 0 done; 1 no such letter or model version, or some letters were kept; 2 an argument is wrong, nothing was
-done; 3 the broker, Redis or the registry does not answer.
-"""
+"""`heimdall dead`: inspect failed jobs, replay them after a fix, or drop them."""
 
 import asyncio
 from collections.abc import Coroutine, Sequence
@@ -14,7 +10,7 @@ import orjson
 import typer
 from aio_pika.exceptions import AMQPError
 
-from heimdall.commands.common.exits import ExitCode, error_exit
+from heimdall.commands.common.exits import ExitCode, command_app, error_exit
 from heimdall.commands.common.messages import silence_amqp, stdout
 from heimdall.errors import BrokerUnreachable, CaptureError, HeimdallError
 from heimdall.whole_files import write_whole
@@ -28,12 +24,10 @@ from worker.rollout.registry.client import Registry
 
 ResultT = TypeVar("ResultT")
 
-app = typer.Typer(
+app = command_app(
     name="dead",
     help="Inspect, replay or drop failed jobs.",
     no_args_is_help=True,
-    pretty_exceptions_show_locals=False,  # A local may hold a password.
-    context_settings={"help_option_names": ["-h", "--help"]},
     epilog="Exit codes: 0 done; 1 no such letter or model version, or some letters were kept; 2 wrong argument, "
     "nothing was done; 3 the broker, Redis or the registry does not answer.",
 )
@@ -206,7 +200,3 @@ def _write(where: str, body: bytes) -> None:
         write_whole(Path(where), body)
     except OSError as error:
         raise error_exit("dead", f"{where}: {error.strerror}", ExitCode.USAGE) from None
-
-
-if __name__ == "__main__":
-    app()

@@ -8,7 +8,7 @@ from typing import Annotated, Final
 
 import typer
 
-from heimdall.commands.common.parameters import DEFAULT_URL, Url
+from heimdall.commands.common.parameters import DEFAULT_URL, Url, option, panel
 from worker.commands.ctl.options import (
     DEFAULT_NAME,
     DEFAULT_TRACKING_URI,
@@ -22,7 +22,7 @@ from worker.commands.dead.letter import Selection, since
 DEFAULT_REDIS_URL: Final = "redis://127.0.0.1:6379/0"
 DEFAULT_LIMIT: Final = 10_000
 
-_WHICH = "Which letters"
+_which = panel("Which letters")
 _LOOK_AGAIN_S: Final = 0.05
 
 
@@ -30,37 +30,26 @@ Job = Annotated[str, typer.Argument(metavar="JOB", help="Job id.")]
 Jobs = Annotated[list[str] | None, typer.Argument(metavar="JOB", help="Job ids.")]
 Codes = Annotated[
     list[str] | None,
-    typer.Option("--code", metavar="CODE", help="Error code; repeatable.", rich_help_panel=_WHICH),
+    _which("--code CODE", "Error code; repeatable."),
 ]
 Since = Annotated[
     str | None,
-    typer.Option(
-        "--since", metavar="WHEN", help="Failed since: an age (90s, 30m, 2h, 7d) or RFC 3339.", rich_help_panel=_WHICH
-    ),
+    _which("--since WHEN", "Failed since: an age (90s, 30m, 2h, 7d) or RFC 3339."),
 ]
-All = Annotated[bool, typer.Option("--all", help="Every letter.", rich_help_panel=_WHICH)]
-Limit = Annotated[int, typer.Option("--limit", min=1, help="Maximum number, oldest first.", rich_help_panel=_WHICH)]
-RedisUrl = Annotated[
-    str, typer.Option("--redis-url", envvar="HEIMDALL_REDIS_URL", help="Redis with the stored outcomes.")
-]
+All = Annotated[bool, _which("--all", "Every letter.")]
+Limit = Annotated[int, _which("--limit", "Maximum number, oldest first.", min=1)]
+RedisUrl = Annotated[str, option("--redis-url", "Redis with the stored outcomes.", envvar="HEIMDALL_REDIS_URL")]
 NewId = Annotated[
     bool,
-    typer.Option("--new-id", help="Publish under a new id and as your own; the outcome stored under the old id stays."),
+    option("--new-id", "Publish under a new id and as your own; the outcome stored under the old id stays."),
 ]
-RoutingKey = Annotated[
-    str | None, typer.Option("--routing-key", help="Routing key; default: the job's own, or localize.")
-]
-Yes = Annotated[bool, typer.Option("--yes", "-y", help="Do not ask.")]
-Body = Annotated[str | None, typer.Option("--body", metavar="FILE", help="Write the job's body to FILE; - = stdout.")]
-TimeLimit = Annotated[float, typer.Option("--timeout", min=1.0, help="CPU time limit for the job, seconds.")]
+RoutingKey = Annotated[str | None, option("--routing-key", "Routing key; default: the job's own, or localize.")]
+Yes = Annotated[bool, option("--yes -y", "Do not ask.")]
+Body = Annotated[str | None, option("--body FILE", "Write the job's body to FILE; - = stdout.")]
+TimeLimit = Annotated[float, option("--timeout", "CPU time limit for the job, seconds.", min=1.0)]
 TryVersion = Annotated[
     str | None,
-    typer.Option(
-        "--version",
-        metavar="VERSION",
-        callback=check_version,
-        help="Use this model version instead of the one the job failed on.",
-    ),
+    option("--version VERSION", "Use this model version instead of the one the job failed on.", callback=check_version),
 ]
 
 

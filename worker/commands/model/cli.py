@@ -1,7 +1,4 @@
-"""`heimdall model`: turn an ONNX file into a version that workers serve.
-
-Exit codes: 0 nothing failed; 1 a check failed; 2 wrong input, or the registry does not answer.
-"""
+"""`heimdall model`: turn an ONNX file into a version that workers serve."""
 
 import math
 from collections.abc import Iterator
@@ -12,10 +9,10 @@ from typing import Annotated, NoReturn
 
 import typer
 
-from heimdall.commands.common.exits import ExitCode
+from heimdall.commands.common.exits import ExitCode, command_app
 from heimdall.commands.common.messages import stderr, stdout
 from heimdall.commands.common.option_groups import grouped
-from heimdall.commands.common.parameters import DEFAULT_URL, Url
+from heimdall.commands.common.parameters import DEFAULT_URL, Url, option
 from heimdall.errors import HeimdallError
 from worker.commands.ctl.options import DEFAULT_NAME, DEFAULT_TRACKING_URI, Name, TrackingUri
 from worker.commands.model import options as o
@@ -29,10 +26,9 @@ from worker.rollout.registry import Registry
 if find_spec("onnxruntime") is None:  # Only the child process imports it, to run the model.
     raise ModuleNotFoundError("No module named 'onnxruntime'", name="onnxruntime")
 
-app = typer.Typer(
+app = command_app(
     help="Describe, check and register localisation models.",
     no_args_is_help=True,
-    context_settings={"help_option_names": ["-h", "--help"]},
 )
 
 
@@ -45,7 +41,7 @@ def check(  # noqa: PLR0913 - a command's options
     tracking_uri: TrackingUri = DEFAULT_TRACKING_URI,
     max_batch: o.MaxBatch = 32,
     run: o.RunOptions,
-    json: Annotated[bool, typer.Option("--json", help="Print the report as one line of JSON.")] = False,
+    json: Annotated[bool, option("--json", "Print the report as one line of JSON.")] = False,
 ) -> None:
     """Check whether a model can serve: contract, graph, golden vectors, answers, batches."""
     with _errors():
@@ -64,15 +60,15 @@ def register(  # noqa: PLR0913 - a command's options
     contract: o.Contract = None,
     name: Name = DEFAULT_NAME,
     alias: Annotated[
-        o.Alias, typer.Option("--alias", help="Role of the new version; to replace production, workers prove it first.")
+        o.Alias, option("--alias", "Role of the new version; to replace production, workers prove it first.")
     ] = o.Alias.NONE,
     metric: o.Metrics = None,
     tracking_uri: TrackingUri = DEFAULT_TRACKING_URI,
     max_batch: o.MaxBatch = 32,
     run: o.RunOptions,
-    no_check: Annotated[bool, typer.Option("--no-check", help="Register without the checks.")] = False,
-    if_empty: Annotated[bool, typer.Option("--if-empty", help="Do nothing if the model has a version.")] = False,
-    embed: Annotated[bool, typer.Option("--embed", help="Not needed: weights are always put inside.")] = False,  # noqa: ARG001
+    no_check: Annotated[bool, option("--no-check", "Register without the checks.")] = False,
+    if_empty: Annotated[bool, option("--if-empty", "Do nothing if the model has a version.")] = False,
+    embed: Annotated[bool, option("--embed", "Not needed: weights are always put inside.")] = False,  # noqa: ARG001
     url: Url = DEFAULT_URL,
 ) -> None:
     """Check a model, then register it as a new version with its digest, contract and metrics."""
@@ -103,19 +99,19 @@ def init(  # noqa: PLR0913 - a command's options
     model: o.ModelArgument,
     *,
     preset: Annotated[
-        Preset | None, typer.Option("--preset", help="Training used this library's default mel spectrogram, in dB.")
+        Preset | None, option("--preset", "Training used this library's default mel spectrogram, in dB.")
     ] = None,
     recording: Annotated[
         Path | None,
-        typer.Option("--recording", metavar="FILE", help="SigMF, as in training: gives sample rate and receivers."),
+        option("--recording FILE", "SigMF, as in training: gives sample rate and receivers."),
     ] = None,
     values: Annotated[
         list[str] | None,
-        typer.Option("--set", metavar="PLACE=VALUE", help="An answer, such as n_fft=512; repeatable."),
+        option("--set PLACE=VALUE", "An answer, such as n_fft=512; repeatable."),
     ] = None,
     like: Annotated[
         Path | None,
-        typer.Option("--like", metavar="DRAFT", help="Use the values of a draft, such as in examples/contracts/."),
+        option("--like DRAFT", "Use the values of a draft, such as in examples/contracts/."),
     ] = None,
     tracking_uri: TrackingUri = DEFAULT_TRACKING_URI,
     target: o.Target,
@@ -142,7 +138,7 @@ def familiar(  # noqa: PLR0913 - a command's options
     *,
     contract: o.Contract = None,
     false_alarm: Annotated[
-        float, typer.Option("--false-alarm", min=1e-4, max=0.5, help="Share of familiar jobs that may be flagged.")
+        float, option("--false-alarm", "Share of familiar jobs that may be flagged.", min=1e-4, max=0.5)
     ] = 0.01,
     tracking_uri: TrackingUri = DEFAULT_TRACKING_URI,
     target: o.Target,
@@ -168,14 +164,14 @@ def golden(  # noqa: PLR0913 - a command's options
     contract: o.Contract = None,
     expected: Annotated[
         Path | None,
-        typer.Option("--expected", metavar="FILE", help="JSON list: outputs of your training code, per recording."),
+        option("--expected FILE", "JSON list: outputs of your training code, per recording."),
     ] = None,
     samples: Annotated[
-        int | None, typer.Option("--samples", min=1, help="Number of samples to use per receiver; default: all.")
+        int | None, option("--samples", "Number of samples to use per receiver; default: all.", min=1)
     ] = None,
-    rtol: Annotated[float | None, typer.Option("--rtol", min=0, help="Relative tolerance.")] = None,
-    atol: Annotated[float | None, typer.Option("--atol", min=0, help="Absolute tolerance.")] = None,
-    add: Annotated[bool, typer.Option("--add", help="Keep the contract's existing vectors.")] = False,
+    rtol: Annotated[float | None, option("--rtol", "Relative tolerance.", min=0)] = None,
+    atol: Annotated[float | None, option("--atol", "Absolute tolerance.", min=0)] = None,
+    add: Annotated[bool, option("--add", "Keep the contract's existing vectors.")] = False,
     tracking_uri: TrackingUri = DEFAULT_TRACKING_URI,
     target: o.Target,
     run: o.RunOptions,
@@ -199,7 +195,7 @@ def solver(
     file: Annotated[Path, typer.Argument(metavar="FILE", help="The .onnx file to write.")],
     *,
     variant: SolverOptions,
-    force: Annotated[bool, typer.Option("--force", help="Replace the file if it exists.")] = False,
+    force: Annotated[bool, option("--force", "Replace the file if it exists.")] = False,
 ) -> None:
     """Write a variant of the built-in model. Bands, delay and frequency offset that you omit are found per job."""
     with _errors():

@@ -18,10 +18,10 @@ from heimdall.job_errors import JobError
 from heimdall.jobs.reading import read_sigmf
 from heimdall.jobs.recording import JobDataset
 from heimdall.model.contract.document import METADATA_KEY, ModelContract, parse_contract
+from heimdall.model.files import CONTRACT_NAME, MODEL_NAME
 from heimdall.solver import BUILTIN
 from heimdall.wire.validation import explain
 from worker.commands.model.onnx_file import OnnxFile, embed_weights, read_onnx
-from worker.rollout.files import CONTRACT_NAME, MODEL_NAME
 from worker.rollout.plan import SOURCE_TAG, TRAINING_RUN_TAG, VersionRecord
 from worker.rollout.registry.client import Registry
 

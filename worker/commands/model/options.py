@@ -9,6 +9,7 @@ from typing import Annotated, Any, Final
 import orjson
 import typer
 
+from heimdall.commands.common.parameters import option
 from heimdall.whole_files import write_whole
 from worker.child import ChildLimits
 from worker.commands.model.inputs import NoSuchModel
@@ -34,12 +35,12 @@ ModelArgument = Annotated[
 ]
 Contract = Annotated[
     Path | None,
-    typer.Option("--contract", metavar="FILE", help="contract.json; default: the model's own."),
+    option("--contract FILE", "contract.json; default: the model's own."),
 ]
-MaxBatch = Annotated[int, typer.Option("--max-batch", min=1, max=1024, help="Largest batch to try.")]
+MaxBatch = Annotated[int, option("--max-batch", "Largest batch to try.", min=1, max=1024)]
 Metrics = Annotated[
     list[str] | None,
-    typer.Option("--metric", metavar="KEY=VALUE", help="Metric to record with the version; repeatable."),
+    option("--metric KEY=VALUE", "Metric to record with the version; repeatable."),
 ]
 
 
@@ -47,12 +48,10 @@ Metrics = Annotated[
 class RunOptions:
     """Limits of the child process that runs the model."""
 
-    time_limit: Annotated[
-        float, typer.Option("--time-limit", min=1, help="CPU time limit for running the model, seconds.")
-    ] = 300.0
-    memory_mib: Annotated[
-        int, typer.Option("--memory-mib", min=256, help="Memory limit for running the model, MiB.")
-    ] = 4096
+    time_limit: Annotated[float, option("--time-limit", "CPU time limit for running the model, seconds.", min=1)] = (
+        300.0
+    )
+    memory_mib: Annotated[int, option("--memory-mib", "Memory limit for running the model, MiB.", min=256)] = 4096
 
     @property
     def limits(self) -> ChildLimits:
@@ -64,10 +63,8 @@ class RunOptions:
 class Target:
     """Where to write a contract."""
 
-    output: Annotated[Path | None, typer.Option("-o", "--output", metavar="FILE", help="Default: standard output.")] = (
-        None
-    )
-    force: Annotated[bool, typer.Option("--force", help="Replace the output if it exists.")] = False
+    output: Annotated[Path | None, option("-o --output FILE", "Default: standard output.")] = None
+    force: Annotated[bool, option("--force", "Replace the output if it exists.")] = False
 
     def check(self) -> None:
         """Refuse to replace an existing file without --force, and a path that cannot be a file."""

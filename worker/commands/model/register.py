@@ -10,6 +10,7 @@ from rich.console import Console
 from heimdall.amqp.control import open_fleet
 from heimdall.commands.common.messages import silence_amqp
 from heimdall.errors import BrokerUnreachable, ModelRejected
+from heimdall.model.files import file_digest
 from worker.child import ChildLimits
 from worker.commands.ctl.execution import NoWorkers, promote
 from worker.commands.ctl.options import DEFAULT_NAME, DEFAULT_TIMEOUT_S
@@ -20,7 +21,6 @@ from worker.commands.ctl.view import show as show_status
 from worker.commands.model.check.command import examine_in_child
 from worker.commands.model.check.report import show
 from worker.commands.model.inputs import Candidate, candidate
-from worker.rollout.files import file_digest
 from worker.rollout.plan import PRODUCTION, TRAINING_RUN_TAG
 from worker.rollout.registry.client import Registry
 from worker.rollout.registry.database import NoRegistry

@@ -1,8 +1,4 @@
-"""`heimdall top`: monitor queues and workers.
-
-Exit codes: 0 every source answered; 1 with --once, no worker or not every source answered; 2 wrong argument; 3
-the broker does not answer.
-"""
+"""`heimdall top`: monitor queues and workers."""
 
 import asyncio
 from typing import Annotated, Final
@@ -15,7 +11,7 @@ from heimdall.amqp.channel import check_url
 from heimdall.amqp.control import connect
 from heimdall.commands.common.exits import ExitCode, error_exit
 from heimdall.commands.common.messages import silence_amqp, stdout
-from heimdall.commands.common.parameters import DEFAULT_URL, Url
+from heimdall.commands.common.parameters import DEFAULT_URL, Url, option
 from heimdall.errors import BrokerUnreachable, CaptureError
 from heimdall.wire.urls import parse_url
 from worker.commands.top.sources import Sources, View
@@ -43,21 +39,18 @@ def _check_each(urls: list[str] | None) -> list[str] | None:
 
 Workers = Annotated[
     list[str] | None,
-    typer.Option("--worker", metavar="URL", callback=_check_each, help="URL of a worker's HTTP server; repeatable."),
+    option("--worker URL", "URL of a worker's HTTP server; repeatable.", callback=_check_each),
 ]
 Management = Annotated[
     str | None,
-    typer.Option(
-        "--management-url",
-        metavar="URL",
-        callback=_check_http,
-        help="URL of RabbitMQ's HTTP API, http://user:password@host:15672.",
+    option(
+        "--management-url URL", "URL of RabbitMQ's HTTP API, http://user:password@host:15672.", callback=_check_http
     ),
 ]
-Queue = Annotated[str, typer.Option("--queue", envvar="HEIMDALL_QUEUE", help="Queue of the jobs.")]
-Interval = Annotated[float, typer.Option("--interval", min=0.2, help="Seconds between updates.")]
-Once = Annotated[bool, typer.Option("--once", help="Print one view, measured over one interval, and exit.")]
-AsJson = Annotated[bool, typer.Option("--json", help="Print each view as a line of JSON.")]
+Queue = Annotated[str, option("--queue", "Queue of the jobs.", envvar="HEIMDALL_QUEUE")]
+Interval = Annotated[float, option("--interval", "Seconds between updates.", min=0.2)]
+Once = Annotated[bool, option("--once", "Print one view, measured over one interval, and exit.")]
+AsJson = Annotated[bool, option("--json", "Print each view as a line of JSON.")]
 
 app = typer.Typer(name="top", pretty_exceptions_show_locals=False)
 
@@ -128,7 +121,3 @@ def _print(view: View, *, json: bool) -> None:
     else:
         console = stdout()
         console.print(render(view, console.width if console.is_terminal else None), soft_wrap=True)
-
-
-if __name__ == "__main__":
-    app()

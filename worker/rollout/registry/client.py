@@ -18,9 +18,9 @@ from urllib.parse import urlsplit
 from urllib.request import url2pathname
 
 from heimdall.errors import HeimdallError, ModelRejected
+from heimdall.model.files import CONTRACT_NAME, MODEL_NAME, file_digest
 from worker.child import Line, Tell
 from worker.errors import Unavailable
-from worker.rollout.files import CONTRACT_NAME, MODEL_NAME, file_digest
 from worker.rollout.plan import (
     CANARY,
     FAILED_TAG,

@@ -8,11 +8,11 @@ import pytest
 
 from heimdall.job_errors import NoCommonSignal
 from heimdall.model.contract.document import METADATA_KEY
+from heimdall.model.files import file_digest
 from heimdall.solver import BUILTIN
 from tests.support.graphs import record
 from worker.commands.dead.rerun import work
 from worker.commands.model.onnx_file import read_onnx
-from worker.rollout.files import file_digest
 
 
 @pytest.fixture

@@ -7,6 +7,7 @@ import onnx
 import pytest
 
 from heimdall.doctor.finding import State
+from heimdall.model.files import file_digest
 from heimdall.solver import BUILTIN
 from tests.support.deadly_graphs import endless, greedy
 from tests.support.graphs import LINEAR, Shape, contract, mask_input, mel_input, record, tensor_golden, write
@@ -25,7 +26,6 @@ from tests.unit.commands.models import (
 from worker.child import ChildLimits
 from worker.commands.model.check.command import examine_in_child
 from worker.commands.model.inputs import Candidate
-from worker.rollout.files import file_digest
 
 LIMITS = ChildLimits(120.0, 4 * 1024**3)
 DEADLY = Path(__file__).resolve().parents[3] / "support" / "deadly"

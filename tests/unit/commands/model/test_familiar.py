@@ -9,10 +9,10 @@ from typer.testing import CliRunner
 
 from heimdall.dsp.signal_statistics import STATISTICS
 from heimdall.model.contract.document import ModelContract
+from heimdall.model.files import MODEL_NAME
 from tests.support.graphs import load, metadata
 from worker.commands.model.cli import app
 from worker.commands.model.familiar import halves
-from worker.rollout.files import MODEL_NAME
 
 JOBS = 60
 LENGTH = 256

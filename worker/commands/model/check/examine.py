@@ -18,6 +18,7 @@ from heimdall.errors import ModelRejected
 from heimdall.model.admission import Admission
 from heimdall.model.contract.document import ModelContract
 from heimdall.model.contract.inputs import LogMelInput
+from heimdall.model.files import CONTRACT_NAME, MODEL_NAME, file_digest
 from heimdall.model.graph import differences, names
 from heimdall.model.model import Model
 from heimdall.model.session import OnnxSession, SessionOptions
@@ -29,7 +30,6 @@ from worker.commands.model.check.report import Report
 from worker.commands.model.check.synthetic import Batch, batch_of, run_batch, synthetic_recordings
 from worker.commands.model.inputs import Candidate
 from worker.commands.model.onnx_file import OnnxFile, external_data, read_onnx
-from worker.rollout.files import CONTRACT_NAME, MODEL_NAME, file_digest
 from worker.rollout.loading import LoadOptions, batch_buckets, load_version
 from worker.rollout.plan import VersionRecord
 

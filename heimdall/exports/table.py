@@ -12,6 +12,8 @@ from heimdall.wire.result import Cell
 from heimdall.wire.text import printable
 
 _FORMULA_STARTS: Final = ("=", "+", "-", "@")
+_LAST: Final = ("speed_sigma_m_s", "first_heard", "last_heard", "distance_to_")
+"""Beginnings of the columns that 0.4.0 lacks. They follow all others, which spreadsheets refer to by position."""
 _MOST_HELD: Final = 1000
 """Errors that may wait for the first fix, whose kind decides the columns."""
 
@@ -47,7 +49,7 @@ class CsvTable(Export):
             columns |= dict.fromkeys(("second_x_m", "second_y_m"))
         if self._options.tracks:
             columns |= dict.fromkeys(LOCAL_TRACK_COLUMNS if LOCAL_COLUMNS[0] in columns else TRACK_COLUMNS)
-        return list(columns)
+        return sorted(columns, key=lambda column: column.startswith(_LAST))
 
 
 def _cell(value: Cell) -> Cell:

@@ -154,6 +154,18 @@ def test_a_table_of_fixes_keeps_its_columns():
             assert float(new[name]) == pytest.approx(float(old[name]), abs=5e-4)
 
 
+def test_a_table_in_local_metres_keeps_its_columns(tmp_path):
+    """Those of marks and of the speed's sigma follow all that 9b3cb62 wrote."""
+    (tmp_path / "anchors.csv").write_text("name,x_m,y_m\na,0,0\nb,20,0\nc,20,20\nd,0,20\n")
+    (tmp_path / "room.csv").write_text("transmission,receiver,arrival_ns\nt,a,0\nt,b,0\nt,c,0\nt,d,0\n")
+    files = ["--receivers", str(tmp_path / "anchors.csv"), "--arrivals", str(tmp_path / "room.csv")]
+    options = ["--time-sigma", "1ns", "--csv", "--tracks", "--mark", "door=3,4"]
+    header = CliRunner().invoke(app, ["locate", "--local", *files, *options]).stdout.splitlines()[0]
+    released, _, added = header.partition(",second_y_m,")
+    assert released.endswith(",job_id,x_m,y_m,z_m,track_x_m,track_y_m,speed_m_s,course_deg,second_x_m")
+    assert set(added.split(",")) == {"speed_sigma_m_s", "distance_to_door_m"}
+
+
 async def test_model_pages():
     """The gateway shows what a released worker has put into Redis."""
     stored = (RELEASED / "0dfad63/model-pages.json").read_bytes()

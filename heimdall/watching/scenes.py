@@ -72,6 +72,9 @@ class SceneWatcher:
         """Receivers that have been in a group. They are the expected ones, if the files state their own positions."""
         self._unnamed: set[Path] = set()
         """Files that wait for their receiver to become known."""
+        self._partial: dict[int, tuple[float, list[Delivery]]] = {}
+        """Scenes of the journal that still lack files, and since when. Files settle one by one, also after a start."""
+        self._patience_s = max(wait_s, settled_s)
 
     def look(self) -> Iterator[Scene]:
         """The scenes that have become ready since the last call; each is opened when it is asked for."""
@@ -128,11 +131,20 @@ class SceneWatcher:
         earlier: dict[int | None, list[Delivery]] = defaultdict(list)
         for file in files:
             earlier[self._journal.number_of(_key(file))].append(file)
-        unknown = earlier.pop(None, [])
+        unknown, now = earlier.pop(None, []), time.monotonic()
         for number, members in earlier.items():
             self._grouper.close(members)
+            since, held = self._partial.pop(number, (now, []))
+            held = list({one.path: one for one in (*held, *members)}.values())
             with _skipping():
-                yield self._combined(members, number)
+                if scene := self._combined(held, number):
+                    yield scene
+                else:
+                    self._partial[number] = since, held
+        for number, (since, held) in list(self._partial.items()):
+            if now - since >= self._patience_s:
+                del self._partial[number]
+                _warn(f"skipped: {_names(held)}: used before; since then, files of that time have changed or gone")
         for file in unknown:
             if not self._grouper.add(file, time.monotonic()):
                 _warn(f"skipped: {file.path.name}: the other files of its time were used without it; see --wait")
@@ -151,7 +163,7 @@ class SceneWatcher:
         return self._combined(files, None)
 
     def _combined(self, files: Sequence[Delivery], journal_number: int | None) -> Scene:
-        """The scene of some files, which the journal knows by a number from then on."""
+        """The scene of some files, which the journal knows from then on; empty if it has another number there."""
         by_id: dict[Hashable, tuple[Receiver, ...]] = {one.id: (one,) for one in self._receivers}
         opened = [
             [
@@ -164,7 +176,7 @@ class SceneWatcher:
             raise CaptureError(f"{_names(files)}: a file or its receiver was replaced meanwhile")
         number = int(identity(path for captures in opened for path in captures[0].files)[:_DIGITS], 16)
         if journal_number not in {None, number}:
-            raise CaptureError(f"{_names(files)}: used before; since then, files of that time have changed or gone")
+            return ()
         scene = combined(opened, self._options, named=all(one.receiver in by_id for one in files))
         if journal_number is None:
             for file in files:

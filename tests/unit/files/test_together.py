@@ -184,3 +184,23 @@ def test_a_restart_forms_the_scenes_that_the_journal_knows(watched, tmp_path):
     assert run() == [first]
     os.utime(next(watched.folder.glob("Torino*data")), (1, 1))
     assert run() == []
+
+
+def test_a_restart_waits_for_all_files_of_a_scene_in_the_journal(watched, tmp_path, caplog):
+    """They need not settle in the same look. If one stays away, that is said in the end."""
+    with Journal(tmp_path / "journal") as journal:
+        watched.write(NAMES)
+        watched.start(journal=journal)
+        assert watched.after() == [sorted(NAMES)]
+        late = next(watched.folder.glob("Torino*meta"))
+        away = late.rename(tmp_path / late.name)
+        watched.start(journal=journal)
+        assert watched.after() == []
+        away.rename(late)
+        assert watched.after() == [sorted(NAMES)]
+        assert watched.after(WAIT_S) == []
+        assert "used before" not in caplog.text
+        late.unlink()
+        watched.start(journal=journal)
+        assert watched.after() + watched.after(WAIT_S) == []
+        assert caplog.text.count("used before") == 1

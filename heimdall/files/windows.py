@@ -89,6 +89,11 @@ class Windows:
         return self.hop_s or self.window_s or 0.0
 
 
+def covered_s(capture: Capture) -> float:
+    """The time that a capture's windows may fill. Its length was rounded to whole samples, perhaps downwards."""
+    return (capture.length + 0.5) / capture.sample_rate
+
+
 def cut(capture: Capture, *, window_s: float, hop_s: float | None = None) -> Iterator[Capture]:
     """Cut a capture into windows, each with its own capture time.
 
@@ -103,8 +108,8 @@ def cut(capture: Capture, *, window_s: float, hop_s: float | None = None) -> Ite
     if not isinstance(capture.samples, StreamedSamples):
         datatype = "cf32_le" if isinstance(capture.samples, bytes) else capture.datatype
         capture = replace(capture, samples=capture.array(), datatype=datatype, channels=None)
-    # If the capture is a microsecond too short for its last window, that window is shortened.
+    # If the capture is slightly too short for its last window, that window begins earlier or is shortened.
     count = min(max(1, round(window_s * capture.sample_rate)), capture.length)
-    for stretch in Windows(window_s, hop_s).stretches(capture.duration_s):
+    for stretch in Windows(window_s, hop_s).stretches(covered_s(capture)):
         first = min(round(stretch.start_ns * capture.sample_rate / NANOSECONDS), capture.length - count)
         yield capture.part(first, first + count)

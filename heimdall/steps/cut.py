@@ -7,7 +7,7 @@ from typing import Final
 
 from heimdall.capture import Capture
 from heimdall.errors import CaptureError
-from heimdall.files.windows import Windows, cut
+from heimdall.files.windows import Windows, covered_s, cut
 from heimdall.stamps.table import BATCH
 from heimdall.transmission import Transmission
 
@@ -33,7 +33,7 @@ def track_window_s(recordings: Sequence[Transmission]) -> float | None:
 def count_windows(recording: Transmission, window_s: float) -> int:
     """The number of a recording's windows. Raises CaptureError if it is shorter than one."""
     assert isinstance(recording.job, Capture)
-    if not (count := Windows(window_s).count(recording.job.duration_s)):
+    if not (count := Windows(window_s).count(covered_s(recording.job))):
         raise CaptureError(f"{recording.name}: its {1000 * recording.job.duration_s:g} ms are less than --window-ms")
     return count
 

@@ -8,7 +8,7 @@ from typing import Any
 import numpy as np
 import pytest
 
-from heimdall import CaptureError, ReadOptions
+from heimdall import Capture, CaptureError, ReadOptions, cut
 from heimdall.files.folders import files_in, identity, slug
 from heimdall.files.sources import Source, open_sources
 from heimdall.files.windows import Stretch, Windows
@@ -55,6 +55,13 @@ def test_windows_put_together_are_the_recording(source: Source) -> None:
     assert (source.name, source.sample_rate, source.duration_s) == ("tone", RATE, 2.0)
     parts = [source.read(one, None).array() for one in Windows(0.25).stretches(source.duration_s)]
     assert np.array_equal(np.concatenate(parts, axis=1)[0], tone(440, 16_000))
+
+
+@pytest.mark.parametrize(("samples", "windows"), [(36_003, 1), (144_012, 4), (144_011, 3)])
+def test_a_duration_that_was_rounded_down_keeps_its_last_window(samples: int, windows: int) -> None:
+    """At a KiwiSDR's measured rate, 3 s and 12 s are no whole numbers of samples."""
+    capture = Capture(samples=tone(440, samples), sample_rate=12_001.0256)
+    assert [one.length for one in cut(capture, window_s=3)] == [36_003] * windows
 
 
 @pytest.mark.parametrize("rate", [5000.0, 12_345.6, 48_000.0])

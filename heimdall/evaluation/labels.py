@@ -17,14 +17,15 @@ from pydantic import Field
 from heimdall.errors import CaptureError
 from heimdall.files.reading import ReadOptions, Window
 from heimdall.files.sigmf.collection import stream_path
-from heimdall.files.sigmf.metadata import COLLECTION_SUFFIX, META_SUFFIX, CollectionOnDisk, MetadataOnDisk
+from heimdall.files.sigmf.metadata import COLLECTION_SUFFIX, META_SUFFIX, CollectionOnDisk, GlobalOnDisk, MetadataOnDisk
 from heimdall.text.documents import read_as
 from heimdall.wire.geo import Point
 from heimdall.wire.labels import BLOCK as BLOCK  # noqa: PLC0414 - its released place
-from heimdall.wire.labels import KEPT, KEPT_VERSION, Annotation
+from heimdall.wire.labels import KEPT, KEPT_VERSION, WITHIN, Annotation
 from heimdall.wire.labels import TRUTH as TRUTH  # noqa: PLC0414
 from heimdall.wire.sigmf import SampleRange
 from heimdall.wire.text import printable
+from heimdall.wire.transmitter import Within
 
 _WANTED: Final = f"a dataset is a directory of SigMF recordings whose annotations carry {TRUTH}"
 
@@ -50,15 +51,22 @@ class Labelled:
         name: path within the dataset, without suffix; if several parts are annotated, with the first sample.
         labels: one per sample to locate, in order; a batch recording has several.
         options: select the annotated part.
+        within: as its job stated it, if a worker has kept it.
     """
 
     path: Path
     name: str
     labels: tuple[Label, ...]
     options: ReadOptions
+    within: Within | None = None
+
+
+class _Global(GlobalOnDisk):
+    within: Within | None = Field(None, alias=WITHIN)
 
 
 class _Meta(MetadataOnDisk):
+    global_: _Global = Field(alias="global")
     annotations: list[Annotation] = Field(default_factory=list)
 
 
@@ -108,7 +116,7 @@ def _recording(path: Path, name: str) -> Iterator[Labelled]:
         return
     if samples := document.global_.samples:
         labels = (_label(path, _exactly(annotations, one) if is_kept else annotations, one) for one in samples)
-        yield Labelled(path, name, tuple(labels), ReadOptions())
+        yield Labelled(path, name, tuple(labels), ReadOptions(), document.global_.within)
         return
     parts: dict[tuple[int, int | None], list[Annotation]] = {}
     for one in annotations:
@@ -117,7 +125,7 @@ def _recording(path: Path, name: str) -> Iterator[Labelled]:
         raise _unlabelled(str(path))
     for (start, _), part in parts.items():
         named = name if len(parts) == 1 else f"{name}:{start}"
-        yield Labelled(path, named, (_label(path, part, None),), _selected(document, part[0]))
+        yield Labelled(path, named, (_label(path, part, None),), _selected(document, part[0]), document.global_.within)
 
 
 def _is_kept(path: Path, document: _Meta) -> bool:

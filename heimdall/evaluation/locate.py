@@ -46,7 +46,8 @@ async def _ask(client: Requester, recording: Labelled, options: JobOptions) -> t
     try:
         loaded = await asyncio.to_thread(load, recording.path, recording.options, warn=False)
         notes = loaded.notes
-        answer = await client.request(loaded.capture, **options)
+        own: JobOptions = {"within": recording.within} if recording.within else {}
+        answer = await client.request(loaded.capture, **own | options)
     except HeimdallError as error:
         return [failed(recording.name, sample, error) for sample in range(len(recording.labels))], notes
     return _scenes(recording, answer), notes

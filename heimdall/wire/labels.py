@@ -12,6 +12,8 @@ BLOCK: Final = "heimdall:block"
 KEPT: Final = "heimdall:kept"
 """In the global object of a recording that a worker has kept: the version of that format."""
 KEPT_VERSION: Final = 1
+WITHIN: Final = "heimdall:within"
+"""Beside `KEPT`: the header `within` of the job."""
 
 
 class Annotation(BaseModel):

@@ -6,6 +6,7 @@ import shutil
 import socket
 import subprocess
 import sys
+from dataclasses import replace
 from pathlib import Path
 
 import numpy as np
@@ -22,6 +23,7 @@ from heimdall.evaluation.labels import find_labelled
 from heimdall.geo.wgs84 import destination, distance_m
 from heimdall.simulation.network import TORINO
 from heimdall.simulation.scenes import fresh_scenes
+from heimdall.solver import BUILTIN
 from tests.support.metrics import page, value
 from tests.support.models import LATITUDE, LONGITUDE, SAMPLE_RATE, metadata, tone, write_model
 from tests.support.object_store import LOGIN, object_store
@@ -175,6 +177,24 @@ async def test_the_circle(own_station, tmp_path):
     recordings[0].write_text(recordings[0].read_text().replace('"heimdall:kept":1', '"heimdall:kept":2'))
     with pytest.raises(heimdall.CaptureError, match="heimdall:kept is 2"):
         find_labelled(kept)
+
+
+async def test_a_kept_job_is_evaluated_with_its_circle(own_station, tmp_path):
+    """With coarse clocks, `within` decides the fix."""
+    own_station.registry.register(BUILTIN)
+    capture = heimdall.load(DEMO_MODEL.parents[1] / "scene.sigmf-meta").capture
+    capture = replace(capture, receivers=[one.model_copy(update={"time_sigma_ns": 2e4}) for one in capture.receivers])
+    alone = heimdall.locate(capture).position
+    place = (alone.latitude + 0.02, alone.longitude)
+    settings = {"truth_users": "guest", "keep_to": (tmp_path / "kept").as_uri()}
+    async with running_service(own_station, **settings) as worker:
+        async with heimdall.HeimdallClient(own_station.amqp_url) as client:
+            served = await client.locate(capture, truth=place, within=(*place, 300), timeout=PATIENCE_S)
+        await counted(worker, "heimdall_kept_jobs_total", kept=1)
+    ran = await asyncio.to_thread(CliRunner().invoke, app, ["evaluate", str(tmp_path / "kept"), "--local", "--json"])
+    error_m = distance_m(*place, served.position.latitude, served.position.longitude)
+    assert error_m < 300
+    assert json.loads(ran.stdout)["figures"]["median_m"]["value"] == pytest.approx(error_m, abs=1)
 
 
 async def test_batches_and_json_are_kept_as_they_were_located(own_station, tmp_path):

@@ -9,7 +9,7 @@ from blake3 import blake3
 
 from heimdall.iq import CF32_BYTES
 from heimdall.jobs.recording import JobDataset
-from heimdall.wire.labels import BLOCK, KEPT, KEPT_VERSION, TRUTH
+from heimdall.wire.labels import BLOCK, KEPT, KEPT_VERSION, TRUTH, WITHIN
 from heimdall.wire.sigmf import EXTENSION_NAME, EXTENSION_VERSION
 from heimdall.wire.time import format_datetime_ns, parse_datetime_ns
 from worker.feedback.truths import Truths
@@ -60,6 +60,7 @@ class KeptJob:
             "core:num_channels": job.channels,
             "core:extensions": [{"name": EXTENSION_NAME, "version": EXTENSION_VERSION, "optional": False}],
             KEPT: KEPT_VERSION,
+            WITHIN: job.within and job.within.model_dump(mode="json", exclude_none=True),
             "heimdall:receivers": [one.model_dump(mode="json", exclude_none=True) for one in job.receivers] or None,
             "heimdall:samples": [{"sample_start": a, "sample_count": n} for a, n in ranges] if job.batch else None,
             "heimdall:transmitter": job.transmitter and job.transmitter.model_dump(mode="json", exclude_none=True),

@@ -49,6 +49,9 @@ _NO_RECEIVERS: Final = (
     "heimdall: each file was a job of its own. For one fix from the files of several receivers, give --receivers: a "
     "table (CSV) with the columns name, latitude and longitude"
 )
+_ONE_SESSION: Final = (
+    "followers and the live map take all these sources for one, because of --session; without it, each is its own"
+)
 _REMEMBERED: Final = 20_000
 """Files and groups that a watch keeps in memory as done: more than a day of five receivers and files of 30 s."""
 _watching: Final = p.panel("Receivers that are running")
@@ -137,8 +140,8 @@ def locate(  # noqa: PLR0913 - a command's options
         if stamps.arrivals is not None:
             given = stamps.given(described)
             output.check(receivers=given.receivers)
-            own_sigmas = any(one.time_sigma_ns is not None for one in given.receivers)
-            raise typer.Exit(run.stamps(Stamps(stamps.arrivals, given, job_id), Review(own_sigmas=own_sigmas)))
+            review = Review(by_option=all(one.time_sigma_ns is None for one in given.receivers))
+            raise typer.Exit(run.stamps(Stamps(stamps.arrivals, given, job_id), review))
         reading = part.reading(described)
         output.check(files or [], None if watching.watch and not reading.receivers else reading.receivers)
         is_cut = part.window_ms is not None or band.all_transmitters or (output.tracks and not watching.watch)
@@ -186,7 +189,8 @@ class _Run:
         try:
             return self._locate(stamps.batches(), stamps.count, review).exit_code
         finally:
-            for note in (*stamps.notes(), *review.notes()):
+            is_mixed = stamps.has_several_sources and self.options["session_id"] and not self.backend.is_local
+            for note in (*stamps.notes(), *review.notes(), *[_ONE_SESSION] * bool(is_mixed)):
                 self.messages.print(f"warning: {note}", soft_wrap=True)
 
     def transmitters(self, recordings: Recordings, band: BandOptions) -> ExitCode:

@@ -19,7 +19,7 @@ from heimdall.stamps.receptions import Reception, job_of
 from heimdall.stamps.resolution import STEPS_PER_SIGMA, SURVEYED, Resolution, Stamps, resolution_of
 from heimdall.transmission import Transmission
 from heimdall.wire.geo import Receiver
-from heimdall.wire.job import MAX_SIGMA_NS
+from heimdall.wire.job import MAX_SESSION_ID, MAX_SIGMA_NS
 from heimdall.wire.result import IgnoredReceiver
 from heimdall.wire.text import printable
 from heimdall.wire.time import NANOSECONDS, format_datetime_ns
@@ -149,6 +149,8 @@ class RowReader:
             self._set_stamps(receptions, stamps)
             transmitter, place = self.columns.described(rows)
             fields: dict[str, Any] = {"transmitter": transmitter, "center_frequency": self._given.center_frequency}
+            if source and len(source) <= MAX_SESSION_ID:  # Followers know a source by its session.
+                fields["session_id"] = source
             time_ns = self._time_ns(rows) if "time" in self.columns.at else None
             if time_ns is not None and is_date(time_ns):
                 fields["capture_time"], time_ns = format_datetime_ns(time_ns), None

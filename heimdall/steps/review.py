@@ -28,11 +28,11 @@ class Review:
     """Follows the stamps of one input, batch by batch. Recordings pass unchanged.
 
     Args:
-        own_sigmas: whether the receivers' table states the clocks' sigma, which is then the place to correct it.
+        by_option: whether the clocks' sigma is that of `--time-sigma`, which is then the place to correct it.
     """
 
-    def __init__(self, *, own_sigmas: bool = False) -> None:
-        self._own_sigmas = own_sigmas
+    def __init__(self, *, by_option: bool = False) -> None:
+        self._by_option = by_option
         self._rounding, self._scatter = Rounding(), Scatter()
         self._contradiction: Contradiction | None = None
         self._doubts: dict[str, str] = {}
@@ -90,8 +90,8 @@ class Review:
         sigma = duration(found.time_sigma_ns, 2)
         size = f"{found.ratio:.1f} times too small" if found.ratio > 1 else f"{1 / found.ratio:.1f} times too large"
         remedy = f"give --time-sigma {sigma.replace(' ', '').replace('µ', 'u')}"
-        if self._own_sigmas:
-            remedy = "correct time_sigma_ns in the receivers' table"
+        if not self._by_option:
+            remedy = "correct the receivers' time_sigma_ns"
         return (
             f"the ellipses are {size}: in {found.transmissions} transmissions with a stamp to spare, the stamps "
             f"scatter by about {sigma}; {remedy}"

@@ -31,6 +31,10 @@ _UNTIMELY: Final = (
 )
 _CROWDED: Final = f"warning: more than {_MOST_TRACKS:,} sources are active at once, so some tracks begin again"
 _NO_SESSION: Final = "fixes without a session have no track: publish them with --session"
+_UNDATED: Final = (
+    "warning: fixes without a capture time are dated by when they were located: their tracks are right only if they "
+    "were published as they happened"
+)
 
 
 def place_in_time(found: Found, one: Transmission) -> None:
@@ -88,6 +92,8 @@ class Tracking:
         if self._has_sources and found.source is None:
             return
         dated = found.fix.capture_time or found.time_s is None
+        if dated and not found.fix.capture_time:
+            self._say(_UNDATED)
         seen_at = found.fix.capture_time if dated else format_datetime_ns(round((found.time_s or 0.0) * NANOSECONDS))
         found.track = self._tracks.update(
             found.fix.model_copy(update={"session_id": found.track_name, "capture_time": seen_at})

@@ -168,6 +168,16 @@ async def test_follow(run, scene, output, broker, shared_station):
     check_output(output, await following, scene)
 
 
+async def test_one_session_for_several_sources_is_warned_of(run, scene):
+    """Followers would draw one track through all of them."""
+    header, *rows = Path("stamps.csv").read_text().splitlines()
+    Path("two.csv").write_text("\n".join([header, *rows, *(row.replace("van", "bus") for row in rows)]))
+    for options, is_said in (("--session hall", True), ("", False), ("--session hall --local", False)):
+        ran = await run(f"locate --json {options} {STAMPS} two.csv")
+        assert {json.loads(line)["source"] for line in ran.stdout.splitlines()} == {"van", "bus"}
+        assert ("because of --session" in ran.stderr) == is_said
+
+
 def loaded():
     """As the quickstart's client reads its files."""
     return heimdall.load_together(FILES, heimdall.ReadOptions(receivers=heimdall.read_receivers(TABLE)))

@@ -1,5 +1,6 @@
 """Options that describe recordings, for the commands that read files."""
 
+import logging
 import re
 from dataclasses import dataclass
 from pathlib import Path
@@ -11,8 +12,11 @@ from heimdall.commands.common.parameters import panel
 from heimdall.errors import CaptureError
 from heimdall.files.reading import ReadOptions
 from heimdall.quantities import given_receivers, parse_duration_ns, parse_length_m, parse_quantity, parse_rate
+from heimdall.wire.geo import Receiver
 from heimdall.wire.transmitter import Transmitter
 from heimdall.wire.validation import explain
+
+logger = logging.getLogger(__name__)
 
 _receivers: Final = panel("Receivers")
 _raw: Final = panel("Raw IQ and .npy: what the file does not state")
@@ -31,7 +35,7 @@ class FileOptions:
     time_sigma: Annotated[
         str | None,
         _receivers(
-            "--time-sigma DURATION", "Standard deviation of the receivers' clocks, if the recording has none: 100ns."
+            "--time-sigma DURATION", "Standard deviation of the receivers' clocks, unless they state their own: 100ns."
         ),
     ] = None
     rate: Annotated[str | None, _raw("--rate --sample-rate RATE", "Sample rate: 2.4M, 50k.")] = None
@@ -78,7 +82,7 @@ class FileOptions:
             center_frequency=self.frequency_hz(),
             datatype=self.datatype,
             capture_time=self.time,
-            receivers=given_receivers(self.rx or [], self.receivers),
+            receivers=self.given_receivers(),
             channels=self.channels,
             bits=self.bits,
             verify=self.verify,
@@ -86,6 +90,13 @@ class FileOptions:
             band_hz=None if self._band_is_relative() else self._band_hz(),
             time_sigma_ns=self.time_sigma_ns(),
         )
+
+    def given_receivers(self) -> tuple[Receiver, ...]:
+        """Parse `--rx`, or read `--receivers`. Raises CaptureError if they are not valid."""
+        receivers = given_receivers(self.rx or [], self.receivers)
+        if self.time_sigma and receivers and all(one.time_sigma_ns is not None for one in receivers):
+            logger.warning("warning: --time-sigma has no effect: every receiver's own time_sigma_ns comes first")
+        return receivers
 
     def transmitter(self) -> Transmitter | None:
         """Parse what is known of the transmitter. A band of radio frequencies needs the recording: see `reading`.

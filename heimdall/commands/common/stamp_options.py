@@ -6,7 +6,7 @@ from typing import Annotated, Final
 
 from heimdall.commands.common.file_options import FileOptions
 from heimdall.commands.common.parameters import panel
-from heimdall.quantities import given_receivers, parse_quantity
+from heimdall.quantities import parse_quantity
 from heimdall.stamps.rows import Given
 
 _option: Final = panel("Time stamps")
@@ -38,7 +38,7 @@ class StampOptions:
             CaptureError: a value is not valid.
         """
         return Given(
-            receivers=given_receivers(described.rx or [], described.receivers),
+            receivers=described.given_receivers(),
             time_sigma_ns=described.time_sigma_ns(),
             transmitter=described.transmitter(),
             height_sigma_m=described.height_sigma_m(),

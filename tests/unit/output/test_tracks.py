@@ -85,3 +85,16 @@ def test_follow_has_the_formats_and_the_page_of_locate(tmp_path) -> None:
     document = ET.fromstring("\n".join(lines("--tracks", "--kml", "--map", str(tmp_path / "all.html"))))
     assert len(document.findtext(".//{*}LineString/{*}coordinates").split()) == FIXES
     assert f"<h1>{FIXES + 1} fixes" in (tmp_path / "all.html").read_text("utf-8")
+
+
+def test_fixes_without_a_time_are_said_to_be_dated_by_the_worker(monkeypatch):
+    """A table that is sent at once would give any speed."""
+
+    async def follow(*_, **__):
+        for number in range(2):
+            fix = result(f"job-{number}", capture_time=None, session_id="cart")
+            yield CompleteEvent(event=COMPLETE, timestamp=fix.timestamp, data=fix)
+
+    assert "capture time" not in CliRunner().invoke(app, ["follow", "--tracks"]).stderr
+    monkeypatch.setattr("heimdall.commands.follow.follow", follow)
+    assert CliRunner().invoke(app, ["follow", "--tracks"]).stderr.count("without a capture time") == 1

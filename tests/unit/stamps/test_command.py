@@ -43,6 +43,22 @@ def test_a_room_is_calibrated_without_a_sigma(locate):
     assert max(one["ellipses"][-1]["semi_major_m"] for one in results) < 0.5
 
 
+def test_a_source_is_the_session_of_its_jobs(locate):
+    """Followers know only the session. A name that is too long for one is still a source."""
+    text = room.table(room.blinks({"cart": (1, 3), "x" * 129: (2, 2)}, 1))
+    results, _ = locate(text, "--time-sigma 0.1ns", room.ANCHORS)
+    assert {one["source"]: one["session_id"] for one in results} == {"cart": "cart", "x" * 129: None}
+
+
+def test_a_sigma_that_the_receivers_overrule_is_said_to_have_no_effect(locate):
+    """Unless a receiver still needs it."""
+    header, *rows = RECEIVERS.splitlines()
+    for last, is_said in (("50", True), ("", False)):
+        stating = "\n".join([f"{header},time_sigma_ns", *(f"{row},50" for row in rows[:-1]), f"{rows[-1]},{last}"])
+        _, messages = locate(table([stamps()]), "--time-sigma 3us", stating)
+        assert ("--time-sigma has no effect" in messages) == is_said
+
+
 def codes(result):
     """Of its warnings."""
     return [one["code"] for one in result["warnings"]]

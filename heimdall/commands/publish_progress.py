@@ -95,11 +95,11 @@ class Progress:
             return
         took_s = time.monotonic() - self._began
         before = f", {self._before} confirmed before" if self._before else ""
-        sessions = ", ".join(self._sessions) or "none"
+        sessions = f"; session {', '.join(self._sessions) or 'none'}" if self._jobs else ""
         whole = f"{self._done} of {self._expected}" if interrupted else f"{self._done}"
         if self._jobs != self._done:
             whole = f"{self._jobs} from windows={whole}"
-        self._messages.print(f"published: jobs={whole}{before} in {took_s:.1f} s; session {sessions}", soft_wrap=True)
+        self._messages.print(f"published: jobs={whole}{before} in {took_s:.1f} s{sessions}", soft_wrap=True)
         if interrupted and self._done < self._expected:
             again = "repeat the command to continue" if journal else "with --journal FILE, a restart could continue"
             self._messages.print(f"stopped early; {again}", soft_wrap=True)

@@ -92,7 +92,7 @@ def _estimates(scores: Scores, fixes: Sequence[LocatedScene]) -> tuple[dict[str,
 
 def _method(blocks: int, *, named: bool) -> str:
     if blocks == 1:
-        return f"none: they need two {'blocks' if named else 'scenes'} or more"
+        return f"none: intervals need two {'blocks' if named else 'scenes'} or more"
     return f"95 %, {f'bootstrap over {blocks} blocks' if named else 'coverage by Wilson, others by bootstrap'}"
 
 

@@ -54,6 +54,6 @@ class Circle(NamedTuple):
                 "outside_within",
                 (
                     f"the fix lies {beyond_m:,.1f} m outside the stated radius of {self.radius_m:,.10g} m (within), "
-                    "which has drawn it inwards: state a larger one, or none"
+                    "which has drawn it inwards: check its centre, or state a larger one"
                 ),
             )

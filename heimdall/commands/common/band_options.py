@@ -16,7 +16,7 @@ class BandOptions:
         bool,
         _option(
             "--all",
-            "Locate every transmitter, not only the strongest. --band limits the search; --watch goes on with it.",
+            "Locate every transmitter, not only the strongest. --band limits the search; --watch monitors a band.",
         ),
     ] = False
     min_snr_db: Annotated[float | None, _option("--min-snr DB", "With --all: leave out weaker emissions.")] = None

@@ -162,7 +162,7 @@ def test_few_blocks_say_little_about_coverage() -> None:
     assert (coverage.low, coverage.value, coverage.high) == pytest.approx((wilson(3, 3)[0], 1.0, 1.0))
     one = evaluate([scene(block="roof") for _ in range(1000)])
     assert all(math.isnan(estimate.low) for estimate in one.estimates.values())
-    assert one.intervals == "none: they need two blocks or more"
+    assert one.intervals == "none: intervals need two blocks or more"
 
 
 def test_a_report_is_read_as_it_was_written(tmp_path: Path) -> None:

@@ -41,6 +41,12 @@ HEALTH_CHECKS = {
 pytestmark = needs_own_servers
 
 
+async def written(server: RedisServer) -> None:
+    """While the disk is busy with the last sync, Redis holds writes back, and a kill would lose them."""
+    with redis_client.Redis.from_url(server.url) as client:
+        await until(lambda: not client.info("persistence")["aof_buffer_length"], "Redis to write its log")
+
+
 async def assert_a_batch_is_kept(server: RedisServer, url: str, end: str) -> None:
     """Store as a worker does, in transactions, and read again after a restart."""
     outcomes = {f"job-{number}": b"outcome %d" % number for number in range(JOBS)}
@@ -49,6 +55,7 @@ async def assert_a_batch_is_kept(server: RedisServer, url: str, end: str) -> Non
     await store.save(list(outcomes.items()))
     await store.count_suspect("a")
     await connection.close()
+    await written(server)
     getattr(server, end)()
     server.start()
     assert await store.lookup(list(outcomes)) == outcomes
@@ -115,6 +122,7 @@ async def test_both_servers_keep_what_they_have_confirmed(end: str, registry_fil
             waiting = [f"waiting-{number}" for number in range(JOBS)]
             await asyncio.gather(*(client.publish(tone(1), job_id=name) for name in waiting))
 
+        await written(servers.store)
         for server in (servers.store, servers.broker):
             await asyncio.to_thread(getattr(server, end))
             await asyncio.to_thread(server.start)

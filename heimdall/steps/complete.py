@@ -52,9 +52,9 @@ class Outcome:
 
     def json(self, more: Mapping[str, Any]) -> bytes:
         """The JSON of a result, with `more` members."""
-        if isinstance(self._answer, dict) and "position" in self._answer:
-            return encode_members({**_OMITTED, **self._answer, **more})
-        return encode_members({**self.members, **more})
+        members = self.members
+        is_fix = "position" in members if members is self._answer else isinstance(self._answer, LocalizationResult)
+        return encode_members({**(_OMITTED if is_fix else {}), **members, **more})
 
     def doubt(self, doubts: Mapping[str, str]) -> None:
         """Add warnings, by their codes, to a single fix."""

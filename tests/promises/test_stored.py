@@ -166,6 +166,13 @@ def test_a_table_in_local_metres_keeps_its_columns(tmp_path):
     assert set(added.split(",")) == {"speed_sigma_m_s", "distance_to_door_m"}
 
 
+def test_a_mark_takes_no_key_from_the_json():
+    """With a mark, the result is parsed and written again; that must keep the keys whose value is null."""
+    line = ["locate", "--local", "--json", str(RELEASED.parents[2] / "examples/scene.sigmf-meta")]
+    plain, marked = (json.loads(CliRunner().invoke(app, line + more).stdout) for more in ([], ["--mark", "a=45,7"]))
+    assert [*plain, "marks"] == list(marked)
+
+
 async def test_model_pages():
     """The gateway shows what a released worker has put into Redis."""
     stored = (RELEASED / "0dfad63/model-pages.json").read_bytes()

@@ -21,13 +21,14 @@ class Rule(NamedTuple):
     is_harmless: bool = False
 
 
-_OF_SAMPLES: Final = "--rate --datatype --channels --bits --time --verify --band --capture"
-_OF_PARTS: Final = "--start --duration --samples --resample --ci16 --window-ms --part"
+_OF_SAMPLES: Final = "--rate --datatype --channels --bits --verify --resample --ci16"
+_OF_PARTS: Final = "--time --band --capture --start --duration --samples --window-ms --part"
 RULES: Final = (
-    Rule("locate calibrate", f"{_OF_SAMPLES} {_OF_PARTS}", "it is for recordings", not_with="--arrivals"),
+    Rule("locate calibrate", _OF_PARTS, "it is for recordings", not_with="--arrivals"),
+    Rule("locate calibrate", _OF_SAMPLES, "it is for recordings", not_with="--arrivals", is_harmless=True),
     Rule("locate", "--all", "a table of times of arrival has no band", not_with="--arrivals"),
     Rule("locate", "--watch", "for a stream of time stamps, give --arrivals -", not_with="--arrivals"),
-    Rule("locate calibrate", "--tick-rate --counter-period", "it is for time stamps", needs="--arrivals"),
+    Rule("locate calibrate", "--tick-rate --counter-period", "it is for time stamps", "--arrivals", is_harmless=True),
     Rule("locate publish", "--min-snr", "it limits the search for every transmitter", needs="--all"),
     Rule("locate publish", "--height-sigma", "give both, such as --height 10km", needs="--height --arrivals"),
     Rule("locate", "--window-ms", "choose one", not_with="--all"),

@@ -14,6 +14,7 @@ from tenacity import AsyncRetrying, RetryCallState, RetryError, retry_if_excepti
 from tenacity import wait_random_exponential as backoff
 
 from heimdall.amqp.channel import LinkLost
+from heimdall.amqp.connect import cancel_all
 from heimdall.amqp.job_message import JobMessage
 from heimdall.amqp.reconnecting import Connection
 from heimdall.errors import BrokerUnreachable, PublishRefused
@@ -69,9 +70,7 @@ class Sender:
 
     async def close(self) -> None:
         """Give up unconfirmed jobs."""
-        for task in self._tasks:
-            task.cancel()
-        await asyncio.gather(*self._tasks, return_exceptions=True)
+        await cancel_all(self._tasks)
 
     async def connect(self) -> None:
         """Connect for the first time, with retries for `patience_s`.

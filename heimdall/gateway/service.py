@@ -11,6 +11,7 @@ from fastapi import Request, Response
 from pydantic import ValidationError
 from starlette.requests import ClientDisconnect
 
+from heimdall.amqp.connect import cancel_all
 from heimdall.amqp.job_message import JobMessage
 from heimdall.amqp.reconnecting import Connection
 from heimdall.amqp.replies import RawReply
@@ -60,8 +61,7 @@ class Gateway:
             try:
                 yield
             finally:
-                receiving.cancel()
-                await asyncio.gather(receiving, return_exceptions=True)
+                await cancel_all([receiving])
                 for connection in self._connections.values():
                     await connection.close()
                 await self.pages.close()

@@ -11,7 +11,7 @@ from typing import Final
 from aio_pika.abc import AbstractConnection
 
 from heimdall.amqp.channel import nodes_of
-from heimdall.amqp.connect import as_it_is, connect, disconnect, was_cancelled
+from heimdall.amqp.connect import as_it_is, cancel_all, connect, disconnect, was_cancelled
 from heimdall.amqp.subscriber import follow
 from heimdall.errors import BrokerUnreachable, reason_of
 from heimdall.map.state import LiveState
@@ -73,9 +73,7 @@ async def receiving(feeds: Feeds) -> AsyncIterator[None]:
     try:
         yield
     finally:
-        for task in tasks:
-            task.cancel()
-        await asyncio.gather(*tasks, return_exceptions=True)
+        await cancel_all(tasks)
 
 
 async def _receive_events(feeds: Feeds) -> None:

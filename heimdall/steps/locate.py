@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any, Final, Protocol, TypeVar, Unpack, cast
 
 from pydantic import ValidationError
 
+from heimdall.amqp.connect import cancel_all
 from heimdall.amqp.job_message import check_job_id, new_job_id, truth_header
 from heimdall.capture import Capture
 from heimdall.errors import CaptureError, HeimdallError, LocalizationError
@@ -162,10 +163,7 @@ def _wait(coroutine: Coroutine[Any, Any, Value], loop: asyncio.AbstractEventLoop
 async def _close(stack: AsyncExitStack) -> None:
     """After Ctrl-C, jobs or the connecting may still be under way."""
     await stack.aclose()
-    others = asyncio.all_tasks() - {asyncio.current_task()}
-    for task in others:
-        task.cancel()
-    await asyncio.gather(*others, return_exceptions=True)
+    await cancel_all(asyncio.all_tasks() - {asyncio.current_task()})
 
 
 def _wanted_rate(answer: Answer) -> float | None:

@@ -1,10 +1,13 @@
 """The map's background tasks."""
 
+import asyncio
 from collections.abc import AsyncIterator
+from contextlib import suppress
 from typing import Any
 
 import pytest
 
+from heimdall.amqp.connect import cancel_all
 from heimdall.map.feeds import Feeds, receiving
 from heimdall.map.state import LiveState, MapLimits
 from heimdall.wire.events import COMPLETE, CompleteEvent
@@ -28,3 +31,17 @@ async def test_an_unexpected_error_is_shown_and_passes(monkeypatch: pytest.Monke
     async with receiving(feeds):
         await until(lambda: feeds.state.results > 0)
     assert attempts[1] == "no events are received: 'it'"
+
+
+async def test_a_task_that_goes_on_after_its_cancellation_is_cancelled_again():
+    """Otherwise the map or the gateway would outlive SIGTERM."""
+
+    async def connecting():
+        with suppress(asyncio.CancelledError):
+            await asyncio.Event().wait()
+        await asyncio.Event().wait()
+
+    task = asyncio.create_task(connecting())
+    await asyncio.sleep(0)
+    await cancel_all([task], again_s=0.01)
+    assert task.cancelled()

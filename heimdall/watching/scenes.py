@@ -72,7 +72,7 @@ class SceneWatcher:
         """Receivers that have been in a group. They are the expected ones, if the files state their own positions."""
         self._unnamed: set[Path] = set()
         """Files that wait for their receiver to become known."""
-        self._partial: dict[int, tuple[float, list[Delivery]]] = {}
+        self._partial: dict[int | None, tuple[float, list[Delivery]]] = {}
         """Scenes of the journal that still lack files, and since when. Files settle one by one, also after a start."""
         self._patience_s = max(wait_s, settled_s)
 

@@ -15,6 +15,7 @@ from typing import Any, Final
 
 ROOT: Final = Path(__file__).resolve().parent.parent
 RUNS: Final = ROOT / "docs/figures.json"
+_WORKLOADS: Final = "builtin arrivals timing network narrow resnet heavy tiny"
 
 
 @dataclass(frozen=True, slots=True)
@@ -32,7 +33,8 @@ class Part:
 
 PARTS: Final = {
     "benchmarks": Part(
-        "docs/benchmarks.md", ("bench --rounds 6 --workloads builtin arrivals timing --publish", "bench.local")
+        "docs/benchmarks.md",
+        (f"bench --rounds 6 --workloads {_WORKLOADS} --under-load timing network --publish", "bench.local"),
     ),
     "reliability": Part("docs/reliability.md", ("tests.chaos --quick --scenarios all", "tests.chaos.publish")),
     "evaluation": Part(

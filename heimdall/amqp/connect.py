@@ -3,11 +3,11 @@
 import asyncio
 import logging
 import math
-from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import contextmanager
 from functools import cache, partial
 from itertools import cycle, islice
-from typing import Any, Final, TypeVar
+from typing import Final, TypeVar
 
 import aio_pika
 from aio_pika.abc import AbstractConnection
@@ -204,12 +204,3 @@ def was_cancelled() -> bool:
     """Whether this task was cancelled. An unresponsive broker causes CancelledError without it."""
     task = asyncio.current_task()
     return task is not None and task.cancelling() > 0
-
-
-async def cancel_all(tasks: Iterable[asyncio.Task[Any]], again_s: float = 2 * _CLOSE_TIMEOUT_S) -> None:
-    """Cancel tasks until they have ended: the AMQP library may swallow a cancellation while it connects or closes."""
-    ended = asyncio.gather(*(tasks := list(tasks)), return_exceptions=True)
-    while not ended.done():
-        for task in tasks:
-            task.cancel()
-        await asyncio.wait([ended], timeout=again_s)

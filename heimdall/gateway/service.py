@@ -11,7 +11,7 @@ from fastapi import Request, Response
 from pydantic import ValidationError
 from starlette.requests import ClientDisconnect
 
-from heimdall.amqp.connect import cancel_all
+from heimdall.amqp.cancelling import cancel_all
 from heimdall.amqp.job_message import JobMessage
 from heimdall.amqp.reconnecting import Connection
 from heimdall.amqp.replies import RawReply

@@ -10,8 +10,9 @@ from typing import Final
 
 from aio_pika.abc import AbstractConnection
 
+from heimdall.amqp.cancelling import cancel_all
 from heimdall.amqp.channel import nodes_of
-from heimdall.amqp.connect import as_it_is, cancel_all, connect, disconnect, was_cancelled
+from heimdall.amqp.connect import as_it_is, connect, disconnect, was_cancelled
 from heimdall.amqp.subscriber import follow
 from heimdall.errors import BrokerUnreachable, reason_of
 from heimdall.map.state import LiveState

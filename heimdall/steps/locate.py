@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, Final, Protocol, TypeVar, Unpack, cast
 
 from pydantic import ValidationError
 
-from heimdall.amqp.connect import cancel_all
+from heimdall.amqp.cancelling import cancel_all
 from heimdall.amqp.job_message import check_job_id, new_job_id, truth_header
 from heimdall.capture import Capture
 from heimdall.errors import CaptureError, HeimdallError, LocalizationError

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from heimdall.amqp.connect import cancel_all
+from heimdall.amqp.cancelling import cancel_all
 from heimdall.map.feeds import Feeds, receiving
 from heimdall.map.state import LiveState, MapLimits
 from heimdall.wire.events import COMPLETE, CompleteEvent

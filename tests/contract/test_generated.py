@@ -22,7 +22,7 @@ def test_a_missing_and_a_changed_file_are_named(tmp_path: Path) -> None:
     page.write_text(page.read_text(encoding="utf-8").replace("Jobs delivered", "Jobs received"), encoding="utf-8")
     found = drift(tmp_path)
     assert found[0] == "docs/errors.md is missing"
-    assert "+| `heimdall_deliveries_total` | counter |  | Jobs delivered by the broker. |" in found[1]
+    assert "+| `heimdall_deliveries_total` | counter | Jobs delivered by the broker. |" in found[1]
 
 
 def test_check_fails_with_a_hint(monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> None:

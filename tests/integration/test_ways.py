@@ -225,7 +225,7 @@ async def test_python(scene, given, shared_station):
         results += [await client.locate(job, timeout=120), *await client.locate_many([job], timeout=120)]
     for one in results:
         check_result(one, scene)
-        assert one.row()["source"] == ("van" if given == "Transmission" else None)
+        assert one.row()["source"] == ("van" if given in {"Transmission", "Arrivals"} else None)
     if given not in {"Transmission", "Arrivals"}:
         check_result(*heimdall.locate_all(job), scene)
 

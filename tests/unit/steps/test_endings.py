@@ -62,7 +62,7 @@ def test_a_full_standard_output_is_named():
         ran = subprocess.run([*HEIMDALL, *line], stdout=full, stderr=subprocess.PIPE, text=True, check=False)
     assert ran.returncode == 2
     assert ran.stderr.splitlines()[-1] == "heimdall: the output cannot be written: No space left on device"
-    assert "20 of 20" in Path("page.html").read_text() or "20 fixes" in Path("page.html").read_text()
+    assert "20 fixes" in Path("page.html").read_text()
 
 
 @pytest.mark.parametrize(

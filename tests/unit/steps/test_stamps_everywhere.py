@@ -72,9 +72,11 @@ def test_whole_milliseconds_give_no_fix(locate):
 
 
 def test_python_doubts_a_sigma_as_the_command_does(locate, caplog):
-    """With the same words, for the same fixes."""
+    """With the same words, for the same fixes; but it names no option of the command."""
     heard = list(uplinks(100, 1500))
     expected = [one["warnings"][-1] for one in locate(table(heard))[0]]
+    for one in expected:
+        one["detail"] = one["detail"].replace("give --time-sigma 1.3us", "correct the receivers' time_sigma_ns")
     caplog.clear()
     assert [one.warnings[-1].model_dump() for one in heimdall.Locator().locate_many(jobs(heard))] == expected
     assert (expected[0]["code"], "times too small" in caplog.text) == ("sigma_too_small", True)

@@ -87,12 +87,12 @@ def await_rest(roots: Iterable[int], timeout_s: float) -> None:
 @contextmanager
 def confined(roots: Iterable[int], cores: Iterable[int]) -> Iterator[None]:
     """Let these processes and their descendants run on some cores only, until the end of the block."""
-    pids = tree(roots)
+    pids, usual = tree(roots), os.sched_getaffinity(0)
     _allow(pids, set(cores))
     try:
         yield
     finally:
-        _allow(pids, os.sched_getaffinity(0))
+        _allow(pids, usual)
 
 
 def _allow(pids: Iterable[int], cores: set[int]) -> None:

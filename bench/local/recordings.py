@@ -1,5 +1,6 @@
 """Recordings of four RTL-SDRs: the command beside one pass of FFTs, and beside a plain correlation script."""
 
+import os
 import time
 from collections.abc import Iterator, Sequence
 from pathlib import Path
@@ -11,6 +12,7 @@ from numpy.typing import NDArray
 
 from bench.local.command import locate, positions
 from bench.local.scipy_fit import fit
+from bench.processes import confined
 from bench.report import estimate, markdown
 from heimdall.geo.paths import travel_time_s
 from heimdall.geo.wgs84 import distance_m
@@ -38,8 +40,12 @@ def compare(folder: Path, rounds: int, scale: float = 1.0) -> str:
     options += [f"--rx=rx{index}={north},{east},{up}" for index, (north, east, up) in enumerate(_PLACES)]
     short, long = _write(folder / "start", _START_S), _repeated(files, folder / "long", 10)
     long_mib = locate([*options, *long], output).memory_mib
-    costs, ours_s, ffts_s, plain_s = [], [], [], []
+    costs, ours_s, alone_s, alone_wall_s, ffts_s, plain_s = [], [], [], [], [], []
     for _ in range(rounds):
+        with confined([os.getpid()], [min(os.sched_getaffinity(0))]):
+            start, whole = (locate([*options, *chosen], output) for chosen in (short, files))
+        alone_s.append(whole.cpu_s - start.cpu_s)
+        alone_wall_s.append(whole.wall_s)
         start, whole = (locate([*options, *chosen], output) for chosen in (short, files))
         costs.append(whole)
         ours_s.append(whole.cpu_s - start.cpu_s)
@@ -52,12 +58,14 @@ def compare(folder: Path, rounds: int, scale: float = 1.0) -> str:
     table = [
         [f"4 x 2.4 MS/s x {seconds:g} s", "CPU, s", "over the FFTs'", "error, m"],
         ["the command", f"{np.median(ours_s):.2f}", str(estimate(ours_s, ffts_s)), ours_m],
+        ["the command, on one core", f"{np.median(alone_s):.2f}", str(estimate(alone_s, ffts_s)), "-"],
         ["a plain correlation, given the band", f"{np.median(plain_s):.2f}", str(estimate(plain_s, ffts_s)), plain_m],
         [f"one pass of {_FFT_POINTS:,}-point FFTs", f"{np.median(ffts_s):.2f}", "1", "-"],
     ]
     return (
         f"{markdown(table)}\nWith its start, the command ends after {wall_s:.1f} s. It needs {memory_mib:.0f} MiB, and "
-        f"{long_mib:.0f} MiB for {10 * seconds:g} s.\n"
+        f"{long_mib:.0f} MiB for {10 * seconds:g} s. On all cores, it takes {estimate(ours_s, alone_s)} times the CPU "
+        f"time of one, and ends after {estimate([one.wall_s for one in costs], alone_wall_s)} times as long.\n"
     )
 
 

@@ -25,6 +25,7 @@ alias_modules(
         "worker.model.contract": "heimdall.model.contract.document",
         "worker.model.contract_inputs": "heimdall.model.contract.inputs",
         "worker.model.items": "heimdall.model.receiver_rows",
+        "worker.tasks": "heimdall.tasks",
         "worker.rollout.files": "heimdall.model.files",
     },
     renamed={

@@ -10,6 +10,7 @@ import pyproj  # noqa: F401 - the library imports it late; here it precedes the 
 import structlog
 
 from heimdall.errors import HeimdallError
+from heimdall.tasks import cancel_all
 from worker.amqp.broker import Broker
 from worker.amqp.connect import CLOSE_TIMEOUT_S
 from worker.amqp.session import AmqpSession
@@ -34,7 +35,6 @@ from worker.operate.operations import Operations
 from worker.operate.pages import LATENCIES, SNAPSHOT, TRUTHS, ServedModelPages, SharedPages
 from worker.rollout.versions import Models, ModelVersion
 from worker.store.shares import Shares
-from worker.tasks import cancel_all
 from worker.telemetry.logs import count_dropped_lines
 from worker.telemetry.metrics import Metrics
 from worker.telemetry.performance import Performance

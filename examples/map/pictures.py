@@ -22,8 +22,8 @@ from examples.map.browser import browser, counts, emulate, screenshot, until
 from examples.map.demo import USER, RunningMap, running_map
 from examples.map.sources import publish_sources
 from heimdall.simulation.network import TORINO
+from heimdall.tasks import cancel_all
 from worker.stack import ServiceProcess, Stack
-from worker.tasks import cancel_all
 
 IMAGES: Final = Path("docs/images")
 MODEL: Final[ModelKind] = "timing"

@@ -13,12 +13,12 @@ from typing import Final
 from tenacity import AsyncRetrying, RetryCallState, RetryError, retry_if_exception, stop_after_delay
 from tenacity import wait_random_exponential as backoff
 
-from heimdall.amqp.cancelling import cancel_all
 from heimdall.amqp.channel import LinkLost
 from heimdall.amqp.job_message import JobMessage
 from heimdall.amqp.reconnecting import Connection
 from heimdall.errors import BrokerUnreachable, PublishRefused
 from heimdall.options import places
+from heimdall.tasks import cancel_all
 
 logger = logging.getLogger(__name__)
 

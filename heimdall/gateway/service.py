@@ -11,7 +11,6 @@ from fastapi import Request, Response
 from pydantic import ValidationError
 from starlette.requests import ClientDisconnect
 
-from heimdall.amqp.cancelling import cancel_all
 from heimdall.amqp.job_message import JobMessage
 from heimdall.amqp.reconnecting import Connection
 from heimdall.amqp.replies import RawReply
@@ -28,6 +27,7 @@ from heimdall.gateway.tokens import Caller, Role, everybody
 from heimdall.gateway.workers import ReloadOrder, WorkerPages, reload
 from heimdall.job_errors import JobError
 from heimdall.outcomes import Outcomes
+from heimdall.tasks import cancel_all
 from heimdall.wire.job import JSON_CONTENT_TYPE, PROBLEM_CONTENT_TYPE
 from heimdall.wire.validation import explain
 
@@ -61,7 +61,7 @@ class Gateway:
             try:
                 yield
             finally:
-                await cancel_all([receiving])
+                await cancel_all({receiving})
                 for connection in self._connections.values():
                     await connection.close()
                 await self.pages.close()

@@ -10,13 +10,13 @@ from typing import Final
 
 from aio_pika.abc import AbstractConnection
 
-from heimdall.amqp.cancelling import cancel_all
 from heimdall.amqp.channel import nodes_of
 from heimdall.amqp.connect import as_it_is, connect, disconnect, was_cancelled
 from heimdall.amqp.subscriber import follow
 from heimdall.errors import BrokerUnreachable, reason_of
 from heimdall.map.state import LiveState
 from heimdall.map.workers import Workers, ask_workers
+from heimdall.tasks import cancel_all
 
 logger = logging.getLogger(__name__)
 
@@ -74,7 +74,7 @@ async def receiving(feeds: Feeds) -> AsyncIterator[None]:
     try:
         yield
     finally:
-        await cancel_all(tasks)
+        await cancel_all(set(tasks))
 
 
 async def _receive_events(feeds: Feeds) -> None:

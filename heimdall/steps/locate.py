@@ -12,7 +12,6 @@ from typing import TYPE_CHECKING, Any, Final, Protocol, TypeVar, Unpack, cast
 
 from pydantic import ValidationError
 
-from heimdall.amqp.cancelling import cancel_all
 from heimdall.amqp.job_message import check_job_id, new_job_id, truth_header
 from heimdall.capture import Capture
 from heimdall.errors import CaptureError, HeimdallError, LocalizationError
@@ -20,6 +19,7 @@ from heimdall.options import JobOptions, Requester, check_options
 from heimdall.steps.complete import Answer, Outcome
 from heimdall.steps.prepare import job_of, prepared, within_of
 from heimdall.steps.review import Review
+from heimdall.tasks import cancel_all
 from heimdall.transmission import Job, Transmission, frame_of_job
 from heimdall.wire.job import Arrivals, JobHeaders
 from heimdall.wire.problems import model_rate

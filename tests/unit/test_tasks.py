@@ -4,9 +4,9 @@ from contextlib import suppress
 
 import pytest
 
+from heimdall.tasks import cancel_all, shield
 from worker import service
 from worker.amqp.connect import CLOSE_TIMEOUT_S
-from worker.tasks import cancel_all, shield
 
 
 async def test_a_task_that_forgets_its_cancellation_is_cancelled_again():

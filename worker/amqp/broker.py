@@ -11,13 +11,13 @@ from typing import Final
 import structlog
 from tenacity import AsyncRetrying, RetryCallState, retry_if_exception_type, wait_random_exponential
 
+from heimdall.tasks import cancel_all
 from worker.amqp.connect import LOST
 from worker.amqp.flow import Flow
 from worker.amqp.message import Message
 from worker.amqp.session import AmqpSession
 from worker.amqp.topology import DELIVERY_LIMIT
 from worker.errors import Unavailable
-from worker.tasks import cancel_all
 
 log = structlog.get_logger(__name__)
 

@@ -16,6 +16,7 @@ import aiormq.exceptions
 import structlog
 from aio_pika.abc import AbstractChannel, AbstractConnection
 
+from heimdall.tasks import first_of
 from worker.amqp.connect import LOST, STEP_TIMEOUT_S, close, connect, unavailable
 from worker.amqp.direct_reply import ReplyNodes
 from worker.amqp.flow import Flow
@@ -26,7 +27,6 @@ from worker.amqp.publishing import Confirm, NackRetry, Publication, Publisher
 from worker.amqp.stream import StreamConnection
 from worker.amqp.topology import Topology, TopologyStep, prove_may_publish
 from worker.errors import Unavailable
-from worker.tasks import first_of
 
 log = structlog.get_logger(__name__)
 

@@ -12,8 +12,8 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import Final, Generic, TypeVar
 
+from heimdall.tasks import cancel_all
 from worker.batch.plan import BatchPolicy
-from worker.tasks import cancel_all
 
 Item = TypeVar("Item")
 _CANCEL_AGAIN_S: Final = 1.0

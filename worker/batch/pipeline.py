@@ -15,6 +15,7 @@ from typing import Final
 import structlog
 
 from heimdall.job_errors import JobError
+from heimdall.tasks import first_of
 from heimdall.wire.job import JSON_CONTENT_TYPE
 from worker.batch.admission import AdmissionRules, AdmittedJob, RefusedJob, admit, job_error, readmit, refuse
 from worker.batch.answers import Answer, ComputedJob, encode_answers, error_answer, read_outputs, stored_answer
@@ -30,7 +31,6 @@ from worker.jobs.memory_budget import MemoryBudget
 from worker.rollout.plan import Rollout
 from worker.rollout.versions import Models, ModelVersion
 from worker.store.cache import OutputCache
-from worker.tasks import first_of
 from worker.telemetry import tracing
 from worker.telemetry.metrics import Metrics
 

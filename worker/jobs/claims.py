@@ -15,6 +15,7 @@ from typing import Any, Final, TypeVar
 import structlog
 
 from heimdall.job_errors import ClaimRefused, ClaimUnavailable, InternalError, JobError, MalformedEnvelope, TooLarge
+from heimdall.tasks import shield
 from heimdall.wire.claim import Claim, ClaimHeader, claims_of
 from heimdall.wire.job import SIGMF_CONTENT_TYPE
 from heimdall.wire.problems import ProblemError
@@ -22,7 +23,6 @@ from worker.jobs.channels import joined
 from worker.jobs.claim_stores import FILES_AT_ONCE, ClaimStores
 from worker.jobs.delivery import Delivery
 from worker.jobs.memory_budget import MemoryBudget
-from worker.tasks import shield
 
 log = structlog.get_logger(__name__)
 

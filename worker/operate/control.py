@@ -11,6 +11,7 @@ from aio_pika.abc import AbstractChannel, AbstractIncomingMessage, AbstractQueue
 from pydantic import ValidationError
 
 from heimdall.errors import HeimdallError
+from heimdall.tasks import shield
 from heimdall.wire.control import (
     ALL_WORKERS,
     COMMAND,
@@ -34,7 +35,6 @@ from worker.errors import Unavailable
 from worker.jobs.reply_to import refuse_reply_to, reply_publication
 from worker.operate.operations import Operations
 from worker.rollout.versions import Models
-from worker.tasks import shield
 from worker.telemetry.metrics import Metrics
 
 log = structlog.get_logger(__name__)

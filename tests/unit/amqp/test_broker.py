@@ -4,11 +4,11 @@ import asyncio
 
 import pytest
 
+from heimdall.tasks import cancel_all
 from tests.support.waiting import until
 from worker.amqp import broker as reconnecting
 from worker.amqp.broker import Broker
 from worker.amqp.flow import Flow
-from worker.tasks import cancel_all
 
 
 class Session:

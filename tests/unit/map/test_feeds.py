@@ -7,9 +7,9 @@ from typing import Any
 
 import pytest
 
-from heimdall.amqp.cancelling import cancel_all
 from heimdall.map.feeds import Feeds, receiving
 from heimdall.map.state import LiveState, MapLimits
+from heimdall.tasks import cancel_all
 from heimdall.wire.events import COMPLETE, CompleteEvent
 from tests.support.waiting import until
 from tests.unit.client.fakes import result
@@ -43,5 +43,5 @@ async def test_a_task_that_goes_on_after_its_cancellation_is_cancelled_again():
 
     task = asyncio.create_task(connecting())
     await asyncio.sleep(0)
-    await cancel_all([task], again_s=0.01)
+    await cancel_all({task}, again_s=0.01)
     assert task.cancelled()

@@ -12,11 +12,11 @@ from functools import partial
 
 from heimdall.amqp.control import Fleet, Replies, all_of
 from heimdall.errors import BrokerUnreachable, HeimdallError, reason_of
+from heimdall.tasks import shield
 from worker.commands.ctl.order import Change, Choice, Order, Promotion
 from worker.commands.ctl.status import OrderStatus, parts_of
 from worker.errors import Unavailable
 from worker.rollout.plan import PRODUCTION
-from worker.tasks import shield
 
 Watch = Callable[[OrderStatus], None]
 

@@ -3,15 +3,19 @@
 import asyncio
 from collections.abc import Coroutine
 from collections.abc import Set as AbstractSet
-from typing import Any, TypeVar
+from typing import Any, Final, TypeVar
 
 ResultT = TypeVar("ResultT")
 
+_AGAIN_S: Final = 4.0
+"""Twice the time that a client's connection gets to close."""
 
-async def cancel_all(tasks: AbstractSet[asyncio.Future[Any]], again_s: float) -> None:
+
+async def cancel_all(tasks: AbstractSet[asyncio.Future[Any]], again_s: float = _AGAIN_S) -> None:
     """Cancel tasks, and wait until all have ended. Their exceptions count as seen.
 
     A cancellation may be lost: in Python 3.11, `asyncio.wait_for` ignores one that arrives while its awaitable ends.
+    The AMQP library may swallow one while it connects or closes.
 
     Args:
         again_s: after this time, tasks that still run are cancelled again. It must be longer than their clean-up, which

@@ -32,6 +32,10 @@ What `from heimdall import …` offers.
 ::: heimdall
     options:
       members: {members}
+
+## CommonOptions
+
+::: heimdall.options.CommonOptions
 """
 
 

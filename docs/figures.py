@@ -13,9 +13,11 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final
 
+from bench.workloads import WORKLOADS
+
 ROOT: Final = Path(__file__).resolve().parent.parent
 RUNS: Final = ROOT / "docs/figures.json"
-_WORKLOADS: Final = "builtin arrivals timing network narrow resnet heavy tiny"
+_WORKLOADS: Final = " ".join(WORKLOADS)
 
 
 @dataclass(frozen=True, slots=True)

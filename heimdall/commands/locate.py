@@ -189,7 +189,7 @@ class _Run:
         try:
             return self._locate(stamps.batches(), stamps.count, review).exit_code
         finally:
-            is_mixed = stamps.has_several_sources and self.options["session_id"] and not self.backend.is_local
+            is_mixed = len(stamps.sources) > 1 and self.options["session_id"] and not self.backend.is_local
             for note in (*stamps.notes(), *review.notes(), *[_ONE_SESSION] * bool(is_mixed)):
                 self.messages.print(f"warning: {note}", soft_wrap=True)
 

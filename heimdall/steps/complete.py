@@ -53,6 +53,7 @@ class Outcome:
     def json(self, more: Mapping[str, Any]) -> bytes:
         """The JSON of a result, with `more` members."""
         members = self.members
+        # A parsed sample of a batch has a position too, but lacks keys that have no default.
         is_fix = "position" in members if members is self._answer else isinstance(self._answer, LocalizationResult)
         return encode_members({**(_OMITTED if is_fix else {}), **members, **more})
 

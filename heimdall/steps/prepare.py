@@ -6,7 +6,7 @@ from dataclasses import replace
 from functools import lru_cache
 
 from heimdall.capture import Capture, as_ci16
-from heimdall.errors import CaptureError
+from heimdall.errors import CaptureError, HeimdallError
 from heimdall.files.reading import Loaded
 from heimdall.geo.local_frame import LocalFrame
 from heimdall.options import Circle
@@ -78,4 +78,9 @@ def job_of(one: Transmission) -> Job:
     """The job of a transmission that must have one. Raises its error, with the name of its file."""
     if isinstance(one.job, Capture | Arrivals):
         return one.job
-    raise CaptureError(f"{one.name}: {one.job}") if one.name and isinstance(one.job, CaptureError) else copy(one.job)
+    raise named_error(one, one.job)
+
+
+def named_error(one: Transmission, error: HeimdallError) -> HeimdallError:
+    """A copy of an error; one of the input begins with the transmission's name."""
+    return CaptureError(f"{one.name}: {error}") if one.name and isinstance(error, CaptureError) else copy(error)

@@ -130,7 +130,7 @@ class Stamps:
 
     Attributes:
         count: their number; None if it is known only at the end.
-        has_several_sources: among those read so far.
+        sources: the first two that have been read.
 
     Raises:
         CaptureError: the input as a whole, or an option, is not valid.
@@ -150,8 +150,7 @@ class Stamps:
             has = "is a stream" if self.count is None else f"has {self.count} transmissions"
             raise CaptureError(f"--job-id names one job, and {path} {has}")
         self._job_id, self._run, self._numbers = job_id, new_job_id()[:12], count()
-        self._first_source: str | None = None
-        self.has_several_sources = False
+        self.sources: set[str] = set()
 
     def batches(self) -> Iterator[list[Transmission]]:
         """In order, in lists that are located together. A stream yields what it has, and blocks for more."""
@@ -163,6 +162,6 @@ class Stamps:
 
     def _numbered(self, one: Transmission) -> Transmission:
         one.job_id = self._job_id or f"{slug(one.name)}-{self._run}-{next(self._numbers)}"
-        self._first_source = self._first_source or one.source
-        self.has_several_sources |= one.source not in (None, self._first_source)
+        if one.source and len(self.sources) <= 1:
+            self.sources.add(one.source)
         return as_faulty_row(one, one.job) if isinstance(one.job, CaptureError) else one

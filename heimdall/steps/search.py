@@ -15,7 +15,7 @@ from heimdall.options import JobOptions
 from heimdall.steps.complete import Outcome
 from heimdall.steps.cut import batches_of
 from heimdall.steps.locate import Backend, Progress, locate_batch
-from heimdall.steps.prepare import job_of, prepared
+from heimdall.steps.prepare import job_of, named_error, prepared
 from heimdall.transmission import Transmission
 from heimdall.wire.time import NANOSECONDS, parse_datetime_ns
 
@@ -59,7 +59,7 @@ class Search:
         try:
             self._search = BandSearch(capture, options | {"job_id": recording.job_id}, min_snr_db)
         except CaptureError as error:
-            raise CaptureError(f"{recording.name}: {error}" if recording.name else str(error)) from None
+            raise named_error(recording, error) from None
         self._recording = replace(recording, job=self._search.steadied)
         # An expired job would be stored as such, and fail a repeated search, whose ids are the same.
         self._options = options | {"compact": True, "expire": False, "resample": True}

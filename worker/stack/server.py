@@ -88,8 +88,6 @@ class Server:
 
     def __init__(self, url: str, controls: Controls) -> None:
         self.url, self._controls = url, controls
-        self.start, self.stop, self.kill = controls.start, controls.stop, controls.kill
-        self.pause, self.resume = controls.pause, controls.resume
 
     @property
     def pid(self) -> int:
@@ -100,3 +98,23 @@ class Server:
     def running(self) -> bool:
         """See `Controls`."""
         return self._controls.running
+
+    def start(self) -> None:
+        """See `Controls`."""
+        self._controls.start()
+
+    def stop(self) -> None:
+        """See `Controls`."""
+        self._controls.stop()
+
+    def kill(self) -> None:
+        """See `Controls`."""
+        self._controls.kill()
+
+    def pause(self) -> None:
+        """See `Controls`."""
+        self._controls.pause()
+
+    def resume(self) -> None:
+        """See `Controls`."""
+        self._controls.resume()

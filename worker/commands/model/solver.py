@@ -3,17 +3,16 @@
 from dataclasses import dataclass
 from enum import StrEnum
 from pathlib import Path
-from typing import Annotated, Any, Final
+from typing import Annotated
 
-import typer
 from pydantic import ValidationError
 
+from heimdall.commands.common.parameters import option, panel
 from heimdall.wire.transmitter import Transmitter
 from heimdall.wire.validation import explain
 from worker.commands.model.inputs import NoSuchModel
 
-_SIGNAL: Final = "Signal"
-_TRANSMITTER: Final = "Transmitter, for jobs that do not describe it"
+_signal, _transmitter = map(panel, ("Signal", "Transmitter, for jobs that do not describe it"))
 
 
 class WeightingChoice(StrEnum):
@@ -31,37 +30,30 @@ class PropagationChoice(StrEnum):
     LINE_OF_SIGHT = "line_of_sight"
 
 
-def _option(name: str, text: str, panel: str | None = _SIGNAL, **more: Any) -> Any:
-    return typer.Option(name, help=text, rich_help_panel=panel, **more)
-
-
 @dataclass(frozen=True, slots=True)
 class SolverOptions:
     """How the variant differs from the built-in model; None = it does not."""
 
     bands: Annotated[
-        list[str] | None,
-        _option("--bands", "Hertz from the centre frequency, without carriers; repeatable.", metavar="LOW,HIGH"),
+        list[str] | None, _signal("--bands LOW,HIGH", "Hertz from the centre frequency, without carriers; repeatable.")
     ] = None
     max_lag_ms: Annotated[
-        float | None, _option("--max-lag-ms", "Largest delay between receivers: 1 ms per 300 km, plus clock errors.")
+        float | None, _signal("--max-lag-ms", "Largest delay between receivers: 1 ms per 300 km, plus clock errors.")
     ] = None
     max_offset_hz: Annotated[
-        float | None, _option("--max-offset-hz", "Largest frequency difference between receivers; 0 with GPS.")
+        float | None, _signal("--max-offset-hz", "Largest frequency difference between receivers; 0 with GPS.")
     ] = None
     weighting: Annotated[
         WeightingChoice | None,
-        _option("--weighting", "phat: all frequencies count equally; needs both --bands and --max-lag-ms."),
+        _signal("--weighting", "phat: all frequencies count equally; needs both --bands and --max-lag-ms."),
     ] = None
-    receivers: Annotated[int | None, _option("--receivers", "Largest number of receivers.", None, min=3, max=64)] = None
+    receivers: Annotated[int | None, option("--receivers", "Largest number of receivers.", min=3, max=64)] = None
     time_sigma_ns: Annotated[
-        float | None, _option("--time-sigma-ns", "Clock error (1 sigma) of receivers that state none.", None)
+        float | None, option("--time-sigma-ns", "Clock error (1 sigma) of receivers that state none.")
     ] = None
-    propagation: Annotated[
-        PropagationChoice | None, _option("--propagation", "How the signal travels.", _TRANSMITTER)
-    ] = None
-    height_m: Annotated[float | None, _option("--height-m", "Height above the ellipsoid.", _TRANSMITTER)] = None
-    height_sigma_m: Annotated[float | None, _option("--height-sigma-m", "Its 1 sigma.", _TRANSMITTER)] = None
+    propagation: Annotated[PropagationChoice | None, _transmitter("--propagation", "How the signal travels.")] = None
+    height_m: Annotated[float | None, _transmitter("--height-m", "Height above the ellipsoid.")] = None
+    height_sigma_m: Annotated[float | None, _transmitter("--height-sigma-m", "Its 1 sigma.")] = None
 
     def write(self, file: Path) -> None:
         """Write the model with its contract and golden vectors.

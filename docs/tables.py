@@ -55,9 +55,8 @@ programs, use `code`; the texts may change.
 
 **To try again, use a new `message_id`.** Under the same id, the job gets the same error again.
 
-- **dead**: {dead}
-- **answered**: {answered}
-- **retriable**: the same input may succeed later.
+The job is kept as a [dead letter](dead-letters.md), except after {answered}. Only {retriable} are `retriable`: the same
+input may succeed later.
 """
 
 _CONFIGURATION_HEAD: Final = """\
@@ -121,27 +120,22 @@ def _table(head: Sequence[str], rows: Iterable[Sequence[str]]) -> str:
 
 
 def _error_words() -> dict[str, str]:
+    rows = [*ERROR_TABLE.items(), *REASON_TABLE.items()]
     return {
         "prefix": PROBLEM_TYPE_PREFIX,
-        Disposition.DEAD: "a copy of the job is kept in `heimdall.dead`, for [`heimdall dead`](dead-letters.md).",
-        Disposition.ANSWERED: "the job is not kept; only the reply, the event and the stored error remain.",
+        "answered": " or ".join(f"`{name}`" for name, row in rows if row.disposition is Disposition.ANSWERED),
+        "retriable": " and ".join(f"`{name}`" for name, row in rows if row.retriable),
     }
 
 
 def _errors() -> str:
-    rows = [
-        (f"`{row.code}`", row.title, str(row.disposition), "yes" if row.retriable else "no", row.remedy)
-        for row in ERROR_TABLE.values()
-    ]
-    reasons = [
-        (f"`{reason}`", f"`{row.code}`", row.title, str(row.disposition), row.remedy)
-        for reason, row in REASON_TABLE.items()
-    ]
+    rows = [(f"`{row.code}`", row.title, row.remedy) for row in ERROR_TABLE.values()]
+    reasons = [(f"`{reason}`", f"`{row.code}`", row.title, row.remedy) for reason, row in REASON_TABLE.items()]
     return "\n\n".join(
         [
-            _table(("code", "title", "job", "retriable", "what to do"), rows),
+            _table(("code", "title", "what to do"), rows),
             "A problem may have a `reason`, which is more exact than its code. Accept unknown codes and reasons.",
-            _table(("reason", "code", "title", "job", "what to do"), reasons),
+            _table(("reason", "code", "title", "what to do"), reasons),
         ]
     )
 

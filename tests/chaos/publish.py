@@ -42,7 +42,7 @@ def main(argv: Sequence[str] | None = None) -> int:
     except (OSError, ValueError, KeyError) as error:
         print(f"error: {PAGE} is unchanged: {error!r}; `make chaos` writes the report", file=sys.stderr)
         return 1
-    print(f"{PAGE}: tables of {', '.join(map(str, sources))}")
+    print(f"{PAGE}: scenarios of {', '.join(map(str, sources))}")
     return 0
 
 

@@ -135,8 +135,7 @@ def table(rows: Sequence[Row]) -> str:
 
 def overview(rows: Sequence[Row]) -> str:
     """One line for each scenario. Only a failure is marked."""
-    lines = [(row.number, row.name + ("" if row.clean else ": **failed**"), f"{row.confirmed:,}") for row in rows]
-    return _markdown(("", "fault", "jobs"), lines)
+    return "".join(f"{row.number}. {_cell(row.name)}{'' if row.clean else ': **failed**'}\n" for row in rows)
 
 
 def _counts(found: Row) -> Sequence[object]:

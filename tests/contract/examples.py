@@ -6,6 +6,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
+import jsonschema_rs
+
 ROOT = Path(__file__).resolve().parents[2]
 _BLOCK = re.compile(r"(?:<!-- schema: (?P<schema>[a-z-]+) -->\n)?```json\n(?P<text>.*?)\n```", re.DOTALL)
 PAGES = (*sorted(ROOT.glob("docs/**/*.md")), ROOT / "schemas/heimdall.sigmf-ext.md")
@@ -48,3 +50,8 @@ def schema(name: str) -> dict[str, Any]:
     """Load a published schema."""
     document: dict[str, Any] = json.loads((ROOT / f"schemas/{name}.schema.json").read_text(encoding="utf-8"))
     return document
+
+
+def by_schema(name: str, document: object) -> bool:
+    """Whether the published schema accepts it."""
+    return jsonschema_rs.Draft202012Validator(schema(name)).is_valid(document)

@@ -1,4 +1,4 @@
-"""The example in docs/model-contract.md is a valid contract of a loadable version."""
+"""The example of docs/model-contract.md is a valid contract of a loadable version."""
 
 import json
 from pathlib import Path
@@ -13,16 +13,18 @@ from heimdall.errors import ModelRejected
 from heimdall.model.contract.document import METADATA_KEY, ModelContract
 from heimdall.model.contract.inputs import FEATURE_AXES
 from heimdall.model.files import MODEL_NAME, file_digest
-from tests.contract.examples import ROOT, example
+from tests.contract.examples import ROOT, by_schema
 from worker.rollout.loading import LoadOptions, load_version
 from worker.rollout.versions import ModelVersion, VersionRecord
 
 PAGE = "docs/model-contract.md"
+EXAMPLE = ROOT / "docs/example-contract.json"
 
 
 def test_the_example_loads_and_reproduces_its_golden_vectors(tmp_path: Path) -> None:
     """Contract, graph and golden vectors fit: IQ for a single item, tensors with a batch axis."""
-    document = example(PAGE, "model-contract")
+    document = json.loads(EXAMPLE.read_text())
+    assert by_schema("model-contract", document)
     assert {"body" in golden for golden in document["golden"]} == {True, False}
     version = load(tmp_path, document)
     assert version.model.contract.required_samples == document["min_samples"]
@@ -31,7 +33,7 @@ def test_the_example_loads_and_reproduces_its_golden_vectors(tmp_path: Path) -> 
 @pytest.mark.parametrize("index", [0, 1])
 def test_a_golden_vector_with_the_wrong_axes_is_refused(tmp_path: Path, index: int) -> None:
     """IQ with a batch axis and tensors without one are detected by their shape."""
-    document = example(PAGE, "model-contract")
+    document = json.loads(EXAMPLE.read_text())
     golden = document["golden"][index]
     batched = "tensors" in golden
     golden["expected"] = {n: rows[0] if batched else [rows] for n, rows in golden["expected"].items()}

@@ -3,7 +3,6 @@
 import copy
 from typing import Any
 
-import jsonschema_rs
 import pytest
 from pydantic import BaseModel, TypeAdapter, ValidationError
 
@@ -11,7 +10,7 @@ from docs.json_schemas import ID_PREFIX, SCHEMAS, WireSchema
 from heimdall.job_errors import JobError
 from heimdall.jobs.reading import read_json
 from heimdall.wire.sigmf import SigmfMetadata
-from tests.contract.examples import ROOT, Example, example, examples, schema
+from tests.contract.examples import ROOT, Example, by_schema, example, examples, schema
 from tests.support.json_schemas import check_jsonschema
 
 BY_NAME = {wire.name: wire for wire in SCHEMAS}
@@ -46,9 +45,9 @@ def test_every_example_is_what_it_says_it_is(found: Example) -> None:
 
 
 def test_every_schema_but_the_headers_has_an_example() -> None:
-    """There is at least one example of each schema."""
+    """There is at least one example of each schema; that of the contract is a file, with a test of its own."""
     shown = {found.schema for found in examples()}
-    assert {wire.name for wire in SCHEMAS} - shown <= {"job-headers", "event-complete"}
+    assert {wire.name for wire in SCHEMAS} - shown <= {"job-headers", "event-complete", "model-contract"}
 
 
 def test_an_event_of_a_result_and_of_one_sample_of_a_batch_job_validate() -> None:
@@ -121,11 +120,6 @@ def test_the_extension_must_be_declared() -> None:
         document["global"]["core:extensions"] = extensions
         with pytest.raises(ValidationError):
             SigmfMetadata.model_validate(document)
-
-
-def by_schema(name: str, document: object) -> bool:
-    """Whether the published schema accepts it."""
-    return jsonschema_rs.Draft202012Validator(schema(name)).is_valid(document)
 
 
 def by_model(wire: WireSchema, document: object) -> bool:

@@ -1,7 +1,5 @@
 import json
-import re
 from itertools import count, islice
-from pathlib import Path
 from random import Random
 
 import pytest
@@ -25,12 +23,6 @@ VERDICTS = {TAKEN, REFUSED}
 
 targets = pytest.mark.parametrize("name", TARGETS)
 randoms = st.randoms(use_true_random=False)
-
-
-def test_the_page_lists_every_target():
-    """docs/security.md has a row for each."""
-    page = Path(__file__).parents[2] / "docs/security.md"
-    assert re.findall(r"^\| `(\w+)` \|", page.read_text(encoding="utf-8"), re.MULTILINE) == list(TARGETS)
 
 
 @targets

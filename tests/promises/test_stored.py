@@ -11,8 +11,9 @@ from unittest.mock import AsyncMock
 import pytest
 from typer.testing import CliRunner
 
-from heimdall import Calibration, CaptureError, read_receivers
+from heimdall import Calibration, CaptureError, load, locate, read_receivers
 from heimdall.cli import app
+from heimdall.evaluation.labels import find_labelled
 from heimdall.evaluation.report import as_document, evaluate, read_report
 from heimdall.exports.cot import CotEvents
 from heimdall.exports.export import ExportOptions
@@ -36,7 +37,7 @@ RELEASED = Path(__file__).parent / "released"
 
 @pytest.fixture(params=["15e9db3", "eab9504", "0dfad63"])
 def release(request):
-    """The folder of one release's files. 9b3cb62 has only those whose format it added or changed."""
+    """The folder of one release's files. Later releases have only those whose format they added or changed."""
     return RELEASED / request.param
 
 
@@ -202,6 +203,16 @@ def test_report(release):
         del stored["intervals"]
     assert_holds(json.loads(json.dumps(again)), stored)
     assert again["format_version"] == 1
+
+
+def test_kept_job():
+    """Evaluated again with its truth and its circle, it gives the fix that was kept beside it."""
+    (kept,) = find_labelled(RELEASED / "cdd89f0/kept")
+    stored = json.loads(kept.path.with_suffix(".result.json").read_bytes())
+    assert kept.labels[0].truth.coordinates == pytest.approx([7.530, 45.111])
+    assert kept.within.model_dump(mode="json") == stored["within"]
+    again = locate(load(kept.path, kept.options), within=(45.1, 7.6, 30_000), model=RELEASED / "cdd89f0/builtin.onnx")
+    assert again.position.model_dump() == pytest.approx(stored["position"], abs=2e-4)
 
 
 @every("*/*.journal")

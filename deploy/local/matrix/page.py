@@ -62,7 +62,10 @@ def _outcome(step: StepResult | None) -> str:
     if step is None:
         return _NOT_RUN
     skipped = sum(step.skipped.values())
-    counts = [f"{step.passed} passed", f"{step.failed} failed", *([f"{skipped} skipped"] if skipped else [])]
+    counts = [
+        f"{step.passed} passed",
+        *(f"{n} {kind}" for n, kind in ((step.failed, "failed"), (skipped, "skipped")) if n),
+    ]
     if step.code is None:
         counts.append(TIMED_OUT)
     return ", ".join(counts) + ("" if step.code in (0, None) or step.failed else f", exit code {step.code}")

@@ -113,10 +113,7 @@ def test_the_table() -> None:
     """It shows rows and counts; a step that was not run or ran out of time says so."""
     found = page.table([result(None, partial="-k a")])
     assert found.startswith("| root |")
-    assert (
-        "| trixie | 4.0.5 | ? | ? | not run | 7 passed, 0 failed, 2 skipped, timed out; only `-k a` | not run |"
-        in found
-    )
+    assert "| trixie | 4.0.5 | ? | ? | not run | 7 passed, 2 skipped, timed out; only `-k a` | not run |" in found
 
 
 def test_roots_lie_in_the_cache_unless_told_otherwise(monkeypatch: pytest.MonkeyPatch) -> None:

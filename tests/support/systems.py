@@ -1,7 +1,15 @@
-"""Marks for tests that need an operating system."""
+"""What tests need to know of the operating system."""
 
 import sys
+from pathlib import Path
 
 import pytest
 
 LINUX_ONLY = pytest.mark.skipif(sys.platform != "linux", reason="this needs a file system or device of Linux")
+
+
+def not_found():
+    """Return the system's words for a file that does not exist."""
+    with pytest.raises(FileNotFoundError) as caught:
+        Path(__file__).with_suffix(".missing").stat()
+    return caught.value.strerror

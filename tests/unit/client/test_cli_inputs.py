@@ -6,6 +6,7 @@ import pytest
 from typer.testing import CliRunner
 
 from heimdall.cli import app
+from tests.support.systems import not_found
 
 NOBODY = {"HEIMDALL_AMQP_URL": "amqp://localhost:1/"}
 
@@ -35,7 +36,7 @@ def folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
         ("iq.cu8 --rate 1M --rx Roof", "--rx 'Roof': it must be ID=LAT,LON"),
         ("iq.cu8 --rate 1M --rx Roof=91,0", "receiver 'Roof' at latitude 91"),
         ("iq.cu8 --rate 1M --rx A=1,2 --receivers x.geojson", "--rx and --receivers: choose one"),
-        ("iq.cu8 --rate 1M --receivers x.geojson", "--receivers x.geojson: No such file"),
+        ("iq.cu8 --rate 1M --receivers x.geojson", f"--receivers x.geojson: {not_found()}"),
         ("iq.cu8 --rate 1M --rx A=1,2 --channels 2", "1 receivers for 2 channels"),
         ("iq.cu8 --rate 1M --duration 1 --samples 5", "--duration does not apply with --samples"),
         ("iq.cu8 --rate 1M --start 9", "--start 9 s is outside"),

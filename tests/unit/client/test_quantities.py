@@ -8,6 +8,7 @@ import pytest
 from heimdall.errors import CaptureError
 from heimdall.quantities import parse_duration_ns, parse_quantity, parse_rate, parse_receiver
 from heimdall.receivers.table import read_receivers
+from tests.support.systems import not_found
 
 
 @pytest.mark.parametrize(
@@ -119,7 +120,7 @@ def test_a_calibration_in_geojson_is_not_dropped_silently(tmp_path: Path, caplog
 
 def test_unreadable_geojson(tmp_path: Path) -> None:
     """A missing file and a file that is no JSON are told apart."""
-    with pytest.raises(CaptureError, match="No such file"):
+    with pytest.raises(CaptureError, match=not_found()):
         read_receivers(tmp_path / "none.geojson")
     (tmp_path / "bad.geojson").write_text("{")
     with pytest.raises(CaptureError, match="not valid JSON"):

@@ -66,15 +66,20 @@ def soak(world: World) -> None:
     minutes = world.scale.soak_minutes
     rounds = max(1, round(minutes / _ROUND_MINUTES))
     capacity = _capacity(world, claims, world.scale.pick(5.0, 20.0))
-    started = len(tasks.read_text().split())
+    counted: list[int] = []
+    descriptors: list[int] = []
     with world.load(rate=SHARE * capacity, mixed=claims), ThreadPoolExecutor(1) as beside:
         world.answers(50)
         before = _lags(worker)
         samples = Samples()
         for change in [_swap, _reconnect] * rounds:
+            counts, measured = len(tasks.read_text().split()), len(samples.descriptors)
             changed = beside.submit(change, world)
             samples.take(worker, minutes * 60.0 / (2 * rounds))
             changed.result()
+            if change is _swap:  # During a reconnect a worker has fewer of both, which would pass for its minimum.
+                counted += map(int, tasks.read_text().split()[counts:])
+                descriptors += samples.descriptors[measured:]
         lag = p99_s(before, _lags(worker))
     confirmed = journal.confirmed(*world.journals)
     world.expected, world.foreign = mix.errors(confirmed), mix.further_samples(confirmed)
@@ -85,8 +90,8 @@ def soak(world: World) -> None:
     _check_memory(world, samples)
     _check_latency(world, journal.read(world.journals[-1]).waits, round(minutes * 60.0 / _WINDOW_S))
     world.check("event-loop lag, 99 % below", lag <= MAX_LAG_S, f"{1000 * lag:g} ms", f"≤ {1000 * MAX_LAG_S:g} ms")
-    check_flat(world, "asyncio tasks", [int(n) for n in tasks.read_text().split()[started:]], slack=5)
-    check_flat(world, "file descriptors", samples.descriptors, slack=5)
+    check_flat(world, "asyncio tasks", counted, slack=5)
+    check_flat(world, "file descriptors", descriptors, slack=5)
     check_no_dead_task(world, worker)
 
 

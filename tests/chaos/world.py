@@ -274,7 +274,7 @@ def world(site: Site, scale: Scale, name: str, broken: str = "") -> Iterator[Wor
     directory.mkdir()
     shutil.copy(site.registry, directory / "mlflow.db")
     broker_side.delete_queues(site.broker.url)
-    with redis.Redis.from_url(site.store.url) as client:
+    with redis.Redis.from_url(site.store.url, socket_timeout=None) as client:  # Freeing a soak's outcomes takes long.
         client.flushall()
     with ExitStack() as exits:
         yield World(site, scale, directory, exits, site.broker.url, site.store.url, broken)

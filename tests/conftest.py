@@ -64,6 +64,11 @@ def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool 
     return (config.getoption("markexpr") == "not slow" and _slow_by_place(collection_path)) or None
 
 
+def pytest_make_parametrize_id(val: object, argname: str) -> str | None:
+    """Keep bytes out of test ids: an archive holds the time it was made, and parallel runs must agree on every id."""
+    return argname if isinstance(val, bytes) else None
+
+
 @pytest.hookimpl(tryfirst=True)
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     """Mark slow tests. Start those with the longest time limits first, so that at the end nothing waits for them."""

@@ -1,9 +1,11 @@
 """Run work in a child process, so that a crash, a hang or exhausted memory does not affect the caller.
 
-Models and MLflow's client run this way. The child is a fresh interpreter with low priority and one thread, and dies
-with its parent. It imports one module, and passes each order from standard input to that module's function
-`work(order, tell)`. Results go back as lines of JSON as soon as they are known, so that a crash loses none. A last line
-marks the end of the order. Without it, the child died, whatever its exit code.
+Models and MLflow's client run this way. The child is a fresh interpreter with one thread, and dies with its parent.
+It imports one module, and passes each order from standard input to that module's function `work(order, tell)`.
+Results go back as lines of JSON as soon as they are known, so that a crash loses none. A last line marks the end of
+the order. Without it, the child died, whatever its exit code.
+
+A child starts with its parent's priority, which is lowered only once it competes with jobs: see `giving_way`.
 
 macOS and Windows run only the commands, not the worker. There a child may outlive its parent, and Windows limits
 neither memory nor CPU time.
@@ -46,6 +48,10 @@ _MAX_TEXT: Final = 600
 _NICENESS: Final = 10
 """At 19, a child starves for over a minute while other work uses all cores."""
 _PR_SET_PDEATHSIG: Final = 1
+_WATCH_INTERVAL_S: Final = 0.05
+"""How often a working child is checked. A tenth of the latency target, so that it cannot delay jobs for long."""
+
+_serving_checks: list[Callable[[], bool]] = []
 
 
 @dataclass(frozen=True, slots=True)
@@ -112,12 +118,6 @@ class Child:
         """Whether it can take another order."""
         return self._process.poll() is None
 
-    def lower_priority(self) -> None:
-        """Let it give way to the processes that serve jobs."""
-        if sys.platform != "win32":
-            with suppress(OSError):  # It has ended already, or the container forbids it.
-                os.setpriority(os.PRIO_PROCESS, self._process.pid, max(_NICENESS, os.nice(0)))
-
     def run(
         self, order: Line, timeout_s: float, limits: ChildLimits | None = None, on_line: Tell = lambda _: None
     ) -> Ended:
@@ -136,7 +136,7 @@ class Child:
         assert self._process.stdout is not None
         lines: list[Line] = []
         last = None
-        with self._deadline(timeout_s) as late:
+        with self._watched(timeout_s) as late:
             for line in filter(None, map(_parse, self._process.stdout)):
                 if _END in line:
                     last = line
@@ -165,7 +165,7 @@ class Child:
         """Write an order, and wait until the child has imported its modules."""
         assert self._process.stdin is not None
         assert self._process.stdout is not None
-        with self._deadline(START_S) as late:
+        with self._watched(START_S) as late:
             with suppress(BrokenPipeError):  # It died before reading; its exit code says why.
                 self._process.stdin.write(json.dumps(document, default=str).encode() + b"\n")
                 self._process.stdin.flush()
@@ -176,21 +176,31 @@ class Child:
             raise Unavailable(f"a child process did not start within {START_S:g} s: is the CPU overloaded?")
 
     @contextmanager
-    def _deadline(self, limit_s: float) -> Iterator[threading.Event]:
-        """Kill the process if the block takes longer than the limit. The event is set if it was killed."""
-        late = threading.Event()
+    def _watched(self, limit_s: float) -> Iterator[threading.Event]:
+        """Let the process give way to jobs during the block, and kill it at the time limit, which sets the event."""
+        late, done = threading.Event(), threading.Event()
+        deadline = time.monotonic() + limit_s
 
-        def kill() -> None:
-            late.set()
-            self._process.kill()
+        def watch() -> None:
+            while not done.wait(min(_WATCH_INTERVAL_S, deadline - time.monotonic())):
+                if time.monotonic() >= deadline:
+                    late.set()
+                    self._process.kill()
+                    return
+                self._give_way_to_jobs()
 
-        timer = threading.Timer(limit_s, kill)
-        timer.daemon = True
-        timer.start()
+        self._give_way_to_jobs()
+        threading.Thread(target=watch, name="child-watcher", daemon=True).start()
         try:
             yield late
         finally:
-            timer.cancel()
+            done.set()
+
+    def _give_way_to_jobs(self) -> None:
+        """Lower the priority if jobs are being served. It stays low, because raising it takes privileges."""
+        if sys.platform != "win32" and any(is_serving() for is_serving in _serving_checks):
+            with suppress(OSError):  # It has ended already, or the container forbids it.
+                os.setpriority(os.PRIO_PROCESS, self._process.pid, max(_NICENESS, os.nice(0)))
 
     def _death(self, last: Line | None, limits: ChildLimits | None) -> str | None:
         code = self._process.returncode or 0
@@ -216,12 +226,27 @@ _running: set[Child] = set()
 def run_child(module: str, order: Line, limits: ChildLimits, on_line: Tell = lambda _: None) -> Ended:
     """Run a model in a child of its own; see `Child`. Blocking: call it in a thread."""
     with closing(start(module)) as child:
-        child.lower_priority()  # From the start, because its imports take longer than most of its work.
         _running.add(child)
         try:
             return child.run(order, limits.wall_s, limits, on_line)
         finally:
             _running.discard(child)
+
+
+@contextmanager
+def giving_way(is_serving: Callable[[], bool]) -> Iterator[None]:
+    """During the block, lower the priority of every child that works while this process serves jobs.
+
+    At other times a low priority helps no job, and on a busy machine it turns seconds into minutes.
+
+    Args:
+        is_serving: tells whether jobs are being computed now. It is called from other threads.
+    """
+    _serving_checks.append(is_serving)
+    try:
+        yield
+    finally:
+        _serving_checks.remove(is_serving)
 
 
 def end_all() -> None:

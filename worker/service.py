@@ -3,7 +3,7 @@
 import asyncio
 import signal
 from collections.abc import Coroutine, Iterable
-from contextlib import suppress
+from contextlib import AsyncExitStack, suppress
 from typing import Any, Final
 
 import pyproj  # noqa: F401 - the library imports it late; here it precedes the fork, so processes share it
@@ -16,6 +16,7 @@ from worker.amqp.connect import CLOSE_TIMEOUT_S
 from worker.amqp.session import AmqpSession
 from worker.batch.shadow import Shadow
 from worker.batch.version_monitor import VersionMonitor
+from worker.child import giving_way
 from worker.config import Settings
 from worker.factory import (
     build_feedback,
@@ -102,24 +103,14 @@ class Service:
             SettingRefused: the HTTP server cannot listen on its address.
         """
         http = await self._start_http()
-        self._handle_signals()
-        tasks = {self._task(step) for step in self._steps()}
-        stop = asyncio.ensure_future(self._stopping.wait())
-        await asyncio.wait({stop, *tasks}, return_when=asyncio.FIRST_COMPLETED)
-        if not any(task.done() for task in tasks):
-            await self._drain()
-        failed = _log_ended(tasks)
-        self._swapper.close()
-        await cancel_all({stop, *tasks, *self._reloads}, _CANCEL_AGAIN_S)
-        await self._intake.cancel()
-        await self._feedback.close()
-        await http.close()
-        await self._shares.close()
-        await self._store.close()
-        await self._control.close()
-        await self._monitor.close()
-        self._pipeline.close()
-        self._intake.close()
+        async with AsyncExitStack() as closing:  # Closes from the last part to the first, also if one of them raises.
+            closing.enter_context(giving_way(self._can_progress))
+            closing.callback(self._intake.close)
+            closing.callback(self._pipeline.close)
+            for part in (self._monitor, self._control, self._store, self._shares, http, self._feedback):
+                closing.push_async_callback(part.close)
+            closing.push_async_callback(self._intake.cancel)
+            failed = await self._serve(closing)
         log.info("service.stopped", failed=failed)
         return 1 if failed else 0
 
@@ -128,6 +119,18 @@ class Service:
         if not self._stopping.is_set():
             log.info("service.stopping", held=self._broker.held)
         self._stopping.set()
+
+    async def _serve(self, closing: AsyncExitStack) -> bool:
+        """Run the tasks until one fails or the worker has drained; `closing` ends them. Returns whether one failed."""
+        self._handle_signals()
+        tasks = {self._task(step) for step in self._steps()}
+        stop = asyncio.ensure_future(self._stopping.wait())
+        closing.push_async_callback(lambda: cancel_all({stop, *tasks, *self._reloads}, _CANCEL_AGAIN_S))
+        closing.callback(self._swapper.close)
+        await asyncio.wait({stop, *tasks}, return_when=asyncio.FIRST_COMPLETED)
+        if not any(task.done() for task in tasks):
+            await self._drain()
+        return _log_ended(tasks)
 
     def _steps(self) -> list[Coroutine[Any, Any, None]]:
         return [

@@ -6,7 +6,7 @@ import json
 import time
 from dataclasses import replace
 from types import SimpleNamespace
-from unittest.mock import Mock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 from redis import Redis
@@ -19,6 +19,7 @@ from tests.support.services import running_service, without_servers
 from tests.support.station import publisher
 from tests.support.waiting import until
 from worker import service
+from worker.batch.intake import Intake
 from worker.operate import health
 from worker.rollout.plan import Rollout
 from worker.store.outcomes import OutcomeStore
@@ -165,3 +166,16 @@ async def test_a_canary_that_is_promoted_does_not_retire(by_hand):
         by_hand.serve(by_hand.production, by_hand.canary, 50.0)
         by_hand.serve(replace(by_hand.canary))
     assert [line["version"] for line in worker.logged("model.retired")] == ["7"]
+
+
+async def test_a_part_that_fails_to_close_does_not_keep_the_others_open(monkeypatch):
+    """The intake is cancelled early and closed last, after the HTTP server."""
+    closed = Mock()
+    monkeypatch.setattr(Intake, "cancel", AsyncMock(side_effect=RuntimeError("cannot cancel")))
+    monkeypatch.setattr(Intake, "close", closed)
+    with pytest.raises(RuntimeError, match="cannot cancel"):
+        async with running_service(without_servers(), ready=False) as worker:
+            await worker.get("/health/live")
+    closed.assert_called_once_with()
+    with pytest.raises(OSError, match="Cannot connect"):
+        await worker.get("/health/live")

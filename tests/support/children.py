@@ -33,9 +33,6 @@ class InProcess:
         self._work(json.loads(json.dumps(order, default=str)), tell)
         return child.Ended(lines)
 
-    def lower_priority(self):
-        """Leave the priority of the tests alone."""
-
     def kill(self):
         """Take no more orders."""
         self.alive = False

@@ -85,5 +85,5 @@ async def running_service(station, *, ready=True, **settings):
             yield it
         finally:
             service.stop()
-            await it.exit_code
             gc.set_threshold(*threshold)
+            await it.exit_code

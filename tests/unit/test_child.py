@@ -13,7 +13,7 @@ import pytest
 
 from tests.support.waiting import PATIENCE_S, wait_until
 from worker import child
-from worker.child import Child, ChildLimits, end_all, run_child
+from worker.child import Child, ChildLimits, end_all, giving_way, run_child
 from worker.errors import Unavailable
 
 MIB = 1024 * 1024
@@ -85,9 +85,19 @@ def test_an_end_from_outside_is_no_fault_of_the_work(end):
 
 
 def test_the_child_gives_way():
-    """It has low priority, one thread and no core files."""
+    """While jobs are served, it has low priority, one thread and no core files."""
     found = "[os.nice(0), resource.getrlimit(resource.RLIMIT_CORE), os.environ['OMP_NUM_THREADS']]"
-    assert run(f"tell({{'found': {found}}})").lines == [{"found": [max(10, os.nice(0)), [0, 0], "1"]}]
+    with giving_way(lambda: True):
+        assert run(f"tell({{'found': {found}}})").lines == [{"found": [max(10, os.nice(0)), [0, 0], "1"]}]
+
+
+def test_the_child_keeps_its_priority_until_jobs_are_served():
+    """A low priority at the worker's start would delay it for minutes on a busy machine."""
+    seen = []
+    code = "import time\ntell({'nice': os.nice(0)})\nwhile os.nice(0) < 10: time.sleep(0.01)"
+    with giving_way(lambda: bool(seen)):
+        ended = run(code, on_line=seen.append)
+    assert (ended.lines, ended.death) == ([{"nice": os.nice(0)}], None)
 
 
 def test_one_child_takes_many_orders():

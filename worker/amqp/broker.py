@@ -120,12 +120,14 @@ class Broker:
     @property
     def connected(self) -> bool:
         """Whether a session is open."""
-        return self.session is not None and not self.session.lost.is_set()
+        session = self.session  # Read once, because other threads ask too.
+        return session is not None and not session.lost.is_set()
 
     @property
     def held(self) -> int:
         """Number of unsettled deliveries."""
-        return self.session.held if self.session else 0
+        session = self.session
+        return session.held if session else 0
 
     async def run(self) -> None:
         """Keep a session open until cancelled, then close it."""

@@ -47,7 +47,6 @@ class RegistryProcess:
         self._download_s = download_s
         self._one_at_a_time = threading.Lock()
         self._child: child.Child | None = None
-        self._first_child = True
         self._closed = False
         self._requested_at = 0.0
         self._last = LastView(kept)
@@ -144,9 +143,5 @@ class RegistryProcess:
         self._child = running = child.start(Registry.__module__)
         if self._closed:  # `close` may have come before there was a child to kill.
             running.kill()
-        if not self._first_child:  # The first delays no job, and the worker's start waits for it.
-            running.lower_priority()
-        self._first_child = False
         self._call(running, "prepare", child.START_S, {})  # Importing MLflow does not count as the registry's time.
-        running.lower_priority()
         return running

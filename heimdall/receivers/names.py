@@ -30,8 +30,8 @@ def named_in(files: Sequence[str], receivers: Sequence[Receiver]) -> list[Receiv
 
 
 def _named(file: str, receivers: Sequence[Receiver], *, numbers: bool, whole: bool) -> Receiver | None:
-    text = _words(file)
-    names = [(_words(name), one) for one in receivers for name in names_of(one) if numbers or not name.isdigit()]
+    text = words_of(file)
+    names = [(words_of(name), one) for one in receivers for name in names_of(one) if numbers or not name.isdigit()]
     found = [(name, one) for name, one in names if name.strip() and _contains(text, name, whole=whole)]
     # Not North in North_East.
     longest = [one for name, one in found if not any(name.strip() in other and name != other for other, _ in found)]
@@ -52,7 +52,7 @@ def _contains(text: str, name: str, *, whole: bool) -> bool:
     )
 
 
-def _words(name: str) -> str:
+def words_of(name: str) -> str:
     """Words and numbers in lower case, without accents and leading zeros, each between spaces."""
     plain = "".join(one for one in unicodedata.normalize("NFKD", name.casefold()) if not unicodedata.combining(one))
     return f" {' '.join(word.lstrip('0') or '0' for word in _WORDS.findall(plain))} "

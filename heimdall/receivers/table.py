@@ -16,7 +16,10 @@
 import csv
 import io
 import logging
-from collections.abc import Iterator, Mapping, Sequence
+from collections import Counter
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import replace
 from pathlib import Path
 from typing import Any, Final
 
@@ -28,6 +31,7 @@ from heimdall.geo.maidenhead import cell_of
 from heimdall.receivers.clock import Clock
 from heimdall.receivers.clock_cells import CLOCK_COLUMNS, as_text, clock_cells, clock_in
 from heimdall.receivers.listed import ListedReceiver, frame_of, listed, names_of, receiver
+from heimdall.receivers.names import words_of
 from heimdall.text.documents import parse_json, read_place
 from heimdall.text.tables import TableRow, read_table, read_text
 from heimdall.wire.geo import Receiver
@@ -69,7 +73,7 @@ def read_receivers(path: str | Path) -> tuple[Receiver, ...]:
     if text.lstrip()[:1] in {"{", "["}:
         found = tuple(_features(parse_json(text.encode(), where), where))
     else:
-        found = _rows(list(read_table(text, where, RECEIVER_COLUMNS, _NEEDED)), where)
+        found = _of_table(_with_unique_serials(list(read_table(text, where, RECEIVER_COLUMNS, _NEEDED))), where)
     if not found:
         raise CaptureError(f"{where}: it contains no receivers")
     return found
@@ -85,7 +89,7 @@ def read_clocks(path: Path) -> dict[str, Clock]:
     text = read_text(path, where)
     if "offset" not in text.lower() or text.lstrip().startswith(("{", "[")):
         return {}
-    rows = read_table(text, where, RECEIVER_COLUMNS, ["name"])
+    rows = _with_unique_serials(list(read_table(text, where, RECEIVER_COLUMNS, ["name"])))
     return {name: clock for row in rows if (clock := clock_in(row)) for name in _names(row)}
 
 
@@ -148,6 +152,33 @@ def _feature(feature: Any, where: str) -> Receiver:
     except ValidationError as error:
         raise CaptureError(f"{where}: {explain(error)}") from None
     return listed(found, aliases=tuple(name for name in names if name != found.id))
+
+
+def _with_unique_serials(rows: list[TableRow]) -> list[TableRow]:
+    """Drop the serial numbers beside a name that could mean another receiver too; cheap dongles all have the same."""
+    owners = Counter(name for row in rows for name in set(map(words_of, _names(row))))
+    kept = []
+    for row in rows:
+        serials = [field for field in row.cells if field.startswith("name_serial")]
+        shared = [field for field in serials if owners[words_of(row.cells[field])] > 1]
+        kept.append(_without(row, shared) if len(serials) < len(_names(row)) else row)
+    return kept
+
+
+def _without(row: TableRow, fields: Collection[str]) -> TableRow:
+    return replace(row, cells={field: cell for field, cell in row.cells.items() if field not in fields})
+
+
+def _of_table(rows: Sequence[TableRow], where: str) -> tuple[Receiver, ...]:
+    """Tables have been valid with anything in columns of cm or mm, so these never fail one that can do without."""
+    try:
+        return _rows(rows, where)
+    except CaptureError as error:
+        with suppress(CaptureError):
+            found = _rows([_without(row, row.units) for row in rows], where)
+            logger.warning("%s; the columns in cm and mm are ignored", error)
+            return found
+        raise
 
 
 def _rows(rows: Sequence[TableRow], where: str) -> tuple[Receiver, ...]:

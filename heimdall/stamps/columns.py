@@ -3,6 +3,7 @@
 import logging
 import re
 from collections.abc import Iterable, Sequence
+from dataclasses import replace
 from functools import lru_cache
 from operator import itemgetter
 from typing import Final, NamedTuple
@@ -40,15 +41,18 @@ _COLUMNS: Final = {
 }
 _LOCAL_COLUMNS: Final = {name: name for name in ("x_m", "y_m", "z_m")}
 _PLAIN_NUMBER: Final = re.compile(r"-?\d+(?:\.\d+)?", re.ASCII)
+_STRAY_SHARE: Final = 0.2
+"""A column that is faulty in more transmissions than this holds something else. Chosen well above typing errors."""
 _KNOWN_HEIGHTS: Final = 2048
 """Aircraft report their height in steps of 25 ft, so up to 50,000 ft there are no more."""
 
 
 class Described(NamedTuple):
-    """What the rows of a transmission say about its transmitter."""
+    """What the rows of a transmission say about its transmitter, and why some of their cells were ignored."""
 
     transmitter: Transmitter | None
     place: Point | None = None
+    fault: str | None = None
 
 
 class Columns:
@@ -85,12 +89,30 @@ class Columns:
         if self.has_pairs and "other_receiver" not in self.at:
             raise CaptureError(f"{where}: {self.stamp} needs the column other_receiver, whose arrival it subtracts")
         self._frame, self._axes = frame, ("x_m", "y_m") if frame else ("latitude", "longitude")
+        unused = STAMP_COLUMNS.keys() - {self.stamp}  # Their units must not be checked.
+        self.header = replace(self.header, fields=[None if name in unused else name for name in self.header.fields])
         self._share()
         self._reads_times = True
         self._stated = Described(transmitter)
         self._with_height = transmitter.model_dump() if transmitter else {}
         self._with_height["height_sigma_m"] = height_sigma_m or self._with_height.get("height_sigma_m")
         self._at_height = lru_cache(_KNOWN_HEIGHTS)(self._transmitter)
+
+    def judge_small_units(self, transmissions: Sequence[Sequence[Row]]) -> None:
+        """Stop reading places and heights in cm or mm, if these rows show that they are not the transmitter's."""
+        while small := [name for name in self._shared if name in self.header.units]:
+            heights = [name for name in self._shared if name == self._height]
+            if self._height in small and self._are_often_faulty(transmissions, heights):
+                ignored = heights
+            elif small != heights and self._are_often_faulty(transmissions, self._shared):
+                ignored = [name for name in small if name != self._height]
+            else:
+                return
+            written = ", ".join(printable(self.header.written[self.at.pop(name)]) for name in ignored)
+            logger.warning("%s: columns ignored: %s; they do not describe the transmitter", self.header.where, written)
+            if ignored == heights:
+                self._height = self._first_of(_HEIGHTS)
+            self._share()
 
     def judge_altitude(self, transmissions: Iterable[Sequence[Row]]) -> None:
         """Stop reading a column `altitude` if a height is stated, or if these rows show that it is the receivers'."""
@@ -140,12 +162,29 @@ class Columns:
         Raises:
             CaptureError: a value is not valid, or the rows disagree.
         """
+        try:
+            return self._described(rows, self._shared)
+        except CaptureError as error:
+            # Tables have been valid with anything in columns of cm or mm, so these never fail a transmission.
+            in_metres = [name for name in self._shared if name not in self.header.units]
+            return self._described(rows, in_metres)._replace(fault=str(error))
+
+    def _are_often_faulty(self, transmissions: Sequence[Sequence[Row]], names: Sequence[str]) -> bool:
+        faulty = 0
+        for rows in transmissions:
+            try:
+                self._described(rows, names)
+            except CaptureError:
+                faulty += 1
+        return faulty > max(1, _STRAY_SHARE * len(transmissions))
+
+    def _described(self, rows: Sequence[Row], names: Sequence[str]) -> Described:
         if self._shared_cells is None:
             return self._stated
-        shared, first = self.numbers(rows[0], self._shared), self._shared_cells(rows[0][1])
+        shared, first = self.numbers(rows[0], names), self._shared_cells(rows[0][1])
         for row in rows:
             if self._shared_cells(row[1]) != first:
-                self._add(shared, row)
+                self._add(shared, row, names)
         try:
             height_m = shared.pop(self._height, None)
             transmitter = self._stated.transmitter if height_m is None else self._at_height(height_m)
@@ -194,8 +233,8 @@ class Columns:
             logger.info("%s: columns ignored: %s", self.header.where, ", ".join(unused))
         return used
 
-    def _add(self, shared: dict[str, float], row: Row) -> None:
-        for name, number in self.numbers(row, self._shared).items():
+    def _add(self, shared: dict[str, float], row: Row, names: Sequence[str]) -> None:
+        for name, number in self.numbers(row, names).items():
             if shared.setdefault(name, number) != number:
                 raise CaptureError(
                     f"{self.where(row[0])}: {name} is {number:g}, but {shared[name]:g} in an earlier row; "

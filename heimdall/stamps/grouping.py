@@ -1,16 +1,23 @@
 """Which rows of one name are one transmission: those of one source, at one time."""
 
-from bisect import bisect
+import logging
 from collections.abc import Hashable, Iterable, Sequence
 from operator import itemgetter
 from statistics import median_low
+from typing import Final
 
 from heimdall.stamps.columns import Columns, Row
 from heimdall.stamps.counters import Counter
 from heimdall.stamps.network import Network, plain_name
 from heimdall.stamps.receptions import APART_NS, FEWEST_STAMPS
-from heimdall.stamps.repeats import Heard, Repeats
+from heimdall.stamps.repeats import Axis, Heard, Repeats, Rule, distribute
+from heimdall.stamps.resolution import crossing_time_ns
 from heimdall.wire.time import NANOSECONDS
+
+logger = logging.getLogger(__name__)
+
+SAMPLED_ROWS: Final = 10_000
+"""The rule is chosen from about so many rows: enough to meet a fault of one row in a thousand, in under a second."""
 
 
 class Grouping:
@@ -18,14 +25,16 @@ class Grouping:
 
     Attributes:
         receiver_in: gives the cell of a row's receiver, or those of its pair.
-        names_recur: whether a source has used a name more than once.
+        rule: by which the rows of every name are split.
+        ignores_sources: whether the column `source` has turned out not to name transmitters.
     """
 
     def __init__(self, columns: Columns, counter: Counter, network: Network, *, is_synchronised: bool) -> None:
         self._columns, self._counter, self._network, self._is_synchronised = columns, counter, network, is_synchronised
         self._source_at = columns.at.get("source")
         self.receiver_in = itemgetter(*(columns.at[name] for name in columns.receivers))
-        self.names_recur = False
+        self.rule, self.ignores_sources = Rule(), False
+        self._crossing_ns = crossing_time_ns(network.by_id, network.by_id)
         self._typical_ns = 0.0
         self._first_ns: dict[Hashable, float] = {}
 
@@ -39,54 +48,68 @@ class Grouping:
         sizes_ns = [abs(stamp_ns) for _, cells in rows if (stamp_ns := self._stamp_ns(cells)) is not None]
         self._typical_ns = max(self._typical_ns, median_low(sizes_ns or [0.0]))
 
-    def begin(self, rows: Iterable[Row]) -> None:
+    def begin(self, rows: Sequence[Row]) -> None:
         """Note the first row of each receiver, where these are not the first that are split."""
         self._heard(rows)
 
+    def choose(self, names: Iterable[Sequence[Row]]) -> None:
+        """Choose the rule from the rows of some names."""
+        self.rule = self._repeats().choose([heard for rows in names if (heard := self._heard(rows))])
+        if not (self.rule.by_source or self.ignores_sources):
+            logger.warning(
+                "%s: the column source does not tell transmissions apart: it differs within them, so each takes that "
+                "of its first row",
+                self._columns.header.where,
+            )
+        self.ignores_sources = not self.rule.by_source
+
     def split(self, rows: list[Row]) -> list[list[Row]]:
-        """The transmissions among the rows of one name. A row without a source has that of the row before."""
-        at = self._source_at
-        sources = [cells[at].strip() for _, cells in rows] if at is not None else []
-        if len(set(sources) - {""}) <= 1:
-            return self._by_time(rows)
-        by_source: dict[str, list[Row]] = {}
-        source = next(filter(None, sources))
-        for row, stated in zip(rows, sources, strict=True):
-            source = stated or source
-            by_source.setdefault(plain_name(source), []).append(row)
-        repeats = self._repeats()
-        if sum(len(own) >= repeats.fewest for own in by_source.values()) <= 1 and repeats.are_one(self._heard(rows)):
-            return [rows]  # Some rows name the source otherwise.
-        return [one for own in by_source.values() for one in self._by_time(own)]
+        """The transmissions among the rows of one name. A row without a timestamp joins the nearest one."""
+        if self.rule.axis is None and not (self.rule.by_source and self._has_several_sources(rows)):
+            return [rows]
+        groups = self._repeats().split(self._heard(rows), self.rule)
+        if len(groups) <= 1:
+            return [rows]
+        return distribute(rows, {row.line: number for number, group in enumerate(groups) for row in group})
+
+    def is_mixed(self, rows: Sequence[Row]) -> bool:
+        """Whether rows that the rule leaves together may be of several transmissions."""
+        has_repeats = len({self.receiver_in(cells) for _, cells in rows}) < len(rows)
+        return (has_repeats or self._has_several_sources(rows)) and self._repeats().is_mixed(self._heard(rows))
 
     def is_late(self, rows: Sequence[Row], answered: Sequence[Row]) -> bool:
         """Whether rows belong to an answered transmission of their source and name."""
         heard = self._heard(rows)
         return not heard or self._repeats().is_late(heard, self._heard(answered))
 
-    def _by_time(self, rows: list[Row]) -> list[list[Row]]:
-        if not self.names_recur and len({self.receiver_in(cells) for _, cells in rows}) == len(rows):
-            return [rows]
-        heard = self._heard(rows)
-        if not heard or len(groups := self._repeats().split(heard)) == 1:
-            return [rows]
-        self.names_recur = True
-        number_of = {one.line: number for number, group in enumerate(groups) for one in group}
-        lines, found = [one.line for one in heard], [list[Row]() for _ in groups]
-        for row in rows:
-            # A row without a stamp joins the nearest one.
-            found[number_of[row[0] if row[0] in number_of else _nearest(lines, row[0])]].append(row)
-        return found
+    def _has_several_sources(self, rows: Sequence[Row]) -> bool:
+        return self._source_at is not None and len({cells[self._source_at] for _, cells in rows}) > 1
 
     def _repeats(self) -> Repeats:
-        has_pairs = self._columns.has_pairs
-        is_timed = "time" in self._columns.at and self.stamps_start_anew
-        stamps_run = self._typical_ns > APART_NS and not (is_timed or has_pairs or self._counter.period)
-        return Repeats(FEWEST_STAMPS - has_pairs, stamps_run, self._is_synchronised)
+        has_pairs, has_time = self._columns.has_pairs, "time" in self._columns.at
+        may_run = self._typical_ns > APART_NS and not (has_pairs or self._counter.period)
+        axes: dict[Axis, bool] = {"stamp_ns": may_run, "time_ns": has_time, "line": True, "elapsed_ns": may_run}
+        return Repeats(
+            fewest=FEWEST_STAMPS - 1 if has_pairs else FEWEST_STAMPS,
+            axes=[axis for axis, is_present in axes.items() if is_present],
+            stamps_run=may_run and not (has_time and self.stamps_start_anew),
+            is_synchronised=self._is_synchronised,
+            crossing_ns=self._crossing_ns,
+        )
 
-    def _heard(self, rows: Iterable[Row]) -> list[Heard]:
+    def _sources(self, rows: Sequence[Row]) -> list[str]:
+        """The source of each row. One that states none has that of the row before."""
+        stated = ["" if self._source_at is None else cells[self._source_at].strip() for _, cells in rows]
+        plain = {name: plain_name(name) for name in set(stated)}
+        sources, last = [], next(filter(None, stated), "")
+        for name in stated:
+            last = name or last
+            sources.append(plain[last])
+        return sources
+
+    def _heard(self, rows: Sequence[Row]) -> list[Heard]:
         heard = []
-        for row in rows:
+        for row, source in zip(rows, self._sources(rows), strict=True):
             line, cells = row
             if (stamp_ns := self._stamp_ns(cells)) is None:
                 continue
@@ -96,7 +119,7 @@ class Grouping:
                 first_ns = self._first_ns.setdefault(receiver, stamp_ns)
             else:
                 first_ns = 0.0
-            heard.append(Heard(line, receiver, stamp_ns, stamp_ns - first_ns, self._columns.time_ns(row)))
+            heard.append(Heard(line, receiver, source, stamp_ns, stamp_ns - first_ns, self._columns.time_ns(row)))
         return heard
 
     def _stamp_ns(self, cells: list[str]) -> float | None:
@@ -105,8 +128,3 @@ class Grouping:
         except ValueError:  # It will fail its transmission.
             return None
         return None if stamp is None else float(stamp * self._counter.unit_ns)
-
-
-def _nearest(ascending: Sequence[int], line: int) -> int:
-    after = bisect(ascending, line)
-    return min(ascending[max(after - 1, 0) : after + 1], key=lambda one: abs(one - line))

@@ -1,6 +1,5 @@
 """A table in a pipe. Its rows are held until their transmission is complete, in bounded memory."""
 
-import logging
 from collections import OrderedDict, deque
 from collections.abc import Iterable, Iterator
 from itertools import islice
@@ -8,6 +7,7 @@ from typing import Final
 
 from heimdall.errors import CaptureError
 from heimdall.stamps.columns import Row
+from heimdall.stamps.grouping import SAMPLED_ROWS
 from heimdall.stamps.lines import Line, Pause, too_long
 from heimdall.stamps.resolution import SURVEYED
 from heimdall.stamps.rows import RowReader
@@ -15,8 +15,6 @@ from heimdall.stamps.table import BATCH
 from heimdall.text.tables import parsed
 from heimdall.transmission import Transmission
 from heimdall.wire.text import printable
-
-logger = logging.getLogger(__name__)
 
 _QUIET_S: Final = 1.0
 """A transmission is complete when none of its rows has come for this long. Chosen to cover the receivers' different
@@ -26,7 +24,11 @@ _HELD_CHARACTERS: Final = 1 << 20
 Twice as much is gathered first, so that the rows of a recurring name are split only twice."""
 _REMEMBERED_ROWS: Final = 25_000
 """Of answered transmissions, by which a late row is known."""
-_LATE: Final = f"more than {_QUIET_S:g} s after the others, when their transmission has been answered"
+_RECENT_NAMES: Final = 100
+"""A rule is chosen from the rows of so many of the latest names, which takes some milliseconds."""
+_CHOICES_PER_ROW: Final = 16
+"""A row takes part in about so many choices at most. That bounds the work if no rule fits."""
+_LATE: Final = f"it came more than {_QUIET_S:g} s after the others, when its transmission had been answered"
 
 
 class LiveTable:
@@ -37,11 +39,12 @@ class LiveTable:
         self._held: dict[str, list[Row]] = {}
         self._errors: dict[int, CaptureError] = {}
         self._answered: OrderedDict[tuple[str, str | None], list[Row]] = OrderedDict()
-        self._remembered = self._late = 0
+        self._recent: OrderedDict[int, list[Row]] = OrderedDict()
+        self._remembered = self._next_choice = 0
 
     def notes(self) -> list[str]:
         """What has been skipped so far, and why."""
-        return [f"late rows left out: {self._late:,}; they come {_LATE}"] * bool(self._late)
+        return self._reader.omissions.notes()
 
     def batches(self, events: Iterable[Line | Pause]) -> Iterator[list[Transmission]]:
         """The transmissions that are complete at each pause, and the rest at the end."""
@@ -86,9 +89,9 @@ class LiveTable:
             return
         reader.learn(list(islice((row for rows in reversed(due.values()) for row in reversed(rows)), SURVEYED)))
         complete = []
-        for name, held in due.items():
+        for name, groups in self._split(due).items():
             waiting = []
-            for rows in reader.grouping.split(held):
+            for rows in groups:
                 if rows[-1][0] <= quiet or rows[0][0] <= old:
                     complete.append((rows, name))
                 else:
@@ -99,6 +102,7 @@ class LiveTable:
         named = [(name, rows, self._error(rows)) for rows, name in sorted(complete)]
         named = [(name, rows, error) for name, rows, error in named if error or not self._is_late(name, rows)]
         whole = [rows for _, rows, error in named if not error]
+        reader.columns.judge_small_units(whole)
         reader.columns.judge_altitude(whole)
         reader.survey(whole)
         for first in range(0, len(named), BATCH):
@@ -107,20 +111,36 @@ class LiveTable:
                 for name, rows, error in named[first : first + BATCH]
             ]
 
+    def _split(self, due: dict[str, list[Row]]) -> dict[str, list[list[Row]]]:
+        """The transmissions of each name. A pipe cannot be read ahead, so the rule is chosen anew when it fails."""
+        grouping, recent = self._reader.grouping, self._recent
+        groups = {name: grouping.split(rows) for name, rows in due.items()}
+        mixed = [due[name] for name, own in groups.items() if any(map(grouping.is_mixed, own))]
+        for rows in (*due.values(), *mixed):
+            first_line = rows[0][0]
+            recent[first_line] = rows
+            recent.move_to_end(first_line)
+        count = sum(map(len, recent.values()))
+        while len(recent) > _RECENT_NAMES or (count > SAMPLED_ROWS and len(recent) > 1):
+            count -= len(recent.popitem(last=False)[1])
+        line = max(rows[-1][0] for rows in due.values())
+        if not mixed or line < self._next_choice:
+            return groups
+        grouping.choose(recent.values())
+        self._next_choice = line + count // _CHOICES_PER_ROW
+        return {name: grouping.split(rows) for name, rows in due.items()}
+
     def _error(self, rows: list[Row]) -> CaptureError | None:
         errors = [self._errors.pop(line) for line, _ in rows if line in self._errors] if self._errors else []
         return errors[0] if errors else None
 
     def _is_late(self, name: str, rows: list[Row]) -> bool:
         """Count the rows if they are late, and else remember them."""
-        source = self._reader.columns.source(rows)
+        source = None if self._reader.grouping.ignores_sources else self._reader.columns.source(rows)
         answered = self._answered.get((name, source))
         if answered and self._reader.grouping.is_late(rows, answered):
-            if not self._late:  # Said at once, because a live stream has no end.
-                logger.warning(
-                    "%s: late rows are left out; they come %s", self._reader.columns.where(rows[0][0]), _LATE
-                )
-            self._late += len(rows)
+            where = self._reader.columns.where(rows[0][0])
+            self._reader.omissions.announce("late rows", f"{where}: {_LATE}", len(rows))
             return True
         self._remembered += len(rows) - len(self._answered.pop((name, source), ()))
         self._answered[name, source] = rows

@@ -73,7 +73,7 @@ def resolution_of(sample: Sequence[Stamps], counter: Counter, listed: Listed, wh
     step, cause = _step(every)
     step_ns = step * unit_ns
     # Receivers at one site have no crossing time; that is for the model to say.
-    crossing_ns = _crossing_ns(listed, by_receiver) or math.inf
+    crossing_ns = crossing_time_ns(listed, by_receiver) or math.inf
     if step_ns > crossing_ns:
         raise CaptureError(
             f"{where}: {counter.column} has steps of {duration(step_ns)}, such as {max(every)}, and a signal crosses "
@@ -152,7 +152,7 @@ def duration(time_ns: float, digits: int = 3) -> str:
     return f"{rounded_ns / size:g} {unit}"
 
 
-def _crossing_ns(listed: Listed, ids: Iterable[str]) -> float:
+def crossing_time_ns(listed: Listed, ids: Iterable[str]) -> float:
     """About the time that a signal takes across these receivers: along the diagonal of the box around them."""
     places = np.array(
         [(at.latitude, at.longitude, at.altitude_m) for at in (listed[one]["geolocation"] for one in ids)]
@@ -226,7 +226,7 @@ def _doubt_about_unit(sample: Sequence[Stamps], counter: Counter, listed: Listed
     close = 0
     for stamps in judged:
         # Twice the crossing time leaves room for noise.
-        close += float(max(stamps.values()) - min(stamps.values())) * unit_ns < 2 * _crossing_ns(listed, stamps)
+        close += float(max(stamps.values()) - min(stamps.values())) * unit_ns < 2 * crossing_time_ns(listed, stamps)
     if 2 * close <= len(judged):
         return None
     unit, column = _COARSER_UNITS[counter.column]

@@ -9,17 +9,19 @@ from itertools import islice
 from typing import Any, Final
 
 from heimdall.errors import CaptureError
+from heimdall.omissions import Omissions
 from heimdall.stamps.columns import Columns, Row
 from heimdall.stamps.counters import Counter, Exact, Unwrapper, on_the_wire
-from heimdall.stamps.dates import is_date
+from heimdall.stamps.dates import is_date, stamp_ns
 from heimdall.stamps.grouping import Grouping
 from heimdall.stamps.network import Network
 from heimdall.stamps.pairs import stamps_of
 from heimdall.stamps.receptions import Reception, job_of
 from heimdall.stamps.resolution import STEPS_PER_SIGMA, SURVEYED, Resolution, Stamps, resolution_of
+from heimdall.stamps.timeline import Timeline
 from heimdall.transmission import Transmission
 from heimdall.wire.geo import Receiver
-from heimdall.wire.job import MAX_SESSION_ID, MAX_SIGMA_NS
+from heimdall.wire.job import MAX_SESSION_ID, MAX_SIGMA_NS, Arrivals
 from heimdall.wire.result import IgnoredReceiver
 from heimdall.wire.text import printable
 from heimdall.wire.time import NANOSECONDS, format_datetime_ns
@@ -76,7 +78,8 @@ class RowReader:
         self._name_at, self._stamp_at = at[self.columns.name], at[stamp]
         self._receiver_at = at[self.columns.receivers[0]]
         self._unwrapper: Unwrapper | None = None
-        self._nameless = False
+        self._timeline: Timeline | None = None
+        self.omissions = Omissions()
         self._sample: list[Stamps] = []
         self._surveyed = 0
         self.resolution = Resolution()
@@ -86,6 +89,9 @@ class RowReader:
         """Expect the first transmission again."""
         if self._counter.period:
             self._unwrapper = Unwrapper(self._counter.period, list(self._network.by_id))
+            period_ns = round(self._counter.period * self._counter.unit_ns)
+            # A logger's time is too coarse to count shorter periods. It then dates the transmissions by itself.
+            self._timeline = Timeline(period_ns) if period_ns > NANOSECONDS else None
 
     def name_in(self, line: int, cells: list[str]) -> str | None:
         """The transmission to which a row belongs; None if it holds no stamp of any. Missing cells are added.
@@ -101,9 +107,8 @@ class RowReader:
             return name
         row = self.header.row(cells, line)
         self.filled(cells)
-        if row and self.columns.name not in row.cells and not self._nameless:
-            self._nameless = True
-            logger.warning("%s: no transmission; all such rows are left out", row.where)
+        if row and self.columns.name not in row.cells:
+            self.omissions.announce("rows without a name", f"{row.where}: no transmission")
         return row.cells.get(self.columns.name) if row else None
 
     def filled(self, cells: list[str]) -> list[str]:
@@ -147,25 +152,34 @@ class RowReader:
         try:
             receptions, stamps = self._receptions(rows, ignored)
             self._set_stamps(receptions, stamps)
-            transmitter, place = self.columns.described(rows)
+            transmitter, place, fault = self.columns.described(rows)
+            if fault:
+                self.omissions.announce("faulty heights and places", fault)
             fields: dict[str, Any] = {"transmitter": transmitter, "center_frequency": self._given.center_frequency}
             if source and len(source) <= MAX_SESSION_ID:  # Followers know a source by its session.
                 fields["session_id"] = source
-            time_ns = self._time_ns(rows) if "time" in self.columns.at else None
-            if time_ns is not None and is_date(time_ns):
-                fields["capture_time"], time_ns = format_datetime_ns(time_ns), None
             job = self._network.prepared(job_of(receptions, ignored, self.columns.where(line), fields))
         except CaptureError as error:
             return Transmission(name, error, source=source)
+        time_ns = self._time_ns(rows, job) if "time" in self.columns.at else None
+        if time_ns is not None and is_date(time_ns):
+            job, time_ns = job.model_copy(update={"capture_time": format_datetime_ns(time_ns)}), None
         found = Transmission(name, job, place, tuple(ignored), source, self._network.frame)
         found.middle, found.doubts = self._network.middle, self.resolution.doubts
         found.time_s = None if time_ns is None else time_ns / NANOSECONDS
         return found
 
-    def _time_ns(self, rows: Sequence[Row]) -> int | None:
-        """The column `time`, unless the stamps tell the time, which they do far more finely."""
-        times_ns = map(self.columns.time_ns, rows if self.grouping.stamps_start_anew else ())
-        return next((one for one in times_ns if one is not None), None)
+    def _time_ns(self, rows: Sequence[Row], job: Arrivals) -> int | None:
+        """When a transmission was sent; None if its timestamps alone tell that, which they do far more finely."""
+        logged_ns = (time_ns for time_ns in map(self.columns.time_ns, rows) if time_ns is not None)
+        if self._timeline is None:
+            return next(logged_ns, None) if self.grouping.stamps_start_anew else None
+        was_contradicted = self._timeline.is_contradicted
+        time_ns = self._timeline.time_ns(stamp_ns(job), next(logged_ns, None))
+        if self._timeline.is_contradicted and not was_contradicted:
+            where = self.columns.where(rows[0][0])
+            logger.warning("%s: the column time is ignored: by the counters, it does not count seconds", where)
+        return time_ns
 
     def _receptions(self, rows: Sequence[Row], ignored: list[IgnoredReceiver]) -> tuple[list[Reception], list[Exact]]:
         """The receptions, and apart from them their stamps. Rows without a stamp or a known receiver join `ignored`."""

@@ -2,7 +2,7 @@
 
 from array import array
 from collections.abc import Iterator
-from itertools import chain, pairwise
+from itertools import pairwise
 from typing import Final
 
 import numpy as np
@@ -10,6 +10,7 @@ from numpy.typing import NDArray
 
 from heimdall.errors import CaptureError
 from heimdall.stamps.columns import Row
+from heimdall.stamps.grouping import SAMPLED_ROWS
 from heimdall.stamps.resolution import SURVEYED
 from heimdall.stamps.rows import MOST_ROWS, Given, RowReader
 from heimdall.text.tables import lines_of, parsed
@@ -56,11 +57,17 @@ class ArrivalsTable:
             firsts = named[np.unique(receivers[named], return_index=True)[1]]
             self._reader.grouping.begin(self._rows_at(np.sort(firsts)[:SURVEYED]))
             self._split(numbers, shared)
+        sample = self._rows(range(0, len(self), -(-len(self) // SURVEYED)))
+        self._reader.columns.judge_small_units(sample)
         self._reader.columns.judge_altitude(rows for batch in self._batches() for rows in batch)
-        self._reader.survey(self._rows(range(0, len(self), -(-len(self) // SURVEYED))))
+        self._reader.survey(sample)
 
     def __len__(self) -> int:
         return len(self._starts) - 1
+
+    def notes(self) -> list[str]:
+        """What has been left out so far, and why."""
+        return self._reader.omissions.notes()
 
     def batches(self) -> Iterator[list[Transmission]]:
         """The transmissions, some hundred at a time."""
@@ -96,16 +103,26 @@ class ArrivalsTable:
     def _split(self, numbers: Numbers, shared: Numbers) -> None:
         """Index the transmissions that share names. If some names recur, so may those that other receivers heard."""
         grouping, firsts = self._reader.grouping, np.append(self._order[self._starts[:-1]], -1)[numbers]
-        pending = chain(shared, (one for one in np.setdiff1d(np.arange(len(self)), shared) if grouping.names_recur))
-        for number in pending:
-            indices = self._order[self._starts[number] : self._starts[number + 1]]
-            for rows in grouping.split(self._rows_at(indices)) if len(indices) <= _MOST_OF_A_NAME else ():
+        unshared = np.setdiff1d(np.arange(len(self), dtype=np.int32), shared)
+        grouping.choose([*self._sample(shared), *self._sample(unshared)])
+        for number in range(len(self)) if grouping.rule.axis else shared.tolist():
+            for rows in filter(None, grouping.split(self._rows_of_name(number))):
                 own = np.searchsorted(self._last_lines, [line for line, _ in rows]) - 1
                 firsts[own] = own[0]
         named = numbers >= 0
         renumbered = np.full_like(numbers, -1)
         renumbered[named] = np.unique(firsts[named], return_inverse=True)[1]
         self._index(renumbered)
+
+    def _sample(self, numbers: Numbers) -> Iterator[list[Row]]:
+        """The rows of some of these names, from all over the table."""
+        count = int(np.diff(self._starts)[numbers].sum())
+        return map(self._rows_of_name, numbers[:: count // SAMPLED_ROWS + 1].tolist())
+
+    def _rows_of_name(self, number: int) -> list[Row]:
+        """All rows of a name before it is split; none if they are too many for that."""
+        indices = self._order[self._starts[number] : self._starts[number + 1]]
+        return self._rows_at(indices) if len(indices) <= _MOST_OF_A_NAME else []
 
     def _refuse_open_quote(self, where: str) -> None:
         """A quote that is never closed has made one cell of the table's rest."""

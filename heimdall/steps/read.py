@@ -158,7 +158,7 @@ class Stamps:
 
     def notes(self) -> list[str]:
         """What has been skipped so far, and why."""
-        return self._source.notes() if isinstance(self._source, ArrivalsStream) else []
+        return self._source.notes()
 
     def _numbered(self, one: Transmission) -> Transmission:
         one.job_id = self._job_id or f"{slug(one.name)}-{self._run}-{next(self._numbers)}"

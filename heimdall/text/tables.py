@@ -295,10 +295,14 @@ def _holds_units(row: Mapping[str, str], units: Mapping[str, str], where: str) -
 
 
 def _fields(header: Sequence[str], columns: Mapping[str, str]) -> list[str | None]:
-    named = [columns.get(name) or columns.get(_SMALL_UNIT.sub("_m", name)) for name in map(_column_name, header)]
+    """The field of each column. One in a small unit yields to one in metres, wherever that stands."""
+    names = list(map(_column_name, header))
+    exact = set(map(columns.get, names))
     seen: dict[str | None, int] = {}
     fields: list[str | None] = []
-    for field in named:
+    for name in names:
+        scaled = columns.get(_SMALL_UNIT.sub("_m", name))
+        field = columns.get(name) or (None if scaled in exact else scaled)
         seen[field] = seen.get(field, 0) + 1
         fields.append(field if field is None or seen[field] == 1 else f"{field}_{seen[field]}")
     return fields

@@ -1,0 +1,26 @@
+"""Reading the tables of the simulated room."""
+
+import pytest
+
+from heimdall import read_arrivals, read_receivers
+from heimdall.stamps.lines import Piece
+from heimdall.stamps.rows import Given
+from heimdall.stamps.stream import ArrivalsStream
+from tests.support import room
+
+
+@pytest.fixture(params=["file", "pipe"])
+def read_rows(request, tmp_path):
+    """Give the transmissions of a header and rows of cells, once from a file and once from a pipe."""
+    (tmp_path / "anchors.csv").write_text(room.ANCHORS)
+    anchors = read_receivers(tmp_path / "anchors.csv")
+
+    def read(header, rows, **options):
+        text = "".join(",".join(map(str, cells)) + "\n" for cells in [[header], *rows])
+        if request.param == "file":
+            (tmp_path / "log.csv").write_text(text)
+            return read_arrivals(tmp_path / "log.csv", anchors, time_sigma_ns=0.1, **options)
+        stream = ArrivalsStream([Piece(text.encode())], Given(receivers=anchors, time_sigma_ns=0.1, **options))
+        return [transmission for batch in stream.batches() for transmission in batch]
+
+    return read

@@ -1,33 +1,105 @@
-"""Write files so that a full disk or a power cut leaves the old content or the new, and readers never see a part."""
+"""Write a file so that a failure keeps its old content, and it stays the same file to its other users."""
 
+import errno
 import os
+import re
 import stat
+import sys
+from contextlib import suppress
 from pathlib import Path
+from typing import Final
+
+_DESCRIPTOR: Final = re.compile(r"(?:/dev|/proc/(?P<process>\d+))/fd/(?P<number>\d+)")
+_NOT_REPLACEABLE: Final = frozenset(
+    {errno.EACCES, errno.EPERM, errno.EROFS, errno.EBUSY, errno.EXDEV, errno.EINVAL, errno.ENOTSUP}
+)
+"""The folder may not be changed, the file is a mount point, or its owner or attributes cannot be copied."""
 
 
 def write_whole(path: Path, content: bytes, *, mode: int | None = None) -> None:
-    """Replace a file, or the one that it links to. It keeps its permissions, unless `mode` is given.
+    """Write a file, or the one that it links to. It keeps its owner, and its permissions unless `mode` is given.
+
+    The file is replaced atomically, so that neither a reader nor a power cut finds a part of it. Where a replacement
+    would be noticed, as with a hard link or a bind mount, it is overwritten in place instead. A device, a pipe or an
+    open descriptor such as `/dev/stdout` is written to as a stream.
 
     Raises:
-        OSError: it cannot be written, and is as it was.
+        OSError: it cannot be written. A regular file keeps its old content.
     """
-    if path.exists() and not (
-        path.is_file() and os.access(path, os.W_OK) and os.access(path.resolve().parent, os.W_OK)
-    ):
-        path.write_bytes(content)  # A device or a pipe, or what the user may not replace.
-        return
-    path = path.resolve()
-    if mode is None and path.exists():
-        mode = stat.S_IMODE(path.stat().st_mode)
+    if not path.exists():
+        _replace(path.resolve(), content, mode)
+    elif not (path.is_file() and os.access(path, os.R_OK | os.W_OK)):
+        path.write_bytes(content)
+    elif (descriptor := _descriptor_behind(path)) is not None:
+        with open(descriptor, "wb", closefd=False) as stream:
+            stream.write(content)
+    elif path.stat().st_nlink > 1:
+        _overwrite(path, content, mode)
+    else:
+        try:
+            _replace(path.resolve(), content, mode)
+        except OSError as error:
+            if error.errno not in _NOT_REPLACEABLE:
+                raise
+            _overwrite(path, content, mode)
+
+
+def _descriptor_behind(path: Path) -> int | None:
+    """The open descriptor of this process that an existing path names, directly or through symbolic links."""
+    path = path.parent.resolve() / path.name
+    match = _DESCRIPTOR.fullmatch(str(path))
+    if match and match["process"] in {None, str(os.getpid())}:
+        return int(match["number"])
+    return _descriptor_behind(path.parent / path.readlink()) if path.is_symlink() else None
+
+
+def _replace(path: Path, content: bytes, mode: int | None) -> None:
     draft = path.with_name(f".{os.urandom(8).hex()}.part")
+    exists = path.exists()
     try:
-        draft.touch(0o666 if mode is None else 0o600)
+        draft.touch(0o600 if exists or mode is not None else 0o666)
         with draft.open("wb") as file:
             file.write(content)
             file.flush()
             os.fsync(file.fileno())
+        if exists:
+            _copy_access_rights(path, draft)
         if mode is not None:
             draft.chmod(mode)
         draft.replace(path)
     finally:
-        draft.unlink(missing_ok=True)
+        with suppress(OSError):  # It has been renamed, or was never created.
+            draft.unlink()
+
+
+def _copy_access_rights(original: Path, draft: Path) -> None:
+    """Copy owner, permissions and extended attributes, which hold access control lists."""
+    wanted, present = original.stat(), draft.stat()
+    if sys.platform != "win32" and (wanted.st_uid, wanted.st_gid) != (present.st_uid, present.st_gid):
+        os.chown(draft, wanted.st_uid, wanted.st_gid)
+    if sys.platform == "linux":
+        names = []
+        with suppress(OSError):  # Not every file system has them.
+            names = os.listxattr(original)
+        for name in names:
+            os.setxattr(draft, name, os.getxattr(original, name))
+    draft.chmod(stat.S_IMODE(wanted.st_mode))
+
+
+def _overwrite(path: Path, content: bytes, mode: int | None) -> None:
+    if mode is not None:
+        path.chmod(mode)
+    old_content = path.read_bytes()
+    try:
+        _write_from_start(path, content)
+    except OSError:
+        _write_from_start(path, old_content)
+        raise
+
+
+def _write_from_start(path: Path, content: bytes) -> None:
+    """Truncate last, so that on a full disk the old content still has its blocks to be restored to."""
+    with path.open("r+b") as file:
+        file.write(content)
+        file.truncate()
+        os.fsync(file.fileno())

@@ -13,6 +13,7 @@ from heimdall.job_errors import JobError
 from heimdall.model.contract.document import METADATA_KEY, Golden, ModelContract, Tolerance, parse_contract
 from heimdall.model.features import Tensors
 from heimdall.model.files import CONTRACT_NAME, MODEL_NAME
+from heimdall.model.golden import fix_deviation
 from heimdall.model.model import Model
 from heimdall.model.session import OnnxSession, SessionOptions
 from heimdall.wire.validation import explain
@@ -66,15 +67,24 @@ def check_golden(model: Model) -> list[Tensors]:
 
 def _reproduce(model: Model, golden: Golden, where: str) -> Tensors:
     try:
-        outputs, feed, _ = model.reproduce(golden)
+        outputs, feed, item = model.reproduce(golden)
     except (JobError, RuntimeError, ValueError, TypeError, KeyError) as error:
         raise ModelRejected(f"{where} cannot be run: {error}") from error
-    for name, expected in golden.expected.items():
-        _compare(f"{where}, output {name}", outputs[name], expected, golden.tolerance(name))
+    mismatches = [
+        _mismatch(f"{where}, output {name}", outputs[name], expected, golden.tolerance(name))
+        for name, expected in golden.expected.items()
+    ]
+    if mismatch := next(filter(None, mismatches), None):
+        deviation = fix_deviation(model, golden, item)
+        if deviation is None:
+            raise ModelRejected(mismatch)
+        if not deviation.is_acceptable:
+            raise ModelRejected(f"{mismatch}; {deviation}")
     return feed
 
 
-def _compare(where: str, got: NDArray[np.generic], expected: list[float], tolerance: Tolerance) -> None:
+def _mismatch(where: str, got: NDArray[np.generic], expected: list[float], tolerance: Tolerance) -> str | None:
+    """Describe how an output misses its tolerance, if it does. Raises ModelRejected if it cannot be compared."""
     try:
         wanted = np.asarray(expected, dtype=np.float64)
     except (ValueError, TypeError) as error:
@@ -82,9 +92,10 @@ def _compare(where: str, got: NDArray[np.generic], expected: list[float], tolera
     values = np.asarray(got, dtype=np.float64)
     if got.shape != wanted.shape:
         raise ModelRejected(f"{where}: the shape is {list(got.shape)}, expected {list(wanted.shape)}")
-    if not np.allclose(values, wanted, rtol=tolerance.rtol, atol=tolerance.atol):
-        worst = int(np.argmax(np.nan_to_num(np.abs(values - wanted), nan=np.inf)))
-        raise ModelRejected(
-            f"{where}: {values.flat[worst]:.6g} where {wanted.flat[worst]:.6g} is expected "
-            f"(rtol {tolerance.rtol:g}, atol {tolerance.atol:g})"
-        )
+    if np.allclose(values, wanted, rtol=tolerance.rtol, atol=tolerance.atol):
+        return None
+    worst = int(np.argmax(np.nan_to_num(np.abs(values - wanted), nan=np.inf)))
+    return (
+        f"{where}: {values.flat[worst]:.6g} where {wanted.flat[worst]:.6g} is expected "
+        f"(rtol {tolerance.rtol:g}, atol {tolerance.atol:g})"
+    )

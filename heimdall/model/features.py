@@ -34,6 +34,9 @@ from heimdall.model.stated_arrivals import STATED_DELAY
 
 Tensors = dict[str, NDArray[np.generic]]
 
+FEATURES_VERSION: Final = 4
+"""Raise it when the same contract and input give other features. The cache and golden vectors depend on it."""
+
 _CANONICAL: Final = ("batch", "receiver", "mel", "frame", "iq", "sample", "column")
 _IQ_COMPONENTS: Final = 2
 

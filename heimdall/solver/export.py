@@ -21,6 +21,7 @@ from heimdall.geo.wgs84 import enu_to_wgs84
 from heimdall.model.arrival_columns import required_samples
 from heimdall.model.contract.document import METADATA_KEY, Golden, ModelContract
 from heimdall.model.contract.timing import Timing
+from heimdall.model.golden import with_features_version
 from heimdall.model.model import Model
 from heimdall.model.session import OnnxSession, SessionOptions
 from heimdall.solver import BUILTIN
@@ -138,7 +139,10 @@ def write_model(path: Path, graph: onnx.ModelProto, document: dict[str, Any], jo
     for job in jobs:
         outputs, _, _ = model.reproduce(Golden(**job, expected={name: [] for name in GOLDEN_OUTPUTS}))
         expected = {name: [float(f"{value:.7g}") for value in row] for name, row in outputs.items()}
-        golden.append({"rtol": 1e-4, "atol": 1e-4} | job | {"expected": expected})
+        vector: dict[str, Any] = {"rtol": 1e-4, "atol": 1e-4} | job | {"expected": expected}
+        if "sigmf" in vector:
+            vector["sigmf"] = with_features_version(vector["sigmf"])
+        golden.append(vector)
     text = json.dumps(document | {"golden": golden}, ensure_ascii=False, separators=(",", ":"))
     graph.metadata_props.add(key=METADATA_KEY, value=text)
     path.parent.mkdir(parents=True, exist_ok=True)

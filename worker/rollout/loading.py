@@ -12,7 +12,7 @@ from typing import Final
 
 from heimdall.errors import ModelRejected
 from heimdall.locating.loading import check_golden, load_model
-from heimdall.model.features import Tensors
+from heimdall.model.features import FEATURES_VERSION, Tensors
 from heimdall.model.files import MODEL_NAME, file_digest
 from heimdall.model.model import Model
 from heimdall.model.session import SessionOptions
@@ -24,8 +24,6 @@ from worker.rollout.versions import ModelVersion
 _TIMED_RUNS: Final = 8
 _TIMING_S: Final = 0.1
 """No further run is timed after this, so that slow models load as fast as they can."""
-FEATURES_VERSION: Final = b"3"
-"""Increase it when features change for the same contract and input, to invalidate the cache."""
 _ONE_THREAD: Final = SessionOptions()
 _LIMITS: Final = ChildLimits(cpu_s=120.0, data_bytes=4 * 1024**3)
 
@@ -79,7 +77,7 @@ def load_version(directory: Path, record: VersionRecord, options: LoadOptions) -
         record=record,
         digest=digest,
         model=model,
-        cache_scope=hashlib.sha256(b"\0".join((FEATURES_VERSION, digest.encode(), contract_bytes))).digest(),
+        cache_scope=hashlib.sha256(b"\0".join((b"%d" % FEATURES_VERSION, digest.encode(), contract_bytes))).digest(),
         loaded_ns=time.time_ns(),
     )
 

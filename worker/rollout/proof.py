@@ -8,10 +8,11 @@ from typing import Final
 import onnxruntime as ort
 
 from heimdall.errors import ModelRejected
+from heimdall.model.features import FEATURES_VERSION
 from heimdall.model.session import SessionOptions
 from worker.child import Line, Tell, run_child
 from worker.errors import Unavailable
-from worker.rollout.loading import FEATURES_VERSION, LoadOptions, load_version
+from worker.rollout.loading import LoadOptions, load_version
 from worker.rollout.plan import VersionRecord
 from worker.rollout.versions import ModelVersion
 

@@ -7,6 +7,8 @@ import onnx
 import pytest
 
 from heimdall.local import Locator
+from heimdall.model.features import FEATURES_VERSION
+from heimdall.model.golden import VERSION_KEY
 from heimdall.solver import BUILTIN
 from heimdall.solver.export import write_solver
 from heimdall.wire.transmitter import Transmitter
@@ -28,6 +30,9 @@ def test_the_shipped_file_is_what_the_code_exports(tmp_path):
     shipped, written = contents(BUILTIN), contents(write_solver(tmp_path / "new" / "solver.onnx"))
     assert shipped[:2] == written[:2]
     for old, new in zip(shipped[2], written[2], strict=True):
+        if "sigmf" in new:  # The shipped file is not exported again for each version, so that its digest stays.
+            assert new["sigmf"]["global"].pop(VERSION_KEY) == FEATURES_VERSION
+            old["sigmf"]["global"].pop(VERSION_KEY, None)
         assert (old.keys(), old.get("sigmf")) == (new.keys(), new.get("sigmf"))
         for name, values in old["expected"].items():
             assert new["expected"][name] == pytest.approx(values, rel=old["rtol"], abs=old["atol"])

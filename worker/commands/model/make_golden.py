@@ -14,10 +14,10 @@ from heimdall.errors import ModelRejected
 from heimdall.job_errors import JobError
 from heimdall.jobs.recording import JobDataset
 from heimdall.model.contract.document import Golden, ModelContract, Tolerance
+from heimdall.model.golden import in_tolerances, with_features_version
 from heimdall.model.model import Model
 from heimdall.model.session import OnnxSession, SessionOptions
 from worker.child import ChildLimits, Line, Tell, run_child
-from worker.commands.model.check.golden import in_tolerances
 from worker.commands.model.inputs import (
     Candidate,
     Document,
@@ -119,7 +119,7 @@ def _vector(meta: Path, wanted: Wanted, contract: ModelContract) -> dict[str, An
     absolute = contract.position.frame == "wgs84_deg"
     stated = {key: value for key, value in (("rtol", wanted.rtol), ("atol", wanted.atol)) if value is not None}
     vector = {
-        "sigmf": metadata,
+        "sigmf": with_features_version(metadata),
         "body": base64.b64encode(cut).decode(),
         "expected": {},
         "rtol": 0.0 if absolute else _RTOL,

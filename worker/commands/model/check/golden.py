@@ -9,7 +9,8 @@ from numpy.typing import NDArray
 
 from heimdall.geo.wgs84 import metres_per_degree
 from heimdall.job_errors import JobError
-from heimdall.model.contract.document import Golden, Tolerance
+from heimdall.model.contract.document import Golden
+from heimdall.model.golden import fix_deviation, in_tolerances
 from heimdall.model.model import Model, Outputs
 from heimdall.model.outputs import Estimates
 from heimdall.model.receiver_rows import Item
@@ -61,7 +62,11 @@ def _check(model: Model, golden: Golden, where: str, report: Report) -> None:
         if deviation is None:
             return
         deviations[name] = deviation
-    _judge(deviations, golden, where, report)
+    by_fix = fix_deviation(model, golden, item) if max(deviations.values(), default=0.0) > 1.0 else None
+    if by_fix is not None and by_fix.is_acceptable:
+        report.ok(CHECK, f"{where}: {by_fix}", deviation_of_tolerance=deviations)
+    else:
+        _judge(deviations, golden, where, report)
     _check_tolerance(model, golden, where, report)
     if item is not None:
         _check_place(model, _alone(model, item), where, report)
@@ -106,12 +111,6 @@ def _deviation(got: NDArray[np.generic], name: str, golden: Golden, where: str, 
         )
         return None
     return in_tolerances(values, wanted, golden.tolerance(name))
-
-
-def in_tolerances(got: NDArray[np.float64], expected: NDArray[np.float64], tolerance: Tolerance) -> float:
-    """Largest |got - expected| in units of a tolerance, for arrays of equal shape."""
-    allowed = np.maximum(tolerance.atol + tolerance.rtol * np.abs(expected), np.finfo(float).tiny)
-    return float(np.max(np.nan_to_num(np.abs(got - expected) / allowed, nan=np.inf), initial=0.0))
 
 
 def _check_place(model: Model, recording: Batch, where: str, report: Report) -> None:

@@ -1,0 +1,94 @@
+"""Judge whether a model's outputs reproduce a golden test vector. Pure.
+
+Outputs must match within the vector's tolerances. There is one exception, because registered models outlive releases,
+and releases improve the searching estimator. A recording that another version of the features measured need only give
+the same fix, in units of that fix's uncertainty.
+"""
+
+import math
+from dataclasses import dataclass
+from typing import Any, Final
+
+import numpy as np
+from numpy.typing import NDArray
+
+from heimdall.geo.wgs84 import wgs84_to_enu
+from heimdall.model.contract.document import Golden, Tolerance
+from heimdall.model.features import FEATURES_VERSION
+from heimdall.model.model import Model, Outputs
+from heimdall.model.receiver_rows import Item
+
+VERSION_KEY: Final = "heimdall:features_version"
+"""In the global object of a vector's SigMF metadata, because earlier workers refuse unknown fields of a contract."""
+MAX_SHIFT_SIGMAS: Final = 1.0
+"""Two sound estimators of one recording share most of their error. Those of past releases differ by up to 0.9 sigma."""
+MAX_SIGMA_RATIO: Final = math.sqrt(2)
+"""Twice or half the variance. The sigmas of past releases differ by a factor of up to 1.25."""
+
+
+@dataclass(frozen=True, slots=True)
+class FixDeviation:
+    """How far a computed fix is from the expected one.
+
+    Attributes:
+        shift_sigmas: the Mahalanobis distance between the positions, by the expected covariance.
+        sigma_ratio: the largest factor by which the uncertainty has grown or shrunk in any direction.
+    """
+
+    shift_sigmas: float
+    sigma_ratio: float
+
+    @property
+    def is_acceptable(self) -> bool:
+        """Whether another version of the estimator explains it."""
+        return self.shift_sigmas <= MAX_SHIFT_SIGMAS and self.sigma_ratio <= MAX_SIGMA_RATIO
+
+    def __str__(self) -> str:
+        return (
+            f"made by another release, so judged by its fix: {self.shift_sigmas:.2g} sigma away "
+            f"(limit {MAX_SHIFT_SIGMAS:g}), and the uncertainty differs by a factor of {self.sigma_ratio:.3g} "
+            f"(limit {MAX_SIGMA_RATIO:.3g})"
+        )
+
+
+def with_features_version(sigmf: dict[str, Any]) -> dict[str, Any]:
+    """Mark the metadata of a new golden vector with this release's version of the features."""
+    return sigmf | {"global": sigmf["global"] | {VERSION_KEY: FEATURES_VERSION}}
+
+
+def in_tolerances(got: NDArray[np.float64], expected: NDArray[np.float64], tolerance: Tolerance) -> float:
+    """Largest |got - expected| in units of a tolerance, for arrays of equal shape."""
+    allowed = np.maximum(tolerance.atol + tolerance.rtol * np.abs(expected), np.finfo(float).tiny)
+    return float(np.max(np.nan_to_num(np.abs(got - expected) / allowed, nan=np.inf), initial=0.0))
+
+
+def fix_deviation(model: Model, golden: Golden, item: Item | None) -> FixDeviation | None:
+    """Compare the fix of a vector that has missed its tolerances. Returns None if only the tolerances count.
+
+    Args:
+        golden: a vector whose expected outputs have the right shapes.
+        item: its decoded recording, from `Model.reproduce`.
+    """
+    if item is None or not _may_be_judged_by_fix(model, golden):
+        return None
+    computed = model.run(model.features(item))
+    expected: Outputs = computed | {name: np.array([values], float) for name, values in golden.expected.items()}
+    try:
+        got, wanted = (model.read(outputs, [item.rows.origin]) for outputs in (computed, expected))
+    except ValueError:
+        return None
+    if any(got.faults + wanted.faults) or not all(np.isfinite(values).all() for values in computed.values()):
+        return None
+    offset_m = np.ravel(wgs84_to_enu(wanted.latitude_deg, wanted.longitude_deg, got.latitude_deg, got.longitude_deg))
+    # In whitened coordinates, the expected covariance is the unit matrix.
+    whitening = np.linalg.inv(np.linalg.cholesky(wanted.covariance_m2[0]))
+    largest, smallest = np.linalg.svdvals(whitening @ np.linalg.cholesky(got.covariance_m2[0]))
+    return FixDeviation(float(np.linalg.norm(whitening @ offset_m)), float(max(largest, 1 / smallest)))
+
+
+def _may_be_judged_by_fix(model: Model, golden: Golden) -> bool:
+    contract = model.contract
+    searches = contract.needs_arrivals and contract.timing is not None and contract.timing.searches
+    if not searches or golden.sigmf is None or contract.position.output not in golden.expected:
+        return False
+    return bool(golden.sigmf["global"].get(VERSION_KEY) != FEATURES_VERSION)

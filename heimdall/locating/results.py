@@ -193,6 +193,8 @@ def _fix(
         members["warnings"] = assessment.warnings
     if assessment.members:
         members.update(assessment.members)
+    for detail in job.headers.warnings:  # No flag is raised: the fix is as good as without the header.
+        members["warnings"] = [*members.get("warnings", ()), {"code": "header_ignored", "detail": detail}]
     if job.headers.frame is not None:
         members["local_position"] = LocalFrame(*job.headers.frame).position_of(members)
     return members

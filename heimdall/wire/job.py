@@ -35,6 +35,8 @@ JOB_ID: Final = re.compile(r"[A-Za-z0-9._-]{1,128}", re.ASCII)
 MAX_CORRELATION_ID: Final = 255
 NO_TRUTH: Final = "null"
 """As the header `truth`: the job has none, whatever its annotations say."""
+LENIENT_HEADERS: Final = ("frame", "within")
+"""Earlier releases ignored these, so they may be a publisher's own. One that does not parse only causes a warning."""
 MAX_SIGMF_HEADER_BYTES: Final = 64 * 1024
 MAX_JSON_BODY_BYTES: Final = 1024 * 1024
 MAX_SESSION_ID: Final = 128
@@ -59,6 +61,7 @@ IqList = Annotated[list[Any], Field(min_length=1), WithJsonSchema(_SAMPLE)]
 class JobHeaders(BaseModel):
     """Headers of a job that the worker reads. Others are ignored."""
 
+    # The name of a new header must start with `heimdall-`, because publishers may use any other for themselves.
     model_config = ConfigDict(extra="ignore", frozen=True)
 
     session_id: SessionId | None = Field(None, description="Groups the fixes of one source.")
@@ -87,6 +90,11 @@ class JobHeaders(BaseModel):
     claim: Json[ClaimHeader] | None = Field(
         None, description="Reference to a dataset stored elsewhere, or a list with one per channel, as JSON text."
     )
+
+    @property
+    def warnings(self) -> tuple[str, ...]:
+        """Why headers of the message were ignored: see `LENIENT_HEADERS`."""
+        return ()
 
     @property
     def confidences(self) -> tuple[float, ...]:

@@ -12,7 +12,14 @@ from pydantic import ValidationError
 from heimdall.job_errors import Expired, JobError, MalformedEnvelope, TooLarge
 from heimdall.jobs.records import record
 from heimdall.wire.claim import MAX_CLAIM_HEADER_BYTES
-from heimdall.wire.job import JOB_ID, JSON_CONTENT_TYPE, MAX_CORRELATION_ID, MAX_SIGMF_HEADER_BYTES, JobHeaders
+from heimdall.wire.job import (
+    JOB_ID,
+    JSON_CONTENT_TYPE,
+    LENIENT_HEADERS,
+    MAX_CORRELATION_ID,
+    MAX_SIGMF_HEADER_BYTES,
+    JobHeaders,
+)
 from heimdall.wire.problems import ProblemError
 from heimdall.wire.time import format_datetime_ns
 from worker.amqp.message import UNREADABLE, Message
@@ -33,8 +40,19 @@ _UUID_URN: Final = re.compile(r"urn:uuid:[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{1
 # How RabbitMQ marks AMQP 1.0 messages that AMQP 0-9-1 cannot express: by their `type`, and by a header.
 _AMQP_1_0: Final = "amqp-1.0"
 _BINARY_MESSAGE_ID: Final = "x-message-id"
-_READ: Final = frozenset(JobHeaders.model_fields) - {"truth"}  # It is read after the job is answered.
+_READ: Final = frozenset(JobHeaders.model_fields) - {"truth", *LENIENT_HEADERS}
+"""The headers that can fail a job. `truth` is read after the job is answered."""
 _METADATA: Final = frozenset({"sigmf"})
+
+
+class _PartlyReadHeaders(JobHeaders):
+    """The headers of a job, with a warning for each one that was ignored."""
+
+    unparsed: tuple[str, ...] = ()
+
+    @property
+    def warnings(self) -> tuple[str, ...]:
+        return self.unparsed
 
 
 @record
@@ -210,6 +228,8 @@ def _read_headers(raw: dict[str, Any]) -> JobHeaders:
             f"the headers cannot be read ({raw[UNREADABLE]}): they are nested too deep, or not valid AMQP"
         )
     values = {name: _plain(name, raw[name]) for name in _READ & raw.keys()}
+    if not raw.keys().isdisjoint(LENIENT_HEADERS):
+        values |= _lenient_headers(raw)
     if not values:
         return _DEFAULTS
     sigmf = values.get("sigmf")
@@ -220,8 +240,26 @@ def _read_headers(raw: dict[str, Any]) -> JobHeaders:
         raise TooLarge(f"the header `claim` is longer than {MAX_CLAIM_HEADER_BYTES} bytes")
     if values.keys() == _METADATA and isinstance(sigmf, str):  # It is read where the job is.
         return _DEFAULTS
+    return _validated(values)
+
+
+def _lenient_headers(raw: dict[str, Any]) -> dict[str, Any]:
+    """Those of `LENIENT_HEADERS` that parse, and under `unparsed` a warning for each of the others."""
+    values: dict[str, Any] = {"unparsed": []}
+    for name in filter(raw.__contains__, LENIENT_HEADERS):
+        try:
+            header = {name: _plain(name, raw[name])}
+            _validated(header)
+        except MalformedEnvelope as error:
+            values["unparsed"].append(f"the header `{name}` was ignored: {error.detail}")
+        else:
+            values |= header
+    return values
+
+
+def _validated(values: dict[str, Any]) -> JobHeaders:
     try:
-        return JobHeaders.model_validate(values)
+        return (_PartlyReadHeaders if values.get("unparsed") else JobHeaders).model_validate(values)
     except ValidationError as error:
         raise MalformedEnvelope.explaining(error, "headers/") from None
 

@@ -1,0 +1,60 @@
+"""A header that a release ignored may be the publisher's own, and never costs a fix."""
+
+import json
+import random
+from datetime import UTC, datetime
+from decimal import Decimal
+
+import pytest
+
+from heimdall.wire.job import JobHeaders
+
+READ_BY_EVERY_RELEASE = {
+    *("session_id", "capture_time", "deadline_ms", "confidence", "cache_enabled", "continue_on_error"),
+    *("answer", "sigmf", "claim"),
+}
+READ_TODAY = {field.alias or name for name, field in JobHeaders.model_fields.items()}
+ADDED = {name for name in READ_TODAY - READ_BY_EVERY_RELEASE if not name.startswith("heimdall-")}
+SCALARS = [None, True, 17, -(2**40), 1.5, Decimal("2.5"), "", "roof", "ü" * 999, bytearray(b"\xff"), datetime.now(UTC)]
+DOCUMENTS = [
+    None,
+    5,
+    [1],
+    [1, 2],
+    [1e308, -1e308],
+    ["a", "b"],
+    {},
+    {"radius_m": -1},
+    {"radius_m": 50},
+    {"type": "Point"},
+]
+
+
+def random_value(rng):
+    """Any value of an AMQP table."""
+    value = rng.choice([rng.choice(SCALARS), json.dumps(rng.choice(DOCUMENTS))])
+    return rng.choice([value, value, [value, value], {"radius_m": value}])
+
+
+def test_new_headers_have_the_prefix():
+    """These three came before that rule."""
+    assert sorted(ADDED) == ["frame", "truth", "within"]
+
+
+@pytest.mark.parametrize("seed", range(3))
+async def test_further_headers_never_lose_a_fix(jobs, seed):
+    """Whatever their type and value."""
+    rng, names = random.Random(seed), [*sorted(ADDED), "unparsed", "warnings", "site", "source"]
+    position = (await jobs.locate()).json["position"]
+    cases = [{name: random_value(rng) for name in rng.sample(names, 3)} for _ in range(50)]
+    sent = [await jobs.publish(headers=headers) for headers in cases]
+    for headers, correlation_id in zip(cases, sent, strict=True):
+        assert (await jobs.reply(correlation_id)).json.get("position") == position, headers
+
+
+async def test_an_ignored_header_is_named_in_a_warning(jobs):
+    """The other headers still apply, and no flag makes a program discard the fix."""
+    result = (await jobs.locate(headers={"frame": 17, "session_id": "van"})).json
+    (warning,) = result["warnings"]
+    assert (warning["code"], "`frame`" in warning["detail"]) == ("header_ignored", True)
+    assert (result["session_id"], result["flags"]) == ("van", (await jobs.locate()).json["flags"])

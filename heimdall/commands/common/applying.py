@@ -9,8 +9,8 @@ class Rule(NamedTuple):
 
     Attributes:
         needs: any of these.
-        is_harmless: whether the answer is still the one that was asked for, so that a warning is enough. Scripts pass
-            such options whatever the input.
+        is_harmless: whether a warning is enough, because the answer is still the one that was asked for, or because a
+            release accepted the combination. Scripts pass such options whatever the input.
     """
 
     commands: str
@@ -21,11 +21,13 @@ class Rule(NamedTuple):
     is_harmless: bool = False
 
 
-_OF_SAMPLES: Final = "--rate --datatype --channels --bits --verify --resample --ci16"
-_OF_PARTS: Final = "--time --band --capture --start --duration --samples --window-ms --part"
+_OF_RECORDINGS: Final = (
+    "--rate --datatype --channels --bits --verify --resample --ci16 "
+    "--time --band --capture --start --duration --samples --part"
+)
 RULES: Final = (
-    Rule("locate calibrate", _OF_PARTS, "it is for recordings", not_with="--arrivals"),
-    Rule("locate calibrate", _OF_SAMPLES, "it is for recordings", not_with="--arrivals", is_harmless=True),
+    Rule("locate calibrate", _OF_RECORDINGS, "it is for recordings", not_with="--arrivals", is_harmless=True),
+    Rule("locate", "--window-ms", "it is for recordings", not_with="--arrivals"),
     Rule("locate", "--all", "a table of times of arrival has no band", not_with="--arrivals"),
     Rule("locate", "--watch", "for a stream of time stamps, give --arrivals -", not_with="--arrivals"),
     Rule("locate calibrate", "--tick-rate --counter-period", "it is for time stamps", "--arrivals", is_harmless=True),
@@ -49,9 +51,13 @@ RULES: Final = (
 
 
 def objections(command: str, given: Collection[str]) -> Iterator[tuple[str, bool]]:
-    """What is wrong with each given option that would have no effect, and whether that is harmless."""
+    """What is wrong with each given option that would have no effect, and whether that is harmless.
+
+    The first rule against an option decides, so one that is ignored anyway conflicts with no other.
+    """
     if "--watch" in given and "--all" in given:  # A monitor always has tracks.
         given = [*given, "--tracks"]
+    named: set[str] = set()
     for rule in (one for one in RULES if command in one.commands.split()):
         needs, conflicts = rule.needs.split(), [name for name in rule.not_with.split() if name in given]
         if conflicts:
@@ -64,5 +70,6 @@ def objections(command: str, given: Collection[str]) -> Iterator[tuple[str, bool
             where = "here"
         verdict = "has no effect" if rule.is_harmless else "does not apply"
         for name in rule.options.split():
-            if name in given:
+            if name in given and name not in named:
+                named.add(name)
                 yield f"{name} {verdict} {where}: {rule.why}", rule.is_harmless

@@ -158,6 +158,21 @@ services:
     depends_on:
       mlflow: { condition: service_healthy }
 
+  # `docker compose run --rm demo-model`, before the first `up`: serve the trained demo model, not the built-in one.
+  demo-model:
+    <<: *worker
+    pull_policy: never
+    profiles: [demo-model]
+    restart: on-failure
+    healthcheck: { disable: true }
+    environment:
+      HEIMDALL_MLFLOW_TRACKING_URI: http://mlflow:5000
+      HEIMDALL_MODEL_NAME: heimdall
+    volumes: ["./examples/models:/models:ro"]
+    entrypoint: [heimdall, model, register, /models/torino.onnx, --alias, production, --if-empty]
+    depends_on:
+      mlflow: { condition: service_healthy }
+
   # `docker compose --profile demo up --build`: locates the example scene once a second.
   demo:
     <<: *worker

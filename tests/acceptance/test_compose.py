@@ -61,6 +61,15 @@ def test_the_next_start_keeps_the_model(composed: Room) -> None:
     assert "nothing was registered" in composed.run(register.argv, register.env)
 
 
+def test_demo_model_fills_only_an_empty_registry(composed: Room) -> None:
+    """Another model name stands in for the empty registry."""
+    register = Service.of("demo-model")
+    assert "nothing was registered" in composed.run(register.argv, register.env)
+    empty = register.env | {"HEIMDALL_MODEL_NAME": "empty"}
+    assert "production" in composed.run(register.argv, empty)
+    assert "nothing was registered" in composed.run(register.argv, empty)
+
+
 def test_an_operator_promotes(composed: Room) -> None:
     """Another version is registered, promoted with the operator's login, and answers the client's next job."""
     composed.run(["heimdall", "model", "register", "/examples/models/torino.onnx"], Service.of("model").env)

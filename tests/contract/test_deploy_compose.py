@@ -51,7 +51,7 @@ def test_it_is_a_compose_file() -> None:
 
 def test_everything_is_there() -> None:
     """Servers, two workers, registry and monitoring, and the demo behind its profile."""
-    assert set(SERVICES) == {*LISTENS, "demo", "model"}
+    assert set(SERVICES) == {*LISTENS, "demo", "demo-model", "model"}
     assert SERVICES["worker"]["deploy"]["replicas"] == 2
     assert {name for name, service in SERVICES.items() if service.get("profiles") == ["demo"]} == {"demo"}
     assert SERVICES["rabbitmq"]["image"].startswith("rabbitmq:4.")
@@ -205,7 +205,7 @@ def test_health_and_order_are_stated() -> None:
 
 def test_nothing_of_ours_runs_with_privileges() -> None:
     """No capabilities and no new privileges, and a read-only root file system for the worker."""
-    for name in ("worker", "gateway", "demo", "model", "mlflow", "redis", "prometheus", "grafana"):
+    for name in ("worker", "gateway", "demo", "demo-model", "model", "mlflow", "redis", "prometheus", "grafana"):
         assert SERVICES[name]["cap_drop"] == ["ALL"]
         assert SERVICES[name]["security_opt"] == ["no-new-privileges:true"]
     assert SERVICES["worker"]["read_only"] is True

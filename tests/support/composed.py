@@ -31,7 +31,13 @@ INSTALL_S: Final = 900.0
 ENTRYPOINTS: Final = {"rabbitmq": ["rabbitmq-server"], "redis": [], "prometheus": ["prometheus"]}
 """Entry points of third-party images; the service's command is appended."""
 PATHS: Final = {"rabbitmq": "/usr/lib/rabbitmq/bin", "mlflow": "/opt/mlflow/bin"}
-STAGES: Final = {"mlflow": "mlflow", "worker": "runtime", "demo": "runtime", "model": "runtime"}
+STAGES: Final = {
+    "mlflow": "mlflow",
+    "worker": "runtime",
+    "demo": "runtime",
+    "model": "runtime",
+    "demo-model": "runtime",
+}
 """Stage of deploy/Dockerfile that defines how each of our images runs."""
 FOLDERS: Final = {"redis": "/data", "mlflow": "/data", "worker": "/tmp"}
 OF_IMAGE: Final = {

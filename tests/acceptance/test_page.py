@@ -31,6 +31,15 @@ def driver(driver):
     assert [line for line in driver.get_log("browser") if line["level"] == "SEVERE"] == []
 
 
+@pytest.fixture
+def allow_reload(driver):
+    """Holds back each loaded page's timer until this is called, so that no reload comes between two steps of a test."""
+    source = "{ const set = setInterval; window.setInterval = (run, ms) => set(() => window.mayReload && run(), ms); }"
+    script = driver.execute_cdp_cmd("Page.addScriptToEvaluateOnNewDocument", {"source": source})
+    yield lambda: driver.execute_script("window.mayReload = true")
+    driver.execute_cdp_cmd("Page.removeScriptToEvaluateOnNewDocument", script)
+
+
 def found(name, at):
     """A fix whose source is its name."""
     return Found(name, timed((at, *EUROPE[1:])), name)
@@ -113,7 +122,7 @@ def test_on_a_phone_two_fingers_zoom_and_a_tap_shows_the_row(driver, tmp_path):
     assert until(lambda: tapped(driver).startswith(HOSTILE + "49.0"), PATIENCE_S)
 
 
-def test_a_live_page_reloads_itself_and_keeps_the_view(driver, tmp_path):
+def test_a_live_page_reloads_itself_and_keeps_the_view(driver, allow_reload, tmp_path):
     """Until the last one, which is written when the command ends."""
     path = tmp_path / "page.html"
     page, svg = opened(driver, path, [found("t1", A), found("t2", B)], is_live=True)
@@ -123,11 +132,13 @@ def test_a_live_page_reloads_itself_and_keeps_the_view(driver, tmp_path):
     before = np.ptp(centres(driver)[:2, 0]) / svg.size["width"]
     page.add([found("t2", B), found("t3", (44.0, 20.0))])
     page.write(path, is_live=True)
+    allow_reload()
     assert until(lambda: driver.title.startswith("Heimdall: 3 transmitters") and bool(tapped(driver)), PATIENCE_S)
     width = driver.find_element(By.CSS_SELECTOR, "svg.map").size["width"]
     assert np.ptp(centres(driver)[:2, 0]) / width == pytest.approx(before, rel=0.02)
     assert (tapped(driver)[:2], driver.find_element(By.ID, "answer-1").is_displayed()) == ("t2", True)
     page.write(path)
+    allow_reload()
     assert until(lambda: not driver.find_elements(By.CSS_SELECTOR, ".live"), PATIENCE_S)
 
 

@@ -39,7 +39,7 @@ signal.signal(signal.SIGINT, signal.default_int_handler)
 
 # The servers need Linux. Elsewhere, only the client's unit tests are run.
 _SERVERS = ["tests.support.shared_brokers", "tests.support.stack", "tests.support.worlds"]
-pytest_plugins = _SERVERS if sys.platform == "linux" else []
+pytest_plugins = [*_SERVERS, "tests.support.shared_solver"] if sys.platform == "linux" else []
 collect_ignore = [] if sys.platform == "linux" else ["unit/client/test_outcomes.py"]
 
 
@@ -51,8 +51,14 @@ SLOW = (
     "*/test_deploy*",
     "*/test_alerts.py",
     "*/test_bench.py",
+    "acceptance/test_map.py",
+    "acceptance/test_page.py",
+    "acceptance/test_*abuse.py",
+    "acceptance/test_hostile.py",
+    "integration/test_tls.py",
+    "integration/test_dead_diagnostics.py",
 )
-"""Tests of the project's tools and deployment files, not of the installed package: all are in the slow tier."""
+"""Files with only slow tests: of the project's tools and deployment, in a browser, or on specially set up servers."""
 
 
 def _slow_by_place(path: Path) -> bool:

@@ -41,6 +41,7 @@ def assert_each_answered_alike(jobs: Publisher, station: Station, sent: dict[str
         assert b'"position"' in bodies.pop()
 
 
+@pytest.mark.slow
 async def test_kill_in_mid_batch(own_station: Station) -> None:
     """Two kills under load lose no confirmed job, and repeated replies are identical to the byte."""
     worker = own_station.worker()

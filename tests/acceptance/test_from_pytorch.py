@@ -43,6 +43,7 @@ def test_from_pytorch_to_production(own_station: Station, tmp_path: Path) -> Non
     follow_the_page(own_station, terminal)
 
 
+@pytest.mark.slow
 def test_from_a_logged_model_to_production(own_station: Station, tmp_path: Path) -> None:
     """Without PyTorch: a linear model of librosa's spectrograms, with its weights in a second file."""
     iq = np.fromfile(ROOT / "examples/scene.sigmf-data", np.int8).reshape(-1, 14, 2) / 128 @ [1, 1j]

@@ -37,6 +37,7 @@ def raw_metadata(datatype: str, rate: float) -> dict[str, Any]:
     return {"global": info, "captures": [{"core:sample_start": 0}], "annotations": []}
 
 
+@pytest.mark.slow
 async def test_raw_recordings(recordings: Path, any_rate_station: Station) -> None:
     """ISM and ADS-B recordings in cf32, ci8 and cu8 give finite, valid results; the real-valued SigMF logo none."""
     async with publisher(any_rate_station.amqp_url) as jobs:

@@ -73,6 +73,7 @@ def test_numbered_inputs_are_the_same_everywhere():
         assert structured.input_of(name, 7) != structured.input_of(name, 8)
 
 
+@pytest.mark.slow
 def test_processes_share_the_inputs():
     """Every input is run once, by any of the processes."""
     tallies = run_structured(["iq", "control"], 301, 2)

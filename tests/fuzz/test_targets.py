@@ -51,6 +51,7 @@ def test_noise_ends_as_promised(name, data):
 
 
 @targets
+@pytest.mark.slow
 def test_numbered_inputs_stand_and_reach_both_ends(name):
     """Some inputs of `make fuzz` are accepted and some refused, and none exceeds a limit."""
     tally = run_inputs(name, islice(count(), INPUTS))

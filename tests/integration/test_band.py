@@ -3,6 +3,7 @@
 import asyncio
 import json
 
+import pytest
 from typer.testing import CliRunner
 
 from heimdall import follow, locate_all
@@ -20,6 +21,7 @@ async def heimdall(*arguments):
     return list(map(json.loads, ran.stdout.splitlines()))
 
 
+@pytest.mark.slow
 async def test_workers_give_the_same_transmitters(shared_station, jobs, tmp_path):
     """Also when the search is repeated."""
     shared_station.registry.register(BUILTIN)

@@ -151,6 +151,7 @@ async def test_samples_of_a_batch_recording_count_each(evaluate: Evaluate, worke
     assert "evaluate: n=1 median_m=0.0 " in ran.stdout
 
 
+@pytest.mark.slow
 async def test_documented_commands_run(
     evaluate: Evaluate, worker: FakeWorker, dataset: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -81,6 +81,7 @@ def test_a_local_job(kind):
 
 
 @pytest.mark.parametrize("name", ["two_at_once", "nbfm_offsets", "rates", "overflow", "noise_only", "lost_block"])
+@pytest.mark.slow
 def test_local_files(name, tmp_path):
     """They are read, aligned and resampled first."""
     write_scene(name, tmp_path)
@@ -103,6 +104,7 @@ def test_every_transmitter_of_a_band():
 
 
 @pytest.mark.parametrize("where", ["local", "queued"])
+@pytest.mark.slow
 async def test_the_command_for_every_transmitter(own_station, tmp_path, where):
     """Its parser of options leaves cycles, but none holds samples."""
     own_station.registry.register(BUILTIN)
@@ -116,6 +118,7 @@ async def test_the_command_for_every_transmitter(own_station, tmp_path, where):
 
 
 @pytest.mark.parametrize("cache_enabled", [False, True])
+@pytest.mark.slow
 async def test_a_worker_with_the_built_in_model(own_station, cache_enabled):
     """Each kind alone, all in one batch, and each again under its id. The client in this process leaves none either."""
     own_station.registry.register(BUILTIN)

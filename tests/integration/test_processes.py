@@ -41,6 +41,7 @@ def until_gone(processes: list[psutil.Process]) -> None:
     assert not [process for process in alive if process.status() != psutil.STATUS_ZOMBIE]
 
 
+@pytest.mark.slow
 async def test_one_is_killed_under_load_and_nothing_is_lost(own_station: Station) -> None:
     """Every job is answered, both took part, the sums hold all that was counted, and the drain ends with 0."""
     worker = started(own_station)
@@ -109,6 +110,7 @@ def test_health_without_servers(away: ServiceProcess) -> None:
 
 
 @pytest.mark.parametrize("message", ["", '"process":"front"', "http.listening"])
+@pytest.mark.slow
 def test_sigterm_at_any_time_of_a_start(away: ServiceProcess, message: str) -> None:
     """While it imports, forks, or its processes begin: it ends with 0, and leaves none."""
     away.start()
@@ -131,6 +133,7 @@ def _imports(pid: int) -> bool:
         ("2", "address already in use"),
     ],
 )
+@pytest.mark.slow
 def test_what_cannot_be_started_is_refused(processes: str, message: str) -> None:
     """With exit code 2 and one line that names the variable; no process is left."""
     with socket.create_server(("127.0.0.1", 0)) as taken:

@@ -143,6 +143,7 @@ async def test_without_a_worker_the_queue_takes_all(publish: Publish, worker: Fa
     assert len({job.message_id for job in worker.jobs}) == 10
 
 
+@pytest.mark.slow
 async def test_a_killed_run_goes_on_where_it_stopped(amqp_url: str, worker: FakeWorker, drive: Path) -> None:
     """With a journal, a second run publishes the remaining windows; none is missing or has two ids."""
     options = (drive, "--window-ms", 20, "--rate", "10k", "--time", "2026-01-01T00:00:00Z", "--ask", 0)

@@ -39,6 +39,7 @@ def behind(dead, url):
 
 
 @pytest.mark.parametrize("line", ["doctor --client", "doctor", "ctl info", "dead list", "top --once"])
+@pytest.mark.slow
 async def test_commands_pass_a_dead_node(shared_station, line):
     """Each ends well; the doctor names the dead one."""
     env = {

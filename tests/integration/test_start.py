@@ -67,6 +67,7 @@ def test_a_misspelt_variable_and_a_port_in_use(taken: str) -> None:
     assert f"HEIMDALL_HTTP_HOST '127.0.0.1', HEIMDALL_HTTP_PORT {taken}: " in refusal["error"]
 
 
+@pytest.mark.slow
 def test_a_variable_without_effect(taken: str) -> None:
     """The warning names it, and the setting that overrules it."""
     warning, _ = events(started(MAX_WAIT_MS="50", EAGER="true", HTTP_PORT=taken))
@@ -82,6 +83,7 @@ async def test_an_http_address_that_cannot_be_listened_on(host: str) -> None:
             pass
 
 
+@pytest.mark.slow
 def test_every_line_is_json_while_the_broker_refuses(broker: BrokerServer) -> None:
     """This includes Python's warnings about coroutines that the library leaves behind."""
     url = urlsplit(broker.url)

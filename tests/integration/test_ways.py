@@ -67,7 +67,7 @@ DISTANCES = {
 }
 
 
-@pytest.fixture(scope="module", params=["degrees", "metres"])
+@pytest.fixture(scope="module", params=["degrees", pytest.param("metres", marks=pytest.mark.slow)])
 def scene(request, tmp_path_factory):
     """The scene's folder, and the truth in its receivers' coordinates."""
     folder, in_metres = tmp_path_factory.mktemp(request.param), request.param == "metres"
@@ -231,6 +231,7 @@ async def test_python(scene, given, shared_station):
 
 
 @pytest.mark.usefixtures("run")
+@pytest.mark.slow
 async def test_files_in_python_and_at_the_gateway(scene, shared_station):
     """A parameter for files is refused beside a body that would ignore it."""
     check_result(heimdall.locate(FILES, receivers=TABLE), scene)
@@ -307,6 +308,7 @@ async def test_the_truth_in_python(scene, shared_station, truths):
 
 
 @pytest.mark.usefixtures("run")
+@pytest.mark.slow
 async def test_the_truth_at_the_gateway(scene, shared_station, broker, truths, tmp_path):
     """It is sent for a caller with a token."""
     files = [("file", (path.name, path.read_bytes())) for path in Path("iq").glob("*.sigmf-*")]
@@ -345,6 +347,7 @@ def check_circle(fix):
 
 @pytest.mark.parametrize("where", ["--local", "--timeout=120"])
 @pytest.mark.parametrize("way", [one for one in LOCATE if one != "uplinks"])
+@pytest.mark.slow
 async def test_locate_within(run, scene, way, where):
     """Also after the same input without it, whose outputs the worker has cached and whose outcomes it has stored."""
     await run(f"locate {where} --json {LOCATE[way]}")
@@ -361,6 +364,7 @@ async def test_publish_within(run, scene, way):
 
 
 @pytest.mark.usefixtures("run")
+@pytest.mark.slow
 async def test_within_in_python_and_at_the_gateway(scene, shared_station):
     """It is part of a job's input: neither the cache nor a stored outcome answers for another circle."""
     within = elsewhere(scene)

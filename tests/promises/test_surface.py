@@ -118,6 +118,7 @@ def test_a_released_command_runs_its_successor(old, new, monkeypatch):
 
 
 @pytest.mark.parametrize("name", ["clocks", "band", "timing.situations"])
+@pytest.mark.slow
 def test_a_measuring_program_keeps_its_released_name(name):
     """To run, and to import from."""
     line = [sys.executable, "-m", f"examples.{name}", "--help"]

@@ -55,6 +55,7 @@ sys.exit(main._serve(Settings()))
 @pytest.mark.parametrize(
     ("executor", "code"), [("None", 0), pytest.param("ThreadPoolExecutor()", 1, marks=pytest.mark.slow)]
 )
+@pytest.mark.slow
 def test_a_thread_that_hangs_does_not_keep_a_stopped_worker(executor, code):
     """A claimed file on a dead network drive, or a model's run, can be neither finished nor cancelled."""
     program = HANGING.format(executor=executor, code=code)

@@ -117,6 +117,7 @@ def test_without_a_broker_the_other_ways_are_named(monkeypatch):
     assert (ran.exit_code, "--local" in ran.stderr, "heimdall up" in ran.stderr) == (3, True, True)
 
 
+@pytest.mark.slow
 def test_real_aircraft_with_calibrated_clocks(tmp_path):
     """In these two hours, some receivers' GNSS clocks are hundreds of nanoseconds off."""
 

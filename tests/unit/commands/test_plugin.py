@@ -28,6 +28,7 @@ def in_a_new_interpreter(before: str, commands: list[list[str]], after: str = ""
     return ran
 
 
+@pytest.mark.slow
 def test_without_the_extras_the_client_works_and_the_others_name_theirs() -> None:
     """The worker's code is there, but not its libraries, as after a plain installation."""
     absent = f"sys.modules.update(dict.fromkeys({WORKER_ONLY!r}))"
@@ -74,6 +75,7 @@ NOWHERE = ["--url", "amqp://127.0.0.1:1/"]
     ],
     ids=["help", "operating"],
 )
+@pytest.mark.slow
 def test_a_command_imports_what_it_needs(commands: list[list[str]], absent: set[str]) -> None:
     """Libraries of single commands are not imported by the others."""
     ran = in_a_new_interpreter("", commands, f"print('imported:', sorted({absent!r} & set(sys.modules)))")

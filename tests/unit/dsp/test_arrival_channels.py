@@ -48,6 +48,7 @@ def codes(situation, count):
     ids=["one TCXO", "one crystal", "tuners alone", "tuners far off", "aircraft"],
 )
 @pytest.mark.parametrize("seed", [0, 1])
+@pytest.mark.slow
 def test_delays_belong_to_the_first_sample(changes, seed):
     """Whether or not the sampling shares the tuner's error. In the middle, they would be up to 1 to 15 µs later."""
     job, truth_ns = scene(seed, **LONG | changes)
@@ -105,6 +106,7 @@ def test_two_receivers_that_each_hear_another_of_the_references_signals(between,
     [CAR, MODES],
     ids=["car", "short wave"],
 )
+@pytest.mark.slow
 def test_fading_is_not_taken_for_a_second_transmitter(situation):
     """Rarely, it is said to be either."""
     found = codes(situation, 8)
@@ -112,6 +114,7 @@ def test_fading_is_not_taken_for_a_second_transmitter(situation):
     assert sum(map(bool, found)) <= 2
 
 
+@pytest.mark.slow
 def test_two_transmitters_are_named_on_steady_paths_and_suspected_on_fading_ones():
     """Only the first warning advises a search."""
     for one in codes(replace(CAR, fading=None, second_transmitter=True), 6):

@@ -89,6 +89,7 @@ def test_localization_net_agrees_with_a_float64_reference():
 @pytest.mark.parametrize("level_db", range(0, -141, -20))
 @pytest.mark.parametrize("floor_value", [1e-10, 1e-6])
 @pytest.mark.parametrize("normalise", ["per_receiver", "per_sample", "fixed"])
+@pytest.mark.slow
 def test_any_level_agrees_with_a_float64_reference(level_db, floor_value, normalise):
     """The normalised result is within 1e-4, however far the recording is below the floor."""
     spec = replace(IQ, normalise=normalise, floor_value=floor_value)
@@ -222,6 +223,7 @@ def test_the_shortest_recording_gives_one_frame():
 
 @pytest.mark.filterwarnings("ignore:Empty filters")
 @pytest.mark.parametrize(("rate", "n_mels", "empty"), [(48_000, 64, 1), (2_400_000, 256, 130)])
+@pytest.mark.slow
 def test_the_band_of_an_empty_filter_is_at_the_floor(rate, n_mels, empty):
     """As in librosa, also where all filters of one product are empty."""
     spec = replace(ENVELOPE, n_fft=512, n_mels=n_mels, sample_rate_hz=rate, fmax_hz=rate / 2, floor="clamp")
@@ -257,6 +259,7 @@ def test_a_specification_out_of_range_is_refused(change):
 @pytest.mark.parametrize("samples", [2048, 2001])
 @pytest.mark.parametrize(("boundary", "pad_mode"), [("centre_zeros", "constant"), ("centre_reflect", "reflect")])
 @pytest.mark.parametrize(("signal", "part"), [("envelope", np.abs), ("real", np.real)])
+@pytest.mark.slow
 def test_centred_frames_are_those_of_librosa(samples, boundary, pad_mode, signal, part):
     """Their number too, whether or not the recording is a whole number of hops."""
     spec, iq = replace(ENVELOPE, signal=signal, boundary=boundary), recording(2, samples)
@@ -270,6 +273,7 @@ def test_centred_frames_are_those_of_librosa(samples, boundary, pad_mode, signal
 @pytest.mark.parametrize("of", ["receiver", "sample"])
 @pytest.mark.parametrize(("top_db", "subtract"), [(15, False), (15, True), (None, True)])
 @pytest.mark.parametrize(("normalise", "mean", "std"), [("none", 0, 1), ("fixed", -30, 12)])
+@pytest.mark.slow
 def test_the_peak_is_used_as_by_librosa(of, top_db, subtract, normalise, mean, std):
     """It is found in all frames, also those that are cropped, and never in another item."""
     items = np.stack([recording(3, 2000), 0.01 * recording(3, 2000)])

@@ -90,6 +90,7 @@ def test_slaney_norm_gives_unit_area(sides):
 
 @pytest.mark.parametrize(("scale", "empty"), [("slaney", 47), ("htk", 42)])
 @pytest.mark.filterwarnings("ignore:Empty filters")
+@pytest.mark.slow
 def test_empty_filters_are_those_of_librosa(scale, empty):
     """At RF rates, low mel filters may fall between two bins."""
     band = {"sample_rate_hz": 2_400_000, "fmin_hz": 0, "fmax_hz": 1_200_000}

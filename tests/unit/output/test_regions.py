@@ -34,6 +34,7 @@ def located(at, sites, sigmas_ns, **options):
     return heimdall.locate(heimdall.Arrivals(receivers=arrivals), confidence=0.95, **options)
 
 
+@pytest.mark.slow
 def test_far_outside_three_receivers_the_page_holds_the_truth():
     """The ellipse does not."""
     _, ellipse, page = coverage(Situation(receivers=3, outside=(3, 6), duration_s=0.2), 60, seed=7)

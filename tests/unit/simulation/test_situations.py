@@ -11,9 +11,10 @@ from heimdall.geo.wgs84 import geodesic_distance_m
 from heimdall.simulation.situations import Situation, simulate
 
 SCENES = 10
+CASES = [ROWS[0], *(pytest.param(row, marks=pytest.mark.slow) for row in ROWS[1:])]
 
 
-@pytest.mark.parametrize("row", ROWS, ids=lambda row: f"{row.name}, {row.situation.receivers}")
+@pytest.mark.parametrize("row", CASES, ids=lambda row: f"{row.name}, {row.situation.receivers}")
 def test_the_built_in_model_meets_its_targets(row):
     """Medians and refusals as in the card. Ten scenes cannot resolve the other shares: one more scene may miss."""
     figures = measure(row, SCENES)

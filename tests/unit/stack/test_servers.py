@@ -124,6 +124,7 @@ def test_the_machine_s_own_configuration_does_not_count(installed: None, tmp_pat
     assert done.stdout == "answers\n", done.stderr
 
 
+@pytest.mark.slow
 def test_a_broker_that_cannot_boot_shows_its_log(installed: None) -> None:
     """An invalid configuration is reported in RabbitMQ's words, and no process is left."""
     with (

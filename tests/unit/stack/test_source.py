@@ -77,6 +77,7 @@ def downloading(tmp_path: Path, monkeypatch):
     return download
 
 
+@pytest.mark.slow
 def test_a_download_is_announced_and_counts_only_when_complete(downloading, tmp_path: Path, capfd) -> None:
     """The first attempt breaks off and leaves nothing, the second begins anew, and the third downloads nothing."""
     with pytest.raises(MissingProgram, match=r"redis-server could not be downloaded .*: connection reset"):

@@ -42,6 +42,7 @@ def running(line, **options):
 @pytest.mark.parametrize(
     ("form", "parse", "sigint"), [("--kml", ET.fromstring, signal.SIG_DFL), ("--geojson", json.loads, signal.SIG_IGN)]
 )
+@pytest.mark.slow
 def test_sigterm_ends_a_stream_as_ctrl_c_does(form, parse, sigint):
     """Also in a shell's background, where Ctrl-C is ignored. The page is there while the stream is still open."""
     ignoring = {"preexec_fn": lambda: signal.signal(signal.SIGINT, sigint)}
@@ -55,6 +56,7 @@ def test_sigterm_ends_a_stream_as_ctrl_c_does(form, parse, sigint):
     assert "52.02" in Path("page.html").read_text()
 
 
+@pytest.mark.slow
 def test_a_full_standard_output_is_named():
     """Without a traceback; and the page is still written."""
     with Path("/dev/full").open("wb") as full:
@@ -72,6 +74,7 @@ def test_a_full_standard_output_is_named():
         "calibrate --receivers receivers.csv --arrivals same.csv --at 52.02,5.04 --out kept.html",
     ],
 )
+@pytest.mark.slow
 def test_a_failed_write_leaves_the_earlier_file(line):
     """A limit on the size of files stands in for a full disk."""
     Path("same.csv").write_text(table(stamps(10**18 + index * 1_000_000_007) for index in range(9)))
@@ -99,6 +102,7 @@ def test_a_replaced_file_keeps_its_links_and_permissions():
     assert (Path("link").is_symlink(), Path(os.devnull).is_char_device()) == (True, True)
 
 
+@pytest.mark.slow
 def test_a_watched_group_is_done_only_once_its_fix_is_written():
     """The first run's reader has gone. The second must answer, and then the journal has it."""
     wandering.write(Path(), in_metres=False)

@@ -92,6 +92,7 @@ def test_features_that_fill_the_memory_are_a_finding(tmp_path):
         (greedy, LIMITS, "alloc"),
     ],
 )
+@pytest.mark.slow
 def test_a_model_that_takes_too_much_has_a_verdict(tmp_path, change, limits, verdict):
     """An infinite loop and a tensor of 100 GB are reported, within the limits of the child."""
     changed(tmp_path, change=change)

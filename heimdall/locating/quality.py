@@ -23,7 +23,7 @@ from heimdall.jobs.recording import JobDataset
 from heimdall.locating.members import Members
 from heimdall.locating.path_warnings import PATH_WARNING_FLAGS, ignored_statement, path_warnings
 from heimdall.locating.receivers import geolocation_json, receiver_json
-from heimdall.locating.signal_warnings import SIGNAL_WARNING_FLAGS, causes_of_no_signal, signal_warnings
+from heimdall.locating.signal_warnings import SIGNAL_WARNING_FLAGS, causes_of_no_signal, clock_offsets, signal_warnings
 from heimdall.locating.within import UNUSED, WITHIN_WARNING_FLAGS, Circle
 from heimdall.model.contract.checks import Check, CheckFlag
 from heimdall.model.hops import allowing_for_hops
@@ -172,7 +172,9 @@ class _Evidence:
                 f"no position could explain the time stamps of {deaf}, and too few are left without them: they differ "
                 f"by more than the signal needs between the receivers. {_CHECK_STAMPS}"
             )
-        if sum(self._heard) > 1:
+        if clock_offsets(self._row, self._names_by_row()):
+            found = "too few receivers have the signal at the same time"
+        elif sum(self._heard) > 1:
             found = f"only {heard_by} hear a common signal; it is not heard by {deaf}"
         else:
             found = f"no two of {self._names([True] * len(self._heard))} hear the same signal"
@@ -245,7 +247,7 @@ class _Evidence:
                 for receiver, heard, coherence, delay, offset, residual in zip(*figures, strict=True)
             ]
         if not all(self._used):
-            ignored = dict(self._rows.ignored)
+            ignored = dict(self._rows.ignored) | clock_offsets(self._row, self._names_by_row())
             unheard = _UNHEARD if self._recording.arrivals is None else _IMPOSSIBLE
             for one, heard, used in zip(self._receivers, self._heard, self._used, strict=True):
                 if not used:
@@ -326,6 +328,8 @@ class _Evidence:
             delays_ns = self._row[ARRIVALS][ARRIVAL_FIGURES.index("arrival_ns"), self._occupied].tolist()
             by = ", ".join(f"{one / _NS_PER_S:+.3g} s" for one in compress(delays_ns, impossible))
             yield f"left out {self._names(impossible)}, whose time stamp is {by} from the others: {_IMPOSSIBLE}"
+        for name, reason in clock_offsets(self._row, self._names_by_row()).items():
+            yield f"left out {name}: {reason}"
         if any(faulty := [heard and not used for heard, used in zip(self._heard, self._used, strict=True)]):
             by = ", ".join(map(_signed_ns, compress(self._residual_ns or (), faulty)))
             yield (

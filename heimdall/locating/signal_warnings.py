@@ -60,9 +60,23 @@ _TOO_SHORT: Final = (
 def causes_of_no_signal(row: Row, names: Mapping[int, str]) -> list[str]:
     """What is known of why too few receivers hear a signal."""
     causes = [text for _, text in _recording_faults(row, names)]
+    causes += [f"{name}: {reason}" for name, reason in clock_offsets(row, names).items()]
     if FAULTS in row and (short := _having(Fault.TOO_SHORT, row, names)):
         causes.append(_TOO_SHORT.format(", ".join(short)))
     return [*causes, _NOT_SEARCHED] if FAULTS in row and _having(Fault.NOT_SEARCHED, row, names) else causes
+
+
+def clock_offsets(row: Row, names: Mapping[int, str]) -> dict[str, str]:
+    """The receivers that have the signal at an impossible time, each with its offset and the remedy in words."""
+    reasons = {}
+    for index, name in names.items() if FAULTS in row else ():
+        faults, _, late_s = row[FAULTS][:, index].tolist()
+        if int(faults) & Fault.CLOCK_OFFSET:
+            reasons[name] = (
+                f"it has the signal, but its timestamps are about {1000 * abs(late_s):.3g} ms "
+                f"{'late' if late_s > 0 else 'early'}: correct its clock, or measure that with `heimdall calibrate`"
+            )
+    return reasons
 
 
 def _recording_faults(row: Row, names: Mapping[int, str]) -> Iterator[tuple[str, str]]:

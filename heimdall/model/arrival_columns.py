@@ -81,6 +81,7 @@ class ArrivalMeasurement:
         echo_ns: typical error of an arrival due to echoes; `arrival_sigma_ns` includes it. 0 = none seen.
         faults: what is wrong with recordings, by their rows.
         jump: where a receiver has lost samples.
+        late_s: by how much the rows with `Fault.CLOCK_OFFSET` have the signal after the others.
     """
 
     columns: Columns
@@ -89,6 +90,7 @@ class ArrivalMeasurement:
     echo_ns: float = 0.0
     faults: Mapping[int, Fault] = field(default_factory=dict)
     jump: Jump | None = None
+    late_s: Mapping[int, float] = field(default_factory=dict)
 
 
 def measure_arrivals(jobs: Sequence[TimingJob], timing: Timing) -> list[ArrivalMeasurement]:
@@ -152,7 +154,9 @@ def _measurement(job: TimingJob, timing: Timing, found: FoundSignal, source: str
     }
     start, stop = found.span
     signal = Signal(band_hz=found.band, start_s=start / rate, duration_s=(stop - start) / rate, source=source)
-    return ArrivalMeasurement(columns, signal, found.second_transmitter, found.echo_s * _NS, found.faults, found.jump)
+    return ArrivalMeasurement(
+        columns, signal, found.second_transmitter, found.echo_s * _NS, found.faults, found.jump, found.late_s
+    )
 
 
 def _bands(job: TimingJob, timing: Timing) -> tuple[tuple[Band, ...] | None, str]:

@@ -29,7 +29,8 @@ SIGNAL: Final = "heimdall.signal"
 transmitter; NaN for a job without IQ."""
 SIGNAL_SOURCES: Final = ("found", "stated", "contract")
 FAULTS: Final = "heimdall.faults"
-"""(B, 3, R): each receiver's `Fault`; and, if its lag jumps, by how many samples and after how many seconds, else 0."""
+"""(B, 3, R): each receiver's `Fault`; and, if its lag jumps, by how many samples and after how many seconds, else 0.
+With `Fault.CLOCK_OFFSET`, the seconds are those by which it is late."""
 SHRINKAGE: Final = 0.02
 """Shrinkage of correlations towards 0, because those estimated from few jobs are mostly chance."""
 _DIGITS: Final = 6
@@ -92,6 +93,8 @@ def _write_arrivals(row: Mapping[str, NDArray[np.generic]], rows: NDArray[np.int
         row[SIGNAL][:] = (*where, found.second_transmitter)
         for index, fault in found.faults.items():
             row[FAULTS][0, rows[index]] = fault
+        for index, late_s in found.late_s.items():
+            row[FAULTS][2, rows[index]] = late_s
         if found.jump:
             row[FAULTS][1:, rows[found.jump.row]] = found.jump.samples, found.jump.at_s
 

@@ -47,6 +47,12 @@ _SAME_PEAK: Final = 0.25
 """Share of the reciprocal bandwidth within which two lags lie on one peak of the correlation."""
 _MIRROR_GAIN: Final = 1.5
 """Factor by which mirroring must raise a coherence. Chosen well above 1, which AM at the centre frequency has."""
+_FARTHEST_CLOCK_S: Final = 0.05
+"""A clock's offset is looked for up to this: network time and the buffers of a driver stay within it."""
+_FAR_LAGS_IN_PIECE: Final = 3
+"""The piece for that search lasts this many times its greatest lag, so that two thirds still overlap."""
+_FAR_SAMPLES: Final = 1 << 17
+"""Bounds that piece: at 2.4 MS/s it reaches 18 ms."""
 _BESIDE_BINS: Final = 1 << 13
 """Bandwidth times duration of what is measured on either side of a change. Chosen to cost less than a part."""
 
@@ -77,7 +83,7 @@ class SearchSpec:
 
 
 class Comparison:
-    """Compares recordings. Only `detect` spends the budget; several threads may use the other methods at once."""
+    """Compares recordings. `detect` and `far_lags_s` spend the budget; several threads may use the rest at once."""
 
     def __init__(self, recordings: AlignedRecordings, spec: SearchSpec) -> None:
         self._recordings = recordings
@@ -227,3 +233,24 @@ class Comparison:
         plain, mirrored = found.coherence[1:].reshape(2, -1)
         better = found.heard[1 + len(rows) :] & (mirrored > _MIRROR_GAIN * plain)
         return [row for row, is_better in zip(rows, better, strict=True) if is_better]
+
+    def far_lags_s(self, proposal: Proposal, reference: int, rows: list[int]) -> dict[int, float]:
+        """The lags behind the reference of those rows that have its signal where no position could put it."""
+        rate_hz, length = self._recordings.rate_hz, self._recordings.length
+        wanted_s = max(_FAR_LAGS_IN_PIECE * _FARTHEST_CLOCK_S, _SHORT_BINS / proposal.width_hz)
+        size = scipy.fft.prev_fast_len(min(math.ceil(wanted_s * rate_hz), _FAR_SAMPLES, length))
+        reach_s = min(size / rate_hz / _FAR_LAGS_IN_PIECE, _FARTHEST_CLOCK_S)
+        if reach_s <= self._max_lag_s:
+            return {}
+        iq, lags_s = self._recordings.cut(*around(proposal.strongest, size, (0, length))), {}
+        for row in rows:
+            if self.exhausted:
+                break
+            # The row is the base of the test, because only the middle of the other may be used, where the signal is.
+            pair = Ambiguity(
+                iq[[row, reference]], rate_hz, proposal.bands, reach_s, self._spec.max_offset_hz, self._test_cells
+            )
+            found = self._test(pair, 0)
+            if found.heard[1] and abs(found.lag_s[1]) > self._max_lag_s:
+                lags_s[row] = -float(found.lag_s[1])
+        return lags_s

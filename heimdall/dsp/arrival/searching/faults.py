@@ -33,6 +33,7 @@ class Fault(IntFlag):
     AMBIGUOUS = 8
     NOT_SEARCHED = 16
     TOO_SHORT = 32
+    CLOCK_OFFSET = 64
 
 
 def sample_faults(recordings: AlignedRecordings, sample: int) -> dict[Fault, list[int]]:

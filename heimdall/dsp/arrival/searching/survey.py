@@ -200,6 +200,10 @@ class SignalSurvey:
         if burst.span != (0, self._length):
             yield replace(burst, span=(0, self._length), bursts=())
 
+    def levels(self, proposal: Proposal) -> npt.NDArray[np.float32]:
+        """Each receiver's mean power (R,) in a proposal's band over the whole recording, relative to its noise."""
+        return np.asarray(self._mean[:, slice(*self._bins(proposal.edges_hz))].mean(axis=-1))
+
     def with_hops(self, proposal: Proposal, reach_hz: float) -> Proposal | None:
         """A proposal that adds the channels within reach where power comes and goes; None if there are none.
 

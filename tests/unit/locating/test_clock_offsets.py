@@ -1,0 +1,68 @@
+"""A receiver that has the signal at an impossible time is told from one that does not have it."""
+
+import re
+from pathlib import Path
+from unittest.mock import patch
+
+import numpy as np
+import pytest
+
+from heimdall.dsp.arrival.searching.comparison import Comparison
+from tests.support import rooftops
+from tests.support.rooftops import PLACE_M, locate, record
+from tests.support.room import error_m
+
+
+@pytest.fixture(autouse=True)
+def _in_a_folder_with_the_table(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    Path("rx.csv").write_text(rooftops.TABLE)
+
+
+def offsets_ms(text):
+    """The offsets that a message names; late is positive."""
+    found = re.findall(r"about ([\d.]+) ms (late|early): [^;]*heimdall calibrate", text)
+    return [float(size) if sign == "late" else -float(size) for size, sign in found]
+
+
+@pytest.mark.parametrize(("late_ms", "length", "gain"), [(3.7, 3000, 1), (-0.4, 6000, 0.1), (40, 50_000, 1)])
+def test_the_offset_of_a_wrong_clock_is_named(late_ms, length, gain):
+    """The fix is that of the others."""
+    (fix,), _ = locate(*record(0, paths={"elm": [(gain, late_ms / 1000)]}, length=length))
+    ((ignored,), (warning,)) = fix["receivers_ignored"], fix["warnings"]
+    assert offsets_ms(ignored["reason"]) == offsets_ms(warning["detail"]) == [pytest.approx(late_ms, abs=0.05)]
+    assert (ignored["id"], warning["code"], error_m(fix, PLACE_M) < 50) == ("elm", "receiver_left_out", True)
+
+
+def test_a_burst_is_found_although_it_comes_after_the_others_have_ended():
+    """It lasts 10 ms, and is 25 ms late."""
+    files, is_on = [], abs(np.arange(50_000) - 20_000) < 500
+    for name in rooftops.SITES_M:
+        signal, noise = (rooftops.samples(0, name, length=50_000, paths=[(gain, 0)]) for gain in (1, 0))
+        files.append(rooftops.write(name, 0, np.roll(np.where(is_on, signal, noise), 2500 if name == "elm" else 0)))
+    (fix,), _ = locate(*files)
+    assert offsets_ms(fix["receivers_ignored"][0]["reason"]) == [pytest.approx(25, abs=0.1)]
+
+
+@pytest.mark.parametrize(("late_s", "named"), [({"ash": 2e-3}, 1), ({"ash": 2e-3, "birch": 5e-3}, 2)])
+def test_wrong_clocks_are_named_when_they_leave_no_fix(late_s, named):
+    """Also if no two receivers agree."""
+    paths = {name: [(1, delay_s)] for name, delay_s in late_s.items()}
+    (problem,), _ = locate(*record(0, ["ash", "birch", "cedar"], paths))
+    assert len(offsets_ms(problem["detail"])) == named
+    assert "not heard" not in problem["detail"]
+
+
+def test_another_signal_in_the_band_is_no_wrong_clock():
+    """The wider search finds nothing."""
+    other = rooftops.write("elm", 0, rooftops.samples(7, "elm"))
+    (fix,), _ = locate(*record(0, ["ash", "birch", "cedar"]), other)
+    assert fix["receivers_ignored"] == [{"id": "elm", "reason": "it does not hear the signal"}]
+
+
+@pytest.mark.parametrize("silent", [[], ["elm"], list(rooftops.SITES_M)])
+def test_jobs_without_unexplained_power_are_not_searched_again(silent):
+    """So clean jobs cost no more."""
+    with patch.object(Comparison, "far_lags_s") as search:
+        answers, _ = locate(*record(0, paths={name: [(0, 0)] for name in silent}))
+    assert (len(answers), search.call_count) == (1, 0)

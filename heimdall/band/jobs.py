@@ -16,6 +16,7 @@ from heimdall.band.cut import Cutter, narrow_rate_hz
 from heimdall.band.detect import Detection, detect
 from heimdall.band.emission import Emission
 from heimdall.band.spectrogram import RECEIVERS_NEEDED, Grid, Levels, Spectrograms
+from heimdall.calibration.lapses import calibrated_channels
 from heimdall.capture import Capture, steadied
 from heimdall.dsp.datatypes import full_scale_fraction
 from heimdall.errors import CaptureError
@@ -80,6 +81,7 @@ class EmissionJobs:
     """
 
     def __init__(self, capture: Capture, options: JobOptions, min_snr_db: float | None = None) -> None:
+        capture, _ = calibrated_channels(capture)
         self.steadied, self._options = steadied(capture), options
         self.min_snr_db = _WEAKEST_DB if min_snr_db is None else min_snr_db
         whole = self.steadied.corrected()

@@ -24,10 +24,15 @@ from heimdall.commands.common.option_groups import grouped
 from heimdall.commands.common.parameters import option
 from heimdall.commands.common.stamp_options import StampOptions
 from heimdall.errors import CaptureError
+from heimdall.files.combine import is_one_scene
 from heimdall.files.load import load_scenes
 from heimdall.files.notes import log_notes
+from heimdall.files.readers.raw_iq import STDIN
 from heimdall.files.reading import ReadOptions, Window
+from heimdall.files.sidecars import expanded
+from heimdall.omissions import Omissions, log_skipped
 from heimdall.quantities import parse_place
+from heimdall.receivers.clock import UNCALIBRATED
 from heimdall.receivers.listed import frame_of, listed
 from heimdall.receivers.table import receivers_table
 from heimdall.stamps.stream import open_arrivals
@@ -129,6 +134,8 @@ def calibrate(  # noqa: PLR0913 - a command's options
             given = stamps.given(replace(unstated, rx=None, receivers=None, propagation=None))
             table = open_arrivals(stamps.arrivals, replace(given, receivers=reading.receivers, is_synchronised=False))
             heard = _of_table((one for batch in table.batches() for one in batch), reading, place)
+            for note in table.notes():
+                _warn(note)
         if doubt := out_of_reach(heard.place, heard.receivers, heard.frequency_hz):
             _warn(doubt)
         stated_ns, usual_ns = described.time_sigma_ns(), usual_sigma_ns(heard.receivers)
@@ -152,7 +159,7 @@ def calibrate(  # noqa: PLR0913 - a command's options
                 "clocks seem to follow GNSS: if they do, give --gnss, and their sigma will not grow with the time "
                 "from the references"
             )
-        _write(out, heard.receivers, fitted)
+        _write(out, heard.receivers, fitted, are_channels=_are_channels(files or [], reading))
     _report(fitted, json=json)
     messages.print(f"written: {out}")
 
@@ -164,7 +171,10 @@ def _warn(doubt: str) -> None:
 def _of_table(table: Iterable[Transmission], reading: ReadOptions, place: Point | None) -> _Heard:
     """A transmission that is faulty or has no place is left out, unless none remains."""
     references, places, faults, unplaced = [], [], [], 0
+    omissions = Omissions()
     for transmission in table:
+        for receiver in transmission.ignored:
+            omissions.add("receptions", f"{receiver.id} in {transmission.name} ({receiver.reason})")
         if not isinstance(transmission.job, Arrivals):
             faults.append(transmission.job)
         elif known := transmission.place or place:
@@ -177,6 +187,8 @@ def _of_table(table: Iterable[Transmission], reading: ReadOptions, place: Point 
         raise CaptureError(advice if unplaced or not faults else str(faults[0]))
     if faults:
         _warn(f"faulty transmissions are left out: {len(faults)}; the first: {faults[0]}")
+    for note in omissions.notes():
+        _warn(note)
     if unplaced:
         logger.info("transmissions without a place are left out: %d", unplaced)
     middle = Point.model_validate({"coordinates": [median_low(one) for one in zip(*places, strict=True)]})
@@ -198,7 +210,7 @@ def _of_recordings(files: Sequence[str], readings: Sequence[ReadOptions], place:
     if place is None:
         raise CaptureError("give the place of the reference: --at LAT,LON[,ALT]")
     receivers: dict[str, Receiver] = {}
-    references, frequency_hz = [], None
+    references, faults, frequency_hz = [], [], None
     for loaded in (one for reading in readings for one in load_scenes(files, reading, None)):
         log_notes(logger, loaded.notes)
         frequency_hz = loaded.capture.center_frequency
@@ -206,14 +218,24 @@ def _of_recordings(files: Sequence[str], readings: Sequence[ReadOptions], place:
         try:
             references += from_capture(loaded.capture, place)
         except CaptureError as error:
-            raise CaptureError(f"{loaded.name}: {error}") from None
+            faults.append(f"{loaded.name}: {error}")
+    # The user has chosen each part or capture, so there a fault is a mistake.
+    if faults and (not references or len(readings) > 1):
+        raise CaptureError(faults[0])
+    for fault in faults:
+        log_skipped(logger, "recordings", fault)
     return _Heard(readings[0].receivers or list(receivers.values()), references, place, frequency_hz)
 
 
-def _write(out: Path, receivers: Sequence[Receiver], fitted: Mapping[str, FittedClock]) -> None:
-    """A receiver without a calibration stays in the table only if its clock can be taken to follow GNSS."""
+def _are_channels(files: Sequence[str], reading: ReadOptions) -> bool:
+    """Whether the receivers are the channels of a file, which needs a row of the table for each."""
+    return STDIN in files or (bool(files) and not is_one_scene([Path(file) for file in expanded(files)], reading))
+
+
+def _write(out: Path, receivers: Sequence[Receiver], fitted: Mapping[str, FittedClock], *, are_channels: bool) -> None:
+    """A receiver without a calibration stays in use only if its clock can be taken to follow GNSS."""
     any_gnss = not all(one.free_running for one in fitted.values())
-    kept = []
+    kept, clocks = [], {name: found.clock for name, found in fitted.items() if found.clock}
     for receiver in receivers:
         found = fitted.get(receiver.id)
         if found and found.clock:
@@ -222,7 +244,9 @@ def _write(out: Path, receivers: Sequence[Receiver], fitted: Mapping[str, Fitted
             kept.append(receiver)
         else:
             logger.info("%s is left out: %s", receiver.id, found.note if found else "it heard no reference")
-    clocks = {name: one.clock for name, one in fitted.items() if one.clock}
+            if are_channels:
+                kept.append(receiver)
+                clocks[receiver.id] = UNCALIBRATED
     try:
         write_whole(out, receivers_table(kept, clocks).encode())
     except OSError as error:

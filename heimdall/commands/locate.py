@@ -30,6 +30,7 @@ from heimdall.files.load import JOB_BYTES
 from heimdall.files.readers.raw_iq import STDIN
 from heimdall.files.reading import ReadOptions, Window
 from heimdall.journal import Journal
+from heimdall.omissions import log_skipped
 from heimdall.options import DEFAULT_TIMEOUT_S, JobOptions
 from heimdall.quantities import parse_rate
 from heimdall.steps.complete import Outcome
@@ -169,6 +170,8 @@ class _Run:
             windows = (window for one in found for window in windows_of(one, window_s, named=len(found) > 1))
             return self._locate(batches_of(windows), count).exit_code
         found = [self._sendable(one) for one in found]  # All are checked before the first is sent.
+        if not any(isinstance(recording.job, Capture) for recording in found):
+            job_of(found[0])  # Raises its error. Beside others, a recording outside the calibration fails alone.
         report = self._locate([found], len(found))
         single = all(isinstance(one.job, Capture) and one.job.num_channels == 1 for one in found)
         if found[1:] and single and not recordings.reading.receivers and report.causes == {ErrorCode.RECEIVER_MISMATCH}:
@@ -228,14 +231,13 @@ class _Run:
             try:
                 yield from batches_of([one] if self._window_s is None else windows_of(one, self._window_s, named=True))
             except CaptureError as error:
-                logger.warning("skipped: %s", error)
+                log_skipped(logger, "recordings", error)
 
     def _sendable(self, one: Transmission) -> Transmission:
         one = prepared(one, ci16=self.part.ci16)
-        job = job_of(one)
         try:
-            if not self.backend.is_local:
-                make_job(job, user_id=None)
+            if isinstance(one.job, Capture) and not self.backend.is_local:
+                make_job(one.job, user_id=None)
         except CaptureError as error:
             raise CaptureError(f"{one.name}: {error}") from None
         return one

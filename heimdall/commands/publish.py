@@ -35,6 +35,7 @@ from heimdall.files.sidecars import expanded
 from heimdall.files.sources import Source, check
 from heimdall.files.windows import Windows
 from heimdall.journal import Journal
+from heimdall.omissions import Omission, log_omissions
 from heimdall.options import DEFAULT_OUTSTANDING, DEFAULT_TIMEOUT_S, PublishOptions
 from heimdall.publishing import Publishing, RecordingOptions
 from heimdall.quantities import parse_quantity, parse_rate
@@ -258,7 +259,9 @@ async def _publish(
                     progress.expect(source, publishing)
                     await publishing.publish(source)
                 except (CaptureError, LocalizationError) as error:  # It only concerns this recording.
-                    logger.warning("%s: skipped: %s", source.name, error)
+                    log_omissions(
+                        logger, f"{source.name}: skipped: {error}", [Omission("recordings", f"{source.name}: {error}")]
+                    )
         await sender.drain()
 
 

@@ -1,17 +1,28 @@
 """Align recordings of free-running receivers to one start time and one sample rate."""
 
-import math
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
+from itertools import chain
 from pathlib import Path
 from typing import Final
 
 from heimdall.capture import Capture
 from heimdall.dsp.streamed import StreamedSamples
 from heimdall.errors import CaptureError
-from heimdall.files.notes import Routine
+from heimdall.files.notes import LeftOut, Routine
 from heimdall.files.reading import MILLISECOND_NS, Loaded, ReadOptions, retuned
 from heimdall.files.recording import StoredCapture
+from heimdall.files.spans import (
+    ENOUGH_RECEIVERS,
+    Span,
+    Stream,
+    common_band,
+    end_of,
+    further_spans,
+    rests_of,
+    spans_of_all,
+    start_of,
+)
 from heimdall.files.windows import Stretch
 from heimdall.iq import CF32_BYTES
 from heimdall.text.instants import write_instant
@@ -20,37 +31,15 @@ from heimdall.wire.result import IgnoredReceiver
 from heimdall.wire.time import NANOSECONDS
 from heimdall.wire.transmitter import Transmitter
 
-ENOUGH_RECEIVERS: Final = 3
-"""For a position from times of arrival."""
-_NARROWEST: Final = 0.01
-"""Share of the lowest sample rate that receivers with different centre frequencies must have in common."""
 _LARGE_ERROR_NS: Final = 100 * MILLISECOND_NS
 """A stated clock error from this size on changes which samples the receivers share."""
+_ABSENT: Final = "it has no recording of this time and band"
 _LISTED: Final = 12
 _ZONE_S: Final = 900
 """Time zones differ from UTC by multiples of a quarter of an hour, and by up to 14 hours."""
 _FARTHEST_ZONE_S: Final = 14 * 3600
 _TIME_SCALES: Final = {18: "GPS time", 37: "TAI"}
 """Seconds by which other time scales have been ahead of UTC since 2017."""
-
-
-@dataclass(frozen=True, slots=True)
-class Span:
-    """A time interval that every stream covers.
-
-    Attributes:
-        start_ns: Unix nanoseconds.
-        end_ns: Unix nanoseconds, exclusive.
-        streams: the capture of each stream that covers the interval.
-    """
-
-    start_ns: int
-    end_ns: int
-    streams: tuple[StoredCapture, ...]
-
-
-Stream = Sequence[StoredCapture]
-"""The captures of one receiver: each has one channel, and names the receiver."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -68,6 +57,7 @@ class Aligned:
         center_frequency: hertz; the middle of that band, or None if unknown.
         transmitter: what the files or the user state about it.
         ignored: receivers that were left out.
+        is_further: whether it lacks receivers that the scene's best spans have.
         notes: messages for the user about how it was read.
     """
 
@@ -82,6 +72,7 @@ class Aligned:
     transmitter: Transmitter | None = None
     ignored: tuple[IgnoredReceiver, ...] = ()
     index: int = 0
+    is_further: bool = False
     notes: tuple[str, ...] = ()
 
     @property
@@ -155,9 +146,10 @@ class Aligned:
 def align(
     name: str, title: str, files: tuple[Path, ...], streams: Sequence[Stream], notes: Sequence[str]
 ) -> list[Aligned]:
-    """Find the spans in which all streams record a common band.
+    """Find the spans in which enough streams record a common band, in order of time.
 
-    A receiver without a time, or that shares no span with the others, is left out if enough others remain.
+    Those of the most streams are numbered first, and named as if they were alone: journals and `--capture` refer to
+    them so. Whatever no span uses is named in the notes.
 
     Args:
         name: of the scene, for display and session ids.
@@ -169,20 +161,27 @@ def align(
     Raises:
         CaptureError: too few streams have a time, or they never overlap in time and frequency.
     """
-    timed, ignored = _with_a_clock(streams)
-    untimed = [one for stream in timed for one in stream if one.start_ns is None]
-    notes = [*notes, *(f"{one.title}: capture {one.index} has no core:datetime: ignored" for one in untimed)]
+    timed, unclocked = _with_a_clock(streams)
     usable = [[_corrected(one) for one in stream if one.start_ns is not None] for stream in timed]
-    overlaps = _overlaps(usable)
-    if not any(_common_band(span.streams) for span in overlaps):
-        usable, apart = _largest_group(title, usable, overlaps)
-        ignored, overlaps = [*ignored, *apart], _overlaps(usable)
-    spans = [(span, band) for span in overlaps if (band := _common_band(span.streams))]
-    notes += [f"{title}: {one.id} is left out: {one.reason}" for one in ignored]
-    notes += _frequency_notes(title, overlaps)
+    overlaps, apart = spans_of_all(usable), list[IgnoredReceiver]()
+    if not any(common_band(span.streams) for span in overlaps):
+        most, apart = _largest_group(title, usable, overlaps)
+        overlaps = spans_of_all(most)
+    best = [span for span in overlaps if common_band(span.streams)]
+    spans = [*best, *further_spans(usable, best)]
+    present = dict.fromkeys(_id(capture) for span in spans for capture in span.streams)
+    ignored = [*unclocked, *(receiver for receiver in apart if receiver.id not in present)]
+    notes = [
+        *notes,
+        *(LeftOut(f"{title}: {receiver.id} is left out: {receiver.reason}", "receivers") for receiver in ignored),
+        *_untimed_notes([stream for stream in streams if _id(stream[0]) in present]),
+        *_rest_notes([stream for stream in usable if _id(stream[0]) in present], spans),
+        *_frequency_notes(title, [*overlaps, *spans[len(best) :]]),
+    ]
+    numbered = sorted(enumerate(spans), key=lambda pair: pair[1].start_ns)
     return [
         Aligned(
-            name=f"{name}.{index}" if len(spans) > 1 else name,
+            name=f"{name}.{index}" if index or len(best) > 1 else name,
             title=title,
             files=files,
             streams=span.streams,
@@ -191,11 +190,13 @@ def align(
             sample_rate=width_hz,
             center_frequency=centre_hz,
             transmitter=_stated_transmitter(span.streams, centre_hz),
-            ignored=tuple(ignored),
+            ignored=(*ignored, *_absent(present, span)),
             index=index,
-            notes=tuple(notes if index == 0 else ()),
+            is_further=index >= len(best),
+            notes=tuple(notes if index == numbered[0][0] else ()),
         )
-        for index, (span, (centre_hz, width_hz)) in enumerate(spans)
+        for index, span in numbered
+        for centre_hz, width_hz in filter(None, [common_band(span.streams)])
     ]
 
 
@@ -203,7 +204,7 @@ def overlap(one: StoredCapture, other: StoredCapture) -> bool:
     """Whether two recordings are known to share more than a sample's time."""
     if one.start_ns is None or other.start_ns is None:
         return False
-    return min(_end_ns(one), _end_ns(other)) - max(one.start_ns, other.start_ns) > NANOSECONDS / one.sample_rate
+    return min(end_of(one), end_of(other)) - max(one.start_ns, other.start_ns) > NANOSECONDS / one.sample_rate
 
 
 def has_exact_time(recording: StoredCapture) -> bool:
@@ -214,7 +215,7 @@ def has_exact_time(recording: StoredCapture) -> bool:
 
 def other_time_scale(one: StoredCapture, other: StoredCapture) -> str | None:
     """A question, if two recordings would begin together but for a time zone or leap seconds."""
-    apart_s = abs(_start_ns(one) - _start_ns(other)) / NANOSECONDS
+    apart_s = abs(start_of(one) - start_of(other)) / NANOSECONDS
     zone_s = round(apart_s / _ZONE_S) * _ZONE_S
     if 0 < zone_s <= _FARTHEST_ZONE_S and abs(apart_s - zone_s) < max(one.duration_s, other.duration_s):
         return f"{one.title} and {other.title} begin {zone_s / 3600:g} h apart: is one in local time, not UTC?"
@@ -266,19 +267,7 @@ def _corrected(recording: StoredCapture) -> StoredCapture:
         return recording
     whole_ns = round(error_ns / MILLISECOND_NS) * MILLISECOND_NS
     rest = receiver.model_copy(update={"time_error_ns": error_ns - whole_ns})
-    return replace(recording, start_ns=_start_ns(recording) - whole_ns, receivers=(rest,))
-
-
-def _common_band(streams: Sequence[StoredCapture]) -> tuple[float | None, float] | None:
-    """Centre and width of the band that all streams recorded, hertz; None if there is none."""
-    lowest_rate = min(one.sample_rate for one in streams)
-    if len({one.center_frequency for one in streams}) == 1:
-        return streams[0].center_frequency, lowest_rate
-    tuned = [(one.center_frequency, one.sample_rate / 2) for one in streams if one.center_frequency is not None]
-    low, high = max(centre - half for centre, half in tuned), min(centre + half for centre, half in tuned)
-    if len(tuned) < len(streams) or high - low < _NARROWEST * lowest_rate:
-        return None
-    return (low + high) / 2, high - low
+    return replace(recording, start_ns=start_of(recording) - whole_ns, receivers=(rest,))
 
 
 def _largest_group(
@@ -290,12 +279,12 @@ def _largest_group(
         group: dict[int, StoredCapture] = {}
         for index, stream in enumerate(streams):
             for one in stream:
-                running = _start_ns(one) <= _start_ns(anchor) and overlap(one, anchor)
-                if running and _common_band([anchor, one, *group.values()]):
+                running = start_of(one) <= start_of(anchor) and overlap(one, anchor)
+                if running and common_band([anchor, one, *group.values()]):
                     group[index] = one
         best = max(best, group, key=len)
     kept = [list(streams[index]) for index in best]
-    if len(best) < ENOUGH_RECEIVERS or not any(_common_band(span.streams) for span in _overlaps(kept)):
+    if len(best) < ENOUGH_RECEIVERS or not any(common_band(span.streams) for span in spans_of_all(kept)):
         if overlaps:
             raise CaptureError(
                 f"{title}: the streams have different core:frequency, and share no band: {_frequencies(overlaps[0])}"
@@ -308,14 +297,42 @@ def _largest_group(
 def _apart(stream: Stream, group: Sequence[StoredCapture]) -> str:
     if any(all(overlap(one, other) for other in group) for one in stream):
         return f"it is tuned to {stream[0].center_frequency} Hz, and shares no band with the others"
-    reason = f"it shares no time with the others: it begins at {write_instant(_start_ns(stream[0]), stream[0].title)}"
+    reason = f"it shares no time with the others: it begins at {write_instant(start_of(stream[0]), stream[0].title)}"
     return "; ".join(filter(None, [reason, other_time_scale(stream[0], group[0])]))
+
+
+def _id(capture: StoredCapture) -> str:
+    return capture.receivers[0].id
+
+
+def _absent(ids: Iterable[str], span: Span) -> list[IgnoredReceiver]:
+    present = set(map(_id, span.streams))
+    return [IgnoredReceiver(id=name, reason=_ABSENT) for name in ids if name not in present]
+
+
+def _untimed_notes(streams: Sequence[Stream]) -> Iterator[LeftOut]:
+    """A note for each capture that lacks the time, or the good clock, which others of its receiver have."""
+    for stream in streams:
+        has_good_clock = any(capture.clock_fault is None for capture in stream)
+        for capture in stream:
+            which = f"{capture.title}: capture {capture.index}"
+            if capture.clock_fault and has_good_clock:
+                yield LeftOut(f"{which} is left out: {capture.clock_fault}", "captures")
+            elif capture.start_ns is None:
+                yield LeftOut(f"{which} has no core:datetime: ignored", "captures")
+
+
+def _rest_notes(streams: Sequence[Stream], spans: Sequence[Span]) -> Iterator[LeftOut]:
+    for rest in chain.from_iterable(rests_of(streams, spans)):
+        title, duration_s = rest.capture.title, rest.duration_ns / NANOSECONDS
+        part = f"{duration_s:.3g} s from {write_instant(rest.start_ns, title)} on"
+        yield LeftOut(f"{title}: {part} are left out: too few receivers recorded that time and band", "unmatched parts")
 
 
 def _frequency_notes(title: str, overlaps: Sequence[Span]) -> Iterator[str]:
     differing = [span for span in overlaps if len({one.center_frequency for one in span.streams}) > 1]
     for span in differing[:_LISTED]:
-        band = _common_band(span.streams)
+        band = common_band(span.streams)
         what = "ignored" if band is None else f"shifted to {band[0]:.12g} Hz"
         when = write_instant(span.start_ns, title)
         yield f"{title}: from {when} on: different core:frequency, {what}: {_frequencies(span)}"
@@ -342,7 +359,7 @@ def _from_instant(
     whole = all(stream.sample_rate == rate and stream.length >= count for stream in streams)
     rows, late_ns = [], []
     for stream in streams:
-        since_ns = start_ns - _start_ns(stream)
+        since_ns = start_ns - start_of(stream)
         first = since_ns * stream.sample_rate / NANOSECONDS
         if whole:
             first = max(0, min(round(first), stream.length - count))
@@ -357,32 +374,9 @@ def _late_by(receiver: Receiver, late_ns: float) -> Receiver:
     return receiver.model_copy(update={"time_error_ns": error_ns}) if error_ns else receiver
 
 
-def _overlaps(streams: Sequence[Sequence[StoredCapture]]) -> list[Span]:
-    """The spans of at least one sample that every stream covers, in order of time."""
-    queues = [sorted(captures, key=_start_ns) for captures in streams]
-    at, spans = [0] * len(queues), []
-    while all(index < len(queue) for index, queue in zip(at, queues, strict=True)):
-        current = tuple(queue[index] for index, queue in zip(at, queues, strict=True))
-        span = Span(max(map(_start_ns, current)), min(map(_end_ns, current)), current)
-        if span.end_ns - span.start_ns >= NANOSECONDS / min(one.sample_rate for one in current):
-            spans.append(span)
-        first_to_end = min(range(len(current)), key=lambda stream: _end_ns(current[stream]))
-        at[first_to_end] += 1
-    return spans
-
-
-def _start_ns(recording: StoredCapture) -> int:
-    assert recording.start_ns is not None
-    return recording.start_ns
-
-
-def _end_ns(recording: StoredCapture) -> int:
-    return _start_ns(recording) + math.floor(recording.length * NANOSECONDS / recording.sample_rate)
-
-
 def _all_spans(streams: Sequence[Sequence[StoredCapture]]) -> str:
     return "; ".join(
-        f"{one.name} {write_instant(_start_ns(one), one.title)} to {write_instant(_end_ns(one), one.title)}"
+        f"{one.name} {write_instant(start_of(one), one.title)} to {write_instant(end_of(one), one.title)}"
         for captures in streams
         for one in captures[:_LISTED]
     )

@@ -3,13 +3,12 @@
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
-from itertools import combinations, pairwise
+from itertools import combinations, compress, pairwise
 from pathlib import Path
 from typing import Final
 
 from heimdall.errors import CaptureError
 from heimdall.files.alignment import (
-    ENOUGH_RECEIVERS,
     Aligned,
     align,
     has_exact_time,
@@ -17,12 +16,13 @@ from heimdall.files.alignment import (
     other_time_scale,
     overlap,
 )
-from heimdall.files.notes import Routine
+from heimdall.files.notes import LeftOut, Routine
 from heimdall.files.readers.kiwi import UnknownWeek
 from heimdall.files.reading import ReadOptions
 from heimdall.files.recording import StoredCapture, joined
 from heimdall.files.sources import Source, open_sources, with_options
-from heimdall.receivers.listed import names_of
+from heimdall.files.spans import ENOUGH_RECEIVERS
+from heimdall.receivers.listed import clock_of, names_of
 from heimdall.receivers.names import named_in
 from heimdall.text.instants import write_instant
 from heimdall.wire.geo import Receiver
@@ -133,7 +133,7 @@ def _is_one_per_receiver(files: Sequence[_Captures], options: ReadOptions) -> bo
     """Raw IQ has one channel per receiver, unless the names or the number of files say that it has one per file."""
     named = _named(files, options.receivers)
     surplus = len(files) - len(options.receivers)
-    several_each = all(named) and _count(named) > 1
+    several_each = (all(named) and _count(named) > 1) or _lacks_only_receivers(named, options.receivers)
     if surplus == 0 or several_each or (surplus < 0 and any(named)):
         return True
     return open_sources(files[0][0].files[0], replace(options, transmitter=None, band_hz=None))[0].channels == 1
@@ -152,6 +152,11 @@ def _count(named: Sequence[Receiver | None]) -> int:
     return len({one.id for one in named if one is not None})
 
 
+def _lacks_only_receivers(named: Sequence[Receiver | None], receivers: Sequence[Receiver]) -> bool:
+    """Whether files without a receiver can be left out, because a calibration may have dropped theirs."""
+    return _count(named) >= ENOUGH_RECEIVERS and any(map(clock_of, receivers))
+
+
 def _together(files: Sequence[_Captures], options: ReadOptions) -> list[Aligned]:
     """Match files and the user's receivers by name, or else by order."""
     named = _named(files, options.receivers)
@@ -161,6 +166,10 @@ def _together(files: Sequence[_Captures], options: ReadOptions) -> list[Aligned]
     if not matched and len(files) == len(options.receivers):
         return _aligned(files, options.receivers, options, "no file is named after a receiver, so the order decides: ")
     unnamed = [captures[0].title for captures, one in zip(files, named, strict=True) if one is None]
+    if _lacks_only_receivers(named, options.receivers):
+        first, *others = _aligned(list(compress(files, named)), matched, options, "")
+        notes = [LeftOut(f"{title}: left out: no receiver of the table is in its name", "files") for title in unnamed]
+        return [replace(first, notes=(*first.notes, *notes)), *others]
     names = ", ".join(" or ".join(names_of(one)) for one in options.receivers)
     raise CaptureError(
         f"{', '.join(unnamed or [captures[0].title for captures in files])}: {len(files)} files, "
@@ -181,7 +190,7 @@ def _by_own_positions(files: Sequence[_Captures], options: ReadOptions) -> list[
             raise no_common_time(_title(files), files)
         return []
     spans = _aligned(files, _own_receivers(files), options, "")
-    return spans if len(spans[0].ignored) < spans[0].channels else []
+    return spans if any(len(span.ignored) < span.channels for span in spans) else []
 
 
 def _is_mistimed(files: Sequence[_Captures]) -> bool:

@@ -26,6 +26,7 @@ from heimdall.files.sigmf.collection import stream_path
 from heimdall.files.sigmf.metadata import COLLECTION_SUFFIX, META_SUFFIX, CollectionOnDisk, MetadataOnDisk
 from heimdall.files.sigmf.recording import dataset_path
 from heimdall.files.sources import Source, check, is_known, open_sources
+from heimdall.omissions import log_skipped
 from heimdall.text.documents import read_as
 
 _NOT_IN_NAMES: Final = re.compile(r"[^A-Za-z0-9._-]+")
@@ -253,4 +254,4 @@ class WatchedFolder:
             self._changed[file] = (state, now)
         elif now - since >= _PATIENCE_S and self._finished.get(file) != state:
             self._finished[file] = state
-            logger.warning("skipped: %s", error)
+            log_skipped(logger, "files", error)

@@ -12,13 +12,15 @@ from heimdall.dsp.streamed import HELD_SAMPLES, StreamedSamples
 from heimdall.errors import CaptureError
 from heimdall.files.alignment import Aligned
 from heimdall.files.combine import open_as_scene, open_together
-from heimdall.files.notes import Implausible, Reduced
+from heimdall.files.notes import Implausible, LeftOut, Reduced
 from heimdall.files.readers.raw_iq import STDIN, open_stdin
 from heimdall.files.reading import Loaded, ReadOptions
 from heimdall.files.reduction import fit, read_best
 from heimdall.files.samples import implausible
+from heimdall.files.sessions import recordings_of
 from heimdall.files.sidecars import expanded, is_pattern
 from heimdall.files.sources import Source, open_sources, with_options
+from heimdall.files.spans import STUB_SHARE
 from heimdall.files.windows import Stretch
 from heimdall.wire.text import printable
 from heimdall.wire.time import NANOSECONDS
@@ -29,8 +31,6 @@ logger = logging.getLogger(__name__)
 
 JOB_BYTES: Final = 4 * 1024 * 1024
 """The largest body that a worker accepts by default."""
-_PAUSE_NS: Final = 60 * NANOSECONDS
-"""Files that follow others after a longer pause are a scene of their own."""
 
 
 def load(file: str | Path, options: ReadOptions | None = None, *, warn: bool = True) -> Loaded:
@@ -39,7 +39,7 @@ def load(file: str | Path, options: ReadOptions | None = None, *, warn: bool = T
     Args:
         file: in any format that `heimdall formats` lists, or `-` for raw IQ from standard input.
         options: what the file itself does not say.
-        warn: log a warning if the recording had to be reduced; the result's notes say so in any case.
+        warn: log a warning if the recording is reduced or a part left out; the result's notes always say so.
 
     Raises:
         CaptureError: the file cannot be read as IQ; the message says what would be right.
@@ -79,7 +79,7 @@ def load_together(
 
 
 def load_scenes(
-    files: Sequence[str | Path], options: ReadOptions, limit_bytes: int | None = JOB_BYTES
+    files: Sequence[str | Path], options: ReadOptions, limit_bytes: int | None = JOB_BYTES, *, as_one: bool = False
 ) -> Iterator[Loaded]:
     """Read files as one capture per scene: the files of several receivers together, any other file for itself.
 
@@ -88,6 +88,7 @@ def load_scenes(
         options: what the files themselves do not say.
         limit_bytes: maximum size of a capture's body; None = the whole recording, which stays in its files if it is
             long. A window whose length the user gives is never shortened.
+        as_one: whether the caller can take only one scene; see `recordings_of`.
 
     Raises:
         CaptureError: a file cannot be read as IQ, or the files of a scene do not fit together.
@@ -95,8 +96,8 @@ def load_scenes(
     files = expanded(files)
     spans = [] if STDIN in files else open_as_scene([Path(file) for file in files], options)
     if spans:
-        for session in _sessions(spans) if options.capture is None else [spans]:
-            yield load_sources(session, options, limit_bytes)
+        for recording in recordings_of(spans, options.window, as_one=as_one) if options.capture is None else [spans]:
+            yield load_sources(recording, options, limit_bytes)
         return
     for file in files:
         sources = _open(file, options)
@@ -121,23 +122,13 @@ def _open(file: str | Path, options: ReadOptions) -> list[Source]:
     return [with_options(open_stdin(options), options)] if str(file) == STDIN else open_sources(Path(file), options)
 
 
-def _sessions(spans: Sequence[Aligned]) -> list[list[Aligned]]:
-    sessions = [[spans[0]]]
-    for span in spans[1:]:
-        last = sessions[-1][-1]
-        same_files = any(one.files == other.files for one, other in zip(span.streams, last.streams, strict=True))
-        if same_files or span.start_ns - last.end_ns < _PAUSE_NS:
-            sessions[-1].append(span)
-        else:
-            sessions.append([replace(span, title=f"{span.streams[0].title} and {span.channels - 1} more")])
-    return sessions
-
-
 def _load_for_a_job(sources: Sequence[Source], options: ReadOptions, *, warn: bool) -> Loaded:
     loaded = _load(sources, options, JOB_BYTES if options.window.is_open else None)
     for note in loaded.notes:
         if warn and isinstance(note, Reduced):
             logger.warning("%s (heimdall.locate, given the files, uses all of the recording)", printable(note))
+        elif warn and isinstance(note, LeftOut):
+            logger.warning("%s", printable(note))
     return loaded
 
 
@@ -159,9 +150,11 @@ def _load(
     if len(sources) > 1:
         others_s = sum(one.duration_s for one in sources) - source.duration_s
         choice = (
-            f"{source.title}: capture {source.index} of {sources[0].index} to {sources[-1].index} (retuned or "
+            f"{source.title}: capture {source.index} of {_numbers(sources)} (retuned or "
             f"interrupted) has {source.duration_s:.3g} s; {others_s:.3g} s are left out; choose with --capture"
         )
+        if options.capture is None:
+            choice = LeftOut(choice, "captures", len(sources) - 1)
         notes = [choice, *sources[0].notes, *notes]
     if not (isinstance(capture.samples, StreamedSamples) or any(isinstance(note, Implausible) for note in notes)):
         notes += filter(None, [implausible(capture.samples, capture.datatype, source.title)])
@@ -189,16 +182,29 @@ def _streamed(source: Source, options: ReadOptions) -> Loaded | None:
 
 def _chosen(sources: Sequence[Source], options: ReadOptions) -> Source:
     """The capture that the user chose, the first if it holds their window, or else the longest like the first."""
-    first, window = sources[0], options.window
+    first, window = min(sources, key=lambda source: source.index), options.window
     if options.capture is not None:
         for source in sources:
             if source.index == options.capture:
                 return source
-        raise CaptureError(
-            f"{first.title}: --capture {options.capture}: it has captures {first.index} to {sources[-1].index}"
-        )
-    end_s = window.start_s + (window.duration_s or ((window.samples or 1) - 0.5) / first.sample_rate)
-    if (window.start_s or not window.is_open) and end_s <= first.duration_s + 0.5 / first.sample_rate:
+        raise CaptureError(f"{first.title}: --capture {options.capture}: it has captures {_numbers(sources)}")
+    if (window.start_s or not window.is_open) and window.fits(first.duration_s, first.sample_rate):
         return first
     alike = [one for one in sources if (one.title, one.center_frequency) == (first.title, first.center_frequency)]
-    return max(alike, key=lambda one: one.duration_s)
+    # A further receiver is worth more than a longer time, unless it has left only a stub.
+    shortest_s = STUB_SHARE * max(source.duration_s for source in alike)
+    whole = [source for source in alike if source.duration_s >= shortest_s]
+    return max(
+        whole,
+        key=lambda source: (window.fits(source.duration_s, source.sample_rate), source.channels, source.duration_s),
+    )
+
+
+def _numbers(sources: Sequence[Source]) -> str:
+    indices = sorted(source.index for source in sources)
+    has_gaps = indices[-1] - indices[0] >= len(indices)
+    return (
+        ", ".join(map(str, indices))
+        if has_gaps and isinstance(sources[0], Aligned)
+        else f"{indices[0]} to {indices[-1]}"
+    )

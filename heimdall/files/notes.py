@@ -5,8 +5,9 @@ A note is text. A plain one states an assumption that could make the fix wrong, 
 
 import logging
 from collections.abc import Iterable
+from typing import Self
 
-from heimdall.wire.text import printable
+from heimdall.omissions import Omission, log_omissions
 
 
 class Routine(str):
@@ -27,12 +28,28 @@ class Implausible(str):
     __slots__ = ()
 
 
+class LeftOut(str):
+    """A note that so many of a kind of input, such as "files", are not used."""
+
+    __slots__ = ("omission",)
+    omission: Omission
+
+    def __new__(cls, text: str, kind: str = "captures", number: int = 1) -> Self:
+        """Make the note, with its text as the example of its kind."""
+        note = super().__new__(cls, text)
+        note.omission = Omission(kind, text, number)
+        return note
+
+
 def log_notes(logger: logging.Logger, notes: Iterable[str]) -> None:
     """Log routine notes at the level DEBUG and the others at INFO, those that say the same of several files as one."""
-    notes = list(notes)
+    notes = list(dict.fromkeys(notes))
     for level, routine in ((logging.DEBUG, True), (logging.INFO, False)):
-        for note in merged_notes(one for one in notes if isinstance(one, Routine) is routine):
-            logger.log(level, "%s", printable(note))
+        chosen = [note for note in notes if isinstance(note, Routine) is routine]
+        omissions = [note.omission for note in chosen if isinstance(note, LeftOut)]
+        for note in merged_notes(chosen):
+            log_omissions(logger, note, omissions, level)
+            omissions = []  # The first message carries them all.
 
 
 def merged_notes(notes: Iterable[str]) -> list[str]:

@@ -38,6 +38,11 @@ class Window:
         """Whether the window's length is left to the reader."""
         return self.duration_s is None and self.samples is None and self.at_most is None
 
+    def fits(self, duration_s: float, rate: float) -> bool:
+        """Whether the window ends within a recording of this length and sample rate."""
+        end_s = self.start_s + (self.duration_s or ((self.samples or 1) - 0.5) / rate)
+        return end_s <= duration_s + 0.5 / rate
+
     def select(self, length: int, rate: float, frame_bytes: int, name: str) -> tuple[int, int, str | None]:
         """Choose the samples to read.
 

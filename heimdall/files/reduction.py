@@ -19,10 +19,11 @@ from numpy.lib.stride_tricks import sliding_window_view
 from numpy.typing import NDArray
 
 from heimdall.capture import Capture, with_time_sigma
-from heimdall.files.alignment import ENOUGH_RECEIVERS, Aligned
+from heimdall.files.alignment import Aligned
 from heimdall.files.notes import Reduced
 from heimdall.files.reading import Loaded, ReadOptions, Window
 from heimdall.files.sources import Source
+from heimdall.files.spans import ENOUGH_RECEIVERS
 from heimdall.files.windows import Stretch
 from heimdall.iq import CF32_BYTES, sample_bytes
 from heimdall.wire.geo import Receiver

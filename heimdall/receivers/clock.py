@@ -80,6 +80,8 @@ class Clock:
         Raises:
             CaptureError: the calibration does not hold at that time.
         """
+        if self.until_ns < self.from_ns:
+            raise CaptureError(f"{receiver.id} has no calibration: calibrate with references that it hears")
         error_ns, sigma_ns = self.at(stamp_ns)
         true_ns, whose = round(stamp_ns) - round(error_ns), f"the calibration of {receiver.id}"
         if (beyond_ns := max(self.from_ns - true_ns, true_ns - self.until_ns)) > 0:
@@ -100,3 +102,7 @@ class Clock:
         """The clock that keeps its error of this time: all that is left once the samples have been steadied."""
         curve = self.curve and replace(self.curve, wander_ns=(0.0,) * len(self.curve.times_s))
         return replace(self, offset_ns=self.error_ns(stamp_ns), drift_ppm=0.0, curve=curve)
+
+
+UNCALIBRATED: Final = Clock(offset_ns=0.0, drift_ppm=0.0, epoch_ns=0, from_ns=NANOSECONDS, until_ns=0)
+"""A clock that holds at no time. It keeps a receiver's row in a table whose rows stand for a file's channels."""

@@ -7,6 +7,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from heimdall.calibration.clocks import Calibration
+from heimdall.calibration.lapses import calibrated_arrivals
 from heimdall.errors import CaptureError
 from heimdall.geo.sites import centroid
 from heimdall.receivers.listed import clock_of, frame_of, names_of
@@ -14,6 +15,7 @@ from heimdall.stamps.receptions import Reception
 from heimdall.transmission import LocalArrivals
 from heimdall.wire.geo import Point, Receiver
 from heimdall.wire.job import Arrivals
+from heimdall.wire.result import IgnoredReceiver
 
 _WHOLE_NUMBER: Final = re.compile(r"^0*(\d+)(?:[.,]0+)?$")
 
@@ -52,13 +54,20 @@ class Network:
         clock = self._calibration.clocks.get(listed["id"])
         return float(stamp_ns - listed.get("time_error_ns", 0.0) - (clock.error_ns(stamp_ns) if clock else 0.0))
 
-    def prepared(self, job: Arrivals) -> Arrivals:
+    def prepared(self, job: Arrivals, ignored: list[IgnoredReceiver]) -> Arrivals:
         """The job with the receivers' calibrated clocks applied, and with their frame.
 
+        Receivers whose calibration does not hold at its time are moved to `ignored`.
+
         Raises:
-            CaptureError: the calibration does not hold at its time.
+            CaptureError: too few would remain.
         """
-        job = self._calibration.correct(job)
+        try:
+            job = self._calibration.correct(job)
+        except CaptureError:
+            job, lapsed = calibrated_arrivals(job, self._calibration.clocks)
+            job = self._calibration.correct(job)
+            ignored += lapsed
         return job if self.frame is None else LocalArrivals.model_construct(**vars(job), frame=self.frame)
 
 

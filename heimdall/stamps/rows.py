@@ -158,7 +158,7 @@ class RowReader:
             fields: dict[str, Any] = {"transmitter": transmitter, "center_frequency": self._given.center_frequency}
             if source and len(source) <= MAX_SESSION_ID:  # Followers know a source by its session.
                 fields["session_id"] = source
-            job = self._network.prepared(job_of(receptions, ignored, self.columns.where(line), fields))
+            job = self._network.prepared(job_of(receptions, ignored, self.columns.where(line), fields), ignored)
         except CaptureError as error:
             return Transmission(name, error, source=source)
         time_ns = self._time_ns(rows, job) if "time" in self.columns.at else None

@@ -84,8 +84,9 @@ class JsonReader:
         try:
             event = _object_in(text, where)
             if "receivers" in event:
-                job = self._own_job(event, where)
-                return Transmission(name, self._network.prepared(job), source=job.session_id)
+                ignored: list[IgnoredReceiver] = []
+                job = self._network.prepared(self._own_job(event, where), ignored)
+                return Transmission(name, job, ignored=tuple(ignored), source=job.session_id)
             if (uplink := _chirpstack(event) or _things_stack(event)) is None:
                 self._other_events += 1
                 if self._other_events == 1:
@@ -138,7 +139,7 @@ class JsonReader:
             "session_id": uplink.device,
             "center_frequency": self._given.center_frequency,
         }
-        job = self._network.prepared(job_of(receptions, ignored, where, fields))
+        job = self._network.prepared(job_of(receptions, ignored, where, fields), ignored)
         return Transmission(name, job, ignored=tuple(ignored), source=uplink.device)
 
     def _receptions(self, gateways: Sequence[_Gateway]) -> tuple[list[Reception], dict[str, str]]:

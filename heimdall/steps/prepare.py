@@ -5,6 +5,7 @@ from copy import copy
 from dataclasses import replace
 from functools import lru_cache
 
+from heimdall.calibration.lapses import calibrated_channels
 from heimdall.capture import Capture, as_ci16
 from heimdall.errors import CaptureError, HeimdallError
 from heimdall.files.reading import Loaded
@@ -31,8 +32,9 @@ def transmission_of(given: Locatable) -> Transmission:
 
 
 def prepared(one: Transmission, *, ci16: bool = False) -> Transmission:
-    """Apply a recording's calibrated clocks; if they do not hold, that is its error. Twice is the same as once.
+    """Apply a recording's calibrated clocks; twice is the same as once.
 
+    A receiver whose clock does not hold is left out; if too few remain, that is the recording's error.
     Stamps need no cutting, so their readers have applied the clocks.
 
     Args:
@@ -41,11 +43,13 @@ def prepared(one: Transmission, *, ci16: bool = False) -> Transmission:
     """
     if not isinstance(one.job, Capture):
         return one
+    capture, lapsed = calibrated_channels(one.job)
     try:
-        capture = one.job.corrected()
+        capture = capture.corrected()
     except CaptureError as error:
         return replace(one, job=error.with_traceback(None))
-    return replace(one, job=as_ci16(capture) if ci16 and capture.datatype != "ci16_le" else capture)
+    capture = as_ci16(capture) if ci16 and capture.datatype != "ci16_le" else capture
+    return replace(one, job=capture, ignored=(*one.ignored, *lapsed))
 
 
 def within_of(given: Circle | None, one: Transmission) -> Within | None:

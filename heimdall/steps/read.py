@@ -20,6 +20,7 @@ from heimdall.files.readers.raw_iq import STDIN
 from heimdall.files.reading import ReadOptions
 from heimdall.files.sidecars import expanded
 from heimdall.journal import Journal
+from heimdall.omissions import log_skipped
 from heimdall.stamps.lines import pieces_of
 from heimdall.stamps.rows import Given
 from heimdall.stamps.stream import ArrivalsStream, open_arrivals
@@ -58,7 +59,8 @@ class Recordings:
         notes: list[str] = []
         at_rate = cache(self._at_rate)
         try:
-            for index, loaded in enumerate(load_scenes(self.files, self.reading, self.limit_bytes)):
+            scenes = load_scenes(self.files, self.reading, self.limit_bytes, as_one=self.job_id is not None)
+            for index, loaded in enumerate(scenes):
                 notes += loaded.notes
                 reread = None if STDIN in self.files else partial(lambda at, rate: at_rate(rate)[at], index)
                 found.append(replace(transmission_of(loaded), job_id=self.job_id, reread=reread))
@@ -91,7 +93,7 @@ class Recordings:
                         pace.begin(files, loaded.capture.duration_s)
                         yield replace(transmission_of(loaded), receipt=Receipt(partial(journal.add, key, 0)))
                 except CaptureError as error:
-                    logger.warning("skipped: %s", error)
+                    log_skipped(logger, "recordings", error)
             time.sleep(POLL_S)
 
     def _at_rate(self, rate: float) -> list[Transmission]:
@@ -115,7 +117,7 @@ def read_recording(
         raise CaptureError("no files are given")
     given: dict[str, Any] = {"receivers": receivers, "time_sigma_ns": time_sigma_ns}
     options = replace(reading or ReadOptions(), **{name: value for name, value in given.items() if value is not None})
-    scenes = load_scenes([Path(one) for one in named], options, limit_bytes=None)
+    scenes = load_scenes([Path(one) for one in named], options, limit_bytes=None, as_one=True)
     loaded = next(scenes)
     if (other := next(scenes, None)) is not None:
         remedy = "locate each by itself" if options.receivers else "for one file per receiver, give `receivers`"

@@ -6,6 +6,7 @@ from typing import Final
 
 from heimdall.errors import CaptureError, LocalizationError
 from heimdall.job_errors import FaultyRow
+from heimdall.omissions import Omissions
 from heimdall.stamps.resolution import Rounding, duration
 from heimdall.stamps.scatter import Contradiction, Scatter
 from heimdall.steps.complete import Outcome
@@ -36,7 +37,7 @@ class Review:
         self._rounding, self._scatter = Rounding(), Scatter()
         self._contradiction: Contradiction | None = None
         self._doubts: dict[str, str] = {}
-        self._left_out, self._first_left_out = 0, ""
+        self._omissions = Omissions()
 
     def before(self, batch: list[Transmission]) -> list[Transmission]:
         """The transmissions, with the error of rounding in their stamps' sigmas."""
@@ -65,10 +66,7 @@ class Review:
 
     def notes(self) -> list[str]:
         """Warnings about the input as a whole."""
-        notes = [f"receptions left out: {self._left_out:,}; the first was {self._first_left_out}"] * bool(
-            self._left_out
-        )
-        notes += self._doubts.values()
+        notes = [*self._omissions.notes(), *self._doubts.values()]
         return [*notes, self._about_sigma(self._contradiction)] if self._contradiction else notes
 
     def _allowing_for_rounding(self, one: Transmission) -> Transmission:
@@ -82,9 +80,8 @@ class Review:
             if one.doubts:
                 self._doubts.update(one.doubts)
             if one.ignored and isinstance(one.job, Arrivals):
-                self._left_out += len(one.ignored)
                 first = one.ignored[0]
-                self._first_left_out = self._first_left_out or f"{first.id} in {one.name} ({first.reason})"
+                self._omissions.add("receptions", f"{first.id} in {one.name} ({first.reason})", len(one.ignored))
 
     def _about_sigma(self, found: Contradiction) -> str:
         sigma = duration(found.time_sigma_ns, 2)

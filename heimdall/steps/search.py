@@ -8,9 +8,11 @@ from dataclasses import replace
 from itertools import count
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+from heimdall.calibration.lapses import calibrated_channels
 from heimdall.capture import Capture
 from heimdall.errors import CaptureError, HeimdallError
 from heimdall.journal import Journal
+from heimdall.omissions import log_skipped
 from heimdall.options import JobOptions
 from heimdall.steps.complete import Outcome
 from heimdall.steps.cut import batches_of
@@ -56,11 +58,12 @@ class Search:
         capture = job_of(recording)
         if not isinstance(capture, Capture):
             raise TypeError("all transmitters are searched in a recording; times of arrival have no band")
+        capture, lapsed = calibrated_channels(capture)
         try:
             self._search = BandSearch(capture, options | {"job_id": recording.job_id}, min_snr_db)
         except CaptureError as error:
             raise named_error(recording, error) from None
-        self._recording = replace(recording, job=self._search.steadied)
+        self._recording = replace(recording, job=self._search.steadied, ignored=(*recording.ignored, *lapsed))
         # An expired job would be stored as such, and fail a repeated search, whose ids are the same.
         self._options = options | {"compact": True, "expire": False, "resample": True}
 
@@ -122,7 +125,7 @@ class Monitor:
             search = Search(recording, self._options, self._min_snr_db)
             searched = search.run(backend, recognise=lambda found: self._roster.recognised(found, start_s))
         except CaptureError as error:
-            logger.warning("skipped: %s", error)
+            log_skipped(logger, "recordings", error)
             return []
         for line in () if searched.error else searched.summary():
             logger.info("%s: %s", recording.name, line)

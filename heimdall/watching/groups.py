@@ -5,7 +5,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final
 
-from heimdall.files.alignment import ENOUGH_RECEIVERS
+from heimdall.files.spans import ENOUGH_RECEIVERS
 
 _SHARED: Final = 0.25
 """Least overlap of two files of a group, as a share of the shorter. Chosen to be above the tenths of a second by which

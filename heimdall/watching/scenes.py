@@ -15,13 +15,14 @@ from pathlib import Path
 from typing import Final
 
 from heimdall.errors import CaptureError
-from heimdall.files.alignment import ENOUGH_RECEIVERS
 from heimdall.files.combine import as_one_channel, combined
 from heimdall.files.folders import SETTLED_S, WatchedFolder, identity
 from heimdall.files.reading import ReadOptions
 from heimdall.files.recording import StoredCapture
 from heimdall.files.sources import Source, open_sources
+from heimdall.files.spans import ENOUGH_RECEIVERS
 from heimdall.journal import Journal
+from heimdall.omissions import Omission, log_omissions, log_skipped
 from heimdall.receivers.names import named_in
 from heimdall.watching.groups import Delivery, Group, Grouper
 from heimdall.watching.positions import TABLE, Positions, may_hold_positions
@@ -91,7 +92,7 @@ class SceneWatcher:
         yield from self._resumed(sorted(files, key=lambda one: one.start_ns))
         for group in self._grouper.due({one.id for one in self._receivers} or set(self._seen), time.monotonic()):
             self._seen |= group.receivers
-            with _skipping():
+            with _skipping(len(group.files)):
                 yield self._of_group(group)
 
     def _delivery(self, path: Path, captures: Sequence[StoredCapture]) -> Delivery | None:
@@ -136,7 +137,7 @@ class SceneWatcher:
             self._grouper.close(members)
             since, held = self._partial.pop(number, (now, []))
             held = list({one.path: one for one in (*held, *members)}.values())
-            with _skipping():
+            with _skipping(len(held)):
                 if scene := self._combined(held, number):
                     yield scene
                 else:
@@ -144,10 +145,12 @@ class SceneWatcher:
         for number, (since, held) in list(self._partial.items()):
             if now - since >= self._patience_s:
                 del self._partial[number]
-                _warn(f"skipped: {_names(held)}: used before; since then, files of that time have changed or gone")
+                why = "used before; since then, files of that time have changed or gone"
+                log_skipped(logger, "files", f"{_names(held)}: {why}", len(held))
         for file in unknown:
             if not self._grouper.add(file, time.monotonic()):
-                _warn(f"skipped: {file.path.name}: the other files of its time were used without it; see --wait")
+                why = "the other files of its time were used without it; see --wait"
+                log_skipped(logger, "files", f"{file.path.name}: {why}")
 
     def _of_group(self, group: Group) -> Scene:
         files = group.usable()
@@ -157,7 +160,8 @@ class SceneWatcher:
                 f"frequency, and a fix needs {ENOUGH_RECEIVERS}"
             )
         if stubs := [one for one in group.files.values() if one not in files]:
-            _warn(f"{_names(stubs)}: left out, being much shorter than the other files of that time")
+            text = f"{_names(stubs)}: left out, being much shorter than the other files of that time"
+            log_omissions(logger, text, [Omission("files", text, len(stubs))])
         if missing := [one.id for one in self._receivers if one.id in self._seen - group.receivers]:
             _warn(f"{files[0].path.name} and {len(files) - 1} more: going on without {', '.join(missing)}")
         return self._combined(files, None)
@@ -200,12 +204,12 @@ def _names(files: Iterable[Delivery]) -> str:
 
 
 @contextmanager
-def _skipping() -> Iterator[None]:
+def _skipping(files: int = 1) -> Iterator[None]:
     """Report an error that concerns only one file or group, and go on."""
     try:
         yield
     except CaptureError as error:
-        _warn(f"skipped: {error}")
+        log_skipped(logger, "files", error, files)
 
 
 def _warn(text: str) -> None:

@@ -13,6 +13,8 @@ from rich.console import Console
 from rich.file_proxy import FileProxy
 from rich.progress import BarColumn, Progress, TaskProgressColumn, TextColumn, TimeElapsedColumn
 
+from heimdall.omissions import Omissions
+
 
 def write_utf8() -> None:
     """Write UTF-8 to pipes and files, as JSON requires, and `?` to terminals that cannot show a character.
@@ -58,7 +60,7 @@ def _console(*, stderr: bool, soft_wrap: bool) -> Console:
 
 @contextmanager
 def showing_log(console: Console, *, verbose: bool = False) -> Iterator[None]:
-    """Show the client's log lines on the console; routine ones only if `verbose`."""
+    """Show the client's log lines on the console; routine ones only if `verbose`. End with what was left out."""
     handler = _Messages(console)
     logger = logging.getLogger("heimdall")
     logger.addHandler(handler)
@@ -68,6 +70,8 @@ def showing_log(console: Console, *, verbose: bool = False) -> Iterator[None]:
         yield
     finally:
         logger.removeHandler(handler)
+        for note in handler.omissions.notes():
+            console.print(f"warning: {note}", soft_wrap=True)
 
 
 @contextmanager
@@ -95,7 +99,8 @@ def silence_amqp() -> None:
 class _Messages(logging.Handler):
     def __init__(self, console: Console) -> None:
         super().__init__()
-        self._console = console
+        self._console, self.omissions = console, Omissions()
 
     def emit(self, record: logging.LogRecord) -> None:
-        self._console.print(record.getMessage(), style="dim", soft_wrap=True)
+        if self.omissions.add_logged(record):
+            self._console.print(record.getMessage(), style="dim", soft_wrap=True)

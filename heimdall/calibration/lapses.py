@@ -1,0 +1,67 @@
+"""Leave out the receivers whose calibration does not hold at a job's time, if enough others remain."""
+
+import logging
+from collections.abc import Iterable, Mapping
+from dataclasses import replace
+
+import numpy as np
+
+from heimdall.capture import Capture, CaptureSamples, middle_ns
+from heimdall.dsp.streamed import StreamedSamples
+from heimdall.errors import CaptureError
+from heimdall.iq import sample_bytes
+from heimdall.model.receiver_rows import UNAMBIGUOUS_RECEIVERS
+from heimdall.omissions import Omission, log_omissions
+from heimdall.receivers.clock import Clock
+from heimdall.receivers.listed import clock_of
+from heimdall.wire.geo import Receiver
+from heimdall.wire.job import Arrivals
+from heimdall.wire.result import IgnoredReceiver
+
+logger = logging.getLogger(__name__)
+
+Lapsed = tuple[IgnoredReceiver, ...]
+
+
+def calibrated_channels(capture: Capture) -> tuple[Capture, Lapsed]:
+    """The capture without such receivers, and these with the reason, which is also logged."""
+    if capture.capture_time is None or not any(map(clock_of, capture.receivers)):
+        return capture, ()
+    time_ns = middle_ns(capture)
+    rows, lapsed = _sorted_out((receiver, clock_of(receiver), time_ns) for receiver in capture.receivers)
+    if not lapsed:
+        return capture, ()
+    for receiver in lapsed:
+        omission = Omission(f"channels of {receiver.id}", f"at {capture.capture_time}: {receiver.reason}")
+        log_omissions(logger, f"{receiver.id} is left out: {receiver.reason}", [omission], recurs=True)
+    receivers = [capture.receivers[row] for row in rows]
+    return replace(capture, samples=_channels(capture, rows), receivers=receivers, channels=None), lapsed
+
+
+def calibrated_arrivals(job: Arrivals, clocks: Mapping[str, Clock]) -> tuple[Arrivals, Lapsed]:
+    """The timestamps without those of such receivers, and these with the reason."""
+    rows, lapsed = _sorted_out((arrival, clocks.get(arrival.id), arrival.arrival_ns) for arrival in job.receivers)
+    return (job.model_copy(update={"receivers": [job.receivers[row] for row in rows]}) if lapsed else job), lapsed
+
+
+def _sorted_out(readings: Iterable[tuple[Receiver, Clock | None, float]]) -> tuple[list[int], Lapsed]:
+    """The rows whose clocks hold at their timestamps, and the receivers to leave out: none if too few would remain."""
+    rows, lapsed = [], []
+    for row, (receiver, clock, stamp_ns) in enumerate(readings):
+        try:
+            if clock:
+                clock.stated(receiver, stamp_ns)
+        except CaptureError as error:
+            lapsed.append(IgnoredReceiver(id=receiver.id, reason=str(error)))
+        else:
+            rows.append(row)
+    return rows, tuple(lapsed) if len(rows) >= UNAMBIGUOUS_RECEIVERS else ()
+
+
+def _channels(capture: Capture, rows: list[int]) -> CaptureSamples:
+    if isinstance(capture.samples, StreamedSamples):
+        return capture.samples.rows(rows)
+    if isinstance(capture.samples, bytes):
+        shape = capture.length, capture.num_channels, sample_bytes(capture.datatype)
+        return np.frombuffer(capture.samples, np.uint8).reshape(shape)[:, rows].tobytes()
+    return capture.samples[rows]

@@ -1,0 +1,82 @@
+"""Divide the spans of many files into the recordings that each give a fix. Pure."""
+
+from collections.abc import Callable, Sequence
+from dataclasses import replace
+from typing import Final
+
+from heimdall.files.alignment import Aligned
+from heimdall.files.notes import LeftOut
+from heimdall.files.reading import Window
+from heimdall.files.spans import STUB_SHARE
+from heimdall.wire.time import NANOSECONDS
+
+_PAUSE_S: Final = 60.0
+"""Files that follow others after a longer pause belong to another session."""
+
+Recording = list[Aligned]
+"""Spans in order of time, of which one is located."""
+
+
+def recordings_of(spans: Sequence[Aligned], window: Window, *, as_one: bool) -> list[Recording]:
+    """Each set of files that were recorded together. The first carries the notes, also of what is left out.
+
+    Args:
+        spans: all that the files share, in order of time.
+        window: the part of each recording that will be located.
+        as_one: whether the caller can take only one recording. A session then counts as one, and sessions that
+            some receivers have missed are left out.
+    """
+    recordings: list[Recording] = []
+    for session in _divided(spans, _is_new_session):
+        found = [] if as_one else _long_enough(_divided(session, _is_new_recording), window)
+        recordings += found or ([] if all(span.is_further for span in session) else [session])
+    kept = {span.index for recording in recordings for span in recording}
+    why = "only one recording is located here" if as_one else "it is too short"
+    notes = [
+        *spans[0].notes,
+        *(
+            LeftOut(f"{_title(span)}: capture {span.index} is left out: {why}; choose it with --capture", "captures")
+            for span in spans
+            if span.index not in kept
+        ),
+    ]
+    if len(recordings) > 1:
+        recordings = [[replace(span, title=_title(recording[0])) for span in recording] for recording in recordings]
+    recordings[0][0] = replace(recordings[0][0], notes=tuple(notes))
+    return recordings
+
+
+def _is_new_session(last: Aligned, span: Aligned) -> bool:
+    return span.start_ns - last.end_ns >= _PAUSE_S * NANOSECONDS
+
+
+def _is_new_recording(last: Aligned, span: Aligned) -> bool:
+    """A short gap at the same receivers is only a dropout, as when recorders are slow to open their next files."""
+    return span.ignored != last.ignored or span.start_ns - last.end_ns >= STUB_SHARE * last.duration_s * NANOSECONDS
+
+
+def _divided(spans: Sequence[Aligned], is_new: Callable[[Aligned, Aligned], bool]) -> list[Recording]:
+    """Divide spans wherever all files change, and a span is new after the one before."""
+    parts, files = [[spans[0]]], set(spans[0].files)
+    for span in spans[1:]:
+        if files.isdisjoint(span.files) and is_new(parts[-1][-1], span):
+            parts.append([])
+            files.clear()
+        parts[-1].append(span)
+        files.update(span.files)
+    return parts
+
+
+def _long_enough(recordings: Sequence[Recording], window: Window) -> list[Recording]:
+    """Those of a session that hold the window, and are no stubs beside the typical one."""
+    longest = [max(recording, key=lambda span: span.duration_s) for recording in recordings]
+    typical_s = sorted(span.duration_s for span in longest)[len(longest) // 2]
+    return [
+        recording
+        for recording, span in zip(recordings, longest, strict=True)
+        if span.duration_s >= STUB_SHARE * typical_s and window.fits(span.duration_s, span.sample_rate)
+    ]
+
+
+def _title(span: Aligned) -> str:
+    return f"{span.streams[0].title} and {span.channels - 1} more"

@@ -1,0 +1,136 @@
+"""The intervals in which receivers record the same band together. Pure."""
+
+import math
+from collections import defaultdict, deque
+from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import dataclass
+from typing import Final, NamedTuple
+
+from heimdall.files.recording import StoredCapture
+from heimdall.wire.time import NANOSECONDS
+
+ENOUGH_RECEIVERS: Final = 3
+"""For a position from times of arrival."""
+STUB_SHARE: Final = 0.25
+"""A smaller share of a recording is only its edge, or the stub of a dropped connection."""
+_LONGEST_EDGE_NS: Final = 10 * NANOSECONDS
+"""Recorders that are started together begin and end within this time."""
+_NARROWEST: Final = 0.01
+"""Share of the lowest sample rate that receivers with different centre frequencies must have in common."""
+
+Stream = Sequence[StoredCapture]
+"""The captures of one receiver: each has one channel, and names the receiver."""
+
+
+@dataclass(frozen=True, slots=True)
+class Span:
+    """A time interval that several streams cover.
+
+    Attributes:
+        start_ns: Unix nanoseconds.
+        end_ns: Unix nanoseconds, exclusive.
+        streams: the capture of each stream that covers the interval.
+    """
+
+    start_ns: int
+    end_ns: int
+    streams: tuple[StoredCapture, ...]
+
+
+class Rest(NamedTuple):
+    """A part of a capture that no span uses, in Unix nanoseconds."""
+
+    start_ns: int
+    end_ns: int
+    capture: StoredCapture
+
+    @property
+    def duration_ns(self) -> int:
+        """The length of the part."""
+        return self.end_ns - self.start_ns
+
+    def without(self, spans: Iterable[Span]) -> list["Rest"]:
+        """What remains around some spans, in order of time, unless it is only an edge of the capture."""
+        cuts_ns = sorted(edge_ns for span in spans for edge_ns in (span.start_ns, span.end_ns))
+        edges_ns = [self.start_ns, *cuts_ns, self.end_ns]
+        shortest_ns = min(STUB_SHARE * self.capture.duration_s * NANOSECONDS, _LONGEST_EDGE_NS)
+        parts = (Rest(start, end, self.capture) for start, end in zip(edges_ns[::2], edges_ns[1::2], strict=True))
+        return [part for part in parts if part.duration_ns > shortest_ns]
+
+
+def spans_of_all(streams: Sequence[Stream]) -> list[Span]:
+    """The spans of at least one sample that every stream covers, in order of time, whatever their bands."""
+    queues = [sorted(captures, key=start_of) for captures in streams]
+    at, spans = [0] * len(queues), []
+    while all(index < len(queue) for index, queue in zip(at, queues, strict=True)):
+        current = tuple(queue[index] for index, queue in zip(at, queues, strict=True))
+        span = Span(max(map(start_of, current)), min(map(end_of, current)), current)
+        if _holds_a_sample(span):
+            spans.append(span)
+        first_to_end = min(range(len(current)), key=lambda stream: end_of(current[stream]))
+        at[first_to_end] += 1
+    return spans
+
+
+def further_spans(streams: Sequence[Stream], taken: Sequence[Span]) -> Iterator[Span]:
+    """The spans outside those taken in which enough of the streams record a common band."""
+    queues = [deque(own) for own in rests_of(streams, taken)]
+    while len(queues := [queue for queue in queues if queue]) >= ENOUGH_RECEIVERS:
+        # The part that ends first can only overlap the first part of each other stream.
+        earliest = min(queues, key=lambda queue: queue[0].end_ns)
+        first, members = earliest[0], list[deque[Rest]]()
+        for queue in queues:
+            captures = [first.capture, *(member[0].capture for member in (*members, queue))]
+            if first.end_ns - queue[0].start_ns >= STUB_SHARE * first.duration_ns and common_band(captures):
+                members.append(queue)
+        parts = [member[0] for member in members]
+        span = Span(max(part.start_ns for part in parts), first.end_ns, tuple(part.capture for part in parts))
+        if len(members) < ENOUGH_RECEIVERS or not _holds_a_sample(span):
+            earliest.popleft()
+            continue
+        yield span
+        for member in members:
+            member.extendleft(reversed(member.popleft().without([span])))
+
+
+def rests_of(streams: Sequence[Stream], spans: Sequence[Span]) -> list[list[Rest]]:
+    """The parts of each stream that the spans leave unused, in order of time."""
+    used: dict[int, list[Span]] = defaultdict(list)
+    for span in spans:
+        for capture in span.streams:
+            used[id(capture)].append(span)
+    return [
+        [
+            rest
+            for capture in sorted(stream, key=start_of)
+            for rest in Rest(start_of(capture), end_of(capture), capture).without(used[id(capture)])
+        ]
+        for stream in streams
+    ]
+
+
+def common_band(captures: Sequence[StoredCapture]) -> tuple[float | None, float] | None:
+    """Centre and width of the band that all captures recorded, hertz; None if there is none."""
+    lowest_rate = min(capture.sample_rate for capture in captures)
+    if len({capture.center_frequency for capture in captures}) == 1:
+        return captures[0].center_frequency, lowest_rate
+    tuned = [(own.center_frequency, own.sample_rate / 2) for own in captures if own.center_frequency is not None]
+    low, high = max(centre - half for centre, half in tuned), min(centre + half for centre, half in tuned)
+    if len(tuned) < len(captures) or high - low < _NARROWEST * lowest_rate:
+        return None
+    return (low + high) / 2, high - low
+
+
+def start_of(capture: StoredCapture) -> int:
+    """The Unix nanoseconds of a capture's first sample, which must be known."""
+    assert capture.start_ns is not None
+    return capture.start_ns
+
+
+def end_of(capture: StoredCapture) -> int:
+    """The Unix nanoseconds after its last sample."""
+    return start_of(capture) + math.floor(capture.length * NANOSECONDS / capture.sample_rate)
+
+
+def _holds_a_sample(span: Span) -> bool:
+    return span.end_ns - span.start_ns >= NANOSECONDS / min(capture.sample_rate for capture in span.streams)

@@ -1,0 +1,128 @@
+"""Every file, capture, row and uplink is used, or counted with its reason at the end of the run."""
+
+import random
+import re
+from pathlib import Path
+
+import pytest
+
+import heimdall
+from heimdall.files.combine import open_as_scene
+from tests.support import rooftops, stamps, wandering
+from tests.support.rooftops import PLACE_M, SITES_M, ids, locate, record, run
+from tests.support.room import error_m
+
+NAMES = list(SITES_M)
+
+
+@pytest.fixture(autouse=True)
+def _in_a_folder_with_the_tables(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    Path("rx.csv").write_text(rooftops.TABLE)
+    Path("gateways.csv").write_text(stamps.RECEIVERS)
+
+
+def left_out(ran):
+    """The number of each kind, from the warnings that end a run."""
+    ending = re.search(r"(?:^warning: .*\n)*\Z", ran.stderr, re.MULTILINE)[0]
+    return {kind: int(count) for kind, count in re.findall(r"warning: ([\w ]+) left out: (\d+); the first", ending)}
+
+
+@pytest.mark.parametrize("seed", range(4))
+def test_every_file_is_located_or_counted(seed):
+    """Receivers miss recordings at random, which follow each other after seconds or hours."""
+    rng = random.Random(seed)
+    present = {index * [5, 3600][seed % 2]: rng.sample(NAMES, rng.randint(1, 4 + seed // 2)) for index in range(10)}
+    files = [file for second, names in present.items() for file in record(second, names)]
+    fixes, ran = locate(*rng.sample(files, len(files)))
+    assert [ids(fix) for fix in fixes] == [set(names) for names in present.values() if len(names) >= 3]
+    assert all(ids(fix) | ids(fix, "receivers_ignored") == set(NAMES) for fix in fixes)
+    assert max(error_m(fix, PLACE_M) for fix in fixes) < 100
+    unused = [f"at{second}-{name}" for second, names in present.items() if len(names) < 3 for name in names]
+    assert (left_out(ran), ran.exit_code) == ({"unmatched parts": len(unused)}, 0)
+    assert all(file in ran.stderr for file in unused)
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_every_row_is_located_or_counted(seed):
+    """Rows are missing at random, or lack their name, their timestamp or a known receiver."""
+    rng, rows = random.Random(seed), []
+    for number, heard in enumerate(stamps.uplinks(40, 20, seed=seed)):
+        for name, stamp in heard.items():
+            faulty = [["", name, stamp], [number, f"not-{name}", stamp], [number, name, ""], None]
+            rows.append(rng.choice(faulty) if rng.random() < 0.3 else [number, name, stamp])
+    rows = [list(map(str, row)) for row in rows if row]
+    Path("log.csv").write_text("\n".join([stamps.HEADER, *map(",".join, rows)]))
+    answers, ran = locate("--arrivals", "log.csv", table="gateways.csv")
+    failed = {answer["transmission"] for answer in answers if "position" not in answer}
+    used = sum(len(ids(answer)) for answer in answers if "position" in answer)
+    assert left_out(ran).keys() == {"rows without a name", "receptions"}
+    assert used + sum(row[0] in failed for row in rows) + sum(left_out(ran).values()) == len(rows)
+
+
+def test_every_uplink_is_located_or_counted():
+    """Gateways miss them at random."""
+    heard_by = random.Random(1).choices(range(1, 6), k=30)
+    Path("up.json").write_text(stamps.lines(*map(stamps.things_stack, stamps.uplinks(30, 20, heard_by))))
+    fixes, ran = locate("--arrivals", "up.json", table="gateways.csv")
+    assert [len(ids(fix)) for fix in fixes] == [count for count in heard_by if count >= 3]
+    assert f"warning: {30 - len(fixes)} of 30 uplinks were not located: fewer than three" in ran.stderr
+
+
+def test_a_complete_run_warns_of_nothing():
+    """Recorders never end at quite the same time."""
+    short = rooftops.write("at0-fir", 0, rooftops.samples(0, "fir")[:5000])
+    (fix,), ran = locate(*record(0, NAMES[:4]), short)
+    assert (ids(fix), ran.stderr) == (set(NAMES), "")
+
+
+def test_a_receiver_that_stops_early_does_not_shorten_the_others():
+    """The stub that all share is counted."""
+    stub = rooftops.write("at0-fir", 0, rooftops.samples(0, "fir")[:300])
+    (fix,), ran = locate(*record(0, NAMES[:4]), stub)
+    assert (ids(fix, "receivers_ignored"), left_out(ran)) == ({"fir"}, {"captures": 1})
+    assert fix["signal"]["duration_s"] > 0.05
+
+
+def test_callers_that_take_one_recording_get_that_of_all_receivers(caplog):
+    """They are told of the others. It also keeps the name and the number by which journals know it."""
+    files = record(0, NAMES[:3]) + record(3600)
+    assert len(heimdall.locate(files, receivers="rx.csv", time_sigma_ns=50).receivers_used) == 5
+    assert "capture 1 is left out" in caplog.text
+    (fix,), ran = locate("--job-id", "mine", *files)
+    assert (ids(fix), left_out(ran)) == (set(NAMES), {"captures": 1})
+    spans = open_as_scene(list(map(Path, files)), heimdall.ReadOptions(receivers="rx.csv"))
+    assert [(span.name, span.index, span.channels) for span in spans] == [("at0-ash.1", 1, 3), ("at0-ash", 0, 5)]
+
+
+@pytest.mark.parametrize("in_one_file", [False, True])
+def test_a_receiver_that_heard_no_reference_costs_only_itself(in_one_file):
+    """The clocks run free, so its own is unknown."""
+
+    def recorded(second, deaf):
+        paths = {name: [(name != deaf, index * 1e-4)] for index, name in enumerate(NAMES)}
+        if not in_one_file:
+            return record(second, paths=paths)
+        return [rooftops.write(second, second, [rooftops.samples(second, name, paths=paths[name]) for name in NAMES])]
+
+    references = recorded(0, "elm") + recorded(2, "elm")
+    run("calibrate", "--at", "4500,2500", "--receivers", "rx.csv", "--out", "clocks.csv", *references)
+    (fix,), ran = locate(*recorded(1, None), table="clocks.csv")
+    assert (ids(fix), error_m(fix, PLACE_M) < 50) == (set(NAMES) - {"elm"}, True)
+    assert left_out(ran) == {"channels of elm" if in_one_file else "files": 1}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "given",
+    ["iq/*-meta", "--all iq/*-meta", "--map page.html iq/*-meta", "--arrivals stamps.csv", "--arrivals uplinks.json"],
+)
+def test_a_receiver_whose_calibration_has_ended_costs_only_itself(given, tmp_path):
+    """With every type of input."""
+    wandering.write(tmp_path, in_metres=False)
+    *others, oak = Path("iq/receivers.csv").read_text().splitlines()
+    Path("clocks.csv").write_text("\n".join([*others, oak.replace("12:00:09Z", "12:00:00.01Z")]))
+    (fix,), ran = locate(*given.split(), table="clocks.csv")
+    (ignored,) = fix["receivers_ignored"]
+    assert "the calibration of oak holds from" in ignored["reason"]
+    assert (len(ids(fix)), sum(left_out(ran).values()), ran.exit_code) == (5, 1, 0)

@@ -2,6 +2,7 @@
 
 import math
 from collections.abc import Sequence
+from dataclasses import replace
 
 import structlog
 from blake3 import blake3
@@ -11,7 +12,7 @@ from heimdall.jobs.digests import digest_with, input_digest
 from heimdall.jobs.reading import read_json, read_sigmf
 from heimdall.jobs.recording import JobDataset
 from heimdall.jobs.records import record
-from heimdall.locating.fixes import JobIdentity, JobSpec
+from heimdall.locating.fixes import JobIdentity, JobSpec, LocatedSample
 from heimdall.locating.runs import Sample, StepTimes, samples_of
 from heimdall.wire.claim import claimed_digest
 from heimdall.wire.job import JSON_CONTENT_TYPE
@@ -24,11 +25,20 @@ log = structlog.get_logger(__name__)
 
 
 @record
+class CanaryAttempt:
+    """What the canary gave for each sample of a job, before production took the job over."""
+
+    version: ModelVersion
+    results: Sequence[LocatedSample | JobError]
+
+
+@record
 class AdmittedJob:
     """A job that its model version accepts.
 
     Attributes:
         front_keys: each sample's key in the cache; empty if the cache is not used.
+        canary_attempt: set if the job was meant for the canary, which could not answer it.
     """
 
     delivery: Delivery
@@ -38,6 +48,7 @@ class AdmittedJob:
     times: StepTimes
     body_digest: bytes
     front_keys: Sequence[bytes]
+    canary_attempt: CanaryAttempt | None = None
 
     @property
     def identity(self) -> JobIdentity:
@@ -47,12 +58,18 @@ class AdmittedJob:
 
 @record
 class RefusedJob:
-    """A job that is not computed. It has a version only if that version refused it."""
+    """A job that is not computed.
+
+    Attributes:
+        version: the version that refused the job; None if the job did not get that far.
+        parsed: the job as it was offered to that version, so that another one can try it. It has no samples.
+    """
 
     delivery: Delivery
     identity: JobIdentity
     version: ModelVersion | None
     error: JobError
+    parsed: AdmittedJob | None = None
 
 
 @record
@@ -68,8 +85,14 @@ class AdmissionRules:
     max_overlap: float = math.inf
 
 
-def admit(delivery: Delivery, rollout: Rollout[ModelVersion], rules: AdmissionRules) -> AdmittedJob | RefusedJob:
-    """Decompress, hash, parse and check a job. Never raises."""
+def admit(
+    delivery: Delivery, rollout: Rollout[ModelVersion], rules: AdmissionRules, canary_error: JobError | None = None
+) -> AdmittedJob | RefusedJob:
+    """Decompress, hash, parse and check a job. Production gets the jobs that the canary refuses. Never raises.
+
+    Args:
+        canary_error: how an earlier attempt at this job ended. If it is given, the canary does not get the job again.
+    """
     body, error = delivery.decompressed()
     body_digest, digest = _digests(delivery, body)
     if error is None:
@@ -80,13 +103,36 @@ def admit(delivery: Delivery, rollout: Rollout[ModelVersion], rules: AdmissionRu
         else:
             spec = JobSpec.of(delivery.job_id or "", recording, delivery.headers, digest, delivery.message.user_id)
             version = rollout.choose(spec.session_id or spec.job_id)
-            return _admit_to(version, rules, delivery, spec, body_digest, StepTimes())
+            job = _admit_to(version, rules, delivery, spec, body_digest, StepTimes())
+            return job if version is rollout.primary else _bypass_canary(job, rollout.primary, rules, canary_error)
     return RefusedJob(delivery, _identity(delivery, digest), None, error)
 
 
 def readmit(job: AdmittedJob, version: ModelVersion, rules: AdmissionRules) -> AdmittedJob | RefusedJob:
     """Admit a job to another version, without reading it again."""
     return _admit_to(version, rules, job.delivery, job.spec, job.body_digest, StepTimes(queue=job.times.queue))
+
+
+def hand_over(
+    job: AdmittedJob, results: Sequence[LocatedSample | JobError], production: ModelVersion, rules: AdmissionRules
+) -> AdmittedJob | RefusedJob:
+    """Admit a job of the canary to production, together with the canary's results."""
+    again, attempt = readmit(job, production, rules), CanaryAttempt(job.version, results)
+    if isinstance(again, RefusedJob):
+        return replace(
+            again, parsed=replace(job, version=production, samples=(), front_keys=(), canary_attempt=attempt)
+        )
+    return replace(again, canary_attempt=attempt)
+
+
+def _bypass_canary(
+    job: AdmittedJob | RefusedJob, production: ModelVersion, rules: AdmissionRules, error: JobError | None
+) -> AdmittedJob | RefusedJob:
+    """Hand a job over to production if the canary refuses it, or has already failed on it with `error`."""
+    if isinstance(job, RefusedJob):
+        assert job.parsed is not None, "a version has refused it"
+        job, error = job.parsed, job.error
+    return job if error is None else hand_over(job, [error] * len(job.spec.recording.ranges), production, rules)
 
 
 def refuse(delivery: Delivery, error: JobError) -> RefusedJob:
@@ -137,7 +183,8 @@ def _admit_to(  # noqa: PLR0913, PLR0917 - the fields of the result
             _check_overlap(recording, rules.max_overlap)
         keys = _front_keys(version, recording, body_digest) if rules.caching and spec.cache_enabled else ()
     except Exception as error:
-        return RefusedJob(delivery, spec.identity, version, job_error(error, delivery))
+        parsed = AdmittedJob(delivery, spec, version, (), times, body_digest, ())
+        return RefusedJob(delivery, spec.identity, version, job_error(error, delivery), parsed)
     return AdmittedJob(delivery, spec, version, samples_of(spec, times), times, body_digest, keys)
 
 

@@ -2,6 +2,8 @@
 
 import time
 from collections.abc import Mapping, Sequence
+from dataclasses import replace
+from typing import Self
 
 import orjson
 
@@ -30,6 +32,25 @@ class ComputedJob:
     job: AdmittedJob
     results: Sequence[LocatedSample | JobError]
     error: JobError | None
+
+    @classmethod
+    def of_refusal(cls, refused: RefusedJob) -> Self:
+        """A job that a version has refused, with that error for each of its samples."""
+        assert refused.parsed is not None, "a version has refused it"
+        return cls(refused.parsed, [refused.error] * len(refused.parsed.spec.recording.ranges), refused.error)
+
+    @property
+    def fixes(self) -> int:
+        """Number of samples that were located."""
+        return sum([not isinstance(result, JobError) for result in self.results])
+
+    @property
+    def rescued(self) -> list[tuple[JobError, LocatedSample]]:
+        """The canary's error and production's fix, for each sample that only production has located."""
+        if self.job.canary_attempt is None or self.error is not None:
+            return []
+        pairs = zip(self.job.canary_attempt.results, self.results, strict=True)
+        return [(error, fix) for error, fix in pairs if isinstance(error, JobError) and not isinstance(fix, JobError)]
 
     @property
     def model_failures(self) -> int:
@@ -71,6 +92,7 @@ class Answer:
     Attributes:
         version: the model version that the job was given to, if it got that far.
         computed, flags: what a fresh result was made from, and the flags of all its fixes; for the metrics.
+        failed: what a fresh error was made from, if a version refused the job or found no fix.
     """
 
     delivery: Delivery
@@ -79,6 +101,7 @@ class Answer:
     outcome: Outcome
     computed: ComputedJob | None = None
     flags: Sequence[str] = ()
+    failed: ComputedJob | None = None
 
 
 def read_outputs(jobs: Sequence[AdmittedJob], outputs: Mapping[Sample, RawOutput | Exception]) -> list[ComputedJob]:
@@ -115,7 +138,10 @@ def encode_answers(jobs: Sequence[ComputedJob], stale_after_s: float) -> list[An
     for computed in jobs:
         job, error = computed.job, computed.error
         if error is not None:
-            answers.append(error_answer(job, error, sample_at_fault(job.spec, computed.results, error)))
+            answer = error_answer(
+                job, error, sample_at_fault(job.spec, computed.results, error) if job.samples else None
+            )
+            answers.append(replace(answer, failed=computed))
             continue
         job.times.geometry += took
         members, batch = next(documents), job.spec.recording.batch
@@ -131,6 +157,12 @@ def error_answer(job: AdmittedJob | RefusedJob | Answer, error: JobError, sample
     storable = job.delivery.job_id is not None and not isinstance(error, JobIdConflict)
     outcome = Outcome(body, str(error.code), error.detail, error.reason and str(error.reason), storable=storable)
     return Answer(job.delivery, job.identity, job.version, outcome)
+
+
+def refusal_answer(job: RefusedJob) -> Answer:
+    """The answer to a job that is not computed."""
+    answer = error_answer(job, job.error)
+    return answer if job.parsed is None else replace(answer, failed=ComputedJob.of_refusal(job))
 
 
 def stored_answer(job: AdmittedJob | RefusedJob | Answer, body: bytes) -> Answer:

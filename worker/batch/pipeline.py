@@ -8,17 +8,25 @@
 import asyncio
 import time
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from functools import partial
 from typing import Final
 
 import structlog
 
-from heimdall.job_errors import JobError
+from heimdall.job_errors import CrashesWorker, JobError
 from heimdall.tasks import first_of
 from heimdall.wire.job import JSON_CONTENT_TYPE
-from worker.batch.admission import AdmissionRules, AdmittedJob, RefusedJob, admit, job_error, readmit, refuse
-from worker.batch.answers import Answer, ComputedJob, encode_answers, error_answer, read_outputs, stored_answer
+from worker.batch.admission import AdmissionRules, AdmittedJob, RefusedJob, admit, hand_over, job_error, refuse
+from worker.batch.answers import (
+    Answer,
+    ComputedJob,
+    encode_answers,
+    error_answer,
+    read_outputs,
+    refusal_answer,
+    stored_answer,
+)
 from worker.batch.batcher import BatchSlot
 from worker.batch.executor import BatchOutputs, Executor
 from worker.batch.plan import ComputeLimits, JobGroup, plan
@@ -36,17 +44,25 @@ from worker.telemetry.metrics import Metrics
 
 log = structlog.get_logger(__name__)
 
+_MAX_SOLO_CRASHES: Final = 2
+"""A suspect is refused after so many crashes while it ran alone. A single one may be a coincidence."""
 _LARGE_AT_ONCE: Final = 2
 """Turns of large jobs that are computed at once: one in the features stage, one in the ONNX session."""
 
 
 @dataclass(slots=True)
 class _Batch:
-    """A micro-batch in progress. `settled` collects the answers that were sent."""
+    """A micro-batch in progress.
+
+    Attributes:
+        canary_error: the crash or exception that ended the last attempt at a lone job. The canary is then bypassed.
+        settled: collects the answers that were sent.
+    """
 
     deliveries: Sequence[Delivery]
     slot: BatchSlot
     rollout: Rollout[ModelVersion]
+    canary_error: JobError | None
     outputs: BatchOutputs = field(default_factory=BatchOutputs)
     settled: list[Answer] = field(default_factory=list)
 
@@ -96,15 +112,17 @@ class Pipeline:
         for stage in (self._features, self._session, self._geometry):
             stage.close()
 
-    async def run(self, deliveries: Sequence[Delivery], slot: BatchSlot) -> None:
+    async def run(self, deliveries: Sequence[Delivery], slot: BatchSlot, canary_error: JobError | None = None) -> None:
         """Run one micro-batch to completion. Every job is settled, released, or left to a lost AMQP session."""
         held = [delivery for delivery in deliveries if delivery.held]
         if not held:
             return
         self._metrics.batch_size.observe(len(held))
+        canary_involved = False
         try:
             with self._models.lease() as rollout:
-                batch = _Batch(held, slot, rollout)
+                canary_involved = rollout.canary is not None and canary_error is None
+                batch = _Batch(held, slot, rollout, canary_error)
                 with tracing.batch(held, batch.settled):
                     await self._run(batch)
         except VersionAtFault as fault:
@@ -116,7 +134,12 @@ class Pipeline:
             await self._settler.clear_suspects([delivery for delivery in held if delivery.open])
             raise
         except Exception as error:
-            await self._isolate_bug([delivery for delivery in held if delivery.open], slot, error)
+            unsettled = [delivery for delivery in held if delivery.open]
+            if canary_involved and len(unsettled) == 1:
+                await self._settler.clear_suspects(unsettled)
+                await self.run(unsettled, slot, job_error(error, unsettled[0]))
+            else:
+                await self._isolate_bug(unsettled, slot, error)
 
     async def _run(self, batch: _Batch) -> None:
         jobs, answers = await self._admit(batch)
@@ -137,6 +160,8 @@ class Pipeline:
         with tracing.stage("geometry"):
             encode = partial(encode_answers, jobs, self._settler.policy.stale_after_s)
             answers = await self._geometry_lane(group).run(encode, small=True)
+        if batch.rollout.canary is not None:
+            self._monitor.judge_canary(batch.rollout.canary, jobs)
         self._monitor.judge_production(jobs, batch.rollout)
         caching = [self._executor.remember(jobs, batch.outputs)] if self._rules.caching else []
         await all_of([self._settle(batch, answers), *caching])
@@ -144,13 +169,16 @@ class Pipeline:
 
     async def _admit(self, batch: _Batch) -> tuple[list[AdmittedJob], list[Answer]]:
         """The jobs to compute, and the answers to those that are refused or have a stored outcome."""
-        started, refusals = time.monotonic(), await self._refusals(batch.deliveries)
+        started, refusals = time.monotonic(), await self._refusals(batch)
         read: list[AdmittedJob | RefusedJob] = []
 
         def reading(part: range) -> None:
             for index in part:
                 delivery, error = batch.deliveries[index], refusals[index]
-                read.append(admit(delivery, batch.rollout, self._rules) if error is None else refuse(delivery, error))
+                if error is None:
+                    read.append(admit(delivery, batch.rollout, self._rules, batch.canary_error))
+                else:
+                    read.append(refuse(delivery, error))
 
         lookup = asyncio.create_task(self._settler.look_up(batch.deliveries))
         try:
@@ -166,18 +194,23 @@ class Pipeline:
             if job.delivery.job_id in stored:
                 answers.append(stored_answer(job, stored[job.delivery.job_id]))
             elif isinstance(job, RefusedJob):
-                answers.append(error_answer(job, job.error))
+                answers.append(refusal_answer(job))
             else:
                 job.times.queue = started - job.delivery.received
                 jobs.append(job)
         return jobs, answers
 
-    async def _refusals(self, deliveries: Sequence[Delivery]) -> list[JobError | None]:
+    async def _refusals(self, batch: _Batch) -> list[JobError | None]:
         """For each delivery, the error that ends it before it is read: its own, expiry, or too many crashes."""
         now_ms, refusals = time.time() * 1000, []
-        for delivery in deliveries:
+        for delivery in batch.deliveries:
             error = delivery.error or delivery.expiry(now_ms)
-            refusals.append(await self._settler.count_start(delivery) if error is None and delivery.suspect else error)
+            crashes = await self._settler.count_start(delivery) if error is None and delivery.suspect else 0
+            if crashes >= _MAX_SOLO_CRASHES:
+                error = CrashesWorker(f"the worker process died {crashes} times while it worked on this job alone")
+            elif crashes > 0:  # A suspect is alone in its batch.
+                batch.canary_error = CrashesWorker("the worker process died while it worked on this job alone")
+            refusals.append(error)
         return refusals
 
     async def _compute(self, batch: _Batch, group: JobGroup) -> list[ComputedJob]:
@@ -220,28 +253,26 @@ class Pipeline:
     async def _rescue_from_canary(
         self, batch: _Batch, jobs: Sequence[ComputedJob], canary: ModelVersion
     ) -> list[ComputedJob]:
-        """Replace the jobs on which the canary failed by their results on production, and judge the canary."""
-        tried = [one for one in jobs if one.job.version is canary]
-        failed = [one for one in tried if one.model_failures]
-        self._metrics.reruns.inc(len(failed))
-        again = await self._on_production(batch, [one.job for one in failed])
-        rescued = [old for old, new in zip(failed, again, strict=True) if new.error is None and not new.model_failures]
-        self._monitor.judge_canary(canary, tried, rescued)
-        replaced = dict(zip(map(id, failed), again, strict=True))
-        return [replaced.get(id(one), one) for one in jobs]
+        """Let production answer the jobs in which the canary left a sample without a fix."""
+        incomplete = {
+            index: computed
+            for index, computed in enumerate(jobs)
+            if computed.job.version is canary and computed.fixes < len(computed.results)
+        }
+        final = list(jobs)
+        for index, again in zip(incomplete, await self._on_production(batch, list(incomplete.values())), strict=True):
+            if again.rescued or jobs[index].error is not None:  # Otherwise the canary's partial result is no worse.
+                final[index] = again
+        return final
 
-    async def _on_production(self, batch: _Batch, jobs: Sequence[AdmittedJob]) -> list[ComputedJob]:
-        """Compute jobs on production. One that production refuses has that error, and no results."""
-        primary = batch.rollout.primary
-        again = [readmit(job, primary, self._rules) for job in jobs]
+    async def _on_production(self, batch: _Batch, jobs: Sequence[ComputedJob]) -> list[ComputedJob]:
+        """Compute jobs of the canary again on production."""
+        again = [hand_over(tried.job, tried.results, batch.rollout.primary, self._rules) for tried in jobs]
         admitted = [job for job in again if isinstance(job, AdmittedJob)]
         await self._executor.recall(admitted, batch.outputs)
         groups = plan(admitted, batch.outputs.samples, self._limits)
-        computed = iter([one for group in groups for one in await self._compute(batch, group)])
-        return [
-            ComputedJob(replace(old, version=primary), (), new.error) if isinstance(new, RefusedJob) else next(computed)
-            for old, new in zip(jobs, again, strict=True)
-        ]
+        computed = iter([job for group in groups for job in await self._compute(batch, group)])
+        return [ComputedJob.of_refusal(job) if isinstance(job, RefusedJob) else next(computed) for job in again]
 
     # Faults
 

@@ -7,12 +7,11 @@ first looked up in the store, so that a redelivered job gets its stored outcome.
 import time
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
-from typing import Final
 
 import structlog
 
 from heimdall.geo.ellipse import sigma_area_m2
-from heimdall.job_errors import CrashesWorker, TooLarge
+from heimdall.job_errors import TooLarge
 from heimdall.locating.fixes import LocatedSample
 from heimdall.locating.results import STEPS
 from worker.amqp.session import AmqpSession
@@ -27,8 +26,6 @@ from worker.telemetry.metrics import Metrics
 from worker.telemetry.performance import Performance
 
 log = structlog.get_logger(__name__)
-
-MAX_SOLO_STARTS: Final = 3
 
 
 @dataclass(frozen=True, slots=True)
@@ -69,13 +66,11 @@ class Settler:
         self._performance = performance
         self.policy = policy
 
-    async def count_start(self, suspect: Delivery) -> CrashesWorker | None:
-        """Count a suspect's start in the store, so that a crash leaves a trace. Returns an error after too many."""
+    async def count_start(self, suspect: Delivery) -> int:
+        """Count a suspect's start in the store, so that a crash leaves a trace. Returns the crashes so far."""
         starts = await self._outcomes.count_suspect(suspect.job_id or "")
         log.warning("job.suspect", job_id=suspect.job_id, starts=starts)
-        if starts < MAX_SOLO_STARTS:
-            return None
-        return CrashesWorker(f"the worker process died {starts - 1} times while it worked on this job alone")
+        return starts - 1
 
     async def clear_suspects(self, deliveries: Sequence[Delivery]) -> None:
         """Undo `count_start` for jobs that ended without an outcome, but also without a crash."""

@@ -88,7 +88,7 @@ def locate_again(
     jobs: Sequence[ComputedJob], version: ModelVersion, limits: ComputeLimits
 ) -> list[Sequence[LocatedSample | JobError]]:
     """The results of each job on another version, without the cache. Blocks; raises RuntimeError if a run fails."""
-    again = [readmit(one.job, version, AdmissionRules()) for one in jobs]
+    again = [readmit(one.job, version, AdmissionRules(max_overlap=limits.max_overlap)) for one in jobs]
     admitted = [job for job in again if isinstance(job, AdmittedJob)]
     outputs: dict[Sample, RawOutput | Exception] = {}
     for group in plan(admitted, (), limits):

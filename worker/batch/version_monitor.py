@@ -4,7 +4,8 @@ import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 
 from heimdall.errors import HeimdallError
-from heimdall.job_errors import NoCommonSignal
+from heimdall.job_errors import CrashesWorker, JobError, NoCommonSignal
+from heimdall.locating.fixes import LocatedSample
 from worker.batch.answers import ComputedJob
 from worker.batch.shadow import Shadow
 from worker.rollout.plan import Rollout
@@ -57,13 +58,20 @@ class VersionMonitor:
         if rollout.shadow is not None:
             self._shadow.offer([one for one in jobs if one.job.version is rollout.primary], rollout.shadow)
 
-    def judge_canary(self, version: ModelVersion, tried: Sequence[ComputedJob], rescued: Sequence[ComputedJob]) -> None:
-        """Record the jobs that the canary computed, and those of its failures that production then located."""
-        failed = sum(one.model_failures for one in rescued)
-        self._metrics.failures.labels(version.label).inc(failed)
-        reason = self._trials.setdefault(version, CanaryWatch()).observe(_samples(tried), failed)
-        if reason is not None:
-            self.begin_to_fail(version, reason)
+    def judge_canary(self, version: ModelVersion, jobs: Sequence[ComputedJob]) -> None:
+        """Record how the canary did on its share of a batch. Samples that neither version locates do not count."""
+        handed_over = [computed for computed in jobs if computed.job.canary_attempt is not None]
+        answered = [computed for computed in jobs if computed.job.version is version]
+        errors = [error for computed in handed_over for error in _canary_failures(computed)]
+        self._metrics.reruns.inc(len(handed_over))
+        self._metrics.failures.labels(version.label).inc(len(errors))
+        locatable = sum(computed.fixes for computed in answered + handed_over)
+        reason = self._trials.setdefault(version, CanaryWatch()).observe(locatable, len(errors))
+        if any(isinstance(error, CrashesWorker) for error in errors):  # No count survives a crash, so one is enough.
+            self.begin_to_fail(version, "it crashed the worker process on a job that production then located")
+        elif reason is not None and errors:
+            last = errors[-1]
+            self.begin_to_fail(version, f"{reason}; the last with {last.reason or last.code}: {last.detail}")
 
     def begin_to_fail(self, version: ModelVersion, reason: str) -> None:
         """Roll a version back; returns at once."""
@@ -83,6 +91,25 @@ class VersionMonitor:
             task.cancel()
         await asyncio.gather(*self._failing.values(), return_exceptions=True)
         await self._shadow.close()
+
+
+def _canary_failures(computed: ComputedJob) -> list[JobError]:
+    """The canary's errors on the samples that production has located.
+
+    Some models give a position for pure noise. So a canary that finds no signal is only wrong if production could have
+    noticed noise, and did not. Otherwise a quiet channel would roll back the better model.
+    """
+    return [
+        error
+        for error, fix in computed.rescued
+        if not isinstance(error, NoCommonSignal) or _confirms_signal(computed.job.version, fix)
+    ]
+
+
+def _confirms_signal(version: ModelVersion, fix: LocatedSample) -> bool:
+    contract = version.model.contract
+    checks_input = any(check.flag == "unfamiliar" for check in contract.checks)
+    return contract.needs_arrivals or (checks_input and "unfamiliar" not in fix.flags)
 
 
 def _samples(jobs: Sequence[ComputedJob]) -> int:

@@ -209,6 +209,51 @@ async def test_what_a_canary_fails_on_is_answered_by_production(line, good, bad)
     assert line.metrics.registry.get_sample_value("heimdall_canary_reruns_total") == 8
 
 
+@pytest.mark.parametrize("step", ["admission", "features", "run", "read"])
+async def test_production_answers_whichever_step_of_the_canary_raises(line, good, folder, monkeypatch, step):
+    """No job gets an error, and the canary is rolled back."""
+    canary = load(folder(), version="9")
+    model = canary.model
+    owner, method = {
+        "admission": (model.admission, "check"),
+        "features": (model.plan, "fill"),
+        "run": (model.session, "run"),
+        "read": (model, "read"),
+    }[step]
+    original = getattr(type(owner), method)
+
+    def broken(self, *arguments):
+        if self is owner:
+            raise ValueError("unexpected shape")
+        return original(self, *arguments)
+
+    monkeypatch.setattr(type(owner), method, broken)
+    line.models.replace(Rollout(good, canary, 100.0))
+    await line.run(*names(5))
+    assert {line.result(name).model_version for name in names(5)} == {"7"}
+    assert await until(lambda: line.failed) == ["9"]
+
+
+async def test_jobs_that_both_versions_refuse_get_productions_error(line, folder):
+    """They do not count against the canary."""
+    production, canary = load(folder(), min_samples=100_000), load(folder(), min_samples=200_000, version="9")
+    line.models.replace(Rollout(production, canary, 100.0))
+    await line.run(*names(20))
+    await asyncio.sleep(0)
+    assert all(line.settler.answered[name].outcome.detail.endswith("at least 100000") for name in names(20))
+    assert line.failed == []
+
+
+@pytest.mark.parametrize(("crashes", "answered_by", "failed"), [(0, "9", []), (1, "7", ["9"])])
+async def test_a_job_that_crashed_on_the_canary_goes_to_production(line, good, folder, crashes, answered_by, failed):
+    """Redeliveries alone prove nothing: the process must have died while the job ran alone."""
+    line.models.replace(Rollout(good, load(folder(), version="9"), 100.0))
+    line.outcomes.starts["j0"] = crashes
+    await line.run("j0", deliveries=3)
+    await asyncio.sleep(0)
+    assert (line.result("j0").model_version, line.failed) == (answered_by, failed)
+
+
 async def test_a_canary_that_works_answers(line, good, folder):
     """The reply names the canary's version, and there is no second run."""
     canary = load(folder(), Shape(position=(45.5, 7.6)), version="9")

@@ -6,6 +6,7 @@ import pytest
 from heimdall.job_errors import InferenceFailed, NoCommonSignal, NonFiniteIq
 from tests.support.graphs import record
 from tests.support.waiting import until
+from worker.batch.admission import CanaryAttempt
 from worker.batch.answers import ComputedJob
 from worker.batch.plan import ComputeLimits
 from worker.batch.shadow import Shadow
@@ -44,10 +45,9 @@ class Desk:
 
     def canary(self, samples, rescued):
         """Report a batch of the canary, of whose samples production had to locate some."""
-        failed = [job(self.rollout.canary, bad())] * rescued
-        self.monitor.judge_canary(
-            self.rollout.canary, failed + [job(self.rollout.canary)] * (samples - rescued), failed
-        )
+        canary = self.rollout.canary
+        handed_over = job(self.rollout.primary, canary_attempt=CanaryAttempt(canary, [bad()]))
+        self.monitor.judge_canary(canary, [handed_over] * rescued + [job(canary)] * (samples - rescued))
 
     def failures(self, version):
         """Number of failed samples of production."""
@@ -60,9 +60,9 @@ async def desk():
     return Desk()
 
 
-def job(version, error=None):
+def job(version, error=None, canary_attempt=None):
     """Build a job with one sample."""
-    return ComputedJob(SimpleNamespace(version=version), [error], error)
+    return ComputedJob(SimpleNamespace(version=version, canary_attempt=canary_attempt), [error], error)
 
 
 def bad():
@@ -119,7 +119,9 @@ async def test_a_canary_that_fails_is_rolled_back_once(desk):
     desk.canary(10, 1)
     desk.canary(10, 1)
     await asyncio.sleep(0)
-    assert desk.failed == [("2", "5 of its last 20 items failed where production did not")]
+    assert desk.failed == [
+        ("2", "5 of its last 20 items failed where production did not; the last with inference_failed: NaN")
+    ]
     assert desk.failures("2") == 6
 
 
@@ -156,3 +158,24 @@ async def test_silence_neither_blames_a_version_nor_clears_it(desk):
     assert desk.failures("1") == 8
     with pytest.raises(VersionAtFault):
         desk.monitor.judge_production(desk.production(*[bad()] * 4) + silence, desk.rollout)
+
+
+@pytest.mark.parametrize(
+    ("needs_arrivals", "checks", "flags", "failures"),
+    [
+        (True, [], (), 1),
+        (False, ["unfamiliar"], (), 1),
+        (False, ["unfamiliar"], ("unfamiliar",), 0),
+        (False, [], (), 0),
+    ],
+)
+async def test_finding_no_signal_counts_only_if_production_can_tell_noise(
+    desk, needs_arrivals, checks, flags, failures
+):
+    """A production model that locates pure noise is no evidence against the canary."""
+    production, canary = desk.rollout.versions
+    contract = SimpleNamespace(needs_arrivals=needs_arrivals, checks=[SimpleNamespace(flag=flag) for flag in checks])
+    production.model = SimpleNamespace(contract=contract)
+    handed_over = job(production, canary_attempt=CanaryAttempt(canary, [NoCommonSignal("noise")]))
+    desk.monitor.judge_canary(canary, [ComputedJob(handed_over.job, [SimpleNamespace(flags=flags)], None)])
+    assert desk.failures("2") == failures

@@ -8,10 +8,12 @@ Statistical Science 38, 2023). Scores only count events, so heavy tails do not m
 A beacon repeats much of its error in every job, and either model may be unlucky with it. So three checks take one pair
 per place. The fourth takes all pairs, and counts only errors that are too large to be such bad luck: those beyond the
 99 % ellipse, or beyond the 80 % ellipse where production's fixes scatter, so that little of their error can be lasting.
+
+A verdict also needs the totals that it quotes to point the same way. That only delays it, so the bound still holds.
 """
 
 import math
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
@@ -21,6 +23,8 @@ PLACES: Final = 256
 """The number of places that are remembered."""
 CLEARLY: Final = 2.0
 """A smaller factor between errors, or between ellipses, is left to the operator's judgement."""
+_LARGER_MEAN: Final = 1.25
+"""A mean error up to this factor of production's is not called clearly larger."""
 _MORE_MISSES: Final = 0.1
 """So is an ellipse that misses the truth in up to this share of places more than production's."""
 _TOLERATED: Final = 0.3
@@ -53,6 +57,7 @@ class Pair(NamedTuple):
         place_m: the truth, in Cartesian coordinates.
         crossed: the squared Mahalanobis distance of the canary's fix, by production's ellipse.
         offset_m: of the truth from production's fix, east and north.
+        truth_sigma_m: the standard deviation of the ground truth along each axis. The ellipses include it.
         scatters: whether that offset is far from the last one at this place; set by `Comparison`.
     """
 
@@ -61,11 +66,18 @@ class Pair(NamedTuple):
     canary: Score
     crossed: float
     offset_m: tuple[float, ...]
+    truth_sigma_m: float = 0.0
     scatters: bool = False
 
 
+def _errors_m(pair: Pair) -> tuple[float, float]:
+    """The errors of canary and production. Those within the ground truth's own 95 % circle cannot be told apart."""
+    floor_m = math.sqrt(_ELLIPSE_95) * pair.truth_sigma_m
+    return max(pair.canary.error_m, floor_m), max(pair.production.error_m, floor_m)
+
+
 def _larger_error(pair: Pair) -> float:
-    ours, theirs = pair.canary.error_m, pair.production.error_m
+    ours, theirs = _errors_m(pair)
     return (ours > CLEARLY * theirs) - (ours < theirs)
 
 
@@ -78,23 +90,53 @@ def _too_large(pair: Pair) -> float:
 
 
 def _gross_error(pair: Pair) -> float:
+    ours, theirs = _errors_m(pair)
+    if CLEARLY * ours < theirs:  # A far better model also leaves its ellipse if the beacon's position is a little off.
+        return -_TOLERATED
+    squared = max(pair.canary.squared, pair.crossed) if ours > theirs else pair.canary.squared
     beyond = pair.production.squared * (CLEARLY if pair.production.covered else _FAR_BEYOND)
     ellipse = _ELLIPSE_80 if pair.scatters else _ELLIPSE_99
-    return (max(pair.canary.squared, pair.crossed) > max(ellipse, beyond)) - _TOLERATED
+    return (squared > max(ellipse, beyond)) - _TOLERATED
+
+
+def _errs_more(totals: "Comparison") -> bool:
+    return totals.errors_m[0] > _LARGER_MEAN * totals.errors_m[1]
+
+
+def _covers_less(totals: "Comparison") -> bool:
+    return totals.covered[0] < totals.covered[1]
 
 
 class _Check(NamedTuple):
     score: Callable[[Pair], float]
     stake: float  # Near the one that grows fastest if the fixes are shifted by three times the median error.
     per_place: bool
-    finding: str
+    findings: Mapping[str, Callable[["Comparison"], bool]]  # The first one that the totals support is reported.
 
 
 _CHECKS: Final = (
-    _Check(_larger_error, 0.7, per_place=True, finding="its error was more than twice production's"),
-    _Check(_too_small, 0.7, per_place=True, finding="its 95 % ellipse missed the truth and production's did not"),
-    _Check(_too_large, 0.6, per_place=True, finding="its ellipse was far larger than its error and than production's"),
-    _Check(_gross_error, 1.7, per_place=False, finding="its error clearly exceeded production's and an ellipse"),
+    _Check(_larger_error, 0.7, per_place=True, findings={"its error was more than twice production's": _errs_more}),
+    _Check(
+        _too_small,
+        0.7,
+        per_place=True,
+        findings={"its 95 % ellipse missed the truth and production's did not": _covers_less},
+    ),
+    _Check(
+        _too_large,
+        0.6,
+        per_place=True,
+        findings={"its ellipse was far larger than its error and than production's": lambda _: True},
+    ),
+    _Check(
+        _gross_error,
+        1.7,
+        per_place=False,
+        findings={
+            "its error clearly exceeded production's and an ellipse": _errs_more,
+            "its ellipse missed the truth by far": _covers_less,
+        },
+    ),
 )
 
 
@@ -136,14 +178,17 @@ class Comparison:
                 score = check.score(pair)
                 self.capital[index] += math.log1p(check.stake * score)
                 self.losses[index] += score > 0
-                if self.capital[index] >= math.log(ODDS):
-                    return self._reason(check, self.losses[index])
+            if self.capital[index] >= math.log(ODDS) and (reason := self._reason(check, self.losses[index])):
+                return reason
         return None
 
-    def _reason(self, check: _Check, losses: int) -> str:
+    def _reason(self, check: _Check, losses: int) -> str | None:
+        finding = next((text for text, supported in check.findings.items() if supported(self)), None)
+        if finding is None:
+            return None
         count = f"at {losses} of {self.places} places" if check.per_place else f"in {losses} of {self.pairs} fixes"
         ours_m, theirs_m = (round(total / self.pairs, 1) for total in self.errors_m)
         return (
-            f"{check.finding} {count}; over {self.pairs} fixes with a truth, its mean error is {ours_m} m "
+            f"{finding} {count}; over {self.pairs} fixes with a truth, its mean error is {ours_m} m "
             f"(production: {theirs_m} m), and its 95 % ellipse held {self.covered[0]} (production: {self.covered[1]})"
         )

@@ -1,5 +1,6 @@
 """The canary's test on simulated errors: how soon it fails a wrong canary, and how rarely a good one."""
 
+import operator
 import re
 from dataclasses import dataclass
 
@@ -114,3 +115,30 @@ def test_the_evidence_is_bounded():
     for place in range(2 * PLACES):
         comparison.observe(Pair((10.0 * place,), fix, fix, 1.0, (1.0, 0.0)))
     assert (comparison.places, len(comparison.known_m)) == (2 * PLACES, PLACES)
+
+
+def test_one_misplaced_beacon_does_not_fail_a_far_better_canary():
+    """The stated position is 150 m off, which is far outside the canary's ellipse; production errs by 1.5 km."""
+    comparison = Comparison()
+    pair = Pair((0.0,), Score(1500.0, 1.0, 1500.0), Score(150.0, 100.0, 15.0), 0.01, (1500.0, 0.0))
+    assert not any(comparison.observe(pair) for _ in range(1000))
+
+
+@pytest.mark.parametrize("world", [World(), World(50), World(3, long=10), World(300, freedom=2)], ids=str)
+@pytest.mark.parametrize(("error", "ellipse"), [(0.7, 0.05), (1, 0.2), (4, 1)])
+def test_a_verdict_agrees_with_its_own_figures(world, error, ellipse):
+    """One that blames the error quotes a larger error, and one that blames the ellipse quotes less coverage."""
+    for seed in range(10):
+        finding, figures = world.verdict(seed, 300, error=error, ellipse=ellipse).split(";")
+        errors_m, covered = (
+            map(float, pair) for pair in re.findall(r"([\d.]+)(?: m)? \(production: ([\d.]+)", figures)
+        )
+        assert operator.gt(*errors_m) if finding.startswith("its error") else operator.lt(*covered)
+
+
+@pytest.mark.parametrize(("truth_sigma_m", "fails"), [(0.0, True), (50.0, False)])
+def test_errors_within_the_uncertainty_of_the_ground_truth_are_equal(truth_sigma_m, fails):
+    """10 m against 40 m means nothing if the positions are only known to 50 m."""
+    comparison, production, canary = Comparison(), Score(10.0, 0.1, 60.0), Score(40.0, 0.5, 60.0)
+    pairs = [Pair((1e4 * place,), production, canary, 0.5, (10.0, 0.0), truth_sigma_m) for place in range(50)]
+    assert any(map(comparison.observe, pairs)) is fails

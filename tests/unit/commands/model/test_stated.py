@@ -1,6 +1,7 @@
 """`heimdall model init` with a preset, a recording and single answers."""
 
 import json
+from itertools import permutations
 from pathlib import Path
 
 import librosa
@@ -64,6 +65,13 @@ def test_a_preset_computes_what_its_library_does(preset, values, of_mel, of_db):
     power = [librosa.feature.melspectrogram(y=np.abs(one), sr=48_000, **of_mel) for one in iq]
     expected = [librosa.power_to_db(one, **of_db) for one in power]
     np.testing.assert_allclose(LogMel(contract.inputs["mel"].spec)(iq), expected, atol=0.01)
+
+
+@pytest.mark.parametrize(("earlier", "preset"), list(permutations(Preset)))
+def test_a_preset_leaves_nothing_of_an_earlier_spectrogram(earlier, preset):
+    """With `--like`, also hop, clamp and minimum length are those of the preset alone."""
+    like = draft(graph(), None, Stated(earlier, RECORDING, ANSWERS)).document
+    assert ModelContract.model_validate(draft(graph(), like, Stated(preset)).document) == contract_of(graph(), preset)
 
 
 def test_a_recording_names_the_rate_and_the_rows():

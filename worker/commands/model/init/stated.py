@@ -41,7 +41,7 @@ _PRESETS: Final[dict[Preset, Document]] = {
     | {"peak": {"of": "receiver", "top_db": 80, "subtract": False}},
     # transforms.MelSpectrogram and AmplitudeToDB. Its hop is half of n_fft, whatever that is.
     Preset.TORCHAUDIO: _OF_BOTH
-    | {"n_fft": 400, "boundary": "centre_reflect", "mel_scale": "htk", "filter_norm": "none"},
+    | {"n_fft": 400, "boundary": "centre_reflect", "mel_scale": "htk", "filter_norm": "none", "peak": None},
 }
 _WITHOUT_PLACES: Final = {"log_mel", "iq", "receiver_mask"}
 """Features that do not tell where a receiver is. A model with no others has learnt that by row."""
@@ -92,6 +92,10 @@ def apply_stated(document: Document, questions: Questions, stated: Stated) -> No
         for asked in [asked for asked in questions if f"{asked}/".startswith(f"{place}/")]:
             del questions[asked]
 
+    for mel in mels if stated.preset else ():  # These follow from the preset below, even if `--like` has given others.
+        questions.setdefault(f"{mel}/hop", "samples from one frame to the next")
+        if value_at(document, f"{mel}/frames"):
+            questions.setdefault("min_samples", "minimum number of samples per receiver")
     for place, value in (
         *(_of_preset(document, mels, stated.preset) if stated.preset else ()),
         *(_of_recording(document, set(features.values()), stated.recording) if stated.recording else ()),

@@ -84,7 +84,12 @@ class MlflowInMemory:
 
     def _version(self, version: str) -> Any:
         return SimpleNamespace(
-            version=version, tags=dict(self.tags[version]), run_id=None, creation_timestamp=0, current_stage="None"
+            version=version,
+            tags=dict(self.tags[version]),
+            run_id=None,
+            source="",
+            creation_timestamp=0,
+            current_stage="None",
         )
 
     def _write(self) -> None:

@@ -458,3 +458,24 @@ def test_files_that_the_store_refuses(registry, model):
         registry.register(model)
     assert [run.info.status for run in registry._client().search_runs([experiment])] == ["FAILED"]
     assert registry._versions() == []
+
+
+@pytest.mark.parametrize("form", ["models:/{model}", "runs:/{run}/best", "runs:/{run}/best/model.onnx"])
+def test_a_checkpoint_has_its_own_files_and_metrics(registry, model, form):
+    """A later checkpoint's metrics are not taken, and those of the whole run are; also if MLflow has registered it."""
+    client = registry._client()
+    experiment = client.create_experiment(uuid4().hex)
+    run = client.create_run(experiment).info.run_id
+    best, last = (client.create_logged_model(experiment, name, source_run_id=run).model_id for name in ("best", "last"))
+    client.log_model_artifact(best, str(model))
+    client.log_metric(run, "training_samples", 7)
+    client.log_metric(run, "accuracy_m", 40, step=1, model_id=best)
+    client.log_metric(run, "accuracy_m", 900, step=2, model_id=last)
+    client.log_metric(run, "loss", 3, step=2, model_id=last)
+    source, expected = form.format(model=best, run=run), {"accuracy_m": 40, "training_samples": 7}
+    with registry.download_logged(source) as folder:
+        assert file_digest(folder / "model.onnx") == file_digest(model)
+    assert registry.metrics_of_logged(source) == expected
+    client.create_registered_model(registry._name)
+    client.create_model_version(registry._name, source, run)
+    assert registry.find(version="1").metrics == expected

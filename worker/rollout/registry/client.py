@@ -40,7 +40,7 @@ from worker.rollout.registry.mlflow_library import (
     sqlite_file,
     translated,
 )
-from worker.rollout.registry.sources import check_server, run_of, source_files
+from worker.rollout.registry.sources import check_server, metrics_of, run_of, source_files
 
 DIGEST_TAG: Final = "heimdall.digest"
 PARTS: Final = (PRODUCTION, CANARY, SHADOW)
@@ -148,9 +148,9 @@ class Registry:
         return self._ask(lambda: run_of(self._client(), source))
 
     def metrics_of_logged(self, source: str) -> dict[str, float]:
-        """Metrics of that run. Raises what `find` raises."""
+        """Metrics of a logged model. Raises what `find` raises."""
         run_id = self.run_of_logged(source)
-        return self._ask(lambda: self._metrics(run_id)) if run_id else {}
+        return self._ask(lambda: self._metrics(run_id, source))
 
     def register(
         self,
@@ -255,19 +255,19 @@ class Registry:
             run_id=found.run_id or None,
             created_ms=int(found.creation_timestamp),
             tags=dict(found.tags),
-            metrics=self._metrics(found.run_id) if found.run_id else {},
+            metrics=self._metrics(found.run_id, found.source),
         )
 
-    def _metrics(self, run_id: str) -> dict[str, float]:
-        """Metrics of a training run; empty if it was deleted, or if the login may not read it. They are only shown."""
+    def _metrics(self, run_id: str | None, source: str) -> dict[str, float]:
+        """Metrics of a model; empty if its run was deleted, or if the login may not read it. They are only shown."""
         try:
-            run = self._client().get_run(run_id)
+            metrics = metrics_of(self._client(), run_id, source)
         except load_mlflow().exceptions.MlflowException as error:
             if error.error_code in _NOT_READABLE:
                 return {}
             raise
         # NaN is not equal to itself, so a record with one would always seem to have changed.
-        return {key: value for key, value in run.data.metrics.items() if math.isfinite(value)}
+        return {key: value for key, value in metrics.items() if math.isfinite(value)}
 
     def _fetch(self, source: str, label: str, directory: Path, *, weights: bool) -> None:
         files = source_files(self._client(), source, self._uri)

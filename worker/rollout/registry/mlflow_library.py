@@ -15,6 +15,10 @@ from worker.errors import Unavailable
 NOT_THERE: Final = frozenset({"RESOURCE_DOES_NOT_EXIST", "INVALID_PARAMETER_VALUE"})
 """Codes of the errors for something that does not exist."""
 _MAX_TEXT: Final = 300
+_ALLOW_HOST: Final = (
+    " - add the host and port of HEIMDALL_MLFLOW_TRACKING_URI to the MLflow server's --allowed-hosts "
+    "(MLFLOW_SERVER_ALLOWED_HOSTS)"
+)
 _TIMEOUT: Final = "MLFLOW_HTTP_REQUEST_TIMEOUT"
 _FILE_TIMEOUT_S: Final = 600
 _ENVIRONMENT: Final = {
@@ -102,8 +106,8 @@ def translated(error: Exception, failing: str) -> ModelRejected | Unavailable:
     if not isinstance(error, load_mlflow().exceptions.MlflowException):
         return Unavailable(f"{failing}: {_brief(error)}{_cure(error)}")
     if error.error_code in NOT_THERE:
-        return ModelRejected(f"the registry refuses: {error.message}")
-    return Unavailable(f"{failing}: {_brief(error)}")
+        return ModelRejected(f"the registry refuses: {_quoted(error.message)}")
+    return Unavailable(f"{failing}: {_brief(error)}{_ALLOW_HOST if 'Invalid Host header' in error.message else ''}")
 
 
 def _cure(error: Exception) -> str:
@@ -120,4 +124,9 @@ def _brief(error: Exception) -> str:
     cause: BaseException = error
     while (inner := cause.__cause__ or cause.__context__) is not None:
         cause = inner
-    return f"{type(cause).__name__}: {' '.join(str(cause).split())[:_MAX_TEXT]}"
+    return f"{type(cause).__name__}: {_quoted(str(cause))[:_MAX_TEXT]}"
+
+
+def _quoted(message: str) -> str:
+    """A library's message on one line, and without the dash that introduces a remedy in the worker's errors."""
+    return " ".join(message.split()).replace(" - ", ": ")

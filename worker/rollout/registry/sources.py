@@ -4,7 +4,9 @@ The registry stores a source for each version, and anyone who may write to it co
 exchanged with the registry's own server and with object stores: MLflow would send its login to any other web server.
 """
 
+import re
 from collections.abc import Iterator
+from operator import attrgetter
 from typing import Any, Final
 from urllib.parse import SplitResult, unquote, urlsplit
 
@@ -17,6 +19,7 @@ _PORTS: Final = {"http": 80, "https": 443}
 _PROXY: Final = "mlflow-artifacts"
 """Files that an MLflow server passes on: the registry's, unless the address has a host."""
 _MAX_REFERENCES: Final = 4
+_MODEL_ID: Final = re.compile(r"m-[0-9a-f]{32}")
 
 
 def source_files(client: Any, source: str, tracking_uri: str) -> dict[str, str]:
@@ -35,7 +38,10 @@ def source_files(client: Any, source: str, tracking_uri: str) -> dict[str, str]:
             names = [str(file.path).rsplit("/", 1)[-1] for file in listed if not file.is_dir]
             return {f"{address}/{name}": name for name in names}
         if address.endswith(".onnx"):
-            return {address: address.rsplit("/", 1)[-1]}
+            folder, _, name = address.rpartition("/")
+            # A file of a run may be among the run's own files, or among those of a model that it has logged.
+            if not source.startswith("runs:") or address in source_files(client, folder, tracking_uri):
+                return {address: name}
     return {}
 
 
@@ -44,6 +50,45 @@ def run_of(client: Any, source: str) -> str | None:
     scheme, _, path = source.partition(":/")
     name = path.strip("/").partition("/")[0]
     return name if scheme == "runs" else client.get_logged_model(name).source_run_id or None
+
+
+def metrics_of(client: Any, run_id: str | None, source: str) -> dict[str, float]:
+    """The latest metrics of the model at a source.
+
+    A run only has the last value of each metric. If it has logged several checkpoints, that may be another one's.
+    """
+    run = client.get_run(run_id) if run_id else None
+    metrics: dict[str, float] = dict(run.data.metrics) if run else {}
+    if (model := _logged_model_of(client, source)) is None:
+        return metrics
+    for checkpoint in _logged_models(client, run.info) if run else ():
+        for metric in checkpoint.metrics or ():
+            metrics.pop(metric.key, None)
+    own = sorted(model.metrics or (), key=attrgetter("step", "timestamp"))
+    return metrics | {metric.key: metric.value for metric in own}
+
+
+def _logged_model_of(client: Any, source: str) -> Any:
+    """The logged model of MLflow 3 that a source names, or in which it names a file; None if there is none."""
+    scheme, _, path = source.partition(":/")
+    first, _, rest = path.strip("/").partition("/")
+    if scheme == "models" and _MODEL_ID.fullmatch(first):
+        return client.get_logged_model(first)
+    if scheme != "runs":
+        return None
+    run = client.get_run(first)
+    try:
+        return next(_logged_models(client, run.info, rest.partition("/")[0]), None)
+    except load_mlflow().exceptions.MlflowException as error:
+        if error.error_code == "ENDPOINT_NOT_FOUND":  # A server of MLflow 2.
+            return None
+        raise
+
+
+def _logged_models(client: Any, run: Any, name: str | None = None) -> Iterator[Any]:
+    """The models that a run has logged, or only those of one name; the newest first."""
+    logged = all_pages(client.search_logged_models, [run.experiment_id])
+    return (model for model in logged if model.source_run_id == run.run_id and name in (None, model.name))
 
 
 def _addresses(client: Any, source: str, references: int) -> Iterator[str]:
@@ -64,8 +109,9 @@ def _of_run(client: Any, path: str) -> Iterator[str]:
     run = client.get_run(run_id).info
     yield f"{run.artifact_uri.rstrip('/')}/{name}"
     # MLflow 3 keeps a logged model apart from its run. Servers of MLflow 2 lack this search.
-    logged = all_pages(client.search_logged_models, [run.experiment_id])
-    yield from (model.artifact_location for model in logged if (model.source_run_id, model.name) == (run_id, name))
+    model_name, _, file = name.partition("/")
+    for model in _logged_models(client, run, model_name):
+        yield f"{model.artifact_location.rstrip('/')}/{file}"
 
 
 def _of_model(client: Any, path: str) -> Iterator[str]:

@@ -91,8 +91,6 @@ def _too_large(pair: Pair) -> float:
 
 def _gross_error(pair: Pair) -> float:
     ours, theirs = _errors_m(pair)
-    if CLEARLY * ours < theirs:  # A far better model also leaves its ellipse if the beacon's position is a little off.
-        return -_TOLERATED
     squared = max(pair.canary.squared, pair.crossed) if ours > theirs else pair.canary.squared
     beyond = pair.production.squared * (CLEARLY if pair.production.covered else _FAR_BEYOND)
     ellipse = _ELLIPSE_80 if pair.scatters else _ELLIPSE_99
@@ -105,6 +103,11 @@ def _errs_more(totals: "Comparison") -> bool:
 
 def _covers_less(totals: "Comparison") -> bool:
     return totals.covered[0] < totals.covered[1]
+
+
+def _covers_less_without_erring_less(totals: "Comparison") -> bool:
+    """A far more accurate model also leaves its ellipse in every fix, if one beacon's position is a little off."""
+    return _covers_less(totals) and CLEARLY * totals.errors_m[0] >= totals.errors_m[1]
 
 
 class _Check(NamedTuple):
@@ -134,7 +137,7 @@ _CHECKS: Final = (
         per_place=False,
         findings={
             "its error clearly exceeded production's and an ellipse": _errs_more,
-            "its ellipse missed the truth by far": _covers_less,
+            "its ellipse missed the truth by far": _covers_less_without_erring_less,
         },
     ),
 )

@@ -34,8 +34,10 @@ LABELS: Final = {
     "stage": ", ".join(f"`{stage}`" for stage in STAGES),
     "level": "`front`, `row`",
     "result": "cache: `hit`, `miss`; commands: `done`, `refused`; swaps: `succeeded`, `failed`; "
-    "shadow: `compared`, `failed`, `dropped`; truth: `scored`, `repeated`, `invalid`, `dropped`, `failed`; "
+    "shadow: `compared`, `failed`, `dropped`; truth: `scored`, `no_fix`, `repeated`, `invalid`, `dropped`, `failed`; "
     "kept: `kept`, `over_memory`, `over_quota`, `failed`",
+    "cause": "`no_user_id`: the job names no user; `untrusted`: its user is not in `HEIMDALL_TRUTH_USERS`",
+    "publisher": "one of `HEIMDALL_TRUTH_USERS`",
     "flag": "the flags of a result, in [wire.md](wire.md)",
     "name": "the registered model",
     "alias": "the role of a version: `production`, `canary`, `shadow`",

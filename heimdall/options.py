@@ -31,6 +31,7 @@ class CommonOptions(TypedDict, total=False):
         continue_on_error: for batch jobs: whether the others are located if one sample fails; default true.
         compact: whether to omit the features of `geojson`, which are two thirds of the answer's bytes; default false.
         truth: where the transmitter really is, for the workers' figures of accuracy. The answer does not depend on it.
+            As text, it may state its uncertainty: `"45.044,7.672,sigma=50m"`.
         within: where the transmitter can be; see `Circle`. It steadies coarse fixes, and draws others inwards.
     """
 

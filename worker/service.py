@@ -33,8 +33,10 @@ from worker.operate.control import Control
 from worker.operate.health import DISCONNECTED, OBSTACLES, LoopBeat, Probes, Readiness
 from worker.operate.http import HttpServer, Pages
 from worker.operate.operations import Operations
-from worker.operate.pages import LATENCIES, SNAPSHOT, TRUTHS, ServedModelPages, SharedPages
+from worker.operate.pages import FIGURES, SNAPSHOT, ServedModelPages, SharedPages
+from worker.operate.relay import RollbackRelay
 from worker.rollout.versions import Models, ModelVersion
+from worker.store.fleet import FleetBoard
 from worker.store.shares import Shares
 from worker.telemetry.logs import count_dropped_lines
 from worker.telemetry.metrics import Metrics
@@ -66,8 +68,10 @@ class Service:
         self._models = Models(self._on_retired, self._on_serving)
         self._store = build_store(settings, metrics, self._on_store)
         self._pages = ServedModelPages(self._models, self._performance, metrics)
-        self._shared_pages = SharedPages(self._pages, self._store)
+        board = FleetBoard(self._store.commands, settings.model_name)
+        self._shared_pages = SharedPages(self._pages, self._store, board)
         self._swapper = build_swapper(settings, self._models, metrics, self._readiness.on_registry)
+        self._relay = RollbackRelay(board, self._swapper, self._models, self._readiness)
         shadow = Shadow(metrics, compute_limits(settings), lambda: self._intake.waiting > 0)
         self._monitor = VersionMonitor(self._fail, shadow, metrics)
         self._shares = Shares(self._store, settings.publisher_share, settings.result_ttl_s)
@@ -87,7 +91,9 @@ class Service:
         self._operations = Operations(
             self._readiness, self._swapper, self._broker, self._intake, settings.reload_jitter_s
         )
-        self._control = Control(settings.instance, settings.control_users, self._operations, self._models, metrics)
+        self._control = Control(
+            settings.instance, settings.control_users, self._operations, self._models, metrics, self._performance
+        )
         self._beat = LoopBeat(metrics.loop_lag)
         self._stopping = asyncio.Event()
         self._reloads: set[asyncio.Task[None]] = set()
@@ -139,6 +145,8 @@ class Service:
             self._watch_memory(),
             self._shared_pages.run(),
             self._follow_registry(),
+            self._relay.exchange_notices(),
+            self._relay.follow_registry(),
             self._intake.run(),
             self._feedback.accuracy.run(),
             self._broker.run(),
@@ -266,8 +274,7 @@ class Service:
         else:
             shares: Pages = {
                 SNAPSHOT: lambda: snapshot(self._metrics.registry),
-                LATENCIES: self._performance.latencies,
-                TRUTHS: self._performance.truths,
+                FIGURES: self._performance.document,
             }
             server = HttpServer(self._metrics, probes, pages | shares)
             await server.start_privately(self._address)

@@ -1,5 +1,6 @@
 """Make the messages of jobs."""
 
+import re
 import uuid
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
@@ -14,7 +15,7 @@ from heimdall.capture import Capture
 from heimdall.errors import CaptureError
 from heimdall.geo.local_frame import LocalFrame
 from heimdall.options import Place
-from heimdall.quantities import MAY_BE_METRES, parse_place
+from heimdall.quantities import MAY_BE_METRES, parse_length_m, parse_place
 from heimdall.transmission import frame_of_job
 from heimdall.wire.claim import Claim
 from heimdall.wire.geo import Point
@@ -27,6 +28,7 @@ from heimdall.wire.job import (
     Arrivals,
     JobHeaders,
 )
+from heimdall.wire.labels import MAX_TRUTH_SIGMA_M, TRUTH_SIGMA_HEADER
 from heimdall.wire.transmitter import Within
 from heimdall.wire.validation import explain
 
@@ -148,9 +150,9 @@ def make_job(  # noqa: PLR0913 - the options of a job
         continue_on_error=None if continue_on_error else False,
         answer="compact" if compact else None,
         frame=frame and orjson.dumps([frame.origin_x_m, frame.origin_y_m]).decode(),
-        truth=truth_header(truth, frame),
         within=within and within.model_dump_json(exclude_none=True),
         sigmf=sigmf,
+        **truth_headers(truth, frame),
     )
 
 
@@ -188,17 +190,37 @@ def check_job_options(job_id: str | None, session_id: str | None, confidence: fl
 
 def check_truth(text: str | None) -> None:
     """Raise CaptureError if `--truth` is no place, whether the receivers turn out to be in degrees or in metres."""
-    if text is not None and not MAY_BE_METRES.fullmatch(text):
+    if text is not None and not MAY_BE_METRES.fullmatch(_split_sigma(text, "--truth")[0]):
         truth_header(text, None)
 
 
 def truth_header(truth: Place | None, frame: LocalFrame | None, what: str = "--truth") -> str | None:
     """Convert a place in the receivers' coordinates; raise a `CaptureError` about `what` if it is not valid."""
+    return truth_headers(truth, frame, what).get("truth")
+
+
+def truth_headers(truth: Place | None, frame: LocalFrame | None, what: str = "--truth") -> dict[str, str]:
+    """The headers of a ground truth, whose text may end with its uncertainty: `,sigma=50m`. See `truth_header`."""
     if truth is None:
-        return None
-    if not isinstance(truth, Point | str):
+        return {}
+    if isinstance(truth, Point):
+        return {"truth": truth.model_dump_json()}
+    if not isinstance(truth, str):
         truth, what = ",".join(map(str, truth)) if isinstance(truth, Iterable) else str(truth), "truth"
-    return (parse_place(truth, what, frame) if isinstance(truth, str) else truth).model_dump_json()
+    place, sigma_m = _split_sigma(truth, what)
+    headers = {"truth": parse_place(place, what, frame).model_dump_json()}
+    if sigma_m:
+        headers[TRUTH_SIGMA_HEADER] = str(sigma_m)
+    return headers
+
+
+def _split_sigma(text: str, what: str) -> tuple[str, float]:
+    """The position in a ground truth's text, and its standard deviation in metres, which is 0 unless stated."""
+    place, *stated = re.split(r",\s*sigma\s*=", text, maxsplit=1)
+    sigma_m = parse_length_m(stated[0], f"{what}: sigma") if stated else 0.0
+    if not 0 <= sigma_m <= MAX_TRUTH_SIGMA_M:
+        raise CaptureError(f"{what} {text!r}: sigma must be from 0 to {MAX_TRUTH_SIGMA_M / 1000:.0f}km")
+    return place, sigma_m
 
 
 def with_claim(job: JobMessage, claim: Claim) -> JobMessage:

@@ -36,10 +36,12 @@ class Label:
 
     Attributes:
         block: name shared by scenes that are not independent; None = independent.
+        sigma_m: the standard deviation of the true position along each axis.
     """
 
     truth: Point
     block: str | None
+    sigma_m: float = 0.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -175,4 +177,6 @@ def _unlabelled(where: str) -> CaptureError:
 def _labels(annotations: Sequence[Annotation], sample: SampleRange | None) -> Iterator[Label]:
     for annotation in annotations:
         if annotation.truth is not None and annotation.covers(sample):
-            yield Label(annotation.truth, None if annotation.block is None else str(annotation.block))
+            yield Label(
+                annotation.truth, None if annotation.block is None else str(annotation.block), annotation.truth_sigma_m
+            )

@@ -29,6 +29,7 @@ class LocatedScene(_Kept):
         truth: true position of the transmitter.
         covariance_m2: covariance of the fix, [[ee, en], [en, nn]].
         model: the model that computed the fix.
+        truth_sigma_m: the standard deviation of the true position, which widens the ellipse for scoring.
     """
 
     name: str
@@ -38,6 +39,7 @@ class LocatedScene(_Kept):
     position: Coordinates
     covariance_m2: tuple[tuple[float, float], tuple[float, float]]
     model: ModelReference
+    truth_sigma_m: float = 0.0
 
 
 class FailedScene(_Kept):
@@ -62,6 +64,7 @@ def located(name: str, sample: int, label: Label, fix: Fix, model: ModelReferenc
         position=fix.position,
         covariance_m2=fix.covariance_m2,
         model=model,
+        truth_sigma_m=label.sigma_m,
     )
 
 
@@ -80,6 +83,7 @@ def scores_of(scenes: Sequence[LocatedScene]) -> Scores:
     truths = np.array([(scene.truth.latitude, scene.truth.longitude) for scene in scenes]).reshape(-1, 2)
     east_m, north_m = offset_m(fixes[:, 0], fixes[:, 1], truths[:, 0], truths[:, 1])
     covariances = np.array([scene.covariance_m2 for scene in scenes], np.float64).reshape(-1, 2, 2)
+    covariances += np.multiply.outer([scene.truth_sigma_m**2 for scene in scenes], np.eye(2))
     return Scores(np.column_stack([east_m, north_m]), covariances)
 
 

@@ -51,7 +51,9 @@ class JobQuery(BaseModel):
     cache_enabled: bool = Field(True, description="Whether a cached model output may be used.")
     continue_on_error: bool = Field(True, description="Batch jobs: false = the first error fails the whole job.")
     truth: Annotated[str, Field(max_length=128)] | None = Field(
-        None, description="Where the transmitter really is: LAT,LON, or X,Y in the `receivers`' metres. Needs a token."
+        None,
+        description="Where the transmitter really is: LAT,LON, or X,Y in the `receivers`' metres. Needs a token. "
+        "Append `,sigma=50m` if the position is uncertain.",
     )
     within: Annotated[str, Field(max_length=128)] | None = Field(
         None, description="Where the transmitter can be: RADIUS or LAT,LON,RADIUS; X,Y in the `receivers`' metres."

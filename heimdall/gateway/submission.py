@@ -11,7 +11,7 @@ import numpy as np
 import orjson
 from fastapi import Request
 
-from heimdall.amqp.job_message import JobMessage, confidence_header, make_job, make_raw_job, truth_header
+from heimdall.amqp.job_message import JobMessage, confidence_header, make_job, make_raw_job, truth_headers
 from heimdall.amqp.replies import RawReply, noting_unused_within
 from heimdall.capture import Capture, with_time_sigma
 from heimdall.gateway.bodies import Body
@@ -181,7 +181,7 @@ class Submission:
             "confidence": confidence_header(query.confidence or None),
             "cache_enabled": None if query.cache_enabled else False,
             "continue_on_error": None if query.continue_on_error else False,
-            "truth": self._truth(content_type),
+            **self._truth(content_type),
             "within": self._within(),
         }
         return make_raw_job(body, content_type, user_id=self.caller.user, job_id=key, **(trace | asked | headers))
@@ -192,14 +192,14 @@ class Submission:
         frame = frame_of_job(self.upload.job) if self.upload else None
         return parse_within(self.query.within, "query/within", frame).model_dump_json(exclude_none=True)
 
-    def _truth(self, content_type: str) -> str | None:
-        """The header `truth`. Workers may trust the gateway's own login, which is not that of an anonymous caller."""
+    def _truth(self, content_type: str) -> dict[str, str]:
+        """The truth's headers. Workers may trust the gateway's own login, which is not that of an anonymous caller."""
         if not self.caller.anonymous:
             frame = frame_of_job(self.upload.job) if self.upload else None
-            return truth_header(self.query.truth, frame, "query/truth")
+            return truth_headers(self.query.truth, frame, "query/truth")
         if self.query.truth is not None:
             raise GatewayProblem("forbidden", "query/truth: it can roll a model back, so it needs a token (--tokens)")
-        return NO_TRUTH if content_type == SIGMF_CONTENT_TYPE else None
+        return {"truth": NO_TRUTH} if content_type == SIGMF_CONTENT_TYPE else {}
 
 
 async def _in_thread(function: Callable[..., Value], *arguments: Any) -> Value:

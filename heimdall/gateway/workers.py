@@ -33,7 +33,7 @@ class WorkerPages:
     """A worker's pages about its model. They come through Redis, because clients may not command workers.
 
     Args:
-        url: a worker's HTTP address, to ask it directly instead.
+        url: a worker's HTTP address, to ask it directly instead. The figures then cover that worker, not the fleet.
         store: where the workers put their pages every few seconds.
     """
 

@@ -7,6 +7,8 @@ from typing import Annotated, Final, Literal
 
 from pydantic import BaseModel, ConfigDict, Field, TypeAdapter
 
+from heimdall.wire.text import printable
+
 EXCHANGE: Final = "heimdall.control"
 ALL_WORKERS: Final = "worker.all"
 """Routing key for all workers; `worker.{instance}` addresses one."""
@@ -81,6 +83,49 @@ class ServedVersion(BaseModel):
     digest: str
 
 
+class Rollback(BaseModel):
+    """Why a model version was rolled back."""
+
+    model_config = ConfigDict(extra="ignore", frozen=True)
+
+    version: str
+    at: str | None = Field(description="When, as RFC 3339; null if an older release rolled it back.")
+    reason: str
+
+    @property
+    def verdict(self) -> str:
+        """Time and reason in words."""
+        return f"rolled back at {self.at}: {self.reason}" if self.at else f"rolled back: {self.reason}"
+
+    def __str__(self) -> str:
+        return printable(f"version {self.version} was {self.verdict}")
+
+
+class Distribution(BaseModel):
+    """Measurements as values and how often each occurred. Unlike percentiles, those of several workers add up."""
+
+    model_config = ConfigDict(extra="ignore", frozen=True)
+
+    values: list[float]
+    counts: list[int]
+
+
+class VersionFigures(BaseModel):
+    """How a model version has done in one process since it was loaded. Distributions cover the most recent jobs."""
+
+    model_config = ConfigDict(extra="ignore", frozen=True)
+
+    jobs: int = Field(description="Jobs that were assigned to this version.")
+    errors: int = Field(description="Those that ended with an error.")
+    rescued: int = Field(description="Those that production had to answer in place of this canary.")
+    samples: int = Field(description="Samples that it has located.")
+    latencies_s: Distribution
+    truth_fixes: int = Field(description="Samples with a ground truth that it has located.")
+    truth_no_fixes: int = Field(description="Samples with a ground truth that it could not locate.")
+    truth_errors_m: Distribution
+    truth_covered: int = Field(description="Fixes in `truth_errors_m` whose 95 % ellipse contains the ground truth.")
+
+
 class CommandReply(BaseModel):
     """A worker's reply to a command."""
 
@@ -97,3 +142,7 @@ class CommandReply(BaseModel):
     named: dict[str, str] | None = Field(
         None, description="Role → version that the registry named when last read; null before that."
     )
+    rollbacks: list[Rollback] = Field(
+        default_factory=list, description="Versions that have an alias, but were rolled back."
+    )
+    figures: dict[str, VersionFigures] | None = Field(None, description="By version; only in the reply to `info`.")

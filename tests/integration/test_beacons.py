@@ -6,7 +6,9 @@ import shutil
 import socket
 import subprocess
 import sys
+import time
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 
 import numpy as np
@@ -18,6 +20,7 @@ from typer.testing import CliRunner
 
 import heimdall
 from examples.training.model_file import read_contract, write_contract
+from heimdall.amqp.job_message import check_truth
 from heimdall.cli import app
 from heimdall.evaluation.labels import find_labelled
 from heimdall.geo.wgs84 import destination, distance_m
@@ -30,6 +33,7 @@ from tests.support.object_store import LOGIN, object_store
 from tests.support.services import running_service
 from tests.support.station import PATIENCE_S, publisher
 from tests.support.waiting import until
+from worker.commands.doctor.keep import examine_keep
 from worker.config import Settings
 from worker.rollout.plan import CANARY, FAILED_TAG, SHADOW, WEIGHT_TAG
 
@@ -93,6 +97,50 @@ async def test_each_version_is_scored_once_per_recording(own_station, tmp_path):
     assert shadow["truth_error_p50_m"] == pytest.approx(distance_m(fix[0] + 0.5, fix[1], *truth), abs=2)
 
 
+async def test_beacon_jobs_without_a_fix_are_counted_for_each_version(own_station, tmp_path):
+    """A version that can locate what production refuses is scored on it. An expired job counts for no version."""
+    own_station.registry.register(write_model(tmp_path / "lenient.onnx", min_samples=256), alias=SHADOW)
+    expired = {"headers": stating()["headers"] | {"deadline_ms": 1}, "properties": GUEST}
+    async with running_service(own_station, truth_users="guest") as worker, publisher(own_station.amqp_url) as jobs:
+        assert (await jobs.locate(tone(1, n=300), **stating())).code == "too_few_samples"
+        assert (await jobs.locate(tone(2, amplitude=np.nan), **stating())).code == "non_finite_iq"
+        assert (await jobs.locate(tone(3), **expired)).code == "expired"
+        await counted(worker, "heimdall_truth_jobs_total", no_fix=3)
+        assert await worker.metric("heimdall_beacon_last_fix_timestamp_seconds") == 0
+        before = time.time()
+        await jobs.locate(tone(4), **stating())
+        await counted(worker, "heimdall_truth_jobs_total", scored=1)
+        assert await worker.metric("heimdall_beacon_last_fix_timestamp_seconds") >= before
+        versions = await worker.get("/model/performance")
+    assert [(version["truth_no_fix_count"], version["truth_fix_rate"]) for version in versions] == [
+        (2, 0.333),
+        (1, 0.667),
+    ]
+
+
+@pytest.mark.parametrize(("suffix", "coverage"), [("", 0), (",sigma=5km", 1)])
+async def test_an_uncertain_ground_truth_widens_the_ellipse(own_station, tmp_path, suffix, coverage):
+    """It is about 9 km off. The worker and a later evaluation of the kept job agree."""
+    kept, file = tmp_path / "kept", tmp_path / "beacon.sigmf-meta"
+    file.write_text(json.dumps(metadata()))
+    file.with_suffix(".sigmf-data").write_bytes(tone())
+    run = partial(asyncio.to_thread, CliRunner().invoke, app, env={"HEIMDALL_AMQP_URL": own_station.amqp_url})
+    async with running_service(own_station, truth_users="guest", keep_to=kept.as_uri()) as worker:
+        assert (await run(["locate", str(file), "--truth", f"45.05,7.6{suffix}"])).exit_code == 0
+        await counted(worker, "heimdall_truth_jobs_total", scored=1)
+        await counted(worker, "heimdall_kept_jobs_total", kept=1)
+        (live,) = await worker.get("/model/performance")
+        report = json.loads((await run(["evaluate", str(kept), "--json"])).stdout)
+    assert (live["truth_coverage95"], report["figures"]["coverage95"]["value"]) == (coverage, coverage)
+
+
+@pytest.mark.parametrize("sigma", ["", "-5m", "nan", "5 miles", "20000km"])
+def test_a_sigma_that_is_no_length_is_refused(sigma):
+    """Before anything is sent."""
+    with pytest.raises(heimdall.CaptureError, match=r"--truth.*sigma"):
+        check_truth(f"45,7,sigma={sigma}")
+
+
 async def test_a_bad_truth_fails_no_job(own_station):
     """It is counted and logged. `null` voids the annotations."""
     two = annotated(metadata(), (0, 10, point()), (10, 10, point(46.0)))
@@ -114,6 +162,9 @@ async def test_a_publisher_who_is_not_listed_changes_nothing(own_station, tmp_pa
         await jobs.locate(tone(2), sigmf=annotated(metadata(), (0, 1024, point())), properties=properties)
         await counted(worker, "heimdall_kept_jobs_total", kept=2)
         assert await worker.metric("heimdall_truth_jobs_total") == 0
+        cause = "untrusted" if properties else "no_user_id"
+        assert f'heimdall_truth_ignored_total{{cause="{cause}"}} 2.0' in await worker.get("/metrics")
+        assert [line["publisher"] for line in worker.logged("truth.ignored")] == [properties.get("user_id")]
     assert own_station.redis.keys("heimdall:truth:*") == []
     with pytest.raises(heimdall.CaptureError, match="none of its 2 kept recordings has a truth"):
         find_labelled(tmp_path / "kept")
@@ -272,6 +323,8 @@ async def test_an_object_store_takes_recordings_until_it_dies(own_station, tmp_p
             store.make_bucket("kept")
             for name, text in store.env.items():
                 monkeypatch.setenv(name, text)
+            for bucket, state in (("kept", "well"), ("missing", "wrong")):
+                assert [found.state async for found in examine_keep(Settings(keep_to=f"s3://{bucket}"))] == [state]
             await jobs.locate(tone(1), **stating())
             await counted(worker, "heimdall_kept_jobs_total", kept=1)
             (tmp_path / "copy").mkdir()

@@ -25,6 +25,7 @@ from tests.support.children import (
     children_in_process,  # noqa: F401
     use_real_children,
 )
+from tests.support.mlflow_server import mlflow_server
 from tests.support.object_store import LOGIN
 from tests.support.secured import shipped_redis, with_login
 from tests.support.services import NOBODY, running_service
@@ -111,6 +112,36 @@ def test_what_was_tried_in_redis_is_gone_in_seconds(own_station: Station, examin
     assert examine("--only", "redis").code == 0
     keys = [key for key in own_station.redis.scan_iter() if own_station.redis.ttl(key) == -1]
     assert keys == []
+
+
+def test_the_folder_for_kept_jobs_is_tried(examine: Callable[..., Diagnosis], tmp_path: Path) -> None:
+    """A folder that a worker could create is not created."""
+    blocked = tmp_path / "a file"
+    blocked.touch()
+    assert examine("--only", "keep", KEEP_TO=(tmp_path / "new").as_uri()).of("well")
+    assert not (tmp_path / "new").exists()
+    fault = examine("--only", "keep", KEEP_TO=(blocked / "kept").as_uri()).one_fault("keep: HEIMDALL_KEEP_TO")
+    assert "Not a directory" in fault["found"]
+
+
+def test_missing_permissions_for_other_keys_are_found(examine: Callable[..., Diagnosis]) -> None:
+    """Those for beacons only matter with HEIMDALL_TRUTH_USERS."""
+    with shipped_redis() as store, redis_client.Redis.from_url(store.url) as admin:
+        url = with_login(store.url, "worker")
+        assert examine("--only", "redis", REDIS_URL=url, TRUTH_USERS="beacon").code == 0
+        patterns = [f"~heimdall:{kind}:*" for kind in ("result", "cache", "probe", "publisher")]
+        admin.execute_command("ACL", "SETUSER", "worker", "resetkeys", *patterns)
+        diagnosis = examine("--only", "redis", REDIS_URL=url)
+        assert (diagnosis.code, list(diagnosis.of("note"))) == (0, ["Redis: the gateway's model pages"])
+        examine("--only", "redis", REDIS_URL=url, TRUTH_USERS="beacon").one_fault("Redis: scores of beacons")
+
+
+@pytest.mark.slow
+def test_a_host_that_mlflow_refuses_has_its_remedy(examine: Callable[..., Diagnosis], tmp_path: Path) -> None:
+    """MLflow's own message is not mistaken for one."""
+    with mlflow_server(tmp_path, str(tmp_path / "files"), {"MLFLOW_SERVER_ALLOWED_HOSTS": "mlflow"}) as url:
+        fault = examine("--only", "models", MLFLOW_TRACKING_URI=url).one_fault("registry: answer")
+    assert fault["cure"].startswith("add the host and port")
 
 
 def test_settings_that_cannot_be_read(examine: Callable[..., Diagnosis], own_station: Station) -> None:

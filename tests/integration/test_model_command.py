@@ -26,6 +26,7 @@ from heimdall.model.files import file_digest
 from heimdall.solver import BUILTIN
 from tests.support.children import children_in_process  # noqa: F401
 from tests.support.graphs import Shape, contract, metadata, tone, write
+from tests.support.models import write_model
 from tests.unit.commands.models import proven
 from worker.commands.model.onnx_file import read_onnx
 from worker.rollout.loading import LoadOptions, load_version
@@ -585,3 +586,26 @@ def test_a_first_model_is_registered_only_once(run, model, tracking_uri, name, n
     ran = run(*first, "--alias", "production")
     assert (ran.exit_code, "nothing was registered" in ran.stdout) == (0, True)
     assert Registry(tracking_uri, name).view().aliases == {}
+
+
+@pytest.mark.parametrize("alias", ["production", "canary"])
+def test_register_warns_of_refused_jobs_before_it_sets_the_alias(run, tmp_path, tracking_uri, name, alias):
+    """The alias is set all the same."""
+    run("register", write_model(tmp_path / "first.onnx"), "--no-check", "--alias", "production")
+    ran = run("register", write_model(tmp_path / "strict.onnx", min_samples=1024), "--no-check", "--alias", alias)
+    assert ran.exit_code == 0, ran.output
+    assert ran.stdout.index("version 2 refuses jobs with a length below 1024") < ran.stdout.index(f"The alias {alias}")
+    assert Registry(tracking_uri, name).view().aliases[alias] == "2"
+
+
+def test_list_shows_the_registry_without_a_broker(run, model, tracking_uri, name):
+    """It says that figures are missing. A reason cannot send control characters to the terminal."""
+    assert run("list").exit_code == 2
+    registry = Registry(tracking_uri, name)
+    registry.register(model, tags={"heimdall.training_run": "run-1"})
+    registry.mark_failed(registry.register(model, alias="canary"), "[red]drifts\x1b[2J")
+    listing = json.loads(run("list", "--json").stdout)
+    rows = [[row[key] for key in ("version", "role", "training_run_id", "verdict")] for row in listing["versions"]]
+    assert rows == [["2", "canary", None, "rolled back"], ["1", "production", "run-1", None]]
+    assert listing["warnings"][0].startswith("there are no figures")
+    assert "rolled back: [red]drifts\\u001b[2J" in run("list").stdout

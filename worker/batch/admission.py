@@ -131,7 +131,7 @@ def _bypass_canary(
     """Hand a job over to production if the canary refuses it, or has already failed on it with `error`."""
     if isinstance(job, RefusedJob):
         assert job.parsed is not None, "a version has refused it"
-        job, error = job.parsed, job.error
+        error, job = job.error, job.parsed
     return job if error is None else hand_over(job, [error] * len(job.spec.recording.ranges), production, rules)
 
 

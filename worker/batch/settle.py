@@ -173,6 +173,8 @@ class Settler:
         """Count settled jobs in metrics, latency figures and logs."""
         located: dict[str, list[ComputedJob]] = {}
         for answer in answers:
+            if answer.version is not None and answer.outcome.fresh:
+                self._count_assigned(answer, answer.version.label)
             if answer.computed is not None:
                 located.setdefault(answer.computed.job.version.label, []).append(answer.computed)
             elif not answer.outcome.fresh:
@@ -184,6 +186,15 @@ class Settler:
         self._metrics.flagged([flag for answer in answers for flag in answer.flags])
         for version, jobs in located.items():
             self._count_results(version, jobs)
+
+    def _count_assigned(self, answer: Answer, version: str) -> None:
+        """Count a job for the version that got it first, so that canary and production have bad jobs alike."""
+        source, error = answer.computed or answer.failed, answer.outcome.error is not None
+        attempt = source.job.canary_attempt if source else None
+        if attempt is None:
+            self._performance.count_job(version, error=error, rescued=False)
+        else:
+            self._performance.count_job(attempt.version.label, error=error, rescued=not error)
 
     def _count_failure(self, answer: Answer) -> None:
         delivery, code = answer.delivery, answer.outcome.error or ""

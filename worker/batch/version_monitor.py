@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 
 from heimdall.errors import HeimdallError
-from heimdall.job_errors import CrashesWorker, JobError, NoCommonSignal
+from heimdall.job_errors import CrashesWorker, JobError, NoCommonSignal, NonFiniteIq
 from heimdall.locating.fixes import LocatedSample
 from worker.batch.answers import ComputedJob
 from worker.batch.shadow import Shadow
@@ -96,20 +96,20 @@ class VersionMonitor:
 def _canary_failures(computed: ComputedJob) -> list[JobError]:
     """The canary's errors on the samples that production has located.
 
-    Some models give a position for pure noise. So a canary that finds no signal is only wrong if production could have
-    noticed noise, and did not. Otherwise a quiet channel would roll back the better model.
+    Some models give a position for pure noise or garbage. So a canary that blames the samples is only wrong if
+    production could have noticed that, and did not. Otherwise a quiet channel would roll back the better model.
     """
     return [
         error
         for error, fix in computed.rescued
-        if not isinstance(error, NoCommonSignal) or _confirms_signal(computed.job.version, fix)
+        if not isinstance(error, NoCommonSignal | NonFiniteIq) or _confirms_signal(computed.job.version, fix)
     ]
 
 
 def _confirms_signal(version: ModelVersion, fix: LocatedSample) -> bool:
     contract = version.model.contract
     checks_input = any(check.flag == "unfamiliar" for check in contract.checks)
-    return contract.needs_arrivals or (checks_input and "unfamiliar" not in fix.flags)
+    return (contract.needs_arrivals or checks_input) and "unfamiliar" not in fix.flags
 
 
 def _samples(jobs: Sequence[ComputedJob]) -> int:

@@ -22,6 +22,7 @@ from heimdall.geo.wgs84 import wgs84_to_enu
 from heimdall.locating.fixes import LocatedSample
 from heimdall.model.outputs import Estimate
 from heimdall.wire.geo import Point
+from heimdall.wire.labels import Annotation
 from worker.batch.answers import ComputedJob
 from worker.batch.plan import ComputeLimits
 from worker.batch.shadow import locate_again
@@ -41,7 +42,7 @@ WAITING_BYTES: Final = 128 << 20
 """Memory for the jobs that wait to be scored: over 200 of the usual size. Further ones are dropped."""
 
 _Waiting = tuple[ComputedJob, Truths]
-_Fixes = Mapping[tuple[int, int], tuple[Estimate, Point]]
+_Fixes = Mapping[tuple[int, int], tuple[Estimate, Annotation]]
 """A version's fixes with their truths, by the number of the job and of its sample."""
 
 
@@ -104,15 +105,18 @@ class Accuracy:
             fixes[version] = await self._stage.run(partial(self._locate, batch, chosen, version))
             scores = [_score(*fix) for (number, _), fix in fixes[version].items() if new[version][number]]
             errors_m, covered = [one.error_m for one in scores], [one.covered for one in scores]
-            self.metrics.scored(version.label, errors_m, sum(covered))
-            self.performance.record_truths(version.label, list(zip(errors_m, covered, strict=True)))
+            no_fixes = sum(len(truths) for _, truths in compress(batch, new[version])) - len(scores)
+            self.metrics.scored(version.label, errors_m, sum(covered), no_fixes)
+            self.performance.record_truths(version.label, list(zip(errors_m, covered, strict=True)), no_fixes)
         if (canary := rollout.canary) is not None and fixes[canary]:
             theirs = fixes[rollout.primary]
             pairs = [_pair(theirs[key][0], *ours) for key, ours in fixes[canary].items() if key in theirs]
             name = blake3(_scope(canary) + _scope(rollout.primary)).hexdigest(16)
             if reason := await self.evidence.update(name, partial(_judge, pairs)):
                 self.fail(canary, reason)
-        self.metrics.truth_jobs.labels("scored").inc(sum(wanted))
+        unlocated = sum(job.error is not None for job, _ in compress(batch, wanted))
+        self.metrics.truth_jobs.labels("no_fix").inc(unlocated)
+        self.metrics.truth_jobs.labels("scored").inc(sum(wanted) - unlocated)
         self.metrics.truth_jobs.labels("repeated").inc(len(batch) - sum(wanted))
 
     def _locate(self, batch: Sequence[_Waiting], chosen: Sequence[bool], version: ModelVersion) -> _Fixes:
@@ -121,7 +125,7 @@ class Accuracy:
         others = {number: one for number, one in jobs.items() if one.job.version is not version}
         again = dict(zip(others, self._again(list(others.values()), version), strict=True))
         return {
-            (number, index): (result.estimate, stated.truth)
+            (number, index): (result.estimate, stated)
             for number, job in jobs.items()
             for index, (result, stated) in enumerate(zip(again.get(number, job.results), batch[number][1], strict=True))
             if isinstance(result, LocatedSample) and stated.truth is not None
@@ -131,7 +135,7 @@ class Accuracy:
         """As `locate_again`, but a job on which the model fails costs no other job its fix."""
         try:
             return [*locate_again(jobs, version, self.limits)]
-        except RuntimeError:
+        except (RuntimeError, ValueError):
             if len(jobs) == 1:
                 return [[None] * len(jobs[0].results)]
             return [results for job in jobs for results in self._again([job], version)]
@@ -148,16 +152,25 @@ def _offset_m(fix: Estimate, truth: Point) -> tuple[float, ...]:
     return tuple(map(float, wgs84_to_enu(fix.latitude_deg, fix.longitude_deg, truth.latitude, truth.longitude)))
 
 
-def _score(fix: Estimate, truth: Point) -> Score:
-    offset = np.array(_offset_m(fix, truth))
-    squared = float(offset @ np.linalg.solve(fix.covariance_m2, offset))
-    return Score(math.hypot(*offset), squared, math.sqrt(sigma_area_m2(fix.covariance_m2) / math.pi))
+def _score(fix: Estimate, stated: Annotation) -> Score:
+    """The errors of fix and ground truth are independent, so their covariances add."""
+    assert stated.truth is not None
+    offset = np.array(_offset_m(fix, stated.truth))
+    covariance_m2 = np.array(fix.covariance_m2) + stated.truth_sigma_m**2 * np.eye(2)
+    squared = float(offset @ np.linalg.solve(covariance_m2, offset))
+    return Score(math.hypot(*offset), squared, math.sqrt(sigma_area_m2(covariance_m2.tolist()) / math.pi))
 
 
-def _pair(production: Estimate, canary: Estimate, truth: Point) -> Pair:
-    place_m = tuple(earth_centred_m(truth.latitude, truth.longitude).round(2).tolist())
-    crossed = _score(canary._replace(covariance_m2=production.covariance_m2), truth).squared
-    return Pair(place_m, _score(production, truth), _score(canary, truth), crossed, _offset_m(production, truth))
+def _pair(production: Estimate, canary: Estimate, stated: Annotation) -> Pair:
+    assert stated.truth is not None
+    return Pair(
+        place_m=tuple(earth_centred_m(stated.truth.latitude, stated.truth.longitude).round(2).tolist()),
+        production=_score(production, stated),
+        canary=_score(canary, stated),
+        crossed=_score(canary._replace(covariance_m2=production.covariance_m2), stated).squared,
+        offset_m=_offset_m(production, stated.truth),
+        truth_sigma_m=stated.truth_sigma_m,
+    )
 
 
 def _scope(version: ModelVersion) -> bytes:

@@ -1,7 +1,8 @@
 """Hand settled jobs to the parts that score and keep them."""
 
 from collections.abc import Collection, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
+from typing import Final
 
 import structlog
 
@@ -11,14 +12,17 @@ from worker.batch.answers import Answer
 from worker.feedback.accuracy import Accuracy
 from worker.feedback.keeper import Keeper
 from worker.feedback.kept import KeptJob
-from worker.feedback.truths import Truths, truths_of
+from worker.feedback.truths import Truths, states_truth, truths_of
 
 log = structlog.get_logger(__name__)
+
+_MAX_WARNINGS: Final = 100
+"""Publishers whose ignored ground truths are logged, once each. The limit bounds memory and log."""
 
 
 @dataclass(frozen=True, slots=True)
 class Feedback:
-    """Sorts the jobs that were answered with a new result.
+    """Sorts the jobs that were answered with a new outcome.
 
     Attributes:
         users: the publishers whose truths count.
@@ -28,17 +32,17 @@ class Feedback:
     users: Collection[str]
     accuracy: Accuracy
     keeper: Keeper | None
+    _warned_about: set[str | None] = field(default_factory=set)
 
     def offer(self, answers: Sequence[Answer]) -> None:
         """Offer settled jobs; returns at once."""
-        for answer in answers if self.users or self.keeper else ():
-            if answer.computed is None:
+        for answer in answers:
+            truths = self._score(answer) if answer.outcome.fresh and states_truth(answer.delivery) else ()
+            if self.keeper is None or answer.computed is None:
                 continue
             job = answer.computed.job
-            if truths := self._truths(job):
-                self.accuracy.offer(answer.computed, truths)
             recording = job.spec.recording
-            if self.keeper and recording.arrivals is None and (truths or self.keeper.draws()):
+            if recording.arrivals is None and (truths or self.keeper.draws()):
                 rate = recording.sample_rate or job.version.model.contract.sample_rate
                 recording = recording._replace(sample_rate=rate, capture_time=job.spec.capture_time)
                 self.keeper.offer(KeptJob(recording, truths, answer.outcome.body))
@@ -48,9 +52,32 @@ class Feedback:
         if self.keeper:
             await self.keeper.close()
 
+    def _score(self, answer: Answer) -> Truths:
+        """Have a job with a ground truth scored, or count why it is not. Returns its truths if they count."""
+        metrics, publisher = self.accuracy.metrics, answer.delivery.publisher
+        if publisher is None or publisher not in self.users:
+            self._ignore(publisher)
+            return ()
+        tried = answer.computed or answer.failed
+        if tried is None:  # It has expired, for example, which says nothing about a version.
+            metrics.truth_jobs.labels("no_fix").inc()
+            return ()
+        if truths := self._truths(tried.job):
+            self.accuracy.offer(tried, truths)
+            if tried.error is None:
+                metrics.beacon_fix.labels(publisher).set_to_current_time()
+        return truths
+
+    def _ignore(self, publisher: str | None) -> None:
+        self.accuracy.metrics.truth_ignored.labels("no_user_id" if publisher is None else "untrusted").inc()
+        if publisher not in self._warned_about and len(self._warned_about) < _MAX_WARNINGS:
+            self._warned_about.add(publisher)
+            remedy = "the job's AMQP property user_id must name one of HEIMDALL_TRUTH_USERS"
+            log.warning("truth.ignored", publisher=publisher, remedy=remedy)
+
     def _truths(self, job: AdmittedJob) -> Truths:
         try:
-            return truths_of(job, self.users)
+            return truths_of(job)
         except ValueError as error:
             self.accuracy.metrics.truth_jobs.labels("invalid").inc()
             log.warning("truth.invalid", job_id=job.delivery.job_id, error=reason_of(error)[:500])

@@ -2,6 +2,7 @@
 
 import asyncio
 import random
+import tempfile
 import threading
 from contextlib import suppress
 from dataclasses import dataclass
@@ -85,20 +86,42 @@ class Keeper:
             self._done_bytes += _size(job)
 
     def _write(self, job: KeptJob) -> str:
-        if (today := datetime.now(UTC).date().isoformat()) != self._day:
+        if (today := _today()) != self._day:
             self._day, self._day_bytes = today, 0
         files, folder = job.files(), f"{self._policy.prefix}{today}/"
         size = sum(map(len, files.values()))
         if self._day_bytes + size > _limit(job, self._policy.bytes_per_day):
             return "over_quota"
         if folder.startswith(FILE):
-            _write_files(Path(plain_url(folder).removeprefix(FILE)), files)
+            _write_files(_path(folder), files)
             self._day_bytes += size
         else:
             for name, content in files.items():
                 self._s3.put(folder + name, content)
                 self._day_bytes += len(content)  # It stays, even if the next one fails.
         return "kept"
+
+
+def try_writing(prefix: str) -> None:
+    """Write where a keeper would, or raise the store's error.
+
+    A folder stays as it is. A bucket keeps the empty object `heimdall-doctor`, as workers need no right to delete.
+    """
+    if not prefix.startswith(FILE):
+        S3Store().put(f"{prefix}heimdall-doctor", b"")
+        return
+    folder = _path(prefix) / _today()
+    existing = next(path for path in (folder, *folder.parents) if path.exists())  # A keeper creates the rest.
+    with tempfile.TemporaryFile(dir=existing, buffering=0) as file:
+        file.write(b"a full disk still takes an empty file")
+
+
+def _today() -> str:
+    return datetime.now(UTC).date().isoformat()
+
+
+def _path(url: str) -> Path:
+    return Path(plain_url(url).removeprefix(FILE))
 
 
 def _write_files(folder: Path, files: dict[str, bytes]) -> None:

@@ -9,7 +9,7 @@ from blake3 import blake3
 
 from heimdall.iq import CF32_BYTES
 from heimdall.jobs.recording import JobDataset
-from heimdall.wire.labels import BLOCK, KEPT, KEPT_VERSION, TRUTH, WITHIN
+from heimdall.wire.labels import BLOCK, KEPT, KEPT_VERSION, TRUTH, TRUTH_SIGMA, WITHIN
 from heimdall.wire.sigmf import EXTENSION_NAME, EXTENSION_VERSION
 from heimdall.wire.time import format_datetime_ns, parse_datetime_ns
 from worker.feedback.truths import Truths
@@ -75,6 +75,7 @@ class KeptJob:
                 "core:sample_start": start,
                 "core:sample_count": count,
                 TRUTH: stated.truth.model_dump(),
+                **_stated({TRUTH_SIGMA: stated.truth_sigma_m or None}),
                 # The fixes of one beacon are not independent.
                 BLOCK: f"{stated.truth.latitude},{stated.truth.longitude}" if stated.block is None else stated.block,
             }

@@ -36,6 +36,7 @@ from worker.jobs.reply_to import refuse_reply_to, reply_publication
 from worker.operate.operations import Operations
 from worker.rollout.versions import Models
 from worker.telemetry.metrics import Metrics
+from worker.telemetry.performance import Performance
 
 log = structlog.get_logger(__name__)
 
@@ -72,13 +73,14 @@ class Control:
         models: the model versions that serve.
     """
 
-    def __init__(
+    def __init__(  # noqa: PLR0913, PLR0917 - its parts
         self,
         instance: str,
         users: tuple[str, ...],
         operations: Operations,
         models: Models,
         metrics: Metrics,
+        performance: Performance,
     ) -> None:
         self._instance = instance
         self._process = token_hex(4)
@@ -86,6 +88,7 @@ class Control:
         self._operations = operations
         self._models = models
         self._metrics = metrics
+        self._performance = performance
         self._tasks: set[asyncio.Task[None]] = set()
         # By command id. Includes running commands, so that a repeated command waits for the same reply.
         self._replies: OrderedDict[str, asyncio.Future[CommandReply]] = OrderedDict()
@@ -149,7 +152,9 @@ class Control:
             reply = self._replies[command.command_id] = asyncio.ensure_future(self._carry_out(command, fleet=fleet))
             if len(self._replies) > _REMEMBERED:
                 self._replies.popitem(last=False)
-        return await shield(reply)
+        done = await shield(reply)
+        # Added last, because figures are too large to be remembered with each reply.
+        return done.model_copy(update={"figures": self._performance.figures()}) if isinstance(command, Info) else done
 
     async def _carry_out(self, command: Command, *, fleet: bool) -> CommandReply:
         try:
@@ -193,5 +198,6 @@ class Control:
             detail=detail,
             state=self._operations.state(),
             named=self._operations.named(),
+            rollbacks=self._operations.rollbacks(),
             serving=[ServedVersion(**version.reference()) for version in (rollout.versions if rollout else ())],
         )

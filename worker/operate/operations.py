@@ -6,6 +6,7 @@ from contextlib import suppress
 from typing import Final
 
 from heimdall.errors import HeimdallError
+from heimdall.wire.control import Rollback
 from worker.amqp.broker import Broker
 from worker.batch.intake import Intake
 from worker.operate.health import Readiness
@@ -65,6 +66,10 @@ class Operations:
     def named(self) -> dict[str, str] | None:
         """Role → version named by the registry at the last look; None before the first."""
         return self._swapper.named
+
+    def rollbacks(self) -> list[Rollback]:
+        """The versions that have an alias, but were rolled back."""
+        return self._swapper.rollbacks
 
     async def pause(self, *, fleet: bool) -> str:
         """Stop taking jobs. For the whole fleet, the tag in the registry then confirms or ends the pause."""

@@ -1,20 +1,24 @@
 """The content of `/model/info`, `/model/versions` and `/model/performance`."""
 
 import asyncio
+from collections.abc import Sequence
 from contextlib import suppress
 from typing import Any, Final
 
 import orjson
 import structlog
+from pydantic import BaseModel
 
+from heimdall.wire.control import VersionFigures
 from heimdall.wire.time import format_datetime_ns
 from heimdall.wire.urls import MODEL_PAGES_KEY
 from worker.operate.http import Pages
 from worker.rollout.plan import SOURCE_TAG, TRAINING_RUN_TAG
 from worker.rollout.versions import Models, ModelVersion
 from worker.store.connection import StoreConnection
+from worker.store.fleet import FleetBoard
 from worker.telemetry.metrics import Metrics
-from worker.telemetry.performance import Performance
+from worker.telemetry.performance import Performance, summarise
 
 log = structlog.get_logger(__name__)
 
@@ -23,14 +27,23 @@ VERSIONS: Final = "/model/versions"
 PERFORMANCE: Final = "/model/performance"
 SNAPSHOT: Final = "/share/metrics"
 """Metrics of one of several processes, to be merged."""
-LATENCIES: Final = "/share/latencies"
-TRUTHS: Final = "/share/truths"
+FIGURES: Final = "/share/figures"
 _SHARED_INTERVAL_S: Final = 2.0
 _SHARED_TTL_S: Final = 10
 
 
+class ProcessReport(BaseModel):
+    """What one process adds to the figures on the model pages."""
+
+    versions: dict[str, VersionFigures]
+    cache_hits: int
+    cache_lookups: int
+
+
 class ServedModelPages:
     """The model pages, computed at each request.
+
+    Their figures are those of this process, or of the `fleet` where its reports are given.
 
     Args:
         models: the model versions that serve.
@@ -46,7 +59,16 @@ class ServedModelPages:
         """All pages by their path."""
         return {INFO: self.info, VERSIONS: self.versions, PERFORMANCE: self.performance}
 
-    def info(self) -> dict[str, Any]:
+    def of_fleet(self, fleet: Sequence[ProcessReport]) -> dict[str, Any]:
+        """The content of all pages by their path."""
+        return {INFO: self.info(fleet), VERSIONS: self.versions(), PERFORMANCE: self.performance(fleet)}
+
+    def report(self, *, exact: bool = False) -> ProcessReport:
+        """The figures of this process; see `Performance.figures`."""
+        hits, lookups = self._metrics.cache_counts
+        return ProcessReport(versions=self._performance.figures(exact=exact), cache_hits=hits, cache_lookups=lookups)
+
+    def info(self, fleet: Sequence[ProcessReport] = ()) -> dict[str, Any]:
         """The production version with its figures, contract and model card; null if none serves."""
         rollout = self._models.current
         if rollout is None:
@@ -56,7 +78,7 @@ class ServedModelPages:
         return {
             "model": model,
             **{name: model[name] for name in ("stage", "accuracy_meters")},
-            **self._figures(rollout.primary),
+            **self._figures(rollout.primary, fleet),
             "sample_rate": contract.sample_rate,
             "min_samples": contract.required_samples,
             "receivers": contract.receivers.model_dump(mode="json"),
@@ -70,14 +92,18 @@ class ServedModelPages:
         rollout = self._models.current
         return [self._describe(version) for version in rollout.versions] if rollout else []
 
-    def performance(self) -> list[dict[str, Any]]:
+    def performance(self, fleet: Sequence[ProcessReport] = ()) -> list[dict[str, Any]]:
         """All versions that serve, with their figures."""
         rollout = self._models.current
-        return [self._describe(version) | self._figures(version) for version in (rollout.versions if rollout else ())]
+        return [
+            self._describe(version) | self._figures(version, fleet) for version in (rollout.versions if rollout else ())
+        ]
 
-    def _figures(self, version: ModelVersion) -> dict[str, Any]:
-        hit_rate = round(self._metrics.cache_hit_rate, 4)
-        return self._performance.summary(version.label) | {"cache_hit_rate": hit_rate}
+    def _figures(self, version: ModelVersion, fleet: Sequence[ProcessReport]) -> dict[str, Any]:
+        reports = fleet or [self.report(exact=True)]
+        hits, lookups = sum(report.cache_hits for report in reports), sum(report.cache_lookups for report in reports)
+        summary = summarise(version.label, [report.versions for report in reports])
+        return summary | {"cache_hit_rate": round(hits / max(lookups, 1), 4)}
 
     @staticmethod
     def _describe(version: ModelVersion) -> dict[str, Any]:
@@ -100,13 +126,15 @@ class ServedModelPages:
 
 
 class SharedPages:
-    """Keeps the model pages in Redis, where the gateway reads them. Of several workers, the last to write is shown.
+    """Keeps the model pages in Redis, where the gateway reads them. Their figures cover the whole fleet.
 
     Args:
         pages: the pages of this worker.
+        board: where the workers exchange their figures.
     """
 
-    def __init__(self, pages: ServedModelPages, store: StoreConnection) -> None:
+    def __init__(self, pages: ServedModelPages, store: StoreConnection, board: FleetBoard) -> None:
+        self._board = board
         self._pages = pages
         self._store = store
         self._due = asyncio.Event()
@@ -122,8 +150,7 @@ class SharedPages:
             self._due.clear()
             if self._store.up and self._pages.versions():
                 try:
-                    document = orjson.dumps({path: page() for path, page in self._pages.by_path().items()})
-                    await self._store.commands.execute("SET", MODEL_PAGES_KEY, document, "EX", _SHARED_TTL_S)
+                    await self._write()
                 except Exception as error:  # Also a model's card that cannot be written: it must not end the worker.
                     if not warned:
                         log.warning("store.pages_unshared", error=self._store.explain(error))
@@ -131,3 +158,8 @@ class SharedPages:
             with suppress(TimeoutError):
                 async with asyncio.timeout(_SHARED_INTERVAL_S):
                     await self._due.wait()
+
+    async def _write(self) -> None:
+        reports = await self._board.exchange_reports(self._pages.report().model_dump_json().encode())
+        document = orjson.dumps(self._pages.of_fleet([ProcessReport.model_validate_json(report) for report in reports]))
+        await self._store.commands.execute("SET", MODEL_PAGES_KEY, document, "EX", _SHARED_TTL_S)

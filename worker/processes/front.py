@@ -8,9 +8,10 @@ from typing import Any, Final
 
 import aiohttp
 
+from heimdall.wire.control import VersionFigures
 from worker.operate.http import HttpServer, Pages
-from worker.operate.pages import INFO, LATENCIES, PERFORMANCE, SNAPSHOT, TRUTHS, VERSIONS
-from worker.telemetry.performance import Performance
+from worker.operate.pages import FIGURES, INFO, PERFORMANCE, SNAPSHOT, VERSIONS
+from worker.telemetry.performance import summarise
 from worker.telemetry.sums import Snapshot, Sums
 
 ANSWER_S: Final = 3.0
@@ -90,9 +91,12 @@ class Front:
     async def _figures(self, *versions: str) -> dict[str, dict[str, Any]]:
         """The figures of these versions over all processes."""
         await self.render()
-        together = Performance.of((await self._ask(LATENCIES)).values(), (await self._ask(TRUTHS)).values())
+        processes = [
+            {version: VersionFigures(**figures) for version, figures in document.items()}
+            for document in (await self._ask(FIGURES)).values()
+        ]
         rate = {"cache_hit_rate": round(self._sums.cache_hit_rate, 4)}
-        return {version: together.summary(version) | rate for version in versions}
+        return {version: summarise(version, processes) | rate for version in versions}
 
     async def _ask(self, path: str) -> dict[str, Any]:
         """Request a page from all processes. Returns the responses by worker name, leaving out silent processes."""

@@ -2,10 +2,12 @@
 
 import hashlib
 from collections.abc import Mapping
+from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from typing import Final, Generic, TypeVar
 
 from heimdall.errors import ModelRejected
+from heimdall.wire.control import Rollback
 
 Version = TypeVar("Version")
 
@@ -20,7 +22,9 @@ PREVIOUS_TAG: Final = "heimdall.previous"
 SERVED_TAG: Final = "heimdall.served"
 """On a version that has served as production: a number that grows with each such version."""
 FAILED_TAG: Final = "heimdall.failed"
-"""On a version that was rolled back: the reason. The only tag that workers write."""
+"""On a version that was rolled back: the reason."""
+ROLLBACK_TAG: Final = "heimdall.rollback.v1"
+"""Beside `FAILED_TAG`: a `Rollback` as JSON, with the time. Workers write no other tags than these two."""
 SOURCE_TAG: Final = "heimdall.source"
 """On a version that was made from a model in MLflow: its address."""
 TRAINING_RUN_TAG: Final = "heimdall.training_run"
@@ -97,6 +101,11 @@ class VersionRecord:
         """Whether it was rolled back."""
         return FAILED_TAG in self.tags
 
+    @property
+    def training_run(self) -> str | None:
+        """The run that trained it, if known. The own run of a version that Heimdall has registered trained nothing."""
+        return self.tags.get(TRAINING_RUN_TAG) or (None if self.digest else self.run_id)
+
 
 @dataclass(frozen=True, slots=True)
 class RegistryView:
@@ -133,6 +142,23 @@ def planned_parts(view: RegistryView) -> dict[str, str]:
         return {part: record.version for part, record in plan_rollout(view).parts.items()}
     except ModelRejected:
         return {}
+
+
+def rollback_of(version: str, tags: Mapping[str, str]) -> Rollback | None:
+    """When and why a version was rolled back, according to its tags; None if it is not marked as failed."""
+    if FAILED_TAG not in tags:
+        return None
+    with suppress(ValueError):
+        recorded = Rollback.model_validate_json(tags.get(ROLLBACK_TAG, ""))
+        if recorded.reason.startswith(tags[FAILED_TAG]):  # Older releases change the mark, and leave this tag behind.
+            return recorded
+    return Rollback(version=version, at=None, reason=tags[FAILED_TAG])
+
+
+def rollbacks_in(view: RegistryView) -> list[Rollback]:
+    """The versions that have an alias, but were rolled back."""
+    named = [record for version, record in view.records.items() if version in view.aliases.values()]
+    return [rollback for record in named if (rollback := rollback_of(record.version, record.tags))]
 
 
 def version_before(view: RegistryView) -> VersionRecord | None:

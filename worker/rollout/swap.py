@@ -5,7 +5,7 @@ If a change fails, the previous versions keep serving.
 
 import asyncio
 import random
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from dataclasses import replace
 from typing import Final, NoReturn
 
@@ -13,19 +13,19 @@ import structlog
 from tenacity import AsyncRetrying, retry_if_result, wait_random_exponential
 
 from heimdall.errors import HeimdallError, ModelRejected
+from heimdall.wire.control import Rollback
 from worker.errors import Unavailable
+from worker.rollout.failures import FailedVersions
 from worker.rollout.plan import (
-    FAILED_TAG,
     PRODUCTION,
-    RegistryView,
     Rollout,
     VersionRecord,
     describe,
     plan_rollout,
     planned_parts,
+    rollbacks_in,
     version_before,
 )
-from worker.rollout.registry.process import RegistryProcess
 from worker.rollout.version_source import VersionSource
 from worker.rollout.versions import Models, ModelVersion
 from worker.telemetry.metrics import Metrics
@@ -38,48 +38,6 @@ Refused = list[tuple[VersionRecord, HeimdallError]]
 MAX_BACKOFF_S: Final = 30.0
 _SPREAD: Final = (0.5, 1.5)
 """Random factor on the polling interval, so that workers do not all poll at once."""
-
-
-class FailedVersions:
-    """Failed versions that are not marked in the registry yet, with the reason.
-
-    Args:
-        registry: takes the marks.
-    """
-
-    def __init__(self, registry: RegistryProcess) -> None:
-        self._registry = registry
-        self._unmarked: dict[str, str] = {}
-
-    def note(self, reasons: Mapping[str, str]) -> None:
-        """Add failed versions, to be marked."""
-        self._unmarked |= reasons
-
-    def reason(self, version: str) -> str | None:
-        """Why a version failed; None if it did not, or if the registry says so, too."""
-        return self._unmarked.get(version)
-
-    async def mark(self) -> None:
-        """Mark the versions in the registry; those it does not accept are retried at the next call."""
-        for version, reason in list(self._unmarked.items()):
-            try:
-                await asyncio.to_thread(self._registry.mark_failed, version, reason)
-            except ModelRejected as error:  # Deleted there, so nothing can serve it any more.
-                log.info("model.failed_version_gone", version=version, reason=error.reason)
-            except HeimdallError as error:
-                log.warning("model.rollback_incomplete", version=version, error=str(error))
-                continue
-            self._unmarked.pop(version, None)
-
-    def marked(self, view: RegistryView) -> RegistryView:
-        """The registry's view, with the marks that are missing there."""
-        records = {
-            version: replace(record, tags=record.tags | {FAILED_TAG: self._unmarked[version]})
-            if version in self._unmarked
-            else record
-            for version, record in view.records.items()
-        }
-        return replace(view, records=records)
 
 
 class Installer:
@@ -189,12 +147,13 @@ class Swapper:
     ) -> None:
         self._source = source
         self._models = models
-        self._failures = FailedVersions(source.registry)
-        self._installer = Installer(source, models, self._failures)
+        self.failures = FailedVersions(source.registry)
+        self._installer = Installer(source, models, self.failures)
         self._metrics = metrics
         self._on_changed = on_changed
         self._one_at_a_time = asyncio.Lock()
         self._named: dict[str, str] | None = None
+        self._rolled_back: dict[str, Rollback] = {}
         self._restart_s = 0.0
         self.trouble = ""
         """Why the last look at the registry failed; empty if it succeeded."""
@@ -203,6 +162,11 @@ class Swapper:
     def named(self) -> dict[str, str] | None:
         """Role → version named by the registry at the last look; None before the first."""
         return self._named
+
+    @property
+    def rollbacks(self) -> list[Rollback]:
+        """The versions that have an alias, but were rolled back."""
+        return list((self.failures.pending | self._rolled_back).values())
 
     @property
     def at_fault(self) -> bool:
@@ -253,7 +217,7 @@ class Swapper:
 
         Args:
             expect: the production version that the caller expects.
-            again: retry versions that were refused before.
+            again: retry versions that were refused before, or that other workers have reported as failed.
 
         Returns:
             A description of what serves.
@@ -265,6 +229,7 @@ class Swapper:
         async with self._one_at_a_time:
             if again:
                 self._source.forget_refusals()
+                self.failures.reported.clear()  # An operator may have removed the mark.
             try:
                 done = await self._sync(expect)
             except (ModelRejected, Unavailable) as error:
@@ -308,7 +273,7 @@ class Swapper:
         self._installer.drop(version)
         log.error("model.failed", name=version.record.name, version=version.label, reason=reason)
         self._metrics.rollbacks.labels(version.record.alias).inc()
-        self._failures.note({version.record.version: reason})
+        self.failures.note({version.record.version: reason})
         try:
             await self.sync()
         except HeimdallError as error:
@@ -318,16 +283,21 @@ class Swapper:
         self.trouble = str(error)
         self._metrics.swaps.labels("failed").inc()
 
+    async def _mark_failures(self) -> None:
+        self._rolled_back |= self.failures.pending  # They stay visible until the next look shows their marks.
+        await self.failures.mark()
+
     async def _sync(self, expect: str | None) -> str:
-        await self._failures.mark()
+        await self._mark_failures()
         view = await asyncio.to_thread(self._source.registry.view)
         self._on_changed(view.paused)
+        self._rolled_back = {rollback.version: rollback for rollback in rollbacks_in(view)}
         self._named = planned_parts(view) or dict(view.aliases)
         cache = self._source.cache
         gone = self._models.current is None and view.aliases.get(PRODUCTION) not in view.records
         if gone and await asyncio.to_thread(cache.confirmed_within, self._restart_s):
             await self._installer.install_last_known()  # A quick restart serves on, as the running workers do.
-        plan = plan_rollout(self._failures.marked(view))
+        plan = plan_rollout(self.failures.marked(view))
         if expect is not None and plan.primary.version != expect:
             raise ModelRejected(f"the registry names version {plan.primary.version} for production, not {expect}")
         before = self._models.current
@@ -349,8 +319,8 @@ class Swapper:
     async def _raise_refused(self, failed: Refused) -> NoReturn:
         """Mark a refused canary or shadow, and raise its error. Production serves."""
         refused = {record.version: str(error) for record, error in failed if isinstance(error, ModelRejected)}
-        self._failures.note(refused)
-        await self._failures.mark()
+        self.failures.note(refused)
+        await self._mark_failures()
         text = "; ".join(f"{record.alias} version {record.version}: {error}" for record, error in failed)
         raise ModelRejected(text) if refused else Unavailable(text)
 

@@ -10,6 +10,7 @@ from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
+from itertools import product
 from typing import Any, Final, cast, get_args
 
 import prometheus_client
@@ -19,12 +20,23 @@ from prometheus_client.metrics import MetricWrapperBase
 from heimdall.wire.problems import ErrorCode
 from heimdall.wire.result import Flag
 
-SECONDS: Final = (0.0005, 0.001, 0.002, 0.005, 0.01, 0.02, 0.05, 0.1, 0.2, 0.5, 1.0, 2.0, 5.0, 30.0)
-MILLISECONDS: Final = tuple(1000 * bound for bound in SECONDS)
-SIZES: Final = (1, 2, 4, 8, 16, 32, 64, 128, 256, 512, 1024)
-SQUARE_METRES: Final = (1.0, 1e1, 1e2, 1e3, 1e4, 1e5, 1e6, 1e7, 1e8, 1e9, 1e10)
-METRES: Final = (1.0, 10.0, 30.0, 100.0, 300.0, 1000.0, 3000.0, 10_000.0, 100_000.0)
-ERROR_METRES: Final = tuple(step * 10.0**power for power in range(6) for step in (1, 2, 5))
+# Prometheus interpolates within a bucket, so a quantile can be off by its width: about 25 % and 12 % with these steps.
+_STEPS: Final = (1, 1.25, 1.6, 2, 2.5, 3, 4, 5, 6.3, 8)
+_FINE_STEPS: Final = (1, 1.1, 1.25, 1.4, 1.6, 1.8, 2, 2.25, 2.5, 2.75, 3, 3.3, 3.6, 4, 4.5, 5, 5.6, 6.3, 7, 8, 9)
+
+
+def _decades(lowest: int, highest: int, steps: Sequence[float] = _STEPS) -> tuple[float, ...]:
+    """Bounds of buckets between two powers of ten."""
+    return (*(float(f"{step}e{power}") for power in range(lowest, highest) for step in steps), 10.0**highest)
+
+
+SECONDS: Final = _decades(-4, 2)
+QUEUE_SECONDS: Final = (0.0005, 0.001, 0.002, 0.005, 0.01, 0.02, 0.05, *_decades(-1, 4))
+MILLISECONDS: Final = (0.5, 1.0, 2.0, 5.0, 10.0, 20.0, 50.0, 100.0, 200.0, 500.0, 1000.0, 2000.0, 5000.0, 30_000.0)
+SIZES: Final = (*range(1, 33), 40, 48, 64, 80, 96, 128, 160, 192, 256, 384, 512, 768, 1024)
+"""One bucket for each size up to the default batch, so that a quantile is exact when it is rounded up."""
+SQUARE_METRES: Final = _decades(-2, 11)
+METRES: Final = _decades(-1, 6, _FINE_STEPS)
 SIGMAS: Final = (0.1, 0.3, 1.0, 2.0, 3.0, 5.0, 10.0)
 RATIOS: Final = (0.1, 0.3, 0.5, 0.8, 1.25, 2.0, 3.0, 10.0)
 STAGES: Final = ("queue", "decode", "features", "inference", "geometry", "store", "reply", "total")
@@ -104,7 +116,7 @@ class Metrics:
         "version",
     )
     queue_age = histogram(
-        "heimdall_queue_age_seconds", "Time from publishing to delivery, for jobs with a timestamp.", SECONDS
+        "heimdall_queue_age_seconds", "Time from publishing to delivery, for jobs with a timestamp.", QUEUE_SECONDS
     )
     in_flight = gauge("heimdall_in_flight", "Jobs in progress: delivered and not yet settled.")
     consuming = gauge("heimdall_consuming", "1 while the worker takes jobs.")
@@ -119,7 +131,7 @@ class Metrics:
     registry_differs = gauge("heimdall_registry_differs", "1 while this worker does not serve what the registry names.")
     rollbacks = counter("heimdall_model_rollbacks", "Versions that failed on jobs, by role.", "alias")
     failures = counter("heimdall_model_failures", "Samples that a version failed on.", "version")
-    reruns = counter("heimdall_canary_reruns", "Jobs that the canary failed on and production recomputed.")
+    reruns = counter("heimdall_canary_reruns", "Jobs that the canary refused or failed on, and production took over.")
     shadow_runs = counter("heimdall_shadow_samples", "Samples offered to the shadow, by result.", "result")
     shadow_distance = histogram(
         "heimdall_shadow_distance_meters", "Distance between the shadow's fix and production's.", METRES
@@ -132,9 +144,14 @@ class Metrics:
         "version",
     )
     shadow_area = histogram("heimdall_shadow_area_ratio", "Area of the shadow's ellipse over production's.", RATIOS)
-    truth_jobs = counter("heimdall_truth_jobs", "Located jobs that state a truth, of trusted publishers.", "result")
-    truth_error = histogram("heimdall_truth_error_meters", "Distance of a fix from its truth.", ERROR_METRES, "version")
+    truth_jobs = counter("heimdall_truth_jobs", "Jobs that state a truth, of trusted publishers.", "result")
+    truth_error = histogram("heimdall_truth_error_meters", "Distance of a fix from its truth.", METRES, "version")
     truth_covered = counter("heimdall_truth_covered", "Such fixes whose 95 % ellipse holds the truth.", "version")
+    truth_no_fix = counter("heimdall_truth_no_fix", "Samples with a truth that a version did not locate.", "version")
+    truth_ignored = counter("heimdall_truth_ignored", "Jobs whose truth is ignored because of its publisher.", "cause")
+    beacon_fix = gauge(
+        "heimdall_beacon_last_fix_timestamp_seconds", "Unix time of the last fix with a truth.", "publisher"
+    )
     kept = counter("heimdall_kept_jobs", "Jobs chosen for HEIMDALL_KEEP_TO; all but `kept` are dropped.", "result")
     model = gauge("heimdall_model_info", "1 for each version that serves.", "name", "version", "alias")
     providers = gauge("heimdall_provider_info", "1 for each ONNX Runtime provider that runs production.", "provider")
@@ -173,12 +190,16 @@ class Metrics:
             self.dead_letters.labels(str(code))
         for flag in get_args(Flag):
             self.flags.labels(flag)
+        for level, result in product(("front", "row"), ("hit", "miss")):
+            self.cache.labels(level, result)
         for result in ("succeeded", "failed"):
             self.swaps.labels(result)
         for alias in ("production", "canary"):
             self.rollbacks.labels(alias)
-        for result in ("scored", "repeated", "invalid", "dropped", "failed"):
+        for result in ("scored", "no_fix", "repeated", "invalid", "dropped", "failed"):
             self.truth_jobs.labels(result)
+        for cause in ("no_user_id", "untrusted"):
+            self.truth_ignored.labels(cause)
         for result in ("kept", "over_memory", "over_quota", "failed"):
             self.kept.labels(result)
         # A lookup by label takes as long as the observation itself.
@@ -189,8 +210,10 @@ class Metrics:
     def serving(self, parts: Iterable[tuple[str, str, str]], accuracy_m: object) -> None:
         """Show the serving versions by name, version and alias, and the accuracy stated in production's model card."""
         self.model.clear()
-        for part in parts:
-            self.model.labels(*part).set(1)
+        for name, version, alias in parts:
+            self.model.labels(name, version, alias).set(1)
+            for metric in self._by_version():  # A rate misses whatever a series has counted before its first scrape.
+                metric.labels(version)
         self.up_accuracy.set(accuracy_m if isinstance(accuracy_m, int | float) else 0.0)
 
     def running_on(self, providers: Iterable[str], missing: int) -> None:
@@ -207,6 +230,11 @@ class Metrics:
         self.up_cache_hits.inc(hits)
         self.up_cache_misses.inc(misses)
         self.up_cache_hit_rate.set(self.cache_hit_rate)
+
+    @property
+    def cache_counts(self) -> tuple[int, int]:
+        """The numbers of cache hits and of lookups since the start."""
+        return self._hits, self._hits + self._misses
 
     @property
     def cache_hit_rate(self) -> float:
@@ -237,8 +265,9 @@ class Metrics:
         """Observe the area of each fix's 1-sigma ellipse, in square metres."""
         self.ellipse_area.labels(version).observe_all(areas_m2)
 
-    def scored(self, version: str, errors_m: Sequence[float], covered: int) -> None:
-        """Observe the errors of fixes with a truth, and count those whose 95 % ellipse holds it."""
+    def scored(self, version: str, errors_m: Sequence[float], covered: int, no_fixes: int) -> None:
+        """Observe samples with a truth: the errors, how many 95 % ellipses contain it, and how many gave no fix."""
+        self.truth_no_fix.labels(version).inc(no_fixes)
         self.truth_error.labels(version).observe_all(errors_m)
         self.truth_covered.labels(version).inc(covered)
 
@@ -254,10 +283,13 @@ class Metrics:
 
     def retire(self, version: str) -> None:
         """Remove the series of a model version that no longer serves."""
-        of_truth = self.truth_error, self.truth_covered
-        for metric in (self.samples, self.runs, self.job, self.failures, self.ellipse_area, *of_truth):
+        for metric in self._by_version():
             with suppress(KeyError):
                 metric.remove(version)
+
+    def _by_version(self) -> tuple[MetricWrapperBase, ...]:
+        of_truth = self.truth_error, self.truth_covered, self.truth_no_fix
+        return self.samples, self.runs, self.job, self.failures, self.ellipse_area, *of_truth
 
     def render(self) -> bytes:
         """Metrics in the Prometheus text format."""

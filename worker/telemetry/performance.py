@@ -1,86 +1,156 @@
-"""Latencies and errors of each serving version for `/model/performance`, available without Prometheus."""
+"""Jobs, latency and accuracy of each serving version, available without Prometheus.
 
-from collections import Counter, defaultdict, deque
-from collections.abc import Iterable, Sequence
-from functools import partial
-from itertools import chain
-from typing import Final, Self
+Each process records its own figures. `summarise` merges those of any number of processes.
+"""
+
+from collections import defaultdict, deque
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import Final
 
 import numpy as np
 
+from heimdall.wire.control import Distribution, VersionFigures
+
 _REMEMBERED: Final = 10_000
 _TRUTHS_REMEMBERED: Final = 1_000
+_BIN_RATIO: Final = 1.02
+"""Values within this factor are sent as their mean: a few hundred numbers then give percentiles to 2 %."""
 
 Scored = tuple[float, bool]
-"""A fix's error in metres, and whether its 95 % ellipse holds the truth."""
+"""A fix's error in metres, and whether its 95 % ellipse contains the ground truth."""
+Summary = dict[str, float | int | None]
+
+
+@dataclass(slots=True)
+class _Recorded:
+    """See `VersionFigures`."""
+
+    jobs: int = 0
+    errors: int = 0
+    rescued: int = 0
+    samples: int = 0
+    truth_fixes: int = 0
+    truth_no_fixes: int = 0
+    latencies_s: deque[float] = field(default_factory=lambda: deque(maxlen=_REMEMBERED))
+    scored: deque[Scored] = field(default_factory=lambda: deque(maxlen=_TRUTHS_REMEMBERED))
 
 
 class Performance:
-    """The most recent job latencies of each version, and its most recent errors on jobs with a truth."""
+    """The figures of one process, by version."""
 
     def __init__(self) -> None:
-        self._latencies: dict[str, deque[float]] = defaultdict(partial(deque, maxlen=_REMEMBERED))
-        self._counts: Counter[str] = Counter()
-        self._truths: dict[str, deque[Scored]] = defaultdict(partial(deque, maxlen=_TRUTHS_REMEMBERED))
-        self._truth_counts: Counter[str] = Counter()
+        self._versions: dict[str, _Recorded] = defaultdict(_Recorded)
+
+    def count_job(self, version: str, *, error: bool, rescued: bool) -> None:
+        """Count a job that was assigned to a version: whether it ended with an error, or production answered it."""
+        recorded = self._versions[version]
+        recorded.jobs += 1
+        recorded.errors += error
+        recorded.rescued += rescued
 
     def record(self, version: str, latencies_s: Iterable[float], samples: int) -> None:
-        """Record settled jobs: the time since the delivery of each, and their located samples in total."""
-        self._latencies[version].extend(latencies_s)
-        self._counts[version] += samples
+        """Record located jobs: the time since the delivery of each, and their located samples in total."""
+        recorded = self._versions[version]
+        recorded.latencies_s.extend(latencies_s)
+        recorded.samples += samples
 
-    def record_truths(self, version: str, fixes: Sequence[Scored]) -> None:
-        """Record fixes that have a truth."""
-        self._truths[version].extend(fixes)
-        self._truth_counts[version] += len(fixes)
-
-    def truths(self) -> dict[str, tuple[int, list[Scored]]]:
-        """Number of fixes with a truth, and the last of them, by version. Input of `of`."""
-        return {version: (self._truth_counts[version], list(fixes)) for version, fixes in self._truths.items()}
-
-    def latencies(self) -> dict[str, tuple[int, list[float]]]:
-        """Number of located samples, and latencies of the last jobs in seconds, by version. Input of `of`."""
-        return {version: (self._counts[version], list(latencies)) for version, latencies in self._latencies.items()}
-
-    @classmethod
-    def of(
-        cls,
-        processes: Iterable[dict[str, tuple[int, list[float]]]],
-        truths: Iterable[dict[str, tuple[int, list[Scored]]]] = (),
-    ) -> Self:
-        """Merge the `latencies` and `truths` of several processes."""
-        together = cls()
-        for version, (count, latencies) in chain.from_iterable(found.items() for found in processes):
-            together._latencies.setdefault(version, deque()).extend(latencies)
-            together._counts[version] += count
-        for version, (count, fixes) in chain.from_iterable(found.items() for found in truths):
-            together._truths.setdefault(version, deque()).extend(fixes)
-            together._truth_counts[version] += count
-        return together
+    def record_truths(self, version: str, fixes: Sequence[Scored], no_fixes: int = 0) -> None:
+        """Record samples with a ground truth: the fixes, and the number of samples that gave none."""
+        recorded = self._versions[version]
+        recorded.scored.extend(fixes)
+        recorded.truth_fixes += len(fixes)
+        recorded.truth_no_fixes += no_fixes
 
     def retire(self, version: str) -> None:
         """Forget a version."""
-        for figures in (self._latencies, self._counts, self._truths, self._truth_counts):
-            figures.pop(version, None)
+        self._versions.pop(version, None)
 
-    def summary(self, version: str) -> dict[str, float | int | None]:
-        """Number of located samples; the last jobs' latency and accuracy, None without any such job."""
-        latencies = self._latencies.get(version)
-        mean_ms = round(1000 * sum(latencies) / len(latencies), 3) if latencies else None
-        figures = np.percentile(list(latencies), (50, 95, 99)) * 1000 if latencies else (None, None, None)
-        names = ("latency_p50_ms", "latency_p95_ms", "latency_p99_ms")
-        percentiles = {n: None if f is None else round(float(f), 3) for n, f in zip(names, figures, strict=True)}
+    def figures(self, *, exact: bool = False) -> dict[str, VersionFigures]:
+        """The figures by version. Unless they must be `exact`, similar values are binned to keep messages small."""
+        distribution = _unbinned if exact else _binned
         return {
-            "inference_count": self._counts[version],
-            "avg_latency_ms": mean_ms,
-            **percentiles,
-            **self._accuracy(version),
+            version: VersionFigures(
+                jobs=recorded.jobs,
+                errors=recorded.errors,
+                rescued=recorded.rescued,
+                samples=recorded.samples,
+                latencies_s=distribution(list(recorded.latencies_s)),
+                truth_fixes=recorded.truth_fixes,
+                truth_no_fixes=recorded.truth_no_fixes,
+                truth_errors_m=distribution([error_m for error_m, _ in recorded.scored]),
+                truth_covered=sum(covered for _, covered in recorded.scored),
+            )
+            for version, recorded in self._versions.items()
         }
 
-    def _accuracy(self, version: str) -> dict[str, float | int | None]:
-        figures: Sequence[float | None] = [None] * 3
-        if fixes := self._truths.get(version):
-            errors_m, covered = np.array(fixes).T
-            figures = np.round([*np.percentile(errors_m, (50, 90)), covered.mean()], 3).tolist()
-        names = ("truth_error_p50_m", "truth_error_p90_m", "truth_coverage95")
-        return {"truth_count": self._truth_counts[version], **dict(zip(names, figures, strict=True))}
+    def document(self) -> dict[str, object]:
+        """The exact figures as JSON values, for the process that merges those of one machine."""
+        return {version: figures.model_dump() for version, figures in self.figures(exact=True).items()}
+
+    def summary(self, version: str) -> Summary:
+        """The summary of this process alone; see `summarise`."""
+        return summarise(version, [self.figures(exact=True)])
+
+
+def summarise(version: str, processes: Iterable[Mapping[str, VersionFigures]]) -> Summary:
+    """The counts, latency and accuracy of a version over several processes. What was never measured is None."""
+    parts = [figures[version] for figures in processes if version in figures]
+    latencies_ms = _Merged([part.latencies_s for part in parts], scale=1000.0)
+    errors_m = _Merged([part.truth_errors_m for part in parts])
+    fixes, no_fixes = sum(part.truth_fixes for part in parts), sum(part.truth_no_fixes for part in parts)
+    return {
+        "job_count": sum(part.jobs for part in parts),
+        "error_count": sum(part.errors for part in parts),
+        "rescued_count": sum(part.rescued for part in parts),
+        "inference_count": sum(part.samples for part in parts),
+        "avg_latency_ms": latencies_ms.mean(),
+        "latency_p50_ms": latencies_ms.percentile(50),
+        "latency_p95_ms": latencies_ms.percentile(95),
+        "latency_p99_ms": latencies_ms.percentile(99),
+        "truth_count": fixes,
+        "truth_error_p50_m": errors_m.percentile(50),
+        "truth_error_p90_m": errors_m.percentile(90),
+        "truth_coverage95": _ratio(sum(part.truth_covered for part in parts), errors_m.count),
+        "truth_no_fix_count": no_fixes,
+        "truth_fix_rate": _ratio(fixes, fixes + no_fixes),
+    }
+
+
+class _Merged:
+    """Several distributions as one, with each value multiplied by `scale`."""
+
+    def __init__(self, parts: Sequence[Distribution], scale: float = 1.0) -> None:
+        values = scale * np.array([value for part in parts for value in part.values])
+        counts = np.array([count for part in parts for count in part.counts], dtype=np.int64)
+        order = np.argsort(values)
+        self._values, self._counts = values[order], counts[order]
+        self.count = int(counts.sum())
+
+    def mean(self) -> float | None:
+        return _ratio(float(self._values @ self._counts), self.count)
+
+    def percentile(self, percent: float) -> float | None:
+        """Interpolates between neighbours, like `numpy.percentile` on the repeated values."""
+        if not self.count:
+            return None
+        rank = (self.count - 1) * percent / 100
+        neighbours = np.searchsorted(self._counts.cumsum(), [np.floor(rank), np.ceil(rank)], side="right")
+        below, above = self._values[neighbours]
+        return round(float(below + (above - below) * (rank % 1)), 3)
+
+
+def _ratio(part: float, whole: int) -> float | None:
+    return round(part / whole, 3) if whole else None
+
+
+def _unbinned(values: list[float]) -> Distribution:
+    return Distribution(values=values, counts=[1] * len(values))
+
+
+def _binned(values: list[float]) -> Distribution:
+    measured = np.array(values)
+    with np.errstate(divide="ignore"):  # Zero gets a bin of its own.
+        bins = np.floor(np.log(measured) / np.log(_BIN_RATIO))
+    _, members, counts = np.unique(bins, return_inverse=True, return_counts=True)
+    return Distribution(values=(np.bincount(members, measured) / counts).tolist(), counts=counts.tolist())

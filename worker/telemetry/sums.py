@@ -25,6 +25,7 @@ ACROSS: Final[Mapping[str, Callable[[list[float]], float]]] = {
     "heimdall_provider_info": max,
     "heimdall_providers_missing": max,
     "heimdall_worker_info": max,
+    "heimdall_beacon_last_fix_timestamp_seconds": max,
     "redis_memory_bytes": max,
     "model_loaded": max,
     "model_accuracy_meters": max,

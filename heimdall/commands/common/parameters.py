@@ -37,7 +37,11 @@ Confidence = Annotated[
 Session = Annotated[str | None, broker("--session", "Groups the fixes of one source.")]
 Truth = Annotated[
     str | None,
-    broker("--truth LAT,LON", "Where the transmitter really is, in the receivers' degrees or metres: for the workers."),
+    broker(
+        "--truth LAT,LON",
+        "Where the transmitter really is, in the receivers' degrees or metres: for the workers. "
+        "Append ,sigma=50m if it is uncertain.",
+    ),
 ]
 Within = Annotated[
     str | None,

@@ -164,6 +164,7 @@ async def test_silence_neither_blames_a_version_nor_clears_it(desk):
     ("needs_arrivals", "checks", "flags", "failures"),
     [
         (True, [], (), 1),
+        (True, [], ("unfamiliar",), 0),
         (False, ["unfamiliar"], (), 1),
         (False, ["unfamiliar"], ("unfamiliar",), 0),
         (False, [], (), 0),

@@ -14,6 +14,7 @@ from worker.operate.control import Control
 from worker.rollout.plan import Rollout
 from worker.rollout.versions import Models
 from worker.telemetry.metrics import Metrics
+from worker.telemetry.performance import Performance
 
 
 @dataclass
@@ -43,7 +44,7 @@ class Desk:
         self.models = Models(lambda _: None)
         self.metrics = Metrics()
         self.session = Session()
-        self.control = Control("w-1", ("alice",), self, self.models, self.metrics)
+        self.control = Control("w-1", ("alice",), self, self.models, self.metrics, Performance())
 
     def state(self):
         """Return the reported state."""
@@ -62,6 +63,10 @@ class Desk:
         if self.error is not None:
             raise self.error
         return "ready"
+
+    def rollbacks(self):
+        """Nothing was rolled back."""
+        return []
 
     def named(self):
         """Return the versions in the registry."""

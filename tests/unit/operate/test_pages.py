@@ -1,5 +1,6 @@
 import asyncio
 from types import SimpleNamespace
+from unittest.mock import AsyncMock
 
 import orjson
 import pytest
@@ -71,11 +72,12 @@ def test_the_pages_show_what_serves(pages, models, performance, tmp_path):
     assert all(f["cache_hit_rate"] == 0 for f in figures)
 
 
-async def test_pages_that_cannot_be_shared_end_nothing():
+async def test_pages_that_cannot_be_shared_end_nothing(pages):
     """A model's card may hold what the encoder refuses, such as an integer of 70 bits."""
-    pages = SimpleNamespace(versions=lambda: ["7"], by_path=lambda: {"/model/info": lambda: {"card": 2**70}})
+    pages = SimpleNamespace(versions=lambda: ["7"], report=pages.report, of_fleet=lambda _: {"card": 2**70})
+    board = SimpleNamespace(exchange_reports=AsyncMock(return_value=[]))
     store = SimpleNamespace(up=True, explain=str)
     with capture_logs() as log:
-        sharing = asyncio.create_task(SharedPages(pages, store).run())
+        sharing = asyncio.create_task(SharedPages(pages, store, board).run())
         await until(lambda: log or sharing.done())
     assert ([line["event"] for line in log], sharing.cancel()) == (["store.pages_unshared"], True)

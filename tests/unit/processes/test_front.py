@@ -5,7 +5,7 @@ from secrets import token_hex
 from prometheus_client.parser import text_string_to_metric_families
 
 from worker.operate.http import HttpServer
-from worker.operate.pages import LATENCIES, SNAPSHOT
+from worker.operate.pages import FIGURES, SNAPSHOT
 from worker.processes import front
 from worker.processes.front import Front
 from worker.telemetry.metrics import Metrics
@@ -25,7 +25,7 @@ class Process:
             "/model/info": lambda: {"model": self.serving[0] if self.serving else None},
             "/model/versions": lambda: self.serving,
             SNAPSHOT: lambda: snapshot(self.metrics.registry),
-            LATENCIES: self.performance.latencies,
+            FIGURES: self.performance.document,
         }
 
     def live(self):
@@ -106,12 +106,12 @@ async def test_each_process_is_asked_once_for_the_figures_of_all_versions():
     process, requested = Process(), []
     process.serving = [{"version": "1", "alias": "production"}, {"version": "2", "alias": "canary"}]
     process.performance.record("2", [0.001], 7)
-    for path in (SNAPSHOT, LATENCIES):
+    for path in (SNAPSHOT, FIGURES):
         page = process.pages[path]
         process.pages[path] = lambda path=path, page=page: requested.append(path) or page()
     async with answered(one=process) as them:
         assert [version["inference_count"] for version in await them.performance()] == [0, 7]
-    assert sorted(requested) == sorted((SNAPSHOT, LATENCIES))
+    assert sorted(requested) == sorted((SNAPSHOT, FIGURES))
 
 
 async def test_versions_are_shown_once():

@@ -69,7 +69,7 @@ class Registry:
     def close(self):
         """Do nothing."""
 
-    def mark_failed(self, version, reason):
+    def mark_failed(self, version, reason, at):
         """Set the tag, unless the registry is unavailable."""
         if self.away is not None or not self.takes_marks:
             raise Unavailable("the registry takes no marks")

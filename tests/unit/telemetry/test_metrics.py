@@ -8,6 +8,8 @@ from tests.support.metrics import UPSTREAM
 from worker.telemetry.metrics import Metrics
 
 CLOSED_LABELS = {
+    "cause",
+    "publisher",
     "outcome",
     "version",
     "code",

@@ -1,9 +1,7 @@
-import json
-
 import numpy as np
 import pytest
 
-from worker.telemetry.performance import Performance
+from worker.telemetry.performance import Performance, summarise
 
 
 def test_percentiles_are_of_the_jobs_latencies():
@@ -21,6 +19,9 @@ def test_percentiles_are_of_the_jobs_latencies():
 def test_before_the_first_job_there_are_no_figures():
     """The values are None, not zero."""
     assert Performance().summary("1") == {
+        "job_count": 0,
+        "error_count": 0,
+        "rescued_count": 0,
         "inference_count": 0,
         "avg_latency_ms": None,
         "latency_p50_ms": None,
@@ -30,6 +31,8 @@ def test_before_the_first_job_there_are_no_figures():
         "truth_error_p50_m": None,
         "truth_error_p90_m": None,
         "truth_coverage95": None,
+        "truth_no_fix_count": 0,
+        "truth_fix_rate": None,
     }
 
 
@@ -55,9 +58,25 @@ def test_a_retired_version_is_forgotten():
 
 
 def test_the_truths_of_several_processes_are_merged():
-    """As they arrive, through JSON."""
+    """Samples without a fix lower the fix rate."""
     first, second = Performance(), Performance()
     first.record_truths("1", [(10.0, True), (20.0, True)])
-    second.record_truths("1", [(30.0, True), (40.0, False)])
-    figures = Performance.of([], [json.loads(json.dumps(one.truths())) for one in (first, second)]).summary("1")
-    assert [value for name, value in figures.items() if name.startswith("truth")] == [4, 25.0, 37.0, 0.75]
+    second.record_truths("1", [(30.0, True), (40.0, False)], no_fixes=12)
+    figures = summarise("1", [first.figures(), second.figures()])
+    assert [value for name, value in figures.items() if name.startswith("truth")] == [4, 25.0, 37.0, 0.75, 12, 0.25]
+
+
+def test_percentiles_of_a_fleet_are_those_of_all_its_jobs():
+    """A busy, fast process outweighs a slow one, and its report stays small."""
+    rng = np.random.default_rng(2)
+    loads = [rng.lognormal(-5, 0.5, 9000), rng.lognormal(-1, 0.5, 700), np.zeros(3)]
+    reports = []
+    for seconds in loads:
+        process = Performance()
+        process.record("1", seconds.tolist(), len(seconds))
+        reports.append(process.figures())
+    summary, all_ms = summarise("1", [*reports, {}]), 1000 * np.concatenate(loads)
+    assert summary["avg_latency_ms"] == pytest.approx(all_ms.mean(), abs=1e-3)
+    for percent in (50, 95, 99):
+        assert summary[f"latency_p{percent}_ms"] == pytest.approx(np.percentile(all_ms, percent), rel=0.02)
+    assert len(reports[0]["1"].model_dump_json()) < 6000

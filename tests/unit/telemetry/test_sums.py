@@ -89,11 +89,9 @@ def test_what_a_dead_process_counted_stays(sums):
 def test_a_retired_version_is_gone(sums):
     """Its series go from the sum as from each process, though a dead one had counted it."""
     metrics = counted(1)
-    metrics.samples.labels("1").inc(5)
-    sums.render({"a": sent(metrics, 1)})
-    assert not [
-        series for series in read(sums.render({"a": sent(counted(1), 2)})) if series[0] == "heimdall_samples_total"
-    ]
+    metrics.samples.labels("retired").inc(5)
+    assert ("heimdall_samples_total", "retired") in read(sums.render({"a": sent(metrics, 1)}))
+    assert ("heimdall_samples_total", "retired") not in read(sums.render({"a": sent(counted(1), 2)}))
 
 
 def test_a_version_that_one_process_retires_first(sums):

@@ -2,6 +2,7 @@
 
 import asyncio
 import os
+from functools import partial
 from getpass import getuser
 
 import orjson
@@ -43,7 +44,13 @@ def promote(
 ) -> None:
     """Put a version into production once every worker has proven it; revert if one does not serve it."""
     rollouts = _rollouts(registry)
-    order = Order(f"promote {version}", "reload", registry.name, promotion=rollouts.promotion(version))
+    order = Order(
+        f"promote {version}",
+        "reload",
+        registry.name,
+        promotion=rollouts.promotion(version),
+        preflight=partial(_warnings, rollouts, version),
+    )
     _run(fleet, order, report=report)
 
 
@@ -72,7 +79,13 @@ def canary(
     else:
         share, tried = _share(weight), str(version)
         title = f"canary {tried} at {share:g} %"
-        order = Order(title, "reload", registry.name, change=lambda: rollouts.canary(tried, share))
+        order = Order(
+            title,
+            "reload",
+            registry.name,
+            change=lambda: rollouts.canary(tried, share),
+            preflight=partial(_warnings, rollouts, tried),
+        )
     _run(fleet, order)
 
 
@@ -86,7 +99,13 @@ def shadow(
     if _one_of(version, off=off) is None:
         order = Order("shadow --off", "reload", registry.name, change=lambda: rollouts.end(SHADOW))
     else:
-        order = Order(f"shadow {version}", "reload", registry.name, change=lambda: rollouts.shadow(str(version)))
+        order = Order(
+            f"shadow {version}",
+            "reload",
+            registry.name,
+            change=lambda: rollouts.shadow(str(version)),
+            preflight=partial(_warnings, rollouts, str(version)),
+        )
     _run(fleet, order)
 
 
@@ -155,6 +174,12 @@ def _share(weight: float | None) -> float:
 
 def _rollouts(registry: o.RegistryOptions) -> Rollouts:
     return Rollouts(registry.tracking_uri, registry.name)
+
+
+def _warnings(rollouts: Rollouts, version: str) -> list[str]:
+    from worker.commands.ctl.preflight import warnings_about  # noqa: PLC0415 - other commands start faster without it
+
+    return warnings_about(rollouts, version)
 
 
 def _user(url: str) -> str:

@@ -40,6 +40,7 @@ async def carry_out(fleet: Fleet, order: Order, timeout: float, watch: Watch = l
     status = await ping_workers(fleet, order, watch)
     if status.refused:
         return status
+    await _warn(status, watch)
     if order.change is not None:
         await change_registry(status, order.change, watch)
     await broadcast(fleet, status, timeout, watch)
@@ -54,6 +55,12 @@ async def ping_workers(fleet: Fleet, order: Order, watch: Watch) -> OrderStatus:
     status = OrderStatus(order, called, frozenset(others))
     watch(status)
     return status
+
+
+async def _warn(status: OrderStatus, watch: Watch) -> None:
+    if status.order.preflight is not None:
+        status.warnings = await asyncio.to_thread(status.order.preflight)
+        watch(status)
 
 
 async def change_registry(status: OrderStatus, change: Callable[[], Change], watch: Watch) -> None:
@@ -131,6 +138,7 @@ async def promote(fleet: Fleet, order: Order, timeout: float, watch: Watch = lam
     status = await ping_workers(fleet, order, watch)
     if status.refused:
         return status
+    await _warn(status, watch)
     before = _serving(status.called)
     choice = await asyncio.to_thread(order.promotion.choose, before)
     steps = _Steps(fleet, status, order.promotion, choice, before, timeout, watch)

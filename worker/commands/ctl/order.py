@@ -64,6 +64,7 @@ class Order:
         instance: the only worker addressed; None = all.
         change: made once the workers have accepted the user; None = the registry stays as it is.
         promotion: instead of `change`: a change that workers must prove first.
+        preflight: gives the warnings to show before anything is changed.
     """
 
     title: str
@@ -72,6 +73,7 @@ class Order:
     instance: str | None = None
     change: Callable[[], Change] | None = None
     promotion: Promotion | None = None
+    preflight: Callable[[], list[str]] | None = None
 
     @property
     def key(self) -> str:

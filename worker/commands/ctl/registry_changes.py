@@ -6,12 +6,14 @@ from typing import Any, Concatenate, ParamSpec
 
 from heimdall.errors import ModelRejected
 from worker.commands.ctl.order import Change, Choice, Promotion
+from worker.rollout.failures import rollback_now
 from worker.rollout.plan import (
     CANARY,
     FAILED_TAG,
     PAUSED_TAG,
     PREVIOUS_TAG,
     PRODUCTION,
+    ROLLBACK_TAG,
     SERVED_TAG,
     SHADOW,
     WEIGHT_TAG,
@@ -163,6 +165,10 @@ class Rollouts(UndoableRegistry):
         """Run a version beside production, without effect on replies."""
         return self._change(lambda: self._assign(SHADOW, version))
 
+    def assign(self, role: str, version: str) -> None:
+        """Point an alias to a new version, without any check."""
+        self._ask(lambda: self._point(role, version))
+
     def end(self, part: str) -> Change:
         """Remove the canary or the shadow."""
         return self._change(lambda: self._end(part))
@@ -177,7 +183,7 @@ class Rollouts(UndoableRegistry):
         if before is not None and before != version:
             self._note_served(before, again=False)
             messages += self._tag(found, PREVIOUS_TAG, before)
-        messages += self._tag(found, FAILED_TAG, None)
+        messages += self._clear_mark(found)
         if self._aliases().get(PRODUCTION) != version:
             self._point(PRODUCTION, version)
             messages.append(f"{PRODUCTION} is version {version}, was {choice.left or 'none'}")
@@ -218,8 +224,16 @@ class Rollouts(UndoableRegistry):
         # Alias first: once the current version is marked as failed, there may be none to take its place.
         self._point(PRODUCTION, choice.version)
         messages = [f"{PRODUCTION} is version {choice.version}, was {left.version}"]
-        # Keep the reason if the version is already marked.
-        return messages if FAILED_TAG in left.tags else messages + self._tag(left, FAILED_TAG, f"rolled back by {user}")
+        if FAILED_TAG in left.tags:  # Keep the first reason.
+            return messages
+        rollback = rollback_now(str(left.version), f"rolled back by {user}")
+        self._tag(left, ROLLBACK_TAG, rollback.model_dump_json())
+        return messages + self._tag(left, FAILED_TAG, rollback.reason)
+
+    def _clear_mark(self, found: Any) -> list[str]:
+        messages = self._tag(found, FAILED_TAG, None)
+        self._tag(found, ROLLBACK_TAG, None)
+        return messages
 
     def _note_served(self, version: str, *, again: bool = True) -> None:
         found = self._version(version)
@@ -238,7 +252,7 @@ class Rollouts(UndoableRegistry):
 
     def _assign(self, part: str, version: str) -> list[str]:
         self._refuse_production(part, version)
-        messages = self._tag(self._version(version), FAILED_TAG, None)
+        messages = self._clear_mark(self._version(version))
         before = self._view().aliases.get(part)
         if before == version:
             return messages

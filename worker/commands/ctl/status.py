@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 from typing import Any, Final
 
 from heimdall.amqp.control import Replies, is_duplicate
-from heimdall.wire.control import CommandReply
+from heimdall.wire.control import CommandReply, Rollback
 from worker.commands.ctl.order import Change, Order
 from worker.rollout.plan import CANARY, PRODUCTION, SHADOW
 
@@ -24,6 +24,7 @@ class OrderStatus:
         change: made in the registry; None = no change.
         reverted: the change that undid it; None = it stands.
         command_id: id of the broadcast command; None = nothing was broadcast.
+        warnings: what the operator was told before the change.
     """
 
     order: Order
@@ -34,6 +35,7 @@ class OrderStatus:
     change: Change | None = None
     reverted: Change | None = None
     command_id: str | None = None
+    warnings: list[str] = field(default_factory=list)
 
     @property
     def silence(self) -> str:
@@ -121,19 +123,31 @@ class OrderStatus:
             "put_back": reverted,  # Its first name.
             "expected": self.change.parts if self.change else None,
             "workers": [
-                reply.model_dump(exclude={"command_id", "command"})
+                reply.model_dump(exclude={"command_id", "command", "figures"})
                 | {"agrees": instance not in complaints, "complaint": complaints.get(instance)}
                 for instance, reply in sorted(self.latest_replies.items())
                 if instance not in self.missing
             ],
             "missing": self.missing,
             "other_models": sorted(self.other_models),
+            "warnings": self.warnings,
+            "rollbacks": [rollback.model_dump() for rollback in rollbacks_of(self.replies)],
         }
 
 
 def parts_of(reply: CommandReply) -> dict[str, str]:
     """Role (production, canary, shadow) → version that a worker serves."""
     return {served.alias.lower(): served.version for served in reply.serving}
+
+
+def rollbacks_of(replies: Replies) -> list[Rollback]:
+    """The rollbacks that workers report, one for each version of each model."""
+    found: dict[tuple[str, str], Rollback] = {}
+    for _, reply in sorted(replies.items()):
+        model = reply.serving[0].name if reply.serving else ""
+        for rollback in reply.rollbacks:
+            found.setdefault((model, rollback.version), rollback)
+    return list(dict.fromkeys(found.values()))
 
 
 def difference(reply: CommandReply) -> str | None:

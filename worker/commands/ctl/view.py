@@ -1,6 +1,6 @@
 """Terminal output of `heimdall ctl`: changes of the registry, and a table of workers that fills as they reply."""
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import contextmanager, nullcontext
 
 from rich.console import Console, Group, RenderableType
@@ -11,20 +11,24 @@ from rich.text import Text
 from heimdall.commands.common.messages import stderr
 from heimdall.commands.common.tables import print_whole
 from worker.commands.ctl.execution import Watch
-from worker.commands.ctl.status import OrderStatus, listed, parts_of
+from worker.commands.ctl.status import OrderStatus, listed, parts_of, rollbacks_of
 
 
 @contextmanager
 def live(console: Console, *, wanted: bool) -> Iterator[Watch]:
-    """Show the status live on a terminal; elsewhere show nothing until the order has ended.
+    """Show the status live on a terminal; elsewhere show only warnings until the order has ended.
 
     If the order ends early, such as by Ctrl-C, standard error says what it has changed in the registry.
     """
     display = Live(console=console, transient=True) if wanted and console.is_terminal else None
     latest: list[OrderStatus] = []
+    warned: list[str] = []
 
     def watch(status: OrderStatus) -> None:
         latest[:] = [status]
+        if wanted:
+            show_warnings(status.warnings[len(warned) :], console)
+            warned[:] = status.warnings
         if display is not None:
             display.update(_view(status, ended=False))
 
@@ -37,6 +41,12 @@ def live(console: Console, *, wanted: bool) -> Iterator[Watch]:
         raise
 
 
+def show_warnings(warnings: Iterable[str], console: Console) -> None:
+    """Print what the operator should know before a change."""
+    for warning in warnings:
+        console.print(Text(f"warning: {warning}", "yellow"), soft_wrap=True)
+
+
 def show(status: OrderStatus, console: Console) -> None:
     """Print the final status."""
     print_whole(console, _view(status, ended=True))
@@ -45,7 +55,8 @@ def show(status: OrderStatus, console: Console) -> None:
 def _view(status: OrderStatus, *, ended: bool) -> RenderableType:
     verdict = [_verdict(status)] if ended else []
     table = [_table(status, ended=ended)] if status.called or status.replies else []
-    return Group(*_changes(status), *table, *verdict)
+    rollbacks = [Text(str(rollback), "yellow") for rollback in rollbacks_of(status.replies)]
+    return Group(*_changes(status), *table, *rollbacks, *verdict)
 
 
 def _changes(status: OrderStatus) -> list[Text]:

@@ -12,6 +12,7 @@ from heimdall.doctor.finding import Findings
 from heimdall.errors import CaptureError
 from worker.commands.doctor.broker import examine_broker, examine_name
 from worker.commands.doctor.host import examine_claims, examine_host
+from worker.commands.doctor.keep import examine_keep
 from worker.commands.doctor.models import examine_models
 from worker.commands.doctor.store import examine_store
 from worker.config import ENV_PREFIX, Settings, refusals
@@ -46,6 +47,7 @@ def _parts(settings: Settings, operator_url: str | None) -> dict[str, Callable[[
         "redis": lambda: examine_store(settings),
         "models": lambda: examine_models(settings),
         "claims": lambda: examine_claims(settings),
+        "keep": lambda: examine_keep(settings),
     }
 
 

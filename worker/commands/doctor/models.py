@@ -5,12 +5,12 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import Final
 
-from heimdall.doctor.finding import Finding, Findings, Part
+from heimdall.doctor.finding import Finding, Findings, Part, State
 from heimdall.errors import HeimdallError, ModelRejected
 from worker.config import Settings
 from worker.errors import Unavailable
 from worker.factory import build_registry, load_options
-from worker.rollout.plan import PRODUCTION, RegistryView, VersionRecord, plan_rollout
+from worker.rollout.plan import PRODUCTION, RegistryView, VersionRecord, plan_rollout, rollback_of
 from worker.rollout.proof import load_proven
 from worker.rollout.registry.process import RegistryProcess
 
@@ -34,11 +34,26 @@ async def examine_models(settings: Settings) -> Findings:
             return
         yield REGISTRY.well("answer", f"it has {settings.model_name}")
         yield _roll_out(view)
+        if PRODUCTION in view.aliases:
+            yield await _tagging(registry, view.aliases[PRODUCTION])
         for alias, version in view.aliases.items():
+            if (rollback := rollback_of(version, view.records[version].tags)) is not None:
+                remedy = "heimdall ctl promote VERSION" if alias == PRODUCTION else f"heimdall ctl {alias} --off"
+                yield MODEL.note(f"{alias} {version}", str(rollback), f"register a corrected version, or: {remedy}")
             async for finding in _version(registry, view.records[version], alias, settings):
-                yield finding
+                if rollback is None or finding.state is not State.WELL:
+                    yield finding
     finally:
         registry.close()
+
+
+async def _tagging(registry: RegistryProcess, version: str) -> Finding:
+    try:
+        await asyncio.to_thread(registry.try_tagging, version)
+    except HeimdallError as error:
+        found = f"a withdrawn version cannot be marked, so it returns after a restart: {error}"
+        return REGISTRY.note("tags", found, "let the worker's login edit this model's versions")
+    return REGISTRY.well("tags", "versions can be marked")
 
 
 def _roll_out(view: RegistryView) -> Finding:
@@ -50,7 +65,10 @@ def _roll_out(view: RegistryView) -> Finding:
         plan = plan_rollout(view)
     except ModelRejected as error:
         return REGISTRY.wrong(what, error.reason, "heimdall ctl promote VERSION")
-    named = ", ".join(f"{alias} {version}" for alias, version in view.aliases.items())
+    named = ", ".join(
+        f"{alias} {version}{' (rolled back)' if view.records[version].failed else ''}"
+        for alias, version in view.aliases.items()
+    )
     if plan.primary.version != view.aliases.get(PRODUCTION):
         found = f"{named}; the production version has failed, and version {plan.primary.version} takes its place"
         return REGISTRY.note(what, found, "heimdall ctl promote VERSION")

@@ -1,16 +1,19 @@
 """Check Redis: connection, release, the worker's calls, eviction policy, restart and clock."""
 
 import time
+from collections.abc import Callable
 from contextlib import suppress
 from typing import Final
 
 from redis.exceptions import NoPermissionError, RedisError, ResponseError
 
-from heimdall.doctor.finding import Finding, Findings, Part
+from heimdall.doctor.finding import Finding, Findings, Part, State
 from heimdall.wire.result import RESULT_KEY_PREFIX
+from heimdall.wire.urls import MODEL_PAGES_KEY
 from worker.commands.doctor.host import older
 from worker.config import Settings
 from worker.factory import build_store
+from worker.store import cache, evidence, fleet, shares
 from worker.store.client import FAILURES
 from worker.store.connection import StoreConnection
 from worker.store.outcomes import OutcomeStore
@@ -42,7 +45,10 @@ async def examine_store(settings: Settings) -> Findings:
             yield _refused("connection", store.explain(error), "HEIMDALL_REDIS_URL must be that of Redis")
             yield STORE.skipped("the worker's commands", "no connection")
             return
-        yield await _calls(store)
+        yield (calls := await _calls(store))
+        if calls.state is State.WELL:
+            async for finding in _other_keys(store, settings):
+                yield finding
         if info := await store.info("server") | await store.info("memory"):
             yield await _eviction(store)
         async for finding in _check_info(info):
@@ -61,6 +67,34 @@ async def _calls(store: StoreConnection) -> Finding:
     except FAILURES as error:
         return _refused(what, store.explain(error), "see Redis's message")
     return STORE.well(what, "outcomes can be stored and looked up")
+
+
+async def _other_keys(store: StoreConnection, settings: Settings) -> Findings:
+    """Check the keys without which jobs are still answered, so that a missing permission would go unnoticed."""
+    wanted: list[tuple[str, str, Callable[[str, str, str], Finding]]] = [
+        ("the gateway's model pages", MODEL_PAGES_KEY, STORE.note),
+        ("messages between workers", f"{fleet.KEY_PREFIX}*", STORE.note),
+        ("publishers' quotas", f"{shares.KEY_PREFIX}*", STORE.note),
+    ]
+    if settings.cache_enabled:
+        wanted.append(("the cache", f"{cache.KEY_PREFIX.decode()}*", STORE.note))
+    if settings.truth_users:
+        wanted.append(("scores of beacons", f"{evidence.KEY_PREFIX}*", STORE.wrong))
+    for what, key, complain in wanted:
+        if (refusal := await _write_refusal(store, key)) is None:
+            yield STORE.well(what, f"{key} may be written")
+        else:
+            yield complain(what, f"{key}: {refusal}", "grant the permissions of `worker` in deploy/redis/users.acl")
+
+
+async def _write_refusal(store: StoreConnection, key: str) -> str | None:
+    """Why a key may not be written. Nothing changes: Redis checks permissions, and then refuses the expiry of 0."""
+    try:
+        await store.commands.execute("SET", key, "", "EX", 0)
+    except FAILURES as error:
+        if "invalid expire time" not in str(error):
+            return str(error)
+    return None
 
 
 def _refused(what: str, explained: str, otherwise: str) -> Finding:

@@ -14,7 +14,7 @@ from heimdall.commands.common.messages import stderr, stdout
 from heimdall.commands.common.option_groups import grouped
 from heimdall.commands.common.parameters import DEFAULT_URL, Url, option
 from heimdall.errors import HeimdallError
-from worker.commands.ctl.options import DEFAULT_NAME, DEFAULT_TRACKING_URI, Name, TrackingUri
+from worker.commands.ctl.options import DEFAULT_NAME, DEFAULT_TRACKING_URI, AsJson, Name, TrackingUri
 from worker.commands.model import options as o
 from worker.commands.model.check.command import check_model
 from worker.commands.model.init.draft import draft_contract, show_questions
@@ -27,7 +27,7 @@ if find_spec("onnxruntime") is None:  # Only the child process imports it, to ru
     raise ModuleNotFoundError("No module named 'onnxruntime'", name="onnxruntime")
 
 app = command_app(
-    help="Describe, check and register localisation models.",
+    help="Describe, check, register and list localisation models.",
     no_args_is_help=True,
 )
 
@@ -91,6 +91,27 @@ def register(  # noqa: PLR0913 - a command's options
         registered = register_model(wanted, stdout(soft_wrap=True))
     if not registered:
         raise typer.Exit(ExitCode.FAILED)
+
+
+@app.command(
+    "list", epilog="Exit codes: 0 listed, even without workers; 2 wrong input, or no answer from the registry."
+)
+def list_(
+    *,
+    name: Name = DEFAULT_NAME,
+    tracking_uri: TrackingUri = DEFAULT_TRACKING_URI,
+    url: Url = DEFAULT_URL,
+    json: AsJson = False,
+) -> None:
+    """List the versions with role and verdict, and compare those that serve over the whole fleet."""
+    from worker.commands.model.listing import list_versions, show  # noqa: PLC0415 - imports AMQP
+
+    with _errors():
+        listing = list_versions(tracking_uri, name, url)
+    if json:
+        typer.echo(listing.model_dump_json())
+    else:
+        show(listing, stdout())
 
 
 @app.command(epilog="Exit codes: 0 written; 2 wrong input.")

@@ -138,9 +138,7 @@ def _registered(source: str, tracking_uri: str, *, weights: bool) -> Iterator[Ca
         record = registry.find(alias=named["alias"], version=named["version"])
     except ModelRejected as error:
         raise NoSuchModel(f"{source}: {error}") from error
-    # A version with a digest and no such tag may have been registered from a file: its run trained nothing.
-    run_id = record.tags.get(TRAINING_RUN_TAG) or (None if record.digest else record.run_id)
-    lineage = _lineage(f"models:/{record.name}/{record.version}", run_id)
+    lineage = _lineage(f"models:/{record.name}/{record.version}", record.training_run)
     with registry.download(record, weights=weights) as directory:
         yield Candidate(source, directory / MODEL_NAME, _contract_in(directory), record, record.metrics, lineage)
 

@@ -15,9 +15,11 @@ from worker.child import ChildLimits
 from worker.commands.ctl.execution import NoWorkers, promote
 from worker.commands.ctl.options import DEFAULT_NAME, DEFAULT_TIMEOUT_S
 from worker.commands.ctl.order import Order
+from worker.commands.ctl.preflight import warnings_about
 from worker.commands.ctl.registry_changes import Rollouts
 from worker.commands.ctl.status import OrderStatus
 from worker.commands.ctl.view import show as show_status
+from worker.commands.ctl.view import show_warnings
 from worker.commands.model.check.command import examine_in_child
 from worker.commands.model.check.report import show
 from worker.commands.model.inputs import Candidate, candidate
@@ -73,16 +75,19 @@ def _register(found: Candidate, registry: Registry, wanted: Registration, consol
         return False
     created = registry.absent_file()
     metrics = found.metrics | wanted.metrics
-    promotes = wanted.alias == PRODUCTION and _has_production(registry)
-    alias = None if promotes else wanted.alias
+    joins_production = wanted.alias is not None and _has_production(registry)
+    alias = None if joins_production else wanted.alias
     version = registry.register(found.model, contract=found.contract, alias=alias, metrics=metrics, tags=found.lineage)
     if created is not None:
         console.print(f"There was no registry {created}: it was created.")
     console.print(f"{wanted.name} version {version} is registered, {file_digest(found.model)}")
     if TRAINING_RUN_TAG in found.lineage:
         console.print(f"Its tag {TRAINING_RUN_TAG} leads back to the run {found.lineage[TRAINING_RUN_TAG]}.")
-    if promotes:
-        return _promote(version, wanted, console)
+    if joins_production:
+        show_warnings(warnings_about(registry, version), console)
+        if wanted.alias == PRODUCTION:
+            return _promote(version, wanted, console)
+        Rollouts(wanted.tracking_uri, wanted.name).assign(str(wanted.alias), version)
     console.print(_next(wanted, version))
     return True
 

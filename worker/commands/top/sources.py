@@ -20,10 +20,10 @@ from heimdall.amqp.channel import user_of
 from heimdall.amqp.connect import broker_errors, without_password
 from heimdall.amqp.control import ROLL_CALL_S, Fleet, is_duplicate
 from heimdall.errors import reason_of
-from heimdall.wire.control import CommandReply
+from heimdall.wire.control import CommandReply, Rollback
 from heimdall.wire.job import EXCHANGE
 from worker.amqp.topology import DEAD, UNROUTED
-from worker.commands.ctl.status import SHARED_NAME, difference, parts_of
+from worker.commands.ctl.status import SHARED_NAME, difference, parts_of, rollbacks_of
 from worker.commands.top.figures import Reading, WorkerRates, figures, read_metrics
 
 _TIMEOUT_S: Final = 5.0
@@ -72,11 +72,13 @@ class View:
 
     Attributes:
         problems: what could not be read, and why.
+        rollbacks: versions that have an alias, but were rolled back.
     """
 
     queues: list[QueueFigures]
     workers: list[WorkerFigures]
     problems: list[str]
+    rollbacks: Sequence[Rollback] = ()
 
     def document(self) -> dict[str, Any]:
         """The JSON document of `--json`."""
@@ -95,6 +97,7 @@ class View:
                 for worker in self.workers
             ],
             "problems": self.problems,
+            "rollbacks": [rollback.model_dump() for rollback in self.rollbacks],
         }
 
 
@@ -138,7 +141,7 @@ class Sources:
                 queues, answered, measured = await asyncio.gather(
                     self._look_at_queues(http, problems), self._ask_workers(problems), self._measure(http, problems)
                 )
-        return View(queues, _joined(answered, measured), problems)
+        return View(queues, _joined(answered, measured), problems, rollbacks_of(answered))
 
     async def _look_at_queues(self, http: aiohttp.ClientSession, problems: list[str]) -> list[QueueFigures]:
         queues = [await self._declare(name) for name in self._queues]

@@ -25,6 +25,7 @@ def render(view: View, width: int | None = None) -> RenderableType:
     """
     parts: list[RenderableType] = [*_queues(view.queues), _line("")]
     parts += _workers(view.workers, width) if view.workers else [_line("no worker answers", "bold red")]
+    parts += [Text(str(rollback), "yellow") for rollback in view.rollbacks]  # Wrapped: the reason comes last.
     parts += [_line(printable(problem), "yellow") for problem in view.problems]
     if view.workers and not any(worker.measured for worker in view.workers):
         parts.append(_line("for rates and latencies, give the workers' HTTP servers with --worker", "dim"))

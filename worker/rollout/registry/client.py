@@ -10,7 +10,7 @@ import shutil
 import tempfile
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
-from dataclasses import asdict
+from dataclasses import asdict, replace
 from functools import lru_cache, partial
 from pathlib import Path
 from typing import Any, Final, TypeVar
@@ -19,6 +19,7 @@ from urllib.request import url2pathname
 
 from heimdall.errors import HeimdallError, ModelRejected
 from heimdall.model.files import CONTRACT_NAME, MODEL_NAME, file_digest
+from heimdall.wire.control import Rollback
 from worker.child import Line, Tell
 from worker.errors import Unavailable
 from worker.rollout.plan import (
@@ -27,6 +28,7 @@ from worker.rollout.plan import (
     PAUSED_TAG,
     PREVIOUS_TAG,
     PRODUCTION,
+    ROLLBACK_TAG,
     SHADOW,
     RegistryView,
     VersionRecord,
@@ -46,6 +48,8 @@ DIGEST_TAG: Final = "heimdall.digest"
 PARTS: Final = (PRODUCTION, CANARY, SHADOW)
 _STAGE: Final = "Production"
 _MAX_TEXT: Final = 300
+_MAX_REASON: Final = 800
+"""Even if JSON escapes every character, a tag stays within the 5,000 characters that every MLflow stores."""
 _NOT_READABLE: Final = NOT_THERE | {"PERMISSION_DENIED"}
 
 ResultT = TypeVar("ResultT")
@@ -91,14 +95,29 @@ class Registry:
         """
         return self._ask(self._view)
 
-    def mark_failed(self, version: str, reason: str) -> None:
-        """Mark a version as rolled back. Idempotent.
+    def mark_failed(self, version: str, reason: str, at: str | None = None) -> None:
+        """Mark a version as rolled back, `at` a time in RFC 3339. Idempotent.
 
         Raises:
             ModelRejected: there is no such version.
             Unavailable: the registry does not answer.
         """
+        record = Rollback(version=version, at=at, reason=_shortened(reason)).model_dump_json()
+        self._ask(lambda: self._client().set_model_version_tag(self._name, version, ROLLBACK_TAG, record))
         self._ask(lambda: self._client().set_model_version_tag(self._name, version, FAILED_TAG, reason[:_MAX_TEXT]))
+
+    def try_tagging(self, version: str) -> None:
+        """Find out whether this login may mark a version, by writing its digest again. Raises like `mark_failed`."""
+        if (digest := self.find(version=version).digest) is not None:
+            self._ask(
+                lambda: self._client().set_model_version_tag(self._name, version, DIGEST_TAG, digest),
+                "the registry takes no tag",
+            )
+
+    def records(self) -> list[VersionRecord]:
+        """All versions, the newest first, without their roles and metrics. Raises what `view` raises."""
+        newest_first = sorted(self._ask(self._versions), key=lambda found: -int(found.version))
+        return [self._listed(found) for found in newest_first]
 
     def find(self, *, alias: str | None = None, version: str | None = None) -> VersionRecord:
         """Find a version by its number or alias.
@@ -246,16 +265,22 @@ class Registry:
             raise
 
     def _record(self, found: Any, alias: str) -> VersionRecord:
+        files = self._client().get_model_version_download_uri(self._name, found.version)
+        return replace(
+            self._listed(found), alias=alias, source=files, metrics=self._metrics(found.run_id, found.source)
+        )
+
+    def _listed(self, found: Any) -> VersionRecord:
+        """What is known of a version without further requests."""
         return VersionRecord(
             name=self._name,
             version=str(found.version),
-            alias=alias,
+            alias="",
             digest=found.tags.get(DIGEST_TAG),
-            source=self._client().get_model_version_download_uri(self._name, found.version),
+            source=found.source,
             run_id=found.run_id or None,
             created_ms=int(found.creation_timestamp),
             tags=dict(found.tags),
-            metrics=self._metrics(found.run_id, found.source),
         )
 
     def _metrics(self, run_id: str | None, source: str) -> dict[str, float]:
@@ -331,6 +356,10 @@ class Registry:
             raise
 
 
+def _shortened(reason: str) -> str:
+    return reason if len(reason) <= _MAX_REASON else f"{reason[:_MAX_REASON]}…"
+
+
 _registry = lru_cache(maxsize=1)(Registry)
 
 
@@ -350,6 +379,8 @@ def work(order: Line, tell: Tell) -> None:
                 registry.fetch(VersionRecord(**arguments["record"]), Path(arguments["directory"]))
             case "mark_failed":
                 registry.mark_failed(**arguments)
+            case "try_tagging":
+                registry.try_tagging(**arguments)
     except ModelRejected as error:
         tell({"rejected": error.reason})
     except Unavailable as error:

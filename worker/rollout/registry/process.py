@@ -78,13 +78,17 @@ class RegistryProcess:
         """
         return VersionRecord(**self._ask("find", self._look_s, version=version))
 
-    def mark_failed(self, version: str, reason: str) -> None:
+    def mark_failed(self, version: str, reason: str, at: str | None = None) -> None:
         """See `Registry.mark_failed`.
 
         Raises:
             ModelRejected, Unavailable: as there, or there was no response in time.
         """
-        self._ask("mark_failed", self._look_s, version=version, reason=reason)
+        self._ask("mark_failed", self._look_s, version=version, reason=reason, at=at)
+
+    def try_tagging(self, version: str) -> None:
+        """See `Registry.try_tagging`. Raises like `mark_failed`."""
+        self._ask("try_tagging", self._look_s, version=version)
 
     @contextmanager
     def download(self, record: VersionRecord) -> Iterator[Path]:

@@ -1,0 +1,181 @@
+"""Faulty canaries on two worker processes and real servers: no good job fails, and the operator sees why."""
+
+import asyncio
+import json
+import re
+from dataclasses import dataclass
+from itertools import count
+
+import numpy as np
+import onnx
+import pytest
+from onnx import numpy_helper
+from typer.testing import CliRunner
+
+from heimdall.cli import app
+from heimdall.wire.urls import MODEL_PAGES_KEY
+from tests.support.metrics import page, value
+from tests.support.models import LATITUDE, LONGITUDE, metadata, tone, write_model
+from tests.support.secured import shipped_redis, with_login
+from tests.support.stack import fresh_vhost
+from tests.support.station import Station, publisher, station
+from tests.support.waiting import until
+from tests.support.worlds import copied_registry
+
+pytestmark = pytest.mark.slow
+
+LOUD, LOUD_DB = 300.0, 5.0
+"""Jobs of that amplitude have a higher level; warm-up and golden vectors have a lower one."""
+SEEDS = count()
+
+
+def raising(path):
+    """A graph that raises on the jobs."""
+    return write_model(path, poison_above_db=LOUD_DB)
+
+
+def giving_nan(path):
+    """A graph that gives NaN for the jobs."""
+    model = onnx.load(raising(path))
+    table = next(constant for constant in model.graph.initializer if constant.name == "table")
+    table.CopyFrom(numpy_helper.from_array(np.array([0, np.nan], np.float32), "table"))
+    onnx.save(model, path)
+    return path
+
+
+def lacking_a_receiver(path):
+    """A contract that misspells the jobs' third receiver."""
+    slots = metadata(4)["global"]["heimdall:receivers"]
+    slots[2]["id"] = "RX2"
+    return write_model(path, receivers={"slots": slots})
+
+
+FAULTS = {
+    "raises": (raising, "", "inference_failed: the model failed"),
+    "NaN": (giving_nan, "", "inference_failed"),
+    "receivers": (lacking_a_receiver, "receivers other than RX2, rx0", "receiver_mismatch"),
+    "rate": (lambda path: write_model(path, sample_rate=96_000), "sample rate 48000 Hz", "sample_rate_mismatch"),
+    "length": (lambda path: write_model(path, min_samples=1024), "length below 1024", "too_few_samples"),
+}
+"""How each canary is written, the warning of `ctl canary`, and the reason of its rollback."""
+
+
+@dataclass
+class Operator:
+    """Runs commands against a fleet."""
+
+    fleet: Station
+
+    async def run(self, *words):
+        """The output of a command that succeeds."""
+        env = {"HEIMDALL_AMQP_URL": self.fleet.amqp_url, "HEIMDALL_MLFLOW_TRACKING_URI": self.fleet.tracking_uri}
+        ran = await asyncio.to_thread(CliRunner().invoke, app, list(map(str, words)), env=env)
+        assert ran.exit_code == 0, ran.output
+        return ran.stdout
+
+    async def start_canary(self, model, weight=100):
+        """Register a canary; returns its version, and what `ctl canary` printed."""
+        version = self.fleet.registry.register(model, alias=None)
+        return version, await self.run("ctl", "canary", version, "--weight", weight, "--timeout", 240)
+
+    async def listed(self, version):
+        """A version in `model list --json`."""
+        versions = json.loads(await self.run("model", "list", "--json"))["versions"]
+        return next(listed for listed in versions if listed["version"] == version)
+
+    def serving(self, version):
+        """The number of processes that serve a version."""
+        pages = [page(worker, "/model/versions") for worker in self.fleet.workers]
+        return sum(served["version"] == version for versions in pages for served in versions)
+
+    def total(self, metric, **labels):
+        """The sum of a metric over the fleet."""
+        return sum(value(worker, metric, **labels) for worker in self.fleet.workers)
+
+
+@pytest.fixture(scope="module")
+def operator(broker, registry_file, tmp_path_factory):
+    """Two processes that never poll the registry, with the shipped user of Redis."""
+    uri = copied_registry(registry_file, tmp_path_factory.mktemp("canaries"))
+    with (
+        shipped_redis() as store,
+        fresh_vhost(broker) as amqp_url,
+        station(amqp_url, with_login(store.url, "worker"), uri) as fleet,
+    ):
+        fleet.settings = {
+            "HEIMDALL_REGISTRY_POLL_S": "3600",
+            "HEIMDALL_REGISTRY_TIMEOUT_S": "120",
+            "HEIMDALL_TRUTH_USERS": "guest",
+        }
+        for name in ("first", "second"):
+            fleet.worker(HEIMDALL_INSTANCE=name)
+        yield Operator(fleet)
+
+
+async def good_job(jobs, **options):
+    """The answer to a new job that production can locate."""
+    body = tone(next(SEEDS), n=800, channels=3, amplitude=LOUD)
+    return (await jobs.locate(body, sigmf=metadata(3), **options)).json
+
+
+async def fail_in_one_process(operator, version):
+    """Send good jobs until one process rolls the canary back, and wait for the other. Returns the answers."""
+    answers, before = [], operator.total("heimdall_model_rollbacks_total")
+    async with publisher(operator.fleet.amqp_url) as jobs:
+        while operator.serving(version) == 2:
+            assert len(answers) < 20
+            answers.append(await good_job(jobs))
+        await until(lambda: operator.serving(version) == 0)
+        assert jobs.dead == []
+    assert operator.total("heimdall_model_rollbacks_total") == before + 1
+    await until(lambda: operator.fleet.registry.find(version=version).failed, timeout=240)
+    return answers
+
+
+@pytest.mark.parametrize("fault", FAULTS)
+async def test_a_faulty_canary_costs_no_job_and_is_rolled_back(operator, tmp_path, fault):
+    """Production answers, both processes drop the canary, and `model list` says why."""
+    write, warning, reason = FAULTS[fault]
+    version, printed = await operator.start_canary(write(tmp_path / "canary.onnx"))
+    assert warning in printed if warning else "warning" not in printed
+    answers = await fail_in_one_process(operator, version)
+    assert {(answer.get("code"), answer.get("model_version")) for answer in answers} == {(None, "1")}
+    listed = await operator.listed(version)
+    assert (listed["role"], listed["verdict"]) == ("canary", "rolled back")
+    assert reason in listed["rollback"]["reason"]
+
+
+async def test_every_view_shows_a_rollback_until_it_is_overridden(operator, tmp_path):
+    """With time and reason. A second chance prints the verdict, and both processes serve the version again."""
+    version, _ = await operator.start_canary(raising(tmp_path / "canary.onnx"))
+    await fail_in_one_process(operator, version)
+    verdict = "rolled back at {at}: {reason}".format(**(await operator.listed(version))["rollback"])
+    for command in ("model list", "ctl info", "top --once --interval 0.2", "doctor --only models"):
+        assert verdict in await operator.run(*command.split()), command
+    assert verdict in await operator.run("ctl", "canary", version, "--weight", 10, "--timeout", 240)
+    assert operator.serving(version) == 2
+    assert "rolled back" not in await operator.run("ctl", "info")
+
+
+async def test_a_good_canary_survives_bad_jobs_and_its_figures_cover_the_fleet(operator, tmp_path):
+    """`model list` and the gateway's pages count the jobs of both processes."""
+    version, _ = await operator.start_canary(write_model(tmp_path / "canary.onnx"))
+    async with publisher(operator.fleet.amqp_url) as jobs:
+        truth = {"truth": json.dumps({"coordinates": [LONGITUDE + 1, LATITUDE]})}
+        beacon = {"headers": truth, "properties": {"user_id": "guest"}}
+        for _ in range(12):
+            assert (await jobs.locate(tone(next(SEEDS), n=100), **beacon)).code == "too_few_samples"
+            assert (await jobs.locate(tone(next(SEEDS), amplitude=np.nan))).code == "non_finite_iq"
+            assert (await good_job(jobs, **beacon))["model_version"] == version
+        await jobs.until(lambda: len(jobs.dead) == 24)
+    expected = {"job_count": 36, "error_count": 24, "rescued_count": 0, "truth_count": 12, "truth_no_fix_count": 12}
+
+    def gateway_figures():
+        return json.loads(operator.fleet.redis.get(MODEL_PAGES_KEY))["/model/performance"][-1]
+
+    await until(lambda: expected.items() <= gateway_figures().items())
+    listed = await operator.listed(version)
+    assert (expected | {"processes": 2, "truth_coverage95": 0}).items() <= listed["figures"].items()
+    assert listed["verdict"] == "serving"
+    assert all(page(worker, "/model/performance")[-1]["job_count"] < 36 for worker in operator.fleet.workers)
+    assert re.search(r"^jobs +\d+ +36$", await operator.run("model", "list"), re.MULTILINE)

@@ -1,0 +1,62 @@
+"""What a new contract is said to refuse agrees with what admission refuses."""
+
+import json
+
+import pytest
+
+from heimdall.job_errors import JobError
+from heimdall.jobs.reading import read_sigmf
+from heimdall.locating.loading import load_model
+from heimdall.model.admission import Admission
+from heimdall.model.contract.document import ModelContract
+from heimdall.model.session import SessionOptions
+from heimdall.solver import BUILTIN
+from tests.support.models import contract, metadata, tone
+from worker.rollout.compatibility import newly_refused
+
+SLOTS = metadata(3)["global"]["heimdall:receivers"]
+JOB = read_sigmf(json.dumps(metadata(2)), tone(n=512, channels=2))
+
+
+def changed(**changes):
+    """The contract of a fixed network, with changes."""
+    return ModelContract.model_validate(contract(receivers={"slots": SLOTS}) | changes)
+
+
+@pytest.mark.parametrize(
+    ("changes", "said"),
+    [
+        ({"receivers": {"slots": SLOTS[1:]}}, "any of the receivers rx0 (it knows rx1, rx2)"),
+        ({"receivers": {"slots": SLOTS, "min_present": 3}}, "fewer than 3 receivers"),
+        ({"receivers": {"slots": [SLOTS[2] | {"id": "rx0"}, *SLOTS[1:]]}}, "receiver rx0, which it expects 19"),
+        ({"area": [100, 10, 101, 11]}, "500 km from its changed area"),
+        ({"sample_rate": 96_000}, "48000 Hz (it takes 96000 Hz)"),
+        ({"min_samples": 513}, "below 513 samples per receiver (so far 512)"),
+        ({"level": "dbm"}, "without full_scale_dbm"),
+    ],
+)
+def test_a_stricter_contract_is_reported(changes, said):
+    """Each change refuses a job that was accepted, and gets exactly one line."""
+    Admission(changed()).check(JOB)
+    with pytest.raises(JobError):
+        Admission(changed(**changes)).check(JOB)
+    (line,) = newly_refused(changed(), changed(**changes))
+    assert said in line
+
+
+@pytest.mark.parametrize(
+    "changes",
+    [{}, {"min_samples": 256}, {"sample_rate": 48_010}, {"area": [6, 44, 9, 46]}, {"receivers": {"set": {"max": 2}}}],
+)
+def test_a_contract_that_accepts_the_same_jobs_is_not_reported(changes):
+    """Tolerances apply as in admission."""
+    Admission(changed(**changes)).check(JOB)
+    assert newly_refused(changed(), changed(**changes)) == []
+
+
+def test_a_trained_model_refuses_much_that_the_builtin_one_takes():
+    """Any receivers, any rate, and times of arrival."""
+    builtin = load_model(BUILTIN, SessionOptions())[0].contract
+    text = "; ".join(newly_refused(builtin, changed()))
+    assert all(kind in text for kind in ("other than rx0, rx1, rx2", "other than 48000 Hz", "times of arrival"))
+    assert newly_refused(builtin, builtin) == []

@@ -1,0 +1,29 @@
+"""Check that jobs can be kept for retraining."""
+
+import asyncio
+from typing import Final
+
+from heimdall.doctor.finding import Findings, Part
+from heimdall.errors import reason_of
+from worker.config import Settings
+from worker.feedback.keeper import try_writing
+
+KEEP: Final = Part("keep")
+
+
+async def examine_keep(settings: Settings) -> Findings:
+    """Try to write to HEIMDALL_KEEP_TO, if it is set.
+
+    Yields:
+        The result.
+    """
+    if not settings.keep_to:
+        return
+    what = "HEIMDALL_KEEP_TO"
+    try:
+        await asyncio.to_thread(try_writing, settings.keep_to)
+    except Exception as error:  # Also those of boto3, which is optional.
+        remedy = "give the worker a folder or bucket with free space and write access"
+        yield KEEP.wrong(what, f"{settings.keep_to}: {reason_of(error)}", remedy)
+    else:
+        yield KEEP.well(what, f"{settings.keep_to} can be written")

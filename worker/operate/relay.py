@@ -1,0 +1,92 @@
+"""Spread a rollback to the whole fleet through Redis, because workers poll the registry only now and then.
+
+A notice bridges the time until the registry has the mark. When it expires, workers follow the registry again.
+"""
+
+import asyncio
+from contextlib import suppress
+from typing import Final
+
+import structlog
+from pydantic import ValidationError
+
+from heimdall.errors import HeimdallError
+from heimdall.wire.control import Rollback
+from worker.operate.health import Readiness
+from worker.rollout.swap import Swapper
+from worker.rollout.versions import Models
+from worker.store.client import FAILURES
+from worker.store.fleet import FleetBoard
+
+log = structlog.get_logger(__name__)
+
+_INTERVAL_S: Final = 0.5
+"""One interval to post a notice and one to read it stop a version within a second."""
+
+
+class RollbackRelay:
+    """Announces this worker's rollbacks, and follows those of the others."""
+
+    def __init__(self, board: FleetBoard, swapper: Swapper, models: Models, readiness: Readiness) -> None:
+        self._board = board
+        self._swapper = swapper
+        self._models = models
+        self._readiness = readiness
+        self._known: set[Rollback] = set()
+        self._sync_due = asyncio.Event()
+        self._paused = False
+
+    async def exchange_notices(self) -> None:
+        """Post and read notices until cancelled. Without Redis, a rollback still arrives through the registry."""
+        while True:
+            await asyncio.sleep(_INTERVAL_S)
+            with suppress(*FAILURES, ValidationError):
+                await self.exchange()
+
+    async def exchange(self) -> None:
+        """Post and read notices once. Raises the errors of the Redis client."""
+        failures = self._swapper.failures
+        for rollback in failures.to_announce():
+            self._known.add(rollback)
+            await self._board.post_notice(rollback.version, rollback.model_dump_json().encode())
+        notices = {Rollback.model_validate_json(notice) for notice in await self._board.notices(self._watched())}
+        for rollback in notices - self._known:
+            self._follow(rollback)
+        expired = {rollback.version for rollback in self._known} - {rollback.version for rollback in notices}
+        self._known = {rollback for rollback in self._known | notices if rollback.version not in expired}
+        for version in expired:
+            failures.reported.pop(version, None)
+            self._sync_due.set()
+
+    async def follow_registry(self) -> None:
+        """Read the registry whenever a notice appears or expires, until cancelled."""
+        while True:
+            await self._sync_due.wait()
+            self._sync_due.clear()
+            paused, self._paused = self._paused, False
+            with suppress(HeimdallError):  # Logged by the swapper.
+                await self._swapper.sync(again=False)
+            # If nothing could replace production, it serves on: the fault may be that of one machine.
+            if paused and not self._swapper.at_fault:
+                self._readiness.on_serving()
+
+    def _watched(self) -> list[str]:
+        """The versions that serve, that are being loaded, or that had a notice."""
+        rollout = self._models.current
+        serving = [version.label for version in rollout.versions] if rollout else []
+        named = (self._swapper.named or {}).values()
+        return sorted({*serving, *named, *(rollback.version for rollback in self._known)})
+
+    def _follow(self, rollback: Rollback) -> None:
+        """Stop using a version. For production, take no jobs while its predecessor is loaded."""
+        log.warning("model.rollback_followed", version=rollback.version, reason=rollback.reason)
+        self._swapper.failures.reported[rollback.version] = rollback
+        self._sync_due.set()
+        if (rollout := self._models.current) is None:
+            return
+        if rollout.primary.label == rollback.version:
+            self._paused = True
+            self._readiness.on_production_failed()
+        for version in (rollout.canary, rollout.shadow):
+            if version is not None and version.label == rollback.version:
+                self._models.drop(version)

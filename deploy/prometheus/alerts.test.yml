@@ -414,3 +414,109 @@ tests:
             exp_annotations:
               summary: The 95 % ellipses of version 1 miss over a fifth of the known positions.
               runbook: docs/runbook.md#heimdallbeaconsmissed
+  - name: HeimdallRefusalsAfterSwap
+    interval: 1m
+    input_series:
+      - series: 'heimdall_jobs_total'
+        values: 0+100x130
+      - series: 'heimdall_model_info{name="heimdall",alias="production",version="1"}'
+        values: 1x100 stale
+      - series: 'heimdall_model_info{name="heimdall",alias="production",version="2"}'
+        values: _x100 1x30
+      - series: 'heimdall_errors_total{code="receiver_mismatch"}'
+        values: 0+10x100 1040+40x29
+    alert_rule_test:
+      - { eval_time: 99m, alertname: HeimdallRefusalsAfterSwap, exp_alerts: [] }
+      - eval_time: 105m
+        alertname: HeimdallRefusalsAfterSwap
+        exp_alerts:
+          - exp_labels: { severity: critical }
+            exp_annotations:
+              summary: "More jobs are refused since the production version changed."
+              runbook: docs/runbook.md#heimdallrefusalsafterswap
+  - name: HeimdallRefusalsAfterSwap, with as many refusals as before
+    interval: 1m
+    input_series:
+      - series: 'heimdall_jobs_total'
+        values: 0+100x130
+      - series: 'heimdall_model_info{name="heimdall",alias="production",version="1"}'
+        values: 1x100 stale
+      - series: 'heimdall_model_info{name="heimdall",alias="production",version="2"}'
+        values: _x100 1x30
+      - series: 'heimdall_errors_total{code="receiver_mismatch"}'
+        values: 0+10x130
+    alert_rule_test:
+      - { eval_time: 105m, alertname: HeimdallRefusalsAfterSwap, exp_alerts: [] }
+  - name: HeimdallRefusalsAfterSwap, without a swap
+    interval: 1m
+    input_series:
+      - series: 'heimdall_jobs_total'
+        values: 0+100x130
+      - series: 'heimdall_model_info{name="heimdall",alias="production",version="1"}'
+        values: 1x130
+      - series: 'heimdall_errors_total{code="receiver_mismatch"}'
+        values: 0x100 40+40x29
+    alert_rule_test:
+      - { eval_time: 105m, alertname: HeimdallRefusalsAfterSwap, exp_alerts: [] }
+  - name: HeimdallBeaconSilent
+    interval: 1m
+    input_series:
+      - series: 'heimdall_beacon_last_fix_timestamp_seconds{publisher="tower"}'
+        values: 0+60x20 stale
+      - series: 'heimdall_beacon_last_fix_timestamp_seconds{publisher="roof"}'
+        values: 0+60x60
+    alert_rule_test:
+      - { eval_time: 45m, alertname: HeimdallBeaconSilent, exp_alerts: [] }
+      - eval_time: 55m
+        alertname: HeimdallBeaconSilent
+        exp_alerts:
+          - exp_labels: { severity: warning, publisher: tower }
+            exp_annotations:
+              summary: "The beacon of tower has given no fix for half an hour."
+              runbook: docs/runbook.md#heimdallbeaconsilent
+  - name: HeimdallBeaconsUnscored
+    interval: 1m
+    input_series:
+      - series: 'heimdall_truth_jobs_total{result="scored"}'
+        values: 0+9x30 270x30
+      - series: 'heimdall_truth_jobs_total{result="no_fix"}'
+        values: 0+1x30 40+10x30
+    alert_rule_test:
+      - { eval_time: 30m, alertname: HeimdallBeaconsUnscored, exp_alerts: [] }
+      - eval_time: 50m
+        alertname: HeimdallBeaconsUnscored
+        exp_alerts:
+          - exp_labels: { severity: warning, result: no_fix }
+            exp_annotations:
+              summary: "Over a fifth of the beacon jobs are not scored: no_fix."
+              runbook: docs/runbook.md#heimdallbeaconsunscored
+  - name: HeimdallTruthsIgnored
+    interval: 1m
+    input_series:
+      - series: 'heimdall_truth_ignored_total{cause="no_user_id"}'
+        values: 0x20 1+1x20
+    alert_rule_test:
+      - { eval_time: 20m, alertname: HeimdallTruthsIgnored, exp_alerts: [] }
+      - eval_time: 25m
+        alertname: HeimdallTruthsIgnored
+        exp_alerts:
+          - exp_labels: { severity: warning, cause: no_user_id }
+            exp_annotations:
+              summary: "Ground truths are ignored: no_user_id."
+              runbook: docs/runbook.md#heimdalltruthsignored
+  - name: HeimdallJobsNotKept
+    interval: 1m
+    input_series:
+      - series: 'heimdall_kept_jobs_total{result="kept"}'
+        values: 0+5x40
+      - series: 'heimdall_kept_jobs_total{result="failed"}'
+        values: 0x20 1+1x20
+    alert_rule_test:
+      - { eval_time: 20m, alertname: HeimdallJobsNotKept, exp_alerts: [] }
+      - eval_time: 25m
+        alertname: HeimdallJobsNotKept
+        exp_alerts:
+          - exp_labels: { severity: warning, result: failed }
+            exp_annotations:
+              summary: "Jobs that should be kept for retraining are dropped: failed."
+              runbook: docs/runbook.md#heimdalljobsnotkept

@@ -144,6 +144,19 @@ groups:
         annotations:
           summary: "A {{ $labels.alias }} version was marked as failed."
           runbook: docs/runbook.md#heimdallrollback
+      - alert: HeimdallRefusalsAfterSwap
+        # The share of refused jobs is 5 points above that of an hour ago, and production has changed since then.
+        expr: >-
+          (sum(rate(heimdall_errors_total{code=~"receiver_mismatch|sample_rate_mismatch|too_few_samples|needs_iq|malformed_metadata"}[5m]))
+          / sum(rate(heimdall_jobs_total[5m])))
+          - (sum(rate(heimdall_errors_total{code=~"receiver_mismatch|sample_rate_mismatch|too_few_samples|needs_iq|malformed_metadata"}[30m] offset 1h))
+          / (sum(rate(heimdall_jobs_total[30m] offset 1h)) > 0) or vector(0)) > 0.05
+          and on () count by (name) (count by (name, version) (max_over_time(heimdall_model_info{alias="production"}[1h]))) > 1
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "More jobs are refused since the production version changed."
+          runbook: docs/runbook.md#heimdallrefusalsafterswap
       - alert: HeimdallVersionsDiffer
         expr: count by (name) (count by (name, version) (heimdall_model_info{alias="production"})) > 1
         for: 5m
@@ -176,3 +189,32 @@ groups:
         annotations:
           summary: "The 95 % ellipses of version {{ $labels.version }} miss over a fifth of the known positions."
           runbook: docs/runbook.md#heimdallbeaconsmissed
+      - alert: HeimdallBeaconSilent
+        # Looks back a day, so that it outlasts a restart of the workers. Then the beacon counts as retired.
+        expr: >-
+          time() - max by (publisher) (max_over_time(heimdall_beacon_last_fix_timestamp_seconds[1d])) > 1800 < 86400
+        labels: { severity: warning }
+        annotations:
+          summary: "The beacon of {{ $labels.publisher }} has given no fix for half an hour."
+          runbook: docs/runbook.md#heimdallbeaconsilent
+      - alert: HeimdallBeaconsUnscored
+        expr: >-
+          sum by (result) (increase(heimdall_truth_jobs_total{result=~"no_fix|invalid|dropped|failed"}[30m]))
+          / on () group_left () (sum(increase(heimdall_truth_jobs_total[30m])) >= 10) > 0.2
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "Over a fifth of the beacon jobs are not scored: {{ $labels.result }}."
+          runbook: docs/runbook.md#heimdallbeaconsunscored
+      - alert: HeimdallTruthsIgnored
+        expr: sum by (cause) (increase(heimdall_truth_ignored_total[30m])) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: "Ground truths are ignored: {{ $labels.cause }}."
+          runbook: docs/runbook.md#heimdalltruthsignored
+      - alert: HeimdallJobsNotKept
+        expr: sum by (result) (increase(heimdall_kept_jobs_total{result!="kept"}[30m])) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: "Jobs that should be kept for retraining are dropped: {{ $labels.result }}."
+          runbook: docs/runbook.md#heimdalljobsnotkept

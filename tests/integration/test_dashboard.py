@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import math
 import re
 import time
 import urllib.parse
@@ -11,14 +12,17 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
 
+import psutil
 import pytest
 import yaml
 
 from deploy.local.prometheus import prometheus
-from tests.support.models import LATITUDE, LONGITUDE, tone
+from heimdall.geo.wgs84 import destination
+from tests.support.metrics import page, value
+from tests.support.models import LATITUDE, expected_position, tone, write_model
 from tests.support.stack import fresh_database
-from tests.support.station import Station, publisher, station
-from tests.support.waiting import wait_until
+from tests.support.station import Station, command, publisher, station
+from tests.support.waiting import until, wait_until
 from tests.support.worlds import copied_registry
 from worker.stack import BrokerServer, RedisServer, rabbit_node, rabbitmq
 from worker.stack.ports import PortLease
@@ -30,19 +34,14 @@ DASHBOARD = json.loads((ROOT / "deploy/grafana/dashboards/worker.json").read_tex
 DEPLOYED = yaml.safe_load((ROOT / "deploy/prometheus/prometheus.yml").read_text())
 RULES = ROOT / "deploy/prometheus/alerts.yml"
 ANNOTATIONS = [pytest.param(it["expr"], id=it["name"]) for it in DASHBOARD["annotations"]["list"]]
-QUERIES = [
-    pytest.param(target["expr"], id=f"{panel['title']}, {target['refId']}")
-    for panel in DASHBOARD["panels"]
-    for target in panel.get("targets", ())
-]
+PANELS = {panel["title"]: panel["targets"] for panel in DASHBOARD["panels"] if "targets" in panel}
 VARIABLES = {variable["name"]: variable for variable in DASHBOARD["templating"]["list"]}
-WINDOW = "20s"
-NEEDS_MORE_THAN_JOBS = {
-    "heimdall_model_failures_total": "a version failed on a sample",
-    "heimdall_model_rollbacks_total": "a version was rolled back",
-    "heimdall_shadow_distance_meters": "a shadow runs",
-}
-"""Without series until something happens that this test does not bring about; what does is said."""
+NEAR, FAR, BAD, REPEATED = 21, 80, 10, 5
+"""The load: beacon jobs whose fix is 1,000 m and 4,130 m off, malformed jobs, and repeats."""
+LOCATED = NEAR + FAR
+"""With 101 jobs, each percentile is exactly one of them."""
+JOBS = LOCATED + BAD + REPEATED
+AGE_S = 4500
 
 
 @pytest.fixture(scope="module")
@@ -72,13 +71,15 @@ def world(
     """A worker on that broker."""
     uri = copied_registry(registry_file, tmp_path_factory.mktemp("dashboard"))
     with fresh_database(redis_server) as redis_url, station(measured_broker[0].url, redis_url, uri) as it:
+        shadow = write_model(tmp_path_factory.mktemp("shadow") / "model.onnx", latitude=LATITUDE + 0.01)
+        it.registry.register(shadow, alias="shadow")
         it.worker(HEIMDALL_TRUTH_USERS="guest")
         yield it
 
 
 @pytest.fixture(scope="module")
 def server(world: Station, measured_broker: tuple[BrokerServer, int]) -> Iterator[str]:
-    """A Prometheus with the deployed jobs, local addresses and a short interval, after some jobs."""
+    """A Prometheus with the deployed jobs, local addresses and a short interval."""
     places = {
         "heimdall-worker": f"127.0.0.1:{urlsplit(world.workers[0].http_url).port}",
         "rabbitmq": f"127.0.0.1:{measured_broker[1]}",
@@ -94,23 +95,21 @@ def server(world: Station, measured_broker: tuple[BrokerServer, int]) -> Iterato
         "scrape_configs": jobs,
     }
     with prometheus(config) as url:
-        asyncio.run(work(world, seconds=6))
         yield url
 
 
-async def work(world: Station, *, seconds: float) -> None:
-    """Run located jobs, failing jobs and repeats for a while."""
+async def work(world: Station) -> None:
+    """Run the load, one job at a time."""
     async with publisher(world.amqp_url) as jobs:
-        until, number = time.monotonic() + seconds, 0
-        while time.monotonic() < until:
-            number += 1
-            stamp = {"timestamp": int(time.time())}
-            truth = {"truth": json.dumps({"type": "Point", "coordinates": [LONGITUDE, LATITUDE]})}
-            await jobs.locate(tone(-number % 2**16), headers=truth, properties={"user_id": "guest"})
-            await jobs.locate(tone(number), job_id=f"good-{number}", properties=stamp)
-            await jobs.locate(tone(number)[:-3], job_id=f"bad-{number}", properties=stamp)
-            await jobs.locate(tone(number), job_id=f"good-{number}", properties=stamp)
-            await asyncio.sleep(0.1)
+        for number in [*range(LOCATED), *range(REPEATED)]:
+            latitude, longitude = destination(*expected_position(tone(number), 1), 0.0, 1000 if number < NEAR else 4130)
+            truth = {"truth": json.dumps({"type": "Point", "coordinates": [longitude, latitude]})}
+            properties = {"user_id": "guest", "timestamp": int(time.time()) - AGE_S}
+            await jobs.locate(tone(number), job_id=f"good-{number}", headers=truth, properties=properties)
+        for number in range(BAD):
+            await jobs.locate(tone(number)[:-3])
+    await until(lambda: value(world.workers[0], "heimdall_truth_jobs_total") == LOCATED)
+    await until(lambda: value(world.workers[0], "heimdall_jobs_total") == JOBS)
 
 
 def ask(server: str, path: str, **query: str) -> Any:
@@ -119,26 +118,123 @@ def ask(server: str, path: str, **query: str) -> Any:
         return json.load(answer)["data"]
 
 
-def local(expression: str) -> str:
-    """Replace Grafana's variables in a panel's query."""
-    return expression.replace("$__rate_interval", WINDOW).replace("$instance", ".*")
+def next_scrape(server: str) -> float:
+    """Wait until the worker has been scraped again, and return the time of that scrape."""
+    query = f"timestamp(heimdall_consuming) > {time.time()}"
+    return float(wait_until(lambda: ask(server, "query", query=query)["result"])[0]["value"][1])
 
 
-@pytest.mark.parametrize("expression", [*QUERIES, *ANNOTATIONS])
-def test_every_query_of_the_dashboard_returns_data(expression: str, server: str) -> None:
-    """Queries without data use an existing metric that has no series yet."""
-    found = ask(server, "query", query=local(expression))["result"]
-    named = set(re.findall(r"\b(?:heimdall|process|rabbitmq|redis)_[a-z_]+", expression))
-    assert named
-    if named & {name + suffix for name in NEEDS_MORE_THAN_JOBS for suffix in ("", "_bucket")}:
-        families = {re.sub(r"_(total|bucket)$", "", name) for name in named}
-        known = {re.sub(r"_total$", "", name) for name in ask(server, "metadata")}
-        assert families <= known
-    else:
-        assert found
-        assert all(sample["value"][1] != "NaN" for sample in found)
+def evaluate(server: str, expression: str, start: float, end: float) -> list[Any]:
+    """Run a query of the dashboard, with a time span in place of each of its windows."""
+    window = f"[{round(1000 * (end - start)) + 2}ms]"
+    query = re.sub(r"\[(\$__rate_interval|\d+m)\]", window, expression).replace("$instance", ".*")
+    return ask(server, "query", query=query, time=str(end + 0.001))["result"]
 
 
+def read_panel(server: str, title: str, start: float, end: float) -> dict[str, float]:
+    """The values of a panel by their legend, in which the worker's address is `worker`."""
+    values = {}
+    for target in PANELS[title]:
+        legend = (target.get("legendFormat") or "").replace("{{", "{").replace("}}", "}")
+        for series in evaluate(server, target["expr"], start, end):
+            values[legend.format(**series["metric"] | {"instance": "worker"})] = float(series["value"][1])
+    return values
+
+
+@pytest.fixture(scope="module")
+def span(world: Station, server: str) -> tuple[float, float]:
+    """The times of the scrapes before and after the load."""
+    start = next_scrape(server)
+    asyncio.run(work(world))
+    return start, next_scrape(server)
+
+
+def counted_values(seconds: float) -> dict[str, dict[str, float]]:
+    """What the panels must show that count jobs, for a load that took so long."""
+    located, bad, repeated, jobs = (count / seconds for count in (LOCATED, BAD, REPEATED, JOBS))
+    return {
+        "Jobs per second": {"": jobs},
+        "Errors": {"": BAD / JOBS},
+        "Workers that take jobs": {"": 1},
+        "Jobs by outcome": {"result": located + repeated, "error": bad},
+        "Errors by code": {"malformed_iq": bad},
+        "Dead letters by code": {"malformed_iq": BAD},
+        "Repeats, redeliveries, releases": {
+            "repeats": repeated,
+            "redeliveries": 0,
+            "released": 0,
+            "undeliverable replies": 0,
+        },
+        "Jobs per second by worker": {"worker": jobs},
+        "In flight": {"worker": 0},
+        "Takes jobs, Redis takes writes": {"worker consumes": 1, "worker Redis": 1},
+        "Batch size": {"p50": 1, "p95": 1, "p99": 1},
+        "Samples per run": {"p50": 1, "p95": 1, "p99": 1, "runs/s": located},
+        "Cache look-ups": {"front miss": located, "front hit": repeated},
+        "Sessions, failed calls": {"worker sessions": 0, "worker Redis": 0, "worker splits": 0},
+        "Versions that serve": {"": 1},
+        "Samples by version": {"1": located},
+        "Failures by version": {"1": 0, "canary reruns": 0},
+        "Swaps and rollbacks": {"swap failed": 0, "rollback canary": 0},
+        "Truth within the 95 % ellipse": {"version 1": NEAR / LOCATED, "version 1, no fix": 0},
+        "Jobs scored and kept": {"truth: scored": located, "keep: kept": 0, "truth ignored: no_user_id": 0},
+    }
+
+
+ESTIMATED = {
+    "Queue age": {"p50": AGE_S, "p95": AGE_S, "p99": AGE_S},
+    "Shadow": {"p50": 1111, "p95": 1111},
+    "Ellipse area, median": {"version 1": math.pi * 1111 * 789},  # 0.01 degrees north and east.
+    "Error against the truth": {"version 1, median": 4130, "version 1, p90": 4130},
+}
+"""Percentiles of known values, which Prometheus estimates from buckets."""
+
+
+def measured_values(world: Station) -> dict[str, dict[str, float]]:
+    """What the panels must show whose values depend on the machine, from other sources than the metrics."""
+    worker = world.workers[0]
+    exact, process = page(worker, "/model/performance")[0], psutil.Process(worker.pid)
+    latency_s = {name: exact[f"latency_{name}_ms"] / 1000 for name in ("p50", "p95", "p99")}
+    return {
+        "Latency, p95": {"": latency_s["p95"]},
+        "Job latency": latency_s,
+        "Stages, p95": {"total": latency_s["p95"]},
+        "Latency by version, p95": {"1": latency_s["p95"]},
+        "Memory": {"worker": process.memory_info().rss},
+        "Open files": {"worker": process.num_fds()},
+    }
+
+
+QUEUED = {
+    "Jobs waiting": {"": 3},
+    "Dead letters": {"": 0},
+    "Queue lengths": {"heimdall.inference": 3},
+    "Queue bytes": {"heimdall.inference": 3 * len(tone())},
+}
+"""With three jobs in the queue."""
+ONLY_POSITIVE = ("Event-loop lag", "Processor", "Redis memory")
+"""Panels for which the load fixes no value."""
+
+
+def test_each_panel_shows_the_known_load(server: str, world: Station, span: tuple[float, float]) -> None:
+    """Counts are exact, and percentiles are within the width of a bucket."""
+    by_tolerance = {0.001: counted_values(span[1] - span[0]), 0.14: ESTIMATED, 0.34: measured_values(world)}
+    for tolerance, panels in by_tolerance.items():
+        for title, expected in panels.items():
+            shown = read_panel(server, title, *span)
+            assert {legend: shown[legend] for legend in expected} == pytest.approx(expected, rel=tolerance), title
+    for title in ONLY_POSITIVE:
+        assert min(read_panel(server, title, *span).values()) > 0, title
+    assert PANELS.keys() == {*QUEUED, *ONLY_POSITIVE}.union(*by_tolerance.values())
+
+
+@pytest.mark.parametrize("expression", ANNOTATIONS)
+def test_annotations_query_metrics_that_exist(expression: str, server: str, span: tuple[float, float]) -> None:
+    """Without its threshold, each has a series."""
+    assert evaluate(server, expression.removesuffix(" > 0"), *span)
+
+
+@pytest.mark.usefixtures("span")
 def test_every_query_of_the_alerts_asks_for_metrics_that_exist(server: str) -> None:
     """The rules load and run without an error, and all their metrics exist."""
     rules = ask(server, "rules")["groups"][0]["rules"]
@@ -150,6 +246,7 @@ def test_every_query_of_the_alerts_asks_for_metrics_that_exist(server: str) -> N
         assert set(re.findall(r"\b(?:(?:heimdall|rabbitmq|redis)_[a-z_]+|up)\b", rule["query"])) <= known
 
 
+@pytest.mark.usefixtures("span")
 def test_dead_letters_fire_their_alert(server: str) -> None:
     """The alert fires with a real worker as in the rule tests, and no other alert does."""
     firing = wait_until(lambda: [a for a in ask(server, "alerts")["alerts"] if a["state"] == "firing"], timeout=120)
@@ -158,6 +255,23 @@ def test_dead_letters_fire_their_alert(server: str) -> None:
     }
 
 
+@pytest.mark.usefixtures("span")
+async def test_the_panels_of_queues_show_waiting_jobs(server: str, world: Station) -> None:
+    """A queue's bytes may include the headers."""
+
+    def shows(title: str) -> bool:
+        shown, expected = read_panel(server, title, 0, time.time()), QUEUED[title]
+        return {legend: shown.get(legend, math.nan) for legend in expected} == pytest.approx(expected, rel=0.15)
+
+    async with publisher(world.amqp_url) as jobs:
+        await command(jobs, command="drain")
+        for _ in range(3):
+            await jobs.publish(tone())
+        await until(lambda: all(map(shows, QUEUED)))
+        await command(jobs, command="resume")
+
+
+@pytest.mark.usefixtures("span")
 def test_the_variable_of_the_dashboard_lists_the_workers(server: str, world: Station) -> None:
     """Metric and label in `label_values(metric, label)` exist."""
     requested = VARIABLES["instance"]["query"]["query"]

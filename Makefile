@@ -95,8 +95,8 @@ kiwi: $(READY) ## Locate DCF77 from recordings of three KiwiSDRs; map in out/kiw
 
 .PHONY: train
 train: $(READY) .venv-train/.ready ## Train the demo model again (PyTorch, in .venv-train; NETWORK=northwest)
-	@.venv-train/bin/python -m examples.training.train --network $(or $(NETWORK),torino)
-	@$(PYTHON_IN_VENV) -m examples.training.familiar --network $(or $(NETWORK),torino)
+	@.venv-train/bin/python -m examples.training.train --network $(or $(NETWORK),torino) $(if $(STEPS),--steps $(STEPS))
+	@$(PYTHON_IN_VENV) -m examples.training.familiar --network $(or $(NETWORK),torino) $(if $(FAMILIAR_JOBS),--jobs $(FAMILIAR_JOBS))
 
 .PHONY: powder
 powder: $(READY) ## Evaluate models on measured powers; report in out/powder (HEIMDALL_DATA, or DATA=FILE)
@@ -209,7 +209,10 @@ $(RUNNABLE): requirements/demo.lock pyproject.toml
 	@sh deploy/local/venv.sh $(VENV) --no-deps --no-build-isolation -e .
 	@touch $@
 
-.venv-train/.ready: requirements/train.txt
+.PHONY: venv-train
+venv-train: .venv-train/.ready ## Create .venv-train, with PyTorch, for retraining
+
+.venv-train/.ready: requirements/train.txt pyproject.toml
 	@sh deploy/local/venv.sh .venv-train -r requirements/train.txt
 	@touch $@
 

@@ -148,7 +148,7 @@ def learning_rate(step: int, steps: int) -> float:
     """Linear warm-up, then half a cosine down to zero, as a share of the peak."""
     if step < WARM_UP_STEPS:
         return (step + 1) / WARM_UP_STEPS
-    return 0.5 * (1.0 + math.cos(math.pi * (step - WARM_UP_STEPS) / (steps - WARM_UP_STEPS)))
+    return 0.5 * (1.0 + math.cos(math.pi * (step - WARM_UP_STEPS) / max(steps - WARM_UP_STEPS, 1)))
 
 
 def fit(network: Network, bank: Bank, steps: int, rng: np.random.Generator, recorded: Batch | None = None) -> Locator:

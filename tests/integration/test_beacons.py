@@ -97,6 +97,7 @@ async def test_each_version_is_scored_once_per_recording(own_station, tmp_path):
     assert shadow["truth_error_p50_m"] == pytest.approx(distance_m(fix[0] + 0.5, fix[1], *truth), abs=2)
 
 
+@pytest.mark.slow
 async def test_beacon_jobs_without_a_fix_are_counted_for_each_version(own_station, tmp_path):
     """A version that can locate what production refuses is scored on it. An expired job counts for no version."""
     own_station.registry.register(write_model(tmp_path / "lenient.onnx", min_samples=256), alias=SHADOW)
@@ -118,6 +119,7 @@ async def test_beacon_jobs_without_a_fix_are_counted_for_each_version(own_statio
     ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("suffix", "coverage"), [("", 0), (",sigma=5km", 1)])
 async def test_an_uncertain_ground_truth_widens_the_ellipse(own_station, tmp_path, suffix, coverage):
     """It is about 9 km off. The worker and a later evaluation of the kept job agree."""

@@ -588,6 +588,7 @@ def test_a_first_model_is_registered_only_once(run, model, tracking_uri, name, n
     assert Registry(tracking_uri, name).view().aliases == {}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("alias", ["production", "canary"])
 def test_register_warns_of_refused_jobs_before_it_sets_the_alias(run, tmp_path, tracking_uri, name, alias):
     """The alias is set all the same."""

@@ -19,11 +19,12 @@ from heimdall.job_errors import JobError
 from heimdall.jobs.digests import digest_with, input_digest
 from heimdall.wire.claim import CLAIM_HEADER, claimed_digest
 from heimdall.wire.job import JOB_ID, JobHeaders
+from heimdall.wire.labels import TRUTH_SIGMA_HEADER
 from heimdall.wire.problems import DEAD_CODES
 from heimdall.wire.time import NANOSECONDS, format_datetime_ns, parse_datetime_ns
 from worker.jobs.encoding import decode_body, encoding_of
 
-REPLAYED_HEADERS: Final = frozenset(JobHeaders.model_fields) - {"deadline_ms"}
+REPLAYED_HEADERS: Final = frozenset({*JobHeaders.model_fields, TRUTH_SIGMA_HEADER}) - {"deadline_ms"}
 """Every header that workers read except the deadline: it has passed, and the replayed job would end as `expired`."""
 
 _PREFIX: Final = "heimdall-"
@@ -164,7 +165,8 @@ def unreadable(body: bytes, error: Exception, job_id: str | None = None) -> Lett
 def _read(message: AbstractIncomingMessage) -> Letter:
     headers = {name: _text(value) for name, value in (message.headers or {}).items()}
     trusted = "x-death" not in headers
-    fields = {name.removeprefix(_PREFIX): headers[name] for name in headers if trusted and name.startswith(_PREFIX)}
+    added = [name for name in headers if name.startswith(_PREFIX) and name not in REPLAYED_HEADERS]
+    fields = {name.removeprefix(_PREFIX): headers[name] for name in added if trusted}
     death = _first_death(headers)
     job_id = fields.pop("job-id", None) or message.message_id
     made_by_worker = "code" in fields

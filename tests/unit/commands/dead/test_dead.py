@@ -212,3 +212,10 @@ def test_a_publisher_cannot_forge_a_letter() -> None:
     assert read.input_digest != "blake3:0"
     assert read.diagnostics == {}
     assert letter(headers=forged, message_id="mine").publisher is None
+
+
+def test_a_replay_keeps_the_uncertainty_of_a_ground_truth() -> None:
+    """Its header is the job's own, although its name begins like those that workers add."""
+    held = SimpleNamespace(letter=letter(headers=HEADERS | {"heimdall-truth-sigma-m": "50"}), body=b"")
+    assert ReplayOptions(False, "op").message(held).headers["heimdall-truth-sigma-m"] == "50"
+    assert "truth-sigma-m" not in held.letter.diagnostics

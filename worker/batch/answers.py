@@ -3,11 +3,13 @@
 import time
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
-from typing import Self
+from typing import Final, Self
 
+import numpy as np
 import orjson
 
 from heimdall.job_errors import InferenceFailed, JobError, JobIdConflict
+from heimdall.jobs.recording import decode_capture
 from heimdall.jobs.records import record
 from heimdall.locating.fixes import JobIdentity, LocatedSample, RawOutput, read_fixes
 from heimdall.locating.results import (
@@ -24,14 +26,22 @@ from worker.batch.admission import AdmittedJob, RefusedJob, job_error
 from worker.jobs.delivery import Delivery
 from worker.rollout.versions import ModelVersion
 
+_LARGEST_COUNT: Final = 2.0**32
+"""No converter gives larger samples, even unscaled. They are other data that was sent as floating point."""
+
 
 @record
 class ComputedJob:
-    """A job with the fix or the error of each sample, and the error that fails it as a whole, if any."""
+    """A job with the fix or the error of each sample, and the error that fails it as a whole, if any.
+
+    Attributes:
+        absurd: whether a model failed on samples that no receiver can give. Such a job says nothing about a version.
+    """
 
     job: AdmittedJob
     results: Sequence[LocatedSample | JobError]
     error: JobError | None
+    absurd: bool = False
 
     @classmethod
     def of_refusal(cls, refused: RefusedJob) -> Self:
@@ -125,8 +135,18 @@ def read_outputs(jobs: Sequence[AdmittedJob], outputs: Mapping[Sample, RawOutput
     for job in jobs:
         job.times.geometry += took
         own = [results[sample] for sample in job.samples]
-        computed.append(ComputedJob(job, own, fatal_error(own, job.spec.headers)))
+        attempts = (own,) if job.canary_attempt is None else (own, job.canary_attempt.results)
+        failed = [
+            index for attempt in attempts for index, result in enumerate(attempt) if isinstance(result, InferenceFailed)
+        ]
+        absurd = bool(failed) and all(_is_absurd(job, index) for index in failed)
+        computed.append(ComputedJob(job, own, fatal_error(own, job.spec.headers), absurd))
     return computed
+
+
+def _is_absurd(job: AdmittedJob, index: int) -> bool:
+    samples = decode_capture(job.spec.recording, index).samples
+    return bool(np.abs(samples).max(initial=0.0) > _LARGEST_COUNT)
 
 
 def encode_answers(jobs: Sequence[ComputedJob], stale_after_s: float) -> list[Answer]:

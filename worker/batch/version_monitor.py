@@ -45,8 +45,8 @@ class VersionMonitor:
             VersionAtFault: production is at fault; the batch's failures must not be sent.
         """
         version = rollout.primary
-        tried = [one for one in jobs if one.job.version is version]
-        failed = sum([one.model_failures for one in tried])
+        tried = [computed for computed in jobs if computed.job.version is version and not computed.absurd]
+        failed = sum([computed.model_failures for computed in tried])
         self._metrics.failures.labels(version.label).inc(failed)
         reason = self._watches.setdefault(version, ProductionWatch()).observe(_samples(tried), failed)
         if reason is not None:
@@ -62,7 +62,7 @@ class VersionMonitor:
         """Record how the canary did on its share of a batch. Samples that neither version locates do not count."""
         handed_over = [computed for computed in jobs if computed.job.canary_attempt is not None]
         answered = [computed for computed in jobs if computed.job.version is version]
-        errors = [error for computed in handed_over for error in _canary_failures(computed)]
+        errors = [error for computed in handed_over if not computed.absurd for error in _canary_failures(computed)]
         self._metrics.reruns.inc(len(handed_over))
         self._metrics.failures.labels(version.label).inc(len(errors))
         locatable = sum(computed.fixes for computed in answered + handed_over)

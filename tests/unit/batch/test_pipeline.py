@@ -234,6 +234,17 @@ async def test_production_answers_whichever_step_of_the_canary_raises(line, good
     assert await until(lambda: line.failed) == ["9"]
 
 
+@pytest.mark.parametrize("role", ["production", "canary"])
+async def test_samples_that_no_receiver_can_give_roll_nothing_back(line, good, bad, role):
+    """Bytes that were mistaken for floating point overflow in many a sound model."""
+    line.models.replace(Rollout(bad) if role == "production" else Rollout(good, bad, 100.0))
+    for name in names(12):
+        message = sigmf_message(1, message_id=name, body=tone(0, amplitude=1e12))
+        await asyncio.wait_for(line.pipeline.run([delivered(message, line.session)], NOWHERE), 60)
+    errors = {answer.outcome.error for answer in line.settler.answered.values()}
+    assert (errors, line.failed) == ({"inference_failed" if role == "production" else None}, [])
+
+
 async def test_jobs_that_both_versions_refuse_get_productions_error(line, folder):
     """They do not count against the canary."""
     production, canary = load(folder(), min_samples=100_000), load(folder(), min_samples=200_000, version="9")

@@ -17,7 +17,7 @@ from tests.support.models import tone
 from tests.support.services import running_service
 from tests.support.stack import management
 from tests.support.station import publisher
-from tests.support.waiting import until
+from tests.support.waiting import PATIENCE_S, until
 from worker.amqp import session
 from worker.amqp.topology import Topology
 
@@ -72,6 +72,21 @@ async def test_a_worker_declares_deleted_exchanges_again(own_station, channel, b
             assert len(await fleet.roll_call()) == 1
         assert worker.logged("topology.missing")
         assert not worker.logged("broker.lost")
+
+
+@pytest.mark.slow
+async def test_a_binding_that_raced_with_the_deletion_is_repaired(own_station, channel, monkeypatch):
+    """RabbitMQ 4.2 lists such a binding, but routes nothing through it. Checking without a pause provokes the race."""
+    monkeypatch.setattr(session, "TOPOLOGY_CHECK_S", 0)
+
+    async def is_routed():
+        async with open_fleet(own_station.amqp_url, PATIENCE_S) as fleet:
+            return await fleet.ask("ping")
+
+    async with running_service(own_station):
+        for _ in range(20):
+            await channel.exchange_delete("heimdall.control")
+            await until(is_routed, "a command to reach the worker's queue")
 
 
 async def test_a_worker_that_may_not_declare_reports_a_deleted_exchange(own_station, channel):

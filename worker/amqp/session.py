@@ -145,10 +145,17 @@ class AmqpSession:
                             await step.act(channel)
                     except aiormq.exceptions.ChannelNotFoundEntity:
                         missing.append(step.what)
+                        await self._undo(step)
                     except aiormq.exceptions.ChannelAccessRefused:  # The broker would log every further attempt.
                         self.recurring.remove(step)
                 await self._on_checked(missing)
             await asyncio.sleep(TOPOLOGY_CHECK_S)
+
+    async def _undo(self, step: TopologyStep) -> None:
+        if step.undo is not None:
+            with suppress(aiormq.exceptions.ChannelNotFoundEntity):
+                async with asyncio.timeout(STEP_TIMEOUT_S), self.consumer.channel(publisher_confirms=False) as channel:
+                    await step.undo(channel)
 
     async def _on_checked(self, missing: list[str]) -> None:
         if missing and missing != self.missing:

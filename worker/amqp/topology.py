@@ -4,7 +4,7 @@ Keep deploy/rabbitmq/definitions.json in line with it.
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
@@ -112,11 +112,14 @@ class TopologyStep:
         what: type and name of the exchange, queue or binding.
         act: declares it, or checks that it exists. Raises if the broker refuses, which closes the channel.
         may_differ: whether an existing one with other properties is acceptable.
+        undo: removes a binding. Call it if `act` finds no exchange: RabbitMQ 4.2 keeps a binding that was made while
+            its exchange was being deleted. That binding routes nothing, and binding again does not repair it.
     """
 
     what: str
     act: Act
     may_differ: bool = False
+    undo: Act | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -225,10 +228,22 @@ def _bound_queue(
     async def declare(channel: AbstractChannel) -> None:
         await channel.declare_queue(name, durable=True, arguments={"x-queue-type": "quorum", **arguments})
 
-    async def bind(channel: AbstractChannel) -> None:
-        await (await channel.get_queue(name, ensure=False)).bind(exchange, routing_key)
+    binding = binding_step(f"{BINDING} of {name} to {exchange}", name, exchange, [routing_key])
+    return TopologyStep(f"queue {name}", declare), binding
 
-    return TopologyStep(f"queue {name}", declare), TopologyStep(f"{BINDING} of {name} to {exchange}", bind)
+
+def binding_step(what: str, queue: str, exchange: str, routing_keys: Sequence[str]) -> TopologyStep:
+    """The step that binds a queue to an exchange."""
+
+    async def bind(channel: AbstractChannel) -> None:
+        for key in routing_keys:
+            await (await channel.get_queue(queue, ensure=False)).bind(exchange, key)
+
+    async def unbind(channel: AbstractChannel) -> None:
+        for key in routing_keys:
+            await (await channel.get_queue(queue, ensure=False)).unbind(exchange, key)
+
+    return TopologyStep(what, bind, undo=unbind)
 
 
 async def check_exchange(name: str, channel: AbstractChannel) -> None:

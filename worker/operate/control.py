@@ -2,7 +2,6 @@
 
 import asyncio
 from collections import OrderedDict
-from functools import partial
 from secrets import token_hex
 from typing import Any, Final
 
@@ -30,7 +29,7 @@ from heimdall.wire.control import (
 from heimdall.wire.validation import explain
 from worker.amqp.connect import STEP_TIMEOUT_S
 from worker.amqp.session import AmqpSession
-from worker.amqp.topology import TopologyStep
+from worker.amqp.topology import TopologyStep, binding_step
 from worker.errors import Unavailable
 from worker.jobs.reply_to import refuse_reply_to, reply_publication
 from worker.operate.operations import Operations
@@ -55,14 +54,13 @@ async def bind_control_queue(channel: AbstractChannel, instance: str) -> Abstrac
         aiormq.exceptions.AMQPError, TimeoutError: the broker refuses or does not answer.
     """
     queue = await channel.declare_queue(exclusive=True, auto_delete=True, timeout=STEP_TIMEOUT_S)
-    await _bind(queue.name, instance, channel)
+    async with asyncio.timeout(STEP_TIMEOUT_S):
+        await _binding(queue.name, instance).act(channel)
     return queue
 
 
-async def _bind(name: str, instance: str, channel: AbstractChannel) -> None:
-    queue = await channel.get_queue(name, ensure=False)
-    for key in (ALL_WORKERS, f"worker.{instance}"):
-        await queue.bind(EXCHANGE, key, timeout=STEP_TIMEOUT_S)
+def _binding(queue: str, instance: str) -> TopologyStep:
+    return binding_step("binding for commands", queue, EXCHANGE, [ALL_WORKERS, f"worker.{instance}"])
 
 
 class Control:
@@ -96,7 +94,7 @@ class Control:
     async def listen(self, session: AmqpSession) -> None:
         """Receive commands in this session, on a queue that is deleted with it."""
         queue = await bind_control_queue(session.control, self._instance)
-        session.recurring.append(TopologyStep("binding for commands", partial(_bind, queue.name, self._instance)))
+        session.recurring.append(_binding(queue.name, self._instance))
 
         async def on_message(message: AbstractIncomingMessage) -> None:
             # In a separate task, because aio-pika cancels its callbacks when the channel closes, even during a reload.

@@ -1,13 +1,19 @@
 """The digest that identifies a job's input: publisher, content type, metadata and body. Pure."""
 
 import struct
+from collections.abc import Iterator
+from itertools import combinations
 from typing import Final
 
 from blake3 import blake3
+from pydantic import ValidationError
 
+from heimdall.wire.job import JSON_CONTENT_TYPE, MAX_JSON_BODY_BYTES, Arrivals
 from heimdall.wire.transmitter import Within
 
 _LENGTH: Final = struct.Struct(">Q")
+_LATER_FIELDS: Final = ("session_id", "capture_time", "center_frequency")
+"""Fields of a job of arrival times that clients before 0.5.0 left out, given the same table and options."""
 
 
 def input_digest(publisher: str | None, content_type: str | None, sigmf: str | bytes | None, body_digest: bytes) -> str:
@@ -28,3 +34,21 @@ def input_digest(publisher: str | None, content_type: str | None, sigmf: str | b
 def digest_with(digest: str, within: Within | None) -> str:
     """The `input_digest` of a job whose header `within` is part of its input, because it changes the fix."""
     return digest if within is None else f"blake3:{blake3((digest + within.model_dump_json()).encode()).hexdigest()}"
+
+
+def earlier_digests(publisher: str | None, body: bytes) -> Iterator[str]:
+    """The `input_digest`s that a job of arrival times may have had when an earlier release's client sent it.
+
+    They let a command that is repeated after an upgrade find its stored outcome. Other bodies have none.
+    """
+    if len(body) > MAX_JSON_BODY_BYTES:
+        return
+    try:
+        job = Arrivals.model_validate_json(body)
+    except ValidationError:
+        return
+    stated = [name for name in _LATER_FIELDS if getattr(job, name) is not None]
+    for count in range(1, len(stated) + 1):
+        for omitted in combinations(stated, count):
+            earlier_body = job.model_dump_json(exclude=set(omitted), exclude_none=True).encode()
+            yield input_digest(publisher, JSON_CONTENT_TYPE, None, blake3(earlier_body).digest())

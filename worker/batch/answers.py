@@ -193,9 +193,16 @@ def stored_answer(job: AdmittedJob | RefusedJob | Answer, body: bytes) -> Answer
     except (ValueError, AttributeError):
         conflict = "the value stored under this job id is not an outcome: another program writes to Redis"
         return error_answer(job, JobIdConflict(conflict))
-    if digest != job.identity.input_digest:
+    if digest != job.identity.input_digest and not _was_sent_by_earlier_release(job.delivery, digest):
         conflict = "this job id was already used, with another body, other metadata or by another user"
         return error_answer(job, JobIdConflict(conflict))
     code, detail, reason = document.get("code"), document.get("detail", ""), document.get("reason")
     outcome = Outcome(body, code, detail, reason, fresh=False, batch="predictions" in document)
     return Answer(job.delivery, job.identity, job.version, outcome)
+
+
+def _was_sent_by_earlier_release(delivery: Delivery, stored_digest: object) -> bool:
+    """Whether a stored outcome belongs to this job as a client before 0.5.0 encoded it."""
+    if delivery.content_type != JSON_CONTENT_TYPE or delivery.headers.within is not None:
+        return False
+    return stored_digest in earlier_digests(delivery.publisher, delivery.message.body)

@@ -1,0 +1,23 @@
+"""The digests that a job of arrival times had in earlier releases."""
+
+from blake3 import blake3
+
+from heimdall.jobs.digests import earlier_digests, input_digest
+from heimdall.wire.geo import Point
+from heimdall.wire.job import JSON_CONTENT_TYPE, Arrival, Arrivals
+
+
+def body(arrival_ns=5, **fields):
+    """As the client encodes a job."""
+    arrival = Arrival(id="a", geolocation=Point(coordinates=(7, 45)), arrival_ns=arrival_ns)
+    return Arrivals(receivers=[arrival], **fields).model_dump_json(exclude_none=True).encode()
+
+
+def test_only_added_labels_are_overlooked():
+    """Another user, time of arrival or label is another job."""
+    stored = input_digest("me", JSON_CONTENT_TYPE, None, blake3(body(session_id="van")).digest())
+    assert stored in earlier_digests("me", body(session_id="van", center_frequency=868e6))
+    assert stored not in earlier_digests("you", body(session_id="van", center_frequency=868e6))
+    assert stored not in earlier_digests("me", body(6, session_id="van", center_frequency=868e6))
+    assert stored not in earlier_digests("me", body(session_id="bus", center_frequency=868e6))
+    assert list(earlier_digests("me", b'{"iq_data": []}')) == []

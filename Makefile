@@ -24,6 +24,7 @@ PARTS ?=
 DATA ?=
 PYTEST_ARGS ?=
 COVERAGE ?=
+COMMIT ?= HEAD
 
 # Demos and tests start hundreds of processes. Without cached bytecode, each would compile its modules again.
 export PYTHONDONTWRITEBYTECODE :=
@@ -179,6 +180,10 @@ matrix: $(READY) ## Run demo, tests and cluster faults on Debian 12, 13 and 14, 
 .PHONY: windows
 windows: $(READY) ## Run the client's tests in Python for Windows, with Wine, as root on Debian (needs micromamba)
 	@$(PYTHON_IN_VENV) -m deploy.local.windows
+
+.PHONY: record-release
+record-release: $(READY) ## Record what a release offers and answers, for the tests of the promises (COMMIT=HEAD)
+	@$(PYTHON_IN_VENV) -m tests.promises.record $(COMMIT)
 
 .PHONY: integration
 integration: $(READY) ## Run the tests on real servers and processes

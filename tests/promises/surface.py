@@ -1,6 +1,6 @@
 """The public surface of this checkout as lines, one promise each, so that an addition never changes an old line.
 
-At a release: `python -m tests.promises.surface > tests/promises/released/COMMIT/surface.txt`.
+`tests.promises.record` saves them at a release.
 """
 
 import dataclasses
@@ -143,8 +143,8 @@ def python() -> Iterator[str]:
 
 
 def imported() -> Iterator[str]:
-    """What pages and examples import, today or in a release, and how it is called."""
-    for name in {*usage.imported_names(ROOT), *in_releases(r"imported ([\w.]+:\w+)")}:
+    """What the pages and examples imported up to 0.5.0. A later name is promised only if it is exported."""
+    for name in in_releases(r"imported ([\w.]+:\w+)"):
         module, _, key = name.partition(":")
         try:
             thing = getattr(__import__(module, fromlist=[key]), key)

@@ -1,9 +1,6 @@
-"""What the pages and examples import or run. Users copy them, so it is promised like the exported names."""
+"""What the pages and examples run. Users copy them, so it is promised like the exported names."""
 
-import ast
 import re
-import textwrap
-from collections.abc import Iterator
 from pathlib import Path
 
 PACKAGES = {"heimdall", "worker", "client", "schemas", "deploy"}
@@ -17,24 +14,6 @@ def pages(root: Path) -> list[str]:
 def examples(root: Path) -> list[str]:
     """The sources of the examples."""
     return [file.read_text("utf-8") for file in root.glob("examples/**/*.py")]
-
-
-def imported_names(root: Path) -> Iterator[str]:
-    """`module:name` of each import from the project, and of each name that is read from such a module."""
-    blocks = [block for page in pages(root) for block in re.findall(r"```python\n(.*?)```", page, re.DOTALL)]
-    for source in (*examples(root), *map(textwrap.dedent, blocks)):
-        nodes = list(ast.walk(ast.parse(source)))
-        for node in nodes:
-            if isinstance(node, ast.ImportFrom) and (node.module or "").partition(".")[0] in PACKAGES:
-                for one in node.names:
-                    yield f"{node.module}:{one.name}"
-                    if (root / f"{node.module}.{one.name}".replace(".", "/")).with_suffix(".py").exists():
-                        read = _attributes(nodes, one.asname or one.name)
-                        yield from (f"{node.module}.{one.name}:{name}" for name in read)
-
-
-def _attributes(nodes: list[ast.AST], variable: str) -> set[str]:
-    return {node.attr for node in nodes if isinstance(node, ast.Attribute) and ast.unparse(node.value) == variable}
 
 
 def run_modules(root: Path) -> set[str]:

@@ -1,0 +1,56 @@
+"""Record a release for the tests of the promises: `make record-release COMMIT=…`.
+
+The commit's own code runs the corpus on real servers. Its answers, what it stored, its built-in model and its public
+surface go to `released/COMMIT`.
+"""
+
+import os
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+from tempfile import TemporaryDirectory
+
+from tests.promises.answers import CORPUS
+from worker.stack import rabbitmq, redis
+
+ROOT = Path(__file__).parents[2]
+RELEASED = Path(__file__).with_name("released")
+
+
+def lay_out_corpus(release, folder):
+    """Copy the corpus into a folder, with a release's built-in model as `model/model.onnx`."""
+    shutil.copytree(CORPUS, folder, dirs_exist_ok=True)
+    (folder / "model").mkdir()
+    shutil.copy(release / "builtin.onnx", folder / "model/model.onnx")
+
+
+def record(commit):
+    """Record a commit, and return the folder of the record. A surface that was recorded before is kept."""
+    release = RELEASED / _git("rev-parse", "--verify", f"{commit}^{{commit}}").decode()[:7]
+    (release / "corpus").mkdir(parents=True, exist_ok=True)
+    with TemporaryDirectory() as source, TemporaryDirectory() as work, rabbitmq() as broker, redis() as store:
+        subprocess.run(["tar", "-x", "-C", source], input=_git("archive", commit), check=True)
+        if not (release / "surface.txt").exists():
+            surface = subprocess.check_output([sys.executable, "-m", "tests.promises.surface"], cwd=source)
+            (release / "surface.txt").write_bytes(surface)
+        shutil.copy(Path(source, "heimdall/solver/builtin.onnx"), release)
+        shutil.rmtree(Path(source, "tests"))  # The product is the release's, and the corpus is today's.
+        lay_out_corpus(release, Path(work))
+        env = {name: value for name, value in os.environ.items() if not name.startswith("HEIMDALL_")} | {
+            "PYTHONPATH": os.pathsep.join([source, str(ROOT)]),
+            "HEIMDALL_AMQP_URL": broker.url,
+            "HEIMDALL_REDIS_URL": store.url,
+            "HEIMDALL_MLFLOW_TRACKING_URI": f"sqlite:///{work}/mlflow.db",
+        }
+        command = [sys.executable, "-m", "tests.promises.answers", release / "corpus"]
+        subprocess.run(command, cwd=work, env=env, check=True)
+    return release
+
+
+def _git(*words):
+    return subprocess.check_output(["git", *words], cwd=ROOT)
+
+
+if __name__ == "__main__":
+    sys.stdout.write(f"recorded in {record(sys.argv[1]).relative_to(ROOT)}\n")

@@ -11,7 +11,8 @@ from types import FrameType, FunctionType
 def cyclic_garbage() -> Iterator[Counter[str]]:
     """Yield a counter. After the block, it has what only a collection can free, by the names of types and functions."""
     found: Counter[str] = Counter()
-    gc.collect()
+    while gc.collect():  # Freeing what earlier tests have left can make more garbage, as in SQLAlchemy's registry.
+        pass
     gc.set_debug(gc.DEBUG_SAVEALL)
     try:
         yield found

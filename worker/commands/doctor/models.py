@@ -10,7 +10,7 @@ from heimdall.errors import HeimdallError, ModelRejected
 from worker.config import Settings
 from worker.errors import Unavailable
 from worker.factory import build_registry, load_options
-from worker.rollout.plan import PRODUCTION, RegistryView, VersionRecord, plan_rollout, rollback_of
+from worker.rollout.plan import PRODUCTION, RegistryView, VersionRecord, plan_rollout, rollback_of, rollbacks_in
 from worker.rollout.proof import load_proven
 from worker.rollout.registry.process import RegistryProcess
 
@@ -72,7 +72,7 @@ def _roll_out(view: RegistryView) -> Finding:
     if plan.primary.version != view.aliases.get(PRODUCTION):
         found = f"{named}; the production version has failed, and version {plan.primary.version} takes its place"
         return REGISTRY.note(what, found, "heimdall ctl promote VERSION")
-    return REGISTRY.well(what, named)
+    return REGISTRY.note(what, named, "heimdall model list") if rollbacks_in(view) else REGISTRY.well(what, named)
 
 
 async def _version(registry: RegistryProcess, record: VersionRecord, alias: str, settings: Settings) -> Findings:

@@ -8,6 +8,7 @@ import pytest
 
 from heimdall.amqp.replies import RawReply
 from heimdall.gateway.service import Gateway
+from heimdall.gateway.tokens import Caller
 from heimdall.gateway.workers import WorkerPages
 from heimdall.wire.job import PROBLEM_CONTENT_TYPE
 from tests.support.models import metadata, tone
@@ -97,3 +98,11 @@ async def test_reasons_and_unknown_codes_reach_the_caller(ask: AsyncMock, proble
     ask.return_value = RawReply(body=json.dumps(problem).encode(), content_type=PROBLEM_CONTENT_TYPE)
     answer = await post(json=ARRIVALS)
     assert (answer.status_code, answer.json()) == (status, problem)
+
+
+async def test_a_ground_truth_can_state_its_uncertainty(ask: AsyncMock, monkeypatch: pytest.MonkeyPatch) -> None:
+    """It travels in a header of its own, so that older workers still read the position."""
+    monkeypatch.setattr(Caller, "anonymous", property(lambda _: False, lambda *_: None))
+    await post(json=ARRIVALS, params={"truth": "45,7.5,sigma=0.05km"})
+    headers = ask.call_args.args[1].headers
+    assert (json.loads(headers["truth"]), headers["heimdall-truth-sigma-m"]) == (POINT, "50.0")

@@ -157,6 +157,16 @@ async def test_every_view_shows_a_rollback_until_it_is_overridden(operator, tmp_
     assert "rolled back" not in await operator.run("ctl", "info")
 
 
+async def test_a_job_left_to_production_shows_in_the_canarys_figures(operator, tmp_path):
+    """Before there are enough of them for a rollback."""
+    version, _ = await operator.start_canary(raising(tmp_path / "canary.onnx"))
+    async with publisher(operator.fleet.amqp_url) as jobs:
+        await good_job(jobs)
+    await until(lambda: any(page(worker, "/model/performance")[-1]["job_count"] for worker in operator.fleet.workers))
+    figures = (await operator.listed(version))["figures"]
+    assert (figures["job_count"], figures["error_count"], figures["rescued_count"]) == (1, 0, 1)
+
+
 async def test_a_good_canary_survives_bad_jobs_and_its_figures_cover_the_fleet(operator, tmp_path):
     """`model list` and the gateway's pages count the jobs of both processes."""
     version, _ = await operator.start_canary(write_model(tmp_path / "canary.onnx"))

@@ -173,8 +173,6 @@ class Settler:
         """Count settled jobs in metrics, latency figures and logs."""
         located: dict[str, list[ComputedJob]] = {}
         for answer in answers:
-            if answer.version is not None and answer.outcome.fresh:
-                self._count_assigned(answer, answer.version.label)
             if answer.computed is not None:
                 located.setdefault(answer.computed.job.version.label, []).append(answer.computed)
             elif not answer.outcome.fresh:
@@ -187,18 +185,13 @@ class Settler:
         for version, jobs in located.items():
             self._count_results(version, jobs)
 
-    def _count_assigned(self, answer: Answer, version: str) -> None:
-        """Count a job for the version that got it first, so that canary and production have bad jobs alike."""
-        source, error = answer.computed or answer.failed, answer.outcome.error is not None
-        attempt = source.job.canary_attempt if source else None
-        if attempt is None:
-            self._performance.count_job(version, error=error, rescued=False)
-        else:
-            self._performance.count_job(attempt.version.label, error=error, rescued=not error)
-
     def _count_failure(self, answer: Answer) -> None:
         delivery, code = answer.delivery, answer.outcome.error or ""
         self._metrics.failed(answer.outcome.reason or code)
+        attempt = answer.failed.job.canary_attempt if answer.failed else None
+        # The version that got the job first, so that canary and production have their share of bad jobs.
+        if (assigned := attempt.version if attempt else answer.version) is not None:
+            self._performance.count_jobs(assigned.label, errors=1)
         log.info(
             "job.failed",
             job_id=delivery.job_id,
@@ -220,6 +213,10 @@ class Settler:
         for delivery in deliveries:
             version_log.debug("job.located", job_id=delivery.job_id, correlation_id=delivery.message.correlation_id)
         self._performance.record(version, totals, len(fixes))
+        attempts = [computed.job.canary_attempt for computed in jobs if computed.job.canary_attempt is not None]
+        self._performance.count_jobs(version, located=len(jobs) - len(attempts))
+        for attempt in attempts:
+            self._performance.count_jobs(attempt.version.label, rescued=1)
         self._metrics.samples.labels(version).inc(len(fixes))
         self._metrics.up_inferences.inc(len(fixes))
 

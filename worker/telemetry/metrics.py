@@ -5,11 +5,10 @@ retires. The second half repeats some figures under the names that existing dash
 """
 
 import collections
-from bisect import bisect_left
+from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
-from functools import partial
 from itertools import product
 from typing import Any, Final, cast, get_args
 
@@ -51,8 +50,12 @@ class Histogram(prometheus_client.Histogram):
     def observe_all(self, amounts: Sequence[float]) -> None:
         """Observe several values."""
         self._sum.inc(sum(amounts))
-        for bucket, count in collections.Counter(map(partial(bisect_left, self._upper_bounds), amounts)).items():
-            self._buckets[bucket].inc(count)
+        ordered, start = sorted(amounts), 0
+        while start < len(ordered):  # One search for each occupied bucket: the values of a batch are close together.
+            bucket = bisect_left(self._upper_bounds, ordered[start])
+            end = bisect_right(ordered, self._upper_bounds[bucket], lo=start + 1)
+            self._buckets[bucket].inc(end - start)
+            start = end
 
 
 @dataclass(frozen=True, slots=True)

@@ -42,11 +42,11 @@ class Performance:
     def __init__(self) -> None:
         self._versions: dict[str, _Recorded] = defaultdict(_Recorded)
 
-    def count_job(self, version: str, *, error: bool, rescued: bool) -> None:
-        """Count a job that was assigned to a version: whether it ended with an error, or production answered it."""
+    def count_jobs(self, version: str, *, located: int = 0, errors: int = 0, rescued: int = 0) -> None:
+        """Count jobs that were assigned to a version: it located them, they failed, or production answered them."""
         recorded = self._versions[version]
-        recorded.jobs += 1
-        recorded.errors += error
+        recorded.jobs += located + errors + rescued
+        recorded.errors += errors
         recorded.rescued += rescued
 
     def record(self, version: str, latencies_s: Iterable[float], samples: int) -> None:

@@ -9,6 +9,7 @@ import numpy as np
 import orjson
 
 from heimdall.job_errors import InferenceFailed, JobError, JobIdConflict
+from heimdall.jobs.digests import earlier_digests
 from heimdall.jobs.recording import decode_capture
 from heimdall.jobs.records import record
 from heimdall.locating.fixes import JobIdentity, LocatedSample, RawOutput, read_fixes
@@ -205,4 +206,4 @@ def _was_sent_by_earlier_release(delivery: Delivery, stored_digest: object) -> b
     """Whether a stored outcome belongs to this job as a client before 0.5.0 encoded it."""
     if delivery.content_type != JSON_CONTENT_TYPE or delivery.headers.within is not None:
         return False
-    return stored_digest in earlier_digests(delivery.publisher, delivery.message.body)
+    return str(stored_digest) in earlier_digests(delivery.publisher, delivery.message.body)

@@ -16,6 +16,8 @@ Reception = dict[str, Any]
 
 FEWEST_STAMPS: Final = 3
 """Two coordinates and the time of transmission are unknown."""
+MOST_ROWS: Final = 256
+"""Timestamps of one transmission: four antennas for each receiver that a job may have."""
 APART_NS: Final = 10e6
 """Stamps that differ by more are not of one transmission: in this time, a signal travels 3,000 km."""
 

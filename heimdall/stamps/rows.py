@@ -6,7 +6,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from decimal import Decimal
 from itertools import islice
-from typing import Any, Final
+from typing import Any
 
 from heimdall.errors import CaptureError
 from heimdall.omissions import Omissions
@@ -15,8 +15,8 @@ from heimdall.stamps.counters import Counter, Exact, Unwrapper, on_the_wire
 from heimdall.stamps.dates import is_date, stamp_ns
 from heimdall.stamps.grouping import Grouping
 from heimdall.stamps.network import Network
-from heimdall.stamps.pairs import stamps_of
-from heimdall.stamps.receptions import Reception, job_of
+from heimdall.stamps.pair_rows import MOST_PAIRS, PairReader, Remarks
+from heimdall.stamps.receptions import MOST_ROWS, Reception, job_of
 from heimdall.stamps.resolution import STEPS_PER_SIGMA, SURVEYED, Resolution, Stamps, resolution_of
 from heimdall.stamps.timeline import Timeline
 from heimdall.transmission import Transmission
@@ -28,11 +28,6 @@ from heimdall.wire.time import NANOSECONDS, format_datetime_ns
 from heimdall.wire.transmitter import Transmitter
 
 logger = logging.getLogger(__name__)
-
-MOST_ROWS: Final = 256
-"""Of one transmission: four antennas for each receiver that a job may have."""
-_Stamped = tuple[Row, str, Exact | None]
-"""A row, the name of a receiver, and its stamp."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -77,6 +72,8 @@ class RowReader:
         self._width, self._sigma_at = len(self.header.fields), at.get("arrival_sigma_ns")
         self._name_at, self._stamp_at = at[self.columns.name], at[stamp]
         self._receiver_at = at[self.columns.receivers[0]]
+        self._pairs = PairReader(self.columns, self._network, float(self._counter.unit_ns))
+        self.most_rows = MOST_PAIRS if self.columns.has_pairs else MOST_ROWS
         self._unwrapper: Unwrapper | None = None
         self._timeline: Timeline | None = None
         self.omissions = Omissions()
@@ -130,7 +127,7 @@ class RowReader:
         sample = self._sample
         for rows in islice(transmissions, SURVEYED - len(sample)):
             try:
-                receptions, stamps = self._receptions(rows, [])
+                receptions, stamps = self._receptions(rows, Remarks())
             except CaptureError:  # It fails its own transmission.
                 continue
             sample.append({one["id"]: stamp for one, stamp in zip(receptions, stamps, strict=True)})
@@ -148,9 +145,10 @@ class RowReader:
         """The transmission that has these rows. Counters that wrap need the transmissions in order."""
         line, first = rows[0]
         name, source = printable(first[self._name_at].strip()), self.columns.source(rows)
-        ignored: list[IgnoredReceiver] = []
+        remarks = Remarks()
+        ignored = remarks.ignored
         try:
-            receptions, stamps = self._receptions(rows, ignored)
+            receptions, stamps = self._receptions(rows, remarks)
             self._set_stamps(receptions, stamps)
             transmitter, place, fault = self.columns.described(rows)
             if fault:
@@ -166,6 +164,10 @@ class RowReader:
             job, time_ns = job.model_copy(update={"capture_time": format_datetime_ns(time_ns)}), None
         found = Transmission(name, job, place, tuple(ignored), source, self._network.frame)
         found.middle, found.doubts = self._network.middle, self.resolution.doubts
+        if remarks.doubts:
+            found.doubts = {**(found.doubts or {}), **remarks.doubts}
+        for reason in remarks.unused_pairs:
+            self.omissions.add("pairs", reason)
         found.time_s = None if time_ns is None else time_ns / NANOSECONDS
         return found
 
@@ -181,10 +183,12 @@ class RowReader:
             logger.warning("%s: the column time is ignored: by the counters, it does not count seconds", where)
         return time_ns
 
-    def _receptions(self, rows: Sequence[Row], ignored: list[IgnoredReceiver]) -> tuple[list[Reception], list[Exact]]:
-        """The receptions, and apart from them their stamps. Rows without a stamp or a known receiver join `ignored`."""
-        if len(rows) > MOST_ROWS:
-            raise CaptureError(f"{self.columns.where(rows[0][0])}: its transmission has more than {MOST_ROWS} rows")
+    def _receptions(self, rows: Sequence[Row], remarks: Remarks) -> tuple[list[Reception], list[Exact]]:
+        """The receptions, and apart from them their stamps. Rows without a stamp or a known receiver are remarked."""
+        if len(rows) > self.most_rows:
+            raise CaptureError(
+                f"{self.columns.where(rows[0][0])}: its transmission has more than {self.most_rows} rows"
+            )
         receptions, stamps = [], []
         by_id, stamp_in, at = self._network.by_id, self.columns.stamp_in, self._receiver_at
         found = []
@@ -193,31 +197,21 @@ class RowReader:
                 found.append((row, row[1][at].strip(), stamp_in(row[1])))
             except ValueError as error:
                 raise CaptureError(f"{self.columns.where(row[0])}: {error}") from None
-        for row, name, stamp in self._of_pairs(found, ignored) if self.columns.has_pairs else found:
+        sigmas_ns: dict[str, float] = {}
+        if self.columns.has_pairs:
+            found, sigmas_ns = self._pairs.stamps(found, remarks)
+        for row, name, stamp in found:
             listed = by_id.get(name) or self._network.find(name)
             if listed is None or stamp is None:
-                ignored.append(self._left_out(row[0], listed["id"] if listed else printable(name[:64]), stamp))
+                remarks.ignored.append(self._left_out(row[0], listed["id"] if listed else printable(name[:64]), stamp))
                 continue
             receptions.append(listed.copy())
             stamps.append(stamp)
-            if self._sigma_at is not None:
+            if sigmas_ns:
+                receptions[-1]["arrival_sigma_ns"] = sigmas_ns[name]
+            elif self._sigma_at is not None and not self.columns.has_pairs:
                 receptions[-1].update(self.columns.numbers(row, ["arrival_sigma_ns"]))
         return receptions, stamps
-
-    def _of_pairs(self, differences: Sequence[_Stamped], ignored: list[IgnoredReceiver]) -> list[_Stamped]:
-        """A stamp for each receiver, with the first row that names it."""
-        pairs, rows = [], dict[str, Row]()
-        for row, first, difference in differences:
-            names = first, row[1][self.columns.at["other_receiver"]].strip()
-            name, other = (listed["id"] if (listed := self._network.find(one)) else one for one in names)
-            rows = {name: row, other: row} | rows
-            if difference is not None and name and other:
-                pairs.append((name, other, difference))
-        stamps = stamps_of(pairs)
-        for name in (one for one in rows if one not in stamps):
-            where, shown = self.columns.where(rows[name][0]), printable(name[:64])
-            ignored.append(IgnoredReceiver(id=shown, reason=f"{where}: no difference links {shown!r} to the others"))
-        return [(rows[name], name, stamp) for name, stamp in stamps.items()]
 
     def _left_out(self, line: int, name: str, stamp: Exact | None) -> IgnoredReceiver:
         empty = ["receiver"] * (not name) + [self._counter.column] * (stamp is None)

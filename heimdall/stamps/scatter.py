@@ -13,11 +13,13 @@ from typing import Final, NamedTuple
 
 import numpy as np
 
-from heimdall.geo.paths import earth_centred_m
+from heimdall.geo.paths import SPEED_IN_AIR_M_S, earth_centred_m
+from heimdall.geo.sites import separations_m
 from heimdall.model.propagation import path_prior
 from heimdall.stamps.receptions import FEWEST_STAMPS
 from heimdall.wire.job import Arrivals
 from heimdall.wire.result import LocalizationResult
+from heimdall.wire.time import NANOSECONDS
 
 _ALL_OF_FIRST: Final = 60
 """Later transmissions are sampled ever more thinly: some 350 of 10,000, which give k to about 5 %."""
@@ -25,6 +27,8 @@ _FEWEST_TRANSMISSIONS: Final = 5
 """Fewer say more about themselves than about the network."""
 _FEWEST_DEGREES: Final = 0.5
 """Of freedom. With fewer, the residuals depend more on the assumed height than on the stamps."""
+_CULPRIT_SHARE: Final = 0.8
+"""A receiver with this share of all timestamps that were left out is faulty. Too small a sigma spreads them."""
 _NORMAL_95: Final = 1.645
 _LOST_BY_CAP: Final = 0.1
 """The mean of a χ² variable falls by this if it is capped at its 95 % quantile: 0.09 for one degree, 0.13 for five."""
@@ -92,6 +96,8 @@ class Scatter:
         if any(one.time_sigma_ns is None for one in job.receivers) or not variances_ns2.sum(axis=1).all():
             return
         used = measured.intersection(one.id for one in result.receivers_used)
+        if used != measured:
+            measured -= _impossible(job, result) - used
         of_all = _residuals(job, result, measured)
         of_used = of_all if used == measured else _residuals(job, result, used)
         self._samples.append(_Sample(of_all, of_used, frozenset(measured - used), *variances_ns2.mean(axis=0).tolist()))
@@ -101,7 +107,8 @@ class Scatter:
         """What the residuals say against the stated sigma; None if they agree with it, or are too few."""
         # With too small a sigma, good stamps are left out too. They count, unless their receiver is the usual culprit.
         left_out = Counter(name for one in self._samples for name in one.left_out)
-        faulty = {name for name, count in left_out.items() if 2 * count > self._heard[name]}
+        most = max(_FEWEST_TRANSMISSIONS, _CULPRIT_SHARE * left_out.total())
+        faulty = {name for name, count in left_out.items() if 2 * count > self._heard[name] or count >= most}
         chosen = [one.of_used if one.left_out & faulty else one.of_all for one in self._samples]
         chosen = [one for one in chosen if one.degrees >= _FEWEST_DEGREES]
         if len(chosen) < _FEWEST_TRANSMISSIONS or not (ratio := _ratio(chosen)):
@@ -114,6 +121,13 @@ class Scatter:
         stamp_ns2 = float(np.median([one.stamp_variance_ns2 for one in self._samples]))
         fitting_ns2 = ratio**2 * (clock_ns2 + stamp_ns2) - stamp_ns2
         return Contradiction(ratio, math.sqrt(fitting_ns2), len(chosen)) if fitting_ns2 > 0 else None
+
+
+def _impossible(job: Arrivals, result: LocalizationResult) -> set[str]:
+    """The receivers whose timestamps no other position would explain either, as after their counter has restarted."""
+    crossing_ns = max(separations_m(tuple(job.receivers))) / SPEED_IN_AIR_M_S * NANOSECONDS
+    # Moving the transmitter changes a difference of arrivals by at most twice the time between the receivers.
+    return {arrival.id for arrival in result.arrivals if abs(arrival.residual_ns or 0.0) > 2 * crossing_ns}
 
 
 def _residuals(job: Arrivals, result: LocalizationResult, ids: Collection[str]) -> _Residuals:

@@ -2,18 +2,18 @@
 
 import logging
 import os
+import re
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import chain, islice
 from pathlib import Path
 from typing import Final
 
-import orjson
-
 from heimdall.errors import CaptureError
 from heimdall.receivers.table import read_receivers
-from heimdall.stamps.lines import Line, Pause, Piece, lines_in, too_long
+from heimdall.stamps.lines import LONGEST_LINE, Line, Pause, Piece, lines_in, too_long
 from heimdall.stamps.live_table import LiveTable
 from heimdall.stamps.rows import Given, RowReader
+from heimdall.stamps.saved import pieces_of_saved
 from heimdall.stamps.table import BATCH, TOO_LONG, ArrivalsTable
 from heimdall.stamps.uplinks import JSON_LINE, JsonReader
 from heimdall.text.tables import lines_of, read_text
@@ -23,6 +23,7 @@ from heimdall.wire.transmitter import Transmitter
 
 logger = logging.getLogger(__name__)
 
+_ARRAY_OF_OBJECTS: Final = re.compile(r"\s*\[\s*\{")
 _WHERE: Final = "--arrivals -"
 
 
@@ -64,7 +65,10 @@ def read_arrivals(  # noqa: PLR0913 - the options of `heimdall locate --arrivals
         counter_period=counter_period,
         center_frequency=center_frequency,
     )
-    found = [one for batch in open_arrivals(Path(path), given).batches() for one in batch]
+    source = open_arrivals(Path(path), given)
+    found = [transmission for batch in source.batches() for transmission in batch]
+    for note in source.notes():
+        logger.warning("%s: %s", path, note)
     for doubt in next((one.doubts.values() for one in found if one.doubts), ()):
         logger.warning("%s: %s", path, doubt)
     return found
@@ -74,9 +78,9 @@ def open_arrivals(path: Path, given: Given) -> "ArrivalsTable | ArrivalsStream":
     """Open a file of either kind. Raises CaptureError if it is unreadable, or a table as a whole is not valid."""
     where = f"--arrivals {path}"
     text = read_text(path, where, TOO_LONG)
-    head = list(islice(filter(str.strip, lines_of(text)), 2))
-    if any(map(JSON_LINE.match, head)) or "".join(head).lstrip().startswith("[{"):
-        return ArrivalsStream([Piece(_as_lines(text))], given, where)
+    head = list(islice(filter(str.strip, lines_of(text[: 2 * LONGEST_LINE])), 2))
+    if any(map(JSON_LINE.match, head)) or _ARRAY_OF_OBJECTS.match(text):
+        return ArrivalsStream(pieces_of_saved(text), given, where)
     return ArrivalsTable(text, where, given)
 
 
@@ -114,15 +118,6 @@ class ArrivalsStream:
             texts = (one.text or "" for one in chain(head, lines))
             self._reader = LiveTable(RowReader(texts, self._where, self._given))
             yield from self._reader.batches(self._events)
-
-
-def _as_lines(text: str) -> bytes:
-    """A line for each object, also if the file is one indented object or an array, as servers' consoles save them."""
-    try:
-        document = orjson.loads(text)
-    except orjson.JSONDecodeError:
-        return text.encode()
-    return b"\n".join(map(orjson.dumps, document if isinstance(document, list) else [document]))
 
 
 def _of_json(events: Iterable[Line | Pause], reader: JsonReader, where: str) -> Iterator[list[Transmission]]:

@@ -12,7 +12,7 @@ from heimdall.errors import CaptureError
 from heimdall.stamps.columns import Row
 from heimdall.stamps.grouping import SAMPLED_ROWS
 from heimdall.stamps.resolution import SURVEYED
-from heimdall.stamps.rows import MOST_ROWS, Given, RowReader
+from heimdall.stamps.rows import Given, RowReader
 from heimdall.text.tables import lines_of, parsed
 from heimdall.transmission import Transmission
 
@@ -133,7 +133,7 @@ class ArrivalsTable:
     def _rows(self, numbers: range) -> list[list[Row]]:
         """The rows of these transmissions; of an overlong one, enough to tell that it is."""
         starts = self._starts[numbers]
-        counts = np.minimum(self._starts[1:][numbers] - starts, MOST_ROWS + 1)
+        counts = np.minimum(self._starts[1:][numbers] - starts, self._reader.most_rows + 1)
         bounds = np.append(0, np.cumsum(counts))
         rows = self._rows_at(self._order[np.repeat(starts - bounds[:-1], counts) + np.arange(bounds[-1])])
         return [rows[start:end] for start, end in pairwise(bounds.tolist())]

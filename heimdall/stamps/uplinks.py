@@ -6,7 +6,7 @@ metadata.proto. Both omit what is zero or empty.
 
 import logging
 import re
-from collections import Counter
+from collections import Counter, deque
 from collections.abc import Sequence
 from typing import Any, Final, NamedTuple
 
@@ -15,8 +15,8 @@ from pydantic import ValidationError
 
 from heimdall.errors import CaptureError
 from heimdall.stamps.network import Network
-from heimdall.stamps.receptions import FEWEST_STAMPS, Reception, job_of
-from heimdall.stamps.rows import MOST_ROWS, Given
+from heimdall.stamps.receptions import FEWEST_STAMPS, MOST_ROWS, Reception, job_of
+from heimdall.stamps.rows import Given
 from heimdall.transmission import Transmission
 from heimdall.wire.geo import Point
 from heimdall.wire.job import Arrivals
@@ -32,6 +32,11 @@ JSON_LINE: Final = re.compile(r"\s*(?:[^\s,;{]+/[^\s,;{]*\s+)?(?=\{)")
 _DURATION: Final = re.compile(r"\d{1,19}(?:\.(\d{1,9}))?s", re.ASCII)
 _LONGEST_NAME: Final = 64
 _FORWARDER: Final = ("gateway_id", "gateway_eui", "net_id", "tenant_id")
+_WRAPPERS: Final = ("result", "data")
+"""The Things Stack saves an uplink in these: its Storage Integration in the first, and its events in the second."""
+_RECENT_EVENTS: Final = 64
+"""Each of its servers may report an uplink in an event of its own. These follow each other closely."""
+_REPEATED: Final = "another event has reported them already"
 _FEW_GATEWAYS: Final = "fewer than three gateways heard them"
 _RELAYED: Final = "a relay forwarded them, so their stamps tell only where the relay is"
 _NO_STAMP: Final = "no fine time stamp, which needs GNSS and a packet forwarder that sends it"
@@ -76,6 +81,7 @@ class JsonReader:
             raise CaptureError(f"{where}: JSON has places on Earth, and --receivers has local metres")
         self._uplinks = self._other_events = 0
         self._skipped: Counter[str] = Counter()
+        self._recent: deque[_Uplink] = deque(maxlen=_RECENT_EVENTS)
         self._coarse: set[str] = set()
 
     def transmission(self, line: int, text: str) -> Transmission | None:
@@ -94,6 +100,8 @@ class JsonReader:
                         "%s: not an uplink of ChirpStack 4 or The Things Stack; such lines are skipped", where
                     )
                 return None
+            if "uplink_message" not in event and "rxInfo" not in event and self._is_repeated(uplink):
+                return None
             if uplink.device:
                 name = f"{uplink.device}-{uplink.frame if type(uplink.frame) is int else 0}"
             return self._of_uplink(name, uplink, where)
@@ -106,7 +114,16 @@ class JsonReader:
             f"{count:,} of {self._uplinks:,} uplinks were not located: {why}"
             for why, count in self._skipped.most_common()
         ]
-        return notes + [f"lines without an uplink: {self._other_events:,}"] * bool(self._other_events)
+        return [*notes, f"lines without an uplink: {self._other_events:,}"] if self._other_events else notes
+
+    def _is_repeated(self, uplink: _Uplink) -> bool:
+        """Count a saved uplink if it has come before, and else remember it."""
+        if uplink not in self._recent:
+            self._recent.append(uplink)
+            return False
+        self._uplinks += 1
+        self._skipped[_REPEATED] += 1
+        return True
 
     def _own_job(self, event: dict[str, Any], where: str) -> Arrivals:
         try:
@@ -211,6 +228,9 @@ def _chirpstack(event: dict[str, Any]) -> _Uplink | None:
 
 
 def _things_stack(event: dict[str, Any]) -> _Uplink | None:
+    for wrapper in _WRAPPERS:
+        if "uplink_message" not in event and isinstance(event.get(wrapper), dict):
+            event = event[wrapper]
     message = event.get("uplink_message")
     if not isinstance(message, dict):
         return None

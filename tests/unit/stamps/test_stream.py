@@ -2,11 +2,13 @@
 
 import gzip
 import json
+import tracemalloc
 from itertools import count, islice
 
 import pytest
 
 from heimdall import CaptureError, receiver
+from heimdall.stamps import saved
 from heimdall.stamps.lines import LONGEST_LINE, Piece
 from heimdall.stamps.rows import Given
 from heimdall.stamps.stream import ArrivalsStream, read_arrivals
@@ -174,3 +176,46 @@ def test_the_wires_own_job_gets_the_options():
     (only,), _ = read(json.dumps({"receivers": [arrivals[0] | {"time_sigma_ns": 5}, arrivals[1]], "session_id": "a"}))
     assert ([one.time_sigma_ns for one in only.job.receivers], only.source) == ([5, 2700], "a")
     assert heard(only)["g2"] == stamps()["g2"]
+
+
+SAVED_FORMS = {
+    "storage": lambda events: "\n".join(lines({"result": event}) for event in events),
+    "event stream": lambda events: lines(*({"result": {"data": event}} for event in events)),
+    "console": lambda events: json.dumps([{"name": "as.up.data.forward", "data": event} for event in events], indent=2),
+    "indented objects": lambda events: "\r\n".join(json.dumps(event, indent=1) for event in events),
+    "array": json.dumps,
+}
+
+
+@pytest.mark.parametrize("form", SAVED_FORMS)
+def test_saved_uplinks_give_what_live_ones_give(tmp_path, form):
+    """However The Things Stack or another program has wrapped them."""
+    events = list(map(things_stack, uplinks(3, 100)))
+    (tmp_path / "saved.json").write_text(SAVED_FORMS[form](events))
+    assert read_arrivals(tmp_path / "saved.json", time_sigma_ns=2700) == read(lines(*events))[0]
+
+
+def test_an_uplink_in_several_events_is_located_once():
+    """The others are counted."""
+    found, notes = read(lines(*({"name": name, "data": things_stack(stamps())} for name in ("ns.up", "as.up"))))
+    assert (len(found), notes) == (1, ["1 of 2 uplinks were not located: another event has reported them already"])
+
+
+def test_an_array_that_is_cut_off_keeps_its_whole_uplinks(tmp_path):
+    """The rest gets an error."""
+    (tmp_path / "saved.json").write_text(json.dumps([chirpstack(stamps())] * 2)[:-50])
+    whole, rest = read_arrivals(tmp_path / "saved.json")
+    assert (heard(whole), "not a JSON object" in str(rest.job)) == (stamps(), True)
+
+
+def test_an_array_is_never_parsed_as_a_whole(monkeypatch):
+    """That would take twenty times its size."""
+    monkeypatch.setattr(saved, "_PIECE", 1 << 14)
+    text = json.dumps([chirpstack(stamps())] * 1000)
+    tracemalloc.start()
+    try:
+        found = sum(piece.data.count(b"\n") for piece in saved.pieces_of_saved(text))
+        _, peak = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    assert (found, peak < len(text)) == (1000, True)

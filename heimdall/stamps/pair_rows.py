@@ -1,0 +1,110 @@
+"""Read the rows of a transmission that hold differences of pairs, and say which of them were not used."""
+
+import math
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+from typing import Final
+
+from heimdall.errors import CaptureError
+from heimdall.stamps.columns import Columns, Row
+from heimdall.stamps.counters import Exact
+from heimdall.stamps.network import Network
+from heimdall.stamps.pairs import Fitted, Pair, fit_pairs
+from heimdall.stamps.receptions import MOST_ROWS
+from heimdall.stamps.resolution import duration
+from heimdall.wire.job import MAX_SIGMA_NS
+from heimdall.wire.result import IgnoredReceiver
+from heimdall.wire.text import printable
+
+MOST_PAIRS: Final = 64 * 64
+"""Rows of one transmission: the whole matrix of as many receivers as a job may have."""
+Stamped = tuple[Row, str, Exact | None]
+"""A row, the name of a receiver, and its timestamp or difference."""
+
+
+@dataclass(slots=True)
+class Remarks:
+    """What is noticed while the rows of a transmission are read.
+
+    Attributes:
+        ignored: the receivers that are left out.
+        unused_pairs: where and why a pair of receivers that are used is left out.
+        doubts: the text of each warning, by its code.
+    """
+
+    ignored: list[IgnoredReceiver] = field(default_factory=list)
+    unused_pairs: list[str] = field(default_factory=list)
+    doubts: dict[str, str] = field(default_factory=dict)
+
+
+@dataclass(frozen=True, slots=True)
+class PairReader:
+    """Turns differences, which count in `unit_ns`, into timestamps."""
+
+    columns: Columns
+    network: Network
+    unit_ns: float
+
+    def stamps(self, differences: Sequence[Stamped], remarks: Remarks) -> tuple[list[Stamped], dict[str, float]]:
+        """A timestamp for each receiver, with the first row that names it; and their sigmas in nanoseconds, if any.
+
+        Raises:
+            CaptureError: a sigma is not valid, or the receivers are too many.
+        """
+        pairs, empty, rows = [], [], dict[str, Row]()
+        for row, written, difference in differences:
+            name, other = self._id(written), self._id(row[1][self.columns.at["other_receiver"]].strip())
+            rows = {name: row, other: row} | rows
+            if len(rows) > MOST_ROWS:
+                raise CaptureError(f"{self.columns.where(row[0])}: its transmission has over {MOST_ROWS} receivers")
+            if difference is not None and name and other:
+                pairs.append(self._pair(row, name, other, difference))
+            else:
+                empty.append((row[0], {name, other}))
+        fitted = fit_pairs(pairs)
+        for name in (name for name in rows if name not in fitted.stamps):
+            where, shown = self.columns.where(rows[name][0]), printable(name[:64])
+            reason = f"{where}: no difference links {shown!r} to the others"
+            remarks.ignored.append(IgnoredReceiver(id=shown, reason=reason))
+        remarks.unused_pairs += [
+            f"{self.columns.where(line)}: no {self.columns.stamp}"
+            for line, names in empty
+            if names <= fitted.stamps.keys()
+        ]
+        self._note_disagreement(fitted, remarks)
+        sigmas_ns = {name: min(sigma * self.unit_ns, MAX_SIGMA_NS) for name, sigma in fitted.sigmas.items()}
+        return [(rows[name], name, stamp) for name, stamp in fitted.stamps.items()], sigmas_ns
+
+    def _id(self, name: str) -> str:
+        return str(listed["id"]) if (listed := self.network.find(name)) else name
+
+    def _pair(self, row: Row, name: str, other: str, difference: Exact) -> Pair:
+        sigma_ns = 0.0
+        if "arrival_sigma_ns" in self.columns.at:
+            sigma_ns = self.columns.numbers(row, ["arrival_sigma_ns"]).get("arrival_sigma_ns", 0.0)
+        if sigma_ns < 0:
+            raise CaptureError(f"{self.columns.where(row[0])}: arrival_sigma_ns must not be negative")
+        sigma_ns = min(sigma_ns, MAX_SIGMA_NS)
+        own_ns = (self.network.by_id.get(receiver, {}).get("time_sigma_ns", 0.0) for receiver in (name, other))
+        return Pair(
+            name, other, difference, row[0], sigma_ns / self.unit_ns, math.hypot(sigma_ns, *own_ns) / self.unit_ns
+        )
+
+    def _note_disagreement(self, fitted: Fitted, remarks: Remarks) -> None:
+        outliers = [
+            f"{self.columns.where(pair.line)}: the pair is {self._duration(error)} from what the others imply"
+            for pair, error in fitted.outliers.items()
+        ]
+        remarks.unused_pairs += outliers
+        if fitted.disputed:
+            pair, error = max(fitted.disputed.items(), key=lambda item: abs(item[1]))
+            remarks.doubts["pairs_disagree"] = (
+                f"{self.columns.where(pair.line)}: the differences around a loop of pairs add up to "
+                f"{self._duration(error)} instead of 0, so the ellipse is widened: check their signs and sigmas"
+            )
+        elif outliers:
+            more = f", as were {len(outliers) - 1} more" if outliers[1:] else ""
+            remarks.doubts["pairs_disagree"] = f"{outliers[0]}, and was left out{more}"
+
+    def _duration(self, error: float) -> str:
+        return duration(abs(error) * self.unit_ns)

@@ -14,6 +14,7 @@ from scipy.sparse.csgraph import connected_components
 
 from heimdall.calibration.lines import Lines, fit_lines, from_middle_ns, like_gnss
 from heimdall.calibration.misfit import FittedClock, refuse_misfit
+from heimdall.calibration.multipath import lasting_variances_ns2
 from heimdall.calibration.observations import OUTLIER_SIGMAS, Indices, Mask, Observations
 from heimdall.calibration.references import Reference
 from heimdall.calibration.variances import Floats, own_variances
@@ -71,6 +72,7 @@ def fit_clocks(  # noqa: PLR0913 - independent options
     max_drift_ppm: float = MAX_DRIFT_PPM,
     wander_ppb: float = WANDER_PPB,
     gnss: Collection[str] = (),
+    long_delays: bool = False,
 ) -> dict[str, FittedClock]:
     """Fit the clocks of all receivers that heard a reference together with another.
 
@@ -82,6 +84,7 @@ def fit_clocks(  # noqa: PLR0913 - independent options
         max_age_s: how long before and after the references the clocks hold; default: `GNSS_AGE_S` or `FREE_AGE_S`.
         wander_ppb: by how much a free clock's frequency changes in a second, where the references do not show it.
         gnss: receivers that are said to follow GNSS. If they seem to, their uncertainty does not grow with time.
+        long_delays: whether clocks may follow GNSS although they are far apart, as behind unequal filters.
 
     Raises:
         CaptureError: no reference was heard by two receivers, or no plausible clocks explain the references.
@@ -94,7 +97,7 @@ def fit_clocks(  # noqa: PLR0913 - independent options
     expected_ns = sigma_ns or usual_ns
     seen = Observations.of(references, ids, origin_ns, expected_ns)
     lines = fit_lines(seen, np.ones(len(ids), bool))
-    steady, hidden_drifts = like_gnss(seen, lines)
+    steady, hidden_drifts = like_gnss(seen, lines, long_delays=long_delays)
     fitted = {
         name: FittedClock(None, not steady[index], int(np.sum(seen.receiver == index)), note=note)
         for index, (name, note) in enumerate(zip(ids, _obstacles(seen, lines, ~steady), strict=True))
@@ -109,8 +112,9 @@ def fit_clocks(  # noqa: PLR0913 - independent options
         lines = fit_lines(seen, ~steady[usable], apart_ns)
     hidden_drifts = np.where([name in gnss for name in ids], 0.0, hidden_drifts[usable])
     fit = _Fit(seen, lines, ~steady[usable], wander_ppb, max_age_s)
+    multipath_ns2 = lasting_variances_ns2(references, ids, fit.unseen_ns2(sigma_ns), expected_ns)
     for index, (name, frequency_ppm) in enumerate(zip(ids, _frequencies_ppm(references, ids), strict=True)):
-        clock = fit.clock(index, origin_ns, hidden_drifts[index], sigma_ns)
+        clock = fit.clock(index, origin_ns, hidden_drifts[index], sigma_ns, multipath_ns2[index])
         fitted[name] = fit.judged(index, replace(clock, frequency_ppm=frequency_ppm))
     refuse_misfit(fitted, references, expected_ns, max_drift_ppm)
     return fitted
@@ -142,7 +146,13 @@ class _Fit:
             self._offset_variances_ns2[steady] = own_variances(lines.covariance[np.ix_(steady, steady)])
         self._sigmas = seen.sigmas(self._residuals_ns, self._variance_ns2)
 
-    def clock(self, index: int, origin_ns: int, hidden_drift: float, least_scatter_ns: float) -> Clock:
+    def unseen_ns2(self, sigma_ns: float) -> Floats:
+        """The part of a stated variance that each receiver's references do not show as scatter."""
+        return np.maximum(sigma_ns**2 - self._variance_ns2, 0.0)
+
+    def clock(
+        self, index: int, origin_ns: int, hidden_drift: float, least_scatter_ns: float, multipath_ns2: float
+    ) -> Clock:
         """A receiver's clock. If it seems to follow GNSS, its sigma allows for the drift that may be hidden."""
         heard_s, age_s = self._times_s[self._rows(index)], self._ages_s[index]
         first_s, last_s = heard_s[0] - age_s, heard_s[-1] + age_s
@@ -161,6 +171,7 @@ class _Fit:
             far = _distances_s(times_s, heard_s - first_s) > age_s
             sigma_ns[far & (sigma_ns > sigma_ns[[0, -1]].max())] = np.inf
         sigma_ns = np.hypot(sigma_ns, np.interp(times_s, heard_s - first_s, self._missed_ns(index)))
+        sigma_ns = np.hypot(sigma_ns, np.sqrt(multipath_ns2))
         scatter_ns = max(least_scatter_ns, float(np.sqrt(self._variance_ns2[index])))
         epoch_ns = origin_ns + round(self._lines.epoch_ns)
         return Clock(

@@ -15,7 +15,11 @@ from heimdall.calibration.variances import Floats, own_variances
 from heimdall.wire.time import NANOSECONDS
 
 _GNSS_WITHIN_NS: Final = 5000.0
-"""Chosen above the delays of cables and filters, and far below the error of a clock that was set over a network."""
+"""Chosen above the delays of cables and wide filters, and far below the error of a clock set over a network."""
+_FILTER_DELAY_NS: Final = 1e6
+"""The same if the user vouches for GNSS: a filter of 100 taps at 48 kS/s delays by this much."""
+_SHOWN_DRIFT: Final = 1e-7
+"""Any delay may be constant once the references would show this drift, a tenth of a TCXO's tolerance."""
 _GNSS_PRIOR_NS: Final = 300.0
 """Chosen as the delay of 60 m of cable. It is widened for a clock that the references show to be farther off."""
 _DRIFT_SIGMAS: Final = 3.5
@@ -111,17 +115,20 @@ def from_middle_ns(seen: Observations, lines: Lines) -> Floats:
     return seen.totals(np.abs(lines.errors_ns - middle_ns)) / np.bincount(seen.receiver)
 
 
-def like_gnss(seen: Observations, lines: Lines) -> tuple[Mask, Floats]:
+def like_gnss(seen: Observations, lines: Lines, *, long_delays: bool = False) -> tuple[Mask, Floats]:
     """Which clocks stay with the middle one, if most do; and the drift (rms) that each may have nevertheless.
 
     Args:
         lines: fitted to them with all clocks free.
+        long_delays: whether a clock may stay at a long but constant distance.
     """
     count, middle_drift = seen.receivers, np.median(lines.drifts)
-    near = from_middle_ns(seen, lines) <= _GNSS_WITHIN_NS
+    near = from_middle_ns(seen, lines) <= (_FILTER_DELAY_NS if long_delays else _GNSS_WITHIN_NS)
     drifts = np.abs(lines.drifts - middle_drift)
     # In ns/s, since `own_variances` takes less than 1e-12 for nothing.
     sigmas = np.sqrt(own_variances(lines.covariance[count:, count:] * NANOSECONDS**2)) / NANOSECONDS
+    if long_delays:
+        near |= (_DRIFT_SIGMAS * sigmas < _SHOWN_DRIFT) & (lines.spans_ns >= 1)
     significant = (drifts > _DRIFT_SIGMAS * sigmas) & (lines.spans_ns >= 1)
     large = (drifts > _GNSS_DRIFT) | (drifts * lines.spans_ns > _GNSS_MOVE_SIGMAS * seen.expected_ns)
     steady = near & ~(significant & large)

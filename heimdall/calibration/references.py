@@ -50,6 +50,8 @@ class Reference:
         sigma_ns: by receiver id: standard deviation of that figure from noise.
         frequency_ppm: by receiver id: by how much its oscillator is above the others; empty if unknown.
         flight_ns: by receiver id: how much later it arrived, which is when the clock was read; empty = at once.
+        tilt_ns: by receiver id: the slope of its amplitude over frequency, which shows multipath; empty if unknown.
+        place: where it was sent from; None if unknown.
     """
 
     time_ns: int
@@ -57,6 +59,8 @@ class Reference:
     sigma_ns: Mapping[str, float]
     frequency_ppm: Mapping[str, float] = field(default_factory=dict)
     flight_ns: Mapping[str, float] = field(default_factory=dict)
+    tilt_ns: Mapping[str, float] = field(default_factory=dict)
+    place: Point | None = None
 
 
 def from_arrivals(arrivals: Sequence[Arrival], place: Point) -> Reference:
@@ -68,6 +72,7 @@ def from_arrivals(arrivals: Sequence[Arrival], place: Point) -> Reference:
         {one.id: one.arrival_ns - time_ns - delay for one, delay in zip(arrivals, delays_ns, strict=True)},
         {one.id: one.arrival_sigma_ns or 0.0 for one in arrivals},
         flight_ns=flights_ns,
+        place=place,
     )
 
 
@@ -119,6 +124,8 @@ def _blocks(capture: Capture, start_ns: int, place: Point) -> Iterator[Reference
                 {ids[row]: float(columns["arrival_sigma_ns"][row]) for row in heard},
                 {} if ppm is None else {ids[row]: float(ppm[row]) for row in heard},
                 flights_ns,
+                {ids[row]: float(columns["arrival_tilt_ns"][row]) for row in heard},
+                place,
             )
 
 

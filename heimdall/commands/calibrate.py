@@ -149,11 +149,16 @@ def calibrate(  # noqa: PLR0913 - a command's options
             max_drift_ppm=max_drift,
             wander_ppb=wander,
             gnss=on_gnss,
+            long_delays=gnss,
         )
         if files:
             refuse_uneven(fitted)
         for doubt in doubts(fitted, heard.references, sigma_ns):
             _warn(doubt)
+        if gnss and (free := [name for name, found in fitted.items() if found.free_running]):
+            _warn(
+                f"--gnss is not applied to {', '.join(free)}: the references do not show their offsets to be constant"
+            )
         if any(one.clock and not one.free_running and name not in on_gnss for name, one in fitted.items()):
             logger.info(
                 "clocks seem to follow GNSS: if they do, give --gnss, and their sigma will not grow with the time "

@@ -145,3 +145,29 @@ def test_the_table_is_read_back_and_names_stay_text(tmp_path):
     (tmp_path / "table.csv").write_text(text.replace("2026-03-04T12:00:30.000000000Z", "04.03.2026"))
     with pytest.raises(CaptureError, match="line 2: clock_until"):
         Calibration.read(tmp_path / "table.csv")
+
+
+@pytest.mark.parametrize(("places", "lasting_ns"), [(1, 100), (25, 20)])
+def test_the_stated_sigma_falls_with_the_references_places_and_not_with_their_repeats(places, lasting_ns):
+    """Their timestamps scatter by only 5 ns, so the stated 100 ns are errors that stay."""
+    heard = references([0] * 5, [0] * 5, range(200), noise_ns=5)
+    placed = [replace(found, place=Point(coordinates=(7, 45 + n % places / 100))) for n, found in enumerate(heard)]
+    _, sigma_ns = fit_clocks(placed, sigma_ns=100, gnss=NAMES)["A"].clock.at(NOON_NS)
+    assert sigma_ns == pytest.approx(lasting_ns, rel=0.05)
+
+
+@pytest.mark.parametrize(("scale_ns", "times_s"), [(3e4, [0]), (3e4, [0, 70, 140]), (4e6, [0, 70, 140])])
+def test_clocks_on_gnss_may_have_long_constant_delays(scale_ns, times_s):
+    """They are known as well ten minutes later."""
+    clocks = np.array([0, 0.4, 1, 0.7, 0.2]) * scale_ns, [0] * 5
+    fitted = fit_clocks(references(*clocks, times_s, noise_ns=10), gnss=NAMES, long_delays=True)
+    (later,) = references(*clocks, [740])
+    assert corrected_ns(fitted, later) < 50
+    assert max(found.clock.at(later.time_ns)[1] for found in fitted.values()) < 150
+
+
+def test_a_clock_that_drifts_or_may_drift_is_not_trusted_as_delayed():
+    """One reference cannot tell milliseconds of delay from a free clock."""
+    for clocks, times_s in ((([0, 0, 0, 0, 3e4], [0, 0, 0, 0, 0.1]), [0, 70]), (([0, 0, 0, 0, 4e6], [0] * 5), [0])):
+        fitted = fit_clocks(references(*clocks, times_s), gnss=NAMES, long_delays=True)
+        assert [name for name, found in fitted.items() if found.free_running] == ["E"]

@@ -1,0 +1,69 @@
+"""The error that the references' multipath leaves in the clocks. Pure. See docs/methods.md, "Clocks".
+
+A reference that stays in its place has the same multipath each time. The fit takes that for the clocks' offsets, and no
+residual shows it. So it falls with the number of places, but not with the number of repeats.
+"""
+
+from collections.abc import Hashable, Sequence
+from typing import Final
+
+import numpy as np
+
+from heimdall.calibration.references import Reference
+from heimdall.calibration.variances import Floats
+from heimdall.dsp.arrival.searching.echoes import echo_variances
+from heimdall.geo.paths import SPEED_IN_AIR_M_S, earth_centred_m
+from heimdall.wire.time import NANOSECONDS
+
+_CENTRING_ROUNDS: Final = 10
+"""One is exact if all receivers heard all references. Chosen generously for the others, since rounds are cheap."""
+_LEAST_NOISE_NS2: Final = 1e-6
+"""A picosecond squared keeps the weight of a tilt without noise finite."""
+
+
+def lasting_variances_ns2(
+    references: Sequence[Reference], ids: Sequence[str], unseen_ns2: Floats, sigma_ns: float
+) -> Floats:
+    """The variance (R,) that multipath adds to each clock.
+
+    Args:
+        references: those that the clocks were fitted to. One without a place adds nothing.
+        ids: the names of the R receivers.
+        unseen_ns2: the part of each receiver's stated variance that does not vary between references. It is assumed
+            for each place, unless its recordings show more.
+        sigma_ns: the expected error from multipath. Places count as one within the distance that a signal covers in it.
+    """
+    cell_m = sigma_ns / NANOSECONDS * SPEED_IN_AIR_M_S
+    placed = [(reference, place) for reference in references if (place := reference.place)]
+    degrees = np.reshape([(place.latitude, place.longitude, place.altitude_m) for _, place in placed], (-1, 3))
+    by_cell: dict[Hashable, list[Reference]] = {}
+    for (reference, _), cell in zip(placed, (earth_centred_m(*degrees.T) / cell_m).round().tolist(), strict=True):
+        by_cell.setdefault(tuple(cell), []).append(reference)
+    variances_ns2 = np.zeros(len(ids))
+    for repeats in by_cell.values():
+        variances_ns2 += _counts(repeats, ids) ** 2 * np.maximum(unseen_ns2, _measured_ns2(repeats, ids))
+    return np.asarray(variances_ns2 / _counts(references, ids) ** 2)
+
+
+def _counts(references: Sequence[Reference], ids: Sequence[str]) -> Floats:
+    return np.array([sum(name in reference.sent_ns for reference in references) for name in ids], np.float64)
+
+
+def _measured_ns2(repeats: Sequence[Reference], ids: Sequence[str]) -> Floats:
+    """What the mean tilts of one place's spectra show, also of multipath that the noise hides in a single recording."""
+    variances_ns2 = np.zeros(len(ids))
+    tilted = [reference.tilt_ns for reference in repeats if reference.tilt_ns]
+    if not tilted:
+        return variances_ns2
+    tilts_ns = np.ma.masked_invalid([[tilts.get(name, np.nan) for name in ids] for tilts in tilted])
+    repeated = tilts_ns.count(axis=0) > 1
+    if np.count_nonzero(repeated) <= 1:
+        return variances_ns2
+    tilts_ns = tilts_ns[:, repeated]
+    for _ in range(_CENTRING_ROUNDS):  # Each reference's tilts count from the mean of those that heard it.
+        tilts_ns -= (tilts_ns - tilts_ns.mean(axis=0)).mean(axis=1, keepdims=True)
+    # A few repeats may agree by chance, so no receiver counts as steadier than the median one.
+    scatter_ns2 = np.asarray(tilts_ns.var(axis=0, ddof=1))
+    noise_ns2 = np.maximum(scatter_ns2, np.median(scatter_ns2) + _LEAST_NOISE_NS2) / tilts_ns.count(axis=0)
+    _, variances_ns2[repeated] = echo_variances(np.asarray(tilts_ns.mean(axis=0)), noise_ns2)
+    return variances_ns2

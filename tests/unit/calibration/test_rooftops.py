@@ -1,0 +1,68 @@
+"""Calibrating from recordings with multipath, long delays and mistuned receivers."""
+
+from pathlib import Path
+
+import numpy as np
+import pytest
+
+from heimdall import Calibration, Capture, read_receivers
+from heimdall.receivers.clock import Clock
+from tests.support import rooftops
+from tests.support.rooftops import PLACE_M, RATE, SITES_M, locate, record, run
+from tests.support.stamps import NOON, NOON_NS
+
+
+@pytest.fixture(autouse=True)
+def _in_a_folder_with_the_table(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    Path("rx.csv").write_text(rooftops.TABLE)
+
+
+def calibrated_fix(reference_paths, target_paths=None, repeats=6):
+    """Whether the 95 % ellipse of a fix ten minutes after the references covers the target, and its size."""
+    files = [file for second in range(repeats) for file in record(second, paths=reference_paths, place=(3000, 5000))]
+    run("calibrate", "--gnss", "--time-sigma=20ns", "--at=3000,5000", "--receivers=rx.csv", "--out=clocks.csv", *files)
+    (fix,), _ = locate(*record(600, paths=target_paths), table="clocks.csv")
+    error_m = np.subtract([fix["local_position"][axis] for axis in ("x_m", "y_m")], PLACE_M)
+    return error_m @ np.linalg.solve(fix["covariance_m2"], error_m) < 5.991, fix["ellipses"][-1]["semi_major_m"]
+
+
+def multipath(seed, gain):
+    """One reflection of random phase at each receiver."""
+    turns = np.random.default_rng(seed).uniform(size=len(SITES_M))
+    return {name: [(1, 0), (gain * np.exp(2j * np.pi * turn), 3e-6)] for name, turn in zip(SITES_M, turns, strict=True)}
+
+
+def test_repeats_do_not_average_away_a_references_multipath():
+    """The ellipse stays as large."""
+    (_, once_m), (is_covered, repeated_m) = (calibrated_fix(multipath(0, 0.3), repeats=count) for count in (1, 6))
+    assert is_covered
+    assert repeated_m > 0.8 * once_m
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("gain", [0.04, 0.3])
+def test_ellipses_cover_the_error_from_a_references_multipath(gain):
+    """Also if it is hardly above the noise of one recording."""
+    assert sum(calibrated_fix(multipath(seed, gain))[0] for seed in range(12)) >= 10
+
+
+def test_constant_delays_without_multipath_leave_a_small_ellipse():
+    """Unequal filters delay these receivers by up to 80 µs."""
+    delays = {name: [(1, index * 20e-6)] for index, name in enumerate(SITES_M)}
+    is_covered, semi_major_m = calibrated_fix(delays, delays)
+    assert (is_covered, semi_major_m < 40) == (True, True)
+
+
+def test_a_receiver_that_tunes_too_high_gets_its_signal_shifted_up():
+    """At 2 ppm of 100 MHz, it has recorded a tone of +1,000 Hz at +800 Hz."""
+    times = {"epoch_ns": NOON_NS, "from_ns": NOON_NS, "until_ns": NOON_NS + 10**9}
+    capture = Capture(
+        samples=np.exp(2j * np.pi * 800 * np.arange(1000) / RATE),
+        sample_rate=RATE,
+        center_frequency=100e6,
+        receivers=read_receivers("rx.csv")[:1],
+        capture_time=NOON,
+    )
+    (tone,) = Calibration({"ash": Clock(offset_ns=0, drift_ppm=0, frequency_ppm=2, **times)}).correct(capture).array()
+    assert np.angle(np.vdot(tone[:-1], tone[1:])) * RATE / (2 * np.pi) == pytest.approx(1000, abs=1)

@@ -49,6 +49,14 @@ class Survey:
         lines = self._run(["locate", "--json", *given, *options]).splitlines()
         return [_scored(json.loads(line), message) for line, message in zip(lines, messages, strict=True)]
 
+    def track(self, messages: Sequence[Message]) -> list[Located]:
+        """The point of its aircraft's track after each message of one hour."""
+        messages = sorted(messages, key=lambda message: float(message["timeAtServer"]))
+        table = self._arrivals(messages, {"height_m": "baroAltitude", "source": "aircraft"})
+        given = ["--receivers", self._receivers, "--time-sigma", "100ns", "--arrivals", table, *BAROMETRIC]
+        fixes = map(json.loads, self._run(["locate", "--json", "--tracks", *given]).splitlines())
+        return [_scored(fix | fix.get("track", {}), message) for fix, message in zip(fixes, messages, strict=True)]
+
     def locate_calibrated(self, messages: Sequence[Message]) -> list[Located]:
         """Aircraft of even number are the references of the odd ones, and the reverse."""
         halves = [[one for one in messages if int(one["aircraft"]) % 2 == rest] for rest in (0, 1)]
@@ -111,6 +119,9 @@ def main() -> None:
         messages, later = [one for hour in survey.hours(1, 2, 5, 6) for one in hour], survey.hours(5, 6)
         rows = {
             "1, 2, 5, 6 | barometric, ± 200 m | as they are": survey.locate(messages, BAROMETRIC),
+            "1, 2, 5, 6, with `--tracks` | barometric, ± 200 m | as they are": [
+                point for hour in survey.hours(1, 2, 5, 6) for point in survey.track(hour)
+            ],
             "1, 2, 5, 6 | 10 ± 3 km | as they are": survey.locate(messages, ("--height=10km", "--height-sigma=3km")),
             "5, 6 | barometric | as they are": [one for hour in later for one in survey.locate(hour, BAROMETRIC)],
             "5, 6 | barometric | calibrated": [one for hour in later for one in survey.locate_calibrated(hour)],

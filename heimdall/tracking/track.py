@@ -98,6 +98,22 @@ class _Step(NamedTuple):
     support: int
     rival: "_Step | None" = None
 
+    @property
+    def shown(self) -> TrackPoint:
+        """The point to report. Two fixes cannot tell motion from an outlier, so until the third it is the fix."""
+        if self.point.fixes >= _ESTABLISHED:
+            return self.point
+        fix = self.fix
+        # If the two contradict each other, the point's covariance covers both.
+        covariance_m2 = self.point.covariance_m2 if self.rival else _tuples(fix.covariance_m2)
+        return replace(
+            self.point,
+            latitude=fix.latitude,
+            longitude=fix.longitude,
+            covariance_m2=covariance_m2,
+            speed_sigma_m_s=max(self.point.speed_sigma_m_s, self.point.speed_m_s),  # It may yet prove to be at rest.
+        )
+
 
 class Track:
     """Follows one transmitter, at rest or fast, and rejects outliers.
@@ -162,7 +178,7 @@ class Track:
     def _add(self, fix: _Observation) -> TrackPoint:
         steps = self._steps
         if any(step.fix[:3] == fix[:3] for step in steps):
-            return steps[-1].point
+            return steps[-1].shown
         place = bisect_right(steps, fix.time_s, key=lambda step: step.fix.time_s)
         self._late_in_a_row = self._late_in_a_row + 1 if place < len(steps) else 0
         if self._late_in_a_row and self._misdated(place, fix):
@@ -170,13 +186,13 @@ class Track:
             del steps[place:]
         elif steps and not place and (steps[0].point.fixes > 1 or steps[0].fix.time_s - fix.time_s > self._max_gap_s):
             self.late += 1
-            return steps[-1].point
+            return steps[-1].shown
         pending = [fix, *(step.fix for step in steps[place:])]
         del steps[place:]
         for one in pending:
             steps.append(self._step(steps[-1] if steps else None, one))
         del steps[:-_HISTORY]
-        return steps[-1].point
+        return steps[-1].shown
 
     def _misdated(self, place: int, late: _Observation) -> bool:
         """Whether the fixes from `place` on are ahead of the source's time, rather than this one behind it."""

@@ -42,6 +42,10 @@ class Tracks:
     def __len__(self) -> int:
         return len(self._sources)
 
+    def forget(self, publisher: str | None, session_id: str) -> None:
+        """Let a source's track begin again with its next fix."""
+        self._sources.pop((publisher, session_id), None)
+
     def update(self, result: LocalizationResult | SampleResult) -> TrackPoint | None:
         """Add a fix to its source's track, and return that track's latest point.
 

@@ -213,3 +213,12 @@ def test_tracks_are_kept_by_publisher_and_session_and_bounded():
     tracks = Tracks(limit=2)
     assert [fixes(1, "a"), fixes(2, "a"), fixes(2, "a"), fixes(3, "a", "bob"), fixes(4, None)] == [1, 2, 2, 1, None]
     assert [fixes(5, "a"), fixes(6, "b"), fixes(7, "a"), fixes(8, "a", "bob"), len(tracks)] == [3, 1, 4, 1, 2]
+
+
+@pytest.mark.parametrize("north_deg", [0.0005, 0.02, 1])
+def test_the_second_point_is_its_fix_and_has_no_known_speed(north_deg):
+    """Two fixes cannot tell motion from noise or from an outlier."""
+    track, covariance_m2 = Track(), [[400, 0], [0, 400]]
+    track.update(0, 45, 7, covariance_m2)
+    second = track.update(10, 45 + north_deg, 7, covariance_m2)
+    assert (second.latitude, second.longitude, second.fixes, second.speed_known) == (45 + north_deg, 7, 2, False)

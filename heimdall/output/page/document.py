@@ -21,6 +21,7 @@ from heimdall.output.places import swap_hint, whereabouts
 from heimdall.output.wording import doubts, format_capture, format_length, format_level, format_position
 from heimdall.whole_files import write_whole
 from heimdall.wire.result import MeasuredArrival
+from heimdall.wire.time import parse_datetime_ns
 
 _LISTED: Final = 500
 """Answers that get a section of about 2 kB."""
@@ -77,16 +78,25 @@ class Page:
         self._lines: list[str] = []
         self._spectrograms: list[str] = []
         self._located = self._count = 0
+        self._latest_ns = -math.inf
 
     def __len__(self) -> int:
         return self._count
 
     def add(self, entries: Sequence[Entry]) -> None:
         """Add entries. Fixes of one and the same capture share its spectrogram, each in a colour of its own."""
+        is_late = self._is_monitor and _latest_ns(entries) < self._latest_ns
+        if self._is_monitor:
+            self._latest_ns = max(self._latest_ns, _latest_ns(entries, undated=-math.inf))
         fixes_of = Counter(id(one.capture) for one in entries if isinstance(one, Found) and one.capture)
         shared: dict[int, list[tuple[Found, str]]] = {}
         for entry in entries:
             key = entry.source if self._is_monitor else self._count
+            if is_late and isinstance(entry, Found) and self._is_superseded(entry):
+                self._overview.add_earlier(entry, self._sections[key].colour)
+                self._title.add(entry)
+                self._located, self._count = self._located + 1, self._count + 1
+                continue
             listed = self._is_monitor or self._count < _LISTED
             earlier = self._sections.pop(key, None)
             section = _Section(earlier.number if earlier else self._count, entry)
@@ -107,9 +117,10 @@ class Page:
                 self._lines.append(f'<p id="answer-{section.number}">{_row(section)}</p>')
             self._count += 1
         if self._is_monitor and entries:
-            self._spectrograms = []
             self._forget_the_silent()
-        self._spectrograms += map(spectrogram_panel, shared.values())
+        if entries and not is_late:
+            kept = [] if self._is_monitor else self._spectrograms
+            self._spectrograms = [*kept, *map(spectrogram_panel, shared.values())]
 
     def write(self, path: Path, *, is_live: bool = False) -> None:
         """Write the page as a file of its own. A live one reloads itself.
@@ -138,6 +149,11 @@ class Page:
     def _with_maps(self) -> int:
         fixes = len(self._sections) if self._is_monitor else self._located
         return self._located if fixes <= _ALL_WITH_MAPS_UP_TO else _SAMPLE_WITH_MAPS
+
+    def _is_superseded(self, found: Found) -> bool:
+        """Whether a monitor shows a later fix of this source. A group that waits for a receiver is searched late."""
+        shown = self._sections.get(found.source)
+        return shown is not None and _latest_ns([found]) < _latest_ns([shown.entry], undated=-math.inf)
 
     def _forget_the_silent(self) -> None:
         for source in list(self._sections)[:-_LISTED]:
@@ -213,6 +229,12 @@ class Page:
                 f"<table>{facts}</table>",
             ]
         )
+
+
+def _latest_ns(entries: Sequence[Entry], undated: float = math.inf) -> float:
+    """The Unix time of the latest fix; `undated` if none has a time."""
+    dates = (entry.fix.capture_time for entry in entries if isinstance(entry, Found))
+    return max(map(parse_datetime_ns, filter(None, dates)), default=undated)
 
 
 @cache

@@ -12,7 +12,7 @@ from numpy.typing import ArrayLike
 
 from heimdall.geo.paths import travel_time_s
 from heimdall.output.entries import Found, Mark
-from heimdall.output.event_data import Receivers, ellipse_ring, format_motion, largest_ellipse, receivers_of
+from heimdall.output.event_data import Receivers, ellipse_ring, format_motion, largest_ellipse, moved, receivers_of
 from heimdall.output.page.regions import regions_of
 from heimdall.output.page.svg_map import Frame, SvgMap, text
 from heimdall.output.places import Array, Position
@@ -37,11 +37,12 @@ _KEPT: Final = 1000
 _CLOSE_UP_BELOW: Final = 0.5
 """The overview gets a close-up if its fixes take less than this share of its width."""
 _MARK_WITHIN: Final = 4.0
-"""A close-up includes the marks that lie within this multiple of its own width."""
+"""A map includes the marks or circles that lie within this multiple of its own width."""
 _DOT: Final = "M-4 0a4 4 0 1 0 8 0a4 4 0 1 0-8 0"
 _DIAMOND: Final = "M0-6 6 0 0 6-6 0z"
 _TRIANGLE: Final = "M0-6 5 4H-5z"
-_CROSS: Final = "M-4-4 4 4M-4 4 4-4"
+_CROSS: Final = "M-7-7 7 7M-7 7 7-7"
+"""Its arms reach beyond the symbol of a fix or a track at the same place."""
 _SQUARE: Final = "M-4-4h8v8h-8z"
 
 
@@ -87,7 +88,8 @@ def fix_maps(found: Found, marks: Sequence[Mark], colour: str) -> str:
     far = [*(at for _, at in receivers), *(_outline(fix.second_position) if fix.second_position else ())]
     regions = regions_of(fix)
     far += [at for region in regions[:1] for ring in region.rings for at in ring]
-    network = SvgMap([*near, *far, *(mark.at for mark in marks)], 0 if receivers else 20 * axis_m, frame)
+    circles = _circles([fix])
+    network = _network([*near, *far, *(mark.at for mark in marks)], 0 if receivers else 20 * axis_m, circles, frame)
     close = _close_up(near, 3 * axis_m, marks, frame)
     pairs, symbols = pairs_of(fix), [_Symbol(fix, "Fix", colour, found.truth)]
     for drawing in (network, close):
@@ -97,7 +99,8 @@ def fix_maps(found: Found, marks: Sequence[Mark], colour: str) -> str:
         for pair in pairs:
             misfit_s = partial(_misfit_s, fix, pair)
             drawing.contour(misfit_s, f"hyperbola {pair.colour}", pair.name, cells=cells, focus=found.at)
-        _draw(drawing, symbols, receivers, marks, filled=not regions)
+        _draw(drawing, symbols, receivers, circles, filled=not regions)
+        _draw_sites(drawing, symbols, receivers, marks)
     curves = " Each line holds the places that fit the delay between two receivers." if pairs else ""
     levels = " and ".join(map(format_level, sorted(fix.ellipses, key=lambda ellipse: ellipse.confidence)))
     inside = f"If the model is right, the transmitter lies within the ellipse with a probability of {levels}."
@@ -145,6 +148,10 @@ class Overview:
             self._receivers[key] = heard or self._receivers.get(key, False)
         return colour
 
+    def add_earlier(self, found: Found, colour: str) -> None:
+        """Add a fix only as a dot, because a later one of its source is shown."""
+        self._extend(self._dots[_kind("dots", found.fix, colour)], found.at)
+
     def forget(self, source: str, answer: int) -> None:
         """Remove a monitor's transmitter."""
         del self._symbols[answer], self._taps[answer], self._latest[source]
@@ -160,7 +167,9 @@ class Overview:
         seconds = [_at(one.fix.second_position) for one in symbols if one.fix.second_position]
         far = [*(at for _, at in self._receivers), *seconds, *(mark.at for mark in self._marks)]
         least_m = 4 * float(np.median([largest_ellipse(one.fix).semi_major_m for one in symbols]))
-        network, close = SvgMap([*near, *far], least_m, frame), _close_up(list(near), least_m, self._marks, frame)
+        circles = _circles([symbol.fix for symbol in symbols])
+        network = _network([*near, *far], least_m, circles, frame)
+        close = _close_up(list(near), least_m, self._marks, frame)
         legend = _legend(symbols, self._receivers, self._marks) + (", ■&nbsp;end of a track" * bool(self._tracks))
         if len(symbols) > _SYMBOLS_UP_TO and any("doubtful" in kind for kind in self._dots):
             legend += ". Doubtful fixes are pale"
@@ -168,7 +177,7 @@ class Overview:
         if close.width_m < _CLOSE_UP_BELOW * network.width_m:
             figures.append((close, "Close-up", "Lines are tracks." if self._tracks else "The fixes alone."))
         for drawing, _, _ in figures:
-            self._draw(drawing, symbols if len(symbols) <= _SYMBOLS_UP_TO else [])
+            self._draw(drawing, symbols if len(symbols) <= _SYMBOLS_UP_TO else [], circles)
         return _figures(figures) + self._track_list()
 
     def _extend(self, positions: "array[float]", at: Position) -> None:
@@ -176,14 +185,15 @@ class Overview:
         if self._is_monitor and len(positions) > 4 * _KEPT:
             del positions[: -2 * _KEPT]
 
-    def _draw(self, drawing: SvgMap, symbols: Sequence[_Symbol]) -> None:
+    def _draw(self, drawing: SvgMap, symbols: Sequence[_Symbol], circles: Sequence[Array]) -> None:
         for kind, dots in self._dots.items() if self._is_monitor or not symbols else ():
             drawing.dots(_positions(dots), kind)
-        _draw(drawing, symbols, self._receivers, self._marks, filled=len(symbols) <= _FILLED_UP_TO)
+        _draw(drawing, symbols, self._receivers, circles, filled=len(symbols) <= _FILLED_UP_TO)
         drawing.taps([*self._taps.items(), *_second_taps(symbols)])
         for (name, colour), positions in self._tracks.items():
             drawing.line([_positions(positions)], f"track {colour}".strip())
             drawing.mark((positions[-2], positions[-1]), _SQUARE, f"track end {colour}".strip(), name)
+        _draw_sites(drawing, symbols, self._receivers, self._marks)
         for source, at in self._latest.items() if len(self._latest) <= _SYMBOLS_UP_TO else ():
             drawing.label(at, source, f"source name {self._colours[source]}")
 
@@ -201,6 +211,22 @@ def _second_taps(symbols: Sequence[_Symbol]) -> list[tuple[int, Position]]:
     return [(n, _at(fix.second_position)) for fix, _, _, _, n in symbols if fix.second_position and n is not None]
 
 
+def _circles(fixes: Sequence[Fix]) -> list[Array]:
+    """The outline (N, 2) of each circle within which a transmitter was stated to be."""
+    stated = dict.fromkeys(
+        (_at(fix.within.centre), fix.within.radius_m) for fix in fixes if fix.within and fix.within.centre
+    )
+    bearings = np.radians(np.arange(0, 361, 2))
+    return [np.column_stack(moved(centre, np.asarray(radius_m), bearings)) for centre, radius_m in stated]
+
+
+def _network(shown: Sequence[Position], least_width_m: float, circles: Sequence[Array], frame: Frame | None) -> SvgMap:
+    """A map that also holds the circles, unless the network would shrink to a speck in them."""
+    network = SvgMap(shown, least_width_m, frame)
+    outlines = [at for circle in circles if all(network.shows(at, _MARK_WITHIN) for at in circle) for at in circle]
+    return SvgMap([*shown, *outlines], least_width_m, frame) if outlines else network
+
+
 def _close_up(near: Sequence[Position], least_width_m: float, marks: Sequence[Mark], frame: Frame | None) -> SvgMap:
     close = SvgMap(near, least_width_m, frame)
     nearby = [mark.at for mark in marks if close.shows(mark.at, _MARK_WITHIN)]
@@ -208,8 +234,10 @@ def _close_up(near: Sequence[Position], least_width_m: float, marks: Sequence[Ma
 
 
 def _draw(
-    drawing: SvgMap, symbols: Sequence[_Symbol], receivers: Receivers, marks: Sequence[Mark], *, filled: bool
+    drawing: SvgMap, symbols: Sequence[_Symbol], receivers: Receivers, circles: Sequence[Array], *, filled: bool
 ) -> None:
+    if circles:
+        drawing.line(circles, "within")
     shape = "ellipse" + " bare" * (not filled) + " faint" * (len(symbols) > _BOLD_UP_TO)
     for fix, _, colour, _, _ in symbols:
         for ellipse in fix.ellipses if len(symbols) == 1 else [largest_ellipse(fix)]:
@@ -218,12 +246,17 @@ def _draw(
             drawing.line([_outline(second)], f"{shape} second")
     for (name, at), heard in receivers.items():
         drawing.mark(at, _TRIANGLE, "receiver" if heard else "receiver deaf", name)
-    for fix, name, colour, truth, answer in symbols:
-        if truth:
-            drawing.mark(truth, _CROSS, "truth", "True position")
+    for fix, name, colour, _, answer in symbols:
         if fix.second_position:
             drawing.mark(_at(fix.second_position), _DIAMOND, "fix second", f"{name}: second position", answer)
         drawing.mark(_at(fix), _DOT, _kind("fix", fix, colour), name, answer)
+
+
+def _draw_sites(drawing: SvgMap, symbols: Sequence[_Symbol], receivers: Receivers, marks: Sequence[Mark]) -> None:
+    """Draw the known positions and the names. They come last, because a good fix or track would cover them."""
+    for symbol in symbols:
+        if symbol.truth:
+            drawing.mark(symbol.truth, _CROSS, "truth", "True position")
     for mark in marks:
         drawing.mark(mark.at, _CROSS, "truth", mark.name)
     for name, at in (*marks, *receivers):
@@ -250,6 +283,7 @@ def _legend(symbols: Sequence[_Symbol], receivers: Receivers, marks: Sequence[Ma
         "◆ second position": not many and any(one.fix.second_position for one in symbols),
         "\u00d7 true position": not many and any(one.truth for one in symbols),
         "\u00d7 known site": bool(marks),
+        "◌ stated area (within)": any(symbol.fix.within for symbol in symbols),
         "▲ receiver": True in receivers.values(),
         "△ receiver that did not hear it": False in receivers.values(),
     }

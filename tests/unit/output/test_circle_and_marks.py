@@ -1,0 +1,44 @@
+"""The page draws the circle of `--within`, and known sites on top of fixes and tracks."""
+
+import re
+from pathlib import Path
+
+import numpy as np
+import pytest
+
+from tests.support import rooftops
+
+
+@pytest.fixture(autouse=True)
+def _in_a_folder_with_the_table(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    Path("rx.csv").write_text(rooftops.TABLE)
+
+
+def first_map(*options, fixes):
+    """The map of the whole network."""
+    rooftops.locate("--map=page.html", *options, *(file for second in range(fixes) for file in rooftops.record(second)))
+    return re.search(r'<svg class="map.*?</svg>', Path("page.html").read_text())[0]
+
+
+def pixel_of(title, drawing):
+    """Where a symbol is drawn."""
+    return complex(*map(float, re.search(rf'translate\((\S+) (\S+)\)"[^>]*><title>{title}<', drawing).groups()))
+
+
+@pytest.mark.parametrize("fixes", [1, 2])
+def test_the_circle_is_drawn_whole_around_its_centre(fixes):
+    """Two marks give its centre and its radius."""
+    drawing = first_map("--within=4000,3000,9000", "--mark=centre=4000,3000", "--mark=edge=13000,3000", fixes=fixes)
+    (path,) = re.findall(r'class="within" d="([^"]*)"', drawing)
+    points = np.array(re.findall(r"-?[\d.]+", path), float).reshape(-1, 2)
+    centre = pixel_of("centre", drawing)
+    assert abs(points @ [1, 1j] - centre) == pytest.approx(abs(pixel_of("edge", drawing) - centre), rel=0.01)
+    assert ((points > 0) & (points < (480, 400))).all()
+
+
+def test_marks_are_drawn_over_tracks():
+    """A good track ends right on the known site."""
+    drawing = first_map("--tracks", "--mark=site=4500,2500", fixes=2)
+    assert drawing.index('class="truth"') > drawing.rindex('class="track')
+    assert 'class="within"' not in drawing

@@ -37,7 +37,7 @@ class Receipt:
     outstanding: int = 1
 
     def replace_one(self, parts: int) -> None:
-        """Wait for so many outcomes in place of one: for none, if that one has been written."""
+        """Replace one pending outcome with `parts` new ones. Pass 0 to mark it done."""
         self.outstanding += parts - 1
         if not self.outstanding:
             self.note()
@@ -61,6 +61,7 @@ class Transmission:
         doubts: code and text of each warning that its reader has raised.
         reread: reads it again at another sample rate.
         receipt: of a watched input.
+        begins_track: whether the earlier fixes of its source may have been another transmitter's.
     """
 
     name: str
@@ -77,3 +78,4 @@ class Transmission:
     doubts: Mapping[str, str] | None = None
     reread: "Callable[[float], Transmission] | None" = None
     receipt: Receipt | None = None
+    begins_track: bool = False

@@ -34,6 +34,8 @@ _BANDS: Final = 8
 """A transmitter's band spans those of so many sightings: one may hold few of its hops, or a part that has not faded."""
 _VAGUE_SHARE: Final = 0.04
 """Of the network's size. A place with a larger sigma replaces no better one, and counts only if the bands are alike."""
+_FORMER_PLACES: Final = 4
+"""So many places that a transmitter has left are remembered, which tells apart five stations that take turns."""
 _BAND_WEIGHT: Final = 10.0
 """Cost of bands that have nothing in common. A fix at the edge of its gate costs 18."""
 
@@ -69,7 +71,14 @@ class _Sighting(NamedTuple):
 
 @dataclass(eq=False, slots=True)
 class _Known:
-    """A transmitter as it was last heard. `spans_s` are its times in the present recording."""
+    """A transmitter as it was last heard.
+
+    Attributes:
+        name: empty for a place at which a second station is suspected, until that is heard there.
+        spans_s: its times in the present recording.
+        is_fixed: whether it was found as such a second station. It is then not looked for elsewhere.
+        former: the places that it has left, the latest last.
+    """
 
     name: str
     first_heard: tuple[float, str | None]
@@ -78,9 +87,11 @@ class _Known:
     time_s: float
     resting_since_s: float
     is_vague: bool = True
+    is_fixed: bool = False
     speed_m_s: float = 0.0
     recordings: int = 0
     spans_s: list[tuple[float, float]] = field(default_factory=list)
+    former: list["_Known"] = field(default_factory=list)
 
     def cost(self, new: _Sighting) -> float:
         """Twice the negative log-likelihood, but for a constant, that a sighting is of it; infinite if it is not."""
@@ -90,7 +101,7 @@ class _Known:
             for start_s, end_s in self.spans_s
         ):
             return math.inf
-        distance, spread = self._distance(new, new.near_m + self._reach_m(new))
+        distance, spread = self._distance(new, new.near_m + self._reach_m(new) if self.name else 0.0)
         new_low, new_high = new.band_hz
         common = (min(high, new_high) - max(low, new_low)) / (max(high, new_high) - min(low, new_low))
         if common < SAME and (self.is_vague or new.is_vague):
@@ -98,6 +109,32 @@ class _Known:
         # Of two names for one place, such as a station and a fragment of it, the one that is heard more often wins.
         prior = 2 * math.log(max(self.recordings, 1))
         return distance + spread + _BAND_WEIGHT * (1 - common) - prior if distance < GATE else math.inf
+
+    def is_at(self, new: _Sighting, reach_m: float) -> bool:
+        """Whether a sighting lies at its place, or within this distance of it."""
+        return self._distance(new, reach_m)[0] < GATE
+
+    def leave_for(self, new: _Sighting) -> list["_Known"]:
+        """Note a leap to another place. If it is back at a former one, return those at which it was meanwhile.
+
+        What moves seldom comes back to the very same place, but fixed stations that take turns always seem to.
+        """
+        if new.time_s <= self.time_s or new.is_vague or self.is_vague or self.is_at(new, new.near_m):
+            return []
+        left = _Known(
+            "",
+            (math.inf, None),
+            self.bands_hz.copy(),
+            self.places,
+            self.time_s,
+            self.time_s,
+            is_vague=False,
+            is_fixed=True,
+        )
+        places = [*self.former, left]
+        back = next((index for index, place in enumerate(places) if place.is_at(new, 0.0)), len(places))
+        self.former = places[:back][-_FORMER_PLACES:]
+        return places[back + 1 :]
 
     def hear(self, new: _Sighting) -> None:
         """Take a sighting as one of its own."""
@@ -115,6 +152,8 @@ class _Known:
         self.places, self.time_s, self.is_vague = new.places, new.time_s, new.is_vague
 
     def _reach_m(self, new: _Sighting) -> float:
+        if self.is_fixed:
+            return 0.0
         path = new.found.path
         if path and path.propagation == "line_of_sight" and (path.height_m or 0.0) > _AIRBORNE_M:
             unknown_m_s = _AIR_M_S
@@ -134,10 +173,15 @@ class _Known:
 
 
 class Roster:
-    """The transmitters that have been heard. `names` gives one that has never been used, whenever it is asked."""
+    """The transmitters that have been heard. `names` gives one that has never been used, whenever it is asked.
+
+    Attributes:
+        returned: the names that leapt back to a former place in the last recording, and so may have been shared.
+    """
 
     def __init__(self, names: Iterator[str]) -> None:
         self._names = names
+        self.returned: set[str] = set()
         self._known: dict[_Known, None] = {}
         """The one that was last heard comes last."""
 
@@ -153,14 +197,21 @@ class Roster:
         costs = {(index, one): one.cost(new) for index, new in enumerate(sightings) for one in self._known}
         costs = {pair: cost for pair, cost in costs.items() if cost < math.inf}
         waiting, named = list(range(len(sightings))), dict[int, _Known]()
+        self.returned = set()
         while waiting:
             index, known = (
                 min(costs, key=costs.__getitem__) if costs else (waiting[0], self._new(sightings[waiting[0]]))
             )
             waiting.remove(index)
+            known.name = known.name or next(self._names)
+            if suspected := known.leave_for(sightings[index]):
+                self.returned.add(known.name)
+                self._known |= dict.fromkeys(suspected)
             known.hear(sightings[index])
             self._known[known] = self._known.pop(known, None)
-            costs |= {(other, known): known.cost(sightings[other]) for other in waiting}
+            costs |= {
+                (other, changed): changed.cost(sightings[other]) for other in waiting for changed in (known, *suspected)
+            }
             costs = {pair: cost for pair, cost in costs.items() if pair[0] != index and cost < math.inf}
             named[index] = known
         for known in named.values():

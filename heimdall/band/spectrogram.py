@@ -32,7 +32,6 @@ _CACHED_SAMPLES: Final = 1 << 16
 """Transformed at once, so that they stay in the processor's cache."""
 _BLOCK_ROWS: Final = 16
 """Rows that are averaged to find a bin's quiet level; noise then scatters by an eighth."""
-_FEWEST_BLOCKS: Final = 8
 _QUIET_SHARE: Final = 0.1
 """A channel that is free for this share of the time shows its noise."""
 _QUIET_MARGIN: Final = 1.3
@@ -152,7 +151,8 @@ def _transform(samples: Samples, grid: Grid, out: Levels) -> None:
 
 def _quiet_level(power: Levels) -> Levels:
     """The level of each bin while its channel is free, or else of what is always there."""
-    rows = int(np.clip(len(power) // _FEWEST_BLOCKS, 1, _BLOCK_ROWS))
+    # The quantile of shorter blocks would lie far below the noise, which would then pass for a signal.
+    rows = min(len(power), _BLOCK_ROWS)
     blocks = power[: len(power) // rows * rows].reshape(-1, rows, power.shape[1]).mean(axis=1)
     recorded = blocks[blocks.any(axis=1)]  # Lost samples are filled with zeros.
     if not len(recorded):

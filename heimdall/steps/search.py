@@ -127,6 +127,8 @@ class Monitor:
         except CaptureError as error:
             log_skipped(logger, "recordings", error)
             return []
+        for outcome in searched.outcomes:
+            outcome.transmission.begins_track = outcome.transmission.source in self._roster.returned
         for line in () if searched.error else searched.summary():
             logger.info("%s: %s", recording.name, line)
         outcomes = [*searched.outcomes, *([Outcome(recording, searched.error)] if searched.error else [])]

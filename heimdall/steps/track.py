@@ -82,8 +82,8 @@ class Tracking:
         """Among transmissions with sources, one that names none has no track."""
         self._has_sources |= any(one.source is not None for one in transmissions)
 
-    def follow(self, found: Found, job: object) -> None:
-        """Give a fix its track. `job` is what was located, if that is known."""
+    def follow(self, found: Found, job: object, *, anew: bool = False) -> None:
+        """Give a fix its track, which may begin `anew`. `job` is what was located, if that is known."""
         if not (found.source or found.fix.session_id):
             if not isinstance(job, Capture | Arrivals):
                 self._say(_NO_SESSION)
@@ -95,6 +95,8 @@ class Tracking:
         if dated and not found.fix.capture_time:
             self._say(_UNDATED)
         seen_at = found.fix.capture_time if dated else format_datetime_ns(round((found.time_s or 0.0) * NANOSECONDS))
+        if anew:
+            self._tracks.forget(found.fix.publisher, found.track_name)
         found.track = self._tracks.update(
             found.fix.model_copy(update={"session_id": found.track_name, "capture_time": seen_at})
         )

@@ -125,7 +125,7 @@ class Writer:
                 found.marks = self._marks
                 place_in_time(found, one)
                 if self._tracking:
-                    self._tracking.follow(found, one.job)
+                    self._tracking.follow(found, one.job, anew=one.begins_track)
         return entries
 
     def _begin(self, first: Found) -> None:

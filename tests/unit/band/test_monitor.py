@@ -29,6 +29,7 @@ from heimdall.tracking.track import Track
 from heimdall.watching import pace
 from heimdall.wire.result import Coordinates
 from heimdall.wire.time import later
+from tests.support import rooftops
 from tests.support.bands import SETTING, busy, scene
 from tests.support.real_data import real_data
 
@@ -230,3 +231,51 @@ def test_falling_behind_is_said_when_it_doubles_and_when_it_ends(tmp_path, monke
         "warning: falling behind: a.wav has waited 170 s",
         "caught up with the receivers",
     ]
+
+
+@pytest.mark.parametrize("turns", ["ababab", "aabbaabbab", "abcabcabc", "abcbacbabc"])
+@pytest.mark.parametrize("apart_m", [600, 1400])
+def test_fixed_stations_that_take_turns_get_a_name_each(turns, apart_m):
+    """Each is within a car's reach of the others, so at first they share one."""
+    known, names = roster.Roster(f"t{n}" for n in count(1)), []
+    for minute, station in enumerate(3 * turns):
+        (found,) = known.recognised([heard(apart_m * "abc".index(station))], 60.0 * minute)
+        names.append((station, found.transmitter))
+    settled = set(names[len(turns) :])
+    assert len(settled) == len({name for _, name in settled}) == len(set(turns))
+
+
+def test_a_car_that_drives_there_and_back_keeps_its_name():
+    """Even if it is heard at the very same places."""
+    known = roster.Roster(f"t{n}" for n in count(1))
+    found = [known.recognised([heard(1000 * (4 - abs(minute - 4)))], 60.0 * minute) for minute in range(11)]
+    assert {car.transmitter for (car,) in found} == {"t1"}
+
+
+@pytest.mark.slow
+def test_stations_that_take_turns_never_get_a_speed(watch, tmp_path, monkeypatch):
+    """The track that they have shared begins again."""
+    monkeypatch.chdir(tmp_path)
+    Path("receivers.csv").write_text(rooftops.TABLE)
+    for minute in range(6):
+        rooftops.record(60 * minute, place=(3000 + 2500 * (minute % 2), 3000))
+    tracks = [json.loads(line)["track"] for line in watch(".", "--json", "--time-sigma=50ns").stdout.splitlines()]
+    assert [f"{track['source']}:{track['fixes']}" for track in tracks] == [
+        "t1:1",
+        "t1:2",
+        "t1:1",
+        "t2:1",
+        "t1:2",
+        "t2:2",
+    ]
+    assert not any(track["course_known"] for track in tracks)
+
+
+def test_a_late_group_does_not_replace_a_newer_fix_on_the_page():
+    """A transmitter that only the late group holds is shown."""
+    page = document.Page(is_monitor=True)
+    for second, names in ((90, ["car"]), (30, ["car", "van"])):
+        dated = {"capture_time": later(NOON, second)}
+        fixes = {name: heard(second).model_copy(update=dated | {"job_id": f"{name}-{second}"}) for name in names}
+        page.add([Found(name, fix, name) for name, fix in fixes.items()])
+    assert [job in page.fragment() for job in ("car-90", "car-30", "van-30")] == [True, False, True]

@@ -28,7 +28,7 @@ def samples(second, name, place=PLACE_M, length=6000, paths=((1, 0),)):
     return 0.1 * np.fft.ifft(sent * response, norm="ortho") + 0.004 * noise
 
 
-def write(stem, second, iq):
+def write(stem, second, iq, frequency_hz=145e6):
     """Write samples (N,) or (R, N) that begin so long after noon, and return the name of the file."""
     iq = np.atleast_2d(iq)
     iq.T.astype("<c8").tofile(f"{stem}.sigmf-data")
@@ -36,7 +36,7 @@ def write(stem, second, iq):
     described = {"datatype": "cf32_le", "sample_rate": RATE, "version": "1.2.0", "num_channels": len(iq)}
     meta = {
         "global": {f"core:{key}": value for key, value in described.items()},
-        "captures": [{"core:sample_start": 0, "core:frequency": 145e6, "core:datetime": start}],
+        "captures": [{"core:sample_start": 0, "core:frequency": frequency_hz, "core:datetime": start}],
         "annotations": [],
     }
     Path(f"{stem}.sigmf-meta").write_text(json.dumps(meta))

@@ -12,6 +12,7 @@ from heimdall.dsp.arrival import recordings
 from heimdall.dsp.arrival.searching import search
 from heimdall.dsp.arrival.searching.closure import has_second_transmitter
 from heimdall.dsp.arrival.searching.segments import combined
+from heimdall.dsp.arrival.searching.stretch import at_first_sample
 from heimdall.simulation import accuracy, waveforms
 from heimdall.simulation.situations import Situation, simulate
 from tests.unit.dsp.test_arrival_search import assert_right, errors, measure, scene
@@ -138,3 +139,18 @@ def test_a_clean_short_pulse_is_refused_as_such(pulse, words):
     pulses = np.exp(-np.square((np.roll(time_s, 4000) - made.delays_s[:, None]) / 1e-4))
     with pytest.raises(heimdall.LocalizationError, match=words):
         heimdall.locate(replace(made.capture, samples=(made.capture.array() + 0.1 * pulse * pulses).astype("c8")))
+
+
+def test_a_stretch_that_the_lags_cannot_decide_widens_their_variances(monkeypatch):
+    """With the prior chance of a third, the lags move by a third of it, and 2/9 of its square is their doubt."""
+    parts = []
+    monkeypatch.setattr(search, "combined", lambda found: parts.extend(found) or combined(found))
+    measure(scene()[0])
+    count = len(parts[0].rows)
+    vague = parts[0].blocks._replace(
+        time_s=np.array([0.5, 1.5]), weight=np.ones((count, 2)), score=np.zeros((count, 2))
+    )
+    part, stretch = replace(parts[0], blocks=vague, drift_s2=np.zeros(count)), np.linspace(-1e-6, 1e-6, count)
+    moved = at_first_sample([part], stretch, np.zeros(count), may_fly=False)
+    np.testing.assert_allclose(part.lag_s - moved.lag_s, stretch / 3, atol=1e-12)
+    np.testing.assert_allclose(moved.bias_s2 - part.bias_s2, 2 / 9 * stretch**2, atol=1e-18)

@@ -15,6 +15,13 @@ _EAST_M_PER_DEG: Final = math.radians(SEMI_MAJOR_AXIS_M)
 _NORTH_M_PER_DEG: Final = _EAST_M_PER_DEG * (1 - ECCENTRICITY_SQUARED)
 _ORIGIN_DIGITS: Final = -4
 """The origin is a multiple of 10 km: 0 for a building, and near the receivers for a national grid."""
+_OPEN_SEA_DEG: Final = 3.0
+"""No land lies so near to 0° N 0° E."""
+
+
+def is_local(latitude_deg: float, longitude_deg: float) -> bool:
+    """Whether a receiver's place must be one of a local frame, which a job does not state."""
+    return max(abs(latitude_deg), abs(longitude_deg)) < _OPEN_SEA_DEG
 
 
 @dataclass(frozen=True, slots=True)

@@ -5,6 +5,7 @@ from collections.abc import Sequence
 from functools import lru_cache
 from typing import Final, NamedTuple
 
+from heimdall.geo.local_frame import is_local
 from heimdall.geo.receiver_geometry import longest_baseline_m
 from heimdall.wire.geo import Receiver
 from heimdall.wire.transmitter import REFLECTION_RANGE_M, Propagation, Transmitter
@@ -130,8 +131,9 @@ def _means_reflection(given: Transmitter, frequency_hz: float | None) -> bool:
 def _steep_heights_m(receivers: Sequence[Receiver], baseline_m: float) -> tuple[float, float] | None:
     """The heights between which a transmitter among the receivers is expected; None if the network is flat."""
     altitudes_m = [one.geolocation.altitude_m for one in receivers]
-    # Files write 0 for an unknown altitude. It is a real one only beside others that could be in the same hall.
-    if not any(altitudes_m) or (not all(altitudes_m) and max(map(abs, altitudes_m)) > _CEILING_M[1]):
+    # An unknown altitude passes for 0 only beside others that could be in the same hall.
+    are_known = all(map(_has_altitude, receivers))
+    if not any(altitudes_m) or (not are_known and max(map(abs, altitudes_m)) > _CEILING_M[1]):
         return None
     high_m = max(altitudes_m)
     ceiling_m = min(max(_CEILING_SHARE * baseline_m, _CEILING_M[0]), _CEILING_M[1])
@@ -147,5 +149,11 @@ def _likely(frequency_hz: float | None, baseline_m: float) -> Propagation:
 
 
 def _lowest_m(receivers: Sequence[Receiver]) -> float:
-    """Altitude of the lowest receiver. Files write 0 for an unknown one."""
-    return min((altitude for one in receivers if (altitude := one.geolocation.altitude_m)), default=0.0)
+    """Altitude of the lowest receiver that has one."""
+    return min((receiver.geolocation.altitude_m for receiver in filter(_has_altitude, receivers)), default=0.0)
+
+
+def _has_altitude(receiver: Receiver) -> bool:
+    """On Earth, files write 0 for an unknown altitude. In local metres, a stated 0 is the floor."""
+    longitude, latitude, *stated = receiver.geolocation.coordinates
+    return any(stated) or (bool(stated) and is_local(latitude, longitude))

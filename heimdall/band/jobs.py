@@ -132,7 +132,7 @@ class EmissionJobs:
             for start, stop in _evenly(*span, max(longest, math.ceil((span[1] - span[0]) / _JOBS_PER_BOX))):
                 spare = max(stop - start - longest, 0) // 2
                 try:
-                    capture = cutter.cut(band_hz, start + spare, stop - spare).corrected()
+                    capture = calibrated_channels(cutter.cut(band_hz, start + spare, stop - spare))[0].corrected()
                 except CaptureError as error:
                     self._uncalibrated += 1
                     self.notes += [f"emissions are left out; of the first, {error}"] * (self._uncalibrated == 1)

@@ -34,7 +34,7 @@ from heimdall.model.stated_arrivals import STATED_DELAY
 
 Tensors = dict[str, NDArray[np.generic]]
 
-FEATURES_VERSION: Final = 4
+FEATURES_VERSION: Final = 5
 """Raise it when the same contract and input give other features. The cache and golden vectors depend on it."""
 
 _CANONICAL: Final = ("batch", "receiver", "mel", "frame", "iq", "sample", "column")

@@ -7,6 +7,7 @@ import logging
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
+from functools import partial
 from pathlib import Path
 from typing import Annotated, Final
 
@@ -37,7 +38,7 @@ from heimdall.steps.complete import Outcome
 from heimdall.steps.cut import batches_of, count_windows, track_window_s, windows_of
 from heimdall.steps.locate import locate_batch
 from heimdall.steps.prepare import check_within, job_of, prepared
-from heimdall.steps.read import Recordings, Stamps
+from heimdall.steps.read import Recordings, Stamps, usable
 from heimdall.steps.review import Review
 from heimdall.steps.search import Monitor, Search
 from heimdall.transmission import Transmission
@@ -166,9 +167,9 @@ class _Run:
         found = recordings.read()
         window_s = track_window_s(found) if self._window_s is None and self.output.tracks else self._window_s
         if window_s is not None:
-            count = sum(count_windows(one, window_s) for one in found)
+            found, counts = usable(found, partial(count_windows, window_s=window_s))
             windows = (window for one in found for window in windows_of(one, window_s, named=len(found) > 1))
-            return self._locate(batches_of(windows), count).exit_code
+            return self._locate(batches_of(windows), sum(counts)).exit_code
         found = [self._sendable(one) for one in found]  # All are checked before the first is sent.
         if not any(isinstance(recording.job, Capture) for recording in found):
             job_of(found[0])  # Raises its error. Beside others, a recording outside the calibration fails alone.
@@ -197,8 +198,7 @@ class _Run:
                 self.messages.print(f"warning: {note}", soft_wrap=True)
 
     def transmitters(self, recordings: Recordings, band: BandOptions) -> ExitCode:
-        found = recordings.read()
-        searches = [Search(one, self.options, band.min_snr_db) for one in found]
+        found, searches = usable(recordings.read(), lambda recording: Search(recording, self.options, band.min_snr_db))
         outcomes, lines = [], []
         with self.backend.opened(self.options["timeout"]) as backend:
             for recording, search in zip(found, searches, strict=True):

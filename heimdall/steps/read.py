@@ -3,13 +3,13 @@
 import logging
 import sys
 import time
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from functools import cache, partial
 from itertools import count
 from os import PathLike
 from pathlib import Path
-from typing import Any
+from typing import Any, TypeVar
 
 from heimdall.amqp.job_message import new_job_id, resampled_id
 from heimdall.errors import CaptureError
@@ -33,6 +33,7 @@ from heimdall.wire.geo import Receiver
 
 logger = logging.getLogger(__name__)
 
+Value = TypeVar("Value")
 FilePath = str | PathLike[str]
 Files = FilePath | Iterable[FilePath]
 """One file, a pattern such as `*.wav`, or several of these."""
@@ -98,6 +99,28 @@ class Recordings:
 
     def _at_rate(self, rate: float) -> list[Transmission]:
         return replace(self, reading=replace(self.reading, resample=rate), job_id=resampled_id(self.job_id)).read()
+
+
+def usable(
+    recordings: Sequence[Transmission], begin: Callable[[Transmission], Value]
+) -> tuple[list[Transmission], list[Value]]:
+    """The recordings that `begin` accepts, and what it gives for each. The others are reported as left out.
+
+    Raises:
+        CaptureError: it accepts none.
+    """
+    accepted, values, errors = [], [], []
+    for recording in recordings:
+        try:
+            values.append(begin(recording))
+            accepted.append(recording)
+        except CaptureError as error:
+            errors.append(error)
+    if errors and not accepted:
+        raise errors[0]
+    for reason in errors:
+        log_skipped(logger, "recordings", reason)
+    return accepted, values
 
 
 def read_recording(

@@ -126,3 +126,12 @@ def test_a_receiver_whose_calibration_has_ended_costs_only_itself(given, tmp_pat
     (ignored,) = fix["receivers_ignored"]
     assert "the calibration of oak holds from" in ignored["reason"]
     assert (len(ids(fix)), sum(left_out(ran).values()), ran.exit_code) == (5, 1, 0)
+
+
+@pytest.mark.parametrize("option", ["--window-ms=50", "--all"])
+def test_a_recording_that_is_too_short_to_cut_costs_only_itself(option):
+    """Alone, it is an error."""
+    short = record(3600, NAMES[:3], length=100)
+    fixes, ran = locate(option, *record(0), *short)
+    assert (len(fixes), left_out(ran), ran.exit_code) == (1, {"recordings": 1}, 0)
+    assert locate(option, *short)[1].exit_code == 2

@@ -26,11 +26,14 @@ plugins:
           options:
             docstring_style: google
             show_source: false
-            show_root_heading: false
-            show_root_toc_entry: false
-            members_order: alphabetical
+            show_root_heading: true
+            show_root_full_path: false
+            members: false # docs/api.py lists them.
             separate_signature: true
-            heading_level: 2
+            show_signature_annotations: true
+            signature_crossrefs: true
+            line_length: 80
+            docstring_section_style: list
 
 markdown_extensions:
   - admonition
@@ -57,6 +60,9 @@ nav:
       - The demo network and its model: examples/README.md
   - How-to:
       - Publish and read results: docs/publishing.md
+      - Call workers from Python: docs/python.md
+      - Handle errors and retries: docs/retries.md
+      - Test your application: docs/testing.md
       - Time stamps instead of IQ: docs/arrivals.md
       - Receivers without GPS: docs/clocks.md
       - Tracks: docs/tracks.md

@@ -17,7 +17,7 @@ import typer
 import typer.main
 from typer.cli import get_docs_for_click
 
-import heimdall
+from docs.api import api_page
 from heimdall.cli import app
 from heimdall.commands.common.loading import LazyCommands
 
@@ -25,18 +25,6 @@ ROOT: Final = Path(__file__).resolve().parent.parent
 SOURCE: Final = ROOT / "out/docs/source"
 """As in mkdocs.yml."""
 _LINK: Final = re.compile(r"\]\((?!https?:|mailto:)([^)#\s]+)")
-_API: Final = """# The Python API
-
-What `from heimdall import …` offers.
-
-::: heimdall
-    options:
-      members: {members}
-
-## CommonOptions
-
-::: heimdall.options.CommonOptions
-"""
 
 
 def main() -> int:
@@ -47,7 +35,7 @@ def main() -> int:
         for target in _linked_files(page):
             _copy(target)
     (SOURCE / "docs/commands.md").write_text(_commands(), encoding="utf-8")
-    (SOURCE / "docs/api.md").write_text(_api(), encoding="utf-8")
+    (SOURCE / "docs/api.md").write_text(api_page(), encoding="utf-8")
     command = [sys.executable, "-m", "mkdocs", "build", "--strict", "--config-file", str(ROOT / "mkdocs.yml")]
     environment = os.environ | {"NO_MKDOCS_2_WARNING": "1"}
     built = subprocess.run(command, env=environment, check=False, capture_output=True, text=True)  # noqa: S603 - ours
@@ -83,10 +71,6 @@ def _commands() -> str:
     loaded = [(name, group.load(name)) for name in group.list_commands(context)]
     parts = [get_docs_for_click(obj=command, ctx=context, name=f"heimdall {name}") for name, command in loaded]
     return "# Commands\n\n" + "\n".join(re.sub(r"^#", "##", part, flags=re.MULTILINE) for part in parts)
-
-
-def _api() -> str:
-    return _API.format(members=sorted(heimdall.__all__))
 
 
 if __name__ == "__main__":

@@ -22,8 +22,10 @@ from heimdall.aliases import alias_modules
 from heimdall.wire import presenter
 
 if TYPE_CHECKING:
+    from heimdall import testing as testing
     from heimdall.amqp.subscriber import follow
     from heimdall.band.transmitters import LocatedTransmitter, Transmitters
+    from heimdall.blocking import BlockingClient
     from heimdall.calibration.clocks import Calibration
     from heimdall.capture import Capture, receiver
     from heimdall.claim_store import ClaimStore
@@ -61,6 +63,7 @@ __all__ = [
     "Arrivals",
     "BadReply",
     "BatchResult",
+    "BlockingClient",
     "BrokerUnreachable",
     "Calibration",
     "Capture",
@@ -123,6 +126,7 @@ presenter.provide(_presenter)
 _MODULES: Final = {
     "amqp.subscriber": ("follow",),
     "band.transmitters": ("LocatedTransmitter", "Transmitters"),
+    "blocking": ("BlockingClient",),
     "calibration.clocks": ("Calibration",),
     "capture": ("Capture", "receiver"),
     "claim_store": ("ClaimStore",),
@@ -159,6 +163,8 @@ _MODULES: Final = {
 if not TYPE_CHECKING:  # Type checkers would accept any misspelt name.
 
     def __getattr__(name: str) -> Any:
+        if name == "testing":
+            return import_module("heimdall.testing")
         for module, names in _MODULES.items():
             if name in names:
                 return getattr(import_module(f"heimdall.{module}"), name)

@@ -42,8 +42,8 @@ class Capture:
     Attributes:
         samples: (R, N) or (N,) complex array, full scale = 1, or a list of R arrays; or bytes, interleaved as in SigMF.
             A long recording that is located in this process stays in its files: `read` gives a span of any capture.
-        sample_rate: of all channels, hertz.
-        center_frequency: hertz; None if unknown.
+        sample_rate: the sample rate of every channel, hertz.
+        center_frequency: the frequency that the receivers were tuned to, hertz; None if unknown.
         receivers: one per channel, or the path of their table; may be empty if the model does not need them.
             A table's calibrated clocks are applied when the capture, or a part of it, is located or sent.
         capture_time: time of the first sample, RFC 3339 with up to nine decimal places, or a `datetime`. Without a
@@ -56,6 +56,14 @@ class Capture:
 
     Raises:
         CaptureError: an argument is not valid, or they contradict each other.
+
+    Examples:
+        >>> import numpy as np
+        >>> roof = heimdall.receiver("roof", latitude=45.044, longitude=7.672, time_sigma_ns=100)
+        >>> hill = heimdall.receiver("hill", latitude=45.030, longitude=7.270, time_sigma_ns=100)
+        >>> iq = np.zeros((2, 24_000), np.complex64)
+        >>> heimdall.Capture(samples=iq, sample_rate=48e3, receivers=[roof, hill]).duration_s
+        0.5
     """
 
     samples: CaptureSamples
@@ -182,7 +190,7 @@ class Capture:
         """Resample the capture. Bytes become `cf32_le`.
 
         Args:
-            sample_rate: hertz.
+            sample_rate: the new rate, hertz.
 
         Raises:
             CaptureError: the samples are real-valued, or the rate is too low.

@@ -2,45 +2,44 @@
 
 import asyncio
 import logging
-import math
 import sys
-import time
-from collections.abc import AsyncIterable, Callable, Iterable, Mapping
+from collections.abc import AsyncIterable, Callable, Iterable, Iterator, Mapping
+from dataclasses import replace
 from functools import partial
-from itertools import chain
 from types import TracebackType
-from typing import Any, Self, Unpack, cast
+from typing import Any, Final, Self, Unpack, cast
 
-from heimdall.amqp.job_message import MAX_BODY_BYTES, JobMessage, make_job, resampled_id, with_claim
+from heimdall.amqp.job_message import MAX_BODY_BYTES, JobMessage, with_claim
 from heimdall.amqp.publisher import Sender
 from heimdall.amqp.reconnecting import Connection
-from heimdall.amqp.replies import WITHIN_UNKNOWN, RawReply, noting_unused_within, read_reply, unused_statements
+from heimdall.amqp.replies import RawReply
 from heimdall.amqp.rpc import RpcClient
 from heimdall.capture import Capture
-from heimdall.errors import CaptureError, HeimdallError, LocalizationError
-from heimdall.files.load import JOB_BYTES, fit
-from heimdall.iq import sample_bytes
+from heimdall.claim_store import ClaimStore
+from heimdall.errors import CaptureError, HeimdallError
 from heimdall.options import (
     DEFAULT_OUTSTANDING,
     DEFAULT_PATIENCE_S,
     DEFAULT_TIMEOUT_S,
-    CommonOptions,
     JobOptions,
     PublishOptions,
     check_options,
     places,
 )
 from heimdall.receivers.listed import clock_of
-from heimdall.steps.complete import Outcome
 from heimdall.steps.cut import batches_of
-from heimdall.steps.prepare import Locatable, job_of, prepared, transmission_of, within_of
+from heimdall.steps.pipeline import SHARED_JOB_ID, Request, after_transport, before_transport, with_job_id
+from heimdall.steps.prepare import Locatable, job_of, transmission_of
+from heimdall.steps.queue import QueueTransport, is_batch
 from heimdall.steps.review import Review
 from heimdall.transmission import Transmission
-from heimdall.wire.job import Arrivals
-from heimdall.wire.problems import ErrorCode, model_rate
+from heimdall.wire.job import JOB_ID, Arrivals
 from heimdall.wire.result import BatchResult, JobResult, LocalizationResult
 
 logger = logging.getLogger(__name__)
+
+DEFAULT_CONCURRENCY: Final = 32
+_SEVERAL_SAMPLES: Final = "the capture names several samples to locate: use locate_batch"
 
 
 class HeimdallClient:
@@ -51,17 +50,20 @@ class HeimdallClient:
 
     Args:
         url: `amqp://user:password@host:port/vhost`, or `amqps://`; for a cluster several, separated by white space.
-        connect_timeout: for connecting, with retries, seconds.
+        connect_timeout: how long to keep trying to connect, in seconds.
 
-    Example:
-        >>> async with HeimdallClient("amqp://localhost") as client:  # doctest: +SKIP
-        ...     result = await client.locate(capture, timeout=10)
+    Examples:
+        >>> async def main():
+        ...     async with heimdall.HeimdallClient(os.environ["HEIMDALL_AMQP_URL"]) as client:
+        ...         return await client.locate(heimdall.load("examples/scene.sigmf-meta"), timeout=60)
+        >>> round(asyncio.run(main()).position.latitude, 2)
+        45.11
     """
 
     def __init__(self, url: str, *, connect_timeout: float = DEFAULT_TIMEOUT_S) -> None:
         self._asker = RpcClient()
         self._connection = Connection(url, connect_timeout, self._asker.on_reply)
-        self._warned_of: set[str] = set()
+        self._transport = QueueTransport(self)
 
     async def __aenter__(self) -> Self:
         """Connect.
@@ -81,7 +83,7 @@ class HeimdallClient:
         """Locate the transmitter in a capture, or from its times of arrival.
 
         Args:
-            capture: to locate.
+            capture: what to locate. For a capture with `windows`, use `locate_batch`.
             **options: see `JobOptions`.
 
         Raises:
@@ -92,8 +94,8 @@ class HeimdallClient:
             BrokerUnreachable: the connection was lost and not restored.
             BadReply: the reply is not valid.
         """
-        if _is_batch(transmission_of(capture).job):
-            raise CaptureError("the capture names several samples to locate: use locate_batch")
+        if is_batch(transmission_of(capture).job):
+            raise CaptureError(_SEVERAL_SAMPLES)
         answer = await self.request(capture, **options)
         assert isinstance(answer, LocalizationResult)
         return answer
@@ -111,68 +113,35 @@ class HeimdallClient:
         return answer
 
     async def locate_many(
-        self, captures: Iterable[Locatable], *, concurrency: int = 32, **options: Unpack[JobOptions]
+        self, captures: Iterable[Locatable], *, concurrency: int = DEFAULT_CONCURRENCY, **options: Unpack[JobOptions]
     ) -> list[LocalizationResult | HeimdallError]:
         """Locate many captures concurrently, each as a job.
 
         Args:
-            captures: any iterable, consumed as jobs end; time stamps some hundred ahead, and checked together.
+            captures: any iterable. Recordings are taken from it as jobs end. Times of arrival are read some hundred
+                ahead, and checked together.
             concurrency: maximum number of jobs at a time.
-            **options: for each job, see `JobOptions`; do not use `job_id`.
+            **options: see `JobOptions`. To choose job ids, pass `Transmission`s that have them, not `job_id`.
 
         Returns:
             For each capture, in order, its result or the error that `locate` would raise.
         """
-        free, review = places(concurrency), Review()
-        tasks: list[list[asyncio.Task[Outcome]]] = []
-
-        async def outcome(one: Transmission) -> Outcome:
-            try:
-                within = within_of(options.get("within"), one)
-                own = options | {"within": within} if within else options
-                answer = one.job if isinstance(one.job, HeimdallError) else await self.locate(one.job, **own)
-                return Outcome(one, answer).complete()
-            except HeimdallError as error:
-                return Outcome(one, error)
-            finally:
-                free.release()
-
+        if options.get("job_id") is not None:  # Released programs may pass it, so it is not refused.
+            logger.warning("%s", SHARED_JOB_ID)
+        jobs = ConcurrentJobs(self, concurrency, options)
         try:
-            for batch in batches_of(map(transmission_of, captures), ahead=False):
-                tasks.append([])
-                for one in review.before(batch):
-                    await free.acquire()
-                    tasks[-1].append(asyncio.create_task(outcome(one)))
-            outcomes = [one for of_batch in tasks for one in review.after(await asyncio.gather(*of_batch))]
+            for batch in jobs.batches(captures):
+                await jobs.start(batch)
+            return await jobs.results()
         finally:
-            for task in chain(*tasks):  # Only if there was an error, some have not ended.
-                task.cancel()
-        for note in review.notes():
-            logger.warning("%s", note)
-        return [one.error or cast(LocalizationResult, one.result) for one in outcomes]
+            await jobs.cancel()
 
     async def request(self, capture: Locatable, **options: Unpack[JobOptions]) -> JobResult:
         """Locate a capture, as a single or batch job. Raises the same errors as `locate`."""
         check_options(options, JobOptions.__annotations__)
-        one = await _prepared(capture)
-        options["within"] = within_of(options.get("within"), one)
-        return cast(JobResult, Outcome(one, await self._request(job_of(one), options)).complete().result)
-
-    async def _request(self, capture: Capture | Arrivals, options: JobOptions) -> JobResult:
-        timeout = options.get("timeout", DEFAULT_TIMEOUT_S)
-        ends = time.monotonic() + timeout
-        try:
-            return await self._ask(capture, timeout, options)
-        except LocalizationError as error:
-            rate = _wanted_rate(error, resample=options.get("resample", False))
-            if rate is None or isinstance(capture, Arrivals):
-                raise
-            # The old id keeps its stored error, so the resampled capture needs a new one.
-            again: JobOptions = {**options, "job_id": resampled_id(error.problem.job_id)}
-        logger.info("the model takes %.12g S/s, not %.12g: resampled and sent again", rate, capture.sample_rate)
-        left = max(0.0, ends - time.monotonic())  # Resampling here is no waiting for a worker.
-        capture = await asyncio.to_thread(_resampled, capture, rate)
-        return await self._ask(capture, left, again)
+        (request,) = await _requests([_identified(capture, options.get("job_id"))], options)
+        (outcome,) = after_transport([request], [await self._transport.result(request, options)])
+        return cast(JobResult, outcome.result)
 
     async def ask(self, job: JobMessage, *, timeout: float, attempt_timeout: float | None = None) -> RawReply:
         """Publish a job, and return the worker's reply unparsed.
@@ -195,8 +164,8 @@ class HeimdallClient:
         Waits up to `patience_s` for a full queue or a lost connection.
 
         Args:
-            capture: to publish, at the model's sample rate; otherwise the job fails later.
-            job_id: 1-128 of `[A-Za-z0-9._-]`; default: a new one.
+            capture: what to locate. It must have the model's sample rate, or the job fails later.
+            job_id: 1 to 128 characters of `[A-Za-z0-9._-]`; default: that of a `Transmission`, or else a new one.
             **options: see `PublishOptions`.
 
         Returns:
@@ -256,52 +225,105 @@ class HeimdallClient:
         """Create a sender that uses this client's connection."""
         return Sender(self._connection, outstanding=outstanding, patience_s=patience_s)
 
-    async def _ask(self, capture: Capture | Arrivals, timeout: float, options: JobOptions) -> JobResult:
-        expires = options.get("expire", True) and math.isfinite(timeout)
-        deadline_ms = int((time.time() + timeout) * 1000) if expires else None
-        job = self._message(capture, options, job_id=options.get("job_id"), deadline_ms=deadline_ms)
-        reply = await self.ask(job, timeout=timeout, attempt_timeout=options.get("attempt_timeout"))
-        if "within" in job.headers and (noted := noting_unused_within(reply)) is not reply:
-            reply = noted
-            if "within" not in self._warned_of:  # `publish` shows no answers.
-                self._warned_of.add("within")
-                logger.warning("%s", WITHIN_UNKNOWN)
-        answer = read_reply(job.job_id, reply.content_type, reply.body, batch=_is_batch(capture))
-        if unused := [name for name in unused_statements(capture, answer) if name not in self._warned_of]:
-            self._warned_of.update(unused)
-            logger.warning(
-                "the worker ignored the transmitter's %s: it is older than 0.3.0, or its model has no use for that",
-                " and ".join(unused),
-            )
-        return answer
-
     async def prepared(self, capture: Locatable, job_id: str | None, options: PublishOptions) -> JobMessage:
         """Make a job without a reply address. Stores the body first if it is too large for a message."""
         check_options(options, PublishOptions.__annotations__)
-        one = await _prepared(capture)
-        store, capture = options.get("store"), job_of(one)
-        job = self._message(
-            capture,
-            options | {"within": within_of(options.get("within"), one)},
-            job_id=job_id,
+        (request,) = await _requests([_identified(capture, job_id)], options)
+        store = options.get("store")
+        job = self._transport.message(
+            request,
+            options,
             deadline_ms=options.get("deadline_ms"),
             reply_to=None,
             max_body_bytes=MAX_BODY_BYTES if store is None else sys.maxsize,
         )
-        if store is None or isinstance(capture, Arrivals) or len(job.body) <= store.above_bytes:
+        if store is None or isinstance(request.transmission.job, Arrivals) or len(job.body) <= store.above_bytes:
             return job
+        return await self._deposited(job, store)
+
+    async def _deposited(self, job: JobMessage, store: ClaimStore) -> JobMessage:
         return with_claim(job, await store.deposit(job.body))
 
-    def _message(self, capture: Capture | Arrivals, options: Mapping[str, Any], **more: Any) -> JobMessage:
-        common = {name: options[name] for name in CommonOptions.__annotations__ if name in options}
-        return make_job(capture, user_id=self._connection.user, **common, **more)
+
+class ConcurrentJobs:
+    """The jobs of one call of `locate_many`. The caller feeds it, so that its own thread reads the input."""
+
+    def __init__(self, client: HeimdallClient, concurrency: int, options: JobOptions) -> None:
+        check_options(options, JobOptions.__annotations__)
+        self._client = client
+        self._options = options
+        self._slots = places(concurrency)
+        self._review = Review()
+        self._started: list[tuple[list[Request], list[asyncio.Task[JobResult | HeimdallError]]]] = []
+
+    def batches(self, captures: Iterable[Locatable]) -> Iterator[list[Transmission]]:
+        """Read the input in the batches that `start` takes."""
+        return batches_of(map(self._single, captures), ahead=False)
+
+    async def start(self, batch: list[Transmission]) -> None:
+        """Send the jobs of a batch, each as soon as few enough others are waiting for their answers."""
+        try:
+            requests = await _requests(batch, self._options, self._review)
+        except CaptureError as error:
+            requests = [Request(replace(transmission, job=error), None) for transmission in batch]
+        tasks: list[asyncio.Task[JobResult | HeimdallError]] = []
+        self._started.append((requests, tasks))
+        for request in requests:
+            if request.error is None:
+                await self._slots.acquire()
+                task = asyncio.create_task(self._answer(request))
+                task.add_done_callback(lambda _: self._slots.release())
+                tasks.append(task)
+
+    async def results(self) -> list[LocalizationResult | HeimdallError]:
+        """Wait for all jobs, and return each one's result or error in the order of the input."""
+        outcomes = []
+        for requests, tasks in self._started:
+            outcomes += after_transport(requests, await asyncio.gather(*tasks), self._review)
+        for note in self._review.notes():
+            logger.warning("%s", note)
+        return [outcome.error or cast(LocalizationResult, outcome.result) for outcome in outcomes]
+
+    async def cancel(self) -> None:
+        """Stop waiting for the jobs that have no answer yet."""
+        for _, tasks in self._started:
+            for task in tasks:
+                task.cancel()
+
+    async def _answer(self, request: Request) -> JobResult | HeimdallError:
+        """Send a job through the client's `locate`, which programs may have overridden."""
+        options = self._options.copy()
+        if request.transmission.job_id is not None:
+            options["job_id"] = request.transmission.job_id
+        if request.within is not None:
+            options["within"] = request.within
+        try:
+            return await self._client.locate(job_of(request.transmission), **options)
+        except HeimdallError as error:
+            return error
+
+    def _single(self, given: Locatable) -> Transmission:
+        transmission = _identified(given, self._options.get("job_id"))
+        return replace(transmission, job=CaptureError(_SEVERAL_SAMPLES)) if is_batch(transmission.job) else transmission
 
 
-async def _prepared(given: Locatable) -> Transmission:
-    """Steadying samples takes long, so it leaves the event loop."""
-    one = transmission_of(given)
-    has_clocks = isinstance(one.job, Capture) and any(map(clock_of, one.job.receivers))
-    return await asyncio.to_thread(prepared, one) if has_clocks else one
+def _identified(given: Locatable, job_id: str | None) -> Transmission:
+    """Like `with_job_id`. Released clients ignored a transmission's own id, so an invalid one must not fail it."""
+    transmission = with_job_id(given, job_id)
+    if job_id is None and transmission.job_id is not None and not JOB_ID.fullmatch(str(transmission.job_id)):
+        logger.warning("the transmission's job_id %r is not valid: the job gets a new one", transmission.job_id)
+        return replace(transmission, job_id=None)
+    return transmission
+
+
+async def _requests(
+    batch: list[Transmission], options: Mapping[str, Any], review: Review | None = None
+) -> list[Request]:
+    """Call `before_transport`; in a thread if it must compensate samples for clock drift, which takes long."""
+    captures = [transmission.job for transmission in batch if isinstance(transmission.job, Capture)]
+    if any(clock_of(receiver) for capture in captures for receiver in capture.receivers):
+        return await asyncio.to_thread(before_transport, batch, options, review)
+    return before_transport(batch, options, review)
 
 
 async def _each(
@@ -313,23 +335,3 @@ async def _each(
         return
     for capture in captures:
         yield capture
-
-
-def _resampled(capture: Capture, rate: float) -> Capture:
-    """The capture at another rate, and no larger than it was or than workers accept by default."""
-    size = capture.length * capture.num_channels * sample_bytes(capture.datatype)
-    whole = capture.resampled(rate)
-    fitted = fit(whole, max(JOB_BYTES, size))
-    if fitted.length < whole.length:
-        logger.info("at that rate, only the first %.3g s of %.3g s fit into a job", fitted.duration_s, whole.duration_s)
-    return fitted
-
-
-def _is_batch(capture: object) -> bool:
-    return isinstance(capture, Capture) and bool(capture.windows)
-
-
-def _wanted_rate(error: LocalizationError, *, resample: bool) -> float | None:
-    if not resample or error.code is not ErrorCode.SAMPLE_RATE_MISMATCH:
-        return None
-    return model_rate(error.problem)

@@ -1,5 +1,6 @@
 """The library's exceptions, all derived from `HeimdallError`."""
 
+from heimdall.option_names import for_caller
 from heimdall.wire.problems import ErrorCode, Problem
 
 
@@ -21,6 +22,9 @@ class HeimdallError(Exception):
 
 class CaptureError(HeimdallError, ValueError):
     """A file, a sample array or an option is not valid. Nothing was published."""
+
+    def __init__(self, *args: object) -> None:
+        super().__init__(*(for_caller(text) if isinstance(text, str) else text for text in args))
 
 
 class InvalidUrl(CaptureError):
@@ -47,7 +51,7 @@ class PublishRefused(HeimdallError):
     """The broker refused the job, so no worker has it. Publishing it again is safe.
 
     Attributes:
-        job_id: of the refused job.
+        job_id: the id of the refused job.
         retriable: whether it may succeed later by itself, as with a full queue.
     """
 
@@ -63,7 +67,7 @@ class LocalizationTimeout(HeimdallError, TimeoutError):
     The job may still be computed. To get its stored outcome, send the same capture with the same `job_id` again.
 
     Attributes:
-        job_id: of the unanswered job.
+        job_id: the id of the unanswered job.
         published: whether the broker may have the job.
         confirmed: whether the broker has confirmed that it has the job.
     """
@@ -83,7 +87,7 @@ class LocalizationError(HeimdallError):
     """
 
     def __init__(self, problem: Problem) -> None:
-        super().__init__(f"{problem.title}: {problem.detail}")
+        super().__init__(for_caller(f"{problem.title}: {problem.detail}"))
         self.problem = problem
 
     @property

@@ -10,7 +10,6 @@ from importlib.util import find_spec
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, Unpack, cast
 
-from heimdall.capture import Capture
 from heimdall.errors import CaptureError, HeimdallError, LocalizationError
 from heimdall.files.reading import ReadOptions
 from heimdall.locating.members import Members
@@ -18,7 +17,9 @@ from heimdall.options import JobOptions, check_options
 from heimdall.solver import BUILTIN
 from heimdall.steps.cut import batches_of
 from heimdall.steps.locate import Here, Progress, locate_batch
+from heimdall.steps.pipeline import refuse_shared_job_id
 from heimdall.steps.prepare import Locatable, transmission_of
+from heimdall.steps.queue import is_batch
 from heimdall.steps.read import Files, GivenReceivers, read_recording
 from heimdall.steps.review import Review
 from heimdall.steps.search import Search
@@ -31,6 +32,7 @@ if TYPE_CHECKING:
 logger = logging.getLogger(__name__)
 
 ModelPath = str | os.PathLike[str]
+"""The path of an ONNX file."""
 _EXTRA: Final = ("onnxruntime", "pyproj", "shapely", "blake3")
 
 
@@ -55,13 +57,31 @@ class Locator:
         ModelRejected: the file cannot be loaded, has no valid contract, or does not reproduce its golden vectors.
         CaptureError: the extra `local` is not installed.
 
-    Example:
-        >>> locator = Locator()
-        >>> results = [locator.request(capture) for capture in captures]  # doctest: +SKIP
+    Examples:
+        >>> locator = heimdall.Locator()
+        >>> result = locator.locate(heimdall.load("examples/scene.sigmf-meta"))
+        >>> round(result.position.latitude, 2), round(result.position.longitude, 2)
+        (45.11, 7.53)
     """
 
     def __init__(self, model: ModelPath | None = None) -> None:
         self._here = load_here(model)
+
+    def locate(
+        self, capture: Locatable, *, progress: Progress | None = None, **options: Unpack[JobOptions]
+    ) -> LocalizationResult:
+        """Locate the transmitter in a capture, or from its times of arrival.
+
+        Args:
+            capture: what to locate. For a capture with `windows`, use `request`.
+            progress: called with the fraction of the work that is done, from 0 to 1.
+            **options: see `JobOptions`. Those about timeouts and the cache, and `truth`, have no effect here.
+
+        Raises:
+            CaptureError: the capture or an option is not valid.
+            LocalizationError: it cannot be located; the error says why.
+        """
+        return cast(LocalizationResult, self._here.result(_single(capture), options, progress))
 
     def request(
         self,
@@ -81,7 +101,7 @@ class Locator:
             CaptureError: the job or an option is not valid.
             LocalizationError: the job cannot be located; the error says why.
         """
-        return _result(self._here, transmission_of(job), options, progress)
+        return self._here.result(job, options, progress)
 
     def locate_many(
         self, jobs: Iterable[Locatable], **options: Unpack[JobOptions]
@@ -94,18 +114,20 @@ class Locator:
 
         Args:
             jobs: captures without `windows`, times of arrival, or the transmissions of `read_arrivals`.
-            **options: as for `request`, but each job gets a new id. `compact=True` saves drawing their GeoJSON.
+            **options: as for `locate`, without `job_id`. `compact=True` saves drawing their GeoJSON.
 
         Raises:
             CaptureError: an option is not valid.
 
-        Example:
-            >>> fixes = list(Locator().locate_many(read_arrivals("arrivals.csv", "receivers.csv")))  # doctest: +SKIP
+        Examples:
+            >>> table, receivers = "examples/tables/arrivals.csv", "examples/tables/receivers.csv"
+            >>> transmissions = heimdall.read_arrivals(table, receivers, time_sigma_ns=100)
+            >>> [len(fix.receivers_used) for fix in heimdall.Locator().locate_many(transmissions)]
+            [5, 5, 5]
         """
-        if options.get("job_id") is not None:
-            raise CaptureError("job_id names one job: use Locator.request")
+        refuse_shared_job_id(options)
         review = Review()
-        for batch in batches_of((_single(transmission_of(one)) for one in jobs), ahead=isinstance(jobs, Sequence)):
+        for batch in batches_of(map(_single, jobs), ahead=isinstance(jobs, Sequence)):
             for one in locate_batch(self._here, batch, options, review=review):
                 yield one.error or cast(LocalizationResult, one.result)
         for note in review.notes():
@@ -148,12 +170,17 @@ def locate(  # noqa: PLR0913
         progress: called with the fraction of the work that is done, from 0 to 1.
         **options: see `JobOptions`.
 
-    Example:
-        >>> locate(["a.wav", "b.wav", "c.wav"], receivers="receivers.csv").position  # doctest: +SKIP
+    Examples:
+        >>> result = heimdall.locate("examples/scene.sigmf-meta", confidence=0.95)
+        >>> round(result.position.latitude, 2), round(result.position.longitude, 2)
+        (45.11, 7.53)
+        >>> result.ellipse.semi_major_m < 100
+        True
     """
-    one = _single(_given(capture, receivers, time_sigma_ns, reading))
+    transmission = _single(_given(capture, receivers, time_sigma_ns, reading))
     options.setdefault("resample", not isinstance(capture, Locatable))
-    return cast(LocalizationResult, _result(_builtin() if model is None else load_here(model), one, options, progress))
+    here = _builtin() if model is None else load_here(model)
+    return cast(LocalizationResult, here.result(transmission, options, progress))
 
 
 def locate_all(  # noqa: PLR0913
@@ -183,9 +210,10 @@ def locate_all(  # noqa: PLR0913
         CaptureError: the capture or an option is not valid.
         LocalizationError: the model refuses the recording, for example for lack of the clocks' accuracy.
 
-    Example:
-        >>> for found in locate_all(["a.wav", "b.wav", "c.wav"], receivers="receivers.csv"):  # doctest: +SKIP
-        ...     print(found.band_hz, found.kind, found.position)
+    Examples:
+        >>> for found in heimdall.locate_all("examples/scene.sigmf-meta"):
+        ...     print(found.transmitter, found.kind, round(found.position.latitude, 2))
+        t1 continuous 45.11
     """
     check_options(options, JobOptions.__annotations__)
     here = _builtin() if model is None else load_here(model)
@@ -206,17 +234,13 @@ def _given(
     return transmission_of(given)
 
 
-def _result(here: Here, one: Transmission, options: JobOptions, progress: Progress | None) -> JobResult:
-    (outcome,) = locate_batch(here, [replace(one, job_id=options.get("job_id", one.job_id))], options, progress)
-    return cast(JobResult, outcome.result)
-
-
 @lru_cache(maxsize=1)
 def _builtin() -> Here:
     return load_here(None)
 
 
-def _single(one: Transmission) -> Transmission:
-    if isinstance(one.job, Capture) and one.job.windows:
+def _single(given: Locatable) -> Transmission:
+    transmission = transmission_of(given)
+    if is_batch(transmission.job):
         raise CaptureError("the capture names several samples to locate: use Locator.request")
-    return one
+    return transmission

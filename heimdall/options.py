@@ -26,13 +26,14 @@ class CommonOptions(TypedDict, total=False):
 
     Attributes:
         session_id: groups the fixes of one source.
-        confidence: of the ellipses, one or several in (0, 0.999]; default: 0.68 and 0.95.
+        confidence: the confidence levels of the ellipses, one or several in (0, 0.999]; default: 0.68 and 0.95.
         cache_enabled: whether cached model output may be used; default true.
         continue_on_error: for batch jobs: whether the others are located if one sample fails; default true.
         compact: whether to omit the features of `geojson`, which are two thirds of the answer's bytes; default false.
         truth: where the transmitter really is, for the workers' figures of accuracy. The answer does not depend on it.
             As text, it may state its uncertainty: `"45.044,7.672,sigma=50m"`.
-        within: where the transmitter can be; see `Circle`. It steadies coarse fixes, and draws others inwards.
+        within: a soft prior on where the transmitter can be: a radius in metres around the receivers' middle, or
+            latitude, longitude and radius. It affects only poorly constrained fixes.
     """
 
     session_id: str | None
@@ -45,12 +46,12 @@ class CommonOptions(TypedDict, total=False):
 
 
 class JobOptions(CommonOptions, total=False):
-    """Options of a job that is answered: the `CommonOptions`, and these.
+    """Options of a job that is answered. Pass them as keyword arguments.
 
     Attributes:
-        job_id: 1-128 of `[A-Za-z0-9._-]`; default: a new one. The same id with the same capture returns the stored
-            outcome.
-        timeout: for everything, with repeats and reconnects, seconds; default 10.
+        job_id: 1 to 128 characters of `[A-Za-z0-9._-]`; default: that of a `Transmission`, or else a new one. The same
+            id with the same capture returns the stored outcome.
+        timeout: how long to wait for the answer, including retries and reconnects, seconds; default 10.
         attempt_timeout: time without a reply after which the job is published again, seconds; default: 0.6 of the
             timeout. Repeats are answered from the store, without a second inference.
         expire: whether the worker may skip the job after the timeout; default true.
@@ -73,12 +74,12 @@ class Requester(Protocol):
 
 
 class PublishOptions(CommonOptions, total=False):
-    """Options of a job that is only published: the `CommonOptions`, and these.
+    """Options of a job that is only published. Pass them as keyword arguments.
 
     Attributes:
         deadline_ms: Unix time in milliseconds after which the job expires; default: none.
         patience_s: how long to retry if the broker refuses the job or is unreachable, seconds; default 60.
-        store: for bodies that are too large for a message; default: refuse them.
+        store: where to put bodies that are too large for a message; default: refuse them.
     """
 
     deadline_ms: int | None

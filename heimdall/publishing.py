@@ -24,9 +24,10 @@ from heimdall.files.windows import Stretch, Windows
 from heimdall.iq import CF32_BYTES
 from heimdall.journal import Journal
 from heimdall.options import JobOptions, PublishOptions
-from heimdall.steps.prepare import job_of, prepared
-from heimdall.transmission import Transmission
-from heimdall.wire.problems import ErrorCode, Reason, model_rate
+from heimdall.steps.pipeline import before_transport
+from heimdall.steps.prepare import job_of
+from heimdall.steps.resample import wanted_rate
+from heimdall.wire.problems import ErrorCode, Reason
 from heimdall.wire.time import NANOSECONDS
 
 logger = logging.getLogger(__name__)
@@ -248,7 +249,7 @@ class Publishing:
         return source.sample_rate
 
     def _refused(self, source: Source, error: LocalizationError) -> float | None:
-        if error.code is ErrorCode.SAMPLE_RATE_MISMATCH and (rate := model_rate(error.problem)) is not None:
+        if (rate := wanted_rate(error)) is not None:
             return rate
         if error.reason == Reason.NO_COMMON_SIGNAL:  # Silence is normal, and the worker has accepted the rate.
             return source.sample_rate
@@ -276,8 +277,8 @@ class Publishing:
             capture = loaded.capture
         else:
             capture = source.read(stretch, rate)
-        window = Transmission("", with_time_sigma(capture, how.time_sigma_ns))
-        return cast(Capture, job_of(prepared(window, ci16=how.compact)))
+        (request,) = before_transport([with_time_sigma(capture, how.time_sigma_ns)], {}, ci16=how.compact)
+        return cast(Capture, job_of(request.transmission))
 
     def _key(self, source: Source) -> str:
         """Identify a recording's current content and how it is cut; the same in every run."""

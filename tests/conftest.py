@@ -11,6 +11,7 @@ import pytest
 import structlog
 from hypothesis import HealthCheck, settings
 
+from heimdall.option_names import naming_flags
 from tests.support.real_data import real_data
 
 # Idle threads of OpenBLAS spin, which takes the cores from tests in other processes.
@@ -92,6 +93,13 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
 def pytest_collection_finish() -> None:
     """Exclude the modules and tests from garbage collection."""
     gc.freeze()
+
+
+@pytest.fixture(autouse=True)
+def command_wording() -> Iterator[None]:
+    """Let messages name flags, as they are written in the source. Tests of Python's wording override this."""
+    with naming_flags():
+        yield
 
 
 @pytest.fixture

@@ -25,6 +25,7 @@ from heimdall.wire.validation import explain
 logger = logging.getLogger(__name__)
 
 Event = CompleteEvent | FailedEvent
+"""What `follow` yields: a fix, or a failure."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -40,14 +40,22 @@ class LocatedTransmitter(LocalizationResult):
     """The merged fixes of one transmitter. `job_id`, `signal`, `arrivals` and `quality` are those of the best."""
 
     transmitter: str = Field(description="`t1` for the strongest, then `t2`; in a monitor, by first hearing.")
-    kind: Kind
-    band_hz: tuple[float, float] = Field(description="Of all its emissions, hertz from the centre frequency.")
-    snr_db: float = Field(description="Median of its emissions over time, at the third best receiver.")
-    active_s: float = Field(description="How long it was on.")
-    emissions: list[Emission] = Field(description="In the order of time.")
-    first_heard: DateTime | None = Field(None, description="In a monitor: in any recording. Null without a date.")
-    last_heard: DateTime | None = None
-    recordings: int | None = Field(None, description="In a monitor: in how many it has been heard.")
+    kind: Kind = Field(description="How it uses the band over time.")
+    band_hz: tuple[float, float] = Field(
+        description="The band that spans all its emissions, hertz from the centre frequency."
+    )
+    snr_db: float = Field(
+        description="Median signal-to-noise ratio of its emissions at the third best receiver, decibels."
+    )
+    active_s: float = Field(description="How long it was on, seconds.")
+    emissions: list[Emission] = Field(description="Its emissions, in the order of time.")
+    first_heard: DateTime | None = Field(
+        None, description="When a monitor first detected it, ISO 8601; null without a date."
+    )
+    last_heard: DateTime | None = Field(
+        None, description="When a monitor last detected it, ISO 8601; null without a date."
+    )
+    recordings: int | None = Field(None, description="The number of recordings in which a monitor has detected it.")
 
     def span_s(self) -> tuple[float, float]:
         """From the start of its first emission to the end of its last, in seconds of the recording."""

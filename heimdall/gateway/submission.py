@@ -19,11 +19,12 @@ from heimdall.gateway.problems import GatewayProblem
 from heimdall.gateway.query import JobQuery
 from heimdall.gateway.tokens import Caller
 from heimdall.gateway.uploads import MULTIPART, Form, read_files, read_form
+from heimdall.geo.local_frame import LocalFrame
 from heimdall.jobs.reading import read_json
 from heimdall.quantities import parse_within
-from heimdall.steps.complete import Outcome
-from heimdall.steps.prepare import transmission_of
-from heimdall.transmission import Transmission, frame_of_job
+from heimdall.steps import pipeline
+from heimdall.steps.prepare import job_of
+from heimdall.transmission import Job, frame_of_job
 from heimdall.wire.job import (
     JSON_CONTENT_TYPE,
     MAX_JSON_BODY_BYTES,
@@ -57,7 +58,7 @@ class Submission:
     caller: Caller
     batch: bool
     model_rate: Callable[[], Awaitable[float | None]]
-    upload: Transmission | None = None
+    upload: pipeline.Request | None = None
 
     async def job(self, body: Body) -> JobMessage:
         """Read the body, and make the job.
@@ -83,7 +84,8 @@ class Submission:
         reply = reply if self.query.within is None else noting_unused_within(reply)
         if self.upload is None or reply.content_type != JSON_CONTENT_TYPE:
             return reply
-        return replace(reply, body=orjson.dumps(Outcome(self.upload, orjson.loads(reply.body)).complete().members))
+        (outcome,) = pipeline.after_transport([self.upload], [orjson.loads(reply.body)])
+        return replace(reply, body=orjson.dumps(outcome.members))
 
     async def _from_json(self, body: bytes) -> JobMessage:
         long = len(body) > MAX_JSON_BODY_BYTES
@@ -158,14 +160,16 @@ class Submission:
 
     def _from_files(self, form: Form) -> JobMessage:
         loaded = read_files(form, self.query)
-        capture, self.upload = with_time_sigma(loaded.capture, self.query.time_sigma_ns), transmission_of(loaded)
+        capture = with_time_sigma(loaded.capture, self.query.time_sigma_ns)
         if self.batch and not capture.windows:
             raise GatewayProblem(
                 "malformed_request", "the recording of a batch must list its samples in heimdall:samples"
             )
-        return self._from_capture(replace(capture, transmitter=self.query.transmitter or capture.transmitter))
+        capture = replace(capture, transmitter=self.query.transmitter or capture.transmitter)
+        (self.upload,) = pipeline.before_transport([replace(loaded, capture=capture)], {})
+        return self._from_capture(job_of(self.upload.transmission))
 
-    def _from_capture(self, capture: Capture, **headers: Any) -> JobMessage:
+    def _from_capture(self, capture: Job, **headers: Any) -> JobMessage:
         job = make_job(capture, user_id=None)
         return self._message(job.body, job.content_type, **job.headers, **headers)
 
@@ -186,17 +190,18 @@ class Submission:
         }
         return make_raw_job(body, content_type, user_id=self.caller.user, job_id=key, **(trace | asked | headers))
 
+    def _frame(self) -> LocalFrame | None:
+        return frame_of_job(self.upload.transmission.job) if self.upload else None
+
     def _within(self) -> str | None:
         if self.query.within is None:
             return None
-        frame = frame_of_job(self.upload.job) if self.upload else None
-        return parse_within(self.query.within, "query/within", frame).model_dump_json(exclude_none=True)
+        return parse_within(self.query.within, "query/within", self._frame()).model_dump_json(exclude_none=True)
 
     def _truth(self, content_type: str) -> dict[str, str]:
         """The truth's headers. Workers may trust the gateway's own login, which is not that of an anonymous caller."""
         if not self.caller.anonymous:
-            frame = frame_of_job(self.upload.job) if self.upload else None
-            return truth_headers(self.query.truth, frame, "query/truth")
+            return truth_headers(self.query.truth, self._frame(), "query/truth")
         if self.query.truth is not None:
             raise GatewayProblem("forbidden", "query/truth: it can roll a model back, so it needs a token (--tokens)")
         return {"truth": NO_TRUTH} if content_type == SIGMF_CONTENT_TYPE else {}

@@ -1,39 +1,35 @@
 """Have transmissions located, in this process or by workers. Either way, they are prepared and completed."""
 
 import asyncio
-import logging
-from collections.abc import Callable, Coroutine, Iterator, Sequence
-from contextlib import AbstractAsyncContextManager, AsyncExitStack, contextmanager
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import AbstractAsyncContextManager, closing, contextmanager
 from dataclasses import dataclass
-from functools import partial
 from itertools import groupby
-from threading import Thread
-from typing import TYPE_CHECKING, Any, Final, Protocol, TypeVar, Unpack, cast
+from typing import TYPE_CHECKING, Final, Protocol, Unpack, cast
 
 from pydantic import ValidationError
 
 from heimdall.amqp.job_message import check_job_id, new_job_id, truth_header
 from heimdall.capture import Capture
-from heimdall.errors import CaptureError, HeimdallError, LocalizationError
-from heimdall.options import JobOptions, Requester, check_options
+from heimdall.errors import CaptureError
+from heimdall.loop_thread import LoopThread
+from heimdall.options import JobOptions, check_options
 from heimdall.steps.complete import Answer, Outcome
-from heimdall.steps.prepare import job_of, prepared, within_of
+from heimdall.steps.pipeline import Request, after_transport, before_transport, with_job_id
+from heimdall.steps.prepare import Locatable, job_of
+from heimdall.steps.queue import Messenger, QueueTransport
+from heimdall.steps.resample import resampled, should_resample
 from heimdall.steps.review import Review
-from heimdall.tasks import cancel_all
 from heimdall.transmission import Job, Transmission, frame_of_job
-from heimdall.wire.job import Arrivals, JobHeaders
-from heimdall.wire.problems import model_rate
+from heimdall.wire.job import JobHeaders
 from heimdall.wire.result import JobResult
 from heimdall.wire.validation import explain
 
 if TYPE_CHECKING:
     from heimdall.locating.file_model import FileModel
 
-logger = logging.getLogger(__name__)
-
 Progress = Callable[[float], None]
 """Called with the fraction of the work that is done."""
-Value = TypeVar("Value")
 
 _CONCURRENT_RECORDINGS: Final = 8
 _CONCURRENT_ARRIVALS: Final = 64
@@ -42,8 +38,8 @@ _CONCURRENT_ARRIVALS: Final = 64
 class Backend(Protocol):
     """Where jobs are located."""
 
-    def answers(self, batch: Sequence[Transmission], options: JobOptions, progress: Progress) -> Sequence[Answer]:
-        """The answer to each prepared job."""
+    def answers(self, requests: Sequence[Request], options: JobOptions, progress: Progress) -> Sequence[Answer]:
+        """The answer to each request, in order."""
 
 
 def locate_batch(
@@ -59,15 +55,12 @@ def locate_batch(
         CaptureError: an option is not valid.
     """
     check_options(options, JobOptions.__annotations__)
-    ready = list(map(prepared, batch))
-    ready = review.before(ready) if review else ready
-    valid = [one for one in ready if not isinstance(one.job, HeimdallError)]
+    requests = before_transport(batch, options, review)
+    valid = [request for request in requests if request.error is None]
     if (truth := options.get("truth")) is not None:  # One error for the option, not one for each job.
-        for frame in {frame_of_job(one.job) for one in valid}:
+        for frame in {frame_of_job(request.transmission.job) for request in valid}:
             truth_header(truth, frame)
-    answers = iter(backend.answers(valid, options, progress or (lambda _: None)))
-    done = [Outcome(one, one.job if isinstance(one.job, HeimdallError) else next(answers)).complete() for one in ready]
-    return review.after(done) if review else done
+    return after_transport(requests, backend.answers(valid, options, progress or (lambda _: None)), review)
 
 
 @dataclass(frozen=True, slots=True)
@@ -76,98 +69,69 @@ class Here:
 
     model: "FileModel"
 
-    def answers(self, batch: Sequence[Transmission], options: JobOptions, progress: Progress) -> Sequence[Answer]:
+    def answers(self, requests: Sequence[Request], options: JobOptions, progress: Progress) -> Sequence[Answer]:
         """Locate the jobs together, as far as they have the same headers."""
-        headers, within = _headers(options), options.get("within")
-        answers: list[Answer] = []
-        for own, alike in groupby(batch, partial(within_of, within)):
-            answers += self._answers(list(alike), headers.model_copy(update={"within": own}), options, progress)
+        headers = _headers(options)
+        answers = self._answers(requests, headers, progress)
+        for index, (request, answer) in enumerate(zip(requests, answers, strict=True)):
+            if should_resample(request, answer, options):
+                (answers[index],) = self._answers([resampled(request, answer, for_workers=False)], headers, progress)
         return answers
 
-    def _answers(
-        self, batch: Sequence[Transmission], headers: JobHeaders, options: JobOptions, progress: Progress
-    ) -> Sequence[Answer]:
-        jobs = [(job_of(one), new_job_id() if one.job_id is None else check_job_id(one.job_id)) for one in batch]
-        answers = self.model.answer(jobs, headers, progress)
-        for index, ((job, job_id), answer) in enumerate(zip(jobs, answers, strict=True)):
-            if isinstance(job, Capture) and options.get("resample") and (rate := _wanted_rate(answer)):
-                logger.info("the model takes %.12g S/s, not %.12g: resampled", rate, job.sample_rate)
-                (answers[index],) = self.model.answer([(job.resampled(rate), job_id)], headers, progress)
+    def _answers(self, requests: Sequence[Request], headers: JobHeaders, progress: Progress) -> list[Answer]:
+        answers: list[Answer] = []
+        for within, alike in groupby(requests, lambda request: request.within):
+            jobs = [(job_of(request.transmission), _job_id(request.transmission)) for request in alike]
+            answers += self.model.answer(jobs, headers.model_copy(update={"within": within}), progress)
         return answers
+
+    def result(self, given: Locatable, options: JobOptions, progress: Progress | None = None) -> JobResult:
+        """Locate a single job, or raise its error."""
+        (outcome,) = locate_batch(self, [with_job_id(given, options.get("job_id"))], options, progress)
+        return cast(JobResult, outcome.result)
 
     async def request(self, capture: Job, **options: Unpack[JobOptions]) -> JobResult:
         """Stand in for a client, in a program that has nothing else to do meanwhile."""
         await asyncio.sleep(0)  # Ctrl-C cancels a command only where it waits.
-        (outcome,) = locate_batch(self, [Transmission("", capture, job_id=options.get("job_id"))], options)
-        return cast(JobResult, outcome.result)
+        return self.result(capture, options)
 
 
 @dataclass(frozen=True, slots=True)
 class Workers:
     """A connection to workers. It lives in a thread, and so keeps its heartbeat while the caller waits for input."""
 
-    requester: Requester
-    loop: asyncio.AbstractEventLoop
+    transport: QueueTransport
+    loop: LoopThread
 
     @classmethod
     @contextmanager
-    def connected(cls, connecting: AbstractAsyncContextManager[Requester]) -> Iterator["Workers"]:
+    def connected(cls, connecting: AbstractAsyncContextManager[Messenger]) -> Iterator["Workers"]:
         """Keep a connection open while the block runs."""
-        loop, stack = asyncio.new_event_loop(), AsyncExitStack()
-        thread = Thread(target=loop.run_forever, daemon=True)
-        thread.start()
-        try:
-            yield cls(_wait(stack.enter_async_context(connecting), loop), loop)
-        finally:
-            _wait(_close(stack), loop)
-            loop.call_soon_threadsafe(loop.stop)
-            thread.join()
-            loop.close()
+        with closing(LoopThread()) as loop:
+            yield cls(QueueTransport(loop.enter(connecting)), loop)
 
-    def answers(self, batch: Sequence[Transmission], options: JobOptions, progress: Progress) -> Sequence[Answer]:
+    def answers(self, requests: Sequence[Request], options: JobOptions, progress: Progress) -> Sequence[Answer]:
         """Send the jobs, several at a time."""
-        return _wait(self._answers(batch, options, progress), self.loop)
+        return self.loop.run(self._answers(requests, options, progress))
 
-    async def _answers(self, batch: Sequence[Transmission], options: JobOptions, progress: Progress) -> list[Answer]:
-        places = {True: asyncio.Semaphore(_CONCURRENT_ARRIVALS), False: asyncio.Semaphore(_CONCURRENT_RECORDINGS)}
+    async def _answers(self, requests: Sequence[Request], options: JobOptions, progress: Progress) -> list[Answer]:
+        has_recordings = any(isinstance(request.transmission.job, Capture) for request in requests)
+        slots = asyncio.Semaphore(_CONCURRENT_RECORDINGS if has_recordings else _CONCURRENT_ARRIVALS)
         done = 0
 
-        async def answer(one: Transmission) -> Answer:
+        async def answer(request: Request) -> Answer:
             nonlocal done
-            async with places[isinstance(one.job, Arrivals)]:
-                # Resampled in memory, a recording that fills a message would outgrow it.
-                found = await self._ask(job_of(one), one, options | {"resample": one.reread is None})
-                if one.reread and isinstance(one.job, Capture) and (rate := _wanted_rate(found)):
-                    own = one.job.sample_rate
-                    logger.info("%s: the model takes %.12g S/s, not %.12g: sent again", one.name, rate, own)
-                    again = prepared(one.reread(rate), ci16=one.job.datatype == "ci16_le")
-                    found = await self._ask(job_of(again), again, options)
+            async with slots:
+                found = await self.transport.answer(request, options)
             done += 1
-            progress(done / len(batch))
+            progress(done / len(requests))
             return found
 
-        return await asyncio.gather(*map(answer, batch))
-
-    async def _ask(self, job: Job, one: Transmission, options: JobOptions) -> Answer:
-        within = within_of(options.get("within"), one)  # Its error is the option's, not this job's.
-        try:
-            return await self.requester.request(job, **options | {"job_id": one.job_id, "within": within})
-        except HeimdallError as error:
-            return error
+        return await asyncio.gather(*map(answer, requests))
 
 
-def _wait(coroutine: Coroutine[Any, Any, Value], loop: asyncio.AbstractEventLoop) -> Value:
-    return asyncio.run_coroutine_threadsafe(coroutine, loop).result()
-
-
-async def _close(stack: AsyncExitStack) -> None:
-    """After Ctrl-C, jobs or the connecting may still be under way."""
-    await stack.aclose()
-    await cancel_all(asyncio.all_tasks() - {asyncio.current_task()})
-
-
-def _wanted_rate(answer: Answer) -> float | None:
-    return model_rate(answer.problem) if isinstance(answer, LocalizationError) else None
+def _job_id(transmission: Transmission) -> str:
+    return new_job_id() if transmission.job_id is None else check_job_id(transmission.job_id)
 
 
 def _headers(options: JobOptions) -> JobHeaders:

@@ -18,6 +18,7 @@ from heimdall.wire.job import Arrivals
 from heimdall.wire.transmitter import Within
 
 Locatable = Job | Loaded | Transmission
+"""What can be located: a `Capture`, `Arrivals`, or what `load` and `read_arrivals` return."""
 
 
 def transmission_of(given: Locatable) -> Transmission:

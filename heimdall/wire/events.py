@@ -2,7 +2,7 @@
 
 from typing import Final, Literal
 
-from pydantic import BaseModel, ConfigDict
+from pydantic import BaseModel, ConfigDict, Field
 
 from heimdall.wire.problems import Problem
 from heimdall.wire.result import JobFields, LocalizationResult, Prediction, PresentableFix
@@ -22,9 +22,9 @@ class CompleteEvent(BaseModel):
 
     model_config = ConfigDict(extra="ignore", frozen=True)
 
-    event: Literal["localization.complete"]
-    timestamp: DateTime
-    data: LocalizationResult | SampleResult
+    event: Literal["localization.complete"] = Field(description="The event's name, which is also its routing key.")
+    timestamp: DateTime = Field(description="When the event was published, ISO 8601 in UTC.")
+    data: LocalizationResult | SampleResult = Field(description="The fix.")
 
 
 class FailedEvent(BaseModel):
@@ -32,6 +32,6 @@ class FailedEvent(BaseModel):
 
     model_config = ConfigDict(extra="ignore", frozen=True)
 
-    event: Literal["localization.failed"]
-    timestamp: DateTime
-    data: Problem
+    event: Literal["localization.failed"] = Field(description="The event's name, which is also its routing key.")
+    timestamp: DateTime = Field(description="When the event was published, ISO 8601 in UTC.")
+    data: Problem = Field(description="Why there is no fix.")

@@ -16,8 +16,10 @@ class Point(BaseModel):
 
     model_config = ConfigDict(extra="forbid", frozen=True)
 
-    type: Literal["Point"] = "Point"
-    coordinates: tuple[Longitude, Latitude] | tuple[Longitude, Latitude, Altitude]
+    type: Literal["Point"] = Field("Point", description="Always `Point`.")
+    coordinates: tuple[Longitude, Latitude] | tuple[Longitude, Latitude, Altitude] = Field(
+        description="Longitude and latitude in degrees, then optionally metres above the ellipsoid."
+    )
 
     @property
     def longitude(self) -> float:
@@ -43,8 +45,8 @@ class Receiver(BaseModel):
 
     model_config = ConfigDict(extra="forbid", frozen=True)
 
-    id: ReceiverId
-    geolocation: Point
+    id: ReceiverId = Field(description="The receiver's name, unique within a job.")
+    geolocation: Point = Field(description="The position of the receiver's antenna.")
     time_error_ns: Annotated[float, Field(allow_inf_nan=False)] | None = Field(
         None,
         description="Known error of the receiver's time stamps, nanoseconds: true time = stamp - error, so positive = "

@@ -72,7 +72,7 @@ class JobHeaders(BaseModel):
     confidence: ConfidenceLevel | Annotated[list[ConfidenceLevel], Field(min_length=1, max_length=MAX_CONFIDENCES)] = (
         Field(DEFAULT_CONFIDENCE, description="One or several confidence levels of the ellipses.")  # type: ignore[assignment]
     )  # pydantic copies a list for each job, and no tuple.
-    cache_enabled: bool = True
+    cache_enabled: bool = Field(True, description="Whether cached model output may be used.")
     continue_on_error: bool = Field(True, description="Batch jobs: false = the first error fails the whole job.")
     answer: Literal["full", "compact"] = Field(
         "full", description="compact = `geojson` has no features, which make most of an answer's bytes."
@@ -114,12 +114,22 @@ class JsonJob(BaseModel):
         description=f"Batch job: up to {MAX_SAMPLES_PER_JOB} of these.",
         json_schema_extra={"maxItems": MAX_SAMPLES_PER_JOB},
     )
-    sample_rate: Annotated[float, Field(gt=0, le=1e12)] | None = Field(None, description="Default: the model's.")
-    center_frequency: float | None = Field(None, allow_inf_nan=False)
-    receivers: Annotated[list[Receiver], Field(min_length=1, max_length=MAX_CHANNELS)] | None = None
-    session_id: SessionId | None = None
-    cache_enabled: bool | None = None
-    transmitter: Transmitter | None = None
+    sample_rate: Annotated[float, Field(gt=0, le=1e12)] | None = Field(
+        None, description="Sample rate, hertz; default: the model's."
+    )
+    center_frequency: float | None = Field(
+        None, allow_inf_nan=False, description="Centre frequency of the receivers, hertz."
+    )
+    receivers: Annotated[list[Receiver], Field(min_length=1, max_length=MAX_CHANNELS)] | None = Field(
+        None, description="One receiver for each channel."
+    )
+    session_id: SessionId | None = Field(
+        None, description="Groups the fixes of one source. A header of this name replaces it."
+    )
+    cache_enabled: bool | None = Field(
+        None, description="Whether cached model output may be used. It replaces a header of this name."
+    )
+    transmitter: Transmitter | None = Field(None, description="What is known of the signal and its propagation.")
 
 
 class Arrival(Receiver):
@@ -161,12 +171,20 @@ class Arrivals(BaseModel):
 
     model_config = ConfigDict(extra="forbid", frozen=True)
 
-    receivers: Annotated[list[Arrival], Field(min_length=1, max_length=MAX_CHANNELS)]
-    transmitter: Transmitter | None = None
-    capture_time: DateTime | None = None
-    center_frequency: float | None = Field(None, allow_inf_nan=False)
-    session_id: SessionId | None = None
-    cache_enabled: bool | None = None
+    receivers: Annotated[list[Arrival], Field(min_length=1, max_length=MAX_CHANNELS)] = Field(
+        description="Each receiver that detected the transmission, with its time of arrival."
+    )
+    transmitter: Transmitter | None = Field(None, description="What is known of the signal and its propagation.")
+    capture_time: DateTime | None = Field(None, description="When the transmission was received, ISO 8601.")
+    center_frequency: float | None = Field(
+        None, allow_inf_nan=False, description="Centre frequency of the receivers, hertz."
+    )
+    session_id: SessionId | None = Field(
+        None, description="Groups the fixes of one source. A header of this name replaces it."
+    )
+    cache_enabled: bool | None = Field(
+        None, description="Whether cached model output may be used. It replaces a header of this name."
+    )
 
     @model_validator(mode="after")
     def _ids_differ(self) -> Self:

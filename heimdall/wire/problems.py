@@ -213,7 +213,7 @@ class ProblemError(BaseModel):
 
     model_config = ConfigDict(extra="ignore", frozen=True)
 
-    detail: str
+    detail: str = Field(description="What is wrong, in words.")
     pointer: str | None = Field(None, description="Where in the input: a path such as `global/core:datatype`.")
     expected: float | int | str | None = Field(None, description="What would be right, in machine-readable form.")
 
@@ -223,15 +223,19 @@ class Problem(BaseModel):
 
     model_config = ConfigDict(extra="ignore", frozen=True)
 
-    type: Annotated[str, Field(pattern=rf"^{PROBLEM_TYPE_PREFIX}[a-z0-9_]+$")]
-    title: str
-    detail: str
-    code: Annotated[ErrorCode, WithJsonSchema({"type": "string", "examples": list(_ROWS)})]
+    type: Annotated[str, Field(pattern=rf"^{PROBLEM_TYPE_PREFIX}[a-z0-9_]+$")] = Field(
+        description="A URN that ends with `code`."
+    )
+    title: str = Field(description="A short summary, the same for all problems of this kind.")
+    detail: str = Field(description="What is wrong with this job, in words.")
+    code: Annotated[ErrorCode, WithJsonSchema({"type": "string", "examples": list(_ROWS)})] = Field(
+        description="The stable error code. Programs should use it instead of the texts."
+    )
     reason: str | None = Field(None, description="A more exact cause than `code`. Accept unknown ones.")
-    job_id: str | None
+    job_id: str | None = Field(description="The job's id; null if the message had no valid one.")
     session_id: str | None = Field(None, description="The job's session; null if it has none or could not be read.")
-    retriable: bool
-    errors: list[ProblemError] | None = None
+    retriable: bool = Field(description="Whether the same input may succeed later.")
+    errors: list[ProblemError] | None = Field(None, description="The single faults, each with its place in the input.")
     sample: int | None = Field(None, description="Index of the sample within a batch job.", ge=0)
     input_digest: str | None = Field(None, description="Digest of publisher and input.")
     publisher: str | None = Field(None, description="User that published the job; null if unknown.")

@@ -21,7 +21,7 @@ Flag = Literal["few_receivers", "outside_area", "clipped", "stale", "inconsisten
 """The flags that workers send. Released clients refuse any other, so what is new is a `FixWarning`."""
 Covariance = Annotated[
     tuple[tuple[Finite, Finite], tuple[Finite, Finite]],
-    Field(description="[[ee, en], [en, nn]], east and north, square metres."),
+    Field(description="Covariance of the position, east and north: `[[ee, en], [en, nn]]`, square metres."),
 ]
 Cell = str | float | None
 """A value of a flat row."""
@@ -38,16 +38,16 @@ class _Wire(BaseModel):
 class Coordinates(_Wire):
     """A position on WGS84, degrees."""
 
-    latitude: Latitude
-    longitude: Longitude
+    latitude: Latitude = Field(description="Degrees north, WGS84.")
+    longitude: Longitude = Field(description="Degrees east, WGS84.")
 
 
 class LocalPosition(_Wire):
     """A position in the frame in which the receivers were given, metres."""
 
-    x_m: Finite
-    y_m: Finite
-    z_m: Finite | None = None
+    x_m: Finite = Field(description="Along the x axis of the receivers' table, metres.")
+    y_m: Finite = Field(description="Along its y axis, metres.")
+    z_m: Finite | None = Field(None, description="Height, metres; null if it was not estimated.")
 
 
 class SigmaUncertainty(_Wire):
@@ -58,53 +58,57 @@ class SigmaUncertainty(_Wire):
     theta: Annotated[float, Field(gt=-90, le=90)] = Field(
         description="Angle of the major axis, degrees counter-clockwise from east."
     )
-    confidence_interval: Annotated[float, Field(gt=0, lt=1)]
+    confidence_interval: Annotated[float, Field(gt=0, lt=1)] = Field(
+        description="The confidence level of the first ellipse. The sigmas do not depend on it."
+    )
 
 
 class Ellipse(_Wire):
     """An error ellipse for one confidence level."""
 
-    semi_major_m: NonNegative
-    semi_minor_m: NonNegative
+    semi_major_m: NonNegative = Field(description="Half the length of the longer axis, metres.")
+    semi_minor_m: NonNegative = Field(description="Half the length of the shorter axis, metres.")
     azimuth_deg: Annotated[float, Field(ge=0, lt=180)] = Field(
-        description="Of the major axis, clockwise from true north."
+        description="Direction of the major axis, degrees clockwise from true north."
     )
-    confidence: Annotated[float, Field(gt=0, le=MAX_CONFIDENCE)]
-    area_m2: NonNegative
+    confidence: Annotated[float, Field(gt=0, le=MAX_CONFIDENCE)] = Field(
+        description="Probability that the ellipse contains the transmitter."
+    )
+    area_m2: NonNegative = Field(description="Area of the ellipse, square metres.")
 
 
 class ModelReference(_Wire):
     """The model version that computed the fix, and its alias."""
 
-    name: str
-    version: str
-    digest: str
-    alias: str
+    name: str = Field(description="The model's name in the registry, or that of its file.")
+    version: str = Field(description="Its version in the registry; `local` without a worker.")
+    digest: str = Field(description="SHA-256 digest of the ONNX file.")
+    alias: str = Field(description="The role in which it answered: `production`, `canary` or `local`.")
 
 
 class UsedReceiver(_Wire):
     """A receiver that was used."""
 
-    id: str
-    geolocation: Point | None
+    id: str = Field(description="The receiver's id; `channel 0` and so on if the job names no receivers.")
+    geolocation: Point | None = Field(description="The position of its antenna; null if the job names no receivers.")
 
 
 class IgnoredReceiver(_Wire):
     """A receiver that was not used, and the reason."""
 
-    id: str
-    reason: str
+    id: str = Field(description="The receiver's id, as the job gives it.")
+    reason: str = Field(description="Why it was not used, in words.")
 
 
 class Timings(_Wire):
     """Durations of the stages, milliseconds."""
 
-    queue: NonNegative = Field(description="From delivery to the start of the micro-batch.")
-    decode: NonNegative
-    features: NonNegative
-    inference: NonNegative
-    geometry: NonNegative
-    total: NonNegative = Field(description="From delivery to the encoded result.")
+    queue: NonNegative = Field(description="From delivery to the start of the micro-batch, milliseconds.")
+    decode: NonNegative = Field(description="Decoding this job's samples, milliseconds.")
+    features: NonNegative = Field(description="Computing this job's model inputs, milliseconds.")
+    inference: NonNegative = Field(description="Duration of the ONNX runs that the job was part of, milliseconds.")
+    geometry: NonNegative = Field(description="Computing the fixes, ellipses and GeoJSON of its batch, milliseconds.")
+    total: NonNegative = Field(description="From delivery to the encoded result, milliseconds.")
 
 
 class Quality(_Wire):
@@ -112,7 +116,7 @@ class Quality(_Wire):
 
     dop: NonNegative | None = Field(description="Dilution of precision: sigma of the fix over that of one distance.")
     gap_deg: Annotated[float, Field(ge=0, le=360)] | None = Field(
-        description="Largest angle without a receiver, seen from the fix."
+        description="Largest angle without a receiver, seen from the fix, degrees."
     )
     consistency: NonNegative | None = Field(
         description="Probability that correctly working receivers disagree as much."
@@ -132,60 +136,91 @@ class FixWarning(_Wire):
 class MeasuredArrival(_Wire):
     """What was measured at one receiver; null = not measured."""
 
-    id: str
-    geolocation: Point
-    heard: bool
-    coherence: NonNegative | None = Field(None, description="With the reference receiver, 0 to 1.")
-    delay_ns: Finite | None = Field(None, description="Arrival after the mean of those that hear, clocks corrected.")
-    offset_hz: Finite | None = Field(None, description="Frequency offset from the mean.")
-    residual_ns: Finite | None = Field(None, description="Measured delay minus the delay that the fix predicts.")
+    id: str = Field(description="The receiver's id, as the job gives it.")
+    geolocation: Point = Field(description="The position of the receiver's antenna.")
+    heard: bool = Field(description="Whether the signal was detected at this receiver.")
+    coherence: NonNegative | None = Field(None, description="Coherence with the reference receiver, 0 to 1.")
+    delay_ns: Finite | None = Field(
+        None, description="Time of arrival minus the mean of all detections, after clock corrections, nanoseconds."
+    )
+    offset_hz: Finite | None = Field(None, description="Frequency offset from the mean, hertz.")
+    residual_ns: Finite | None = Field(
+        None, description="Measured delay minus the delay that the fix predicts, nanoseconds."
+    )
 
 
 class Signal(_Wire):
     """The part of the recording that was located."""
 
     band_hz: tuple[Finite, Finite] = Field(description="[low, high], hertz from the centre frequency.")
-    start_s: NonNegative = Field(description="From the first sample.")
-    duration_s: NonNegative
-    source: str = Field(description="Of the band: `found` in the recording, `stated` by the job, or the `contract`.")
+    start_s: NonNegative = Field(description="Start of the part, seconds from the first sample.")
+    duration_s: NonNegative = Field(description="Length of the part, seconds.")
+    source: str = Field(
+        description="Where the band comes from: `found` in the recording, `stated` by the job, or the `contract`."
+    )
 
 
 class SignalPath(_Wire):
     """How the signal was taken to travel."""
 
     propagation: str = Field(description="`ground`, `sky` or `line_of_sight`.")
-    height_m: Finite | None = Field(None, description="Estimated: the transmitter's, or the reflection's for `sky`.")
-    height_sigma_m: NonNegative | None = None
+    height_m: Finite | None = Field(
+        None, description="Estimated height of the transmitter, or of the reflection for `sky`, metres."
+    )
+    height_sigma_m: NonNegative | None = Field(None, description="Standard deviation of that height, metres.")
 
 
 class SecondPosition(_Wire):
     """Another position that fits the measurements."""
 
-    position: Coordinates
+    position: Coordinates = Field(description="The other position.")
     covariance_m2: Covariance
-    ellipses: list[Ellipse] = Field(min_length=1)
+    ellipses: list[Ellipse] = Field(min_length=1, description="Its error ellipses, one per requested confidence level.")
 
 
 class Fix(_Wire):
     """Fields of a located sample."""
 
-    position: Coordinates
+    position: Coordinates = Field(description="The estimated position of the transmitter.")
     covariance_m2: Covariance
-    uncertainty: SigmaUncertainty
-    ellipse: Ellipse
-    ellipses: list[Ellipse] = Field(min_length=1)
-    confidence: Annotated[float, Field(ge=0, le=1)] | None
+    uncertainty: SigmaUncertainty = Field(
+        description="Standard deviations east and north, for older clients. Draw `ellipses` instead."
+    )
+    ellipse: Ellipse = Field(description="The first of `ellipses`.")
+    ellipses: list[Ellipse] = Field(
+        min_length=1, description="The error ellipses, one per requested confidence level, in that order."
+    )
+    confidence: Annotated[float, Field(ge=0, le=1)] | None = Field(
+        description="The model's own confidence, 0 to 1. If it states none: the probability, by the covariance, that "
+        "the transmitter is within 1 km."
+    )
     geojson: dict[str, Any] = Field(description="An RFC 7946 FeatureCollection: ellipses, largest first, then the fix.")
-    receivers_used: list[UsedReceiver]
-    receivers_ignored: list[IgnoredReceiver]
-    flags: list[Annotated[str, Field(examples=list(get_args(Flag)))]] = Field(description="Accept unknown ones.")
-    warnings: list[FixWarning] = []
-    quality: Quality | None = Field(None, description="Null if the model's contract has no checks.")
-    cache_hit: bool
-    arrivals: list[MeasuredArrival] = Field([], description="One per receiver, if the model uses times of arrival.")
-    signal: Signal | None = None
-    path: SignalPath | None = None
-    second_position: SecondPosition | None = None
+    receivers_used: list[UsedReceiver] = Field(
+        description="The receivers that the model was given, in the order of its inputs."
+    )
+    receivers_ignored: list[IgnoredReceiver] = Field(
+        description="The receivers that were left out, each with the reason."
+    )
+    flags: list[Annotated[str, Field(examples=list(get_args(Flag)))]] = Field(
+        description="Short names of what may be wrong with the fix, such as `poor_geometry`. Accept unknown ones."
+    )
+    warnings: list[FixWarning] = Field([], description="What may be wrong with the fix or was assumed, with figures.")
+    quality: Quality | None = Field(
+        None, description="Figures on geometry and consistency; null if the model's contract has no checks."
+    )
+    cache_hit: bool = Field(description="Whether the model's output came from the cache.")
+    arrivals: list[MeasuredArrival] = Field(
+        [], description="What was measured at each receiver, if the model uses times of arrival."
+    )
+    signal: Signal | None = Field(
+        None, description="The band and time span that were located, if times of arrival were measured in IQ."
+    )
+    path: SignalPath | None = Field(
+        None, description="The assumed propagation and the estimated height, if the model uses them."
+    )
+    second_position: SecondPosition | None = Field(
+        None, description="Another position that fits the measurements, if there is one."
+    )
     within: Within | None = Field(
         None,
         description="The job's header `within` with its centre, if the model has used it.",
@@ -193,8 +228,8 @@ class Fix(_Wire):
     )
     local_position: LocalPosition | None = Field(
         None,
-        description="If the receivers have local coordinates: see the job's header `frame`.",
         exclude_if=lambda position: position is None,
+        description="The position in local metres, if the receivers were given in those (header `frame`).",
     )
 
     @property
@@ -222,14 +257,20 @@ class Fix(_Wire):
 class JobFields(_Wire):
     """Fields of a job as a whole."""
 
-    job_id: str
-    session_id: str | None
-    capture_time: DateTime | None
-    timestamp: DateTime
-    age_ms: float | None
-    model: ModelReference
-    model_version: str
-    center_frequency_hz: float | None
+    job_id: str = Field(description="The job's id, under which its outcome is stored.")
+    session_id: str | None = Field(
+        description="The label that groups the fixes of one source; null if the job has none."
+    )
+    capture_time: DateTime | None = Field(
+        description="When the signal was recorded, ISO 8601; null if the job does not say."
+    )
+    timestamp: DateTime = Field(description="When the result was computed, ISO 8601 in UTC.")
+    age_ms: float | None = Field(
+        description="`timestamp` minus `capture_time`, milliseconds; null without a capture time."
+    )
+    model: ModelReference = Field(description="The model that computed the result.")
+    model_version: str = Field(description="The same as `model.version`.")
+    center_frequency_hz: float | None = Field(description="The job's centre frequency, hertz; null if it states none.")
     input_digest: InputDigest
     publisher: str | None = Field(None, description="User that published the job; null if unknown.")
 
@@ -279,29 +320,46 @@ class PresentableFix(Presentable):
 
 
 class LocalizationResult(PresentableFix, JobFields, Fix):
-    """Result of a job with one sample."""
+    """The position of one transmitter, with its uncertainty and how it was found.
+
+    Examples:
+        >>> result = heimdall.locate("examples/scene.sigmf-meta")
+        >>> [ellipse.confidence for ellipse in result.ellipses]
+        [0.68, 0.95]
+        >>> round(result.row()["latitude"], 2), result.flags
+        (45.11, ['stale'])
+    """
 
     source: str | None = Field(
-        None, description="Added by the client if its input names the transmitter.", exclude_if=lambda one: one is None
+        None,
+        exclude_if=lambda one: one is None,
+        description="The transmitter's name. The client adds it if its input states one.",
     )
-    inference_time_ms: NonNegative
-    timings_ms: Timings
+    inference_time_ms: NonNegative = Field(
+        description="Duration of the ONNX runs that the job was part of, milliseconds."
+    )
+    timings_ms: Timings = Field(description="Where the job's time went, stage by stage.")
 
 
 class Prediction(Fix):
     """One located sample of a batch job."""
 
-    sample: int = Field(ge=0)
+    sample: int = Field(ge=0, description="Index of the sample within its batch job, from 0.")
 
 
 class BatchResult(Presentable, JobFields):
     """Result of a batch job: a prediction or an error per sample, in the order of the job."""
 
-    predictions: list[Prediction | Problem] = Field(min_length=1)
-    total_time_ms: NonNegative
-    samples_per_second: NonNegative
-    inference_time_ms: NonNegative
-    timings_ms: Timings
+    predictions: list[Prediction | Problem] = Field(
+        min_length=1, description="A fix or a problem for each sample, in the order of the job."
+    )
+    total_time_ms: NonNegative = Field(description="From delivery to the encoded result, milliseconds.")
+    samples_per_second: NonNegative = Field(description="The number of predictions divided by that time in seconds.")
+    inference_time_ms: NonNegative = Field(
+        description="Duration of the ONNX runs that the job was part of, milliseconds."
+    )
+    timings_ms: Timings = Field(description="Where the job's time went, stage by stage.")
 
 
 JobResult = LocalizationResult | BatchResult
+"""The result of any job: a `BatchResult` if its capture has `windows`."""

@@ -107,8 +107,8 @@ class SampleRange(BaseModel):
 
     model_config = ConfigDict(extra="forbid", frozen=True)
 
-    sample_start: int = Field(ge=0)
-    sample_count: int = Field(ge=1)
+    sample_start: int = Field(ge=0, description="Index of its first IQ sample in each channel.")
+    sample_count: int = Field(ge=1, description="Number of its IQ samples in each channel.")
 
 
 class Extension(BaseModel):

@@ -19,8 +19,8 @@ class Within(BaseModel):
 
     model_config = ConfigDict(extra="forbid", frozen=True)
 
-    radius_m: Annotated[float, Field(ge=0.01, le=10_000_000)]
-    centre: Point | None = Field(None, description="Default: the middle of the job's receivers.")
+    radius_m: Annotated[float, Field(ge=0.01, le=10_000_000)] = Field(description="Radius of the circle, metres.")
+    centre: Point | None = Field(None, description="Centre of the circle; default: the middle of the job's receivers.")
 
 
 class Transmitter(BaseModel):

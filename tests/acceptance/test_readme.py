@@ -13,7 +13,7 @@ from tests.support.station import Station
 
 pytestmark = pytest.mark.slow
 
-WORKER, CLIENT, SWAP = blocks("README.md")
+WORKER, OWN_CLIENT, CLIENT, SWAP = blocks("README.md")
 (SHOWN,) = re.findall(r"```json\n(.*?)```", (ROOT / "README.md").read_text(encoding="utf-8"), re.DOTALL)
 
 
@@ -35,12 +35,13 @@ def test_a_worker_answers_and_swaps_its_model(own_station: Station, tmp_path: Pa
 
     def use(log: str) -> bool:
         if "consumer.started" in log:
-            ran.extend(terminal.run(block) for block in (CLIENT, SWAP, CLIENT))
+            ran.extend(terminal.run(block) for block in (OWN_CLIENT, CLIENT, SWAP, CLIENT))
         return bool(ran)
 
     code, log = terminal.run(WORKER._replace(text=serve, endless=True), use)
-    assert [code, *(code for code, _ in ran)] == [0] * 4, (ran, log)
-    before, swapped, after = (output for _, output in ran)
+    assert [code, *(code for code, _ in ran)] == [0] * 5, (ran, log)
+    printed, before, swapped, after = (output for _, output in ran)
+    assert "latitude=45.11" in printed
     assert rounded_like(json.loads(SHOWN), json.loads(before)) == json.loads(SHOWN)
     assert "1 of 1 workers agree" in swapped
     assert json.loads(after)["model_version"] == "2"

@@ -29,7 +29,7 @@ from worker.config import Settings, aliases
 from worker.telemetry.metrics import Metrics
 
 ROOT = Path(__file__).parents[2]
-EXPORTING = ("heimdall", "client")
+EXPORTING = ("heimdall", "heimdall.testing", "client")
 """Packages whose `__all__` is public."""
 LIMITS = ("minimum", "maximum", "exclusiveMinimum", "exclusiveMaximum", "minLength", "maxLength", "minItems",
           "maxItems", "pattern")  # fmt: skip

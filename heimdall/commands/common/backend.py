@@ -1,16 +1,19 @@
 """Where a command's jobs are located: by workers, or in this process."""
 
 from collections.abc import AsyncIterator, Iterator
-from contextlib import asynccontextmanager, contextmanager, nullcontext
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, contextmanager, nullcontext
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Annotated, Final
+from typing import TYPE_CHECKING, Annotated, Final
 
 from heimdall.commands.common.parameters import DEFAULT_URL, Url, panel
 from heimdall.errors import BrokerUnreachable, CaptureError, ModelRejected
 from heimdall.local import load_here
 from heimdall.options import Requester
 from heimdall.steps.locate import Backend, Here, Workers
+
+if TYPE_CHECKING:
+    from heimdall.client import HeimdallClient
 
 _option: Final = panel("Without a broker")
 
@@ -39,15 +42,15 @@ class BackendOptions:
             CaptureError: the model cannot be used, or the URL is not valid.
             BrokerUnreachable: no connection.
         """
-        with nullcontext(self._here()) if self.is_local else Workers.connected(self.open(timeout)) as backend:
+        with nullcontext(self._here()) if self.is_local else Workers.connected(self._client(timeout)) as backend:
             yield backend
 
-    @asynccontextmanager
-    async def open(self, timeout: float) -> AsyncIterator[Requester]:
+    def open(self, timeout: float) -> AbstractAsyncContextManager[Requester]:
         """Like `opened`, for a command with an event loop of its own."""
-        if self.is_local:
-            yield self._here()
-            return
+        return nullcontext(self._here()) if self.is_local else self._client(timeout)
+
+    @asynccontextmanager
+    async def _client(self, timeout: float) -> AsyncIterator["HeimdallClient"]:
         from heimdall.client import HeimdallClient  # noqa: PLC0415 - a local command starts sooner without it
 
         try:

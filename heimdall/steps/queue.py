@@ -1,0 +1,91 @@
+"""The transport to workers: make a request's message, send it through a client, and read the reply."""
+
+import asyncio
+import logging
+import math
+import time
+from collections.abc import Mapping
+from typing import Any, Protocol
+
+from heimdall.amqp.job_message import JobMessage, make_job
+from heimdall.amqp.replies import WITHIN_UNKNOWN, RawReply, noting_unused_within, read_reply, unused_statements
+from heimdall.capture import Capture
+from heimdall.errors import HeimdallError, LocalizationError
+from heimdall.options import DEFAULT_TIMEOUT_S, CommonOptions, JobOptions
+from heimdall.steps.pipeline import Request
+from heimdall.steps.prepare import job_of
+from heimdall.steps.resample import resampled, should_resample
+from heimdall.wire.result import JobResult
+
+logger = logging.getLogger(__name__)
+
+
+class Messenger(Protocol):
+    """Exchanges messages with workers, as a connected `HeimdallClient` does."""
+
+    @property
+    def user(self) -> str | None:
+        """The user that jobs state as their publisher."""
+
+    async def ask(self, job: JobMessage, *, timeout: float, attempt_timeout: float | None = None) -> RawReply:
+        """Publish a job, and return the worker's reply."""
+
+
+class QueueTransport:
+    """Has requests answered by workers."""
+
+    def __init__(self, messenger: Messenger) -> None:
+        self._messenger = messenger
+        self._resampling = asyncio.Lock()  # The recordings of one command share their files, which are read once.
+        self._warned_of: set[str] = set()
+
+    def message(self, request: Request, options: Mapping[str, Any], **more: Any) -> JobMessage:
+        """Make the message of a request. `more` goes to `make_job`, whose errors this raises."""
+        common = {name: options[name] for name in CommonOptions.__annotations__ if name in options}
+        common |= {"job_id": request.transmission.job_id, "within": request.within}
+        return make_job(job_of(request.transmission), user_id=self._messenger.user, **common, **more)
+
+    async def result(self, request: Request, options: JobOptions) -> JobResult:
+        """Send a request, resampled if need be, and wait for its result. Raises as `HeimdallClient.locate` does."""
+        timeout = options.get("timeout", DEFAULT_TIMEOUT_S)
+        deadline = time.monotonic() + timeout
+        try:
+            return await self._ask(request, timeout, options)
+        except LocalizationError as refusal:
+            if not should_resample(request, refusal, options):
+                raise
+            left_s = max(0.0, deadline - time.monotonic())  # The time for resampling does not count.
+            async with self._resampling:
+                request = await asyncio.to_thread(resampled, request, refusal, for_workers=True)
+        return await self._ask(request, left_s, options)
+
+    async def answer(self, request: Request, options: JobOptions) -> JobResult | HeimdallError:
+        """Like `result`, but an error is returned, so that it fails no other job."""
+        try:
+            return await self.result(request, options)
+        except HeimdallError as error:
+            return error
+
+    async def _ask(self, request: Request, timeout: float, options: JobOptions) -> JobResult:
+        expires = options.get("expire", True) and math.isfinite(timeout)
+        message = self.message(request, options, deadline_ms=int((time.time() + timeout) * 1000) if expires else None)
+        reply = await self._messenger.ask(message, timeout=timeout, attempt_timeout=options.get("attempt_timeout"))
+        if request.within is not None and (noted := noting_unused_within(reply)) is not reply:
+            reply = noted
+            if "within" not in self._warned_of:  # `heimdall publish` shows no answers.
+                self._warned_of.add("within")
+                logger.warning("%s", WITHIN_UNKNOWN)
+        job = job_of(request.transmission)
+        result = read_reply(message.job_id, reply.content_type, reply.body, batch=is_batch(job))
+        if unused := [name for name in unused_statements(job, result) if name not in self._warned_of]:
+            self._warned_of.update(unused)
+            logger.warning(
+                "the worker ignored the transmitter's %s: it is older than 0.3.0, or its model has no use for that",
+                " and ".join(unused),
+            )
+        return result
+
+
+def is_batch(job: object) -> bool:
+    """Whether a job names several samples to locate."""
+    return isinstance(job, Capture) and bool(job.windows)

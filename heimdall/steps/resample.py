@@ -1,0 +1,67 @@
+"""What to do when a model refuses a recording's sample rate: try once more, at the rate that the refusal names."""
+
+import logging
+from dataclasses import replace
+
+from heimdall.amqp.job_message import resampled_id
+from heimdall.capture import Capture
+from heimdall.errors import LocalizationError
+from heimdall.files.load import JOB_BYTES, fit
+from heimdall.iq import sample_bytes
+from heimdall.options import JobOptions
+from heimdall.steps.complete import Answer
+from heimdall.steps.pipeline import Request
+from heimdall.steps.prepare import prepared
+from heimdall.wire.problems import ErrorCode, model_rate
+
+logger = logging.getLogger(__name__)
+
+
+def wanted_rate(answer: Answer) -> float | None:
+    """The sample rate in hertz that a refusal asks for; None for any other answer."""
+    if isinstance(answer, LocalizationError) and answer.code is ErrorCode.SAMPLE_RATE_MISMATCH:
+        return model_rate(answer.problem)
+    return None
+
+
+def should_resample(request: Request, answer: Answer, options: JobOptions) -> bool:
+    """Whether the caller allows resampling, and the answer asks for it."""
+    is_recording = isinstance(request.transmission.job, Capture)
+    return options.get("resample", False) and is_recording and wanted_rate(answer) is not None
+
+
+def resampled(request: Request, refusal: Answer, *, for_workers: bool) -> Request:
+    """The request to send in place of one for which `should_resample` holds.
+
+    Args:
+        for_workers: whether it goes through the queue. Then it must fit into a message, and needs a new job id,
+            because the old id keeps its stored error.
+
+    Raises:
+        CaptureError: the recording cannot be resampled, or its files cannot be read again.
+    """
+    transmission, capture, rate = request.transmission, request.transmission.job, wanted_rate(refusal)
+    assert isinstance(refusal, LocalizationError)
+    assert isinstance(capture, Capture)
+    assert rate is not None
+    mismatch = f"the model takes {rate:.12g} S/s, not {capture.sample_rate:.12g}"
+    if not for_workers:
+        logger.info("%s: resampled", mismatch)
+        again = replace(transmission, job=capture.resampled(rate))
+    elif transmission.reread is not None:  # The reader can choose the best part that fits at the new rate.
+        logger.info("%s: %s: sent again", transmission.name, mismatch)
+        again = prepared(transmission.reread(rate), ci16=capture.datatype == "ci16_le")
+    else:
+        logger.info("%s: resampled and sent again", mismatch)
+        again = replace(transmission, job=_fitting(capture, rate), job_id=resampled_id(refusal.problem.job_id))
+    return request._replace(transmission=again)
+
+
+def _fitting(capture: Capture, rate: float) -> Capture:
+    """The capture at another rate, and no larger than it was or than workers accept by default."""
+    size = capture.length * capture.num_channels * sample_bytes(capture.datatype)
+    whole = capture.resampled(rate)
+    fitted = fit(whole, max(JOB_BYTES, size))
+    if fitted.length < whole.length:
+        logger.info("at that rate, only the first %.3g s of %.3g s fit into a job", fitted.duration_s, whole.duration_s)
+    return fitted

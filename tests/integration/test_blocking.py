@@ -1,0 +1,97 @@
+"""`BlockingClient` beside busy callers, threads and forks."""
+
+import os
+import threading
+import time
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+import heimdall
+from heimdall.testing import LocalClient
+from tests.promises.answers import CORPUS
+from tests.support.services import NOBODY
+from tests.support.stack import management
+from tests.support.waiting import PATIENCE_S, wait_until
+
+CAPTURE = heimdall.load(CORPUS / "scene.sigmf-meta").capture
+
+
+@pytest.fixture
+def unanswered_url(amqp_url, broker, vhost):
+    """Of a broker that queues jobs, without a worker."""
+    management(broker, "PUT", f"/exchanges/{vhost}/heimdall.iq", {"type": "direct", "durable": True})
+    management(broker, "PUT", f"/queues/{vhost}/jobs", {"durable": True})
+    management(broker, "POST", f"/bindings/{vhost}/e/heimdall.iq/q/jobs", {"routing_key": "localize"})
+    return amqp_url
+
+
+def test_threads_share_a_client():
+    """Each gets the answer to its own job."""
+    ids = [f"job-{number}" for number in range(8)]
+    with heimdall.BlockingClient(LocalClient()) as client, ThreadPoolExecutor(4) as threads:
+        assert list(threads.map(lambda job_id: client.locate(CAPTURE, job_id=job_id).job_id, ids)) == ids
+
+
+def test_the_input_of_many_is_read_by_the_caller_while_jobs_proceed():
+    """A generator that waits for a receiver must not stop the connection's thread."""
+    local = LocalClient()
+
+    def recordings():
+        assert threading.current_thread() is caller
+        yield CAPTURE
+        wait_until(lambda: local.jobs and local.jobs[0].outcome)
+        yield CAPTURE
+
+    caller = threading.current_thread()
+    with heimdall.BlockingClient(local) as client:
+        assert client.locate_many(recordings()) == [job.outcome for job in local.jobs]
+    assert len(local.jobs) == 2
+
+
+@pytest.mark.slow
+def test_the_connection_outlives_a_busy_caller(unanswered_url, broker, vhost):
+    """The broker drops a connection after it has missed two or three heartbeats."""
+
+    def connections():
+        return [connection["name"] for connection in management(broker, "GET", f"/vhosts/{vhost}/connections")]
+
+    with heimdall.BlockingClient(f"{unanswered_url}?heartbeat=2", connect_timeout=PATIENCE_S) as client:
+        before = wait_until(connections)
+        time.sleep(9)
+        assert client.publish(CAPTURE, job_id="late") == "late"
+        assert connections() == before
+
+
+def test_closing_ends_the_calls_of_other_threads(unanswered_url, broker, vhost):
+    """And later calls are refused."""
+    peek = {"count": 1, "ackmode": "ack_requeue_true", "encoding": "base64", "truncate": 1}
+    with ThreadPoolExecutor() as threads:
+        with heimdall.BlockingClient(unanswered_url, connect_timeout=PATIENCE_S) as client:
+            waiting = threads.submit(client.locate, CAPTURE, timeout=2 * PATIENCE_S)
+            wait_until(lambda: management(broker, "POST", f"/queues/{vhost}/jobs/get", peek))
+        with pytest.raises(heimdall.HeimdallError, match="closed"):
+            waiting.result()
+    with pytest.raises(heimdall.HeimdallError, match="closed"):
+        client.locate_many([CAPTURE])
+
+
+def test_a_failed_connection_leaves_no_thread():
+    """The error is the asynchronous client's."""
+    before = set(threading.enumerate())
+    with pytest.raises(heimdall.BrokerUnreachable):
+        heimdall.BlockingClient(f"amqp://{NOBODY}/", connect_timeout=0.1).open()
+    assert "heimdall-client" not in {thread.name for thread in set(threading.enumerate()) - before}
+
+
+def test_misuse_is_explained_and_does_not_hang(monkeypatch):
+    """A call before opening, a second opening, and a call in a forked process."""
+    client = heimdall.BlockingClient(LocalClient())
+    with pytest.raises(heimdall.HeimdallError, match="not open"):
+        client.locate(CAPTURE)
+    with client, monkeypatch.context() as forked:
+        with pytest.raises(heimdall.HeimdallError, match="opened once"):
+            client.open()
+        forked.setattr(os, "getpid", os.getppid)
+        with pytest.raises(heimdall.HeimdallError, match="open one in each process"):
+            client.locate(CAPTURE)

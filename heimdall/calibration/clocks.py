@@ -17,7 +17,11 @@ Job = TypeVar("Job", Capture, Arrivals)
 
 @dataclass(frozen=True, slots=True)
 class Calibration:
-    """The clocks that `heimdall calibrate` has estimated, by receiver id."""
+    """The clocks that `heimdall calibrate` has estimated.
+
+    Attributes:
+        clocks: the clock of each receiver, by its id.
+    """
 
     clocks: Mapping[str, Clock] = field(default_factory=dict)
 

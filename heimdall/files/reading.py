@@ -100,8 +100,8 @@ class ReadOptions:
     """What the user says about a file; None = use the file's own value, or the default.
 
     Attributes:
-        sample_rate: hertz.
-        center_frequency: hertz.
+        sample_rate: the sample rate, hertz.
+        center_frequency: the frequency that the receivers were tuned to, hertz.
         datatype: SigMF datatype.
         capture_time: time of the first sample, RFC 3339 or a `datetime`; without a zone it is UTC.
         receivers: one per channel, or the path of their table.
@@ -142,6 +142,8 @@ class Loaded:
     """A capture read from files.
 
     Attributes:
+        name: the name of the recording, for messages.
+        capture: the samples with their metadata.
         notes: for the user, about how it was read.
         ignored: receivers that were left out.
         start_s: seconds of the recording before the capture's first sample.

@@ -50,7 +50,7 @@ def python(installed):  # noqa: F811
 @pytest.mark.parametrize("name", PROGRAMS)
 def test_a_program_runs(python, name):
     """It prints the scene's position, or its tests pass."""
-    runner, expected = (["-m", "pytest", "-q"], "2 passed") if name == "tests" else ([], "45.11")
+    runner, expected = (["-m", "pytest", "-q", "-p", "no:asyncio"], "2 passed") if name == "tests" else ([], "45.11")
     ran = subprocess.run([python, *runner, f"my_{name}.py"], capture_output=True, text=True, check=False)
     assert (ran.returncode, expected in ran.stdout, ran.stderr) == (0, True, ""), ran.stdout
 

@@ -47,7 +47,7 @@ def test_every_field_is_described(entries):
     missing = []
     for kind in {*EXPORTED, *(model for exported in EXPORTED for model in models_in(exported))}:
         rows = dict(
-            re.findall(r"<tr>\n<td><code>(\w+)</code></td>\n<td>.+</td>\n<td>(.*)</td>", entries[kind.__name__])
+            re.findall(r"(?s)<tr>\n<td><code>(\w+)</code></td>\n<td>.+?</td>\n<td>(.*?)</td>", entries[kind.__name__])
         )
         missing += [f"{kind.__name__}.{name}" for name in field_names(kind) if len(rows.get(name, "").split()) < 2]
     assert sorted(missing) == []

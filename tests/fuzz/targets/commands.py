@@ -23,6 +23,7 @@ from worker.operate.control import Control
 from worker.operate.operations import Operations
 from worker.rollout.versions import Models
 from worker.telemetry.metrics import Metrics
+from worker.telemetry.performance import Performance
 
 OPERATOR: Final = "alice"
 SENDERS: Final = (OPERATOR, None, "", "bob", "Alice", "alice ", "alice\x00", "*", OPERATOR)
@@ -51,6 +52,10 @@ class _Desk:
 
     def state(self) -> str:
         return "serving"
+
+    def rollbacks(self) -> list[object]:
+        """No version has been rolled back."""
+        return []
 
     async def reload(self, expect: str | None) -> str:
         assert expect is None or expect.isdecimal()
@@ -89,7 +94,7 @@ def run(data: bytes) -> str:
     choice = data[0] if data else 0
     user, key = SENDERS[choice % len(SENDERS)], _KEYS[choice // len(SENDERS) % len(_KEYS)]
     desk = _Desk()
-    control = Control("w-1", (OPERATOR,), cast("Operations", desk), Models(lambda _: None), _METRICS)
+    control = Control("w-1", (OPERATOR,), cast("Operations", desk), Models(lambda _: None), _METRICS, Performance())
     message = cast("AbstractIncomingMessage", _Message(data[1:], user, key))
     _finish(control._handle(cast("AmqpSession", desk), message))
     assert len(desk.published) == 1

@@ -20,6 +20,7 @@ from heimdall.dsp.datatypes import decode
 from heimdall.dsp.spectrogram.log_mel import LogMel
 from heimdall.geo.ellipse import ErrorEllipse, PrincipalAxes, error_ellipses, principal_axes
 from heimdall.geo.geojson import FixIdentity, feature_collections
+from heimdall.geo.sites import UNAMBIGUOUS_RECEIVERS
 from heimdall.jobs.reading import read_json, read_sigmf
 from heimdall.jobs.recording import JobDataset
 from heimdall.locating.fixes import JobSpec, read_fixes
@@ -32,7 +33,7 @@ from heimdall.model.contract.inputs import LogMelInput, ReceiverMaskInput
 from heimdall.model.contract.receivers import Slots
 from heimdall.model.model import Model
 from heimdall.model.outputs import Estimate, read_outputs
-from heimdall.model.receiver_rows import TOGETHER_IQ, UNAMBIGUOUS_RECEIVERS
+from heimdall.model.receiver_rows import TOGETHER_IQ
 from heimdall.model.session import SessionOptions
 from heimdall.wire.events import COMPLETE
 from heimdall.wire.job import DEFAULT_CONFIDENCE, JobHeaders

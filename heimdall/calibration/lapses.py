@@ -9,8 +9,8 @@ import numpy as np
 from heimdall.capture import Capture, CaptureSamples, middle_ns
 from heimdall.dsp.streamed import StreamedSamples
 from heimdall.errors import CaptureError
+from heimdall.geo.sites import UNAMBIGUOUS_RECEIVERS
 from heimdall.iq import sample_bytes
-from heimdall.model.receiver_rows import UNAMBIGUOUS_RECEIVERS
 from heimdall.omissions import Omission, log_omissions
 from heimdall.receivers.clock import Clock
 from heimdall.receivers.listed import clock_of

@@ -12,6 +12,8 @@ from typing import Final
 from heimdall.geo.paths import SPEED_IN_AIR_M_S, earth_centred_m
 from heimdall.wire.geo import Point, Receiver
 
+UNAMBIGUOUS_RECEIVERS: Final = 3
+"""With fewer receivers, a position in the plane is ambiguous."""
 _M_PER_NS: Final = SPEED_IN_AIR_M_S / 1e9
 _SITE_SHARE: Final = 1e-3
 """Of the longest baseline. Receivers this close add a line of position a thousand times less sharp than the others."""

@@ -17,7 +17,7 @@ from numpy.typing import NDArray
 from heimdall.geo.ellipse import ellipse_members, error_ellipses, principal_axes
 from heimdall.geo.paths import travel_time_s
 from heimdall.geo.receiver_geometry import azimuthal_gap_deg, covariance_at, dilution, second_position, unit_vectors
-from heimdall.geo.sites import count_sites, describe_sites, shared_sites
+from heimdall.geo.sites import UNAMBIGUOUS_RECEIVERS, count_sites, describe_sites, shared_sites
 from heimdall.job_errors import NoCommonSignal, ReceiverMismatch
 from heimdall.jobs.recording import JobDataset
 from heimdall.locating.members import Members
@@ -31,7 +31,7 @@ from heimdall.model.measures import ARRIVAL_FIGURES, ARRIVALS, HEARD, SIGNAL, SI
 from heimdall.model.model import Model
 from heimdall.model.outputs import Estimate, read_second_position
 from heimdall.model.propagation import PathPrior, path_prior
-from heimdall.model.receiver_rows import UNAMBIGUOUS_RECEIVERS, ReceiverRows
+from heimdall.model.receiver_rows import ReceiverRows
 from heimdall.wire.geo import Receiver
 
 Row = Mapping[str, NDArray[np.generic]]

@@ -8,8 +8,8 @@ from numpy.typing import NDArray
 
 from heimdall.dsp.arrival.searching.fading import Company
 from heimdall.dsp.arrival.searching.faults import Fault
+from heimdall.geo.sites import UNAMBIGUOUS_RECEIVERS
 from heimdall.model.measures import FAULTS, HEARD, SIGNAL
-from heimdall.model.receiver_rows import UNAMBIGUOUS_RECEIVERS
 
 Row = Mapping[str, NDArray[np.generic]]
 

@@ -9,7 +9,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from heimdall.dsp.receiver_features import ReceiverFeatures
-from heimdall.geo.sites import centroid
+from heimdall.geo.sites import UNAMBIGUOUS_RECEIVERS, centroid
 from heimdall.jobs.recording import IqCapture, Level
 from heimdall.model.contract.document import ModelContract, Origin
 from heimdall.model.contract.receivers import Slots
@@ -18,8 +18,6 @@ from heimdall.wire.transmitter import Within
 
 Silent = Callable[[Sequence[int]], tuple[int, ...]]
 """Returns those of the given channels that have no signal."""
-UNAMBIGUOUS_RECEIVERS: Final = 3
-"""With fewer receivers, a position in the plane is ambiguous."""
 TOGETHER_IQ: Final = 1 << 17
 """Number of complex samples whose features are computed at once: 1 MiB."""
 

@@ -13,8 +13,6 @@ from rich.console import Console
 from rich.file_proxy import FileProxy
 from rich.progress import BarColumn, Progress, TaskProgressColumn, TextColumn, TimeElapsedColumn
 
-from heimdall.omissions import Omissions
-
 
 def write_utf8() -> None:
     """Write UTF-8 to pipes and files, as JSON requires, and `?` to terminals that cannot show a character.
@@ -98,6 +96,8 @@ def silence_amqp() -> None:
 
 class _Messages(logging.Handler):
     def __init__(self, console: Console) -> None:
+        from heimdall.omissions import Omissions  # noqa: PLC0415 - it loads pydantic, which `--help` does not need
+
         super().__init__()
         self._console, self.omissions = console, Omissions()
 

@@ -62,6 +62,7 @@ NOWHERE = ["--url", "amqp://127.0.0.1:1/"]
 @pytest.mark.parametrize(
     ("commands", "absent"),
     [
+        ([["--version"], ["--help"]], {"numpy", "pydantic"}),
         ([["--version"], ["--help"], ["locate", "--help"]], WITHOUT_MODELS | {"mlflow", "scipy", "sqlalchemy"}),
         (
             [
@@ -73,7 +74,7 @@ NOWHERE = ["--url", "amqp://127.0.0.1:1/"]
             WITHOUT_MODELS,
         ),
     ],
-    ids=["help", "operating"],
+    ids=["start", "help", "operating"],
 )
 @pytest.mark.slow
 def test_a_command_imports_what_it_needs(commands: list[list[str]], absent: set[str]) -> None:

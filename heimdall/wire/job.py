@@ -21,6 +21,7 @@ from pydantic import (
 
 from heimdall.wire.claim import ClaimHeader
 from heimdall.wire.geo import Receiver
+from heimdall.wire.labels import TRUTH_SIGMA_HEADER
 from heimdall.wire.sigmf import MAX_CHANNELS, MAX_SAMPLES_PER_JOB
 from heimdall.wire.text import ShownText
 from heimdall.wire.time import DateTime
@@ -82,9 +83,14 @@ class JobHeaders(BaseModel):
     )
     # These two are headers, because released workers refuse unknown fields of a body.
     within: Json[Within] | None = Field(None, description="Where the transmitter can be, as JSON text.")
-    # Not checked here: it never fails a job.
+    # These two are not checked here, because they never fail a job.
     truth: SkipValidation[str | None] = Field(
         None, description="Where the transmitter really is, as JSON text: a GeoJSON Point or null. Changes no answer."
+    )
+    truth_sigma_m: SkipValidation[float | str | None] = Field(
+        None,
+        alias=TRUTH_SIGMA_HEADER,
+        description="Standard deviation of `truth` along each axis, metres, as a number or as text; default 0.",
     )
     sigmf: str | None = Field(None, description="SigMF metadata as JSON text, at most 64 KiB.")
     claim: Json[ClaimHeader] | None = Field(
@@ -101,6 +107,10 @@ class JobHeaders(BaseModel):
         """The requested confidence levels in their order, each once."""
         requested = self.confidence
         return (requested,) if isinstance(requested, float) else tuple(dict.fromkeys(requested))
+
+
+JOB_HEADERS: Final = tuple(field.alias or name for name, field in JobHeaders.model_fields.items())
+"""The names of these headers on the wire."""
 
 
 class JsonJob(BaseModel):

@@ -45,6 +45,7 @@ def test_new_headers_have_the_prefix():
 async def test_further_headers_never_lose_a_fix(jobs, seed):
     """Whatever their type and value."""
     rng, names = random.Random(seed), [*sorted(ADDED), "unparsed", "warnings", "site", "source"]
+    names += ["truth_sigma_m", "heimdall-truth-sigma-m"]
     position = (await jobs.locate()).json["position"]
     cases = [{name: random_value(rng) for name in rng.sample(names, 3)} for _ in range(50)]
     sent = [await jobs.publish(headers=headers) for headers in cases]

@@ -13,8 +13,7 @@ import pamqp.encode
 
 from heimdall.wire import events
 from heimdall.wire.claim import MAX_CLAIM_HEADER_BYTES
-from heimdall.wire.job import MAX_SESSION_ID, MAX_SIGMF_HEADER_BYTES, JobHeaders
-from heimdall.wire.labels import TRUTH_SIGMA_HEADER
+from heimdall.wire.job import JOB_HEADERS, MAX_SESSION_ID, MAX_SIGMF_HEADER_BYTES
 from heimdall.wire.problems import Disposition, error_row
 from heimdall.wire.result import JobFields
 from heimdall.wire.time import format_datetime_ns
@@ -33,7 +32,7 @@ _JOB_FIELDS: Final = tuple(JobFields.model_fields)
 """Members of the whole job, which the event of each sample repeats."""
 # Original headers that a dead letter keeps, because a replay needs them. Others are dropped: CC and BCC would add
 # routes.
-_REPLAYED: Final = (*JobHeaders.model_fields, TRUTH_SIGMA_HEADER)
+_REPLAYED: Final = JOB_HEADERS
 _SHED: Final = (
     "heimdall-reason",
     "heimdall-problem-reason",

@@ -13,6 +13,7 @@ from heimdall.job_errors import Expired, JobError, MalformedEnvelope, TooLarge
 from heimdall.jobs.records import record
 from heimdall.wire.claim import MAX_CLAIM_HEADER_BYTES
 from heimdall.wire.job import (
+    JOB_HEADERS,
     JOB_ID,
     JSON_CONTENT_TYPE,
     LENIENT_HEADERS,
@@ -20,6 +21,7 @@ from heimdall.wire.job import (
     MAX_SIGMF_HEADER_BYTES,
     JobHeaders,
 )
+from heimdall.wire.labels import TRUTH_SIGMA_HEADER
 from heimdall.wire.problems import ProblemError
 from heimdall.wire.time import format_datetime_ns
 from worker.amqp.message import UNREADABLE, Message
@@ -40,8 +42,8 @@ _UUID_URN: Final = re.compile(r"urn:uuid:[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{1
 # How RabbitMQ marks AMQP 1.0 messages that AMQP 0-9-1 cannot express: by their `type`, and by a header.
 _AMQP_1_0: Final = "amqp-1.0"
 _BINARY_MESSAGE_ID: Final = "x-message-id"
-_READ: Final = frozenset(JobHeaders.model_fields) - {"truth", *LENIENT_HEADERS}
-"""The headers that can fail a job. `truth` is read after the job is answered."""
+_READ: Final = frozenset(JOB_HEADERS) - {"truth", TRUTH_SIGMA_HEADER, *LENIENT_HEADERS}
+"""The headers that can fail a job. The ground truth is read after the job is answered."""
 _METADATA: Final = frozenset({"sigmf"})
 
 

@@ -18,13 +18,12 @@ from pydantic import ValidationError
 from heimdall.job_errors import JobError
 from heimdall.jobs.digests import digest_with, input_digest
 from heimdall.wire.claim import CLAIM_HEADER, claimed_digest
-from heimdall.wire.job import JOB_ID, JobHeaders
-from heimdall.wire.labels import TRUTH_SIGMA_HEADER
+from heimdall.wire.job import JOB_HEADERS, JOB_ID, JobHeaders
 from heimdall.wire.problems import DEAD_CODES
 from heimdall.wire.time import NANOSECONDS, format_datetime_ns, parse_datetime_ns
 from worker.jobs.encoding import decode_body, encoding_of
 
-REPLAYED_HEADERS: Final = frozenset({*JobHeaders.model_fields, TRUTH_SIGMA_HEADER}) - {"deadline_ms"}
+REPLAYED_HEADERS: Final = frozenset(JOB_HEADERS) - {"deadline_ms"}
 """Every header that workers read except the deadline: it has passed, and the replayed job would end as `expired`."""
 
 _PREFIX: Final = "heimdall-"

@@ -167,12 +167,14 @@ def _frames(number: int, sigmf: str, body: bytes) -> tuple[bytes, bytes]:
 
 
 def _pipeline(models: Models, metrics: Metrics) -> Pipeline:
-    async def never(_: ModelVersion, reason: str) -> None:
+    async def never(_: ModelVersion, reason: object) -> None:
         sys.exit(f"the model is at fault: {reason}")
 
     outcomes = OutcomeStore(cast(StoreConnection, EmptyStore()), 3600)
     settler = Settler(outcomes, metrics, Performance(), AnswerPolicy("bench", events_enabled=True, stale_after_s=10.0))
-    return Pipeline(models, settler, VersionMonitor(never, cast(Shadow, None), metrics), metrics, ComputeLimits(BATCH))
+    return Pipeline(
+        models, settler, VersionMonitor(never, never, cast(Shadow, None), metrics), metrics, ComputeLimits(BATCH)
+    )
 
 
 def _version(directory: Path) -> ModelVersion:

@@ -59,7 +59,9 @@ def build_store(settings: Settings, metrics: Metrics, on_change: Callable[[bool]
 
 def compute_limits(settings: Settings) -> ComputeLimits:
     """Limits on concurrent computation."""
-    return ComputeLimits(settings.max_batch_size, settings.compute_bytes, settings.max_overlap)
+    return ComputeLimits(
+        settings.max_batch_size, settings.compute_bytes, settings.max_overlap, settings.canary_timeout_s
+    )
 
 
 def build_pipeline(  # noqa: PLR0913, PLR0917 - its parts

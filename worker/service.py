@@ -14,6 +14,7 @@ from heimdall.tasks import cancel_all
 from worker.amqp.broker import Broker
 from worker.amqp.connect import CLOSE_TIMEOUT_S
 from worker.amqp.session import AmqpSession
+from worker.batch.fault_check import FaultCheck
 from worker.batch.shadow import Shadow
 from worker.batch.version_monitor import VersionMonitor
 from worker.child import giving_way
@@ -73,7 +74,8 @@ class Service:
         self._swapper = build_swapper(settings, self._models, metrics, self._readiness.on_registry)
         self._relay = RollbackRelay(board, self._swapper, self._models, self._readiness)
         shadow = Shadow(metrics, compute_limits(settings), lambda: self._intake.waiting > 0)
-        self._monitor = VersionMonitor(self._fail, shadow, metrics)
+        fault_check = FaultCheck(self._swapper.load_previous, compute_limits(settings))
+        self._monitor = VersionMonitor(self._fail, fault_check.evidence, shadow, metrics)
         self._shares = Shares(self._store, settings.publisher_share, settings.result_ttl_s)
         settler = build_settler(settings, self._store, self._shares, metrics, self._performance)
         self._feedback = build_feedback(settings, self._models, self._store, self._monitor, metrics, self._performance)

@@ -1,10 +1,11 @@
 """An ONNX Runtime session, and the check of its graph against the contract."""
 
 import re
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from contextvars import ContextVar
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Final
+from typing import Final, TypeVar
 
 import numpy as np
 import onnxruntime as ort
@@ -28,6 +29,9 @@ _MAX_TEXT: Final = 600
 _SILENT: Final = 4  # Whatever fails is raised, too.
 _PLACE_IN_SOURCE: Final = re.compile(r"/\S+\.(?:cc|h):\d+ [^()]*\((?:[^()]|\([^()]*\))*\)(?: const)? ?")
 """File and signature of the C++ function that failed. They are often longer than the reason, which follows them."""
+_RUN_OPTIONS: Final[ContextVar[ort.RunOptions | None]] = ContextVar("run_options", default=None)
+
+ResultT = TypeVar("ResultT")
 
 
 @dataclass(frozen=True, slots=True)
@@ -43,6 +47,25 @@ class SessionOptions:
     providers: tuple[str, ...] = ("CPUExecutionProvider",)
     intra_op_threads: int = 1
     fallback: bool = False
+
+
+class Interrupter:
+    """Lets another thread stop the graphs that a piece of work runs. Other runs of the same session go on."""
+
+    def __init__(self) -> None:
+        self._options = ort.RunOptions()
+
+    def call(self, work: Callable[[], ResultT]) -> ResultT:
+        """Do the work in this thread."""
+        token = _RUN_OPTIONS.set(self._options)
+        try:
+            return work()
+        finally:
+            _RUN_OPTIONS.reset(token)
+
+    def interrupt(self) -> None:
+        """Make the work's runs fail from their next operator on. An operator that has begun is not stopped."""
+        self._options.terminate = True
 
 
 class OnnxSession:
@@ -97,7 +120,7 @@ class OnnxSession:
             RuntimeError: the graph failed on this input.
         """
         try:
-            values = self._session.run(list(outputs), feed)
+            values = self._session.run(list(outputs), feed, _RUN_OPTIONS.get())
         except Exception as error:
             raise RuntimeError(f"the model failed: {_brief(error)}") from error
         return dict(zip(outputs, values, strict=True))

@@ -3,17 +3,26 @@
 import asyncio
 import json
 import re
+from contextlib import closing
 from dataclasses import dataclass
 from itertools import count
 
 import numpy as np
-import onnx
 import pytest
-from onnx import numpy_helper
+from mlflow import MlflowClient
 from typer.testing import CliRunner
 
 from heimdall.cli import app
 from heimdall.wire.urls import MODEL_PAGES_KEY
+from tests.support.faulty_models import (
+    LOUD,
+    cutting,
+    failing_in_batches,
+    giving,
+    hanging,
+    raising,
+    worker_that_on_failure,
+)
 from tests.support.metrics import page, value
 from tests.support.models import LATITUDE, LONGITUDE, metadata, tone, write_model
 from tests.support.secured import shipped_redis, with_login
@@ -21,26 +30,11 @@ from tests.support.stack import fresh_vhost
 from tests.support.station import Station, publisher, station
 from tests.support.waiting import until
 from tests.support.worlds import copied_registry
+from worker.rollout.plan import FAILED_TAG, WEIGHT_TAG
 
 pytestmark = pytest.mark.slow
 
-LOUD, LOUD_DB = 300.0, 5.0
-"""Jobs of that amplitude have a higher level; warm-up and golden vectors have a lower one."""
 SEEDS = count()
-
-
-def raising(path):
-    """A graph that raises on the jobs."""
-    return write_model(path, poison_above_db=LOUD_DB)
-
-
-def giving_nan(path):
-    """A graph that gives NaN for the jobs."""
-    model = onnx.load(raising(path))
-    table = next(constant for constant in model.graph.initializer if constant.name == "table")
-    table.CopyFrom(numpy_helper.from_array(np.array([0, np.nan], np.float32), "table"))
-    onnx.save(model, path)
-    return path
 
 
 def lacking_a_receiver(path):
@@ -52,7 +46,13 @@ def lacking_a_receiver(path):
 
 FAULTS = {
     "raises": (raising, "", "inference_failed: the model failed"),
-    "NaN": (giving_nan, "", "inference_failed"),
+    "NaN": (giving("position", 0.0, 0.0), "", "inference_failed: the model's position is not finite"),
+    "off the globe": (giving("position", 123.0), "", "not a place on Earth"),
+    "negative variance": (giving("sigma", -1.0, kind="variance"), "", "not positive definite"),
+    "infinite variance": (giving("sigma", 1.0, 0.0), "", "inference_failed"),
+    "missing row": (cutting(axis=0), "", "failed where production did not"),
+    "missing column": (cutting(axis=1), "", "failed where production did not"),
+    "hangs": (hanging, "", "no answer within 3 s"),
     "receivers": (lacking_a_receiver, "receivers other than RX2, rx0", "receiver_mismatch"),
     "rate": (lambda path: write_model(path, sample_rate=96_000), "sample rate 48000 Hz", "sample_rate_mismatch"),
     "length": (lambda path: write_model(path, min_samples=1024), "length below 1024", "too_few_samples"),
@@ -143,6 +143,35 @@ async def test_a_faulty_canary_costs_no_job_and_is_rolled_back(operator, tmp_pat
     listed = await operator.listed(version)
     assert (listed["role"], listed["verdict"]) == ("canary", "rolled back")
     assert reason in listed["rollback"]["reason"]
+
+
+@pytest.mark.parametrize("write", [hanging, failing_in_batches, cutting(axis=0)], ids=["hangs", "raises", "rows"])
+async def test_a_faulty_canary_costs_no_job_under_load(operator, tmp_path, write):
+    """Its jobs share their micro-batches with those of production."""
+    await operator.start_canary(write(tmp_path / "canary.onnx"), weight=50)
+    async with publisher(operator.fleet.amqp_url) as jobs:
+        answers = await asyncio.gather(*(good_job(jobs) for _ in range(200)))
+    assert {answer.get("code") for answer in answers} == {None}
+
+
+async def test_a_canary_that_crashes_the_process_costs_no_job(own_station, tmp_path):
+    """After the third crash, which the job has caused alone, production answers and the canary is rolled back."""
+    registry = MlflowClient(own_station.tracking_uri, registry_uri=own_station.tracking_uri)
+    version = own_station.registry.register(raising(tmp_path / "canary.onnx"), alias="canary")
+    registry.set_model_version_tag("heimdall", version, WEIGHT_TAG, "100")
+    own_station.argv = worker_that_on_failure("os._exit(139)")
+    own_station.settings = {"HEIMDALL_STATE_DIR": str(tmp_path / "kept")}
+    first = own_station.worker()
+    async with publisher(own_station.amqp_url) as jobs:
+        answers = asyncio.gather(*(good_job(jobs) for _ in range(10)))
+        assert await asyncio.to_thread(first.wait, 120) == 139
+        for _ in range(2):
+            with closing(own_station.unready_worker()) as restarted:
+                restarted.start()
+                assert await asyncio.to_thread(restarted.wait, 120) == 139
+        await asyncio.to_thread(own_station.worker)
+        assert {answer.get("model_version") for answer in await answers} == {"1"}
+    await until(lambda: "crashed" in registry.get_model_version("heimdall", version).tags.get(FAILED_TAG, ""))
 
 
 async def test_every_view_shows_a_rollback_until_it_is_overridden(operator, tmp_path):

@@ -6,6 +6,7 @@ from pathlib import Path
 import pytest
 from mlflow.tracking import MlflowClient
 
+from tests.support.faulty_models import worker_that_on_failure
 from tests.support.metrics import get, page, value
 from tests.support.models import LATITUDE, tone, write_model
 from tests.support.station import Publisher, Station, command, publisher
@@ -71,12 +72,15 @@ async def test_a_canary_that_fails_on_real_jobs(own_station: Station, registry: 
 
 @pytest.mark.slow
 async def test_production_at_fault_keeps_its_jobs(own_station: Station, registry: MlflowClient, tmp_path: Path) -> None:
-    """If most items of several batches fail, the previous version serves, and locates the held jobs."""
+    """If most items of several batches fail, and the previous version can locate them, it serves the held jobs."""
     worker = own_station.worker(HEIMDALL_MAX_BATCH_SIZE="8", HEIMDALL_PREFETCH_COUNT="32")
     faulty = register(own_station, tmp_path, "production", poison_above_db=LOUD_DB)
     registry.set_model_version_tag("heimdall", faulty, PREVIOUS_TAG, "1")
     async with publisher(own_station.amqp_url) as jobs:
         assert (await command(jobs, command="reload"))["ok"] is True
+        for seed in range(20):  # Both versions fail on these.
+            assert (await jobs.locate(tone(seed, amplitude=1e6))).code == "inference_failed"
+        assert (await jobs.locate(tone())).json["model_version"] == faulty
         answers = [await jobs.locate(tone(seed, amplitude=LOUD)) for seed in range(20)]
     codes = [answer.code for answer in answers]
     assert codes[-1] is None
@@ -96,7 +100,8 @@ async def test_production_at_fault_without_another_pauses(
     Another chance is a whole one: the version fails eight times again before it is at fault.
     """
     faulty = register(own_station, tmp_path, "production", poison_above_db=LOUD_DB)
-    worker = own_station.worker(HEIMDALL_REGISTRY_POLL_S="0.5")
+    losing_its_device = worker_that_on_failure("session._session = None")  # The golden vectors then fail too.
+    worker = own_station.worker(argv=losing_its_device, HEIMDALL_REGISTRY_POLL_S="0.5")
     async with publisher(own_station.amqp_url) as jobs:
         for seed in range(7):
             assert (await jobs.locate(tone(seed, amplitude=LOUD))).code == "inference_failed"

@@ -15,6 +15,7 @@ from tests.support.graphs import Shape, load, tone
 from tests.unit.jobs.messages import sigmf_message
 from worker.amqp.flow import Flow
 from worker.batch.batcher import MicroBatcher
+from worker.batch.fault_check import FaultCheck
 from worker.batch.pipeline import Pipeline
 from worker.batch.plan import BatchPolicy, ComputeLimits
 from worker.batch.settle import AnswerPolicy, Settler
@@ -71,7 +72,10 @@ class Settling(RuleBasedStateMachine):
         self.fragile, self.sturdy = versions()
         self.broker, self.store, self.flow, metrics = MemoryBroker(), MemoryStore(), Flow(), Metrics()
         self.crashes = []
-        self.monitor = VersionMonitor(self._replace, Shadow(metrics, ComputeLimits(MAX_BATCH), lambda: True), metrics)
+        check = FaultCheck(self._load_previous, ComputeLimits(MAX_BATCH))
+        self.monitor = VersionMonitor(
+            self._replace, check.evidence, Shadow(metrics, ComputeLimits(MAX_BATCH), lambda: True), metrics
+        )
         self.models = Models(self.monitor.forget)
         self.models.replace(Rollout(self.fragile))
         settler = Settler(self.store, metrics, Performance(), AnswerPolicy("w-1", True, 10.0))
@@ -84,6 +88,9 @@ class Settling(RuleBasedStateMachine):
             on_crash=self.crashes.append,
         )
         self.running = self.loop.create_task(self.batcher.run())
+
+    async def _load_previous(self):
+        return self.sturdy
 
     async def _replace(self, version, reason):
         """Replace a faulty version, as the swapper does."""

@@ -15,6 +15,7 @@ from heimdall.locating.runs import Run, Sample
 from heimdall.model.features import row_digest
 from worker.batch.admission import AdmittedJob
 from worker.batch.answers import ComputedJob
+from worker.batch.canary_timeout import CanaryRunner, CanaryTimedOut
 from worker.batch.plan import PlannedRun
 from worker.batch.threads import SMALL_IQ, SMALL_RUN_S, Lane, all_of
 from worker.store.cache import FrontEntry, OutputCache, row_key
@@ -112,9 +113,9 @@ class Executor:
         self._metrics.up_preprocessing.observe(1000 * (time.perf_counter() - started))
         return filled
 
-    async def infer(self, runs: Sequence[FilledRun], outputs: BatchOutputs) -> None:
-        """Give each sample of the runs its raw output, or its error."""
-        await all_of([self._infer(filled, outputs) for filled in runs])
+    async def infer(self, runs: Sequence[FilledRun], outputs: BatchOutputs, canary: CanaryRunner | None = None) -> None:
+        """Give each sample of the runs its raw output, or its error. `canary` does the runs of its version."""
+        await all_of([self._infer(filled, outputs, canary) for filled in runs])
 
     async def remember(self, jobs: Sequence[ComputedJob], outputs: BatchOutputs) -> None:
         """Cache the outputs that gave a fix."""
@@ -147,7 +148,7 @@ class Executor:
                 digest = row_digest(run.tensors, row, run.decoded[sample][0])
                 outputs.row_keys[sample] = row_key(planned.version.cache_scope, digest)
 
-    async def _infer(self, filled: FilledRun, outputs: BatchOutputs) -> None:
+    async def _infer(self, filled: FilledRun, outputs: BatchOutputs, canary: CanaryRunner | None) -> None:
         if self._cache is not None and not filled.quick:  # A quick run takes less time than the lookup.
             filled = await self._recall_rows(self._cache, filled, outputs)
         if not filled.run.samples:
@@ -155,7 +156,7 @@ class Executor:
         started = time.perf_counter()
         self._waiting[filled] = True
         try:
-            await self._isolating(filled, outputs)
+            await self._isolating(filled, outputs, canary)
         finally:
             self._waiting.pop(filled, None)
         took = time.perf_counter() - started
@@ -174,20 +175,25 @@ class Executor:
                 outputs.samples[sample] = RawOutput(assigned, rows[key], clipped, cache_hit=True)
         return filled.part(row for row, sample in enumerate(run.samples) if sample not in outputs.samples)
 
-    async def _isolating(self, filled: FilledRun, outputs: BatchOutputs) -> None:
+    async def _isolating(self, filled: FilledRun, outputs: BatchOutputs, canary: CanaryRunner | None) -> None:
         """Run the model once. If the run fails, retry each half, until the sample at fault is found."""
         samples = filled.run.samples
         try:
             with tracing.stage("inference"):
-                await self._session.run(partial(self._take_turn, filled), small=filled.quick)
+                if canary is not None and canary.version is filled.planned.version:
+                    await canary.run(partial(self._take_turn, filled))
+                else:
+                    await self._session.run(partial(self._take_turn, filled), small=filled.quick)
+        except CanaryTimedOut as error:
+            outputs.samples.update(dict.fromkeys(samples, error))
         except RuntimeError as error:
             if len(samples) == 1:
                 outputs.samples[samples[0]] = InferenceFailed(str(error))
                 return
             self._metrics.splits.inc()
             middle = len(samples) // 2
-            await self._isolating(filled.part(range(middle)), outputs)
-            await self._isolating(filled.part(range(middle, len(samples))), outputs)
+            await self._isolating(filled.part(range(middle)), outputs, canary)
+            await self._isolating(filled.part(range(middle, len(samples))), outputs, canary)
         else:
             outputs.samples.update(zip(samples, filled.outputs, strict=True))
 

@@ -32,7 +32,6 @@ _JOB_FIELDS: Final = tuple(JobFields.model_fields)
 """Members of the whole job, which the event of each sample repeats."""
 # Original headers that a dead letter keeps, because a replay needs them. Others are dropped: CC and BCC would add
 # routes.
-_REPLAYED: Final = JOB_HEADERS
 _SHED: Final = (
     "heimdall-reason",
     "heimdall-problem-reason",
@@ -159,7 +158,7 @@ def _event(key: str, timestamp: str, data: Any) -> bytes:
 
 
 def _original(raw: Mapping[str, Any]) -> dict[str, Any]:
-    kept = {name: raw[name] for name in _REPLAYED if name in raw and _is_valid_size(name, raw[name])}
+    kept = {name: raw[name] for name in JOB_HEADERS if name in raw and _is_valid_size(name, raw[name])}
     # pamqp decodes some header values as bytes, but cannot encode bytes.
     text = {name: v.decode(errors="replace") if isinstance(v, bytes) else v for name, v in kept.items()}
     return {name: value for name, value in text.items() if _is_writable(value)}

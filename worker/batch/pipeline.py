@@ -28,10 +28,11 @@ from worker.batch.answers import (
     stored_answer,
 )
 from worker.batch.batcher import BatchSlot
+from worker.batch.canary_timeout import CanaryRunner
 from worker.batch.executor import BatchOutputs, Executor
 from worker.batch.plan import ComputeLimits, JobGroup, plan
 from worker.batch.settle import Settler
-from worker.batch.threads import SMALL_BYTES, SMALL_SAMPLES, Lane, LowPriority, Stage, all_of
+from worker.batch.threads import SMALL_BYTES, SMALL_SAMPLES, Lane, LowPriority, Stage, TimeLimitedStage, all_of
 from worker.batch.version_monitor import VersionAtFault, VersionMonitor
 from worker.errors import Unavailable
 from worker.jobs.delivery import Delivery
@@ -63,6 +64,7 @@ class _Batch:
     slot: BatchSlot
     rollout: Rollout[ModelVersion]
     canary_error: JobError | None
+    canary_runner: CanaryRunner | None
     outputs: BatchOutputs = field(default_factory=BatchOutputs)
     settled: list[Answer] = field(default_factory=list)
 
@@ -97,6 +99,7 @@ class Pipeline:
         self._rules = AdmissionRules(cache is not None, limits.max_overlap)
         self._memory = MemoryBudget(limits.memory_bytes)
         self._features, self._session, self._geometry = Stage("features"), Stage("session"), Stage("geometry")
+        self._canary = TimeLimitedStage("canary")
         self._executor = Executor(cache, metrics, self._features, self._session)
         self._large_executor = Executor(cache, metrics, LowPriority(self._features), LowPriority(self._session))
         self._large_geometry = LowPriority(self._geometry)
@@ -109,7 +112,7 @@ class Pipeline:
 
     def close(self) -> None:
         """Stop the threads."""
-        for stage in (self._features, self._session, self._geometry):
+        for stage in (self._features, self._session, self._geometry, self._canary):
             stage.close()
 
     async def run(self, deliveries: Sequence[Delivery], slot: BatchSlot, canary_error: JobError | None = None) -> None:
@@ -122,7 +125,7 @@ class Pipeline:
         try:
             with self._models.lease() as rollout:
                 canary_involved = rollout.canary is not None and canary_error is None
-                batch = _Batch(held, slot, rollout, canary_error)
+                batch = _Batch(held, slot, rollout, canary_error, self._canary_runner(rollout))
                 with tracing.batch(held, batch.settled):
                     await self._run(batch)
         except VersionAtFault as fault:
@@ -162,7 +165,7 @@ class Pipeline:
             answers = await self._geometry_lane(group).run(encode, small=True)
         if batch.rollout.canary is not None:
             self._monitor.judge_canary(batch.rollout.canary, jobs)
-        self._monitor.judge_production(jobs, batch.rollout)
+        await self._monitor.judge_production(jobs, batch.rollout)
         caching = [self._executor.remember(jobs, batch.outputs)] if self._rules.caching else []
         await all_of([self._settle(batch, answers), *caching])
         self._monitor.compare(jobs, batch.rollout)
@@ -221,7 +224,7 @@ class Pipeline:
             async with self._memory.reserved(sum(run.memory_bytes for run in group.runs)):
                 filled = await self._executor.fill(group.runs, batch.outputs)
                 batch.slot.leave_features()
-                await self._executor.infer(filled, batch.outputs)
+                await self._executor.infer(filled, batch.outputs, batch.canary_runner)
                 del filled  # Frees the tensors with their reservation.
         self._executor.count_hits(group.jobs, batch.outputs)
         return await self._geometry_lane(group).run(
@@ -242,13 +245,16 @@ class Pipeline:
             async with self._large_turns, self._memory.reserved(run.memory_bytes):
                 if not any(job.delivery.held for job in group.jobs):
                     raise Unavailable("the session was lost; the broker delivers the job again")
-                await executor.infer(await executor.fill([run], batch.outputs), batch.outputs)
+                await executor.infer(await executor.fill([run], batch.outputs), batch.outputs, batch.canary_runner)
 
     def _geometry_lane(self, group: JobGroup) -> Lane:
         few = sum([len(job.samples) for job in group.jobs]) <= SMALL_SAMPLES
         return self._geometry if few else self._large_geometry
 
     # The canary
+
+    def _canary_runner(self, rollout: Rollout[ModelVersion]) -> CanaryRunner | None:
+        return None if rollout.canary is None else CanaryRunner(self._canary, rollout, self._limits.canary_timeout_s)
 
     async def _rescue_from_canary(
         self, batch: _Batch, jobs: Sequence[ComputedJob], canary: ModelVersion

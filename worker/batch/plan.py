@@ -97,11 +97,13 @@ class ComputeLimits:
         max_batch_size: maximum number of samples in one run.
         memory_bytes: memory for computation, without message bodies.
         max_overlap: how many times over the samples of one job may cover its dataset.
+        canary_timeout_s: how long a run of the canary may take, unless production is slow too.
     """
 
     max_batch_size: int = 32
     memory_bytes: int = 1 << 29
     max_overlap: float = 4.0
+    canary_timeout_s: float = 3.0
 
 
 @record

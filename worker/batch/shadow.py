@@ -12,14 +12,14 @@ import numpy as np
 import structlog
 
 from heimdall.geo.wgs84 import wgs84_to_enu
-from heimdall.job_errors import JobError
+from heimdall.job_errors import InferenceFailed, JobError
 from heimdall.locating.fixes import LocatedSample, RawOutput
 from heimdall.locating.runs import Run, Sample
 from heimdall.model.outputs import Estimate
 from worker.batch.admission import AdmissionRules, AdmittedJob, readmit
 from worker.batch.answers import ComputedJob, read_outputs
 from worker.batch.plan import ComputeLimits, PlannedRun, plan
-from worker.batch.threads import Stage
+from worker.batch.threads import TimeLimitedStage
 from worker.rollout.versions import ModelVersion
 from worker.telemetry.metrics import Metrics
 
@@ -37,7 +37,7 @@ class Shadow:
         self._metrics = metrics
         self._limits = limits
         self._under_load = under_load
-        self._stage = Stage("shadow")
+        self._stage = TimeLimitedStage("shadow")
         self._task: asyncio.Task[None] | None = None
 
     def offer(self, jobs: Sequence[ComputedJob], version: ModelVersion) -> None:
@@ -100,6 +100,18 @@ def locate_again(
         next(computed).results if isinstance(job, AdmittedJob) else [job.error] * len(one.results)
         for one, job in zip(jobs, again, strict=True)
     ]
+
+
+def locate_each(
+    jobs: Sequence[ComputedJob], version: ModelVersion, limits: ComputeLimits
+) -> list[Sequence[LocatedSample | JobError]]:
+    """As `locate_again`, but a job on which the model fails costs no other job its fix."""
+    try:
+        return locate_again(jobs, version, limits)
+    except (RuntimeError, ValueError) as error:
+        if len(jobs) == 1:
+            return [[InferenceFailed(str(error))] * len(jobs[0].results)]
+        return [results for job in jobs for results in locate_each([job], version, limits)]
 
 
 def _compute(planned: PlannedRun) -> dict[Sample, RawOutput | Exception]:

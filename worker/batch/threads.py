@@ -14,6 +14,7 @@ from itertools import groupby
 from typing import Any, Final, TypeVar
 
 from heimdall.locating.runs import split
+from heimdall.model.session import Interrupter
 
 SMALL_BYTES: Final = 1 << 20
 """Maximum size of a small piece of reading: hashing recordings and parsing their metadata."""
@@ -23,6 +24,10 @@ SMALL_RUN_S: Final = 0.002
 """Maximum duration of a small run, measured with the largest batch."""
 SMALL_SAMPLES: Final = 32
 """Maximum number of samples in a small piece of geometry and encoding."""
+_BACKGROUND_LIMIT_S: Final = 120.0
+"""Far more than a batch takes on any model that a worker could serve."""
+_WAITS: Final = 20
+"""A time limit is spent in so many waits. If the whole process stalls, that uses up only one of them."""
 
 ResultT = TypeVar("ResultT")
 
@@ -77,6 +82,40 @@ class LowPriority(Lane):
         """Run in the thread even if the work is small, because many such pieces follow each other."""
         async with self._turn:
             return await self._stage.run(work)
+
+
+class TimeLimitedStage:
+    """A thread for models that may hang."""
+
+    def __init__(self, name: str) -> None:
+        self._name = name
+        self._executor = ThreadPoolExecutor(1, thread_name_prefix=name)
+
+    async def run(self, work: Callable[[], ResultT], limit_s: float = _BACKGROUND_LIMIT_S) -> ResultT:
+        """Run a piece of work. Its ONNX runs are interrupted once nobody waits for it.
+
+        Raises:
+            TimeoutError: it has not ended within the limit, which includes the wait for earlier pieces.
+        """
+        interrupter = Interrupter()
+        running = asyncio.get_running_loop().run_in_executor(self._executor, interrupter.call, work)
+        try:
+            for _ in range(_WAITS):
+                await asyncio.wait([running], timeout=limit_s / _WAITS)
+                if running.done():
+                    return running.result()
+        finally:
+            running.cancel()
+            interrupter.interrupt()
+            del running  # Its exception refers to this frame, and that cycle would hold the batch.
+        # The thread may be stuck in one operator, so later work gets a new one.
+        self._executor.shutdown(wait=False)
+        self._executor = ThreadPoolExecutor(1, thread_name_prefix=self._name)
+        raise TimeoutError(f"the model gave no answer within {limit_s:.3g} s")
+
+    def close(self) -> None:
+        """Stop the thread."""
+        self._executor.shutdown(wait=False, cancel_futures=True)
 
 
 async def all_of(steps: Sequence[Coroutine[Any, Any, None]]) -> None:

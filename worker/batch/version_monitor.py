@@ -6,7 +6,9 @@ from collections.abc import Awaitable, Callable, Sequence
 from heimdall.errors import HeimdallError
 from heimdall.job_errors import CrashesWorker, JobError, NoCommonSignal, NonFiniteIq
 from heimdall.locating.fixes import LocatedSample
+from worker.batch.admission import AdmittedJob
 from worker.batch.answers import ComputedJob
+from worker.batch.canary_timeout import CanaryTimedOut
 from worker.batch.shadow import Shadow
 from worker.rollout.plan import Rollout
 from worker.rollout.verdict import CanaryWatch, ProductionWatch
@@ -27,18 +29,27 @@ class VersionMonitor:
 
     Args:
         fail: marks a version as failed and lets another one serve.
+        evidence: given production and jobs on which it failed, says what shows that it is at fault, or gives None.
         shadow: compares a version that does not answer jobs.
     """
 
-    def __init__(self, fail: Callable[[ModelVersion, str], Awaitable[None]], shadow: Shadow, metrics: Metrics) -> None:
+    def __init__(
+        self,
+        fail: Callable[[ModelVersion, str], Awaitable[None]],
+        evidence: Callable[[ModelVersion, Sequence[ComputedJob]], Awaitable[str | None]],
+        shadow: Shadow,
+        metrics: Metrics,
+    ) -> None:
         self._fail = fail
+        self._evidence = evidence
+        self._checking = asyncio.Lock()
         self._shadow = shadow
         self._metrics = metrics
         self._trials: dict[ModelVersion, CanaryWatch] = {}
         self._watches: dict[ModelVersion, ProductionWatch] = {}
         self._failing: dict[ModelVersion, asyncio.Task[None]] = {}
 
-    def judge_production(self, jobs: Sequence[ComputedJob], rollout: Rollout[ModelVersion]) -> None:
+    async def judge_production(self, jobs: Sequence[ComputedJob], rollout: Rollout[ModelVersion]) -> None:
         """Record the results of a batch on production.
 
         Raises:
@@ -48,9 +59,19 @@ class VersionMonitor:
         tried = [computed for computed in jobs if computed.job.version is version and not computed.absurd]
         failed = sum([computed.model_failures for computed in tried])
         self._metrics.failures.labels(version.label).inc(failed)
-        reason = self._watches.setdefault(version, ProductionWatch()).observe(_samples(tried), failed)
-        if reason is not None:
-            self.begin_to_fail(version, reason)
+        watch = self._watches.setdefault(version, ProductionWatch())
+        reason = watch.observe(_samples(tried), failed)
+        if reason is None:
+            return
+        async with self._checking:  # Batches that fail meanwhile share the finding.
+            if watch.evidence is None and self._watches.get(version) is watch:
+                watch.evidence = await self._evidence(
+                    version, [computed for computed in tried if computed.model_failures]
+                )
+                if watch.evidence is None:
+                    self._watches.pop(version, None)
+        if watch.evidence is not None:
+            self.begin_to_fail(version, f"{reason}; {watch.evidence}")
             raise VersionAtFault(rollout)
 
     def compare(self, jobs: Sequence[ComputedJob], rollout: Rollout[ModelVersion]) -> None:
@@ -69,6 +90,8 @@ class VersionMonitor:
         reason = self._trials.setdefault(version, CanaryWatch()).observe(locatable, len(errors))
         if any(isinstance(error, CrashesWorker) for error in errors):  # No count survives a crash, so one is enough.
             self.begin_to_fail(version, "it crashed the worker process on a job that production then located")
+        elif timeout := next((error for error in errors if isinstance(error, CanaryTimedOut)), None):
+            self.begin_to_fail(version, f"{timeout.detail} for a job that production then located")
         elif reason is not None and errors:
             last = errors[-1]
             self.begin_to_fail(version, f"{reason}; the last with {last.reason or last.code}: {last.detail}")
@@ -94,16 +117,16 @@ class VersionMonitor:
 
 
 def _canary_failures(computed: ComputedJob) -> list[JobError]:
-    """The canary's errors on the samples that production has located.
+    """The canary's errors on the samples that production has located, as far as they are its fault."""
+    return [error for error, fix in computed.rescued if _blames_canary(error, computed.job, fix)]
 
-    Some models give a position for pure noise or garbage. So a canary that blames the samples is only wrong if
-    production could have noticed that, and did not. Otherwise a quiet channel would roll back the better model.
-    """
-    return [
-        error
-        for error, fix in computed.rescued
-        if not isinstance(error, NoCommonSignal | NonFiniteIq) or _confirms_signal(computed.job.version, fix)
-    ]
+
+def _blames_canary(error: JobError, on_production: AdmittedJob, fix: LocatedSample) -> bool:
+    if isinstance(error, CanaryTimedOut):
+        return error.blames_canary(on_production.times.inference)
+    # Some models give a position for pure noise or garbage. So a canary that blames the samples is only wrong if
+    # production could have noticed that, and did not. Otherwise a quiet channel would roll back the better model.
+    return not isinstance(error, NoCommonSignal | NonFiniteIq) or _confirms_signal(on_production.version, fix)
 
 
 def _confirms_signal(version: ModelVersion, fix: LocatedSample) -> bool:

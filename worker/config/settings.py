@@ -171,6 +171,11 @@ class Settings(BaseSettings):
         45.0, gt=0, description="CPU time limit for proving a version, seconds; by the clock, ten times as long."
     )
     proof_memory_bytes: int = Field(4096 * _MIB, ge=64 * _MIB, description="Memory limit for proving a version, bytes.")
+    canary_timeout_s: float = Field(
+        3.0,
+        gt=0,
+        description="Time after which production takes over the jobs of a canary that has not answered, seconds.",
+    )
     reload_jitter_s: float = Field(
         2.0,
         ge=0,

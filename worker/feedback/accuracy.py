@@ -25,8 +25,8 @@ from heimdall.wire.geo import Point
 from heimdall.wire.labels import Annotation
 from worker.batch.answers import ComputedJob
 from worker.batch.plan import ComputeLimits
-from worker.batch.shadow import locate_again
-from worker.batch.threads import Stage
+from worker.batch.shadow import locate_each
+from worker.batch.threads import TimeLimitedStage
 from worker.feedback.kept import JOB_BYTES, dataset_bytes
 from worker.feedback.truths import Truths
 from worker.rollout.comparison import Comparison, Pair, Score
@@ -64,7 +64,7 @@ class Accuracy:
     def __post_init__(self) -> None:
         self._waiting: asyncio.Queue[_Waiting] = asyncio.Queue()
         self._bytes = 0
-        self._stage = Stage("truth")
+        self._stage = TimeLimitedStage("truth")
 
     def offer(self, job: ComputedJob, truths: Truths) -> None:
         """Offer an answered job; returns at once."""
@@ -123,22 +123,13 @@ class Accuracy:
         """The fixes of the chosen jobs. Those that this version has answered are not computed again."""
         jobs = dict(compress(enumerate(job for job, _ in batch), chosen))
         others = {number: one for number, one in jobs.items() if one.job.version is not version}
-        again = dict(zip(others, self._again(list(others.values()), version), strict=True))
+        again = dict(zip(others, locate_each(list(others.values()), version, self.limits), strict=True))
         return {
             (number, index): (result.estimate, stated)
             for number, job in jobs.items()
             for index, (result, stated) in enumerate(zip(again.get(number, job.results), batch[number][1], strict=True))
             if isinstance(result, LocatedSample) and stated.truth is not None
         }
-
-    def _again(self, jobs: Sequence[ComputedJob], version: ModelVersion) -> list[Sequence[object]]:
-        """As `locate_again`, but a job on which the model fails costs no other job its fix."""
-        try:
-            return [*locate_again(jobs, version, self.limits)]
-        except (RuntimeError, ValueError):
-            if len(jobs) == 1:
-                return [[None] * len(jobs[0].results)]
-            return [results for job in jobs for results in self._again([job], version)]
 
 
 def _judge(pairs: Sequence[Pair], stored: bytes) -> tuple[bytes, str | None]:

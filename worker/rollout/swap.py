@@ -154,6 +154,7 @@ class Swapper:
         self._one_at_a_time = asyncio.Lock()
         self._named: dict[str, str] | None = None
         self._rolled_back: dict[str, Rollback] = {}
+        self._previous: VersionRecord | None = None
         self._restart_s = 0.0
         self.trouble = ""
         """Why the last look at the registry failed; empty if it succeeded."""
@@ -265,6 +266,18 @@ class Swapper:
             await self._source.prepare(replace(record, alias=PRODUCTION), self._models.current)
         return f"version {version} is proven and ready"
 
+    async def load_previous(self) -> ModelVersion | None:
+        """Load the version that would take over from production; None if there is none, or it cannot be loaded."""
+        if self._previous is None:  # Jobs wait for this answer, so do not queue behind a slow registry for it.
+            return None
+        async with self._one_at_a_time:
+            try:
+                return await self._source.prepare(self._previous, self._models.current) if self._previous else None
+            except (HeimdallError, OSError) as error:
+                log.warning("model.previous_unavailable", error=str(error))
+                self._previous = None  # Until the registry has answered again.
+                return None
+
     async def fail(self, version: ModelVersion, reason: str) -> None:
         """Mark a version as rolled back, and serve the versions that remain.
 
@@ -293,6 +306,7 @@ class Swapper:
         self._on_changed(view.paused)
         self._rolled_back = {rollback.version: rollback for rollback in rollbacks_in(view)}
         self._named = planned_parts(view) or dict(view.aliases)
+        self._previous = version_before(self.failures.marked(view))
         cache = self._source.cache
         gone = self._models.current is None and view.aliases.get(PRODUCTION) not in view.records
         if gone and await asyncio.to_thread(cache.confirmed_within, self._restart_s):

@@ -11,7 +11,7 @@ CANARY_FAILURES: Final = 5
 MOSTLY: Final = 0.5
 FAULTY_BATCHES: Final = 3
 FAULTY_ITEMS: Final = 8
-"""Production is at fault if most items failed in this many batches in a row, and at least this many items in all."""
+"""Production is checked if most items failed in this many batches in a row, and at least this many items in all."""
 
 
 @dataclass(slots=True)
@@ -36,8 +36,13 @@ class CanaryWatch:
 
 @dataclass(slots=True)
 class ProductionWatch:
-    """Counts consecutive production batches in which most items failed."""
+    """Counts consecutive production batches in which most items failed.
 
+    Attributes:
+        evidence: what has shown that the version is at fault for them, and not the jobs.
+    """
+
+    evidence: str | None = None
     _batches: int = 0
     _failed: int = 0
 
@@ -45,7 +50,7 @@ class ProductionWatch:
         """Record a batch.
 
         Returns:
-            The reason if the version is at fault, else None.
+            The reason if the version may be at fault, else None.
         """
         if not items:
             return None

@@ -55,10 +55,11 @@ class VersionSource:
         """Retry versions that were refused before."""
         self._refused.clear()
 
-    async def prepare(self, record: VersionRecord, current: Rollout[ModelVersion] | None) -> None:
+    async def prepare(self, record: VersionRecord, current: Rollout[ModelVersion] | None) -> ModelVersion:
         """Load a version that will serve soon, and keep it until `release`; see `version`."""
         self._prepared = await self.version(record, current)
         self._prepared_at = time.monotonic()
+        return self._prepared
 
     def release(self, *, at_once: bool = True) -> None:
         """Drop the prepared version, at once or if it has waited for `READY_S`."""

@@ -1,5 +1,6 @@
 import asyncio
 import re
+import threading
 import time
 from collections import Counter
 from dataclasses import dataclass, field, replace
@@ -22,6 +23,7 @@ from tests.support.waiting import until
 from tests.unit.jobs.messages import Message, sigmf_message
 from worker.batch import settle as settling
 from worker.batch.batcher import BatchSlot
+from worker.batch.fault_check import FaultCheck
 from worker.batch.pipeline import Pipeline
 from worker.batch.plan import ComputeLimits
 from worker.batch.version_monitor import VersionMonitor
@@ -116,13 +118,15 @@ class Shadow:
 class Line:
     """A pipeline with real models and fake services."""
 
-    def __init__(self):
+    def __init__(self, previous):
+        self.previous = previous
         self.session = Session()
         self.shadow = Shadow()
         self.metrics = Metrics()
         self.models = Models(lambda _: None)
         self.failed = []
-        self.monitor = VersionMonitor(self.fail, self.shadow, self.metrics)
+        check = FaultCheck(self.load_previous, ComputeLimits(MAX_BATCH))
+        self.monitor = VersionMonitor(self.fail, check.evidence, self.shadow, self.metrics)
         self.outcomes = Outcomes()
         self.settler = Settler(self.outcomes, self.metrics)
         self.limit()
@@ -132,6 +136,10 @@ class Line:
         self.pipeline = Pipeline(
             self.models, self.settler, self.monitor, self.metrics, ComputeLimits(MAX_BATCH, **limits), cache=cache
         )
+
+    async def load_previous(self):
+        """The version that would take over from production."""
+        return self.previous
 
     async def fail(self, version, reason):
         """Record the failure, and remove the version like the swapper."""
@@ -164,9 +172,9 @@ class Line:
 
 
 @pytest.fixture
-async def line():
+async def line(good):
     """Create a pipeline for one test."""
-    made = Line()
+    made = Line(previous=good)
     yield made
     await made.monitor.close()
     made.pipeline.close()
@@ -243,6 +251,30 @@ async def test_samples_that_no_receiver_can_give_roll_nothing_back(line, good, b
         await asyncio.wait_for(line.pipeline.run([delivered(message, line.session)], NOWHERE), 60)
     errors = {answer.outcome.error for answer in line.settler.answered.values()}
     assert (errors, line.failed) == ({"inference_failed" if role == "production" else None}, [])
+
+
+@pytest.mark.parametrize("previous", ["fails too", "refuses them", "does not exist"])
+async def test_jobs_that_no_version_locates_do_not_roll_production_back(line, bad, folder, previous):
+    """However many they are, each gets its error."""
+    line.previous = {"fails too": replace(bad), "refuses them": load(folder(), min_samples=100_000)}.get(previous)
+    line.models.replace(Rollout(bad))
+    await asyncio.wait_for(asyncio.gather(*(line.run(*names(4, start)) for start in range(0, 40, 4))), 60)
+    assert [answer.outcome.error for answer in line.settler.answered.values()] == ["inference_failed"] * 40
+    assert line.failed == []
+
+
+async def test_a_canary_stuck_in_one_operator_costs_no_job(line, good, folder):
+    """A job of several runs waits for it once."""
+    stuck, release, runs = load(folder(), version="9"), threading.Event(), []
+    stuck.model.session.run = lambda *_: runs.append(1) or release.wait(120)
+    line.limit(canary_timeout_s=0.5, max_overlap=20)
+    line.models.replace(Rollout(good, stuck, 100.0))
+    try:
+        await line.run_large("large")
+        answer = line.settler.answered["large"]
+        assert (answer.version, answer.computed.fixes, len(runs)) == (good, 20, 1)
+    finally:
+        release.set()
 
 
 async def test_jobs_that_both_versions_refuse_get_productions_error(line, folder):

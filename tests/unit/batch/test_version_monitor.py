@@ -31,13 +31,17 @@ class Desk:
         self.gate = asyncio.Event()
         self.metrics = Metrics()
         shadow = Shadow(self.metrics, ComputeLimits(8), lambda: True)
-        self.monitor = VersionMonitor(self.fail, shadow, self.metrics)
+        self.monitor = VersionMonitor(self.fail, self.evidence, shadow, self.metrics)
         self.rollout = Rollout(Version("1"), Version("2"), 50.0)
 
     async def fail(self, version, reason):
         """Record the failure, and take some time."""
         self.failed.append((version.label, reason))
         await self.gate.wait()
+
+    async def evidence(self, version, jobs):
+        """Always blame production."""
+        return f"{len(jobs)} jobs are good"
 
     def production(self, *errors):
         """Build a batch of production with one sample per error."""
@@ -73,13 +77,13 @@ def bad():
 async def test_production_at_fault_keeps_its_jobs(desk):
     """The batch that proves the failure raises an exception with the current roll-out, and a rollback starts."""
     batch = desk.production(*[bad()] * 4)
-    desk.monitor.judge_production(batch, desk.rollout)
-    desk.monitor.judge_production(batch, desk.rollout)
+    await desk.monitor.judge_production(batch, desk.rollout)
+    await desk.monitor.judge_production(batch, desk.rollout)
     with pytest.raises(VersionAtFault, match="version 1 is at fault") as fault:
-        desk.monitor.judge_production(batch, desk.rollout)
+        await desk.monitor.judge_production(batch, desk.rollout)
     assert fault.value.rollout is desk.rollout
     await asyncio.sleep(0)
-    assert desk.failed == [("1", "most items of 3 batches in a row failed (12 items)")]
+    assert desk.failed == [("1", "most items of 3 batches in a row failed (12 items); 4 jobs are good")]
     assert desk.failures("1") == 12
 
 
@@ -88,16 +92,16 @@ async def test_a_rollback_begins_once_and_again_only_when_it_has_ended(desk):
     batch = desk.production(*[bad()] * 8)
     for number in range(6):
         if number < 2:
-            desk.monitor.judge_production(batch, desk.rollout)
+            await desk.monitor.judge_production(batch, desk.rollout)
         else:
             with pytest.raises(VersionAtFault):
-                desk.monitor.judge_production(batch, desk.rollout)
+                await desk.monitor.judge_production(batch, desk.rollout)
     await asyncio.sleep(0)
     assert len(desk.failed) == 1
     desk.gate.set()
     await until(lambda: not desk.monitor._failing)
     with pytest.raises(VersionAtFault):
-        desk.monitor.judge_production(batch, desk.rollout)
+        await desk.monitor.judge_production(batch, desk.rollout)
     await asyncio.sleep(0)
     assert len(desk.failed) == 2
 
@@ -106,8 +110,8 @@ async def test_bad_inputs_and_other_versions_do_not_blame_production(desk):
     """Errors caused by the jobs, and jobs of the canary, do not count."""
     jobs = desk.production(*[NonFiniteIq("NaN")] * 20) + [job(desk.rollout.canary, bad()) for _ in range(20)]
     for _ in range(10):
-        desk.monitor.judge_production(jobs, desk.rollout)
-    desk.monitor.judge_production([], desk.rollout)
+        await desk.monitor.judge_production(jobs, desk.rollout)
+    await desk.monitor.judge_production([], desk.rollout)
     assert desk.failed == []
     assert desk.failures("1") == 0
 
@@ -129,13 +133,13 @@ async def test_a_version_that_retired_is_forgotten(desk):
     """If the version returns, its record is empty."""
     canary, batch = desk.rollout.canary, desk.production(*[bad()] * 8)
     desk.canary(4, 4)
-    desk.monitor.judge_production(batch, desk.rollout)
-    desk.monitor.judge_production(batch, desk.rollout)
+    await desk.monitor.judge_production(batch, desk.rollout)
+    await desk.monitor.judge_production(batch, desk.rollout)
     desk.monitor.forget(canary)
     desk.monitor.forget(desk.rollout.primary)
     desk.monitor.forget(Version("9"))
     desk.canary(1, 1)
-    desk.monitor.judge_production(batch, desk.rollout)
+    await desk.monitor.judge_production(batch, desk.rollout)
     await asyncio.sleep(0)
     assert desk.failed == []
 
@@ -153,11 +157,11 @@ async def test_silence_neither_blames_a_version_nor_clears_it(desk):
     """A model that fails on every transmission is at fault, however quiet the channel is between them."""
     silence = desk.production(*[NoCommonSignal("nobody hears")] * 20)
     for _ in range(2):
-        desk.monitor.judge_production(desk.production(*[bad()] * 4), desk.rollout)
-        desk.monitor.judge_production(silence, desk.rollout)
+        await desk.monitor.judge_production(desk.production(*[bad()] * 4), desk.rollout)
+        await desk.monitor.judge_production(silence, desk.rollout)
     assert desk.failures("1") == 8
     with pytest.raises(VersionAtFault):
-        desk.monitor.judge_production(desk.production(*[bad()] * 4) + silence, desk.rollout)
+        await desk.monitor.judge_production(desk.production(*[bad()] * 4) + silence, desk.rollout)
 
 
 @pytest.mark.parametrize(

@@ -1,0 +1,97 @@
+"""Models that pass validation, and go wrong on loud jobs."""
+
+import sys
+
+import onnx
+
+from tests.support.models import write_model
+
+LOUD, LOUD_DB = 300.0, 5.0
+"""Jobs of that amplitude have a higher level; warm-up and golden vectors have a lower one."""
+
+
+def raising(path):
+    """A graph that raises on loud jobs."""
+    return write_model(path, poison_above_db=LOUD_DB)
+
+
+def _with_fault(path, output, operators, **contract):
+    """Pass an output through operators in ONNX's text syntax, which make `faulty` of `sound` and `loud_jobs`."""
+    model = onnx.load(write_model(path, **contract))
+    for node in model.graph.node:
+        for names in (node.input, node.output):
+            names[:] = ["sound" if name == output else name for name in names]
+    fault = onnx.parser.parse_graph(f"""fault () => () {{
+        loud_db = Constant <value_float = {LOUD_DB}> ()
+        is_loud = Greater (mean, loud_db)
+        counted = Cast <to = {onnx.TensorProto.INT64}> (is_loud)
+        loud_jobs = ReduceSum <keepdims = 0> (counted)
+        {operators}
+        {output} = Identity (faulty)
+    }}""")
+    model.graph.node.extend(fault.node)
+    onnx.save(model, path)
+    return path
+
+
+def giving(output, numerator, denominator=1.0, *, kind="sigma"):
+    """The writer of a model whose output is a quotient for loud jobs, which may also be infinite or NaN."""
+    operators = f"""
+        numerator = Constant <value_float = {numerator}> ()
+        denominator = Constant <value_float = {denominator}> ()
+        quotient = Div (numerator, denominator)
+        loud_rows = Unsqueeze (is_loud, last)
+        faulty = Where (loud_rows, quotient, sound)"""
+    return lambda path: _with_fault(path, output, operators, uncertainty={"output": "sigma", "kind": kind})
+
+
+def cutting(axis):
+    """The writer of a model whose positions lose a row or a column for each loud job."""
+    operators = f"""
+        axes = Constant <value_ints = [{axis}]> ()
+        ends = Constant <value_ints = [1000]> ()
+        starts = Mul (loud_jobs, last)
+        faulty = Slice (sound, starts, ends, axes)"""
+    return lambda path: _with_fault(path, "position", operators)
+
+
+def failing_in_batches(path):
+    """A graph that raises if it gets several loud jobs at once."""
+    operators = """
+        zeros = Constant <value_floats = [0.0, 0.0]> ()
+        addend = Gather (zeros, loud_jobs)
+        faulty = Add (sound, addend)"""
+    return _with_fault(path, "sigma", operators)
+
+
+def hanging(path):
+    """A graph that loops for days on loud jobs."""
+    operators = """
+        many = Constant <value_int = 1000000000000> ()
+        rounds = Mul (loud_jobs, many)
+        always = Equal (many, many)
+        faulty = Loop (rounds, always, sound) <
+            body = idle (int64 round, bool go, float[n, 2] before) => (bool again, float[n, 2] after) {
+                again = Identity (go)
+                after = Identity (before)
+            }
+        >"""
+    return _with_fault(path, "sigma", operators)
+
+
+def worker_that_on_failure(statement):
+    """The command of a worker that executes a statement whenever the graph of a `session` raises."""
+    program = f"""
+import os, runpy
+from heimdall.model.session import OnnxSession
+original = OnnxSession.run
+def run(session, *arguments):
+    try:
+        return original(session, *arguments)
+    except RuntimeError:
+        {statement}
+        raise
+OnnxSession.run = run
+runpy.run_module("worker", run_name="__main__")
+"""
+    return sys.executable, "-c", program

@@ -1,0 +1,64 @@
+"""The time limit for models that may hang."""
+
+import asyncio
+import threading
+import time
+from contextlib import closing
+
+import numpy as np
+import pytest
+
+from heimdall.model.session import OnnxSession, SessionOptions
+from tests.support.faulty_models import hanging
+from tests.support.waiting import until
+from worker.batch.canary_timeout import CanaryTimedOut
+from worker.batch.threads import TimeLimitedStage
+
+
+@pytest.fixture
+def stage():
+    """A thread with a time limit."""
+    with closing(TimeLimitedStage("test")) as made:
+        yield made
+
+
+async def test_an_endless_graph_is_stopped_and_its_session_stays_usable(stage, tmp_path):
+    """Otherwise it would occupy a core, and keep the process from ending."""
+    session, errors = OnnxSession(hanging(tmp_path / "model.onnx"), SessionOptions()), []
+
+    def run(level_db):
+        feed = {"mel": np.full((1, 4, 16, 5), level_db, np.float32), "mask": np.ones((1, 4), bool)}
+        try:
+            return session.run(["position"], feed)
+        except RuntimeError as error:
+            errors.append(error)
+
+    with pytest.raises(TimeoutError):
+        await stage.run(lambda: run(30), 0.2)
+    await until(lambda: errors)
+    assert await stage.run(lambda: run(-30))
+
+
+async def test_work_that_cannot_be_stopped_blocks_no_later_work(stage):
+    """The next canary must not be blamed for the last one."""
+    release = threading.Event()
+    try:
+        with pytest.raises(TimeoutError):
+            await stage.run(release.wait, 0.05)
+        assert await stage.run(lambda: "done") == "done"
+    finally:
+        release.set()
+
+
+async def test_a_stall_of_the_process_does_not_use_up_the_limit(stage):
+    """A paused virtual machine says nothing about the canary."""
+    release, loop = threading.Event(), asyncio.get_running_loop()
+    loop.call_soon(time.sleep, 1.1)
+    loop.call_later(1.2, release.set)
+    assert await stage.run(release.wait, 1.0)
+
+
+@pytest.mark.parametrize(("production_s", "is_blamed"), [(0.01, True), (2.0, False)])
+def test_a_timeout_counts_only_if_production_is_clearly_faster(production_s, is_blamed):
+    """A long recording is slow on both."""
+    assert CanaryTimedOut(3.0).blames_canary(production_s) is is_blamed

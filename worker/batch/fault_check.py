@@ -1,0 +1,68 @@
+"""Find out whether production is at fault when it keeps failing, or only the jobs are."""
+
+import asyncio
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import closing
+from functools import partial
+from typing import Final
+
+import structlog
+
+from heimdall.errors import ModelRejected
+from heimdall.job_errors import InferenceFailed
+from heimdall.locating.fixes import LocatedSample
+from heimdall.locating.loading import check_golden
+from worker.batch.answers import ComputedJob
+from worker.batch.plan import ComputeLimits
+from worker.batch.shadow import locate_each
+from worker.batch.threads import TimeLimitedStage
+from worker.rollout.verdict import MOSTLY
+from worker.rollout.versions import ModelVersion
+
+log = structlog.get_logger(__name__)
+
+_TIMEOUT_S: Final = 45.0
+"""The jobs wait meanwhile, and by default a worker counts as dead after a minute without progress."""
+
+
+class FaultCheck:
+    """Tries production's golden vectors, and then the failed jobs on the version that would take over.
+
+    Args:
+        load_previous: loads that version, or gives None if there is none.
+    """
+
+    def __init__(self, load_previous: Callable[[], Awaitable[ModelVersion | None]], limits: ComputeLimits) -> None:
+        self._load_previous = load_previous
+        self._limits = limits
+
+    async def evidence(self, production: ModelVersion, failed: Sequence[ComputedJob]) -> str | None:
+        """What shows that production is at fault for these jobs; None if nothing does."""
+        try:
+            async with asyncio.timeout(_TIMEOUT_S):
+                is_at_fault, finding = await self._examine(production, failed)
+        except TimeoutError:
+            is_at_fault, finding = False, f"the check took more than {_TIMEOUT_S:g} s"
+        if is_at_fault:
+            return finding
+        log.warning("model.not_rolled_back", version=production.label, reason=finding)
+        return None
+
+    async def _examine(self, production: ModelVersion, failed: Sequence[ComputedJob]) -> tuple[bool, str]:
+        with closing(TimeLimitedStage("fault-check")) as stage:
+            try:
+                await stage.run(partial(check_golden, production.model))
+            except ModelRejected as error:
+                return True, f"its golden vectors now fail too: {error.reason}"
+            previous = await asyncio.shield(self._load_previous())  # A slow load is then ready for the next check.
+            if previous is None:
+                return False, "its golden vectors pass, and no previous version can take over"
+            answers = await stage.run(partial(locate_each, failed, previous, self._limits))
+        located = [
+            isinstance(answer, LocatedSample) and "unfamiliar" not in answer.flags
+            for job, job_answers in zip(failed, answers, strict=True)
+            for result, answer in zip(job.results, job_answers, strict=True)
+            if isinstance(result, InferenceFailed)
+        ]
+        finding = f"version {previous.label} locates {sum(located)} of the last {len(located)}"
+        return sum(located) > MOSTLY * len(located), finding

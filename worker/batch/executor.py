@@ -15,7 +15,7 @@ from heimdall.locating.runs import Run, Sample
 from heimdall.model.features import row_digest
 from worker.batch.admission import AdmittedJob
 from worker.batch.answers import ComputedJob
-from worker.batch.canary_timeout import CanaryRunner, CanaryTimedOut
+from worker.batch.canary_timeout import CanaryRunner
 from worker.batch.plan import PlannedRun
 from worker.batch.threads import SMALL_IQ, SMALL_RUN_S, Lane, all_of
 from worker.store.cache import FrontEntry, OutputCache, row_key
@@ -184,7 +184,7 @@ class Executor:
                     await canary.run(partial(self._take_turn, filled))
                 else:
                     await self._session.run(partial(self._take_turn, filled), small=filled.quick)
-        except CanaryTimedOut as error:
+        except InferenceFailed as error:  # The canary has timed out, so halves would only wait again.
             outputs.samples.update(dict.fromkeys(samples, error))
         except RuntimeError as error:
             if len(samples) == 1:

@@ -164,7 +164,7 @@ class Pipeline:
             encode = partial(encode_answers, jobs, self._settler.policy.stale_after_s)
             answers = await self._geometry_lane(group).run(encode, small=True)
         if batch.rollout.canary is not None:
-            self._monitor.judge_canary(batch.rollout.canary, jobs)
+            self._monitor.judge_canary(batch.rollout.canary, jobs, batch.canary_runner)
         await self._monitor.judge_production(jobs, batch.rollout)
         caching = [self._executor.remember(jobs, batch.outputs)] if self._rules.caching else []
         await all_of([self._settle(batch, answers), *caching])

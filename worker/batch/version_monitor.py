@@ -6,9 +6,8 @@ from collections.abc import Awaitable, Callable, Sequence
 from heimdall.errors import HeimdallError
 from heimdall.job_errors import CrashesWorker, JobError, NoCommonSignal, NonFiniteIq
 from heimdall.locating.fixes import LocatedSample
-from worker.batch.admission import AdmittedJob
 from worker.batch.answers import ComputedJob
-from worker.batch.canary_timeout import CanaryTimedOut
+from worker.batch.canary_timeout import CanaryRunner
 from worker.batch.shadow import Shadow
 from worker.rollout.plan import Rollout
 from worker.rollout.verdict import CanaryWatch, ProductionWatch
@@ -79,19 +78,27 @@ class VersionMonitor:
         if rollout.shadow is not None:
             self._shadow.offer([one for one in jobs if one.job.version is rollout.primary], rollout.shadow)
 
-    def judge_canary(self, version: ModelVersion, jobs: Sequence[ComputedJob]) -> None:
+    def judge_canary(
+        self, version: ModelVersion, jobs: Sequence[ComputedJob], runner: CanaryRunner | None = None
+    ) -> None:
         """Record how the canary did on its share of a batch. Samples that neither version locates do not count."""
         handed_over = [computed for computed in jobs if computed.job.canary_attempt is not None]
         answered = [computed for computed in jobs if computed.job.version is version]
-        errors = [error for computed in handed_over if not computed.absurd for error in _canary_failures(computed)]
+        errors = [
+            error
+            for computed in handed_over
+            if not computed.absurd
+            for error in _canary_failures(computed)
+            if not (runner and runner.excuses(error, computed.job.times.inference))
+        ]
         self._metrics.reruns.inc(len(handed_over))
         self._metrics.failures.labels(version.label).inc(len(errors))
         locatable = sum(computed.fixes for computed in answered + handed_over)
         reason = self._trials.setdefault(version, CanaryWatch()).observe(locatable, len(errors))
         if any(isinstance(error, CrashesWorker) for error in errors):  # No count survives a crash, so one is enough.
             self.begin_to_fail(version, "it crashed the worker process on a job that production then located")
-        elif timeout := next((error for error in errors if isinstance(error, CanaryTimedOut)), None):
-            self.begin_to_fail(version, f"{timeout.detail} for a job that production then located")
+        elif runner and runner.timeout and runner.timeout in errors:
+            self.begin_to_fail(version, f"{runner.timeout.detail} for a job that production then located")
         elif reason is not None and errors:
             last = errors[-1]
             self.begin_to_fail(version, f"{reason}; the last with {last.reason or last.code}: {last.detail}")
@@ -117,16 +124,16 @@ class VersionMonitor:
 
 
 def _canary_failures(computed: ComputedJob) -> list[JobError]:
-    """The canary's errors on the samples that production has located, as far as they are its fault."""
-    return [error for error, fix in computed.rescued if _blames_canary(error, computed.job, fix)]
+    """The canary's errors on the samples that production has located.
 
-
-def _blames_canary(error: JobError, on_production: AdmittedJob, fix: LocatedSample) -> bool:
-    if isinstance(error, CanaryTimedOut):
-        return error.blames_canary(on_production.times.inference)
-    # Some models give a position for pure noise or garbage. So a canary that blames the samples is only wrong if
-    # production could have noticed that, and did not. Otherwise a quiet channel would roll back the better model.
-    return not isinstance(error, NoCommonSignal | NonFiniteIq) or _confirms_signal(on_production.version, fix)
+    Some models give a position for pure noise or garbage. So a canary that blames the samples is only wrong if
+    production could have noticed that, and did not. Otherwise a quiet channel would roll back the better model.
+    """
+    return [
+        error
+        for error, fix in computed.rescued
+        if not isinstance(error, NoCommonSignal | NonFiniteIq) or _confirms_signal(computed.job.version, fix)
+    ]
 
 
 def _confirms_signal(version: ModelVersion, fix: LocatedSample) -> bool:

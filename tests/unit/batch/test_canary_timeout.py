@@ -4,15 +4,18 @@ import asyncio
 import threading
 import time
 from contextlib import closing
+from types import SimpleNamespace
 
 import numpy as np
 import pytest
 
+from heimdall.job_errors import InferenceFailed
 from heimdall.model.session import OnnxSession, SessionOptions
 from tests.support.faulty_models import hanging
 from tests.support.waiting import until
-from worker.batch.canary_timeout import CanaryTimedOut
+from worker.batch.canary_timeout import CanaryRunner
 from worker.batch.threads import TimeLimitedStage
+from worker.rollout.plan import Rollout
 
 
 @pytest.fixture
@@ -58,7 +61,15 @@ async def test_a_stall_of_the_process_does_not_use_up_the_limit(stage):
     assert await stage.run(release.wait, 1.0)
 
 
-@pytest.mark.parametrize(("production_s", "is_blamed"), [(0.01, True), (2.0, False)])
-def test_a_timeout_counts_only_if_production_is_clearly_faster(production_s, is_blamed):
-    """A long recording is slow on both."""
-    assert CanaryTimedOut(3.0).blames_canary(production_s) is is_blamed
+async def test_the_limit_and_the_blame_depend_on_productions_speed(stage):
+    """A long recording is slow on both versions."""
+    production = SimpleNamespace(model=SimpleNamespace(session=SimpleNamespace(full_batch_s=0.01)))
+    runner, release = CanaryRunner(stage, Rollout(production), timeout_s=0.001), threading.Event()
+    try:
+        with pytest.raises(InferenceFailed, match=r"within 0\.16 s") as timeout:
+            await runner.run(release.wait)
+    finally:
+        release.set()
+    assert runner.excuses(timeout.value, production_s=0.1)
+    assert not runner.excuses(timeout.value, production_s=0.01)
+    assert not runner.excuses(InferenceFailed("NaN"), production_s=0.1)

@@ -9,6 +9,7 @@ from typing import Final
 from heimdall.stamps.columns import Columns, Row
 from heimdall.stamps.counters import Counter
 from heimdall.stamps.network import Network, plain_name
+from heimdall.stamps.one_position import fits_one_position
 from heimdall.stamps.receptions import APART_NS, FEWEST_STAMPS
 from heimdall.stamps.repeats import Axis, Heard, Repeats, Rule, distribute
 from heimdall.stamps.resolution import crossing_time_ns
@@ -95,7 +96,13 @@ class Grouping:
             stamps_run=may_run and not (has_time and self.stamps_start_anew),
             is_synchronised=self._is_synchronised,
             crossing_ns=self._crossing_ns,
+            fits_one_position=self._fits_one_position,
         )
+
+    def _fits_one_position(self, rows: Sequence[Heard]) -> bool:
+        listed = self._network.by_id
+        stamps_ns = {str(row.receiver): row.stamp_ns for row in rows if row.receiver in listed}
+        return fits_one_position([listed[name] for name in stamps_ns], list(stamps_ns.values()))
 
     def _sources(self, rows: Sequence[Row]) -> list[str]:
         """The source of each row. One that states none has that of the row before."""

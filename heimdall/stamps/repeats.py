@@ -8,7 +8,7 @@ alike, and one that describes the receivers does the opposite. This holds at any
 import math
 from bisect import bisect
 from collections import Counter
-from collections.abc import Hashable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from itertools import chain, pairwise
 from operator import attrgetter
@@ -29,6 +29,10 @@ _LAST_RESORT: Final = 1.5
 """Elapsed time misleads if a receiver has missed the first packet, so it must be better by more than noise makes it."""
 _MOST: Final = 0.8
 """A share that counts as typical of a table. Chosen to allow for lost and faulty rows."""
+_FITTED: Final = 9
+"""Names to which a position is fitted. Their majority decides, so a few with multipath do not."""
+_SAME_RECEPTION: Final = 0.05
+"""Two antennas of a receiver differ by less than this share of the crossing time; two transmitters seldom do."""
 
 
 class Heard(NamedTuple):
@@ -73,6 +77,7 @@ class Repeats:
         stamps_run: whether the timestamps neither wrap nor start anew.
         is_synchronised: whether the clocks agree, so that running timestamps of one transmission are close.
         crossing_ns: the time that a signal takes across the network.
+        fits_one_position: tells whether one transmitter can have caused the timestamps of some rows.
     """
 
     fewest: int
@@ -80,6 +85,7 @@ class Repeats:
     stamps_run: bool
     is_synchronised: bool
     crossing_ns: float
+    fits_one_position: Callable[[Group], bool]
 
     def choose(self, names: Sequence[Group]) -> Rule:
         """The rule for a table, given the rows of some of its names."""
@@ -197,18 +203,37 @@ class Repeats:
     def _are_sources_transmitters(self, groups: Sequence[Group], rule: Rule) -> bool:
         """Whether the column `source` names transmitters. It may also name a logger, a file, or a kind of clock."""
         after = [[part for own in _by_source(rows) for part in _cut(own, rule)] for rows in groups]
+        mixed = [rows for rows, own in zip(groups, after, strict=True) if len(own) > 1]
+        if self._are_logged_twice(mixed):
+            return False
         if self._is_supported(groups, after):
             return True
-        mixed = [rows for rows, own in zip(groups, after, strict=True) if len(own) > 1]
         if _mostly(map(self._are_simultaneous, mixed)):
             return False
         # No receiver recurs if transmitters are out of each other's reach, or seldom have the same number at once.
         links = {(row.receiver, row.source) for rows in mixed for row in rows}
         have_own_receivers = len(links) == len({receiver for receiver, _ in links})
         if have_own_receivers and _mostly(self._gives_fix(part) for own in after if len(own) > 1 for part in own):
-            return True
+            return not self._fit_one_position_each(mixed)
         heard_alone = {own[0][0].source for own in after if len(own) == 1}
         return _mostly(len(own) == 1 for own in after) and heard_alone >= {source for _, source in links}
+
+    def _are_logged_twice(self, mixed: Sequence[Group]) -> bool:
+        """Whether the receivers that recur under another source only repeat their reception."""
+        spreads_ns = [
+            _spread_ns(own) for rows in mixed for own in _grouped(rows, "receiver") if len(_by_source(own)) > 1
+        ]
+        if not spreads_ns or max(spreads_ns) > _SAME_RECEPTION * self.crossing_ns:
+            return False
+        if all(sum(map(self._gives_fix, _by_source(rows))) <= 1 for rows in mixed):
+            return True
+        # Tags that are side by side also give close timestamps, but not equal ones, and at the same receivers.
+        logs_differ = all(len({frozenset(_receivers(own)) for own in _by_source(rows)}) > 1 for rows in mixed)
+        return not any(spreads_ns) and logs_differ and self._fit_one_position_each(mixed)
+
+    def _fit_one_position_each(self, groups: Sequence[Group]) -> bool:
+        fits = [self.fits_one_position(rows) for rows in groups[:: math.ceil(len(groups) / _FITTED)]]
+        return fits.count(True) > fits.count(False)
 
 
 class _Separation(NamedTuple):
@@ -278,9 +303,13 @@ def _along(rows: Group, axis: Axis) -> list[tuple[float, Heard]]:
 
 
 def _by_source(rows: Group) -> Sequence[Group]:
-    parts: dict[str, list[Heard]] = {}
+    return _grouped(rows, "source")
+
+
+def _grouped(rows: Group, field: Literal["source", "receiver"]) -> Sequence[Group]:
+    parts: dict[Hashable, list[Heard]] = {}
     for row in rows:
-        parts.setdefault(row.source, []).append(row)
+        parts.setdefault(getattr(row, field), []).append(row)
     return list(parts.values())
 
 

@@ -26,6 +26,7 @@ CONTENTS = [
     lambda rng, _number, _anchor: rng.uniform(0, 1e6),
     lambda _rng, _number, anchor: f"{anchor}.log",
     lambda _rng, _number, anchor: "east.log" if anchor < "c" else "west.log",
+    lambda _rng, _number, anchor: "east.log" if anchor < "d" else "west.log",
     lambda _rng, _number, anchor: 1000 * room.PLACES[anchor][0],
     lambda _rng, number, anchor: NOON_NS // 10**9 + 30 * number + 2 * room.PLACES[anchor][0],
     lambda rng, number, _anchor: 100 * number + rng.randrange(5),

@@ -68,6 +68,31 @@ def test_two_loggers_as_sources_do_not_split_timestamps_that_agree(read_rows, ca
     assert "the column source does not tell transmissions apart" in caplog.text
 
 
+@pytest.mark.parametrize("logs", [("abc", "def"), ("abcd", "def")], ids=["disjoint", "overlapping"])
+@pytest.mark.parametrize("place", [(1, 3), (3.9, 0.2), (9, -4)])
+def test_two_loggers_as_sources_do_not_split_timestamps_that_start_anew(read_rows, logs, place):
+    """Only the geometry tells them from two tags."""
+    heard = room.blinks({"tag": place}, 10)
+    rows = [[row.number, log, row.anchor, row.flight_ns] for row in heard for log in logs if row.anchor in log]
+    assert receivers_of(read_rows(room.HEADER, rows)) == anchors_of(heard)
+
+
+@pytest.mark.parametrize(("later_ns", "count"), [(0, 10), (1, 10), (8, 11)])
+def test_a_doubled_row_with_another_source_is_no_transmission(read_rows, later_ns, count):
+    """With a clearly different timestamp it is another tag's, and must stay out of the fix."""
+    rows = [[row.number, row.tag, row.anchor, row.flight_ns] for row in room.blinks(TAG, 10)]
+    number, _, anchor, stamp_ns = rows[20]
+    rows.insert(21, [number, "other", anchor, stamp_ns + later_ns])
+    assert len(read_rows(room.HEADER, rows)) == count
+
+
+def test_tags_side_by_side_are_split_by_source(read_rows):
+    """Their timestamps agree within the noise."""
+    heard = room.blinks({"left": (1, 3), "right": (1.01, 3)}, 10, lost=0.2)
+    rows = [[row.number, row.tag, row.anchor, row.flight_ns] for row in heard]
+    assert receivers_of(read_rows(room.HEADER, rows)) == anchors_of(heard)
+
+
 def read_counters(read_rows, interval_s, logged):
     """Blinks on counters that wrap every 17 s, beside a logger's time."""
     heard = room.blinks(TAG, 12, interval_s=interval_s)

@@ -1,0 +1,47 @@
+"""Whether one transmitter can have caused a set of timestamps. A rough test for grouping rows, not a fix. Pure."""
+
+import math
+from collections.abc import Sequence
+from typing import Final
+
+import numpy as np
+from numpy.typing import NDArray
+
+from heimdall.geo.paths import SPEED_IN_AIR_M_S, earth_centred_m
+from heimdall.stamps.receptions import Reception
+from heimdall.wire.time import NANOSECONDS
+
+_UNKNOWNS: Final = 4
+"""Three coordinates, and the time of transmission."""
+_SIGMAS: Final = 3.0
+_SHARE_OF_SPACING: Final = 0.02
+"""Residuals up to this share of the distance between neighbouring receivers pass, because the sigma may be unstated."""
+
+
+def fits_one_position(receivers: Sequence[Reception], stamps_ns: Sequence[float]) -> bool:
+    """Whether a least-squares position leaves only noise. False if there are too few receivers to tell."""
+    from scipy.optimize import least_squares  # noqa: PLC0415 - slow to import, and few tables need it
+
+    if len(receivers) <= _UNKNOWNS:
+        return False
+    points = [receiver["geolocation"] for receiver in receivers]
+    places_m = earth_centred_m(*np.array([(at.latitude, at.longitude, at.altitude_m) for at in points]).T)
+    places_ns = (places_m - places_m.mean(axis=0)) * NANOSECONDS / SPEED_IN_AIR_M_S
+    delays_ns = np.subtract(stamps_ns, min(stamps_ns))
+    distances_ns = np.sort(np.linalg.norm(places_ns[:, None] - places_ns, axis=2))
+    spacing_ns = np.median(distances_ns[:, 1])
+    sigma_ns = max(receiver.get("time_sigma_ns", 0.0) for receiver in receivers)
+    if not np.any(delays_ns % 1):  # Rounding to whole nanoseconds matters in a room.
+        sigma_ns = math.hypot(sigma_ns, 1 / math.sqrt(12))
+    allowed_ns = max(_SIGMAS * sigma_ns, _SHARE_OF_SPACING * spacing_ns)
+    if not delays_ns.max() <= distances_ns.max() + 2 * allowed_ns:
+        return False
+
+    def residuals_ns(position_ns: NDArray[np.float64]) -> NDArray[np.float64]:
+        sent_ns = delays_ns - np.linalg.norm(places_ns - position_ns, axis=1)
+        return np.asarray(sent_ns - sent_ns.mean())
+
+    # Start above the receivers: within their plane, the residuals do not change with height.
+    upwards = places_m[0] / np.linalg.norm(places_m[0])
+    fit = least_squares(residuals_ns, spacing_ns * upwards, method="lm")
+    return bool(np.sum(fit.fun**2) <= (len(receivers) - _UNKNOWNS) * allowed_ns**2)

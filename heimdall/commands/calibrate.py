@@ -2,8 +2,9 @@
 
 import logging
 import re
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import replace
+from itertools import chain
 from pathlib import Path
 from statistics import median_low
 from typing import Annotated, Final, NamedTuple
@@ -130,12 +131,7 @@ def calibrate(  # noqa: PLR0913 - a command's options
         if files:
             heard = _of_recordings(files, _readings(reading, part, capture), place)
         else:
-            assert stamps.arrivals is not None
-            given = stamps.given(replace(unstated, rx=None, receivers=None, propagation=None))
-            table = open_arrivals(stamps.arrivals, replace(given, receivers=reading.receivers, is_synchronised=False))
-            heard = _of_table((one for batch in table.batches() for one in batch), reading, place)
-            for note in table.notes():
-                _warn(note)
+            heard = _of_arrivals(stamps, unstated, reading, place)
         if doubt := out_of_reach(heard.place, heard.receivers, heard.frequency_hz):
             _warn(doubt)
         stated_ns, usual_ns = described.time_sigma_ns(), usual_sigma_ns(heard.receivers)
@@ -155,15 +151,7 @@ def calibrate(  # noqa: PLR0913 - a command's options
             refuse_uneven(fitted)
         for doubt in doubts(fitted, heard.references, sigma_ns):
             _warn(doubt)
-        if gnss and (free := [name for name, found in fitted.items() if found.free_running]):
-            _warn(
-                f"--gnss is not applied to {', '.join(free)}: the references do not show their offsets to be constant"
-            )
-        if any(one.clock and not one.free_running and name not in on_gnss for name, one in fitted.items()):
-            logger.info(
-                "clocks seem to follow GNSS: if they do, give --gnss, and their sigma will not grow with the time "
-                "from the references"
-            )
+        _advise_on_gnss(fitted, on_gnss, is_given=gnss)
         _write(out, heard.receivers, fitted, are_channels=_are_channels(files or [], reading))
     _report(fitted, json=json)
     messages.print(f"written: {out}")
@@ -171,6 +159,27 @@ def calibrate(  # noqa: PLR0913 - a command's options
 
 def _warn(doubt: str) -> None:
     stderr(soft_wrap=True).print(f"! {doubt}", style="yellow")
+
+
+def _advise_on_gnss(fitted: Mapping[str, FittedClock], on_gnss: Collection[str], *, is_given: bool) -> None:
+    """Say where the option `--gnss` had no effect, or where it would help."""
+    if is_given and (free := [name for name, found in fitted.items() if found.free_running]):
+        _warn(f"--gnss is not applied to {', '.join(free)}: the references do not show their offsets to be constant")
+    if any(found.clock and not found.free_running and name not in on_gnss for name, found in fitted.items()):
+        logger.info(
+            "clocks seem to follow GNSS: if they do, give --gnss, and their sigma will not grow with the time "
+            "from the references"
+        )
+
+
+def _of_arrivals(stamps: StampOptions, described: FileOptions, reading: ReadOptions, place: Point | None) -> _Heard:
+    assert stamps.arrivals is not None
+    given = stamps.given(replace(described, rx=None, receivers=None, propagation=None))
+    table = open_arrivals(stamps.arrivals, replace(given, receivers=reading.receivers, is_synchronised=False))
+    heard = _of_table(chain.from_iterable(table.batches()), reading, place)
+    for note in table.notes():
+        _warn(note)
+    return heard
 
 
 def _of_table(table: Iterable[Transmission], reading: ReadOptions, place: Point | None) -> _Heard:

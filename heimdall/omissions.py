@@ -36,6 +36,11 @@ def log_skipped(log: logging.Logger, kind: str, reason: object, number: int = 1)
     log_omissions(log, f"skipped: {reason}", [Omission(kind, str(reason), number)])
 
 
+def count_omission(log: logging.Logger, omission: Omission) -> None:
+    """Add to a command's last lines without a message now. A negative number takes an earlier count back."""
+    log.info("%s left out: %+d", omission.kind, omission.number, extra={"omissions": [omission], "only_counts": True})
+
+
 class Omissions:
     """The number of omissions of each kind, with the first as an example. Its size does not grow with the input."""
 
@@ -47,6 +52,8 @@ class Omissions:
         """Count omissions of a kind, such as "rows without a transmission". The example says where and why."""
         self._counts[kind] += count
         self._first.setdefault(kind, example)
+        if self._counts[kind] <= 0:
+            del self._counts[kind], self._first[kind]
 
     def announce(self, kind: str, example: str, count: int = 1) -> None:
         """Like `add`, but the first of a kind is also logged at once, because a live input has no end."""
@@ -60,7 +67,7 @@ class Omissions:
         is_known = all(omission.kind in self._counts for omission in omissions)
         for omission in omissions:
             self.add(*omission)
-        return not (is_known and getattr(record, "recurs", False))
+        return not (getattr(record, "only_counts", False) or (is_known and getattr(record, "recurs", False)))
 
     def notes(self) -> list[str]:
         """A line for each kind."""

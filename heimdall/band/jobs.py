@@ -1,6 +1,7 @@
 """Go through a recording piece by piece, and make a job of each emission. Memory does not grow with its length."""
 
 import hashlib
+import logging
 import math
 from collections.abc import Iterator
 from dataclasses import replace
@@ -23,9 +24,12 @@ from heimdall.errors import CaptureError
 from heimdall.files.load import JOB_BYTES
 from heimdall.iq import sample_bytes
 from heimdall.jobs.recording import CLIPPED_FRACTION
+from heimdall.omissions import Omission, count_omission
 from heimdall.options import JobOptions
 from heimdall.wire.sigmf import Datatype
 from heimdall.wire.time import NANOSECONDS
+
+logger = logging.getLogger(__name__)
 
 _WEAKEST_DB: Final = -5.0
 """About the weakest long signal that the detector finds. What is weaker is heard by fewer than three."""
@@ -135,7 +139,11 @@ class EmissionJobs:
                     capture = calibrated_channels(cutter.cut(band_hz, start + spare, stop - spare))[0].corrected()
                 except CaptureError as error:
                     self._uncalibrated += 1
-                    self.notes += [f"emissions are left out; of the first, {error}"] * (self._uncalibrated == 1)
+                    count_omission(
+                        logger, Omission("emissions", f"at {offset_s + start / grid.rate_hz:.3f} s: {error}")
+                    )
+                    if self._uncalibrated == 1:
+                        self.notes.append(f"emissions are left out; of the first, {error}")
                     continue
                 emission = Emission(
                     job_id=self._next_id(capture),

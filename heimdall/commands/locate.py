@@ -34,7 +34,7 @@ from heimdall.journal import Journal
 from heimdall.omissions import log_skipped
 from heimdall.options import DEFAULT_TIMEOUT_S, JobOptions
 from heimdall.quantities import parse_rate
-from heimdall.steps.complete import Outcome
+from heimdall.steps.complete import Outcome, count_rejected
 from heimdall.steps.cut import batches_of, count_windows, track_window_s, windows_of
 from heimdall.steps.locate import locate_batch
 from heimdall.steps.prepare import check_within, job_of, prepared
@@ -66,6 +66,7 @@ class PartOptions:
     capture: Annotated[int | None, p.part("--capture", "Index of the capture in a recording with several.", min=0)] = (
         None
     )
+    each_capture: Annotated[bool, p.part("--each-capture", "Locate every capture, not only the longest.")] = False
     start: Annotated[float, p.part("--start", "Seconds to skip.", min=0)] = 0.0
     duration: Annotated[float | None, p.part("--duration", "Seconds to locate.")] = None
     samples: Annotated[int | None, p.part("--samples", "Samples per channel, instead of --duration.", min=1)] = None
@@ -103,7 +104,7 @@ app = command_app()
 
 
 @app.command(
-    epilog="Exit codes: 0 all located; 1 answered with an error; 2 wrong input, nothing sent; 3 no answer from the "
+    epilog="Exit codes: 0 all located; 1 answered with an error; 2 wrong input, not sent; 3 no answer from the "
     "broker or the worker. Example: heimdall locate --local --receivers receivers.csv --map fix.html a.wav b.wav c.wav",
 )
 @grouped
@@ -147,7 +148,8 @@ def locate(  # noqa: PLR0913 - a command's options
         reading = part.reading(described)
         output.check(files or [], None if watching.watch and not reading.receivers else reading.receivers)
         is_cut = part.window_ms is not None or band.all_transmitters or (output.tracks and not watching.watch)
-        recordings = Recordings(files or [], reading, None if backend.is_local or is_cut else JOB_BYTES, job_id)
+        limit_bytes = None if backend.is_local or is_cut else JOB_BYTES
+        recordings = Recordings(files or [], reading, limit_bytes, job_id, part.each_capture)
         if watching.watch:
             raise typer.Exit(run.folders(recordings, watching, band))
         raise typer.Exit(run.transmitters(recordings, band) if band.all_transmitters else run.files(recordings))
@@ -167,9 +169,9 @@ class _Run:
         found = recordings.read()
         window_s = track_window_s(found) if self._window_s is None and self.output.tracks else self._window_s
         if window_s is not None:
-            found, counts = usable(found, partial(count_windows, window_s=window_s))
-            windows = (window for one in found for window in windows_of(one, window_s, named=len(found) > 1))
-            return self._locate(batches_of(windows), sum(counts)).exit_code
+            kept, counts = usable(found, partial(count_windows, window_s=window_s))
+            windows = (window for recording in kept for window in windows_of(recording, window_s, named=len(found) > 1))
+            return _exit_code(self._locate(batches_of(windows), sum(counts)), unusable=len(found) - len(kept))
         found = [self._sendable(one) for one in found]  # All are checked before the first is sent.
         if not any(isinstance(recording.job, Capture) for recording in found):
             job_of(found[0])  # Raises its error. Beside others, a recording outside the calibration fails alone.
@@ -198,10 +200,11 @@ class _Run:
                 self.messages.print(f"warning: {note}", soft_wrap=True)
 
     def transmitters(self, recordings: Recordings, band: BandOptions) -> ExitCode:
-        found, searches = usable(recordings.read(), lambda recording: Search(recording, self.options, band.min_snr_db))
+        found = recordings.read()
+        kept, searches = usable(found, lambda recording: Search(recording, self.options, band.min_snr_db))
         outcomes, lines = [], []
         with self.backend.opened(self.options["timeout"]) as backend:
-            for recording, search in zip(found, searches, strict=True):
+            for recording, search in zip(kept, searches, strict=True):
                 prefix = f"{recording.name}: " if found[1:] else ""
                 with progress_bar(self.messages, "searching", 1) as advance:
                     searched = search.run(backend, advance, prefix)
@@ -211,7 +214,7 @@ class _Run:
             report.add(outcomes)
         for line in lines:
             self.messages.print(line, soft_wrap=True)
-        return report.exit_code
+        return _exit_code(report, unusable=len(found) - len(kept))
 
     @property
     def _window_s(self) -> float | None:
@@ -255,10 +258,19 @@ class _Run:
             self._report(count, is_table=review is not None) as report,
             progress_bar(self.messages, "locating", count or 0) as advance,
         ):
+
+            def show_progress(before: int, size: int, share: float) -> None:
+                advance(before + share * size)
+
             for batch in batches:
                 ready = [prepared(one, ci16=True) for one in batch] if self.part.ci16 else batch
-                report.add(
-                    locate_batch(backend, ready, self.options, lambda part: advance(done + part * len(batch)), review)  # noqa: B023
-                )
+                outcomes = locate_batch(backend, ready, self.options, partial(show_progress, done, len(batch)), review)
+                report.add(outcomes)
+                count_rejected(outcomes)
                 done += len(batch)
         return report
+
+
+def _exit_code(report: Report, *, unusable: int) -> ExitCode:
+    """An unusable recording is wrong input, even if the others have been located."""
+    return max(report.exit_code, ExitCode.USAGE) if unusable else report.exit_code

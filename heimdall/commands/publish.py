@@ -230,8 +230,7 @@ def _sources(paths: Sequence[Path], reading: ReadOptions) -> list[Source]:
 
 def _recordings_in(folder: Path) -> list[Path]:
     found = files_in(folder)
-    if note := found.note(folder):
-        logger.info("%s", note)
+    found.report_others(folder)
     return found.recordings
 
 

@@ -11,7 +11,7 @@ import typer
 from rich import progress as bars
 from rich.console import Console
 
-from heimdall.files.notes import log_notes
+from heimdall.files.notes import LeftOut, log_notes
 from heimdall.files.sources import Source, is_growing
 from heimdall.files.windows import Windows
 from heimdall.publishing import Confirmed, Publishing
@@ -74,9 +74,8 @@ class Progress:
         self._before += self._windows.count(source.duration_s) - todo
         left_s = self._windows.left_s(source.duration_s)
         if left_s > _NEGLIGIBLE_S:
-            self._messages.print(
-                f"{source.name}: the last {left_s:.3g} s do not fill a window: skipped", style="dim", soft_wrap=True
-            )
+            note = f"{source.name}: the last {left_s:.3g} s do not fill a window: skipped"
+            log_notes(logger, [LeftOut(note, "partial windows")])
 
     def confirmed(self, one: Confirmed) -> None:
         """Count a confirmed window or emission."""

@@ -20,7 +20,7 @@ from heimdall.files.notes import LeftOut, Routine
 from heimdall.files.readers.kiwi import UnknownWeek
 from heimdall.files.reading import ReadOptions
 from heimdall.files.recording import StoredCapture, joined
-from heimdall.files.sources import Source, open_sources, with_options
+from heimdall.files.sources import Source, all_with_options, open_sources
 from heimdall.files.spans import ENOUGH_RECEIVERS
 from heimdall.receivers.listed import clock_of, names_of
 from heimdall.receivers.names import named_in
@@ -250,10 +250,8 @@ def _aligned(
         *(note for captures in files for one in captures for note in one.notes),
     ]
     spans = align(firsts[0].files[0].stem, _title(files), (), [_timeline(one) for one in streams.values()], notes)
-    return [
-        with_options(replace(span, files=tuple(file for one in span.streams for file in one.files)), options)
-        for span in spans
-    ]
+    spans = [replace(span, files=tuple(file for stream in span.streams for file in stream.files)) for span in spans]
+    return all_with_options(spans, options)
 
 
 def _timeline(captures: _Captures) -> _Captures:

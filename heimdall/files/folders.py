@@ -26,13 +26,14 @@ from heimdall.files.sigmf.collection import stream_path
 from heimdall.files.sigmf.metadata import COLLECTION_SUFFIX, META_SUFFIX, CollectionOnDisk, MetadataOnDisk
 from heimdall.files.sigmf.recording import dataset_path
 from heimdall.files.sources import Source, check, is_known, open_sources
-from heimdall.omissions import log_skipped
+from heimdall.omissions import Omission, count_omission, log_omissions, log_skipped
 from heimdall.text.documents import read_as
 
 _NOT_IN_NAMES: Final = re.compile(r"[^A-Za-z0-9._-]+")
 _LONGEST_NAME: Final = 60
 _NAMED: Final = 5
 _FIRST_SWEEP: Final = 100
+_OTHER_FILES: Final = "files other than recordings"
 logger = logging.getLogger(__name__)
 
 POLL_S: Final = 0.5
@@ -65,6 +66,11 @@ class FolderListing:
         return f"{folder}: {len(self.others)} file(s) ignored, as their names are not those of recordings: {names}" + (
             f" and {more} more" if more > 0 else ""
         )
+
+    def report_others(self, folder: Path) -> None:
+        """Log the other files as left out."""
+        if note := self.note(folder):
+            log_omissions(logger, note, [Omission(_OTHER_FILES, str(self.others[0]), len(self.others))], logging.INFO)
 
 
 def files_in(folder: Path, *, unreadable: Collection[Path] = ()) -> FolderListing:
@@ -185,21 +191,21 @@ class WatchedFolder:
 
     def _forget_gone(self) -> None:
         """Keep memory in step with a folder from which old files are removed. Looks whenever their number doubles."""
-        if len(self._changed) + len(self._others) < self._sweep_at:
+        if len(self._changed) < self._sweep_at:
             return
-        for file in [one for one in (*self._changed, *self._others) if not one.exists()]:
+        for file in [path for path in self._changed if not path.exists()]:
             for known in (self._changed, self._finished, self._done):
                 known.pop(file, None)
-            self._others.discard(file)
-        self._sweep_at = max(_FIRST_SWEEP, 2 * (len(self._changed) + len(self._others)))
+        self._sweep_at = max(_FIRST_SWEEP, 2 * len(self._changed))
 
     def _recordings(self, given_up: Collection[Path]) -> list[Path]:
         """List the recordings; log each other file once."""
         found = files_in(self._folder, unreadable=given_up)
         new = [file for file in found.others if file not in self._others and not self._is_expected(file)]
-        self._others.update(new)
-        if note := FolderListing([], new).note(self._folder):
-            logger.info("%s", note)
+        if gone := self._others.difference(found.others):  # Renamed when complete, or joined by their metadata.
+            count_omission(logger, Omission(_OTHER_FILES, "", -len(gone)))
+        self._others = (self._others - gone).union(new)
+        FolderListing([], new).report_others(self._folder)
         return found.recordings
 
     def _grown(self, channel: Path) -> list[Source]:

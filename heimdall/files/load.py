@@ -12,9 +12,9 @@ from heimdall.dsp.streamed import HELD_SAMPLES, StreamedSamples
 from heimdall.errors import CaptureError
 from heimdall.files.alignment import Aligned
 from heimdall.files.combine import open_as_scene, open_together
-from heimdall.files.notes import Implausible, LeftOut, Reduced
+from heimdall.files.notes import Implausible, LeftOut, NotChosen, Reduced
 from heimdall.files.readers.raw_iq import STDIN, open_stdin
-from heimdall.files.reading import Loaded, ReadOptions
+from heimdall.files.reading import Loaded, ReadOptions, Window
 from heimdall.files.reduction import fit, read_best
 from heimdall.files.samples import implausible
 from heimdall.files.sessions import recordings_of
@@ -79,7 +79,12 @@ def load_together(
 
 
 def load_scenes(
-    files: Sequence[str | Path], options: ReadOptions, limit_bytes: int | None = JOB_BYTES, *, as_one: bool = False
+    files: Sequence[str | Path],
+    options: ReadOptions,
+    limit_bytes: int | None = JOB_BYTES,
+    *,
+    as_one: bool = False,
+    each_capture: bool = False,
 ) -> Iterator[Loaded]:
     """Read files as one capture per scene: the files of several receivers together, any other file for itself.
 
@@ -89,6 +94,7 @@ def load_scenes(
         limit_bytes: maximum size of a capture's body; None = the whole recording, which stays in its files if it is
             long. A window whose length the user gives is never shortened.
         as_one: whether the caller can take only one scene; see `recordings_of`.
+        each_capture: whether to read every capture of an interrupted or retuned recording, and not only the longest.
 
     Raises:
         CaptureError: a file cannot be read as IQ, or the files of a scene do not fit together.
@@ -96,22 +102,41 @@ def load_scenes(
     files = expanded(files)
     spans = [] if STDIN in files else open_as_scene([Path(file) for file in files], options)
     if spans:
-        for recording in recordings_of(spans, options.window, as_one=as_one) if options.capture is None else [spans]:
-            yield load_sources(recording, options, limit_bytes)
-        return
-    for file in files:
-        sources = _open(file, options)
-        loaded = load_sources(sources, options, limit_bytes)
-        if options.receivers[1:] and not isinstance(sources[0], Aligned):
-            ids = ", ".join(one.id for one in options.receivers)
-            note = f"{loaded.name}: the order decides which channel is which receiver: {ids}"
-            loaded = replace(loaded, notes=(*loaded.notes, note))
-        yield loaded
+        is_divided = options.capture is None and not each_capture
+        recordings: Iterable[Sequence[Source]] = (
+            recordings_of(spans, options.window, as_one=as_one) if is_divided else [spans]
+        )
+    else:
+        recordings = (_open(file, options) for file in files)
+    for recording in recordings:
+        for sources in _each_alone(recording, options.window) if each_capture else [recording]:
+            loaded = load_sources(sources, options, limit_bytes)
+            if options.receivers[1:] and not isinstance(sources[0], Aligned):
+                ids = ", ".join(receiver.id for receiver in options.receivers)
+                note = f"{loaded.name}: the order decides which channel is which receiver: {ids}"
+                loaded = replace(loaded, notes=(*loaded.notes, note))
+            yield loaded
 
 
 def load_sources(sources: Sequence[Source], options: ReadOptions, limit_bytes: int | None) -> Loaded:
     """Read one of the captures of an open file or scene; arguments and errors are those of `load_scenes`."""
     return _load(sources, options, limit_bytes, may_stream=limit_bytes is None)
+
+
+def _each_alone(captures: Sequence[Source], window: Window) -> list[Sequence[Source]]:
+    """A recording for each capture that holds the window. The first carries the notes of those that do not."""
+    kept: list[Source] = []
+    notes: list[str] = []
+    for capture in captures:
+        title = f"{capture.title}, capture {capture.index}"
+        if window.fits(capture.duration_s, capture.sample_rate):
+            kept.append(replace(capture, title=title))
+        else:
+            notes += [*capture.notes, LeftOut(f"{title}: it is left out, being too short", "captures")]
+    if len(captures) == 1 or not kept:
+        return [captures]
+    kept[0] = replace(kept[0], notes=(*kept[0].notes, *notes))
+    return [[capture] for capture in kept]
 
 
 def _is_several(files: object) -> bool:
@@ -154,7 +179,7 @@ def _load(
             f"interrupted) has {source.duration_s:.3g} s; {others_s:.3g} s are left out; choose with --capture"
         )
         if options.capture is None:
-            choice = LeftOut(choice, "captures", len(sources) - 1)
+            choice = NotChosen(choice, "captures", len(sources) - 1)
         notes = [choice, *sources[0].notes, *notes]
     if not (isinstance(capture.samples, StreamedSamples) or any(isinstance(note, Implausible) for note in notes)):
         notes += filter(None, [implausible(capture.samples, capture.datatype, source.title)])

@@ -41,6 +41,12 @@ class LeftOut(str):
         return note
 
 
+class NotChosen(LeftOut):
+    """A note that a recording has usable captures besides the one that was read."""
+
+    __slots__ = ()
+
+
 def log_notes(logger: logging.Logger, notes: Iterable[str]) -> None:
     """Log routine notes at the level DEBUG and the others at INFO, those that say the same of several files as one."""
     notes = list(dict.fromkeys(notes))

@@ -28,7 +28,7 @@ def recordings_of(spans: Sequence[Aligned], window: Window, *, as_one: bool) -> 
     """
     recordings: list[Recording] = []
     for session in _divided(spans, _is_new_session):
-        found = [] if as_one else _long_enough(_divided(session, _is_new_recording), window)
+        found = [] if as_one else _separate_recordings(session, window)
         recordings += found or ([] if all(span.is_further for span in session) else [session])
     kept = {span.index for recording in recordings for span in recording}
     why = "only one recording is located here" if as_one else "it is too short"
@@ -44,6 +44,12 @@ def recordings_of(spans: Sequence[Aligned], window: Window, *, as_one: bool) -> 
         recordings = [[replace(span, title=_title(recording[0])) for span in recording] for recording in recordings]
     recordings[0][0] = replace(recordings[0][0], notes=tuple(notes))
     return recordings
+
+
+def _separate_recordings(session: Recording, window: Window) -> list[Recording]:
+    """A session's sets of files, if a receiver has missed one. Otherwise none: it is one interrupted recording."""
+    recordings = _long_enough(_divided(session, _is_new_recording), window)
+    return recordings if any(all(span.is_further for span in recording) for recording in recordings) else []
 
 
 def _is_new_session(last: Aligned, span: Aligned) -> bool:

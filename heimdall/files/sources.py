@@ -8,6 +8,7 @@ from typing import Final, TypeVar
 from heimdall.capture import checked_metadata
 from heimdall.errors import CaptureError
 from heimdall.files.alignment import Aligned
+from heimdall.files.notes import LeftOut
 from heimdall.files.readers.arrays import open_hdf5, open_mat, open_npy, open_npz
 from heimdall.files.readers.gnuradio import has_headers, open_gnuradio
 from heimdall.files.readers.hints import PORTAPACK_SUFFIXES, hints_in_name
@@ -150,7 +151,22 @@ def open_sources(path: Path, options: ReadOptions) -> list[Source]:
         raise CaptureError("standard input has no end to wait for: write it to a file, or use heimdall locate -")
     if not is_file(path):
         raise CaptureError(f"{path}: {missing(path)}")
-    return [with_options(_with_level_note(one), options) for one in opener(path)(path, options)]
+    return all_with_options([_with_level_note(source) for source in opener(path)(path, options)], options)
+
+
+def all_with_options(sources: Sequence[AnySource], options: ReadOptions) -> list[AnySource]:
+    """As `with_options`, but what only some receivers have recorded of another band is left out, with a note."""
+    kept, notes = [], list[str]()
+    for source in sources:
+        try:
+            kept.append(with_options(source, options))
+        except CaptureError as error:
+            if not (isinstance(source, Aligned) and source.is_further):
+                raise
+            notes += [*source.notes, LeftOut(f"{error}; capture {source.index} is left out", "captures")]
+    if notes:
+        kept[0] = replace(kept[0], notes=(*kept[0].notes, *notes))
+    return kept
 
 
 def with_options(source: AnySource, options: ReadOptions) -> AnySource:

@@ -1,17 +1,21 @@
 """Add to an answer what only the client knows: the receivers that it left out, frame, date, source and doubts."""
 
-from collections.abc import Mapping
+import logging
+from collections.abc import Iterable, Mapping
 from copy import copy
 from typing import Any, Final
 
 from heimdall.errors import HeimdallError, LocalizationError
 from heimdall.locating.members import Members, encode_members, parse_members
+from heimdall.omissions import Omission, count_omission
 from heimdall.stamps.dates import date_of
 from heimdall.transmission import Transmission, frame_of_job
 from heimdall.wire.events import SampleResult
 from heimdall.wire.job import Arrivals
 from heimdall.wire.problems import Problem
 from heimdall.wire.result import JobResult, LocalizationResult
+
+logger = logging.getLogger(__name__)
 
 Result = JobResult | SampleResult
 Answer = Result | HeimdallError | Members
@@ -49,6 +53,18 @@ class Outcome:
     def members(self) -> Members:
         """The members of a result's JSON; quicker than `result`. `geojson` and geolocations may be encoded already."""
         return self._answer if isinstance(self._answer, dict) else self.result.model_dump(mode="json")
+
+    def rejected(self) -> list[tuple[str, str]]:
+        """Each receiver that the model, and not the client, has left out of a fix, with the reason."""
+        answer = self._answer
+        if isinstance(answer, dict):
+            fixes = answer.get("predictions", [answer])
+            ignored = [(entry["id"], entry["reason"]) for fix in fixes for entry in fix.get("receivers_ignored", ())]
+        else:
+            fixes = getattr(answer, "predictions", [answer])
+            ignored = [(entry.id, entry.reason) for fix in fixes for entry in getattr(fix, "receivers_ignored", ())]
+        by_client = {(entry.id, entry.reason) for entry in self.transmission.ignored}
+        return [entry for entry in ignored if entry not in by_client]
 
     def json(self, more: Mapping[str, Any]) -> bytes:
         """The JSON of a result, with `more` members."""
@@ -88,6 +104,14 @@ class Outcome:
         """A result stays of its class, such as a transmitter of `--all`."""
         if not isinstance(self._answer, dict | HeimdallError):
             self._answer = self._answer.model_validate_json(encode_members(members))
+
+
+def count_rejected(outcomes: Iterable[Outcome]) -> None:
+    """Add the receivers that the model has left out of these fixes to a command's last lines."""
+    rejected = [(outcome.transmission.name, *entry) for outcome in outcomes for entry in outcome.rejected()]
+    if rejected:
+        name, receiver, reason = rejected[0]
+        count_omission(logger, Omission("rejected receptions", f"{receiver} in {name} ({reason})", len(rejected)))
 
 
 def answered(name: str, answer: Result | Problem) -> Outcome:

@@ -15,7 +15,7 @@ from heimdall.amqp.job_message import new_job_id, resampled_id
 from heimdall.errors import CaptureError
 from heimdall.files.folders import POLL_S, identity, slug
 from heimdall.files.load import load_scenes, load_sources
-from heimdall.files.notes import Routine, log_notes
+from heimdall.files.notes import NotChosen, Routine, log_notes
 from heimdall.files.readers.raw_iq import STDIN
 from heimdall.files.reading import ReadOptions
 from heimdall.files.sidecars import expanded
@@ -43,12 +43,13 @@ GivenReceivers = FilePath | Sequence[Receiver]
 
 @dataclass(frozen=True, slots=True)
 class Recordings:
-    """Files or folders of recordings. `limit_bytes` is that of `load_scenes`."""
+    """Files or folders of recordings. `limit_bytes` and `each_capture` are those of `load_scenes`."""
 
     files: Sequence[str]
     reading: ReadOptions
     limit_bytes: int | None = None
     job_id: str | None = None
+    each_capture: bool = False
 
     def read(self) -> list[Transmission]:
         """A transmission for each scene in the files.
@@ -60,11 +61,19 @@ class Recordings:
         notes: list[str] = []
         at_rate = cache(self._at_rate)
         try:
-            scenes = load_scenes(self.files, self.reading, self.limit_bytes, as_one=self.job_id is not None)
+            scenes = load_scenes(
+                self.files,
+                self.reading,
+                self.limit_bytes,
+                as_one=self.job_id is not None,
+                each_capture=self.each_capture,
+            )
             for index, loaded in enumerate(scenes):
                 notes += loaded.notes
                 reread = None if STDIN in self.files else partial(lambda at, rate: at_rate(rate)[at], index)
                 found.append(replace(transmission_of(loaded), job_id=self.job_id, reread=reread))
+            if self.job_id is None and any(isinstance(note, NotChosen) for note in notes):
+                notes.append("for a fix from every capture, give --each-capture")
         finally:
             log_notes(logger, notes)
         if self.job_id is not None and len(found) > 1:

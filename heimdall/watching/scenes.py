@@ -22,7 +22,7 @@ from heimdall.files.recording import StoredCapture
 from heimdall.files.sources import Source, open_sources
 from heimdall.files.spans import ENOUGH_RECEIVERS
 from heimdall.journal import Journal
-from heimdall.omissions import Omission, log_omissions, log_skipped
+from heimdall.omissions import Omission, count_omission, log_omissions, log_skipped
 from heimdall.receivers.names import named_in
 from heimdall.watching.groups import Delivery, Group, Grouper
 from heimdall.watching.positions import TABLE, Positions, may_hold_positions
@@ -36,6 +36,7 @@ WAIT_S: Final = 10.0
 """Default wait for missing receivers. Chosen to outlast a stalled connection, and to be short beside a file of 30 s."""
 _DIGITS: Final = 16
 """Of a hash in the journal: 64 bits."""
+_UNNAMED: Final = "files of unknown receivers"
 
 Scene = Sequence[Source]
 """The spans that the files of a group share; or the captures of a file that holds all receivers."""
@@ -108,9 +109,12 @@ class SceneWatcher:
                     f"{first.title}: not used until its receiver is known: its name must contain that of a receiver "
                     f"in --receivers, or in the folder's {TABLE}"
                 )
+                count_omission(logger, Omission(_UNNAMED, first.title))
             self._unnamed.add(path)
             return None
-        self._unnamed.discard(path)
+        if path in self._unnamed:
+            self._unnamed.remove(path)
+            count_omission(logger, Omission(_UNNAMED, first.title, -1))
         return Delivery(
             path=path,
             receiver=first.receivers[0].geolocation if named is None else named.id,

@@ -337,6 +337,7 @@ async def test_nothing_published_is_no_success(publish: Publish, worker: FakeWor
     ran = await publish(drive, "--window-ms", 5000, "--rate", RATE)
     assert ran.exit_code == 1, ran.output
     assert "the last 2 s do not fill a window" in ran.stderr
+    assert "warning: partial windows left out: 1;" in ran.stderr
     assert "nothing published" in ran.stderr
     assert worker.jobs == []
 

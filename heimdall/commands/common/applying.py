@@ -23,7 +23,7 @@ class Rule(NamedTuple):
 
 _OF_RECORDINGS: Final = (
     "--rate --datatype --channels --bits --verify --resample --ci16 "
-    "--time --band --capture --start --duration --samples --part"
+    "--time --band --capture --each-capture --start --duration --samples --part"
 )
 RULES: Final = (
     Rule("locate calibrate", _OF_RECORDINGS, "it is for recordings", not_with="--arrivals", is_harmless=True),
@@ -36,6 +36,7 @@ RULES: Final = (
     Rule("locate", "--window-ms", "choose one", not_with="--all"),
     Rule("locate publish", "--truth", "it is the place of one transmitter", not_with="--all"),
     Rule("locate", "--job-id", "it names one job", not_with="--watch"),
+    Rule("locate", "--each-capture", "that takes one capture of a recording", not_with="--capture --job-id --watch"),
     Rule("locate", "--journal", "it records the groups of a watched folder", needs="--watch"),
     Rule("locate", "--duration", "choose one", not_with="--samples"),
     Rule("calibrate", "--height --height-sigma --propagation", "give the height in --at", is_harmless=True),

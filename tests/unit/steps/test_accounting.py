@@ -1,13 +1,19 @@
 """Every file, capture, row and uplink is used, or counted with its reason at the end of the run."""
 
+import json
+import logging
 import random
 import re
 from pathlib import Path
 
+import numpy as np
 import pytest
 
 import heimdall
 from heimdall.files.combine import open_as_scene
+from heimdall.journal import Journal
+from heimdall.omissions import Omissions
+from heimdall.watching.scenes import SceneWatcher
 from tests.support import rooftops, stamps, wandering
 from tests.support.rooftops import PLACE_M, SITES_M, ids, locate, record, run
 from tests.support.room import error_m
@@ -105,7 +111,7 @@ def test_a_receiver_that_heard_no_reference_costs_only_itself(in_one_file):
             return record(second, paths=paths)
         return [rooftops.write(second, second, [rooftops.samples(second, name, paths=paths[name]) for name in NAMES])]
 
-    references = recorded(0, "elm") + recorded(2, "elm")
+    references = recorded(0, "elm") + recorded(2, "elm") + ([] if in_one_file else ["--capture=0", "--capture=1"])
     run("calibrate", "--at", "4500,2500", "--receivers", "rx.csv", "--out", "clocks.csv", *references)
     (fix,), ran = locate(*recorded(1, None), table="clocks.csv")
     assert (ids(fix), error_m(fix, PLACE_M) < 50) == (set(NAMES) - {"elm"}, True)
@@ -130,8 +136,80 @@ def test_a_receiver_whose_calibration_has_ended_costs_only_itself(given, tmp_pat
 
 @pytest.mark.parametrize("option", ["--window-ms=50", "--all"])
 def test_a_recording_that_is_too_short_to_cut_costs_only_itself(option):
-    """Alone, it is an error."""
+    """A script still sees the failure."""
     short = record(3600, NAMES[:3], length=100)
     fixes, ran = locate(option, *record(0), *short)
-    assert (len(fixes), left_out(ran), ran.exit_code) == (1, {"recordings": 1}, 0)
+    assert (len(fixes), left_out(ran), ran.exit_code) == (1, {"recordings": 1}, 2)
     assert locate(option, *short)[1].exit_code == 2
+
+
+def interrupted(layout):
+    """Files with three captures, five seconds apart, of a transmitter that moves; and its places."""
+    places = {0: PLACE_M, 5: (2000, 6000), 10: (7000, 1000)}
+    if layout == "a file for each capture":
+        return [file for second, place in places.items() for file in record(second, place=place)], places.values()
+    iq = {name: np.concatenate([rooftops.samples(at, name, places[at]) for at in places]) for name in NAMES}
+    contents = iq if layout == "a file for each receiver" else {"all": list(iq.values())}
+    files = [Path(rooftops.write(stem, 0, samples)) for stem, samples in contents.items()]
+    captures = [
+        {"core:sample_start": 6000 * index, "core:frequency": 145e6, "core:datetime": f"2026-03-04T12:00:{second:02}Z"}
+        for index, second in enumerate(places)
+    ]
+    for file in files:
+        file.write_text(json.dumps(json.loads(file.read_text()) | {"captures": captures}))
+    return files, places.values()
+
+
+@pytest.mark.parametrize("layout", ["a file for each capture", "a file for each receiver", "one file"])
+def test_an_interrupted_recording_gives_one_fix_unless_each_capture_is_asked_for(layout):
+    """Scripts have always got one answer for it."""
+    files, places = interrupted(layout)
+    (fix,), ran = locate(*files)
+    assert (error_m(fix, PLACE_M) < 100, left_out(ran), ran.exit_code) == (True, {"captures": 2}, 0)
+    fixes, ran = locate("--each-capture", *files)
+    assert max(error_m(fix, place) for fix, place in zip(fixes, places, strict=True)) < 100
+    assert (left_out(ran), ran.exit_code) == ({}, 0)
+    assert "--each-capture does not apply with --capture" in locate("--each-capture", "--capture=1", *files)[1].stderr
+
+
+def test_each_capture_counts_those_that_are_shorter_than_the_duration():
+    """The others are located."""
+    fixes, ran = locate("--each-capture", "--duration=0.05", *record(0, length=3000), *record(5), *record(10))
+    assert (len(fixes), left_out(ran)) == (2, {"captures": 1})
+
+
+def test_what_some_receivers_recorded_outside_the_band_costs_only_itself():
+    """The user has not asked for it."""
+    retuned = [rooftops.write(f"uhf-{name}", 0, rooftops.samples(0, name), 433e6) for name in NAMES[:3]]
+    fixes, ran = locate("--band=144.98M:145.02M", *retuned, *record(3600))
+    assert (len(fixes), left_out(ran), ran.exit_code) == (1, {"captures": 1}, 0)
+
+
+def test_receivers_that_the_model_rejects_are_counted():
+    """One that was absent is not among them."""
+    deaf = {"elm": [(0, 0)]}
+    _, ran = locate(*record(0, paths=deaf), *record(3600, NAMES[:4], paths=deaf))
+    assert left_out(ran) == {"rejected receptions": 2}
+    assert "the first was elm in at0-" in ran.stderr
+
+
+def test_watched_files_count_as_left_out_until_they_are_used(caplog):
+    """The receivers' table may come later, and a recorder may rename a file once it is complete."""
+
+    def totals():
+        omissions = Omissions()
+        for logged in caplog.records:
+            omissions.add_logged(logged)
+        return [note.partition(";")[0] for note in omissions.notes()]
+
+    caplog.set_level(logging.INFO)
+    Path("in").mkdir()
+    for name in NAMES:
+        rooftops.write(f"in/{name}", 0, rooftops.samples(0, name))
+    waiting = Path("rx.csv").rename("in/receivers.part")
+    with Journal(None) as journal:
+        watcher = SceneWatcher([Path("in")], heimdall.ReadOptions(), journal, wait_s=0, settled_s=0)
+        assert not [*watcher.look(), *watcher.look()]
+        assert totals() == ["files other than recordings left out: 1", "files of unknown receivers left out: 5"]
+        waiting.rename("in/receivers.csv")
+        assert (len([*watcher.look(), *watcher.look()]), totals()) == (1, [])

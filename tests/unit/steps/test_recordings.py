@@ -69,6 +69,7 @@ def test_what_lies_outside_the_calibration_fails_alone():
     TABLE.write_text(late)
     rows, ran = locate("--all", *FILES)
     assert (rows, "emissions are left out; of the first, the calibration of" in ran.stderr) == ([], True)
+    assert "warning: emissions left out: " in ran.stderr
 
 
 def test_an_earlier_calibration_does_not_enter_a_new_one():

@@ -119,7 +119,7 @@ PYTEST := $(BIN)/$(if $(COVERAGE),coverage run -m )pytest -q
 test: $(READY) ## Run lint, types, import contracts and all quick tests, on real servers, in minutes (COVERAGE=1)
 	@$(MAKE) -j2 types lint imports
 	@$(if $(COVERAGE),$(BIN)/coverage erase)
-	@$(PYTEST) -n $(WORKERS) --dist loadfile -m "not slow" $(PYTEST_ARGS)
+	@$(PYTEST) -n $(WORKERS) --dist loadfile -m "not slow$(if $(COVERAGE), or covered)" $(PYTEST_ARGS)
 
 .PHONY: test-slow
 test-slow: $(READY) ## Run the slow tests: faults, load, the browser, installation, benchmarks, deployment, examples

@@ -5,6 +5,7 @@ import os
 import signal
 import sys
 from collections.abc import Iterator
+from functools import cache
 from pathlib import Path
 
 import pytest
@@ -60,15 +61,34 @@ SLOW = (
     "integration/test_dead_diagnostics.py",
 )
 """Files with only slow tests: of the project's tools and deployment, in a browser, or on specially set up servers."""
+COVERED = (
+    "integration/test_beacons.py",
+    "integration/test_doctor.py",
+    "integration/test_garbage.py",
+    "integration/test_model_command.py",
+    "integration/test_one_api.py",
+    "integration/test_several_nodes.py",
+    "integration/test_top.py",
+    "integration/test_ways.py",
+    "unit/band/test_monitor.py",
+    "unit/commands/ctl/test_ctl.py",
+    "unit/commands/model/test_stated.py",
+    "unit/files/test_locating_cases.py",
+    "unit/steps/test_recordings.py",
+    "unit/steps/test_stamps_everywhere.py",
+)
+"""Files that are slow as a whole. Their tests count towards coverage, except those that are marked slow themselves."""
 
 
-def _slow_by_place(path: Path) -> bool:
-    return any(path.match(f"tests/{pattern}") for pattern in SLOW)
+@cache
+def _is_among(path: Path, patterns: tuple[str, ...]) -> bool:
+    return any(path.match(f"tests/{pattern}") for pattern in patterns)
 
 
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
     """Spare the quick tier the import of files that have only slow tests."""
-    return (config.getoption("markexpr") == "not slow" and _slow_by_place(collection_path)) or None
+    unwanted = {"not slow": SLOW + COVERED, "not slow or covered": SLOW}.get(config.getoption("markexpr"), ())
+    return _is_among(collection_path, unwanted) or None
 
 
 def pytest_make_parametrize_id(val: object, argname: str) -> str | None:
@@ -80,8 +100,11 @@ def pytest_make_parametrize_id(val: object, argname: str) -> str | None:
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     """Mark slow tests. Start those with the longest time limits first, so that at the end nothing waits for them."""
     for item in items:
-        if _slow_by_place(item.path):
+        if _is_among(item.path, SLOW):
             item.add_marker(pytest.mark.slow)
+        elif _is_among(item.path, COVERED) and not item.get_closest_marker("slow"):
+            item.add_marker(pytest.mark.slow)
+            item.add_marker(pytest.mark.covered)
 
     def limit_s(item: pytest.Item) -> float:
         marker = item.get_closest_marker("timeout")

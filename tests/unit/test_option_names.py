@@ -60,7 +60,8 @@ def test_every_flag_in_the_library_has_a_translation():
             for node in nodes:
                 if isinstance(node, ast.Constant) and isinstance(node.value, str) and node not in docstrings:
                     left.update(re.findall(r"(?<!heimdall locate )--[a-z][a-z-]+", for_caller(node.value)))
-    assert left == {"--max-age", "--job-id"}  # Of `heimdall calibrate`, and of the command's own readers.
+    # Of `heimdall calibrate`, and of the command's own readers.
+    assert left == {"--max-age", "--job-id", "--each-capture"}
 
 
 def test_every_translation_exists():

@@ -141,6 +141,9 @@ async def open_connection(url: URL, name: str = "heimdall client") -> AbstractCo
         # The library only says that Connection.OpenOk was expected; the broker closes the connection for no other
         # reason.
         raise AMQPConnectionError(_NO_VHOST if "OpenOk" in str(error) else str(error)) from error
+    finally:
+        if connection.transport is None:  # Otherwise its finaliser tries to close it, perhaps without an event loop.
+            await connection.close()
     return connection
 
 

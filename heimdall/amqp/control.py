@@ -121,8 +121,11 @@ class Fleet:
             try:
                 exchange = await self._channel.get_exchange(EXCHANGE, ensure=False)
                 await exchange.publish(message, key, mandatory=True, timeout=_PATIENCE_S)
-            except (PublishError, DeliveryError):
+            except PublishError:
                 return None
+            except DeliveryError:
+                # The queues of a dead node stay bound. The broker then nacks a command that the others have received.
+                return sent
             except ChannelClosed as error:
                 if "NOT_FOUND" in str(error):  # No worker has declared the exchange yet.
                     return None

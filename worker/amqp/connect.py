@@ -67,6 +67,9 @@ async def connect(url: str, name: str) -> StreamConnection:
     except aiormq.exceptions.InvalidFrameError as error:
         # aiormq reports which frame it expected, not what the broker answered.
         raise aiormq.exceptions.AMQPConnectionError(connection.reader.refusal or str(error)) from error
+    finally:
+        if connection.transport is None:  # Otherwise its finaliser tries to close it, perhaps without an event loop.
+            await connection.close()
     return connection
 
 

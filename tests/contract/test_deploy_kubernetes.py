@@ -356,7 +356,17 @@ def test_rabbitmq_is_configured_as_on_a_laptop(manifests: tuple[Manifest, ...]) 
     stated = only(manifests, "RabbitmqCluster", "rabbitmq")["spec"]["rabbitmq"]["additionalConfig"]
     lines = dict(line.split(" = ") for line in stated.strip().splitlines())
     laptop = settings_of(ROOT / "deploy/rabbitmq/rabbitmq.conf", "=")
+    if only(manifests, "RabbitmqCluster", "rabbitmq")["spec"]["replicas"] > 1:  # Queues must grow onto late nodes.
+        growing = {"enabled": "true", "target_group_size": "3", "interval": "60000"}
+        laptop |= {f"quorum_queue.continuous_membership_reconciliation.{key}": value for key, value in growing.items()}
     assert lines == {name: value for name, value in laptop.items() if name not in {"load_definitions", *ALONE}}
+
+
+def test_the_cluster_configuration_repeats_that_of_a_single_broker() -> None:
+    """Except for what only suits a node by itself."""
+    single, cluster = (settings_of(ROOT / "deploy/rabbitmq" / name, "=") for name in ("rabbitmq.conf", "cluster.conf"))
+    common = {name: value for name, value in cluster.items() if not name.startswith("cluster_")}
+    assert common == {name: value for name, value in single.items() if name not in ALONE}
 
 
 def test_the_scaler_counts_what_workers_hold(manifests: tuple[Manifest, ...]) -> None:

@@ -16,3 +16,14 @@ spec:
   resources:
     requests: { cpu: "2", memory: 8Gi }
     limits: { memory: 8Gi }
+  rabbitmq:
+    # Replaces the text in ../../rabbitmq/cluster.yaml. The topology operator may declare a queue before all nodes have
+    # joined, so the last three lines let RabbitMQ add the missing members; it checks every minute.
+    additionalConfig: |
+      vm_memory_high_watermark.relative = 0.6
+      disk_free_limit.absolute = 2GB
+      heartbeat = 10
+      max_message_size = 8388608
+      quorum_queue.continuous_membership_reconciliation.enabled = true
+      quorum_queue.continuous_membership_reconciliation.target_group_size = 3
+      quorum_queue.continuous_membership_reconciliation.interval = 60000

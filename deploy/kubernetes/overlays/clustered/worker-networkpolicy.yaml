@@ -19,4 +19,5 @@ spec:
         - { port: 5671 }
     - ports:
         - { port: 6379 }
+        - { port: 26379 } # Sentinel
         - { port: 443 }

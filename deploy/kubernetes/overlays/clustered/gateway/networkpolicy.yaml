@@ -23,3 +23,4 @@ spec:
         - { port: 8080 }
     - ports:
         - { port: 6379 }
+        - { port: 26379 } # Sentinel

@@ -69,6 +69,7 @@ nav:
       - Every transmitter in a band: docs/band.md
       - Receivers that are running: docs/live.md
       - Deploy: docs/deployment.md
+      - Scaling and high availability: docs/scaling.md
       - Operate: docs/operations.md
       - Roll out a model: docs/rollout.md
       - Dead letters: docs/dead-letters.md

@@ -23,6 +23,7 @@ import uvloop
 from bench.instructions import BATCH
 from bench.workloads import WORKLOADS, Workload
 from heimdall.model.files import MODEL_NAME, file_digest
+from heimdall.store.client import RedisClient
 from worker.amqp.direct_reply import ReplyNodes
 from worker.amqp.frames import ACK, MULTIPLE
 from worker.amqp.message import read_delivery_frames
@@ -100,7 +101,7 @@ class Session(AmqpSession):
         return read_delivery(self, message, _MAX_BODY)
 
 
-class EmptyStore:
+class EmptyStore(RedisClient):
     """An empty Redis with the interface that `OutcomeStore` needs."""
 
     def __init__(self) -> None:
@@ -110,9 +111,9 @@ class EmptyStore:
         """Call once."""
         return await call()
 
-    async def execute(self, command: str, *words: Any) -> list[None]:
+    async def execute(self, *words: Any) -> list[None]:
         """Return None for each key."""
-        return [None] * (len(words) if command == "MGET" else int(words[1]))
+        return [None] * (len(words) - 1 if words[0] == "MGET" else int(words[2]))
 
 
 def main() -> None:

@@ -57,8 +57,8 @@ programs, use `code`; the texts may change.
 
 **To try again, use a new `message_id`.** Under the same id, the job gets the same error again.
 
-The job is kept as a [dead letter](dead-letters.md), except after {answered}. Only {retriable} are `retriable`: the same
-input may succeed later.
+The job is kept as a [dead letter](dead-letters.md), except after {answered}. An error is `retriable` if the same
+input may succeed later. These are {retriable}.
 """
 
 _CONFIGURATION_HEAD: Final = """\
@@ -126,7 +126,7 @@ def _error_words() -> dict[str, str]:
     return {
         "prefix": PROBLEM_TYPE_PREFIX,
         "answered": " or ".join(f"`{name}`" for name, row in rows if row.disposition is Disposition.ANSWERED),
-        "retriable": " and ".join(f"`{name}`" for name, row in rows if row.retriable),
+        "retriable": ", ".join(f"`{name}`" for name, row in rows if row.retriable),
     }
 
 

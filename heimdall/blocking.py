@@ -6,11 +6,12 @@ from typing import Self, Unpack
 
 from heimdall.capture import Capture
 from heimdall.client import DEFAULT_CONCURRENCY, ConcurrentJobs, HeimdallClient
-from heimdall.errors import HeimdallError
+from heimdall.errors import CaptureError, HeimdallError
 from heimdall.loop_thread import LoopThread
 from heimdall.options import DEFAULT_TIMEOUT_S, JobOptions, PublishOptions
 from heimdall.steps.pipeline import refuse_shared_job_id
 from heimdall.steps.prepare import Locatable
+from heimdall.wire.job import ROUTING_KEY
 from heimdall.wire.result import BatchResult, LocalizationResult
 
 
@@ -23,6 +24,7 @@ class BlockingClient:
     Args:
         url: the broker's URL, as for `HeimdallClient`. In tests, pass a `heimdall.testing.LocalClient` instead.
         connect_timeout: how long to keep trying to connect, in seconds.
+        routing_key: the `HEIMDALL_ROUTING_KEY` of the workers to ask, such as `localize.vhf` for a second model.
 
     Examples:
         >>> with heimdall.BlockingClient(os.environ["HEIMDALL_AMQP_URL"]) as client:
@@ -31,8 +33,15 @@ class BlockingClient:
         (45.11, 7.53)
     """
 
-    def __init__(self, url: str | HeimdallClient, *, connect_timeout: float = DEFAULT_TIMEOUT_S) -> None:
-        self._client = url if isinstance(url, HeimdallClient) else HeimdallClient(url, connect_timeout=connect_timeout)
+    def __init__(
+        self, url: str | HeimdallClient, *, connect_timeout: float = DEFAULT_TIMEOUT_S, routing_key: str = ROUTING_KEY
+    ) -> None:
+        if not isinstance(url, HeimdallClient):
+            self._client = HeimdallClient(url, connect_timeout=connect_timeout, routing_key=routing_key)
+        elif routing_key == ROUTING_KEY:
+            self._client = url
+        else:
+            raise CaptureError("routing_key does not apply beside a client: pass it when you make that client")
         self._loop: LoopThread | None = None
 
     def __enter__(self) -> Self:

@@ -33,7 +33,7 @@ from heimdall.steps.prepare import Locatable, job_of, transmission_of
 from heimdall.steps.queue import QueueTransport, is_batch
 from heimdall.steps.review import Review
 from heimdall.transmission import Transmission
-from heimdall.wire.job import JOB_ID, Arrivals
+from heimdall.wire.job import JOB_ID, ROUTING_KEY, Arrivals
 from heimdall.wire.result import BatchResult, JobResult, LocalizationResult
 
 logger = logging.getLogger(__name__)
@@ -51,6 +51,7 @@ class HeimdallClient:
     Args:
         url: `amqp://user:password@host:port/vhost`, or `amqps://`; for a cluster several, separated by white space.
         connect_timeout: how long to keep trying to connect, in seconds.
+        routing_key: the `HEIMDALL_ROUTING_KEY` of the workers to ask, such as `localize.vhf` for a second model.
 
     Examples:
         >>> async def main():
@@ -60,9 +61,9 @@ class HeimdallClient:
         45.11
     """
 
-    def __init__(self, url: str, *, connect_timeout: float = DEFAULT_TIMEOUT_S) -> None:
+    def __init__(self, url: str, *, connect_timeout: float = DEFAULT_TIMEOUT_S, routing_key: str = ROUTING_KEY) -> None:
         self._asker = RpcClient()
-        self._connection = Connection(url, connect_timeout, self._asker.on_reply)
+        self._connection = Connection(url, connect_timeout, self._asker.on_reply, routing_key)
         self._transport = QueueTransport(self)
 
     async def __aenter__(self) -> Self:

@@ -119,6 +119,12 @@ class TooLarge(JobError):
     code = ErrorCode.TOO_LARGE
 
 
+class QuotaExceeded(TooLarge):
+    """Redis is crowded, and the publisher is far beyond its quota."""
+
+    reason = Reason.QUOTA_EXCEEDED
+
+
 class UnsupportedDatatype(JobError):
     """The datatype is real-valued or unknown."""
 

@@ -11,13 +11,14 @@ from pydantic import ValidationError
 from heimdall.amqp.connect import warn_if_unverified, without_password
 from heimdall.amqp.job_message import check_job_id
 from heimdall.errors import BadReply, CaptureError, HeimdallError, InvalidUrl, reason_of
+from heimdall.wire.job import ROUTING_KEY
 from heimdall.wire.problems import Problem
 from heimdall.wire.result import RESULT_KEY_PREFIX, BatchResult, LocalizationResult
-from heimdall.wire.urls import MODEL_PAGES_KEY, parse_redis_url, parse_url
+from heimdall.wire.urls import MODEL_PAGES_KEY, model_pages_key, parse_redis_url
 from heimdall.wire.validation import explain
 
 if TYPE_CHECKING:
-    from redis.asyncio import Redis
+    from heimdall.store.client import RedisClient
 
 Outcome = LocalizationResult | BatchResult | Problem
 
@@ -34,7 +35,8 @@ class Outcomes:
     """The stored outcomes.
 
     Args:
-        url: `redis://host:port/database`, `rediss://`, or `unix://`.
+        url: `redis://host:port/database`, `rediss://`, `unix://`, or one for Sentinel or Cluster:
+            `redis+sentinel://host,host/service/database`, `redis+cluster://host,host`.
 
     Raises:
         CaptureError: see `open_redis`.
@@ -42,7 +44,7 @@ class Outcomes:
 
     def __init__(self, url: str) -> None:
         self._redis = open_redis(url)
-        self._shown = without_password(parse_url(url))
+        self._shown = without_password(parse_redis_url(url))
 
     async def __aenter__(self) -> Self:
         return self
@@ -50,7 +52,7 @@ class Outcomes:
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        await self._redis.aclose()
+        await self._redis.close()
 
     async def get(self, job_id: str, *, wait_s: float = 0.0) -> Outcome | None:
         """Return a job's outcome; None if none is stored: not yet, no longer, or the job is unknown.
@@ -81,22 +83,32 @@ class Outcomes:
         """
         return await self._get(RESULT_KEY_PREFIX + check_job_id(job_id))
 
-    async def model_pages(self) -> bytes | None:
+    async def model_pages(self, routing_key: str = ROUTING_KEY) -> bytes | None:
         """Return a worker's pages about its model, as JSON by path; None if no worker has reported lately.
+
+        Args:
+            routing_key: selects the workers, if several models share this Redis.
 
         Raises:
             StoreUnreachable: Redis does not answer, or refuses.
         """
-        return await self._get(MODEL_PAGES_KEY)
+        if routing_key != ROUTING_KEY:
+            return await self._get(model_pages_key(routing_key))
+        # Workers and permissions up to 0.5.0 know only the key that all models share.
+        of_any_model = await self._get(MODEL_PAGES_KEY)
+        try:
+            return await self._get(model_pages_key(routing_key)) or of_any_model
+        except StoreUnreachable:
+            return of_any_model
 
     async def _get(self, key: str) -> bytes | None:
-        import redis  # noqa: PLC0415 - an extra
+        from heimdall.store.client import FAILURES  # noqa: PLC0415 - an extra
 
         try:
-            body = await self._redis.get(key)
-        except (redis.RedisError, OSError, TimeoutError) as error:
+            body: bytes | None = await self._redis.execute("GET", key)
+        except FAILURES as error:
             raise StoreUnreachable(f"Redis at {self._shown}: {reason_of(error)}") from error
-        return body.encode() if isinstance(body, str) else body
+        return body
 
 
 def read_outcome(job_id: str, body: bytes) -> Outcome:
@@ -123,18 +135,14 @@ def _kind(document: dict[str, Any]) -> type[LocalizationResult | BatchResult | P
     return LocalizationResult if document.get("predictions") is None else BatchResult
 
 
-def open_redis(url: str) -> "Redis":
-    """Create a Redis client, which connects on first use.
-
-    Args:
-        url: `redis://host:port/database`, `rediss://`, or `unix://`.
+def open_redis(url: str) -> "RedisClient":
+    """Create a client for a URL that `Outcomes` takes. It connects on first use.
 
     Raises:
         CaptureError: the URL is not valid (the message has no password), or the package `redis` is missing.
     """
     try:
-        from redis import RedisError  # noqa: PLC0415 - an extra
-        from redis.asyncio import Redis  # noqa: PLC0415 - an extra
+        from heimdall.store.client import connect  # noqa: PLC0415 - an extra
     except ImportError:
         raise CaptureError(
             'looking up outcomes needs the package redis: in Heimdall\'s folder, run pip install ".[redis]"'
@@ -144,9 +152,6 @@ def open_redis(url: str) -> "Redis":
     except ValueError as error:
         raise InvalidUrl(f"the URL of Redis {error}") from None
     try:
-        redis: Redis = Redis.from_url(url, socket_timeout=_TIMEOUT_S, socket_connect_timeout=_TIMEOUT_S)
-        # Checks the URL's parameters without connecting. The library's method is untyped.
-        redis.connection_pool.make_connection()  # type: ignore[no-untyped-call]
-    except (AttributeError, TypeError, ValueError, RedisError) as error:
+        return connect(url, _TIMEOUT_S)
+    except ValueError as error:
         raise CaptureError(f"the URL of Redis has an invalid parameter after its ?: {error}") from None
-    return redis

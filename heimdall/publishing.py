@@ -27,6 +27,7 @@ from heimdall.options import JobOptions, PublishOptions
 from heimdall.steps.pipeline import before_transport
 from heimdall.steps.prepare import job_of
 from heimdall.steps.resample import wanted_rate
+from heimdall.wire.job import ROUTING_KEY
 from heimdall.wire.problems import ErrorCode, Reason
 from heimdall.wire.time import NANOSECONDS
 
@@ -83,6 +84,7 @@ class RecordingOptions:
     limit_bytes: int | None = None
     all_transmitters: bool = False
     min_snr_db: float | None = None
+    routing_key: str = ROUTING_KEY
 
 
 class Publishing:
@@ -284,6 +286,8 @@ class Publishing:
         """Identify a recording's current content and how it is cut; the same in every run."""
         windows = self._how.windows
         cut = f"{identity(source.files)} {source.name} {windows.window_s} {windows.hop_s}"
+        if self._how.routing_key != ROUTING_KEY:  # For another model, the same window is another job.
+            cut += f" {self._how.routing_key}"
         return hashlib.sha256(cut.encode()).hexdigest()[:16]
 
     def _job_id(self, source: Source, key: str, stretch: Stretch, rate: float) -> str:

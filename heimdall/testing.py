@@ -21,7 +21,7 @@ from heimdall.local import ModelPath, load_here
 from heimdall.locating.members import encode_members
 from heimdall.options import DEFAULT_OUTSTANDING, DEFAULT_PATIENCE_S
 from heimdall.steps.queue import is_batch
-from heimdall.wire.job import JSON_CONTENT_TYPE, PROBLEM_CONTENT_TYPE, Arrivals, JobHeaders
+from heimdall.wire.job import JSON_CONTENT_TYPE, PROBLEM_CONTENT_TYPE, ROUTING_KEY, Arrivals, JobHeaders
 from heimdall.wire.problems import ERROR_TABLE, PROBLEM_TYPE_PREFIX, REASON_TABLE, ErrorCode, Problem, error_row
 from heimdall.wire.result import JobResult
 from heimdall.wire.sigmf import SigmfMetadata
@@ -39,6 +39,7 @@ class ReceivedJob:
         headers: the message's headers, such as `session_id`.
         wants_reply: true for a job of `locate`, false for one of `publish`.
         outcome: its result or error; None while it is being located.
+        routing_key: the key that the client was made with.
     """
 
     job_id: str
@@ -46,6 +47,7 @@ class ReceivedJob:
     headers: Mapping[str, Any]
     wants_reply: bool
     outcome: JobResult | Exception | None = None
+    routing_key: str = ROUTING_KEY
 
 
 class LocalClient(HeimdallClient):
@@ -58,7 +60,7 @@ class LocalClient(HeimdallClient):
     Args:
         url: checked, but never connected to, so that this class can replace `HeimdallClient` where one is made.
         model: an ONNX file with its contract; default: the built-in model.
-        **connection: the other arguments of `HeimdallClient`, which have no effect.
+        **connection: the other arguments of `HeimdallClient`. `routing_key` is checked, and recorded with each job.
 
     Attributes:
         jobs: every job so far, in order, including repeats and those that failed.
@@ -121,6 +123,7 @@ class LocalClient(HeimdallClient):
         if self._is_closed:
             raise HeimdallError("the client is closed: use it inside its `async with` block")
         job = ReceivedJob(message.job_id, _content(message), message.headers, message.reply_to is not None)
+        job.routing_key = self._connection.routing_key
         self.jobs.append(job)
         failure = self._failures.popleft() if self._failures else None
         if isinstance(failure, Exception):

@@ -6,6 +6,7 @@ from functools import partial
 from typing import Final
 
 from heimdall.model.session import SessionOptions
+from heimdall.store.client import connect
 from heimdall.wire.urls import split_urls
 from worker.amqp.connect import on_next_node
 from worker.amqp.session import AmqpSession, open_session
@@ -31,7 +32,6 @@ from worker.rollout.swap import Swapper
 from worker.rollout.version_source import VersionSource
 from worker.rollout.versions import Models
 from worker.store.cache import OutputCache
-from worker.store.client import connect
 from worker.store.connection import StoreConnection
 from worker.store.evidence import EvidenceStore
 from worker.store.outcomes import OutcomeStore

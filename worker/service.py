@@ -70,7 +70,7 @@ class Service:
         self._store = build_store(settings, metrics, self._on_store)
         self._pages = ServedModelPages(self._models, self._performance, metrics)
         board = FleetBoard(self._store.commands, settings.model_name)
-        self._shared_pages = SharedPages(self._pages, self._store, board)
+        self._shared_pages = SharedPages(self._pages, self._store, board, settings.routing_key)
         self._swapper = build_swapper(settings, self._models, metrics, self._readiness.on_registry)
         self._relay = RollbackRelay(board, self._swapper, self._models, self._readiness)
         shadow = Shadow(metrics, compute_limits(settings), lambda: self._intake.waiting > 0)
@@ -164,8 +164,7 @@ class Service:
 
     async def _watch_memory(self) -> None:
         while True:
-            self._metrics.up_redis_memory.set(await self._store.memory_bytes())
-            await self._shares.free_expired()
+            self._metrics.up_redis_memory.set(await self._shares.maintain())
             await asyncio.sleep(_MEMORY_INTERVAL_S)
 
     async def _drain(self) -> None:
@@ -231,6 +230,8 @@ class Service:
         count_dropped_lines(metrics.log_dropped.inc)
         metrics.worker.labels(self._settings.instance).set(1)
         metrics.store_up.set_function(lambda: float(self._store.up))
+        metrics.result_lifetime.set_function(self._shares.lifetimes.shortest_s)
+        metrics.result_ttl.set(self._settings.result_ttl_s)
         metrics.in_flight.set_function(lambda: self._broker.held)
         metrics.up_active.set_function(lambda: self._broker.held)
         metrics.up_loaded.set_function(lambda: float("model" not in self._readiness.flow.reasons))

@@ -274,6 +274,22 @@ tests:
             exp_annotations:
               summary: Redis takes no writes from w:8080, which takes no jobs until it does.
               runbook: docs/runbook.md#heimdallstoredown
+  - name: HeimdallResultsExpireEarly
+    interval: 1m
+    input_series:
+      - series: 'heimdall_result_ttl_seconds{instance="a"}'
+        values: 3600x20
+      - series: 'heimdall_result_lifetime_seconds{instance="a"}'
+        values: 3600x10 40x9
+    alert_rule_test:
+      - { eval_time: 10m, alertname: HeimdallResultsExpireEarly, exp_alerts: [] }
+      - eval_time: 15m
+        alertname: HeimdallResultsExpireEarly
+        exp_alerts:
+          - exp_labels: { severity: warning }
+            exp_annotations:
+              summary: "Redis is too small for the rate of jobs: some results are kept for only 40 s."
+              runbook: docs/runbook.md#heimdallresultsexpireearly
   - name: HeimdallReconnects
     interval: 1m
     input_series:

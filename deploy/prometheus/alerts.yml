@@ -117,6 +117,13 @@ groups:
         annotations:
           summary: "Redis takes no writes from {{ $labels.instance }}, which takes no jobs until it does."
           runbook: docs/runbook.md#heimdallstoredown
+      - alert: HeimdallResultsExpireEarly
+        expr: min(heimdall_result_lifetime_seconds < heimdall_result_ttl_seconds)
+        for: 2m
+        labels: { severity: warning }
+        annotations:
+          summary: "Redis is too small for the rate of jobs: some results are kept for only {{ $value }} s."
+          runbook: docs/runbook.md#heimdallresultsexpireearly
       - alert: HeimdallReconnects
         expr: >-
           sum by (instance) (increase(heimdall_broker_connects_total[5m]))

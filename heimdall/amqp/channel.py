@@ -19,18 +19,22 @@ from yarl import URL
 from heimdall.amqp.connect import Nodes, connect, disconnect, was_cancelled, why_lost
 from heimdall.amqp.job_message import REPLY_TO, JobMessage
 from heimdall.amqp.replies import RawReply
-from heimdall.errors import InvalidUrl, PublishRefused
+from heimdall.errors import CaptureError, InvalidUrl, PublishRefused
 from heimdall.wire.job import EXCHANGE, ROUTING_KEY
 from heimdall.wire.urls import parse_url, split_urls
 
 _DEFAULT_USER: Final = "guest"
 _TOO_LARGE: Final = re.compile(r"message size (\d+) is larger than")
+_ROUTING_KEY: Final = re.compile(r"localize(\.[A-Za-z0-9_-]{1,246})?")
+"""The keys that a worker can be set to, within the 255 bytes that AMQP allows."""
 
 REFUSES_ALL_S: Final = 3.0
 """A link on which the broker has refused every job for this time is replaced.
 
 In a cluster of RabbitMQ 3.10, a channel opened while a queue elects a leader is refused until the old leader is back.
 """
+REFUSES_ALL: Final = "it refuses every job"
+"""The reason with which such a link ends."""
 
 OnReply = Callable[[str, RawReply], None]
 """Called with the correlation id of a job, and the reply to it."""
@@ -59,6 +63,20 @@ def check_url(url: str) -> URL:
     return nodes_of(url).urls[0]
 
 
+def check_routing_key(key: object) -> str:
+    """Return a routing key for jobs.
+
+    Raises:
+        CaptureError: no worker can have this key.
+    """
+    if not isinstance(key, str) or not _ROUTING_KEY.fullmatch(key):
+        raise CaptureError(
+            f"the routing key {key!r} must be the workers' HEIMDALL_ROUTING_KEY: localize, or localize.NAME with "
+            "letters, digits, _ and -"
+        )
+    return key
+
+
 def user_of(url: URL) -> str | None:
     """The user of a connection, for `user_id`; None if only the broker knows it (certificate login)."""
     return None if url.query.get("auth", "").lower() == "external" else url.user or _DEFAULT_USER
@@ -81,7 +99,14 @@ class JobChannel:
         bare: the same channel without aio-pika's message objects, which are slow to make.
     """
 
-    def __init__(self, connection: AbstractConnection, channel: AbstractChannel, bare: BareChannel) -> None:
+    def __init__(
+        self,
+        connection: AbstractConnection,
+        channel: AbstractChannel,
+        bare: BareChannel,
+        routing_key: str = ROUTING_KEY,
+    ) -> None:
+        self._routing_key = routing_key
         # Keep a reference: the connection only has weak ones.
         self._connection, self._channel, self._bare = connection, channel, bare
         self._opened_at = time.monotonic()
@@ -100,7 +125,7 @@ class JobChannel:
             await self._bare.basic_publish(
                 job.body,
                 exchange=EXCHANGE,
-                routing_key=ROUTING_KEY,
+                routing_key=self._routing_key,
                 properties=job.properties(),
                 mandatory=True,
                 timeout=timeout,
@@ -108,12 +133,14 @@ class JobChannel:
         except PublishError:
             raise PublishRefused(
                 job.job_id,
-                f"no queue is bound to {EXCHANGE} with routing key {ROUTING_KEY!r}: was a worker ever started there?",
+                f"no queue is bound to {EXCHANGE} with routing key {self._routing_key!r}: "
+                "was a worker ever started there?",
             ) from None
         except DeliveryError:
             if not self._confirmed and time.monotonic() > self._opened_at + REFUSES_ALL_S:
-                self._break("it refuses every job")
-            raise PublishRefused(job.job_id, "the queue is full: try again later", retriable=True) from None
+                self._break(REFUSES_ALL)
+            why = "the queue is full, or too many of its nodes are down: try again later"  # A nack gives no reason.
+            raise PublishRefused(job.job_id, why, retriable=True) from None
         except ChannelClosed as error:
             size = _refused_size(error)
             if size is not None and size != len(job.body):
@@ -146,7 +173,9 @@ class JobChannel:
         return LinkLost(reason)
 
 
-async def open_channel(nodes: Nodes, on_reply: OnReply, *, timeout: float) -> JobChannel:
+async def open_channel(
+    nodes: Nodes, on_reply: OnReply, *, timeout: float, routing_key: str = ROUTING_KEY
+) -> JobChannel:
     """Open a link, with retries.
 
     Args:
@@ -156,13 +185,13 @@ async def open_channel(nodes: Nodes, on_reply: OnReply, *, timeout: float) -> Jo
     Raises:
         BrokerUnreachable: no connection within the timeout, or the login was refused.
     """
-    return await connect(nodes, lambda connection: _prepare(connection, on_reply), timeout=timeout)
+    return await connect(nodes, lambda connection: _prepare(connection, on_reply, routing_key), timeout=timeout)
 
 
-async def _prepare(connection: AbstractConnection, on_reply: OnReply) -> JobChannel:
+async def _prepare(connection: AbstractConnection, on_reply: OnReply, routing_key: str) -> JobChannel:
     channel = await connection.channel(publisher_confirms=True, on_return_raises=True)
     bare = await channel.get_underlay_channel()
-    link = JobChannel(connection, channel, bare)
+    link = JobChannel(connection, channel, bare, routing_key)
 
     async def deliver(message: DeliveredMessage) -> None:
         properties = message.header.properties

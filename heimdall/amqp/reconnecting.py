@@ -1,11 +1,17 @@
 """The client's connection to the broker, restored when it is lost."""
 
 import asyncio
+import math
 import time
 from copy import copy
+from typing import Final
 
-from heimdall.amqp.channel import JobChannel, OnReply, nodes_of, open_channel, user_of
+from heimdall.amqp.channel import REFUSES_ALL, JobChannel, OnReply, check_routing_key, nodes_of, open_channel, user_of
 from heimdall.errors import BrokerUnreachable, HeimdallError
+from heimdall.wire.job import ROUTING_KEY
+
+_ELECTION_S: Final = 30.0
+"""Time after the loss of a node in which its queues may still be electing their leaders."""
 
 
 class Connection:
@@ -15,16 +21,19 @@ class Connection:
         url: `amqp://user:password@host:port/vhost`, or `amqps://`; for a cluster several.
         timeout: for connecting, with retries, seconds.
         on_reply: called with every reply; must not block.
+        routing_key: the key with which all jobs are published.
 
     Raises:
-        CaptureError: the URL is not a valid AMQP URL.
+        CaptureError: the URL or the routing key is not valid.
     """
 
-    def __init__(self, url: str, timeout: float, on_reply: OnReply) -> None:
+    def __init__(self, url: str, timeout: float, on_reply: OnReply, routing_key: str = ROUTING_KEY) -> None:
+        self.routing_key = check_routing_key(routing_key)
         self._nodes = nodes_of(url)
         self._timeout = timeout
         self._on_reply = on_reply
         self._link: JobChannel | None = None
+        self._lost_at = -math.inf
         self._linking = asyncio.Lock()
         self._failure: BrokerUnreachable | None = None  # Of the last attempt to connect that failed.
         self._loop: asyncio.AbstractEventLoop | None = None  # While the connection is open.
@@ -33,6 +42,11 @@ class Connection:
     def user(self) -> str | None:
         """The user that jobs state as their publisher; None if only the broker knows it."""
         return user_of(self._nodes.urls[0])
+
+    @property
+    def is_failing_over(self) -> bool:
+        """Whether a link was lost so recently that a refusal may mean a leader election, rather than a full queue."""
+        return time.monotonic() < self._lost_at + _ELECTION_S
 
     async def open(self) -> None:
         """Connect.
@@ -64,6 +78,8 @@ class Connection:
         async with self._linking:
             self._check_open()
             if self._link is not None and self._link.lost.done():
+                if self._link.lost.result() != REFUSES_ALL:
+                    self._lost_at = time.monotonic()
                 await self._link.close()
                 self._link = None
             if self._link is None:
@@ -77,7 +93,7 @@ class Connection:
 
     async def _new_link(self, timeout: float) -> JobChannel:
         try:
-            link = await open_channel(self._nodes, self._on_reply, timeout=timeout)
+            link = await open_channel(self._nodes, self._on_reply, timeout=timeout, routing_key=self.routing_key)
         except BrokerUnreachable as error:
             self._failure = copy(error)  # The original's traceback would keep the caller's job in memory.
             raise

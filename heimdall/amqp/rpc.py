@@ -11,6 +11,7 @@ from heimdall.amqp.job_message import JobMessage
 from heimdall.amqp.reconnecting import Connection
 from heimdall.amqp.replies import RawReply
 from heimdall.errors import LocalizationTimeout, PublishRefused
+from heimdall.wire.job import ROUTING_KEY
 
 logger = logging.getLogger(__name__)
 
@@ -88,6 +89,8 @@ class RpcClient:
             if call.always_refused:
                 raise call.refusals[-1] from None
             story = f"waited {timeout:.3g} s, published {call.publishes} times; {call.trouble}"
+            if call.confirmed and connection.routing_key != ROUTING_KEY:
+                story += f" (if no queue is bound to {connection.routing_key}, the job is in heimdall.unrouted)"
             raise LocalizationTimeout(
                 job.job_id, story, published=call.publishes > 0, confirmed=call.confirmed
             ) from None
@@ -107,7 +110,7 @@ class RpcClient:
         if call.reply.done():  # The reply came between two attempts.
             return call.reply.result()
         link = await connection.linked()
-        await _publish(link, call)
+        await _publish(link, call, is_failing_over=connection.is_failing_over)
         either: set[asyncio.Future[Any]] = {call.reply, link.lost}
         await asyncio.wait(either, timeout=call.attempt_timeout, return_when=asyncio.FIRST_COMPLETED)
         if call.reply.done():
@@ -118,7 +121,7 @@ class RpcClient:
         raise _NoReplyYet
 
 
-async def _publish(link: JobChannel, call: _Call) -> None:
+async def _publish(link: JobChannel, call: _Call, *, is_failing_over: bool) -> None:
     call.publishes += 1
     call.trouble = "the broker has not confirmed it: is it blocked by an alarm?"
     try:
@@ -129,7 +132,7 @@ async def _publish(link: JobChannel, call: _Call) -> None:
         call.refusals.append(error)
         call.trouble = str(error)
         if call.always_refused and not call.reply.done():
-            if error.retriable and call.publishes < _REFUSALS:
+            if error.retriable and (is_failing_over or call.publishes < _REFUSALS):
                 raise _NoReplyYet from error
             raise
     except LinkLost as error:

@@ -11,11 +11,12 @@ import typer
 
 from heimdall.commands.common.exits import ExitCode, command_app, reporting_errors
 from heimdall.commands.common.messages import silence_amqp, stderr, stdout
-from heimdall.commands.common.parameters import DEFAULT_URL, URL_HELP, option
+from heimdall.commands.common.parameters import DEFAULT_URL, ROUTING_KEY_HELP, URL_HELP, check_http, option
 from heimdall.doctor.checks import examine_client
 from heimdall.doctor.finding import Finding, Findings
 from heimdall.doctor.view import document, is_wrong, line, summary
 from heimdall.errors import CaptureError
+from heimdall.wire.job import ROUTING_KEY
 
 _EXAMINATIONS: Final = "heimdall.doctor"
 _WORKER: Final = "worker"
@@ -36,6 +37,15 @@ OperatorUrl = Annotated[
         "URL of RabbitMQ with an operator's login, to find workers with the same name; default: the worker's own.",
     ),
 ]
+ManagementUrl = Annotated[
+    str | None,
+    option(
+        "--management-url URL",
+        "URL of RabbitMQ's HTTP API, http://user:password@host:15672, to check the members of the queues.",
+        callback=check_http,
+    ),
+]
+RoutingKey = Annotated[str, option("--routing-key KEY", f"With --client: {ROUTING_KEY_HELP}")]
 Timeout = Annotated[float, option("--timeout", "Time limit for a reply, with --client, seconds.", min=0.1)]
 Only = Annotated[
     list[str] | None,
@@ -43,8 +53,13 @@ Only = Annotated[
 ]
 AsJson = Annotated[bool, option("--json", "Print one JSON object.")]
 
-_OF_CLIENT: Final = {"url": "--amqp-url", "redis_url": "--redis-url", "timeout": "--timeout"}
-_OF_WORKER: Final = {"only": "--only", "operator_url": "--operator-url"}
+_OF_CLIENT: Final = {
+    "url": "--amqp-url",
+    "redis_url": "--redis-url",
+    "timeout": "--timeout",
+    "routing_key": "--routing-key",
+}
+_OF_WORKER: Final = {"only": "--only", "operator_url": "--operator-url", "management_url": "--management-url"}
 
 app = command_app()
 
@@ -61,6 +76,8 @@ def doctor(  # noqa: PLR0913 - a command's options
     url: Url = DEFAULT_URL,
     redis_url: RedisUrl = None,
     operator_url: OperatorUrl = None,
+    management_url: ManagementUrl = None,
+    routing_key: RoutingKey = ROUTING_KEY,
     only: Only = None,
     timeout: Timeout = 10.0,
     json: AsJson = False,
@@ -69,7 +86,10 @@ def doctor(  # noqa: PLR0913 - a command's options
     _refuse_unused(context, client=client)
     silence_amqp()
     with reporting_errors(stderr()):
-        examination = examine_client(url, redis_url, timeout) if client else _of_worker(operator_url, only or [])
+        if client:
+            examination = examine_client(url, redis_url, timeout, routing_key)
+        else:
+            examination = _of_worker(operator_url, only or [], management_url)
         findings = asyncio.run(_collect(examination, (lambda _: None) if json else _print))
     if json:
         typer.echo(orjson.dumps(document(findings)).decode())
@@ -99,7 +119,7 @@ def _print(finding: Finding) -> None:
     stdout().print(line(finding), soft_wrap=True)
 
 
-def _of_worker(operator_url: str | None, only: Sequence[str]) -> Findings:
+def _of_worker(operator_url: str | None, only: Sequence[str], management_url: str | None) -> Findings:
     """Load the worker's checks by their entry point, since the client does not import the worker."""
     if sys.platform == "win32":
         raise CaptureError("a worker runs on Linux: check its settings there, or use --client")
@@ -110,6 +130,6 @@ def _of_worker(operator_url: str | None, only: Sequence[str]) -> Findings:
             raise CaptureError(
                 f'the worker is not installed here ({error}): pip install ".[worker]", or use --client'
             ) from None
-        found: Findings = examine(operator_url, only)
+        found: Findings = examine(operator_url, only, management_url)
         return found
     raise CaptureError('the worker is not installed here: pip install ".[worker]", or use --client')

@@ -8,7 +8,7 @@ from typing import Annotated, Final
 import typer
 from yarl import URL
 
-from heimdall.amqp.channel import check_url
+from heimdall.amqp.channel import check_routing_key, check_url
 from heimdall.amqp.job_message import MAX_BODY_BYTES
 from heimdall.commands.common import parameters as p
 from heimdall.commands.common.exits import ExitCode, command_app, reporting_errors
@@ -18,6 +18,7 @@ from heimdall.errors import CaptureError
 from heimdall.gateway.options import DEFAULT_TIMEOUT_S, GatewayLimits, GatewayOptions
 from heimdall.gateway.tokens import read_tokens
 from heimdall.text.documents import decode_text, read_bytes
+from heimdall.wire.job import ROUTING_KEY
 from heimdall.wire.urls import parse_url
 
 _EXTRA: Final = ".[gateway]"
@@ -28,6 +29,7 @@ _LOCAL_FILE: Final = "null"
 """The origin of a page that was opened from a file."""
 
 Redis = Annotated[str, option("--redis-url --redis", "URL of the workers' Redis.", envvar="HEIMDALL_REDIS_URL")]
+RoutingKey = Annotated[str, option("--routing-key KEY", p.ROUTING_KEY_HELP, envvar="HEIMDALL_GATEWAY_ROUTING_KEY")]
 Host = Annotated[
     str,
     option("--host", "Address to listen on; any but loopback requires tokens.", envvar="HEIMDALL_GATEWAY_HOST"),
@@ -105,6 +107,7 @@ def gateway(  # noqa: PLR0913 - a command's options
     *,
     url: p.Url = p.DEFAULT_URL,
     redis: Redis = p.DEFAULT_REDIS_URL,
+    routing_key: RoutingKey = ROUTING_KEY,
     host: Host = "127.0.0.1",
     port: Port = _PORT,
     tokens: TokensFile = None,
@@ -129,6 +132,7 @@ def gateway(  # noqa: PLR0913 - a command's options
         options = GatewayOptions(
             url=url,
             redis_url=redis,
+            routing_key=check_routing_key(routing_key),
             worker_url=_worker_url(worker_url),
             tokens=None if text is None else read_tokens(text, url),
             origins=tuple(_origin(one.strip()) for given in cors_origin or () for one in given.split(",")),

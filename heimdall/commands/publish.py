@@ -41,6 +41,7 @@ from heimdall.publishing import Publishing, RecordingOptions
 from heimdall.quantities import parse_quantity, parse_rate
 from heimdall.steps.prepare import check_within
 from heimdall.watching.scenes import WAIT_S, SceneWatcher, check_folders
+from heimdall.wire.job import ROUTING_KEY
 
 logger = logging.getLogger(__name__)
 
@@ -58,6 +59,7 @@ class FlowOptions:
     """The options that say when and how jobs are sent."""
 
     url: p.Url = p.DEFAULT_URL
+    routing_key: p.RoutingKey = ROUTING_KEY
     ask: Annotated[
         float, _flow("--ask SECONDS", "Time to wait for a worker's reply to the first window; 0 = do not wait.", min=0)
     ] = DEFAULT_ASK_S
@@ -172,6 +174,7 @@ def publish(  # noqa: PLR0913 - a command's options
             limit_bytes=JOB_BYTES if flow.together and flow.claims is None else None,
             all_transmitters=band.all_transmitters,
             min_snr_db=band.min_snr_db,
+            routing_key=flow.routing_key,
         )
         _run([Path(name) for name in expanded(recordings)], described.reading(), how, flow, messages)
 
@@ -241,7 +244,9 @@ async def _publish(
     journal: Journal,
     progress: Progress,
 ) -> None:
-    client = HeimdallClient(flow.url, connect_timeout=min(flow.patience, DEFAULT_TIMEOUT_S))
+    client = HeimdallClient(
+        flow.url, connect_timeout=min(flow.patience, DEFAULT_TIMEOUT_S), routing_key=flow.routing_key
+    )
     sender = client.sender(outstanding=flow.outstanding, patience_s=flow.patience)
     await sender.connect()
     async with client, AsyncExitStack() as closing:

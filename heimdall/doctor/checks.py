@@ -31,6 +31,7 @@ from heimdall.errors import (
     PublishRefused,
 )
 from heimdall.outcomes import Outcomes
+from heimdall.wire.job import ROUTING_KEY
 from heimdall.wire.problems import ErrorCode, Problem
 from heimdall.wire.urls import parse_url, split_urls
 
@@ -48,7 +49,7 @@ _RATE: Final = 50_000.0
 _SAMPLES: Final = 64
 
 
-async def examine_client(url: str, redis_url: str | None, timeout_s: float) -> Findings:
+async def examine_client(url: str, redis_url: str | None, timeout_s: float, routing_key: str = ROUTING_KEY) -> Findings:
     """Check what a client needs.
 
     Args:
@@ -62,7 +63,7 @@ async def examine_client(url: str, redis_url: str | None, timeout_s: float) -> F
         CaptureError: a URL is not valid.
     """
     rpc = RpcClient()
-    connection = Connection(url, timeout_s, rpc.on_reply)
+    connection = Connection(url, timeout_s, rpc.on_reply, routing_key)
     try:
         await connection.open()
     except BrokerUnreachable as error:
@@ -189,7 +190,7 @@ def _publish_remedy(error: PublishRefused | BrokerUnreachable | LocalizationTime
     if isinstance(error, LocalizationTimeout):
         return "free memory or disk if `rabbitmq-diagnostics alarms` shows an alarm: it blocks publishers"
     if error.retriable:
-        return "workers are behind, or none is running: see `heimdall top`"
+        return "workers are behind, none is running, or the queue's nodes are down: see `heimdall top`"
     if "ACCESS_REFUSED" in str(error):
         return "the login needs the permissions of `acquisition` in docs/permissions.md"
     return "start a worker once: it declares exchanges and queues; or import deploy/rabbitmq/definitions.json"

@@ -5,6 +5,7 @@ from typing import Final
 
 from heimdall.amqp.job_message import MAX_BODY_BYTES
 from heimdall.gateway.tokens import Tokens
+from heimdall.wire.job import ROUTING_KEY
 
 DEFAULT_TIMEOUT_S: Final = 30.0
 _MIB: Final = 1024 * 1024
@@ -48,6 +49,7 @@ class GatewayOptions:
         tokens: the callers and their roles; None = no token is required, which is only allowed on loopback.
         origins: foreign web origins that may call the gateway.
         timeout_s: default time to wait for a reply.
+        routing_key: selects the workers that get the jobs, and whose model is described.
     """
 
     url: str
@@ -57,3 +59,4 @@ class GatewayOptions:
     origins: tuple[str, ...] = ()
     timeout_s: float = DEFAULT_TIMEOUT_S
     limits: GatewayLimits = GatewayLimits()
+    routing_key: str = ROUTING_KEY

@@ -13,7 +13,7 @@ from heimdall.amqp.channel import MessageTooLarge
 from heimdall.errors import BrokerUnreachable, CaptureError, HeimdallError, LocalizationTimeout, PublishRefused
 from heimdall.outcomes import StoreUnreachable
 from heimdall.wire.job import PROBLEM_CONTENT_TYPE
-from heimdall.wire.problems import PROBLEM_TYPE_PREFIX, ErrorCode
+from heimdall.wire.problems import PROBLEM_TYPE_PREFIX, ErrorCode, Reason
 
 STATUS: Final[dict[ErrorCode, int]] = {
     ErrorCode.MALFORMED_ENVELOPE: 400,
@@ -36,6 +36,8 @@ STATUS: Final[dict[ErrorCode, int]] = {
     ErrorCode.INTERNAL: 500,
 }
 """HTTP status of each worker error."""
+_QUOTA_RETRY_AFTER_S: Final = 15
+"""By then the stored refusal has expired, and the publisher's latest results have been freed."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -147,6 +149,9 @@ def outcome_response(body: bytes, content_type: str | None, code: str | None) ->
     """A response with a worker's unchanged reply, and the status for its error code; None = a result."""
     if code is None:
         return Response(body, media_type=content_type)
+    if code == ErrorCode.TOO_LARGE and orjson.loads(body).get("reason") == Reason.QUOTA_EXCEEDED:
+        wait = {"Retry-After": str(_QUOTA_RETRY_AFTER_S)}
+        return Response(body, TABLE["too_many_requests"].status, wait, PROBLEM_CONTENT_TYPE)
     known = code in ErrorCode.__members__.values()
     status = STATUS[ErrorCode(code)] if known else 500
     retry = {"Retry-After": str(RETRY_AFTER_S)} if status == STATUS[ErrorCode.CLAIM_UNAVAILABLE] else None

@@ -47,7 +47,7 @@ class Gateway:
         self._rpc = RpcClient()
         self._connections: dict[str, Connection] = {}  # By URL: one for each login in use.
         self._outcomes = Outcomes(options.redis_url)
-        self.pages = WorkerPages(options.worker_url, self._outcomes)
+        self.pages = WorkerPages(options.worker_url, self._outcomes, options.routing_key)
         self._in_flight: Counter[str] = Counter()
         self.metrics.held.set_function(lambda: self._bodies.held)
         self.metrics.streams.set_function(lambda: self.hub.listening)
@@ -157,7 +157,9 @@ class Gateway:
         """Publish a job with its caller's login, and return the worker's reply."""
         try:
             if caller.url not in self._connections:
-                self._connections[caller.url] = Connection(caller.url, _CONNECT_S, self._rpc.on_reply)
+                self._connections[caller.url] = Connection(
+                    caller.url, _CONNECT_S, self._rpc.on_reply, self.options.routing_key
+                )
             await self._connections[caller.url].open()
             return await self._rpc.ask(self._connections[caller.url], job, timeout=timeout)
         except HeimdallError as error:

@@ -11,12 +11,13 @@ from heimdall.errors import HeimdallError, reason_of
 from heimdall.gateway.problems import GatewayProblem, lacks_permission, of_client
 from heimdall.gateway.tokens import Caller
 from heimdall.outcomes import Outcomes
+from heimdall.wire.job import ROUTING_KEY
 from heimdall.wire.urls import MODEL_PAGES_KEY
 
 _PAGE_S: Final = 5.0
 RELOAD_S: Final = 60.0
 _OK: Final = 200
-_ADVICE: Final = f"Redis must let workers write {MODEL_PAGES_KEY} and the gateway read it, or else give --worker-url"
+_ADVICE: Final = f"Redis must let workers write {MODEL_PAGES_KEY}* and the gateway read it, or else give --worker-url"
 
 
 class ReloadOrder(BaseModel):
@@ -35,9 +36,11 @@ class WorkerPages:
     Args:
         url: a worker's HTTP address, to ask it directly instead. The figures then cover that worker, not the fleet.
         store: where the workers put their pages every few seconds.
+        routing_key: selects the workers, if several models share the store.
     """
 
-    def __init__(self, url: str | None, store: Outcomes) -> None:
+    def __init__(self, url: str | None, store: Outcomes, routing_key: str = ROUTING_KEY) -> None:
+        self._routing_key = routing_key
         self._store = store
         self._client = None if url is None else httpx.AsyncClient(base_url=url, timeout=_PAGE_S, trust_env=False)
 
@@ -83,7 +86,7 @@ class WorkerPages:
 
     async def _stored(self, path: str) -> bytes:
         try:
-            pages = await self._store.model_pages()
+            pages = await self._store.model_pages(self._routing_key)
         except HeimdallError as error:
             raise GatewayProblem("unavailable", f"{error}; {_ADVICE}") from error
         if pages is None:

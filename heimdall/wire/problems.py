@@ -55,6 +55,7 @@ class Reason(StrEnum):
     NO_COMMON_SIGNAL = "no_common_signal"
     NEEDS_IQ = "needs_iq"
     FAULTY_ROW = "faulty_row"
+    QUOTA_EXCEEDED = "quota_exceeded"
 
 
 class Disposition(StrEnum):
@@ -191,6 +192,13 @@ REASON_TABLE: Final[dict[str, ErrorRow]] = {
         ErrorCode.RECEIVER_MISMATCH,
         "The model needs IQ, and the job has only times of arrival",
         "Send recordings, or use a model that takes times of arrival, such as the built-in one.",
+    ),
+    Reason.QUOTA_EXCEEDED: ErrorRow(
+        ErrorCode.TOO_LARGE,
+        "Redis has no room for this publisher's result at the moment",
+        "Wait 15 seconds, then publish again under a new message_id, or replay the dead letter. If it recurs, raise "
+        "Redis's maxmemory.",
+        retriable=True,
     ),
     Reason.FAULTY_ROW: ErrorRow(
         ErrorCode.MALFORMED_METADATA,

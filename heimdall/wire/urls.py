@@ -4,7 +4,8 @@ The message of each error continues a sentence about the URL, and contains no pa
 """
 
 import re
-from typing import Final
+from typing import Final, Literal, NamedTuple
+from urllib.parse import unquote
 
 from yarl import URL
 
@@ -12,26 +13,51 @@ MODEL_PAGES_KEY: Final = "heimdall:model:pages"
 """Workers that serve keep their `/model/*` pages here for the gateway: a JSON object of pages by path."""
 
 _REDIS: Final = ("redis", "rediss", "unix")
+_SEVERAL_NODES: Final = re.compile(
+    r"(?P<scheme>rediss?)\+(?P<kind>sentinel|cluster)://(?P<login>[^/?#]*@)?(?P<hosts>[^/?#]*)(?P<path>[^?#]*)(.*)",
+    re.DOTALL,
+)
+_DEFAULT_PORTS: Final = {"sentinel": 26379, "cluster": 6379}
 _DATABASE: Final = re.compile(r"(/[0-9]*)?")
 _INVALID: Final = "is not a valid URL: its port must be a number, and / # ? @ : in user and password percent-encoded"
 _AUTHORITY: Final = re.compile(r"//([^/?#]*)(.*)", re.DOTALL)
 _FILE_PARAMETER: Final = re.compile(r"[?&]\w+=/[^&#]*$")
 _SECOND_HOST: Final = re.compile(r"[^=]*@[^@/:]+[:/]|.*#.*@", re.DOTALL)
-_BEFORE_NEXT_URL: Final = re.compile(r"\s+(?=[A-Za-z]+://)")  # A password or a file name may contain spaces.
+_BEFORE_NEXT_URL: Final = re.compile(r"(?:\s*[,;])?\s+(?=[A-Za-z]+://)")  # A password may contain spaces.
 _SECOND_LOGIN: Final = re.compile(r"://(.*amqps?://|[^?]*/[^?]*\s\S*:\S*@)", re.DOTALL | re.IGNORECASE)
 _VERIFYING: Final = {"no_verify_ssl": "0", "ssl_cert_reqs": "required", "ssl_check_hostname": "true"}
 """Parameters of the AMQP and Redis libraries, each with the one value that verifies the server's certificate."""
 
 
+class RedisAddress(NamedTuple):
+    """The parts of a Redis URL.
+
+    Attributes:
+        first_url: the URL as if its first node were a single Redis.
+        nodes: host and port of each Sentinel or cluster node.
+        service: the name under which the Sentinels monitor the primary.
+    """
+
+    first_url: str
+    kind: Literal["single", "sentinel", "cluster"] = "single"
+    nodes: tuple[tuple[str, int], ...] = ()
+    service: str = ""
+
+
+def model_pages_key(routing_key: str) -> str:
+    """The key of the pages of those workers that serve a routing key. All workers also write `MODEL_PAGES_KEY`."""
+    return f"{MODEL_PAGES_KEY}:{routing_key}"
+
+
 def split_urls(text: str) -> list[str]:
-    """Split the URLs of a broker's nodes at white space.
+    """Split the URLs of a broker's nodes at white space, which may follow a comma or a semicolon.
 
     Raises:
         ValueError: they are joined in another way, so that a password would be read as part of a path.
     """
     urls = _BEFORE_NEXT_URL.split(text.strip())
     if any(map(_SECOND_LOGIN.search, urls)):
-        raise ValueError("may be several URLs, but each must be complete, and only white space may separate them")
+        raise ValueError("may be several URLs, but each must be complete, and white space must separate them")
     return urls
 
 
@@ -66,15 +92,49 @@ def trusting_parameter(url: URL) -> str | None:
     return next((name for name, only in _VERIFYING.items() if url.query.get(name, only).lower() != only), None)
 
 
+def redis_address(text: str) -> RedisAddress:
+    """Split `redis[s]+sentinel://LOGIN@HOST,HOST/SERVICE/DB` or `redis[s]+cluster://LOGIN@HOST,HOST`.
+
+    Any other URL is taken for that of a single Redis.
+
+    Raises:
+        ValueError: it is not valid.
+    """
+    found = _SEVERAL_NODES.fullmatch(text)
+    if found is None:
+        return RedisAddress(text)
+    scheme, kind, login, hosts, path, query = found.groups("")
+    if _login_is_cut(text) or "#" in query:
+        raise ValueError(_INVALID)
+    names = [host.strip() for host in hosts.split(",")]
+    if any(re.search(r"^$|^:|[\s;]", name) for name in names):
+        raise ValueError("must list its hosts with commas between them, such as one:6379,two:6379")
+    parsed = [parse_url(f"//{name}") for name in names]
+    nodes = tuple((node.host or "", node.port or _DEFAULT_PORTS[kind]) for node in parsed)
+    first = f"{scheme}://{login}{parsed[0].host_subcomponent}:{nodes[0][1]}"
+    if kind == "cluster":
+        if path not in ("", "/", "/0"):
+            raise ValueError("must have no path: a Redis Cluster has only database 0")
+        return RedisAddress(first + query, "cluster", nodes)
+    service, _, database = path.removeprefix("/").partition("/")
+    if not service or (service.isdigit() and not database):
+        raise ValueError("must name the Sentinels' service after the hosts, such as /heimdall/0")
+    return RedisAddress(f"{first}/{database}{query}", "sentinel", nodes, unquote(service))
+
+
 def parse_redis_url(text: str) -> URL:
-    """Parse the URL of a Redis.
+    """Parse the URL of a Redis. Of several nodes, it returns the first.
 
     Raises:
         ValueError: it is not valid, or names no database that a client would find.
     """
-    parsed = parse_url(text)
+    if re.match(r"rediss?://([^/?#]*@)?[^/?#@]*,[^@]*$", text):
+        raise ValueError("has several hosts, so it must start with redis+sentinel:// or redis+cluster://")
+    parsed = parse_url(redis_address(text).first_url)
     if parsed.scheme not in _REDIS:
-        raise ValueError("must start with redis://, rediss:// or unix://")
+        raise ValueError(
+            "must start with redis://, rediss:// or unix://, or redis[s]+sentinel:// or redis[s]+cluster://"
+        )
     if parsed.scheme != "unix" and not _DATABASE.fullmatch(parsed.path):
         # The library would silently use database 0.
         raise ValueError("must end in a database number, such as /0, or have no path")

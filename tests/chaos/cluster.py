@@ -3,14 +3,17 @@
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from functools import partial
+from pathlib import Path
 from typing import Final
 
 from tests.chaos.workers import wait_for
 from worker.stack import BrokerServer, LocalStackError
 from worker.stack.broker import answers
-from worker.stack.rabbit_node import RabbitNode
+from worker.stack.rabbit_node import Programs, RabbitNode, scripts
+from worker.stack.source import Source, choose
 
 NODES: Final = 3
+SHIPPED: Final = Path(__file__).parents[2] / "deploy/rabbitmq"
 _COOKIE: Final = ".erlang.cookie"
 _RECORDED_AND_ELECTED: Final = """
 {{ok, Queue}} = rabbit_amqqueue:lookup(rabbit_misc:r(<<"/">>, queue, <<"{queue}">>)),
@@ -28,9 +31,11 @@ class Member(RabbitNode):
         first: the node whose port mapper and cookie it uses; None for the first node.
     """
 
-    def __init__(self, first: "Member | None" = None) -> None:
+    def __init__(self, first: "Member | None" = None, *, management: bool = False) -> None:
         self._first = first
-        super().__init__(management=False, config={}, answers=answers)
+        source = choose("rabbitmq-server", installed=scripts() is not None)
+        programs = Programs.find(download=source is Source.CONDA_FORGE)
+        super().__init__(management=management, config={}, answers=answers, programs=programs)
         if first is not None:
             (self._home / _COOKIE).chmod(0o600)
             (self._home / _COOKIE).write_text((first._home / _COOKIE).read_text())
@@ -40,6 +45,11 @@ class Member(RabbitNode):
     def name(self) -> str:
         """The node's name in the cluster."""
         return f"heimdall-{self.port}@localhost"
+
+    def configure(self, text: str) -> None:
+        """Add to the node's rabbitmq.conf before it starts."""
+        with (self._home / "rabbitmq.conf").open("a", encoding="utf-8") as file:
+            file.write(text)
 
     def join(self, other: "Member") -> None:
         """Join another node's cluster."""
@@ -114,6 +124,22 @@ def running() -> Iterator[Cluster]:
             members.append(member)
         for member in members[1:]:
             member.join(members[0])
+        yield Cluster(members)
+
+
+@contextmanager
+def shipped() -> Iterator[Cluster]:
+    """Run a cluster that forms by itself from the shipped cluster.conf, with only its names and paths replaced."""
+    with ExitStack() as exits:
+        text = (SHIPPED / "cluster.conf").read_text("utf-8").replace("/etc/rabbitmq", str(SHIPPED))
+        members: list[Member] = []
+        for number in range(1, NODES + 1):
+            members.append(Member(members[0] if members else None, management=True))
+            exits.callback(members[-1].close)
+            text = text.replace(f"rabbit@rabbitmq-{number}", members[-1].name)
+        for member in members:
+            member.configure(text)
+            member.start()
         yield Cluster(members)
 
 

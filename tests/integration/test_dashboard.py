@@ -209,6 +209,7 @@ QUEUED = {
     "Jobs waiting": {"": 3},
     "Dead letters": {"": 0},
     "Queue lengths": {"heimdall.inference": 3},
+    "Result lifetime": {"in force": 3600, "configured": 3600},
     "Queue bytes": {"heimdall.inference": 3 * len(tone())},
 }
 """With three jobs in the queue."""

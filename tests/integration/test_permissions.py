@@ -17,10 +17,10 @@ from pika.adapters.blocking_connection import BlockingChannel
 from pika.exceptions import ChannelClosedByBroker
 from redis.exceptions import NoPermissionError
 
+from heimdall.store.client import _SET_NEW
 from tests.support.secured import DEFINITIONS, Secured, with_login
 from worker.commands.dead.replay import _TAKE_IF_SAME
-from worker.store.evidence import _MARK
-from worker.store.outcomes import _SAVE
+from worker.store.evidence import _REPLACE
 from worker.store.shares import _FILL
 
 pytestmark = pytest.mark.slow
@@ -260,9 +260,9 @@ REDIS_ACTIONS: dict[str, Callable[[redis_client.Redis], object]] = {
     "empty the database": lambda client: client.flushdb(),
     "change the configuration": lambda client: client.config_set("maxmemory", "1gb"),
     "read the users": lambda client: client.acl_list(),
-    "store results with the worker's script": script(_SAVE, "heimdall:result:a", b"{}", 10),
-    "count the bytes that a publisher has stored": script(_FILL, "heimdall:publisher:a", 100, 1000, 10, 1.0),
-    "count jobs with a truth": script(_MARK, "heimdall:truth:a", 10),
+    "store results with the worker's script": script(_SET_NEW, "heimdall:result:a", b"{}", 10),
+    "count the bytes that a publisher has stored": script(_FILL, "heimdall:publisher:a", 100, 10, 1.0),
+    "count jobs with a truth": script(_REPLACE, "heimdall:truth:a", "", "", 10),
     "remove an error with the replay script": script(_TAKE_IF_SAME, "heimdall:result:a", b"{}"),
     "run a script that reads another key": script("return redis.call('GET', KEYS[1])", "session:somebody"),
     "subscribe to a channel": lambda client: client.execute_command("SUBSCRIBE", "news"),
@@ -305,12 +305,12 @@ def test_every_action_of_the_code_is_a_row_of_the_page() -> None:
 
 
 def test_every_user_of_the_files_is_tried() -> None:
-    """Nobody but the administrator is left out."""
+    """Only the administrator is left out, and Redis's own users, which the tests of Sentinel and Cluster try."""
     deploy = Path(__file__).parents[2] / "deploy"
     definitions = json.loads((deploy / "rabbitmq/definitions.json").read_text(encoding="utf-8"))
     assert {user["name"] for user in definitions["users"]} - {"heimdall"} == {user for _, user, _ in AMQP_CELLS}
     named = set(re.findall(r"^user (\w+)", (deploy / "redis/users.acl").read_text(encoding="utf-8"), re.MULTILINE))
-    assert named - {"heimdall", "default"} == {user for _, user, _ in REDIS_CELLS}
+    assert named - {"heimdall", "default", "replica", "sentinel"} == {user for _, user, _ in REDIS_CELLS}
 
 
 @pytest.mark.parametrize("login", ["worker:wrong", "nobody:nobody", "guest:guest"])

@@ -1,8 +1,10 @@
 """Several URLs of a broker: each program uses the next when one fails, and shows no password."""
 
 import asyncio
+import gc
 import json
 import socket
+import warnings
 from contextlib import aclosing
 
 import pytest
@@ -12,7 +14,9 @@ from yarl import URL
 
 import heimdall
 from heimdall.amqp.channel import nodes_of
+from heimdall.amqp.control import open_fleet
 from heimdall.cli import app
+from heimdall.doctor.finding import State
 from tests.chaos import cluster
 from tests.support.gateways import ALICE, running_gateway, write_tokens
 from tests.support.models import SAMPLE_RATE, metadata, tone
@@ -20,6 +24,7 @@ from tests.support.own_servers import OWN_SERVERS, may_configure
 from tests.support.services import NOBODY, running_service
 from tests.support.station import PATIENCE_S, Station
 from tests.support.waiting import until
+from worker.commands.doctor.members import examine_members
 from worker.config import Settings
 
 SECRET = "c4nary-password"
@@ -62,6 +67,42 @@ async def test_the_gateway_passes_a_dead_node(shared_station, broker, tmp_path):
         async with gateway.client(ALICE) as http:
             assert (await http.post("/predict", files=parts)).json()["publisher"] == "alice"
         assert SECRET not in gateway.process.log_text()
+
+
+async def test_workers_are_heard_although_the_broker_nacks_the_command(shared_station, jobs):
+    """It does so while a dead node's control queue is bound, and likewise for a queue that takes nothing."""
+    queue = await jobs.channel.declare_queue(
+        exclusive=True, arguments={"x-max-length": 0, "x-overflow": "reject-publish"}
+    )
+    await queue.bind("heimdall.control", "worker.all")
+    async with open_fleet(shared_station.amqp_url) as fleet:
+        sent = await fleet.ask("ping")
+        assert len(await sent.until(bool, PATIENCE_S)) == 1
+
+
+async def test_a_dead_node_causes_no_runtime_warning(shared_station):
+    """The garbage collector may find the failed connection in a thread that has no event loop."""
+    gc.disable()
+    try:
+        with warnings.catch_warnings(record=True, action="always", category=RuntimeWarning) as caught:
+            async with open_fleet(behind(NOBODY, shared_station.amqp_url)):
+                await asyncio.to_thread(gc.collect, 0)
+    finally:
+        gc.enable()
+    assert [str(warning.message) for warning in caught if warning.category is RuntimeWarning] == []
+
+
+async def test_the_doctor_reads_the_members_from_the_management_api(shared_station, broker):
+    """One member is enough for a single broker. For several URLs, it says if it cannot see the members."""
+
+    async def states(amqp_url, management_url):
+        return [finding.state async for finding in examine_members(amqp_url, "heimdall.inference", management_url)]
+
+    single, several = shared_station.amqp_url, behind(NOBODY, shared_station.amqp_url)
+    assert await states(single, broker.management_url) == [State.WELL] * 3
+    assert await states(single, f"http://{NOBODY}") == [State.WRONG]
+    assert (await states(single, None), await states(several, None)) == ([], [State.NOTE])
+    assert State.WELL not in await states(several, broker.management_url)
 
 
 async def test_the_client_passes_a_silent_node(shared_station):

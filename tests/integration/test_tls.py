@@ -13,13 +13,13 @@ from prometheus_client import CollectorRegistry, Counter
 
 from heimdall import BrokerUnreachable, HeimdallClient
 from heimdall.amqp.control import open_fleet
+from heimdall.store.client import connect
 from tests.support.children import children_in_process  # noqa: F401
 from tests.support.models import metadata, tone
 from tests.support.secured import HOST, Secured
 from tests.support.services import running_service
 from tests.support.station import PATIENCE_S, Station, station
 from tests.support.waiting import until
-from worker.store.client import connect
 from worker.store.connection import StoreConnection
 
 CASES = ("wrong CA", "wrong host name", "plaintext server", "plaintext client")

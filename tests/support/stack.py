@@ -20,6 +20,7 @@ import redis as redis_client
 from tests.support.own_servers import OWN_SERVERS, may_configure
 from tests.support.shared_brokers import shared_broker
 from worker.stack import BrokerServer, NotControllable, RedisServer, redis
+from worker.stack.ports import PortLease
 
 EVERYTHING = {"configure": ".*", "write": ".*", "read": ".*"}
 ERRORS_FROM = 400
@@ -52,7 +53,13 @@ def start_redis() -> Iterator[Callable[..., RedisServer]]:
     if not may_configure():
         pytest.skip(OWN_SERVERS)
     with ExitStack() as running:
-        yield lambda **config: running.enter_context(redis({k.replace("_", "-"): v for k, v in config.items()}))
+
+        def start(**config: str) -> RedisServer:
+            if "cluster_enabled" in config:  # Its default, 10,000 above the server's port, may be in use.
+                config["cluster_port"] = str(running.enter_context(PortLease.take()).port)
+            return running.enter_context(redis({name.replace("_", "-"): value for name, value in config.items()}))
+
+        yield start
 
 
 @contextmanager

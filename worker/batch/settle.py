@@ -11,7 +11,7 @@ from dataclasses import dataclass
 import structlog
 
 from heimdall.geo.ellipse import sigma_area_m2
-from heimdall.job_errors import TooLarge
+from heimdall.job_errors import QuotaExceeded, TooLarge
 from heimdall.locating.fixes import LocatedSample
 from heimdall.locating.results import STEPS
 from worker.amqp.session import AmqpSession
@@ -124,8 +124,8 @@ class Settler:
             wrong = f"the result has {size} bytes; the limit is {limit}: ask for fewer samples or confidences"
             return error_answer(answer, TooLarge(wrong))
         if self._shares is not None and not self._shares.admits(answer.identity.publisher, size):
-            wrong = f"this publisher's share of the store is full: a result of {size} bytes is refused for now"
-            return error_answer(answer, TooLarge(wrong))
+            wrong = f"this publisher's quota in Redis is used up: a result of {size} bytes is refused for now"
+            return error_answer(answer, QuotaExceeded(wrong))
         return answer
 
     async def _store(self, answers: list[Answer]) -> tuple[list[Answer], list[Stored]]:

@@ -78,7 +78,8 @@ class Settings(BaseSettings):
     )
     redis_url: SecretStr = Field(
         SecretStr("redis://127.0.0.1:6379/0"),
-        description="URL of Redis, 7.0 or later; with TLS: rediss://…?ssl_ca_certs=…",
+        description="URL of Redis, 7.0 or later; with TLS: rediss://…?ssl_ca_certs=… "
+        "Also redis[s]+sentinel://HOST,HOST/SERVICE/DB and redis[s]+cluster://HOST,HOST.",
     )
     mlflow_tracking_uri: SecretStr = Field(
         SecretStr("http://127.0.0.1:5000"), description="URL of the MLflow server, or of its database: sqlite:///…"
@@ -191,7 +192,10 @@ class Settings(BaseSettings):
     result_ttl_s: int = Field(3600, ge=1, description="Time to live of stored outcomes, seconds.")
     max_outcome_bytes: int = Field(_MIB, ge=16 * 1024, description="Maximum size of a result, bytes.")
     publisher_share: float = Field(
-        0.2, gt=0, le=1, description="Share of Redis's maxmemory above which a publisher's outcomes expire earlier."
+        0.2,
+        gt=0,
+        le=1,
+        description="A publisher's quota, as a fraction of Redis's maxmemory. It applies once Redis is half full.",
     )
     redis_hold_s: float = Field(
         300.0, gt=0, description="Time that jobs in progress wait for Redis before they return to the queue, seconds."

@@ -1,12 +1,10 @@
 """Check the URLs of a worker's servers. Each check raises a ValueError without any part of a password."""
 
 import re
-from typing import Any, Final
+from typing import Final
 
-from redis.asyncio import BlockingConnectionPool
-from redis.exceptions import RedisError
-
-from heimdall.wire.urls import parse_redis_url, parse_url, split_urls
+from heimdall.store.client import connect
+from heimdall.wire.urls import parse_redis_url, parse_url, redis_address, split_urls
 from worker.tls import check_url
 
 # URIs that MLflow's client accepts for both tracking and registry. It also accepts bare paths, and so would take a host
@@ -27,11 +25,10 @@ def check_amqp_url(url: str) -> None:
 def check_redis_url(url: str) -> None:
     """Refuse a URL that the Redis client cannot use, or from which it would read the wrong database."""
     parsed = parse_redis_url(url)
-    check_url(url)
+    check_url(redis_address(url).first_url)
     try:
-        pool: Any = BlockingConnectionPool.from_url(url)
-        pool.make_connection()  # Creates the object without connecting.
-    except (AttributeError, RedisError, TypeError, ValueError) as error:
+        connect(url, timeout=1.0)  # Creates the client without connecting.
+    except ValueError as error:
         names = ", ".join(parsed.query)
         raise ValueError(f"the Redis client does not take its parameters ({names}): {error}") from None
 

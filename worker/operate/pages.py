@@ -8,10 +8,12 @@ from typing import Any, Final
 import orjson
 import structlog
 from pydantic import BaseModel
+from redis.exceptions import NoPermissionError
 
 from heimdall.wire.control import VersionFigures
+from heimdall.wire.job import ROUTING_KEY
 from heimdall.wire.time import format_datetime_ns
-from heimdall.wire.urls import MODEL_PAGES_KEY
+from heimdall.wire.urls import MODEL_PAGES_KEY, model_pages_key
 from worker.operate.http import Pages
 from worker.rollout.plan import SOURCE_TAG, TRAINING_RUN_TAG
 from worker.rollout.versions import Models, ModelVersion
@@ -131,9 +133,11 @@ class SharedPages:
     Args:
         pages: the pages of this worker.
         board: where the workers exchange their figures.
+        routing_key: the key of this worker's jobs, by which a gateway finds the pages of its model.
     """
 
-    def __init__(self, pages: ServedModelPages, store: StoreConnection, board: FleetBoard) -> None:
+    def __init__(self, pages: ServedModelPages, store: StoreConnection, board: FleetBoard, routing_key: str) -> None:
+        self._routing_key = routing_key
         self._board = board
         self._pages = pages
         self._store = store
@@ -163,3 +167,8 @@ class SharedPages:
         reports = await self._board.exchange_reports(self._pages.report().model_dump_json().encode())
         document = orjson.dumps(self._pages.of_fleet([ProcessReport.model_validate_json(report) for report in reports]))
         await self._store.commands.execute("SET", MODEL_PAGES_KEY, document, "EX", _SHARED_TTL_S)
+        try:
+            await self._store.commands.execute("SET", model_pages_key(self._routing_key), document, "EX", _SHARED_TTL_S)
+        except NoPermissionError:
+            if self._routing_key != ROUTING_KEY:  # With one model, the permissions of 0.5.0 are enough.
+                raise

@@ -11,11 +11,11 @@ import structlog
 from pydantic import ValidationError
 
 from heimdall.errors import HeimdallError
+from heimdall.store.client import FAILURES
 from heimdall.wire.control import Rollback
 from worker.operate.health import Readiness
 from worker.rollout.swap import Swapper
 from worker.rollout.versions import Models
-from worker.store.client import FAILURES
 from worker.store.fleet import FleetBoard
 
 log = structlog.get_logger(__name__)

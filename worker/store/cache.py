@@ -89,7 +89,7 @@ class OutputCache:
         if not keys:
             return {}
         distinct = list(dict.fromkeys(keys))
-        ask = partial(self._connection.commands.execute, "MGET", *distinct)
+        ask = partial(self._connection.commands.get_all, distinct)
         found: list[Any] | None = await self._connection.attempt(ask)
         entries = {}
         for key, value in zip(distinct, found or (), strict=False):

@@ -3,7 +3,7 @@
 import asyncio
 from collections.abc import Awaitable, Callable
 from functools import partial
-from typing import Final, TypeVar
+from typing import Any, Final, TypeVar
 
 import structlog
 from prometheus_client import Counter
@@ -27,8 +27,8 @@ from tenacity import (
     wait_exponential_jitter,
 )
 
+from heimdall.store.client import FAILURES, RedisClient
 from worker.errors import Unavailable
-from worker.store.client import FAILURES, RedisClient
 from worker.tls import explain
 
 log = structlog.get_logger(__name__)
@@ -36,14 +36,15 @@ log = structlog.get_logger(__name__)
 ResultT = TypeVar("ResultT")
 _PROBE_INTERVAL = 0.5
 _KEEPS: Final = "noeviction"
-_NO_CLUSTER: Final = "this is a Redis Cluster, which is not supported: use a single Redis, with replicas if needed"
+_NO_CLUSTER: Final = "this is a Redis Cluster: its URL must start with redis+cluster://"
 _CURES: Final[tuple[tuple[type[RedisError] | str, str], ...]] = (
     (AuthenticationError, "correct user and password in HEIMDALL_REDIS_URL, or the login in Redis"),
     ("max number of clients", "raise its maxclients, or close unused connections (see `CLIENT LIST`)"),
-    (ClusterError, _NO_CLUSTER),
+    (ClusterError, "the Redis Cluster does not serve all its slots: see `CLUSTER INFO`"),
     (MovedError, _NO_CLUSTER),
     (ClusterCrossSlotError, _NO_CLUSTER),
-    (ReadOnlyError, "this is a replica: the URL must be that of the primary"),
+    ("NOREPLICAS", "the primary has no replica in step, which min-replicas-to-write demands: start one"),
+    (ReadOnlyError, "this is a replica: the URL must be that of the primary, or start with redis+sentinel://"),
     (NoPermissionError, "grant the login the permissions of `worker` in deploy/redis/users.acl"),
     (OutOfMemoryError, "Redis is full: raise its maxmemory, or lower HEIMDALL_RESULT_TTL_S"),
 )
@@ -52,6 +53,12 @@ _CURES: Final[tuple[tuple[type[RedisError] | str, str], ...]] = (
 
 def _is(error: BaseException, refusal: type[RedisError] | str) -> bool:
     return refusal in str(error) if isinstance(refusal, str) else isinstance(error, refusal)
+
+
+def _risk(info: dict[str, Any]) -> tuple[bool, float]:
+    """Orders primaries by their `INFO`: whether one may evict keys, then how full it is."""
+    limit = info.get("maxmemory", 0)
+    return info.get("maxmemory_policy", _KEEPS) != _KEEPS, info.get("used_memory", 0) / limit if limit else 0.0
 
 
 async def _awaited(call: Callable[[], Awaitable[ResultT]]) -> ResultT:
@@ -152,7 +159,7 @@ class StoreConnection:
                 self._on_change(True)
 
     async def _check(self) -> None:
-        await self.commands.close()  # Idle connections may lead to a server that has become a replica.
+        await self.commands.rediscover()
         await self.prove()
         await self.refuse_eviction()
 
@@ -175,14 +182,20 @@ class StoreConnection:
         return f"{described} - {cure}" if cure else described
 
     async def info(self, section: str) -> dict[str, str]:
-        """A section of Redis's `INFO`; empty if the login may not read it, or if the command is renamed."""
+        """A section of Redis's `INFO`; empty if the login may not read it, or if the command is renamed.
+
+        For a cluster it is that of the fullest primary, with its memory multiplied by the number of primaries: keys are
+        spread evenly, and the cluster is full as soon as one primary is.
+        """
         try:
-            text: bytes = await self.commands.execute("INFO", section)
+            primaries = await self.commands.on_primaries("INFO", section)
         except ResponseError as error:
             if isinstance(error, NoPermissionError) or "unknown command" in str(error):
                 return {}
             raise
-        return dict(line.split(":", 1) for line in text.decode(errors="replace").splitlines() if ":" in line)
+        worst = max(primaries, key=_risk)
+        scaled = {name: worst[name] * len(primaries) for name in ("maxmemory", "used_memory") if name in worst}
+        return {name: str(value) for name, value in (worst | scaled).items()}
 
     async def _read_memory(self) -> dict[str, str]:
         """Redis's memory usage and policy, as far as known. Updates the limits."""

@@ -6,7 +6,7 @@ It is shared so that any number of workers, and their restarts, run one test wit
 from collections.abc import Callable, Sequence
 from typing import Final, TypeVar
 
-from worker.store.client import RedisClient, run_script
+from heimdall.store.client import RedisClient
 
 KEY_PREFIX: Final = "heimdall:truth:1:"
 """Ends with the version of what is stored."""
@@ -15,11 +15,6 @@ _REPLACE: Final = """
 if (redis.call('GET', KEYS[1]) or '') ~= ARGV[1] then return 0 end
 redis.call('SET', KEYS[1], ARGV[2], 'EX', ARGV[3])
 return 1
-"""
-_MARK: Final = """
-local new = {}
-for i, key in ipairs(KEYS) do new[i] = redis.call('SET', key, '', 'NX', 'EX', ARGV[1]) and 1 or 0 end
-return new
 """
 
 Verdict = TypeVar("Verdict")
@@ -39,7 +34,8 @@ class EvidenceStore:
     async def are_new(self, digests: Sequence[str]) -> list[bool]:
         """Mark digests as counted. Returns for each whether this call was the first."""
         keys = [f"{KEY_PREFIX}counted:{digest}" for digest in digests]
-        return list(map(bool, await run_script(self._commands, _MARK, keys, [self._counted_ttl_s])))
+        marks = [("SET", key, "", "NX", "EX", self._counted_ttl_s) for key in keys]
+        return list(map(bool, await self._commands.pipeline(marks)))
 
     async def update(self, name: str, change: Callable[[bytes], tuple[bytes, Verdict]]) -> Verdict:
         """Change a value, which is empty at first, and return the change's verdict. Retries if another worker wrote."""
@@ -47,5 +43,5 @@ class EvidenceStore:
         while True:
             before = await self._commands.execute("GET", key) or b""
             after, verdict = change(before)
-            if await run_script(self._commands, _REPLACE, [key], [before, after, _EVIDENCE_TTL_S]):
+            if await self._commands.run_script(_REPLACE, [key], [before, after, _EVIDENCE_TTL_S]):
                 return verdict

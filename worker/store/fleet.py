@@ -4,7 +4,7 @@ from collections.abc import Sequence
 from secrets import token_hex
 from typing import Final
 
-from worker.store.client import RedisClient
+from heimdall.store.client import RedisClient
 
 KEY_PREFIX: Final = "heimdall:probe:fleet:1:"
 """The worker's user of every release may write `heimdall:probe:*`. Ends with the version of what is stored."""

@@ -1,8 +1,6 @@
 """Outcomes of jobs in Redis, at `heimdall:result:{job_id}`, and the counts of suspect jobs.
 
-If two workers compute the same job, one `SET NX GET EX` decides whose outcome is stored, and both send that one. The
-outcomes of a batch are stored by one script, because the client takes longer to process a reply than Redis does to
-execute a command.
+If two workers compute the same job, one `SET NX GET EX` decides whose outcome is stored, and both send that one.
 """
 
 from collections.abc import Sequence
@@ -13,7 +11,6 @@ from uuid import uuid4
 from redis.exceptions import ResponseError
 
 from heimdall.wire.result import RESULT_KEY_PREFIX
-from worker.store.client import run_script
 from worker.store.connection import StoreConnection
 
 SUSPECT_KEY_PREFIX = "heimdall:suspect:"
@@ -21,15 +18,6 @@ NO_OUTCOME = b""
 """Replaces a value under a job's key that is not an outcome."""
 _WRONG_TYPE = "WRONGTYPE"
 _PROOF_TTL_S: Final = 10
-# ARGV: for each key, a value and its lifetime in seconds. An error for one key must not prevent the others from being
-# set.
-_SAVE: Final = """
-local before = {}
-for i, key in ipairs(KEYS) do
-  before[i] = redis.pcall('SET', key, ARGV[2 * i - 1], 'NX', 'GET', 'EX', ARGV[2 * i])
-end
-return before
-"""
 
 
 class OutcomeStore:
@@ -52,9 +40,7 @@ class OutcomeStore:
         if not job_ids:
             return {}
         keys = [RESULT_KEY_PREFIX + job_id for job_id in job_ids]
-        found: list[Any] = await self._connection.call_with_retry(
-            partial(self._connection.commands.execute, "MGET", *keys)
-        )
+        found = await self._connection.call_with_retry(partial(self._connection.commands.get_all, keys))
         return {job_id: stored for job_id, stored in zip(job_ids, found, strict=True) if stored is not None}
 
     async def save(self, outcomes: Sequence[tuple[str, bytes]], lives_s: Sequence[int] = ()) -> list[bytes]:
@@ -70,34 +56,27 @@ class OutcomeStore:
         if not outcomes:
             return []
 
-        keys = [RESULT_KEY_PREFIX + job_id for job_id, _ in outcomes]
         lives = lives_s or [self._ttl_s] * len(outcomes)
-        values = [word for (_, outcome), life_s in zip(outcomes, lives, strict=True) for word in (outcome, life_s)]
-
-        async def call() -> list[Any]:
-            answers = await run_script(self._connection.commands, _SAVE, keys, values)
-            return [_judged(answer) for answer in answers]
-
-        before = await self._connection.call_with_retry(call)
+        entries = [(RESULT_KEY_PREFIX + job, new, life_s) for (job, new), life_s in zip(outcomes, lives, strict=True)]
+        before = await self._connection.call_with_retry(partial(self._set_new, entries))
         return [new if stored is None else stored for (_, new), stored in zip(outcomes, before, strict=True)]
+
+    async def _set_new(self, entries: Sequence[tuple[str, bytes, int]]) -> list[Any]:
+        return [_judged(answer) for answer in await self._connection.commands.set_new(entries)]
 
     async def _prove(self) -> None:
         """Run the commands of normal operation with test keys; see `StoreConnection.prove`."""
-        keys = [RESULT_KEY_PREFIX + self._proof + side for side in ("a", "b")]
-        for answer in await run_script(self._connection.commands, _SAVE, keys, (b"", _PROOF_TTL_S) * len(keys)):
-            _judged(answer)
-        await self._connection.commands.execute("MGET", *keys)
+        keys = await self._connection.commands.key_on_each_primary(RESULT_KEY_PREFIX + self._proof)
+        await self._set_new([(key, b"", _PROOF_TTL_S) for key in keys])
+        await self._connection.commands.get_all(keys)
         suspect = SUSPECT_KEY_PREFIX + self._proof
         await self._count(suspect, 1)
         await self._connection.commands.execute("DEL", suspect)
 
     async def _count(self, key: str, starts: int) -> int:
         """Add starts to a count, and renew its lifetime. Returns the new count."""
-        *_, (count, _) = await self._connection.commands.pipeline(
-            [("MULTI",), ("INCRBY", key, starts), ("EXPIRE", key, self._ttl_s), ("EXEC",)]
-        )
-        if isinstance(count, ResponseError):
-            raise count
+        commands = [("INCRBY", key, starts), ("EXPIRE", key, self._ttl_s)]
+        count, _ = await self._connection.commands.pipeline(commands, atomic=True)
         return int(count)
 
     async def count_suspect(self, job_id: str) -> int:
@@ -111,8 +90,8 @@ class OutcomeStore:
     async def clear_suspects(self, job_ids: Sequence[str]) -> None:
         """Delete the counts of settled jobs. If Redis is down, they expire. Never raises `Unavailable`."""
         if job_ids:
-            keys = [SUSPECT_KEY_PREFIX + job_id for job_id in job_ids]
-            await self._connection.attempt(partial(self._connection.commands.execute, "DEL", *keys))
+            deletions = [("DEL", SUSPECT_KEY_PREFIX + job_id) for job_id in job_ids]
+            await self._connection.attempt(partial(self._connection.commands.pipeline, deletions))
 
     async def forgive_suspects(self, job_ids: Sequence[str]) -> None:
         """Decrement the counts of jobs that ended without a crash or an outcome. Never raises `Unavailable`."""

@@ -129,6 +129,10 @@ class Metrics:
     connects = counter("heimdall_broker_connects", "Sessions opened with the broker.")
     store_failures = counter("heimdall_store_failures", "Calls to Redis that failed.")
     store_up = gauge("heimdall_store_up", "1 while Redis takes writes.")
+    result_lifetime = gauge(
+        "heimdall_result_lifetime_seconds", "How long new outcomes are kept, for the publisher that is worst off."
+    )
+    result_ttl = gauge("heimdall_result_ttl_seconds", "How long outcomes should be kept: HEIMDALL_RESULT_TTL_S.")
     commands = counter("heimdall_commands", "Control commands by result.", "result")
     swaps = counter("heimdall_model_swaps", "Model loads by result.", "result")
     registry_differs = gauge("heimdall_registry_differs", "1 while this worker does not serve what the registry names.")

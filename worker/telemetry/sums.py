@@ -20,6 +20,8 @@ Series = tuple[str, frozenset[tuple[str, str]]]
 """Name and labels of a sample."""
 ACROSS: Final[Mapping[str, Callable[[list[float]], float]]] = {
     "heimdall_store_up": min,
+    "heimdall_result_lifetime_seconds": min,
+    "heimdall_result_ttl_seconds": min,
     "heimdall_registry_differs": max,
     "heimdall_model_info": max,
     "heimdall_provider_info": max,

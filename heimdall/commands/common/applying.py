@@ -45,6 +45,7 @@ RULES: Final = (
     Rule("publish", "--claims-above", "there is no store", needs="--claims", is_harmless=True),
     Rule("locate publish", "--ci16 --ask", "each emission is a small job", not_with="--all", is_harmless=True),
     Rule("locate evaluate", "--amqp-url --timeout --concurrency", "no worker is asked", "", "--local --model", True),
+    Rule("locate evaluate", "--routing-key", "it chooses the workers of a model", not_with="--local --model"),
     Rule("locate", "--truth", "it is for workers; --mark shows a fix's distance", "", "--local --model", True),
     Rule("locate follow result", "--stale", "it is for Cursor on Target", needs="--cot", is_harmless=True),
     Rule("locate follow result", "--shared-error", "it is for tracks", needs="--tracks", is_harmless=True),

@@ -6,11 +6,12 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Final
 
-from heimdall.commands.common.parameters import DEFAULT_URL, Url, panel
+from heimdall.commands.common.parameters import DEFAULT_URL, RoutingKey, Url, panel
 from heimdall.errors import BrokerUnreachable, CaptureError, ModelRejected
 from heimdall.local import load_here
 from heimdall.options import Requester
 from heimdall.steps.locate import Backend, Here, Workers
+from heimdall.wire.job import ROUTING_KEY
 
 if TYPE_CHECKING:
     from heimdall.client import HeimdallClient
@@ -23,6 +24,7 @@ class BackendOptions:
     """The options that choose it."""
 
     url: Url = DEFAULT_URL
+    routing_key: RoutingKey = ROUTING_KEY
     local: Annotated[bool, _option("--local", "Locate in this process; needs the extra `local`.")] = False
     model: Annotated[
         Path | None,
@@ -54,7 +56,7 @@ class BackendOptions:
         from heimdall.client import HeimdallClient  # noqa: PLC0415 - a local command starts sooner without it
 
         try:
-            async with HeimdallClient(self.url, connect_timeout=timeout) as client:
+            async with HeimdallClient(self.url, connect_timeout=timeout, routing_key=self.routing_key) as client:
                 yield client
         except BrokerUnreachable as error:
             if self.url != DEFAULT_URL:

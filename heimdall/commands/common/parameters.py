@@ -17,6 +17,21 @@ def panel(title: str | None) -> Callable[..., Any]:
     return declare
 
 
+def check_http(url: str | None) -> str | None:
+    """Refuse a URL that is not that of an HTTP server. The message omits it, because it may contain a password."""
+    from heimdall.wire.urls import parse_url  # noqa: PLC0415 - local commands start sooner without it
+
+    if url is None:
+        return None
+    try:
+        parsed = parse_url(url)
+    except ValueError as error:
+        raise typer.BadParameter(f"it {error}") from None
+    if parsed.scheme not in {"http", "https"} or not parsed.host:
+        raise typer.BadParameter("it must be http://host:port, or https://")
+    return url
+
+
 option, broker, part, output, windows = map(panel, (None, "Broker and job", "Part to locate", "Output", "Windows"))
 
 DEFAULT_URL = "amqp://guest:guest@localhost:5672/"
@@ -31,6 +46,8 @@ Files = Annotated[
 ]
 URL_HELP = "URL of RabbitMQ; for a cluster several, separated by spaces."
 Url = Annotated[str, broker("--amqp-url --url", URL_HELP, envvar="HEIMDALL_AMQP_URL")]
+ROUTING_KEY_HELP = "The HEIMDALL_ROUTING_KEY of the workers to ask, such as localize.vhf for a second model."
+RoutingKey = Annotated[str, broker("--routing-key KEY", ROUTING_KEY_HELP)]
 Confidence = Annotated[
     list[float] | None, broker("--confidence", "Confidence level of an ellipse, such as 0.95; repeatable.")
 ]

@@ -27,7 +27,7 @@ from heimdall import (
     LocalizationTimeout,
     PublishRefused,
 )
-from heimdall.amqp.channel import JobChannel, LinkLost
+from heimdall.amqp.channel import REFUSES_ALL, JobChannel, LinkLost
 from heimdall.amqp.connect import Nodes, connect
 from heimdall.amqp.job_message import JobMessage, make_job
 from heimdall.amqp.reconnecting import Connection
@@ -253,7 +253,7 @@ async def test_callers_share_a_failed_attempt_to_connect(monkeypatch: pytest.Mon
     """While the broker is down, each learns it in the same time, however many there are. A later call tries again."""
     attempts: list[float] = []
 
-    async def open_channel(*_: Any, timeout: float) -> JobChannel:
+    async def open_channel(*_: Any, timeout: float, **__: Any) -> JobChannel:
         attempts.append(timeout)
         await asyncio.sleep(0.01 if final else timeout)
         raise BrokerUnreachable("it is down", final=final)
@@ -270,7 +270,7 @@ async def test_who_comes_late_still_waits_for_the_broker(monkeypatch: pytest.Mon
     """Another's attempt ends with that caller's time, not with everybody's."""
     opened = link(None)
 
-    async def open_channel(*_: Any, timeout: float) -> JobChannel:
+    async def open_channel(*_: Any, timeout: float, **__: Any) -> JobChannel:
         if not first.done():
             await asyncio.sleep(timeout)
             raise BrokerUnreachable("it is down")
@@ -302,8 +302,26 @@ async def test_a_job_that_could_not_be_published_does_not_wait_in_the_queue() ->
 async def test_a_job_that_is_always_refused_is_reported_as_such(timeout: float, attempts: set[int]) -> None:
     """It is repeated under its id, but not for the whole timeout; and a short timeout does not hide the cause."""
     publish = AsyncMock(side_effect=DeliveryError(None, None))  # type: ignore[arg-type]
-    connection, sent = SimpleNamespace(linked=AsyncMock(return_value=link(publish))), job()
+    connection, sent = SimpleNamespace(linked=AsyncMock(return_value=link(publish)), is_failing_over=False), job()
     with pytest.raises(PublishRefused, match="the queue is full"):
         await RpcClient().ask(connection, sent, timeout=timeout)  # type: ignore[arg-type]
     assert publish.call_count in attempts
     assert {call.kwargs["properties"].message_id for call in publish.call_args_list} == {sent.job_id}
+
+
+@pytest.mark.parametrize(("reason", "attempts"), [("connection reset", 9), (REFUSES_ALL, 5)])
+async def test_refusals_are_outlasted_only_after_a_lost_node(
+    monkeypatch: pytest.MonkeyPatch, reason: str, attempts: int
+) -> None:
+    """The queue then elects a leader. A link that was replaced because the queue is full still fails fast."""
+    monkeypatch.setattr("heimdall.amqp.rpc._FIRST_WAIT_S", 0.0)
+    refusals = [DeliveryError(None, None)] * 8  # type: ignore[arg-type]
+    publish = AsyncMock(side_effect=[*refusals, ChannelPreconditionFailed("a final refusal ends the test")])
+    lost = SimpleNamespace(lost=asyncio.Future(), close=AsyncMock())
+    monkeypatch.setattr("heimdall.amqp.reconnecting.open_channel", AsyncMock(side_effect=[lost, link(publish)]))
+    connection = Connection("amqp://localhost/", 1.0, lambda *_: None)
+    await connection.open()
+    lost.lost.set_result(reason)
+    with pytest.raises(PublishRefused):
+        await RpcClient().ask(connection, job(), timeout=60.0)
+    assert publish.call_count == attempts

@@ -78,6 +78,6 @@ async def test_pages_that_cannot_be_shared_end_nothing(pages):
     board = SimpleNamespace(exchange_reports=AsyncMock(return_value=[]))
     store = SimpleNamespace(up=True, explain=str)
     with capture_logs() as log:
-        sharing = asyncio.create_task(SharedPages(pages, store, board).run())
+        sharing = asyncio.create_task(SharedPages(pages, store, board, "localize").run())
         await until(lambda: log or sharing.done())
     assert ([line["event"] for line in log], sharing.cancel()) == (["store.pages_unshared"], True)

@@ -4,8 +4,8 @@ import pytest
 from prometheus_client import CollectorRegistry, Counter
 from redis.asyncio import Redis
 
+from heimdall.store.client import connect
 from tests.support.waiting import until
-from worker.store.client import connect
 from worker.store.connection import StoreConnection
 
 

@@ -5,6 +5,7 @@ from hypothesis import strategies as st
 from hypothesis.extra import numpy as hnp
 from prometheus_client import CollectorRegistry, Counter
 
+from heimdall.store.client import connect
 from worker.store.cache import (
     FrontEntry,
     OutputCache,
@@ -15,7 +16,6 @@ from worker.store.cache import (
     front_key,
     row_key,
 )
-from worker.store.client import connect
 from worker.store.connection import StoreConnection
 
 dtypes = st.sampled_from(["f2", "f4", "f8", "i1", "i4", "i8", "u1", "u8", "?", "<f4", ">f4"])

@@ -7,11 +7,11 @@ from prometheus_client import CollectorRegistry, Counter
 from redis import Redis
 from structlog.testing import capture_logs
 
+from heimdall.store.client import FAILURES, connect
 from tests.chaos.passages import through
 from tests.support.waiting import until
 from worker.errors import Unavailable
 from worker.stack import redis
-from worker.store.client import FAILURES, connect
 from worker.store.connection import StoreConnection
 from worker.store.outcomes import OutcomeStore
 
@@ -315,13 +315,13 @@ async def test_a_redis_that_takes_no_more_clients_says_so(start_redis):
             await work.station.until(True)
 
 
-async def test_a_redis_cluster_is_no_store(start_redis):
+async def test_a_cluster_behind_a_plain_url_is_refused_with_the_right_scheme(start_redis):
     """Outcomes of a batch are stored by one script, whose keys lie in several slots of a cluster."""
     server = start_redis(cluster_enabled="yes", databases="1")
     with Redis.from_url(server.url) as admin, capture_logs() as log:
         admin.execute_command("CLUSTER", "ADDSLOTSRANGE", 0, 16383)
         async with Work(server.url) as work:
-            await until(lambda: any("Redis Cluster" in entry.get("error", "") for entry in log))
+            await until(lambda: any("redis+cluster://" in entry.get("error", "") for entry in log))
             assert work.station.changes == []
 
 
@@ -330,13 +330,12 @@ def test_a_connection_that_closes_under_a_write_is_a_lost_one(server):
 
     async def write_to_what_is_closed():
         client = connect(server.url, PATIENCE_S)
-        connection = client._new_connection()
-        await connection.connect()
+        connection = await client._redis.connection_pool.get_connection()
         connection._writer.transport.abort()
         await asyncio.sleep(0.01)
         with pytest.raises(FAILURES):
-            await connection.send_command("PING")
-        await connection.disconnect()
+            await client._call(connection.send_command("PING"))
+        await client.close()
 
     with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
         runner.run(write_to_what_is_closed())

@@ -3,8 +3,8 @@ import asyncio
 import pytest
 from redis.exceptions import ResponseError
 
+from heimdall.store.client import FAILURES, connect
 from tests.support.services import NOBODY
-from worker.store.client import FAILURES, connect
 
 
 @pytest.fixture
@@ -21,9 +21,9 @@ async def named(client):
     return [int(entry["id"]) for entry in await client.client_list() if entry["name"] == "heimdall-test-commands"]
 
 
-async def test_answers_come_as_redis_gave_them(commands):
+async def test_values_are_not_decoded(commands):
     """Bytes, numbers, lists and nothing; what is sent may be text, bytes or a number."""
-    assert await commands.execute("SET", "n", 5) == b"OK"
+    assert await commands.execute("SET", "n", 5) is True
     assert await commands.execute("INCR", b"n") == 6
     assert await commands.execute("MGET", "n", "absent") == [b"6", None]
 
@@ -114,7 +114,7 @@ async def test_a_redis_that_requires_a_password(start_redis):
     await (without := connect(url, 30.0)).execute("CONFIG", "SET", "requirepass", "secret")
     await without.close()
     client = connect(url.replace("redis://", "redis://:secret@"), 30.0)
-    assert await client.execute("PING") == b"PONG"
+    assert await client.execute("PING") is True
     with pytest.raises(FAILURES, match="Authentication required"):
         await without.execute("PING")
     await client.close()

@@ -1,9 +1,9 @@
 import pytest
 
 from heimdall.amqp.channel import check_url
-from heimdall.errors import InvalidUrl
+from heimdall.errors import CaptureError, InvalidUrl
 from heimdall.outcomes import open_redis
-from heimdall.wire.urls import parse_url
+from heimdall.wire.urls import parse_url, redis_address, split_urls
 
 CUT_LOGINS = ["me:12345/rest", "me:12345?rest", "me:12345#rest", ":12345/rest", "me:/rest", "m/e:rest", "me:1@2/rest"]
 
@@ -30,3 +30,41 @@ def test_a_password_that_would_be_read_as_an_address_is_refused(scheme, check, l
 def test_an_at_sign_that_cuts_no_login_is_accepted(url, password, path):
     """In a password, a virtual host or a file name."""
     assert (parse_url(url).password, parse_url(url).path) == (password, path)
+
+
+@pytest.mark.parametrize("separator", [" ", ", ", " , ", ";\n"])
+def test_a_separator_is_not_taken_for_the_virtual_host(separator):
+    """A comma before the space would otherwise end the first URL's path."""
+    assert split_urls(f"amqp://a/{separator}amqp://b/") == ["amqp://a/", "amqp://b/"]
+
+
+def test_urls_of_sentinel_and_cluster_have_their_own_default_ports():
+    """Login, database and parameters are kept, and hosts may be IPv6 addresses."""
+    sentinel = redis_address("rediss+sentinel://u:p%2F,@[::1], b:7/my%20store/3?x=y")
+    assert sentinel == ("rediss://u:p%2F,@[::1]:26379/3?x=y", "sentinel", (("::1", 26379), ("b", 7)), "my store")
+    assert redis_address("redis+cluster://a,b:7/0") == ("redis://a:6379", "cluster", (("a", 6379), ("b", 7)), "")
+
+
+@pytest.mark.parametrize(
+    ("url", "said"),
+    [
+        ("redis://u:c4nary@a:1,b:2/0", "has several hosts"),
+        ("redis+sentinel://u:c4nary@a,b", "must name the Sentinels' service"),
+        ("redis+sentinel://u:c4nary@a,b/0", "must name the Sentinels' service"),
+        ("redis+sentinel://u:c4nary@a/store/x", "database number"),
+        ("redis+sentinel://a/store?sentinel_password=x#c4nary", "percent-encoded"),
+        ("redis+sentinel://a/store?sentinel_pasword=c4nary", "sentinel_pasword"),
+        ("redis+cluster://u:c4nary@a,b/1", "only database 0"),
+        ("redis+cluster://u:c4nary@a b", "with commas"),
+        ("redis+cluster://u:c4nary@a,,b", "with commas"),
+        ("redis+cluster://u:1/c4nary@a,b", "percent-encoded"),
+        ("redis+cluster://a,b:x", "port must be a number"),
+        ("redis+cluster://a?sentinel_password=c4nary", "sentinel_password"),
+        ("redis+cluster://a?ssl_ca_certs=/ca.crt", "no effect without TLS"),
+    ],
+)
+def test_a_wrong_url_of_several_redis_nodes_is_explained(url, said):
+    """The message contains no password."""
+    with pytest.raises(CaptureError, match=said) as raised:
+        open_redis(url)
+    assert "c4nary" not in str(raised.value)

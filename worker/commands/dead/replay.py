@@ -18,11 +18,11 @@ import aio_pika
 import orjson
 from aio_pika.abc import AbstractChannel
 from aio_pika.exceptions import ChannelClosed, DeliveryError, PublishError
-from redis.exceptions import RedisError
 
 from heimdall.amqp.connect import why_lost
 from heimdall.errors import BrokerUnreachable
 from heimdall.outcomes import open_redis
+from heimdall.store.client import FAILURES
 from heimdall.wire.job import EXCHANGE, NO_TRUTH, ROUTING_KEY
 from heimdall.wire.result import RESULT_KEY_PREFIX
 from worker.commands.dead.letter import Letter, Selection, is_job_id
@@ -59,7 +59,6 @@ class StoredOutcomes:
 
     def __init__(self, url: str) -> None:
         self._redis = open_redis(url)
-        self._take_if_same: Any = self._redis.register_script(_TAKE_IF_SAME)
         self._taken: dict[Letter, tuple[bytes, int]] = {}
 
     async def delete_error(self, letter: Letter) -> StoredState:
@@ -70,17 +69,17 @@ class StoredOutcomes:
         """
         key = f"{RESULT_KEY_PREFIX}{letter.job_id}"
         try:
-            stored: Any = await self._redis.get(key)
+            stored: Any = await self._redis.execute("GET", key)
             while stored is not None:
                 state = judge(stored, letter)
                 if state is not StoredState.FREE:
                     return state
-                left_ms = int(await self._take_if_same(keys=[key], args=[stored]))
+                left_ms = int(await self._redis.run_script(_TAKE_IF_SAME, [key], [stored]))
                 if left_ms != _CHANGED:
                     self._taken[letter] = (stored, left_ms)
                     return state
-                stored = await self._redis.get(key)
-        except (RedisError, OSError) as error:
+                stored = await self._redis.execute("GET", key)
+        except FAILURES as error:
             raise Unavailable(f"Redis does not answer, so nothing more was replayed: {error}") from error
         return StoredState.FREE
 
@@ -94,15 +93,15 @@ class StoredOutcomes:
         if taken is None or taken[1] <= 0:
             return
         try:
-            await self._redis.set(f"{RESULT_KEY_PREFIX}{letter.job_id}", taken[0], nx=True, px=taken[1])
-        except (RedisError, OSError) as error:
+            await self._redis.execute("SET", f"{RESULT_KEY_PREFIX}{letter.job_id}", taken[0], "NX", "PX", taken[1])
+        except FAILURES as error:
             raise Unavailable(
                 f"Redis does not answer, so the error of {letter.job_id} is not stored: {error}"
             ) from error
 
     async def close(self) -> None:
         """Close the connections."""
-        await self._redis.aclose()
+        await self._redis.close()
 
 
 def judge(stored: bytes, letter: Letter) -> StoredState:

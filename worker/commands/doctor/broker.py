@@ -36,6 +36,7 @@ from worker.amqp.topology import (
     prove_may_publish,
 )
 from worker.commands.doctor.host import older
+from worker.commands.doctor.members import examine_members
 from worker.config import Settings
 from worker.errors import Unavailable
 from worker.factory import topology_of
@@ -60,7 +61,7 @@ NAME: Final = Part("name")
 _SAME_NAME: Final = "another worker of this name"
 
 
-async def examine_broker(settings: Settings) -> Findings:
+async def examine_broker(settings: Settings, management_url: str | None = None) -> Findings:
     """Check what a worker's session needs. It declares nothing but a temporary queue.
 
     Yields:
@@ -87,6 +88,8 @@ async def examine_broker(settings: Settings) -> Findings:
     finally:
         await connection.close()
     async for finding in examine_nodes(url, STEP_TIMEOUT_S):
+        yield finding
+    async for finding in examine_members(url, settings.queue, management_url):
         yield finding
 
 

@@ -18,12 +18,13 @@ from worker.commands.doctor.store import examine_store
 from worker.config import ENV_PREFIX, Settings, refusals
 
 
-def examine(operator_url: str | None, only: Sequence[str]) -> Findings:
+def examine(operator_url: str | None, only: Sequence[str], management_url: str | None = None) -> Findings:
     """Check what a worker with the settings in this environment needs.
 
     Args:
         operator_url: of the broker, with a login that may command workers; None = the worker's login.
         only: components to check; empty = all.
+        management_url: the URL of RabbitMQ's HTTP API, which shows the members of the queues.
 
     Raises:
         CaptureError: the settings are not valid, or there is no such component.
@@ -32,17 +33,19 @@ def examine(operator_url: str | None, only: Sequence[str]) -> Findings:
         settings = Settings()
     except ValidationError as error:
         raise CaptureError("; ".join(refusals(error))) from None
-    parts = _parts(settings, operator_url)
+    parts = _parts(settings, operator_url, management_url)
     if unknown := sorted(set(only) - parts.keys()):
         raise CaptureError(f"--only {unknown[0]}: the parts are {', '.join(parts)}")
     return _examined([part for name, part in parts.items() if name in (only or parts)])
 
 
-def _parts(settings: Settings, operator_url: str | None) -> dict[str, Callable[[], Findings]]:
+def _parts(
+    settings: Settings, operator_url: str | None, management_url: str | None
+) -> dict[str, Callable[[], Findings]]:
     named = f"{ENV_PREFIX}INSTANCE" in os.environ
     return {
         "machine": lambda: examine_host(settings, os.environ),
-        "rabbitmq": lambda: examine_broker(settings),
+        "rabbitmq": lambda: examine_broker(settings, management_url),
         "name": lambda: examine_name(settings, operator_url, named=named),
         "redis": lambda: examine_store(settings),
         "models": lambda: examine_models(settings),

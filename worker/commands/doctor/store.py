@@ -1,4 +1,4 @@
-"""Check Redis: connection, release, the worker's calls, eviction policy, restart and clock."""
+"""Check Redis: connection, release, the worker's calls, eviction policy, capacity, replicas, restart and clock."""
 
 import time
 from collections.abc import Callable
@@ -8,13 +8,14 @@ from typing import Final
 from redis.exceptions import NoPermissionError, RedisError, ResponseError
 
 from heimdall.doctor.finding import Finding, Findings, Part, State
+from heimdall.store.client import FAILURES
+from heimdall.wire.job import ROUTING_KEY
 from heimdall.wire.result import RESULT_KEY_PREFIX
-from heimdall.wire.urls import MODEL_PAGES_KEY
+from heimdall.wire.urls import MODEL_PAGES_KEY, model_pages_key
 from worker.commands.doctor.host import older
 from worker.config import Settings
 from worker.factory import build_store
 from worker.store import cache, evidence, fleet, shares
-from worker.store.client import FAILURES
 from worker.store.connection import StoreConnection
 from worker.store.outcomes import OutcomeStore
 from worker.telemetry.metrics import Metrics
@@ -27,6 +28,9 @@ _RESTORES_FREELY: Final = "8.6"
 """Earlier releases, and Valkey, replay the transactions of the append-only file as the user `default`."""
 _SKEW_S: Final = 2.0
 _FULL: Final = 0.9
+_BYTES_PER_JOB: Final = 12_000
+"""Memory for the result of one sample with its key and cache entries; see docs/scaling.md."""
+_GRANT: Final = "grant the permissions of `worker` in deploy/redis/users.acl"
 _US_PER_S: Final = 1_000_000
 
 
@@ -51,11 +55,16 @@ async def examine_store(settings: Settings) -> Findings:
                 yield finding
         if info := await store.info("server") | await store.info("memory"):
             yield await _eviction(store)
+            yield _capacity(store, settings.result_ttl_s)
+            if store.commands.kind != "single":
+                yield await _replicas(store)
         async for finding in _check_info(info):
             yield finding
         if info and await _restart_loses_results(store, info.get("redis_version", "0")):
             found = "a restart loses results: Redis restores them as the user `default`, who may not write them"
             yield STORE.note("restart", found, "take over deploy/redis/users.acl, and restart Redis with it")
+    except FAILURES as error:
+        yield _refused("connection", store.explain(error), "check that every primary runs")
     finally:
         await store.close()
 
@@ -64,6 +73,8 @@ async def _calls(store: StoreConnection) -> Finding:
     what = "the worker's commands"
     try:
         await store.prove()
+        if store.commands.kind == "cluster":
+            await store.commands.on_primaries("ASKING")  # A missing permission would show only while slots move.
     except FAILURES as error:
         return _refused(what, store.explain(error), "see Redis's message")
     return STORE.well(what, "outcomes can be stored and looked up")
@@ -71,8 +82,9 @@ async def _calls(store: StoreConnection) -> Finding:
 
 async def _other_keys(store: StoreConnection, settings: Settings) -> Findings:
     """Check the keys without which jobs are still answered, so that a missing permission would go unnoticed."""
+    pages_key = MODEL_PAGES_KEY if settings.routing_key == ROUTING_KEY else model_pages_key(settings.routing_key)
     wanted: list[tuple[str, str, Callable[[str, str, str], Finding]]] = [
-        ("the gateway's model pages", MODEL_PAGES_KEY, STORE.note),
+        ("the gateway's model pages", pages_key, STORE.note),
         ("messages between workers", f"{fleet.KEY_PREFIX}*", STORE.note),
         ("publishers' quotas", f"{shares.KEY_PREFIX}*", STORE.note),
     ]
@@ -84,7 +96,7 @@ async def _other_keys(store: StoreConnection, settings: Settings) -> Findings:
         if (refusal := await _write_refusal(store, key)) is None:
             yield STORE.well(what, f"{key} may be written")
         else:
-            yield complain(what, f"{key}: {refusal}", "grant the permissions of `worker` in deploy/redis/users.acl")
+            yield complain(what, f"{key}: {refusal}", _GRANT)
 
 
 async def _write_refusal(store: StoreConnection, key: str) -> str | None:
@@ -112,6 +124,28 @@ async def _eviction(store: StoreConnection) -> Finding:
     return STORE.well(what, "keys are not evicted")
 
 
+def _capacity(store: StoreConnection, ttl_s: int) -> Finding:
+    """The rate of jobs up to which all results live their full time."""
+    what = "result lifetime"
+    if not store.max_memory:
+        return STORE.well(what, f"{ttl_s} s; each job per second needs about {ttl_s * _BYTES_PER_JOB / 1e6:g} MB")
+    rate = shares.FULL_LIFE_USAGE * store.max_memory / (ttl_s * _BYTES_PER_JOB)
+    rounded = float(f"{rate:.2g}")
+    found = f"{ttl_s} s up to about {rounded:g} jobs/s, at {_BYTES_PER_JOB // 1000} kB per job"
+    if store.usage <= shares.FULL_LIFE_USAGE:
+        return STORE.well(what, found)
+    found += f"; Redis is {store.usage:.0%} full, so results of publishers beyond their quota expire earlier"
+    return STORE.note(what, found, "raise its maxmemory, or lower HEIMDALL_RESULT_TTL_S: see docs/scaling.md")
+
+
+async def _replicas(store: StoreConnection) -> Finding:
+    counts = [info.get("connected_slaves", 0) for info in await store.commands.on_primaries("INFO", "replication")]
+    if 0 in counts:
+        found = f"primaries without a replica: {counts.count(0)} of {len(counts)}"
+        return STORE.note("replicas", found, "start a replica for each: no job is answered while a primary is down")
+    return STORE.well("replicas", f"every primary has at least {min(counts)}")
+
+
 async def _restart_loses_results(store: StoreConnection, version: str) -> bool:
     """False also if the permissions of `default` cannot be seen. The connection may be logged out afterwards."""
     if not older(version, _RESTORES_FREELY) or (await store.info("persistence")).get("aof_enabled") != "1":
@@ -119,8 +153,9 @@ async def _restart_loses_results(store: StoreConnection, version: str) -> bool:
     write = ("SET", f"{RESULT_KEY_PREFIX}:doctor", "", "XX")  # There is no such key, so nothing is written.
     try:
         with suppress(ResponseError):  # Only an administrator may ask.
-            return bool(await store.commands.execute("ACL", "DRYRUN", "default", *write) != b"OK")
-        await store.commands.pipeline([("RESET",), write])  # Without a login, a client is `default`.
+            return set(await store.commands.on_primaries("ACL", "DRYRUN", "default", *write)) != {b"OK"}
+        if store.commands.kind != "cluster":  # There, the two commands may go to different nodes.
+            await store.commands.pipeline([("RESET",), write])  # Without a login, a client is `default`.
     except FAILURES as error:
         return isinstance(error, NoPermissionError)
     return False

@@ -11,30 +11,16 @@ from heimdall.amqp.channel import check_url
 from heimdall.amqp.control import connect
 from heimdall.commands.common.exits import ExitCode, error_exit
 from heimdall.commands.common.messages import silence_amqp, stdout
-from heimdall.commands.common.parameters import DEFAULT_URL, Url, option
+from heimdall.commands.common.parameters import DEFAULT_URL, Url, check_http, option
 from heimdall.errors import BrokerUnreachable, CaptureError
-from heimdall.wire.urls import parse_url
 from worker.commands.top.sources import Sources, View
 from worker.commands.top.view import render
 
 _DEFAULT_QUEUE: Final = "heimdall.inference"
 
 
-def _check_http(url: str | None) -> str | None:
-    """Refuse a URL that is not that of an HTTP server. The message omits it, because it may contain a password."""
-    if url is None:
-        return None
-    try:
-        parsed = parse_url(url)
-    except ValueError as error:
-        raise typer.BadParameter(f"it {error}") from None
-    if parsed.scheme not in {"http", "https"} or not parsed.host:
-        raise typer.BadParameter("it must be http://host:port, or https://")
-    return url
-
-
 def _check_each(urls: list[str] | None) -> list[str] | None:
-    return [url for url in urls if _check_http(url)] if urls else urls
+    return [url for url in urls if check_http(url)] if urls else urls
 
 
 Workers = Annotated[
@@ -43,9 +29,7 @@ Workers = Annotated[
 ]
 Management = Annotated[
     str | None,
-    option(
-        "--management-url URL", "URL of RabbitMQ's HTTP API, http://user:password@host:15672.", callback=_check_http
-    ),
+    option("--management-url URL", "URL of RabbitMQ's HTTP API, http://user:password@host:15672.", callback=check_http),
 ]
 Queue = Annotated[str, option("--queue", "Queue of the jobs.", envvar="HEIMDALL_QUEUE")]
 Interval = Annotated[float, option("--interval", "Seconds between updates.", min=0.2)]

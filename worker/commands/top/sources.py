@@ -2,9 +2,7 @@
 
 import asyncio
 import time
-from base64 import b64encode
 from collections.abc import Sequence
-from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass, replace
 from http import HTTPStatus
 from typing import Any, Final
@@ -22,6 +20,7 @@ from heimdall.amqp.control import ROLL_CALL_S, Fleet, is_duplicate
 from heimdall.errors import reason_of
 from heimdall.wire.control import CommandReply, Rollback
 from heimdall.wire.job import EXCHANGE
+from worker.amqp.management import get
 from worker.amqp.topology import DEAD, UNROUTED
 from worker.commands.ctl.status import SHARED_NAME, difference, parts_of, rollbacks_of
 from worker.commands.top.figures import Reading, WorkerRates, figures, read_metrics
@@ -179,7 +178,7 @@ class Sources:
 
     async def _ask_management(self, http: aiohttp.ClientSession, url: str, queue: QueueFigures) -> QueueFigures:
         """Add what AMQP does not provide. Figures from AMQP take precedence, because they are newer."""
-        async with _get(http, url, f"/api/queues/{quote(self._vhost, safe='')}/{queue.name}") as answer:
+        async with get(http, url, f"/api/queues/{quote(self._vhost, safe='')}/{queue.name}") as answer:
             if answer.status == HTTPStatus.NOT_FOUND:  # If AMQP knows the queue, the API has not noticed it yet.
                 return queue if queue.ready is not None else replace(queue, present=False)
             answer.raise_for_status()
@@ -215,7 +214,7 @@ class Sources:
 
     async def _measure_one(self, http: aiohttp.ClientSession, url: str) -> WorkerRates | str:
         try:
-            async with _get(http, url, "/metrics") as answer:
+            async with get(http, url, "/metrics") as answer:
                 answer.raise_for_status()
                 reading = read_metrics(await answer.text(), time.monotonic())
         except (aiohttp.ClientError, TimeoutError, ValueError) as error:
@@ -224,13 +223,6 @@ class Sources:
         before = self._readings.get(url, reading)
         self._readings[url] = reading
         return figures(before, reading)
-
-
-def _get(http: aiohttp.ClientSession, base: str, path: str) -> AbstractAsyncContextManager[aiohttp.ClientResponse]:
-    """Request a page with the URL's login in UTF-8, as RabbitMQ expects it; aiohttp would send Latin-1."""
-    url = URL(base.rstrip("/") + path)
-    login = b64encode(f"{url.user}:{url.password or ''}".encode()).decode()
-    return http.get(url.with_user(None), headers={"Authorization": f"Basic {login}"} if url.user else None)
 
 
 def _joined(answered: dict[str, CommandReply], measured: dict[str, WorkerRates]) -> list[WorkerFigures]:

@@ -1,0 +1,288 @@
+"""One interface to redis-py's clients for a single Redis, for Sentinel and for Cluster, with a time limit per call."""
+
+import asyncio
+from collections.abc import Awaitable, Sequence
+from contextlib import suppress
+from functools import cache
+from hashlib import sha1
+from typing import Any, Final
+
+import redis.exceptions
+from redis.asyncio import ConnectionPool, Redis, RedisCluster
+from redis.asyncio.cluster import ClusterNode
+from redis.asyncio.connection import parse_url
+from redis.asyncio.retry import Retry
+from redis.backoff import NoBackoff
+from redis.exceptions import NoScriptError, RedisClusterException, RedisError
+
+from heimdall.store.sentinels import Sentinels
+from heimdall.wire.urls import RedisAddress, redis_address
+
+Word = bytes | str | int | float
+FAILURES: Final = (RedisError, OSError, TimeoutError)
+"""What a call raises if Redis does not answer, or refuses."""
+_IGNORED: Final = ("decode_responses", "encoding", "legacy_responses", "timeout")
+"""URL parameters without effect: replies must keep their form, and no call waits for a free connection."""
+_MAX_CONNECTIONS: Final = 10_000
+"""Redis's own default limit. With redis-py's, the 101st concurrent call would fail."""
+_NODE_TIME: Final = 0.4
+"""Fraction of the time limit for one Sentinel or cluster node, so that a silent one leaves time to ask another."""
+_SENTINEL_POLL_S: Final = 0.25
+"""Adds to the second that a Sentinel needs to notice a promotion. A planned failover loses the writes of both."""
+_PROBED_KEYS: Final = 2000
+"""So many keys miss a primary with 1 % of the slots with a probability of 2e-9."""
+# ARGV: for each key, a value and its lifetime in seconds. An error for one key must not prevent the others from being
+# set.
+_SET_NEW: Final = """
+local before = {}
+for i, key in ipairs(KEYS) do
+  before[i] = redis.pcall('SET', key, ARGV[2 * i - 1], 'NX', 'GET', 'EX', ARGV[2 * i])
+end
+return before
+"""
+
+
+def connect(url: str, timeout: float) -> "RedisClient":
+    """Make a client whose calls end within `timeout` seconds, or the URL's `socket_timeout`. It connects on first use.
+
+    Raises:
+        ValueError: the URL or one of its parameters is not valid.
+    """
+    address = redis_address(url)
+    try:
+        options: dict[str, Any] = {
+            name: value for name, value in parse_url(address.first_url).items() if name not in _IGNORED
+        }
+        timeout = options.get("socket_timeout", timeout)
+        options.setdefault("socket_connect_timeout", timeout)
+        options["socket_timeout"] = None  # With one, each write would start a task.
+        options["max_connections"] = _MAX_CONNECTIONS
+        options["protocol"] = 2  # With 3, redis-py takes a closed connection for one with a maintenance message.
+        if "password" not in options:
+            # Redis says why it refuses a connection, and closes it. Only a first command that awaits its reply, AUTH
+            # or this check's PING, reads the reason.
+            options.setdefault("health_check_interval", 1)
+        kind = {"single": RedisClient, "sentinel": _SentinelClient, "cluster": _ClusterClient}[address.kind]
+        return kind(address, options, timeout)
+    except (AttributeError, TypeError, RedisError, RedisClusterException) as error:
+        raise ValueError(str(error)) from None
+
+
+class RedisClient:
+    """The client of a single Redis. Made by `connect`. Calls raise `FAILURES`, and may be cancelled."""
+
+    def __init__(self, address: RedisAddress, options: dict[str, Any], timeout_s: float) -> None:
+        self.kind = address.kind
+        self.encrypted = address.first_url.startswith("rediss:")
+        self._timeout_s = timeout_s
+        self._redis = self._make(address, options)
+
+    async def execute(self, *words: Word) -> Any:
+        """Send a command with at most one key, and return the reply as redis-py parses it."""
+        return await self._call(self._redis.execute_command(*words))
+
+    async def on_primaries(self, *words: Word) -> list[Any]:
+        """Send a command without keys to every primary, and return their replies."""
+        return [await self.execute(*words)]
+
+    async def key_on_each_primary(self, prefix: str) -> list[str]:
+        """Names for test keys that together reach every primary."""
+        return [f"{prefix}0", f"{prefix}1"]  # Keys of two slots reveal a cluster behind the URL of a single Redis.
+
+    async def get_all(self, keys: Sequence[str | bytes]) -> list[bytes | None]:
+        """The value of each key; None if it is missing or not a string."""
+        return list(await self.execute("MGET", *keys))
+
+    async def set_new(self, entries: Sequence[tuple[str, bytes, int]]) -> list[Any]:
+        """Set keys unless they exist. An entry has key, value, and lifetime in seconds.
+
+        Returns:
+            For each entry None if it was set, the value that it had already, or Redis's refusal.
+        """
+        # One script, because parsing a reply for each key takes longer than Redis needs to set it.
+        arguments = [word for entry in entries for word in entry[1:]]
+        return list(await self.run_script(_SET_NEW, [entry[0] for entry in entries], arguments))
+
+    async def pipeline(self, commands: Sequence[Sequence[Word]], *, atomic: bool = False) -> list[Any]:
+        """Send commands, each with one key, in one write per primary. Returns the replies, or raises the first error.
+
+        With `atomic`, they form a transaction, except on a cluster.
+        """
+        pipeline = self._redis.pipeline(transaction=atomic and self.kind != "cluster")
+        for words in commands:
+            pipeline.execute_command(*words)
+        return list(await self._call(_replies(pipeline)))
+
+    async def run_script(self, script: str, keys: Sequence[str], arguments: Sequence[Word]) -> Any:
+        """Run a Lua script, and load it first if Redis does not have it. On a cluster, it may have only one key."""
+        words = ("EVALSHA", _digest(script), len(keys), *keys, *arguments)
+        try:
+            return await self.execute(*words)
+        except NoScriptError:
+            await self.execute("SCRIPT LOAD", script)
+            return await self.execute(*words)
+
+    async def rediscover(self) -> None:
+        """Look for the primary again after a failure: idle connections may lead to what has become a replica."""
+        await self._call(self._redis.connection_pool.disconnect(inuse_connections=False))
+
+    async def close(self) -> None:
+        """Close all connections. Never raises. The next call connects again."""
+        with suppress(*FAILURES):
+            await self._limited(self._redis.aclose())
+
+    def _make(self, _address: RedisAddress, options: dict[str, Any]) -> Any:
+        return _checked(Redis.from_pool(ConnectionPool(**options)))
+
+    def _call(self, call: Awaitable[Any]) -> Awaitable[Any]:
+        """Every command passes through here, so that subclasses can add to it."""
+        return self._limited(call)
+
+    async def _limited(self, call: Awaitable[Any]) -> Any:
+        task = asyncio.current_task()
+        assert task is not None
+        cancellations = task.cancelling()
+        try:
+            async with asyncio.timeout(self._timeout_s):
+                return await call
+        except TimeoutError:
+            raise redis.exceptions.TimeoutError(f"Timeout: no answer within {self._timeout_s} s") from None
+        except RuntimeError as error:  # uvloop raises it for a write to a connection that has just been closed.
+            raise redis.exceptions.ConnectionError(f"the connection was closed: {error}") from error
+        finally:
+            if task.cancelling() > cancellations:  # Python 3.11's `wait_for`, which redis-py uses, may swallow it.
+                raise asyncio.CancelledError
+
+
+class _SentinelClient(RedisClient):
+    """The client of the primary that Sentinels name. From its first call until `close`, it follows failovers."""
+
+    _following: asyncio.Task[None] | None = None
+
+    async def rediscover(self) -> None:
+        self._sentinels.rotate()
+        await super().rediscover()
+
+    async def close(self) -> None:
+        following, self._following = self._following, None
+        if following is not None:
+            following.cancel()
+            await asyncio.wait([following])
+        await super().close()
+        for sentinel in self._sentinels.sentinels:
+            with suppress(*FAILURES):
+                await self._limited(sentinel.aclose())
+
+    def _make(self, address: RedisAddress, options: dict[str, Any]) -> Any:
+        options = _for_any_node(options)
+        for_sentinels = {
+            "username": options.pop("sentinel_username", None),
+            "password": options.pop("sentinel_password", None),
+            "protocol": options["protocol"],
+            "retry": Retry(NoBackoff(), 0),
+            **{name: value for name, value in options.items() if name.startswith("ssl")},
+            **_node_timeouts(self._timeout_s),
+        }
+        self._sentinels = Sentinels(address.nodes, sentinel_kwargs=for_sentinels)
+        return _checked(self._sentinels.master_for(address.service, **options))
+
+    def _call(self, call: Awaitable[Any]) -> Awaitable[Any]:
+        if self._following is None:
+            self._following = asyncio.create_task(self._follow_primary())
+        return self._limited(call)
+
+    async def _follow_primary(self) -> None:
+        """Leave a primary that was replaced. redis-py asks the Sentinels only when it connects.
+
+        After a planned failover, the old primary accepts writes for another ten seconds, and then discards them.
+        """
+        pool, known = self._redis.connection_pool, None
+        while True:
+            await asyncio.sleep(_SENTINEL_POLL_S)
+            with suppress(*FAILURES):
+                previous = known or pool.master_address
+                known = await self._limited(pool.get_master_address())
+                if previous not in (None, known):
+                    await self._limited(pool.disconnect())  # Calls in progress fail, rather than write in vain.
+
+
+class _ClusterClient(RedisClient):
+    """The client of a Redis Cluster, where one command cannot have keys of several slots."""
+
+    async def on_primaries(self, *words: Word) -> list[Any]:
+        await self._call(self._redis.initialize())
+        primaries = self._redis.get_primaries()
+        return [await self._call(self._redis.execute_command(*words, target_nodes=node)) for node in primaries]
+
+    async def key_on_each_primary(self, prefix: str) -> list[str]:
+        async def choose() -> list[str]:
+            await self._redis.initialize()
+            keys = (f"{prefix}{number}" for number in range(_PROBED_KEYS))
+            return list({self._redis.get_node_from_key(key).name: key for key in keys}.values())
+
+        return list(await self._call(choose()))
+
+    async def get_all(self, keys: Sequence[str | bytes]) -> list[bytes | None]:
+        return list(await self._call(self._redis.mget_nonatomic(keys)))
+
+    async def set_new(self, entries: Sequence[tuple[str, bytes, int]]) -> list[Any]:
+        pipeline = self._redis.pipeline()
+        for key, value, life_s in entries:
+            pipeline.execute_command("SET", key, value, "NX", "GET", "EX", life_s, get=True)
+        return list(await self._call(_replies(pipeline, returned=(redis.exceptions.ResponseError,))))
+
+    async def rediscover(self) -> None:
+        await self.on_primaries("PING")  # If one fails, redis-py reads the slots again.
+
+    def _make(self, address: RedisAddress, options: dict[str, Any]) -> Any:
+        return RedisCluster(
+            startup_nodes=[ClusterNode(host, port) for host, port in address.nodes],
+            dynamic_startup_nodes=False,  # The URL's host names outlive the addresses of the nodes.
+            retry=Retry(NoBackoff(), 1),  # It reads the slots again before the retry.
+            **_for_any_node(options) | _node_timeouts(self._timeout_s),
+        )
+
+    async def _call(self, call: Awaitable[Any]) -> Any:
+        try:
+            return await self._limited(call)
+        except RedisClusterException as error:  # It is not a RedisError.
+            if isinstance(error.__cause__, redis.exceptions.AuthenticationError):
+                raise error.__cause__ from None
+            # redis-py says this for any refusal of CLUSTER SLOTS.
+            both = "this is not a Redis Cluster, or the login lacks the permission cluster|slots"
+            message = str(error).replace("Cluster mode is not enabled on this node", both)
+            raise redis.exceptions.ConnectionError(message) from error
+        except AttributeError as error:  # redis-py does not know a new primary until its first slot has arrived.
+            raise redis.exceptions.ConnectionError(f"the cluster's nodes are changing: {error}") from error
+
+
+async def _replies(pipeline: Any, returned: tuple[type[Exception], ...] = ()) -> list[Any]:
+    """Run a pipeline, and raise its first error that is not to be `returned`. redis-py would quote the values."""
+    replies: list[Any] = await pipeline.execute(raise_on_error=False)
+    for reply in replies:
+        if isinstance(reply, Exception) and not isinstance(reply, returned):
+            raise reply
+    return replies
+
+
+def _checked(client: Any) -> Any:
+    """Check a client's parameters, without connecting."""
+    client.connection_pool.make_connection()
+    return client
+
+
+def _for_any_node(options: dict[str, Any]) -> dict[str, Any]:
+    """The options of the URL's first node, without its address."""
+    if "connection_class" not in options and any(name.startswith("ssl") for name in options):
+        raise ValueError("ssl parameters have no effect without TLS: the scheme must start with rediss+")
+    common = {name: value for name, value in options.items() if name not in ("host", "port", "connection_class")}
+    return common | {"ssl": "connection_class" in options}
+
+
+def _node_timeouts(timeout_s: float) -> dict[str, Any]:
+    return dict.fromkeys(("socket_timeout", "socket_connect_timeout"), _NODE_TIME * timeout_s)
+
+
+@cache
+def _digest(script: str) -> str:
+    return sha1(script.encode(), usedforsecurity=False).hexdigest()

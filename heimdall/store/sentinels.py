@@ -1,0 +1,46 @@
+"""Ask Redis Sentinels for the address of the primary."""
+
+from redis.asyncio import Redis, Sentinel
+from redis.asyncio.sentinel import MasterNotFoundError
+from redis.exceptions import AuthenticationError, RedisError
+
+
+class Sentinels(Sentinel):
+    """Names a new primary as soon as it is promoted, and explains why none is found.
+
+    redis-py reads `SENTINEL MASTERS`, which names the old primary until all replicas have been reconfigured.
+    """
+
+    async def discover_master(self, service_name: str) -> tuple[str, int]:
+        """Host and port of the primary, according to the first Sentinel that knows the service.
+
+        Raises:
+            MasterNotFoundError: none does; the message has the reason of each.
+        """
+        reasons: list[str] = []
+        cause: RedisError | None = None
+        for sentinel in list(self.sentinels):
+            try:
+                address = await sentinel.execute_command("SENTINEL", "GET-MASTER-ADDR-BY-NAME", service_name)  # type: ignore[no-untyped-call]
+            except AuthenticationError:
+                reason = "it refuses the login: check sentinel_username and sentinel_password after the URL's ?"
+            except RedisError as error:
+                cause = error
+                reason = "it is not a Sentinel" if "unknown command" in str(error) else str(error)
+            else:
+                if address:
+                    return address[0].decode(), int(address[1])
+                reason = "it monitors no service of this name"
+            where = sentinel.connection_pool.connection_kwargs
+            reasons.append(f"{where['host']}:{where['port']}: {reason}")
+            self._ask_last(sentinel)
+        listed = "; ".join(sorted(reasons))
+        raise MasterNotFoundError(f"no Sentinel names the primary of {service_name!r} ({listed})") from cause
+
+    def rotate(self) -> None:
+        """Ask another Sentinel first. One that is cut off from the others keeps naming a dead primary."""
+        self._ask_last(self.sentinels[0])
+
+    def _ask_last(self, sentinel: Redis) -> None:
+        self.sentinels.remove(sentinel)
+        self.sentinels.append(sentinel)

@@ -1,0 +1,106 @@
+"""Every way to publish reaches a second model by its routing key, and the first model without one."""
+
+import json
+from uuid import uuid4
+
+import pytest
+from typer.testing import CliRunner
+
+import heimdall
+from heimdall.cli import app
+from heimdall.testing import LocalClient
+from tests.support.gateways import running_gateway
+from tests.support.models import SAMPLE_RATE, metadata, tone, write_model
+from tests.support.station import PATIENCE_S
+from tests.support.waiting import until, wait_until
+from worker.rollout.registry.client import Registry
+
+KEY = "localize.vhf"
+CAPTURE = heimdall.Capture(
+    samples=tone(), sample_rate=SAMPLE_RATE, receivers=[heimdall.receiver("a", latitude=45, longitude=7.5)]
+)
+
+
+@pytest.fixture(scope="module")
+def station(shared_station, tmp_path_factory):
+    """Workers of the models `heimdall` and `vhf`, which share RabbitMQ and Redis."""
+    Registry(shared_station.tracking_uri, "vhf").register(write_model(tmp_path_factory.mktemp("vhf") / "model.onnx"))
+    shared_station.worker(HEIMDALL_MODEL_NAME="vhf", HEIMDALL_ROUTING_KEY=KEY, HEIMDALL_QUEUE="heimdall.inference.vhf")
+    return shared_station
+
+
+@pytest.fixture
+def recording(tmp_path):
+    """The path of a SigMF recording with a unique name."""
+    path = tmp_path / f"{uuid4().hex[:8]}.sigmf-meta"
+    path.write_text(json.dumps(metadata()))
+    path.with_suffix(".sigmf-data").write_bytes(tone())
+    return path
+
+
+def run(station, *words):
+    """Run a command in the environment of the second model's workers, which must not affect it."""
+    env = {"HEIMDALL_AMQP_URL": station.amqp_url, "HEIMDALL_REDIS_URL": station.redis_url, "HEIMDALL_ROUTING_KEY": KEY}
+    return CliRunner().invoke(app, list(map(str, words)), env=env)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("options", "model"), [({}, "heimdall"), ({"routing_key": KEY}, "vhf")])
+def test_a_client_locates_and_publishes_with_its_key(station, options, model):
+    """The blocking client passes it on to the asynchronous one."""
+    with heimdall.BlockingClient(station.amqp_url, **options) as client:
+        assert client.locate(CAPTURE, timeout=PATIENCE_S).model.name == model
+        job_id = client.publish(CAPTURE)
+    assert json.loads(wait_until(lambda: station.redis.get(f"heimdall:result:{job_id}")))["model"]["name"] == model
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("options", "model"), [((), "heimdall"), (("--routing-key", KEY), "vhf")])
+async def test_the_gateway_asks_and_describes_the_model_of_its_key(station, options, model):
+    """Whichever model's worker wrote to Redis last."""
+    await until(lambda: len(station.redis.keys("heimdall:model:pages:*")) == 2)
+    parts = {"metadata": json.dumps(metadata()).encode(), "dataset": tone()}
+    with running_gateway(station, *options) as gateway:
+        async with gateway.client() as http:
+            assert (await http.post("/predict", files=parts)).json()["model"]["name"] == model
+            station.redis.set("heimdall:model:pages", '{"/model/info": {"model": {"name": "a third"}}}')
+            assert (await http.get("/model/info")).json()["model"]["name"] == model
+
+
+@pytest.mark.slow
+def test_locate_and_doctor_use_the_option(station, recording):
+    """A key without a queue is named in the error."""
+    for options, model in [((), "heimdall"), (("--routing-key", KEY), "vhf")]:
+        assert json.loads(run(station, "locate", recording, "--json", *options).stdout)["model"]["name"] == model
+    unbound = run(station, "doctor", "--client", "--routing-key", "localize.uhf", "--timeout", 2)
+    assert (unbound.exit_code, "bound to localize.uhf" in unbound.output) == (1, True)
+    local = run(station, "locate", recording, "--local", "--routing-key", KEY)
+    assert (local.exit_code, "--routing-key does not apply" in local.output) == (2, True)
+
+
+@pytest.mark.slow
+def test_one_journal_publishes_a_recording_to_both_models(station, recording, tmp_path):
+    """The second model neither misses it, nor repeats the first one's stored result."""
+    for options in [(), ("--routing-key", KEY)]:
+        ran = run(station, "publish", recording, "--journal", tmp_path / "journal", "--ask", PATIENCE_S, *options)
+        assert ran.exit_code == 0, ran.output
+    stored = station.redis.mget(station.redis.keys(f"heimdall:result:{recording.stem}-*"))
+    assert sorted(json.loads(result)["model"]["name"] for result in stored) == ["heimdall", "vhf"]
+
+
+@pytest.mark.parametrize("client", [heimdall.HeimdallClient, heimdall.BlockingClient, LocalClient])
+@pytest.mark.parametrize("key", ["vhf", "", None, "localize.", "localize.a b", "localize." + "x" * 247])
+def test_a_key_that_no_worker_can_have_is_refused(client, key):
+    """Its jobs would wait in `heimdall.unrouted`."""
+    with pytest.raises(heimdall.CaptureError, match="routing key"):
+        client("amqp://localhost/", routing_key=key)
+
+
+def test_the_local_client_records_its_key():
+    """A blocking client around it cannot change the key, and says so."""
+    local = LocalClient(routing_key=KEY)
+    with heimdall.BlockingClient(local) as client:
+        client.publish(CAPTURE)
+    assert [job.routing_key for job in local.jobs] == [KEY]
+    with pytest.raises(heimdall.CaptureError, match="routing_key does not apply"):
+        heimdall.BlockingClient(local, routing_key="localize.uhf")

@@ -1,0 +1,216 @@
+"""Every user of Redis works under Sentinel and on a Cluster, with the shipped files."""
+
+import asyncio
+import json
+import re
+from contextlib import asynccontextmanager, suppress
+from unittest.mock import Mock
+
+import pytest
+
+from heimdall.doctor.finding import State
+from heimdall.outcomes import Outcomes, StoreUnreachable
+from heimdall.store.client import FAILURES, connect
+from tests.support.own_servers import needs_own_servers
+from tests.support.redis_groups import SERVICE, redis_cluster, redis_sentinel
+from tests.support.services import NOBODY
+from tests.support.waiting import until
+from worker.commands.dead.replay import StoredOutcomes, StoredState
+from worker.commands.doctor.store import examine_store
+from worker.config import Settings
+from worker.factory import build_store
+from worker.store.cache import FrontEntry, OutputCache, row_key
+from worker.store.evidence import EvidenceStore
+from worker.store.fleet import FleetBoard
+from worker.store.outcomes import OutcomeStore
+from worker.store.shares import Shares, Stored
+from worker.telemetry.metrics import Metrics
+
+pytestmark = needs_own_servers
+
+NAMES = [f"job-{number}" for number in range(30)]
+
+
+@pytest.fixture(scope="module")
+def sentinel():
+    """The smallest deployment with Sentinel."""
+    with redis_sentinel(replicas=1, sentinels=1, tls=True) as started:
+        yield started
+
+
+@pytest.fixture(scope="module")
+def cluster():
+    """Three primaries. Without TLS, whose handshakes cost too much time for the quick tests."""
+    with redis_cluster(replicas=0) as started:
+        yield started
+
+
+@pytest.fixture(scope="module")
+def cluster_with_tls():
+    """Three primaries with TLS."""
+    with redis_cluster(replicas=0, tls=True) as started:
+        yield started
+
+
+@pytest.fixture(params=["sentinel", "cluster", pytest.param("cluster_with_tls", marks=pytest.mark.slow)])
+def group(request):
+    """Each kind of deployment."""
+    return request.getfixturevalue(request.param)
+
+
+@asynccontextmanager
+async def worker_store(group):
+    """A worker's connection, once Redis has passed its test, and the outcomes in it."""
+    connection = build_store(Settings(redis_url=group.url("worker")), Metrics(), lambda _: None)
+    outcomes = OutcomeStore(connection, 60)
+    watching = asyncio.create_task(connection.watch())
+    try:
+        await until(lambda: connection.up)
+        yield connection, outcomes
+    finally:
+        watching.cancel()
+        await asyncio.wait([watching])
+        await connection.close()
+
+
+async def complaints(url):
+    """What the doctor finds that is not well, as texts."""
+    findings = [finding async for finding in examine_store(Settings(redis_url=url))]
+    return [str(finding) for finding in findings if finding.state is not State.WELL]
+
+
+async def test_all_calls_of_a_worker_take_keys_of_many_slots(group):
+    """Outcomes, crash counts, cache, quotas, beacons' evidence and the fleet's messages."""
+    async with worker_store(group) as (connection, outcomes):
+        first = {name: name.encode() for name in NAMES}
+        assert await outcomes.save(list(first.items())) == list(first.values())
+        assert await outcomes.save([(name, b"second") for name in NAMES]) == list(first.values())
+        assert await outcomes.lookup([*NAMES, "absent"]) == first
+
+        assert [await outcomes.count_suspect(name) for name in "aab"] == [1, 2, 1]
+        await outcomes.clear_suspects("ab")
+        assert await outcomes.count_suspect("a") == 1
+
+        cache = OutputCache(connection, 60)
+        fronts = {row_key(b"", body): FrontEntry(body, (0,), clipped=False) for body in first.values()}
+        await cache.store(fronts, {})
+        assert await cache.fronts(list(fronts)) == fronts
+
+        await Shares(connection, 0.2, 60).fill([Stored(name, name, 1000, 60) for name in NAMES])
+        assert all(await connection.commands.get_all([f"heimdall:publisher:{name}" for name in NAMES]))
+
+        evidence = EvidenceStore(connection.commands, 60)
+        assert await evidence.are_new([*NAMES, NAMES[0]]) == [True] * len(NAMES) + [False]
+        assert [await evidence.update("2", lambda before: (before + b"x", before)) for _ in range(2)] == [b"", b"x"]
+
+        own, other = (FleetBoard(connection.commands, "model") for _ in range(2))
+        await other.exchange_reports(b"other")
+        assert sorted(await own.exchange_reports(b"own")) == [b"other", b"own"]
+        await other.post_notice("2", b"rolled back")
+        assert await own.notices(["1", "2", "3"]) == [b"rolled back"]
+
+
+async def test_a_replay_deletes_and_restores_the_error_that_a_client_reads(group):
+    """Each with its own shipped user."""
+    error, letter = json.dumps({"code": "internal"}).encode(), Mock(job_id="failed")
+    writer, replay = connect(group.url("worker"), 30), StoredOutcomes(group.url("operator"))
+    await writer.set_new([("heimdall:result:failed", error, 60)])
+    async with Outcomes(group.url("client")) as outcomes:
+        assert await replay.delete_error(letter) is StoredState.FREE
+        assert await outcomes.stored("failed") is None
+        await replay.restore_error(letter)
+        assert await outcomes.stored("failed") == error
+    await replay.close()
+    await writer.close()
+
+
+async def test_the_doctor_complains_only_of_missing_replicas(sentinel, cluster):
+    """The shipped users and settings pass all other checks."""
+    assert await complaints(sentinel.url("worker")) == []
+    (complaint,) = await complaints(cluster.url("worker"))
+    assert "without a replica: 3 of 3" in complaint
+
+
+@pytest.mark.parametrize("permission", ["cluster|slots", "command", "asking"])
+async def test_the_doctor_names_a_missing_permission_for_a_cluster(cluster, permission):
+    """The users of earlier releases have none of them."""
+    for node in cluster.nodes:
+        node.admin.execute_command("ACL SETUSER", "limited", "on", ">limited", "~*", "+@all", f"-{permission}")
+    assert re.search(
+        f"permissions? (to run the ')?{re.escape(permission)}",
+        (await complaints(cluster.url("limited")))[0].replace("\\", ""),
+    )
+
+
+async def test_any_full_primary_makes_the_cluster_full(cluster):
+    """The worker's test reaches every primary, and the quotas see the fullest."""
+    async with worker_store(cluster) as (connection, _):
+        assert connection.max_memory == 3 * 2**31
+        for node in cluster.nodes:
+            node.admin.config_set("maxmemory", 1)
+            try:
+                with pytest.raises(FAILURES, match="maxmemory"):
+                    await connection.prove()
+                await connection.memory_bytes()
+                assert connection.usage > 1
+            finally:
+                node.admin.config_set("maxmemory", "2gb")
+
+
+@pytest.mark.parametrize(
+    ("right", "wrong", "said"),
+    [
+        ("=discovery", "=c4nary", "check sentinel_username and sentinel_password"),
+        (f"/{SERVICE}/", "/other/", "monitors no service of this name"),
+        ("client:client", "client:c4nary", "invalid username-password"),
+        ("ssl_ca_certs", "client_name", "certificate verify failed"),
+    ],
+)
+async def test_a_mistake_in_a_sentinel_url_is_named_without_the_password(sentinel, right, wrong, said):
+    """A dead Sentinel before the live one does not hide the cause."""
+    url = sentinel.url("client").replace(right, wrong).replace("@", f"@{NOBODY},")
+    async with Outcomes(url) as outcomes:
+        with pytest.raises(StoreUnreachable, match=said) as raised:
+            await outcomes.stored("job")
+    assert "c4nary" not in str(raised.value)
+
+
+@pytest.mark.parametrize(
+    ("kind", "path", "said"), [("sentinel", "/x", "not a Sentinel"), ("cluster", "", "not a Redis Cl")]
+)
+async def test_a_single_redis_behind_another_scheme_is_named(redis_url, kind, path, said):
+    """The error says what the server is not."""
+    async with Outcomes(redis_url.replace("redis:", f"redis+{kind}:").rpartition("/")[0] + path) as outcomes:
+        with pytest.raises(StoreUnreachable, match=said):
+            await outcomes.stored("job")
+
+
+async def test_no_cancellation_is_swallowed_on_a_cluster(cluster):
+    """redis-py's `wait_for` may ignore one in Python 3.11, and a polling client would then go on."""
+    async with Outcomes(cluster.url("client")) as outcomes:
+        await outcomes.stored("absent")
+        for steps in range(40):
+            polling = asyncio.create_task(outcomes.get("absent", wait_s=20))
+            for _ in range(steps):
+                await asyncio.sleep(0)
+            polling.cancel()
+            await asyncio.wait([polling])
+            assert polling.cancelled()
+
+
+async def test_a_client_leaves_the_old_primary_while_that_still_answers():
+    """After a planned failover. The old primary is kept from becoming a replica, which would end the connection."""
+    with redis_sentinel(replicas=1, sentinels=1) as group:
+        old, new = group.nodes
+        old.admin.execute_command("ACL SETUSER", "sentinel", "-slaveof", "-replicaof", "-failover", "-client|kill")
+        client = connect(group.url("worker"), 30)
+
+        async def is_at(node):
+            with suppress(*FAILURES):
+                return (await client.execute("INFO", "server"))["tcp_port"] == node.port
+
+        assert await is_at(old)
+        group.sentinels[0].admin.execute_command("SENTINEL", "FAILOVER", SERVICE)
+        await until(lambda: is_at(new))
+        assert old.is_primary()
+        await client.close()

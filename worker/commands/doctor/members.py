@@ -1,0 +1,70 @@
+"""Check that the queues survive the loss of a RabbitMQ node. Only the HTTP API shows their members."""
+
+from collections.abc import Mapping
+from http import HTTPStatus
+from typing import Any, Final
+from urllib.parse import quote
+
+import aiohttp
+
+from heimdall.doctor.finding import Finding, Findings, Part
+from heimdall.errors import reason_of
+from heimdall.wire.urls import parse_url, split_urls
+from worker.amqp import management
+from worker.amqp.topology import DEAD, UNROUTED
+
+_BROKER: Final = Part("RabbitMQ")
+_ALL: Final = "members of the queues"
+_SURVIVING: Final = 3
+"""The fewest members of which a majority remains when one is lost."""
+_TIMEOUT_S: Final = 15.0
+_ADVICE: Final = "give --management-url http://operator:PASSWORD@HOST:15672, with a user that has the tag monitoring"
+
+
+async def examine_members(amqp_url: str, job_queue: str, management_url: str | None) -> Findings:
+    """Check the members of each queue that jobs pass through.
+
+    Yields:
+        A finding for each; without `management_url`, a reminder if the broker has several URLs.
+    """
+    urls = split_urls(amqp_url)
+    if management_url is None:
+        if len(urls) > 1:
+            yield _BROKER.note(_ALL, "not checked: a queue with one member stops with its node", _ADVICE)
+        return
+    vhost = quote(parse_url(urls[0]).path.removeprefix("/") or "/", safe="")
+    try:
+        async with aiohttp.ClientSession(timeout=aiohttp.ClientTimeout(total=_TIMEOUT_S)) as http:
+            async with management.get(http, management_url, "/api/nodes") as answer:
+                answer.raise_for_status()
+                nodes = len(await answer.json())
+            for name in (job_queue, DEAD, UNROUTED):
+                async with management.get(http, management_url, f"/api/queues/{vhost}/{name}") as answer:
+                    if answer.status == HTTPStatus.NOT_FOUND:
+                        yield _BROKER.skipped(f"members of {name}", "the queue does not exist")
+                        continue
+                    answer.raise_for_status()
+                    yield judge_members(await answer.json(), max(nodes, len(urls)))
+    except (aiohttp.ClientError, TimeoutError) as error:
+        yield _BROKER.wrong(_ALL, f"management API: {reason_of(error)}", _ADVICE)
+
+
+def judge_members(queue: Mapping[str, Any], nodes: int) -> Finding:
+    """Judge a queue, as the HTTP API describes it, in a cluster that should have so many nodes."""
+    what = f"members of {queue['name']}"
+    if nodes == 1:
+        return _BROKER.well(what, "1, on the broker's only node")
+    if queue.get("type") != "quorum":
+        return _BROKER.wrong(what, "it is not a quorum queue, and stops with its node", "replace it by a quorum queue")
+    members = queue.get("members")
+    if not members:
+        return _BROKER.note(what, "the management API does not list them yet", "try again in a few seconds")
+    if len(members) < _SURVIVING:
+        found = f"{len(members)} of {nodes} nodes ({', '.join(members)}): the queue stops if one member does"
+        return _BROKER.wrong(what, found, "join three nodes, and run `rabbitmq-queues grow NODE all` for each new one")
+    offline = sorted(set(members) - set(queue.get("online", members)))
+    if offline:
+        complain = _BROKER.note if 2 * len(offline) < len(members) else _BROKER.wrong
+        found = f"{len(members)}; offline: {', '.join(offline)}"
+        return complain(what, found, "start what is offline: the queue needs a majority of its members")
+    return _BROKER.well(what, f"{len(members)}, all online")

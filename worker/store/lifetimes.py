@@ -1,0 +1,53 @@
+"""Tell the operator when outcomes are kept for less than the configured time."""
+
+import time
+from typing import Final, NamedTuple
+
+import structlog
+
+log = structlog.get_logger(__name__)
+
+REMEMBERED_S: Final = 60.0
+"""A shortened lifetime is reported for so long after its last use, so that no scrape misses it."""
+
+
+class _Shortened(NamedTuple):
+    life_s: int
+    logged_life_s: int
+    at: float
+
+
+class LifetimeReport:
+    """The publishers whose outcomes were recently stored for less than `full_life_s` seconds."""
+
+    def __init__(self, full_life_s: int) -> None:
+        self._full_life_s = full_life_s
+        self._publishers: dict[str | None, _Shortened] = {}
+
+    def shortest_s(self) -> int:
+        """The lifetime in force for the publisher that is worst off."""
+        entries = list(self._publishers.values())  # A copy, because metrics may be collected in another thread.
+        return min((entry.life_s for entry in entries), default=self._full_life_s)
+
+    def shortened(self, publisher: str | None, life_s: int, usage: float) -> None:
+        """Record a shortened lifetime. It is logged the first time, and whenever it has halved since."""
+        known = self._publishers.get(publisher)
+        if known is not None and life_s > known.logged_life_s / 2:
+            self._publishers[publisher] = known._replace(life_s=life_s, at=time.monotonic())
+            return
+        self._publishers[publisher] = _Shortened(life_s, life_s, time.monotonic())
+        log.warning(
+            "store.lifetime_shortened",
+            publisher=publisher,
+            lifetime_s=life_s,
+            configured_s=self._full_life_s,
+            redis_usage=round(usage, 2),
+            remedy="raise Redis's maxmemory, or lower HEIMDALL_RESULT_TTL_S",
+        )
+
+    def forget_old(self) -> None:
+        """Stop reporting the publishers that have had no shortened lifetime for a while."""
+        for publisher, entry in list(self._publishers.items()):
+            if time.monotonic() - entry.at > REMEMBERED_S:
+                del self._publishers[publisher]
+                log.info("store.lifetime_restored", publisher=publisher)

@@ -20,6 +20,7 @@ pytestmark = [pytest.mark.slow, needs_own_servers]
 REGISTRY_DOWN = 15
 REDIS_FAILS_OVER = 25
 EXCHANGE_DELETED = 40
+CLUSTER_PRIMARY_KILLED = 47
 ROOT = Path(__file__).resolve().parents[2]
 
 
@@ -45,7 +46,7 @@ def test_the_short_form(tmp_path: Path) -> None:
 
 
 @pytest.mark.timeout(900)
-@pytest.mark.parametrize("number", [REGISTRY_DOWN, REDIS_FAILS_OVER, EXCHANGE_DELETED])
+@pytest.mark.parametrize("number", [REGISTRY_DOWN, REDIS_FAILS_OVER, EXCHANGE_DELETED, CLUSTER_PRIMARY_KILLED])
 def test_what_is_no_part_of_the_short_form(shared: Site, number: int) -> None:
     """A sample of the other scenarios, of which `make chaos` runs all: no job is lost, and all limits hold."""
     row = run_one(shared, number, Scale(jobs=150, rate=100.0, quick=True))

@@ -1,14 +1,15 @@
 """Wait until every job has an outcome, and collect the outcomes."""
 
+import asyncio
 import signal
 import time
 from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path
-from typing import Any, Final
+from typing import Final
 
 import orjson
-import redis
 
+from heimdall.store.client import connect
 from heimdall.wire.result import RESULT_KEY_PREFIX
 from tests.chaos import journal
 from tests.chaos.jobs import Bodies, number_of
@@ -19,6 +20,7 @@ from worker.stack.process import OwnedProcess
 PATIENCE_S: Final = 300.0
 _CONFIRMED_S: Final = 60.0
 _MGET: Final = 1000
+_REDIS_TIMEOUT_S: Final = 10.0
 _POLL_S: Final = 0.3
 _QUIET_S: Final = 2.0
 
@@ -60,13 +62,19 @@ def until_recorded(journals: Sequence[Path]) -> None:
 
 def stored(redis_url: str, bodies: Bodies, jobs: Iterable[str]) -> dict[str, Answer]:
     """Read outcomes from Redis."""
-    wanted = sorted(jobs)
+    return asyncio.run(_stored(redis_url, bodies, sorted(jobs)))
+
+
+async def _stored(redis_url: str, bodies: Bodies, wanted: Sequence[str]) -> dict[str, Answer]:
     found: dict[str, Answer] = {}
-    with redis.Redis.from_url(redis_url) as client:
+    client = connect(redis_url, _REDIS_TIMEOUT_S)
+    try:
         for start in range(0, len(wanted), _MGET):
             part = wanted[start : start + _MGET]
-            values: list[Any] = client.mget([RESULT_KEY_PREFIX + job for job in part])
+            values = await client.get_all([RESULT_KEY_PREFIX + job for job in part])
             found |= {job: _answer(job, body, bodies) for job, body in zip(part, values, strict=True) if body}
+    finally:
+        await client.close()
     return found
 
 

@@ -13,7 +13,9 @@ from tests.chaos.scenarios import (
     failover,
     hostile,
     limits,
+    lost_brokers,
     network_faults,
+    redis_groups,
     registry_faults,
     releases,
     replies,
@@ -89,6 +91,12 @@ SCENARIOS: Final[dict[int, Scenario]] = {
     41: Scenario("a hostile publisher with a shipped login", "others are served, servers within limits", siege.siege),
     42: Scenario("an artifact of 3 GB", "refused, memory flat", versions.huge_artifact),
     43: Scenario("workers of two releases together", "the same bytes from both", releases.two_releases),
+    44: Scenario("Sentinel: the primary killed", "every job answered", redis_groups.sentinel_primary_killed),
+    45: Scenario("Sentinel: the primary frozen", "every job answered", redis_groups.sentinel_primary_frozen),
+    46: Scenario("Sentinel: a planned failover", "under 2 s of stored results lost", redis_groups.planned_failover),
+    47: Scenario("Redis Cluster: a primary killed", "every job answered", redis_groups.cluster_primary_killed),
+    48: Scenario("Redis Cluster: slots moved to a new primary", "no stored result lost", redis_groups.slots_moved),
+    49: Scenario("each of three brokers killed", "jobs and promotions go on", lost_brokers.each_broker_killed),
 }
 
 QUICK: Final = (1, 2, 5, 7, 12, 14)

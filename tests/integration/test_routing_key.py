@@ -9,6 +9,7 @@ from typer.testing import CliRunner
 import heimdall
 from heimdall.cli import app
 from heimdall.testing import LocalClient
+from tests.promises.answers import CORPUS
 from tests.support.gateways import running_gateway
 from tests.support.models import SAMPLE_RATE, metadata, tone, write_model
 from tests.support.station import PATIENCE_S
@@ -74,6 +75,8 @@ def test_locate_and_doctor_use_the_option(station, recording):
         assert json.loads(run(station, "locate", recording, "--json", *options).stdout)["model"]["name"] == model
     unbound = run(station, "doctor", "--client", "--routing-key", "localize.uhf", "--timeout", 2)
     assert (unbound.exit_code, "bound to localize.uhf" in unbound.output) == (1, True)
+    table = ("--arrivals", CORPUS / "sources.csv", "--receivers", CORPUS / "receivers.csv", "--time-sigma", "30ns")
+    assert "localize.uhf" in run(station, "locate", *table, "--routing-key", "localize.uhf", "--timeout", 2).output
     local = run(station, "locate", recording, "--local", "--routing-key", KEY)
     assert (local.exit_code, "--routing-key does not apply" in local.output) == (2, True)
 

@@ -434,5 +434,6 @@ def test_every_option_for_stamps_has_an_effect_or_is_in_the_table():
     outputs = {*OUTPUTS, "--mark", "--tracks", "--shared-error", "--stale"}
     effective = "--arrivals --tick-rate --counter-period --rx --receivers --time-sigma --freq --propagation --height"
     effective += " --height-sigma --amqp-url --local --model --confidence --session --truth --timeout --job-id --within"
+    effective += " --routing-key"
     rest = options_of("locate").keys() - in_table - outputs - set(effective.split())
     assert rest == {"files", "--install-completion", "--show-completion"}

@@ -18,7 +18,7 @@ from heimdall.calibration.misfit import FittedClock, doubts, out_of_reach, refus
 from heimdall.calibration.references import Reference, from_arrivals, from_capture
 from heimdall.calibration.wander import MOST_WANDER_PPB
 from heimdall.commands.common import parameters as p
-from heimdall.commands.common.exits import command_app, reporting_errors
+from heimdall.commands.common.exits import ExitCode, command_app, reporting_errors
 from heimdall.commands.common.file_options import FileOptions
 from heimdall.commands.common.messages import showing_log, stderr, stdout
 from heimdall.commands.common.option_groups import grouped
@@ -93,10 +93,12 @@ class _Heard(NamedTuple):
     references: list[Reference]
     place: Point
     frequency_hz: float | None
+    has_skipped_recordings: bool = False
 
 
 @app.command(
-    epilog="Exit codes: 0 written; 2 wrong input, or no calibration is possible. Example: heimdall calibrate --at "
+    epilog="Exit codes: 0 written; 2 wrong input, no calibration is possible, or written without an unusable "
+    "recording. Example: heimdall calibrate --at "
     "45.04,7.74,715 --part 0:0.4 --part 1.2:1.6 --receivers receivers.csv --out clocks.csv a.wav b.wav c.wav",
 )
 @grouped
@@ -155,6 +157,8 @@ def calibrate(  # noqa: PLR0913 - a command's options
         _write(out, heard.receivers, fitted, are_channels=_are_channels(files or [], reading))
     _report(fitted, json=json)
     messages.print(f"written: {out}")
+    if heard.has_skipped_recordings:
+        raise typer.Exit(ExitCode.USAGE)
 
 
 def _warn(doubt: str) -> None:
@@ -238,7 +242,8 @@ def _of_recordings(files: Sequence[str], readings: Sequence[ReadOptions], place:
         raise CaptureError(faults[0])
     for fault in faults:
         log_skipped(logger, "recordings", fault)
-    return _Heard(readings[0].receivers or list(receivers.values()), references, place, frequency_hz)
+    known = readings[0].receivers or list(receivers.values())
+    return _Heard(known, references, place, frequency_hz, has_skipped_recordings=bool(faults))
 
 
 def _are_channels(files: Sequence[str], reading: ReadOptions) -> bool:

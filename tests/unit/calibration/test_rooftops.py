@@ -66,3 +66,17 @@ def test_a_receiver_that_tunes_too_high_gets_its_signal_shifted_up():
     )
     (tone,) = Calibration({"ash": Clock(offset_ns=0, drift_ppm=0, frequency_ppm=2, **times)}).correct(capture).array()
     assert np.angle(np.vdot(tone[:-1], tone[1:])) * RATE / (2 * np.pi) == pytest.approx(1000, abs=1)
+
+
+def test_an_unusable_reference_is_reported_with_exit_code_2_and_the_others_are_used():
+    """The table is the same as without it."""
+    command = ("calibrate", "--gnss", "--at=4500,2500", "--receivers=rx.csv")
+    silent, *usable = (
+        rooftops.write(second, second, [rooftops.samples(second, name, paths=[(gain, 0)]) for name in SITES_M])
+        for second, gain in enumerate([0, 1, 1])
+    )
+    assert run(*command, "--out=usable.csv", *usable).exit_code == 0
+    ran = run(*command, "--out=all.csv", silent, *usable)
+    assert ran.exit_code == 2
+    assert "recordings left out: 1" in ran.stderr
+    assert Path("all.csv").read_text() == Path("usable.csv").read_text()

@@ -20,6 +20,7 @@ from heimdall.geo.receiver_geometry import azimuthal_gap_deg, covariance_at, dil
 from heimdall.geo.sites import UNAMBIGUOUS_RECEIVERS, count_sites, describe_sites, shared_sites
 from heimdall.job_errors import NoCommonSignal, ReceiverMismatch
 from heimdall.jobs.recording import JobDataset
+from heimdall.locating.clock_warnings import CLOCK_WARNING_FLAGS, clock_warnings
 from heimdall.locating.members import Members
 from heimdall.locating.path_warnings import PATH_WARNING_FLAGS, ignored_statement, path_warnings
 from heimdall.locating.receivers import geolocation_json, receiver_json
@@ -41,6 +42,7 @@ WARNING_FLAGS: Final = {
     **{flag: flag for flag in get_args(CheckFlag)},
     "second_position": "poor_geometry",
     "receiver_left_out": "inconsistent",
+    **CLOCK_WARNING_FLAGS,
     **PATH_WARNING_FLAGS,
     **SIGNAL_WARNING_FLAGS,
     **WITHIN_WARNING_FLAGS,
@@ -284,7 +286,7 @@ class _Evidence:
         yield from path_warnings(self._model, self._recording, self._prior, fix, self._in_use)
 
     def checked(self, fix: Estimate, warnings: Sequence[str]) -> tuple[dict[str, str], Members]:
-        """The flags that the contract's checks raise, each with its reason, and the member `quality`."""
+        """The warnings that follow from the contract's checks, by their codes, and the member `quality`."""
         dop = gap_deg = None
         if self._receivers:
             units = unit_vectors(fix.latitude_deg, fix.longitude_deg, self._places)
@@ -297,6 +299,8 @@ class _Evidence:
             value = found[check.flag] = _value(check, self._row, fix, geometry)
             if check.raised(value):
                 flags[check.flag] = _reason(check, value)
+        if "inconsistent" in flags:
+            flags.update(self._clock_warnings())
         notes, heard = [*flags.values(), *warnings], sum(self._heard)
         if self._shared_sites:
             notes.append(describe_sites(self._in_use, self._shared_sites))
@@ -311,6 +315,13 @@ class _Evidence:
             "receivers_heard": heard,
             "notes": notes,
         }
+
+    def _clock_warnings(self) -> Iterator[tuple[str, str]]:
+        """Only for IQ, because stated timestamps are checked before solving."""
+        timing, job = self._contract.timing, self._recording
+        if timing and self._model.plan.uses_arrivals and job.arrivals is None:
+            used = dict(zip(compress(self._occupied.tolist(), self._used), self._in_use, strict=True))
+            yield from clock_warnings(self._row, used, timing, self._prior, job.center_frequency_hz)
 
     def _all_residuals_ns(self, fix: Estimate, delays_ns: list[float], known_ns: list[float]) -> list[float]:
         """Add to the model's residuals those of the stamps that it has not seen."""

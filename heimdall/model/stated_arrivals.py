@@ -24,9 +24,9 @@ STATED_DELAY: Final = "stated_delay_ns"
 _NS_PER_M: Final = 1e9 / SPEED_IN_AIR_M_S
 _STAMP_SIGMAS: Final = 6.0
 """A normal error exceeds this in 2 of 10⁹ pairs. Smaller faults are for the solver, which tests all stamps at once."""
-_ECHO_NS: Final = 30e3
+ECHO_NS: Final = 30e3
 """A detour of 9 km, for a receiver that hears only a reflection; the search in IQ allows the same."""
-_SKY_WAVE_NS: Final = 5e6
+SKY_WAVE_NS: Final = 5e6
 """Two hops at a height of 375 km arrive at most this long after a ground wave."""
 _FLATTENING_ALLOWANCE: Final = 1.01
 """Arcs on the ellipsoid differ from those on a sphere by less than this factor."""
@@ -57,7 +57,7 @@ def _figures(item: Item, channels: Sequence[int], timing: Timing) -> list[list[f
         errors_ns = list(map(math.hypot, sigma_ns, clock_ns))
         for index in _impossible(delay_ns, errors_ns, apart_m, _detour_ns(capture)):
             # A model that does not read `arrival_heard` sees a stamp that says nothing, as for IQ without the signal.
-            heard[index], sigma_ns[index] = 0.0, max(apart_m) * _NS_PER_M + _ECHO_NS
+            heard[index], sigma_ns[index] = 0.0, max(apart_m) * _NS_PER_M + ECHO_NS
     for site in shared_sites(receivers):
         # They share their echoes, and often their clock: together they weigh as much as one.
         widening = math.sqrt(max(sum(heard[index] for index in site), 1.0))
@@ -71,7 +71,19 @@ def _detour_ns(capture: IqCapture) -> float:
     """How much longer than the direct path a signal's path may be."""
     propagation = capture.transmitter.propagation if capture.transmitter else None
     may_reflect = propagation is None and 0 < (capture.center_frequency_hz or 0) <= SHORT_WAVE_HZ[1]
-    return _SKY_WAVE_NS if may_reflect or propagation == "sky" else _ECHO_NS
+    return SKY_WAVE_NS if may_reflect or propagation == "sky" else ECHO_NS
+
+
+def greatest_difference_ns(chord_m: float, sigma_ns: float, detour_ns: float) -> float:
+    """The most by which the times of arrival at two receivers can differ.
+
+    Args:
+        chord_m: the straight distance between the receivers.
+        sigma_ns: the standard deviation of the difference.
+        detour_ns: how much longer than the direct path a signal's path may be.
+    """
+    arc_m = max(2 * MEAN_RADIUS_M * math.asin(min(chord_m / (2 * MEAN_RADIUS_M), 1.0)), chord_m)
+    return _FLATTENING_ALLOWANCE * arc_m * _NS_PER_M + detour_ns + _STAMP_SIGMAS * sigma_ns
 
 
 def _impossible(
@@ -83,9 +95,8 @@ def _impossible(
     """
     conflicts = []
     for (a, b), chord_m in zip(combinations(range(len(delay_ns)), 2), apart_m, strict=True):
-        arc_m = max(2 * MEAN_RADIUS_M * math.asin(min(chord_m / (2 * MEAN_RADIUS_M), 1.0)), chord_m)
-        noise_ns = _STAMP_SIGMAS * math.hypot(sigma_ns[a], sigma_ns[b])
-        if abs(delay_ns[a] - delay_ns[b]) > _FLATTENING_ALLOWANCE * arc_m * _NS_PER_M + detour_ns + noise_ns:
+        possible_ns = greatest_difference_ns(chord_m, math.hypot(sigma_ns[a], sigma_ns[b]), detour_ns)
+        if abs(delay_ns[a] - delay_ns[b]) > possible_ns:
             conflicts.append((a, b))
     left_out: set[int] = set()
     while counts := Counter(index for pair in conflicts if left_out.isdisjoint(pair) for index in pair):

@@ -20,9 +20,10 @@ def _in_a_folder_with_the_table(tmp_path, monkeypatch):
 
 def calibrated_fix(reference_paths, target_paths=None, repeats=6):
     """Whether the 95 % ellipse of a fix ten minutes after the references covers the target, and its size."""
-    files = [file for second in range(repeats) for file in record(second, paths=reference_paths, place=(3000, 5000))]
+    seconds = range(0, 70 * repeats, 70)  # Closer files would be one interrupted recording, of which one part is read.
+    files = [file for second in seconds for file in record(second, paths=reference_paths, place=(3000, 5000))]
     run("calibrate", "--gnss", "--time-sigma=20ns", "--at=3000,5000", "--receivers=rx.csv", "--out=clocks.csv", *files)
-    (fix,), _ = locate(*record(600, paths=target_paths), table="clocks.csv")
+    (fix,), _ = locate(*record(seconds[-1] + 600, paths=target_paths), table="clocks.csv")
     error_m = np.subtract([fix["local_position"][axis] for axis in ("x_m", "y_m")], PLACE_M)
     return error_m @ np.linalg.solve(fix["covariance_m2"], error_m) < 5.991, fix["ellipses"][-1]["semi_major_m"]
 

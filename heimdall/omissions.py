@@ -8,6 +8,7 @@ from collections import Counter
 from collections.abc import Sequence
 from typing import NamedTuple
 
+from heimdall.option_names import for_caller
 from heimdall.wire.text import printable
 
 logger = logging.getLogger(__name__)
@@ -28,7 +29,7 @@ def log_omissions(
 
     A message that `recurs`, as for every window of a recording, is shown by commands only once.
     """
-    log.log(level, "%s", printable(text), extra={"omissions": omissions, "recurs": recurs})
+    log.log(level, "%s", printable(for_caller(text)), extra={"omissions": omissions, "recurs": recurs})
 
 
 def log_skipped(log: logging.Logger, kind: str, reason: object, number: int = 1) -> None:

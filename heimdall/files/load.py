@@ -22,6 +22,7 @@ from heimdall.files.sidecars import expanded, is_pattern
 from heimdall.files.sources import Source, open_sources, with_options
 from heimdall.files.spans import STUB_SHARE
 from heimdall.files.windows import Stretch
+from heimdall.option_names import for_caller
 from heimdall.wire.text import printable
 from heimdall.wire.time import NANOSECONDS
 
@@ -151,9 +152,11 @@ def _load_for_a_job(sources: Sequence[Source], options: ReadOptions, *, warn: bo
     loaded = _load(sources, options, JOB_BYTES if options.window.is_open else None)
     for note in loaded.notes:
         if warn and isinstance(note, Reduced):
-            logger.warning("%s (heimdall.locate, given the files, uses all of the recording)", printable(note))
+            logger.warning(
+                "%s (heimdall.locate, given the files, uses all of the recording)", printable(for_caller(note))
+            )
         elif warn and isinstance(note, LeftOut):
-            logger.warning("%s", printable(note))
+            logger.warning("%s", printable(for_caller(note)))
     return loaded
 
 

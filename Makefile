@@ -30,6 +30,8 @@ COMMIT ?= HEAD
 export PYTHONDONTWRITEBYTECODE :=
 
 TYPED := heimdall worker schemas client deploy.local docs bench
+# Installing the project compiles these, if there is a compiler.
+C_SOURCES := $(wildcard heimdall/dsp/kernels/src/*.[ch])
 UV_COMPILE := $(BIN)/uv pip compile --generate-hashes --no-emit-index-url --universal --python-version 3.11 --quiet
 
 .PHONY: help
@@ -125,6 +127,10 @@ test: $(READY) ## Run lint, types, import contracts and all quick tests, on real
 test-slow: $(READY) ## Run the slow tests: faults, load, the browser, installation, benchmarks, deployment, examples
 	@$(PYTEST) -n $(SLOW_WORKERS) --dist loadfile --no-loadscope-reorder -m slow $(PYTEST_ARGS)
 
+.PHONY: test-numpy
+test-numpy: $(READY) ## Run the quick tests of signal processing again, without the compiled kernels
+	@HEIMDALL_KERNELS=numpy $(PYTEST) -n $(WORKERS) --dist loadfile -m "not slow" tests/unit/dsp tests/unit/band tests/promises $(PYTEST_ARGS)
+
 .PHONY: test-failed
 test-failed: $(READY) ## Run the tests that failed last, one at a time
 	@$(PYTEST) --lf --last-failed-no-failures none $(PYTEST_ARGS)
@@ -146,14 +152,15 @@ coverage: ## Report what the tests with COVERAGE=1 covered; fails below 90 % of 
 	@$(PYTHON_IN_VENV) -m deploy.local.branches out/coverage.json 90
 
 .PHONY: lint
-lint: $(READY) ## Check rules and formatting with ruff
+lint: $(READY) ## Check rules and formatting with ruff and clang-format
 	@$(BIN)/ruff check --quiet .
 	@$(BIN)/ruff format --check --quiet .
+	@$(BIN)/clang-format --dry-run --Werror $(C_SOURCES)
 	@echo "lint: clean"
 
 .PHONY: types
 types: $(READY) ## Check types with mypy --strict
-	@$(BIN)/mypy --no-error-summary $(TYPED:%=-p %)
+	@$(BIN)/mypy --no-error-summary $(TYPED:%=-p %) -m hatch_build
 	@echo "types: clean"
 
 .PHONY: imports
@@ -204,12 +211,12 @@ $(VENV)/.dependencies: requirements/dev.lock
 	@sh deploy/local/venv.sh $(VENV) --no-deps --require-hashes -r requirements/dev.lock
 	@touch $@
 
-$(READY): $(VENV)/.dependencies pyproject.toml
+$(READY): $(VENV)/.dependencies pyproject.toml hatch_build.py $(C_SOURCES)
 	@sh deploy/local/venv.sh $(VENV) --no-deps --no-build-isolation -e .
 	@touch $@ $(RUNNABLE)
 
 # Its lock is a part of the other, with the same versions, so both fill one environment.
-$(RUNNABLE): requirements/demo.lock pyproject.toml
+$(RUNNABLE): requirements/demo.lock pyproject.toml hatch_build.py $(C_SOURCES)
 	@sh deploy/local/venv.sh $(VENV) --no-deps --require-hashes -r requirements/demo.lock
 	@sh deploy/local/venv.sh $(VENV) --no-deps --no-build-isolation -e .
 	@touch $@

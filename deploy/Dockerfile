@@ -1,5 +1,5 @@
 # Three images: `worker` (the default), `worker-gpu` (onnxruntime with CUDA), and `mlflow`, the registry server.
-# Everything is installed from lock files with hashes; nothing runs as root; the worker needs no writable root.
+# Python packages come from lock files with hashes; nothing runs as root; the worker needs no writable root.
 #
 #   docker build -f deploy/Dockerfile --target worker -t heimdall-worker .
 #
@@ -15,17 +15,21 @@ ENV PYTHONDONTWRITEBYTECODE=1 \
     PIP_ROOT_USER_ACTION=ignore
 
 FROM base AS worker-build
+# The compiler for the C kernels stays in this stage. A distribution's own Python has its headers in a further package.
+RUN apt-get update -qq \
+    && apt-get install -qq --no-install-recommends gcc libc6-dev $(command -v python3-config > /dev/null || echo python3-dev) \
+    && rm -rf /var/lib/apt/lists/*
 RUN python -m venv /opt/build && python -m venv /opt/heimdall
 COPY deploy/requirements/build.lock requirements/worker.lock /locks/
 RUN /opt/build/bin/pip install --quiet --no-deps --require-hashes -r /locks/build.lock \
     && /opt/heimdall/bin/pip install --quiet --no-deps --require-hashes -r /locks/worker.lock
 WORKDIR /src
-COPY pyproject.toml README.md LICENSE ./
+COPY pyproject.toml hatch_build.py README.md LICENSE ./
 COPY schemas ./schemas
 COPY client ./client
 COPY heimdall ./heimdall
 COPY worker ./worker
-RUN /opt/build/bin/python -m hatchling build -t wheel \
+RUN HEIMDALL_KERNELS=compiled /opt/build/bin/python -m hatchling build -t wheel \
     && /opt/heimdall/bin/pip install --quiet --no-deps --no-index dist/*.whl \
     && /opt/heimdall/bin/python -m compileall -q /opt/heimdall/lib
 

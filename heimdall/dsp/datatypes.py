@@ -18,6 +18,7 @@ from typing import Any, Final
 import numpy as np
 import numpy.typing as npt
 
+from heimdall.dsp.kernels import kernel
 from heimdall.job_errors import MalformedIq, NonFiniteIq
 from heimdall.wire.sigmf import Datatype
 
@@ -33,6 +34,8 @@ _PART_SAMPLES: Final = 1 << 20
 """Samples of all channels that are converted at once, which bounds the temporary arrays."""
 _CACHED_SAMPLES: Final = 1 << 15
 """Samples that are scaled at once: their 256 KiB stay in a core's cache from one step to the next."""
+_SHORT_CODES: Final = frozenset(map(np.dtype, (np.int8, np.uint8, np.int16)))
+"""The types of I and Q that most receivers write, and that `scale_codes` takes."""
 _FLOAT32_BITS: Final = 24
 _CF32: Final = Datatype.parse("cf32_le")
 
@@ -90,9 +93,9 @@ def decode_into(
     words = _words(body, datatype, channels)
     step = max(1, _CACHED_SAMPLES // len(chosen))
     for start in range(0, len(words), step):
-        part = words[start : start + step].T
-        rows = part if channels == 1 else np.ascontiguousarray(part[list(chosen)])
-        _to_float32(rows.view(datatype.numpy_name), datatype, out[:, start : start + step].view(np.float32))
+        part = words[start : start + step]
+        part = part if channels == 1 else part.take(chosen, axis=1)
+        _convert(part, datatype, out[:, start : start + step])
 
 
 def count_clipped(body: bytes, datatype: Datatype, channels: int, origin: tuple[int, int]) -> int:
@@ -150,10 +153,10 @@ def full_scale_fraction(iq: npt.NDArray[np.complex64], datatype: Datatype) -> fl
     Returns:
         0.0 to 1.0 over the samples of all channels; 0.0 if there are none.
     """
-    if iq.size == 0:
+    if _below_full_scale(iq.view(np.float32), datatype):
         return 0.0
     at_limit = np.abs(iq.view(np.float32)) >= _full_scale(datatype.kind, datatype.component_bytes)
-    return float(np.mean(at_limit[..., 0::2] | at_limit[..., 1::2]))
+    return int(np.count_nonzero(at_limit.view(np.uint16))) / iq.size  # One word holds the truth values of I and Q.
 
 
 def _check(iq: npt.NDArray[np.complex64], datatype: Datatype) -> float:
@@ -197,30 +200,43 @@ def _words(body: bytes | memoryview, datatype: Datatype, channels: int) -> npt.N
 
 def _to_complex(words: npt.NDArray[np.generic], datatype: Datatype) -> npt.NDArray[np.complex64]:
     """De-interleave and scale words (samples, channels) into a new array (channels, samples)."""
-    components = words.T.copy().view(datatype.numpy_name)
-    if components.dtype == np.float32:
-        return components.view(np.complex64)
-    out = np.empty(components.shape, np.float32)
-    _to_float32(components, datatype, out)
-    return out.view(np.complex64)
+    if np.dtype(datatype.numpy_name) == np.float32:
+        return words.T.copy().view(np.complex64)
+    out = np.empty(words.shape[::-1], np.complex64)
+    _convert(words, datatype, out)
+    return out
 
 
-def _to_float32(components: npt.NDArray[Any], datatype: Datatype, out: npt.NDArray[np.float32]) -> None:
-    """Scale components (channels, 2·samples) into an array of the same shape."""
-    bits = 8 * datatype.component_bytes
-    centre = (2**bits - 1) / 2
+def _convert(words: npt.NDArray[np.generic], datatype: Datatype, out: npt.NDArray[np.complex64]) -> None:
+    """De-interleave and scale words (samples, channels) into `out` (channels, samples)."""
+    component, bits = np.dtype(datatype.numpy_name), 8 * datatype.component_bytes
+    centre = (2**bits - 1) / 2 if datatype.kind == "u" else 0.0
+    full_scale = centre or 2.0 ** (bits - 1)
+    if component in _SHORT_CODES and words.size:
+        scale_codes(words[..., None].view(component), centre, full_scale, out)
+        return
+    components, values = np.ascontiguousarray(words.T).view(component), out.view(np.float32)
     if datatype.kind == "f":
         with np.errstate(over="ignore", invalid="ignore"):  # Overflow becomes infinite and is refused later.
-            out[...] = components
-    elif datatype.kind == "i":
-        out[...] = components
-        out *= np.float32(2.0 ** (1 - bits))
-    elif bits > _FLOAT32_BITS:  # Codes near the centre are weak signals, which float32 would round away.
-        out[...] = (components.astype(np.float64) - centre) / centre
+            values[...] = components
+    elif centre and bits > _FLOAT32_BITS:  # Codes near the centre are weak signals, which float32 would round away.
+        values[...] = (components.astype(np.float64) - centre) / full_scale
     else:
-        out[...] = components
+        _scale(components, centre, full_scale, values)
+
+
+@kernel
+def scale_codes(codes: npt.NDArray[Any], centre: float, full_scale: float, out: npt.NDArray[np.complex64]) -> None:
+    """Write (code - centre) / full scale into `out` (channels, samples), for codes (samples, channels, 2)."""
+    words = codes.view(_WORD[2 * codes.itemsize])[..., 0]
+    _scale(np.ascontiguousarray(words.T).view(codes.dtype), centre, full_scale, out.view(np.float32))
+
+
+def _scale(codes: npt.NDArray[Any], centre: float, full_scale: float, out: npt.NDArray[np.float32]) -> None:
+    out[...] = codes
+    if centre:
         out -= centre
-        out /= centre
+    out /= full_scale
 
 
 def _require_finite(iq: npt.NDArray[np.complex64], first_channel: int, start: int) -> None:

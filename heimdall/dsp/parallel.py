@@ -26,7 +26,7 @@ def mapping_parts(mapper: Mapper) -> Iterator[None]:
 
 
 def map_parts(
-    function: Callable[[_Part], _Result], parts: Sequence[_Part], progress: tuple[float, float]
+    function: Callable[[_Part], _Result], parts: Sequence[_Part], progress: tuple[float, float] | None = None
 ) -> list[_Result]:
     """Apply a function to parts that do not depend on each other, and report progress from one fraction to another."""
     if len(parts) <= 1:
@@ -34,5 +34,6 @@ def map_parts(
     results = []
     for result in _MAPPER.get()(function, parts):
         results.append(result)
-        report_progress(progress[0] + (progress[1] - progress[0]) * len(results) / len(parts))
+        if progress:
+            report_progress(progress[0] + (progress[1] - progress[0]) * len(results) / len(parts))
     return results

@@ -1,8 +1,9 @@
 """Judge whether a model's outputs reproduce a golden test vector. Pure.
 
-Outputs must match within the vector's tolerances. There is one exception, because registered models outlive releases,
-and releases improve the searching estimator. A recording that another version of the features measured need only give
-the same fix, in units of that fix's uncertainty.
+Outputs must match within the vector's tolerances. The exception is a recording for the searching estimator, which
+need only give the same fix, in units of that fix's uncertainty. The limits are narrow for a vector of this version of
+the features, because compiled kernels and numpy differ only in rounding. They are wide for another version, because
+registered models outlive releases, and releases improve the estimator.
 """
 
 import math
@@ -24,6 +25,9 @@ MAX_SHIFT_SIGMAS: Final = 1.0
 """Two sound estimators of one recording share most of their error. Those of past releases differ by up to 0.9 sigma."""
 MAX_SIGMA_RATIO: Final = math.sqrt(2)
 """Twice or half the variance. The sigmas of past releases differ by a factor of up to 1.25."""
+ROUNDING_SHIFT_SIGMAS: Final = 0.01
+ROUNDING_SIGMA_RATIO: Final = 1.01
+"""Rounding moves an ordinary fix by less than a tenth of these."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -33,21 +37,31 @@ class FixDeviation:
     Attributes:
         shift_sigmas: the Mahalanobis distance between the positions, by the expected covariance.
         sigma_ratio: the largest factor by which the uncertainty has grown or shrunk in any direction.
+        same_version: whether the vector was made with this version of the features.
     """
 
     shift_sigmas: float
     sigma_ratio: float
+    same_version: bool
+
+    @property
+    def _limits(self) -> tuple[float, float]:
+        if self.same_version:
+            return ROUNDING_SHIFT_SIGMAS, ROUNDING_SIGMA_RATIO
+        return MAX_SHIFT_SIGMAS, MAX_SIGMA_RATIO
 
     @property
     def is_acceptable(self) -> bool:
-        """Whether another version of the estimator explains it."""
-        return self.shift_sigmas <= MAX_SHIFT_SIGMAS and self.sigma_ratio <= MAX_SIGMA_RATIO
+        """Whether rounding or another version of the estimator explains it."""
+        max_shift, max_ratio = self._limits
+        return self.shift_sigmas <= max_shift and self.sigma_ratio <= max_ratio
 
     def __str__(self) -> str:
+        max_shift, max_ratio = self._limits
+        cause = "other kernels may round differently" if self.same_version else "made by another release"
         return (
-            f"made by another release, so judged by its fix: {self.shift_sigmas:.2g} sigma away "
-            f"(limit {MAX_SHIFT_SIGMAS:g}), and the uncertainty differs by a factor of {self.sigma_ratio:.3g} "
-            f"(limit {MAX_SIGMA_RATIO:.3g})"
+            f"{cause}, so judged by its fix: {self.shift_sigmas:.2g} sigma away (limit {max_shift:g}), "
+            f"and the uncertainty differs by a factor of {self.sigma_ratio:.3g} (limit {max_ratio:.3g})"
         )
 
 
@@ -69,7 +83,7 @@ def fix_deviation(model: Model, golden: Golden, item: Item | None) -> FixDeviati
         golden: a vector whose expected outputs have the right shapes.
         item: its decoded recording, from `Model.reproduce`.
     """
-    if item is None or not _may_be_judged_by_fix(model, golden):
+    if item is None or golden.sigmf is None or not _may_be_judged_by_fix(model, golden):
         return None
     computed = model.run(model.features(item))
     expected: Outputs = computed | {name: np.array([values], float) for name, values in golden.expected.items()}
@@ -83,12 +97,11 @@ def fix_deviation(model: Model, golden: Golden, item: Item | None) -> FixDeviati
     # In whitened coordinates, the expected covariance is the unit matrix.
     whitening = np.linalg.inv(np.linalg.cholesky(wanted.covariance_m2[0]))
     largest, smallest = np.linalg.svdvals(whitening @ np.linalg.cholesky(got.covariance_m2[0]))
-    return FixDeviation(float(np.linalg.norm(whitening @ offset_m)), float(max(largest, 1 / smallest)))
+    same_version = golden.sigmf["global"].get(VERSION_KEY) == FEATURES_VERSION
+    return FixDeviation(float(np.linalg.norm(whitening @ offset_m)), float(max(largest, 1 / smallest)), same_version)
 
 
 def _may_be_judged_by_fix(model: Model, golden: Golden) -> bool:
     contract = model.contract
     searches = contract.needs_arrivals and contract.timing is not None and contract.timing.searches
-    if not searches or golden.sigmf is None or contract.position.output not in golden.expected:
-        return False
-    return bool(golden.sigmf["global"].get(VERSION_KEY) != FEATURES_VERSION)
+    return searches and contract.position.output in golden.expected

@@ -92,6 +92,8 @@ def names_of(one: Receiver) -> tuple[str, ...]:
 
 def clock_of(one: Receiver) -> Clock | None:
     """A receiver's calibrated clock, unless that has been applied."""
+    if type(one) is Receiver:  # The usual case, for which pydantic's `isinstance` is slow.
+        return None
     return one.clock if isinstance(one, ListedReceiver) else None
 
 

@@ -15,6 +15,7 @@ from tests.promises.answers import CORPUS, heimdall, succeed
 from tests.promises.features import SAVED, features
 from tests.promises.record import RELEASED
 from tests.support.children import children_in_process  # noqa: F401
+from tests.support.kernels import using
 
 REMEDY = "raise FEATURES_VERSION, then run `python -m tests.promises.features`"
 
@@ -22,7 +23,8 @@ REMEDY = "raise FEATURES_VERSION, then run `python -m tests.promises.features`"
 def test_features_change_only_with_their_version():
     """The tolerance allows for the rounding of other processors and library versions."""
     assert SAVED.exists(), REMEDY
-    computed = features()
+    with using("numpy"):  # It defines the result.
+        computed = features()
     with np.load(SAVED) as saved:
         assert computed.keys() == set(saved)
         for name, values in computed.items():
@@ -57,8 +59,22 @@ def test_a_new_vector_records_the_version(stored_model):
     assert vector["sigmf"]["global"][VERSION_KEY] == FEATURES_VERSION
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize(("maker", "worker"), [("numpy", "portable"), ("avx2", "numpy")])
+def test_workers_with_other_kernels_accept_a_new_vector(stored_model, maker, worker):
+    """The residuals differ by more than their tolerance, but the fix is the same."""
+    path = stored_model()
+    with using(maker):
+        succeed(f"model golden {path} {CORPUS}/scene.sigmf-meta -o {path.with_name('new.json')}")
+    with using(worker):
+        ran = heimdall(f"model check {path} --contract {path.with_name('new.json')} --max-batch 1 --json")
+    assert ran.exit_code == 0, ran.output
+
+
 def of_this_version(contract):
-    """Then only the tolerances count."""
+    """Then the fix may differ only by rounding, which does not explain a twentieth of a sigma."""
+    expected = contract["golden"][0]["expected"]
+    expected["position"][0] += 0.05 * expected["cholesky"][0]
     contract["golden"][0]["sigmf"]["global"][VERSION_KEY] = FEATURES_VERSION
 
 

@@ -1,5 +1,7 @@
 """Windows, phasors and ranges of frequency bins, which both estimators use."""
 
+import math
+import operator
 from collections.abc import Sequence
 from functools import lru_cache
 from typing import Final
@@ -21,6 +23,32 @@ _QUARTER_TURN: Final = np.array([[0.0], [0.25]])
 """Turns that give z and jz."""
 _MAX_CACHED: Final = 1 << 15
 """Length of the longest window that is cached, so that the cache stays below 4 MiB."""
+
+
+def largest(values: Floats) -> float:
+    """The greatest magnitude in a short vector. For a few values, Python is faster than numpy."""
+    numbers: list[float] = values.tolist()
+    return max(map(abs, numbers))
+
+
+def spread(values: Floats) -> float:
+    """The distance from the least to the greatest value of a short vector."""
+    numbers: list[float] = values.tolist()
+    return max(numbers) - min(numbers)
+
+
+def centred(values: Floats) -> Floats:
+    """A short vector minus its mean."""
+    mean: float = sum(values.tolist()) / len(values)
+    return values - mean
+
+
+def chi2_about_mean(values: Floats, weight: Floats) -> float:
+    """Σ weight·(value - weighted mean)² of a short vector."""
+    numbers, weights = values.tolist(), weight.tolist()
+    mean = sum(map(operator.mul, weights, numbers)) / (sum(weights) or TINY)
+    rests = [number - mean for number in numbers]
+    return float(sum(map(operator.mul, weights, map(operator.mul, rests, rests))))
 
 
 def phasors(start: npt.NDArray[np.float64], step: npt.NDArray[np.float64], count: int) -> npt.NDArray[np.complex64]:
@@ -88,8 +116,12 @@ def tapered(iq: npt.NDArray[np.complex64], window: npt.NDArray[np.float32]) -> n
 
 def bins_within(
     bands: Sequence[Band], n_fft: int, sample_rate_hz: float, multiple: int = 1
-) -> tuple[npt.NDArray[np.intp], npt.NDArray[np.float32]]:
-    """Consecutive bin numbers that cover the bands, a multiple of so many; and 1 for those inside a band, else 0."""
+) -> tuple[int, npt.NDArray[np.float32]]:
+    """Consecutive bins that cover the bands. Their count is rounded up to a multiple of `multiple`.
+
+    Returns:
+        The number of the first bin, and for each bin 1 if it is inside a band, else 0.
+    """
     spans = [span for band in bands if (span := bin_span(band, n_fft, sample_rate_hz / n_fft))]
     low, high = (spans[0][0], spans[-1][1]) if spans else (0, 1)
     count = -(-(high - low) // multiple) * multiple
@@ -97,21 +129,19 @@ def bins_within(
     inside = np.zeros(count, np.float32)
     for first, last in spans:
         inside[first - low : last - low] = 1
-    return np.arange(low, low + count), inside
+    return low, inside
 
 
-def take_bins(
-    spectra: npt.NDArray[np.complex64], numbers: npt.NDArray[np.intp], out: npt.NDArray[np.complex64] | None = None
-) -> npt.NDArray[np.complex64]:
-    """Copy consecutive bins from DFTs along the last axis."""
-    parts = bin_slices(int(numbers[0]), int(numbers[-1]) + 1, spectra.shape[-1])
-    return np.concatenate([spectra[..., part] for part in parts], axis=-1, out=out)
+def take_bins(spectra: npt.NDArray[np.complex64], first_bin: int, bins: int) -> npt.NDArray[np.complex64]:
+    """Copy consecutive bins from DFTs along the last axis. Negative bins are negative frequencies."""
+    parts = bin_slices(first_bin, first_bin + bins, spectra.shape[-1])
+    return np.concatenate([spectra[..., part] for part in parts], axis=-1)
 
 
 def bin_span(band: Band, n_fft: int, spacing_hz: float) -> tuple[int, int] | None:
     """First and last + 1 of the bin numbers within a band; None if there is none."""
-    low = max(int(np.ceil(band[0] / spacing_hz - _EDGE)), -(n_fft // 2))
-    high = min(int(np.floor(band[1] / spacing_hz + _EDGE)), (n_fft - 1) // 2) + 1
+    low = max(math.ceil(band[0] / spacing_hz - _EDGE), -(n_fft // 2))
+    high = min(math.floor(band[1] / spacing_hz + _EDGE), (n_fft - 1) // 2) + 1
     return (low, high) if high > low else None
 
 

@@ -31,8 +31,13 @@ class ArrivalEstimates:
     @classmethod
     def of_nobody(cls, count: int, unknown_s: float) -> Self:
         """The estimates if no receiver hears anything."""
-        lag_s, tilt_s, coherence, offset_hz, heard = np.zeros((5, count))
-        return cls(lag_s, np.full(count, unknown_s), tilt_s, coherence, offset_hz, heard)
+        lag_s, tilt_s, coherence, offset_hz, heard = (np.zeros(count) for _ in range(5))
+        return cls(lag_s, np.array([unknown_s] * count, np.float64), tilt_s, coherence, offset_hz, heard)
+
+    @property
+    def count(self) -> int:
+        """Number of receivers that hear the transmission."""
+        return int(np.count_nonzero(self.heard))
 
     def figures(self) -> Floats:
         """All attributes in one array (6, …), in their order."""

@@ -23,7 +23,7 @@ PART_SAMPLES: Final = 1 << 21
 class AlignedRecordings:
     """A view of R recordings in which equal indices are equal true times, to the nearest sample.
 
-    `cut` and `frames` are the only ways to the samples, which may be in files. Several threads may call them at once.
+    `cut` and `row` are the only ways to the samples, which may be in files. Several threads may call them at once.
 
     Attributes:
         iq: (R, N), streamed or complex64 with contiguous rows; never copied as a whole, and never written to.
@@ -45,11 +45,13 @@ class AlignedRecordings:
     @classmethod
     def aligned(cls, iq: Samples | StreamedSamples, rate_hz: float, time_error_s: Floats) -> Self:
         """Align recordings with equal time stamps, where true time = time stamp - error."""
-        skipped = np.rint(np.minimum((time_error_s - time_error_s.min()) * rate_hz, iq.shape[-1]))
-        length = iq.shape[-1] - int(skipped.max())
+        errors_s = time_error_s.tolist()
+        earliest_s, stored = min(errors_s), iq.shape[-1]
+        skipped = tuple(round(min((error_s - earliest_s) * rate_hz, stored)) for error_s in errors_s)
+        left_s = np.array([error_s - samples / rate_hz for error_s, samples in zip(errors_s, skipped, strict=True)])
         if not isinstance(iq, StreamedSamples) and iq.strides[-1] != iq.itemsize:
             iq = np.ascontiguousarray(iq)
-        return cls(iq, rate_hz, tuple(map(int, skipped)), length, time_error_s - skipped / rate_hz)
+        return cls(iq, rate_hz, skipped, stored - max(skipped), left_s)
 
     @classmethod
     def unaligned(cls, iq: Samples | StreamedSamples, rate_hz: float, time_error_s: Floats) -> Self:
@@ -63,7 +65,7 @@ class AlignedRecordings:
     def cut(self, start: int, stop: int) -> Samples:
         """Samples (R, stop - start) of all receivers, which may be a view."""
         if self.tuning_hz is not None or self.stretch is not None:
-            return np.array([self._corrected(row, start + by, stop + by) for row, by in enumerate(self.skipped)])
+            return np.array([self.row(row, start, stop) for row in range(len(self))])
         if isinstance(self.iq, StreamedSamples):
             return self.iq.shifted(self.skipped).read(start, stop)
         if not any(self.skipped):
@@ -72,13 +74,9 @@ class AlignedRecordings:
             [row[skipped + start : skipped + stop] for row, skipped in zip(self.iq, self.skipped, strict=True)]
         )
 
-    def frames(self, row: int, start: int, shape: tuple[int, int], hop: int) -> Samples:
-        """A view of one recording as (frames, samples), with `hop` samples from one frame to the next."""
-        first, size = self.skipped[row] + start, np.dtype(np.complex64).itemsize
-        samples = self._corrected(row, first, first + (shape[0] - 1) * hop + shape[1])
-        return np.ndarray(shape, np.complex64, samples, 0, (hop * size, size))
-
-    def _corrected(self, row: int, start: int, stop: int) -> Samples:
+    def row(self, row: int, start: int, stop: int) -> Samples:
+        """Samples (stop - start,) of one receiver, which may be a view."""
+        start, stop = start + self.skipped[row], stop + self.skipped[row]
         if self.stretch is None or not (stretch := float(self.stretch[row])):
             samples = self._stored(row, start, stop)
         else:

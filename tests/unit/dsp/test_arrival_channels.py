@@ -99,7 +99,7 @@ def test_two_receivers_that_each_hear_another_of_the_references_signals(between,
     """Their closure is real. One transmitter would give them at least the product of their coherences with it."""
     coherence = np.tile(np.array([[1, 0.7, 0.7], [0.7, 1, between], [0.7, between, 1]], complex), (8, 1, 1))
     spectra = SimpleNamespace(coherence=coherence, values=np.full(8, 200.0))
-    assert has_second_transmitter(spectra, abs(coherence), np.ones((3, 3)), np.ones((8, 3, 3))) == is_second
+    assert has_second_transmitter(spectra, np.ones((3, 3)), np.ones((8, 3, 3))) == is_second
 
 
 @pytest.mark.parametrize(

@@ -124,7 +124,7 @@ def test_windows_and_threads_read_the_same_samples(tmp_path, both):
 
     def agree(start):
         frames, spans = zip(
-            *((one.frames(1, start, (4, 100), 75), one.cut(start, start + 500)) for one in views), strict=True
+            *((one.row(1, start, start + 325), one.cut(start, start + 500)) for one in views), strict=True
         )
         return np.array_equal(*frames) and np.array_equal(*spans)
 

@@ -11,7 +11,7 @@ See "Detection" in docs/methods.md for the score of a peak and its threshold.
 
 import math
 from dataclasses import dataclass, replace
-from typing import Final
+from typing import Final, NamedTuple
 
 import numpy as np
 import numpy.typing as npt
@@ -20,6 +20,7 @@ import scipy.fft
 from heimdall.dsp.arrival.bins import TINY, Floats, bins_within, take_bins, tapered, tukey
 from heimdall.dsp.arrival.recordings import Samples
 from heimdall.dsp.arrival.spec import Band
+from heimdall.dsp.kernels import kernel
 
 _TAPER: Final = 0.5
 """Share of a piece in its tapers. Chosen so that a line leaks little and most samples count fully."""
@@ -112,74 +113,130 @@ class Ambiguity:
         max_cells: int,
     ) -> None:
         count, n_samples = iq.shape
-        numbers, inside = bins_within(bands, n_samples, rate_hz)
-        windowed = tapered(iq, tukey(n_samples, _TAPER))
-        rounding = _ROUNDING * np.sqrt(n_samples * np.vecdot(windowed, windowed).real)[:, None]
-        spectra = take_bins(scipy.fft.fft(windowed, overwrite_x=True), numbers)
-        magnitude = np.abs(spectra)
-        kept = inside * (magnitude > np.maximum(rounding, _LEAKAGE * magnitude.max(axis=-1, keepdims=True)))
-        spectra *= kept / (magnitude + np.float32(TINY))
+        first_bin, inside = bins_within(bands, n_samples, rate_hz)
         duration_s = n_samples / rate_hz
         segments = max(math.ceil(max_offset_hz * duration_s / _CYCLES), _MIN_SEGMENTS) if max_offset_hz else 1
-        size = scipy.fft.next_fast_len(max(len(numbers), min(segments, n_samples)))
-        self._baseband = scipy.fft.ifft(spectra, size, norm="ortho", overwrite_x=True)
+        size = scipy.fft.next_fast_len(max(len(inside), min(segments, n_samples)))
+        self._baseband, self._filled = whitened_baseband(iq, tukey(n_samples, _TAPER), first_bin, inside, size)
         self._rate_hz = size / duration_s
-        self._filled = kept.sum(axis=-1, dtype=np.float64) / size
         self._reach = min(math.ceil(max_lag_s * self._rate_hz) + 1, size // 2)
         self._segment = max(size // segments, 1)
         self._n_fft = scipy.fft.next_fast_len(self._segment + 2 * self._reach)
-        segments = max(1, min(size // self._segment, max_cells // (count * self._n_fft)))
-        self.cells = count * segments * self._n_fft
-        self._times = (size - segments * self._segment) // 2 + np.arange(segments * self._segment)
-        used = self._baseband[:, self._times[0] : self._times[-1] + 1]
-        self._power = np.square(np.abs(used))
-        self._spectra = scipy.fft.fft(used.reshape(count, segments, self._segment), self._n_fft)
+        self._segments = max(1, min(size // self._segment, max_cells // (count * self._n_fft)))
+        self.cells = count * self._segments * self._n_fft
 
     def detect(self, reference: int, false_alarm: float) -> Detection:
         """Compare all recordings with one; noise counts as heard with at most this probability per receiver."""
-        surface = self._surface(reference)
-        count, turns, lags = surface.shape
-        rows, profile = np.arange(count), surface.max(axis=1)
-        column = profile.argmax(axis=-1)
-        turn = surface[rows, :, column].argmax(axis=-1)
-        peak = profile[rows, column].astype(np.float64)
-        near = np.array([[-1], [1]])
-        lag = self._reach - (column + vertex(peak, surface[rows, turn, (column + near) % lags])) / 2
-        cycles = (turn + vertex(peak, surface[rows, (turn + near) % turns, column])) / turns
-        offset_hz = (cycles - np.rint(cycles)) * self._rate_hz / self._segment
-
-        # The variance of A by chance is the sum of both powers' product, also if the noise comes in clicks.
-        delayed = self._times - np.rint(lag).astype(np.intp)[:, None]
-        other = np.square(np.abs(self._baseband[reference])).take(delayed, mode="wrap")
-        square = np.square(peak / self._n_fft)
-        score = square * np.maximum(self._filled, self._filled[reference]) / (np.vecdot(self._power, other) + TINY)
-        coherence = np.sqrt(square / (self._power.sum(axis=-1) * other.sum(axis=-1) + TINY))
-        cells = turns * lags
-        heard = score > math.log(cells / false_alarm)
+        offsets = scipy.fft.next_fast_len(2 * self._segments) if self._segments > 1 else 1
+        peaks = ambiguity_peaks(
+            self._baseband, self._filled, reference, self._reach, self._segment, self._segments, self._n_fft, offsets
+        )
+        heard = peaks.score > math.log(offsets * (4 * self._reach + 1) / false_alarm)
         heard[reference] = False
-        heard[reference] = heard.any()
-        lag[reference] = offset_hz[reference] = 0.0
+        ambiguity_s2 = np.where(heard, peaks.lag_variance / self._rate_hz**2, 0.0)
+        heard[reference] = np.count_nonzero(heard) > 0
+        lag_s, offset_hz = peaks.lag / self._rate_hz, peaks.cycles * (self._rate_hz / self._segment)
+        lag_s[reference] = offset_hz[reference] = 0.0
+        bins = round(self._segments * self._segment * float(self._filled[reference]))
+        return Detection(reference, lag_s, offset_hz, ambiguity_s2, peaks.coherence, heard, bins)
 
-        # The difference of two peaks has the sigma peak/√score.
-        within_noise = 1 - _RIVAL_SIGMAS / np.sqrt(score + TINY)
-        above_noise = np.sqrt(math.log(cells / _FAINT_BY_CHANCE) / (score + TINY))
-        least = np.minimum(np.maximum(within_noise, above_noise), _RIVAL)[:, None]
-        scale = 1 / (peak[:, None] + TINY)
-        steps2 = _rival_variance(profile * scale, surface[rows, turn] * scale, column, least)
-        ambiguity_s2 = steps2 * heard / (2 * self._rate_hz) ** 2
-        ambiguity_s2[reference] = 0.0
-        bins = round(len(self._times) * self._filled[reference])
-        return Detection(reference, lag / self._rate_hz, offset_hz, ambiguity_s2, coherence, heard, bins)
 
-    def _surface(self, reference: int) -> npt.NDArray[np.float32]:
-        """|A| times the length of a segment's DFT (R, offsets, lags), at twice the resolution in both."""
-        times = self._times[:: self._segment, None] + np.arange(-self._reach, self._n_fft - self._reach)
-        other = scipy.fft.fft(self._baseband[reference].take(times, mode="wrap"), overwrite_x=True)
-        by_lag = scipy.fft.fft(self._spectra * other.conj(), 2 * self._n_fft)[:, :, : 4 * self._reach + 1]
-        if len(times) > 1:
-            by_lag = scipy.fft.fft(by_lag, scipy.fft.next_fast_len(2 * len(times)), axis=1)
-        magnitude: npt.NDArray[np.float32] = np.abs(by_lag)
-        return magnitude
+class Baseband(NamedTuple):
+    """A band of R recordings at a lower sample rate, and the share of its bins that each has kept (R,)."""
+
+    samples: Samples
+    filled: Floats
+
+
+@kernel
+def whitened_baseband(
+    iq: Samples, window: npt.NDArray[np.float32], first_bin: int, inside: npt.NDArray[np.float32], size: int
+) -> Baseband:
+    """Cut a band out of recordings (R, N), set its bins to magnitude 1, and transform it back into `size` samples.
+
+    `first_bin` and `inside` describe the band, as `bins_within` returns them.
+    """
+    windowed = tapered(iq, window)
+    rounding = _ROUNDING * np.sqrt(len(window) * np.vecdot(windowed, windowed).real)[:, None]
+    spectra = take_bins(scipy.fft.fft(windowed, overwrite_x=True), first_bin, len(inside))
+    magnitude = np.abs(spectra)
+    kept = inside * (magnitude > np.maximum(rounding, _LEAKAGE * magnitude.max(axis=-1, keepdims=True)))
+    spectra *= kept / (magnitude + np.float32(TINY))
+    samples = scipy.fft.ifft(spectra, size, norm="ortho", overwrite_x=True)
+    return Baseband(samples, kept.sum(axis=-1, dtype=np.float64) / size)
+
+
+class Peaks(NamedTuple):
+    """The highest peak of each receiver's ambiguity function; arrays are (R,).
+
+    Attributes:
+        lag: its lag, in samples.
+        cycles: its frequency offset, in cycles per segment.
+        score: its squared height over what chance gives on average.
+        coherence: its height over the greatest that is possible.
+        lag_variance: the variance of the lag because other peaks are nearly as high.
+    """
+
+    lag: Floats
+    cycles: Floats
+    score: Floats
+    coherence: Floats
+    lag_variance: Floats
+
+
+@kernel
+def ambiguity_peaks(  # noqa: PLR0913, PLR0917
+    baseband: Samples, filled: Floats, reference: int, reach: int, segment: int, segments: int, n_fft: int, offsets: int
+) -> Peaks:
+    """Search the middle of a `Baseband` for each receiver's lag and frequency offset against the reference.
+
+    Args:
+        reach: the greatest lag, in samples.
+        segment: the length of a segment.
+        segments: the number of segments.
+        n_fft: the length of a segment's DFT, at least `segment + 2 * reach`.
+        offsets: the length of the DFT over the segments.
+    """
+    count, size = baseband.shape
+    start = (size - segments * segment) // 2
+    times, used = start + np.arange(segments * segment), baseband[:, start : start + segments * segment]
+    extended = baseband[reference].take(times[::segment, None] + np.arange(-reach, n_fft - reach), mode="wrap")
+    rows, lags = np.arange(count), 4 * reach + 1
+    surface = _surface(used.reshape(count, segments, segment), extended, offsets, lags)
+
+    profile = surface.max(axis=1)
+    column = profile.argmax(axis=-1)
+    turn = surface[rows, :, column].argmax(axis=-1)
+    peak = profile[rows, column].astype(np.float64)
+    near = np.array([[-1], [1]])
+    lag = reach - (column + vertex(peak, surface[rows, turn, (column + near) % lags])) / 2
+    cycles = (turn + vertex(peak, surface[rows, (turn + near) % offsets, column])) / offsets
+
+    # The variance of A by chance is the sum of both powers' product, also if the noise comes in clicks.
+    power, square = np.square(np.abs(used)), np.square(peak / n_fft)
+    other = np.square(np.abs(baseband[reference])).take(times - np.rint(lag).astype(np.intp)[:, None], mode="wrap")
+    score = square * np.maximum(filled, filled[reference]) / (np.vecdot(power, other) + TINY)
+    coherence = np.sqrt(square / (power.sum(axis=-1) * other.sum(axis=-1) + TINY))
+
+    # The difference of two peaks has the sigma peak/√score.
+    within_noise = 1 - _RIVAL_SIGMAS / np.sqrt(score + TINY)
+    above_noise = np.sqrt(math.log(offsets * lags / _FAINT_BY_CHANCE) / (score + TINY))
+    least = np.minimum(np.maximum(within_noise, above_noise), _RIVAL)[:, None]
+    scale = 1 / (peak[:, None] + TINY)
+    in_half_lags = _rival_variance(profile * scale, surface[rows, turn] * scale, column, least)
+    return Peaks(lag, cycles - np.rint(cycles), score, coherence, in_half_lags / 4)
+
+
+def _surface(segments: Samples, reference: Samples, offsets: int, lags: int) -> npt.NDArray[np.float32]:
+    """|A|·n_fft at every half lag (R, offsets, lags), from segments (R, S, length) and the reference's (S, n_fft)."""
+    n_fft = reference.shape[-1]
+    products = scipy.fft.fft(segments, n_fft)
+    products *= scipy.fft.fft(reference, overwrite_x=True).conj()
+    by_lag = scipy.fft.fft(products, 2 * n_fft)[:, :, :lags]
+    if offsets > 1:
+        by_lag = scipy.fft.fft(by_lag, offsets, axis=1)
+    magnitude: npt.NDArray[np.float32] = np.abs(by_lag)
+    return magnitude
 
 
 def _rival_variance(profile: Floats, own: Floats, column: npt.NDArray[np.intp], least: Floats) -> Floats:

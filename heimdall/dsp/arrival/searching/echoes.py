@@ -5,8 +5,7 @@ from typing import Final
 
 import numpy as np
 
-from heimdall.dsp.arrival.bins import TINY, Floats
-from heimdall.dsp.arrival.searching.cross_spectra import CrossSpectra
+from heimdall.dsp.arrival.bins import TINY, Floats, chi2_about_mean
 from heimdall.dsp.arrival.searching.line_fit import LineFit
 
 _CHANCE_SIGMAS: Final = 2
@@ -34,7 +33,9 @@ def own_tilt_variances(relative: Floats, noise_s2: Floats, hub: int) -> Floats:
     return own
 
 
-def tilts(spectra: CrossSpectra, magnitude: Floats, weight: Floats, best: list[int]) -> tuple[Floats, Floats]:
+def tilts(
+    log_amplitude: Floats, frequency_hz: Floats, magnitude: Floats, weight: Floats, best: list[int]
+) -> tuple[Floats, Floats]:
     """Slope of each receiver's log amplitude relative to the best one's, and its variance.
 
     The best receiver's own power would include its noise; its cross-spectra with two others do not, but their
@@ -43,9 +44,9 @@ def tilts(spectra: CrossSpectra, magnitude: Floats, weight: Floats, best: list[i
     a, b, c = best
     level = np.log(magnitude[:, a] + TINY)
     level[:, a] = level[:, b] + level[:, c] - np.log(magnitude[:, b, c] + TINY)
-    level += spectra.log_amplitude
+    level += log_amplitude
     helper = np.where(np.arange(level.shape[1]) == c, magnitude[:, a, b, None], magnitude[:, b, c, None])
-    line = LineFit.of(weight[:, a] * np.square(helper) + TINY, spectra.frequency_hz)
+    line = LineFit.of(weight[:, a] * np.square(helper) + TINY, frequency_hz)
     return line.slope(level - level[:, a, None]), line.variance
 
 
@@ -56,12 +57,11 @@ def echo_variances(tilt_s: Floats, noise_s2: Floats) -> tuple[float, Floats]:
     95 % ellipse still holds.
     """
     weight, freedom = 1 / noise_s2, len(tilt_s) - 1
+    excess = chi2_about_mean(tilt_s, weight) - freedom - _CHANCE_SIGMAS * math.sqrt(2 * freedom)
+    if excess <= 0:
+        return 0.0, np.zeros(len(tilt_s))
     total = float(weight.sum())
     square = np.square(tilt_s - float(weight @ tilt_s) / total)
-    chi2 = float(weight @ square)
-    excess = chi2 - freedom - _CHANCE_SIGMAS * math.sqrt(2 * freedom)
-    if excess <= 0:
-        return 0.0, np.zeros_like(tilt_s)
     shared = excess / max(total - float(weight @ weight) / total, TINY)
     own = np.maximum(square - _NOISE_MARGIN * noise_s2, 0.0)
     return shared, _widening(_FREEDOM * freedom) * (_SHARED * shared + _OWN * own)

@@ -12,8 +12,9 @@ from typing import Final
 import numpy as np
 import scipy.fft
 
-from heimdall.dsp.arrival.bins import TINY, bins_within, phasor, phasors, take_bins, tukey
+from heimdall.dsp.arrival.bins import TINY, bins_within, phasor, tukey
 from heimdall.dsp.arrival.recordings import AlignedRecordings, Samples, Span
+from heimdall.dsp.arrival.searching.blocks import block_spectra, mixing_windows
 from heimdall.dsp.arrival.searching.delays import Delays
 
 _PIECES, _PIECE_BINS = 24, 1024
@@ -61,13 +62,13 @@ def _pieces(recordings: AlignedRecordings, span: Span, delays: Delays) -> Sample
     length = min(span[1], recordings.length - int(shift.max())) - start
     if (count := min(length // size, _PIECES)) < 1:
         return None
-    windows = phasors(np.zeros(len(shift)), -delays.offset_hz / rate_hz, size) * tukey(size, _TAPER)
-    numbers = bins_within((delays.band,), size, rate_hz)[0][:_PIECE_BINS]
+    windows = mixing_windows(tukey(size, _TAPER), -delays.offset_hz / rate_hz)
+    first_bin, inside = bins_within((delays.band,), size, rate_hz)
+    numbers = first_bin + np.arange(min(len(inside), _PIECE_BINS))
     spectra = np.zeros((len(shift), count, _PIECE_BINS), np.complex64)
     for piece, first in enumerate(start + np.arange(count) * (length // count)):
-        starts = zip(delays.rows, first + shift, strict=True)
-        iq = [recordings.frames(row, at, (1, size), size)[0] for row, at in starts]
-        spectra[:, piece, : len(numbers)] = take_bins(scipy.fft.fft(np.array(iq) * windows), numbers)
+        iq = [recordings.row(row, at, at + size) for row, at in zip(delays.rows, first + shift, strict=True)]
+        spectra[:, piece, : len(numbers)] = block_spectra(iq, windows, size, first_bin, len(numbers))[:, 0]
     spectra[..., : len(numbers)] *= phasor((lag_s - shift / rate_hz)[:, None] * numbers * rate_hz / size)[:, None]
     # A carrier would beat with another transmitter's, which looks like fading.
     power = np.square(np.abs(spectra))

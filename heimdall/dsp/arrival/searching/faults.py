@@ -72,6 +72,8 @@ def _clipped(piece: Samples) -> list[int]:
 
 def _identical(piece: Samples) -> list[int]:
     """The rows that equal another. Two receivers never have the same noise."""
+    if len(set(piece[:, 0].tolist())) == len(piece):
+        return []
     alike = defaultdict(list)
     for row, samples in enumerate(piece):
         alike[samples.tobytes()].append(row)

@@ -11,15 +11,15 @@ information says how much less is known of τ. See "Delay and its sigma" in docs
 """
 
 import math
-from dataclasses import dataclass
 from typing import Final, NamedTuple
 
 import numpy as np
-import numpy.typing as npt
 import scipy  # It imports `linalg` at first use, which spares workers of other models 5 MiB.
 
 from heimdall.dsp.arrival.bins import TINY, Floats, phasor
 from heimdall.dsp.arrival.recordings import Samples
+from heimdall.dsp.arrival.searching.cells import Complexes, Indices
+from heimdall.dsp.kernels import kernel
 
 _OFFSET_SIGMA_RAD: Final = 0.3
 """Prior of δ, per block: the error of a detection whose score is 60. It matters if there is only one block."""
@@ -33,33 +33,11 @@ _WALK_ABOUT_LINE: Final = 15
 """A random walk of n steps with variance 1 has the mean square n/15 about the line that fits it best."""
 _STEPS_IN_BLOCK: Final = 2
 """Over half a block, the slope of a random walk has twice the variance of its step."""
-_MOVING: Final = 0.03
-"""Information on τ between the blocks, relative to that within them, below which it is not worth the whole fit."""
 _STILL: Final = 1e-3
 """Least variance of the whole walk, relative to a block's noise. Chosen to keep its equations well conditioned."""
 
 
-@dataclass(frozen=True, eq=False, slots=True)
-class Cells:
-    """Cross-spectra of H receivers with the reference, in B blocks and J groups of bins.
-
-    Attributes:
-        cross: (H, B, J), scaled so that the real part is the reciprocal variance of a cell's phase.
-        floor: variance of the imaginary part of a cell without the signal (H, J).
-        frequency: centroid of the reference's power (B, J), in band widths from the middle.
-        time: its centroid in time (B, J), in hops from the middle of its block.
-        number: position of each block (B,), in hops. Blocks without the signal are missing.
-    """
-
-    cross: Samples
-    floor: Floats
-    frequency: Floats
-    time: Floats
-    number: Floats
-
-
-@dataclass(frozen=True, eq=False, slots=True)
-class PhaseTrack:
+class PhaseTrack(NamedTuple):
     """The fit to the cells of H receivers.
 
     Attributes:
@@ -107,13 +85,19 @@ class _Slopes(NamedTuple):
         return np.minimum(np.maximum(fitted, -_MAX_STEP), _MAX_STEP), 1 / lag + ratio * ratio * offset_variance
 
 
-def track_phases(cells: Cells) -> PhaseTrack:
-    """Fit φ, δ and τ by generalised least squares."""
-    sums = cells.cross.sum(axis=-1, dtype=np.complex128)
+@kernel
+def track_phases(cross: Complexes, floor: Floats, frequency: Floats, time: Floats, number: Indices) -> PhaseTrack:
+    """Fit φ, δ and τ by generalised least squares. `cross`, `floor` and `number` come from `Cells`.
+
+    Args:
+        frequency: centroid of the reference's power in each cell (B, J), in band widths from the middle.
+        time: its centroid in time (B, J), in hops from the middle of its block.
+    """
+    sums = cross.sum(axis=-1)
     weight = np.abs(sums) + TINY
     # Turned to the phase of its block, a cell's real part is its weight, and its imaginary part weight times phase.
-    turned = cells.cross * (sums.conj() / weight)[:, :, None]
-    by_lag, by_offset = -cells.frequency, cells.time
+    turned = cross * (sums.conj() / weight)[:, :, None]
+    by_lag, by_offset = -frequency, time
     terms = np.array([by_lag, by_offset, by_lag * by_lag, by_lag * by_offset, by_lag * by_offset, by_offset**2])
     moments = (turned.swapaxes(0, 1) @ terms.transpose(1, 2, 0)).swapaxes(0, 1)
 
@@ -122,39 +106,40 @@ def track_phases(cells: Cells) -> PhaseTrack:
     within = moments.real[..., 2:].reshape(*weight.shape, 2, 2) - moments.real[..., :2, None] * centroid[..., None, :]
     # Empty cells add noise but no information. The slope of a block that has one hop is mostly such noise.
     slope_information = np.maximum(within[..., 0, 0], 0.0)
-    empty = np.vecdot(np.square(by_lag - centroid[..., :1]), cells.floor[:, None])
+    empty = np.vecdot(np.square(by_lag - centroid[..., :1]), floor[:, None])
     trust = slope_information / (slope_information + empty + TINY)
     blocks = _Slopes(within, moments.imag[..., :2]).weighted(trust)
 
     # Those between the blocks are added: first for steady oscillators, then for the wander that is left.
-    series = np.concatenate([centroid, _unwrapped(sums, cells.number)[..., None]], axis=-1)
-    series[..., 1] += cells.number
+    series = np.concatenate([centroid, _unwrapped(sums, number)[..., None]], axis=-1)
+    series[..., 1] += number
     mean = (weight[:, None] @ series) / weight.sum(axis=-1)[:, None, None]
     series -= mean
     weighted = (series * weight[..., None]).mT
     between = weighted @ series
     steady_information = blocks.information.sum(axis=-1) + between[:, 0, 0]
     fitted, variance = blocks.solve(between)
-    step = _wander(series[..., 2] - np.vecdot(series[..., :2], fitted[:, None]), weight, cells.number)
+    step = _wander(series[..., 2] - np.vecdot(series[..., :2], fitted[:, None]), weight, number)
     if step is not None:
         # Within a block, the walk is an offset of its own, which moves the slope as far as the two are coupled.
         moved = _STEPS_IN_BLOCK * step[:, None] * np.square(blocks.normal[..., 0, 1])
         blocks = blocks.weighted(blocks.information / (blocks.information + moved + TINY))
-        walk = _smoothed(series, weight, step, cells.number)
+        walk = _smoothed(series, weight, step, number)
         fitted, variance = blocks.solve(weighted @ (series - walk))
         mean = mean + walk
     phase = mean[..., 2] - np.vecdot(mean[..., :2], fitted[:, None])
 
     lag, offset = fitted.T
-    phase = phase + offset[:, None] * cells.number
+    phase = phase + offset[:, None] * number
     phase = phase[..., None] + lag[:, None, None] * by_lag + offset[:, None, None] * by_offset
     score = blocks.right[..., 0] - np.vecdot(blocks.normal[..., 0, :], fitted[:, None])
     coupling = np.maximum(variance * steady_information, 1.0)
     return PhaseTrack(phasor(phase / (-2 * np.pi)), lag, offset, coupling, variance, score, blocks.information)
 
 
-def free_phases(cross: Samples, frequency: Floats) -> PhaseTrack | None:
-    """The much shorter fit for a signal whose spectrum stays in place, with a free φ for each block; else None.
+@kernel
+def free_phases(cross: Complexes, frequency: Floats) -> PhaseTrack:
+    """A much shorter fit, with a free φ for each block. It suits a signal whose spectrum stays in place.
 
     Args:
         cross: as in `Cells`, of consecutive blocks.
@@ -168,16 +153,15 @@ def free_phases(cross: Samples, frequency: Floats) -> PhaseTrack | None:
     information = np.maximum(second.real - first.real * centroid, TINY)
     within = information.sum(axis=-1)
     between = np.vecdot(first.real, centroid) - np.square(first.real.sum(axis=-1)) / weight.sum(axis=-1)
-    if (between > _MOVING * within).any():
-        return None
     lag = -first.imag.sum(axis=-1) / within
     turn = phasor((frequency - centroid[..., None]) * (lag / (2 * np.pi))[:, None, None])
+    turn *= rotation[..., None].astype(np.complex64)
     offset = np.angle(np.vecdot(sums[:, :-1], sums[:, 1:]))
     score = -first.imag - information * lag[:, None]
-    return PhaseTrack(rotation[..., None] * turn, lag, offset, 1 + between / within, 1 / within, score, information)
+    return PhaseTrack(turn, lag, offset, 1 + between / within, 1 / within, score, information)
 
 
-def _unwrapped(sums: npt.NDArray[np.complex128], number: Floats) -> Floats:
+def _unwrapped(sums: Complexes, number: Indices) -> Floats:
     """Phase of each block (H, B), continued along the mean rotation between neighbouring blocks."""
     steps, gaps = sums.copy(), number[1:] - number[:-1]
     steps[:, 1:] *= sums[:, :-1].conj()
@@ -187,7 +171,7 @@ def _unwrapped(sums: npt.NDArray[np.complex128], number: Floats) -> Floats:
     return phase.cumsum(axis=-1)
 
 
-def _wander(residual: Floats, weight: Floats, number: Floats) -> Floats | None:
+def _wander(residual: Floats, weight: Floats, number: Indices) -> Floats | None:
     """Variance of the walk's step per hop (H,), from the phases about their line (H, B); None if all stand still."""
     blocks = len(number)
     excess = np.vecdot(weight * residual, residual) - blocks - _WANDER_SIGMAS * math.sqrt(2 * blocks)
@@ -201,7 +185,7 @@ def _wander(residual: Floats, weight: Floats, number: Floats) -> Floats | None:
     return step
 
 
-def _smoothed(series: Floats, weight: Floats, step: Floats, number: Floats) -> Floats:
+def _smoothed(series: Floats, weight: Floats, step: Floats, number: Indices) -> Floats:
     """The random walks (H, B, n) that best explain n noisy series: one tridiagonal system for all receivers."""
     step = np.maximum(step, _STILL / weight.sum(axis=-1))
     link = np.zeros_like(weight)

@@ -6,6 +6,7 @@ from typing import Final, NamedTuple
 import numpy as np
 
 from heimdall.dsp.arrival.bins import TINY, Floats
+from heimdall.dsp.kernels import kernel
 
 _MIN_BLOCKS: Final = 4
 """A step takes two degrees of freedom, and fewer than two more cannot tell it from scatter."""
@@ -38,7 +39,7 @@ class Steadiness(NamedTuple):
 
 
 def steadiness(lag_score: Floats, information: Floats, coherence: Floats, counts: Floats) -> Steadiness:
-    """Find the best step in each series by its cumulative sum.
+    """Judge the series of the blocks' lags and coherences.
 
     Args:
         lag_score: each block's lag times its information (H, B).
@@ -49,6 +50,23 @@ def steadiness(lag_score: Floats, information: Floats, coherence: Floats, counts
     receivers, blocks = coherence.shape
     if blocks < _MIN_BLOCKS:
         return Steadiness(np.ones(receivers), np.zeros(receivers), None)
+    steps = step_statistics(lag_score, information, coherence, counts)
+    return Steadiness(steps.scatter, steps.drift, steps.first_after if steps.chi2 > _CHANGE_CHI2 else None)
+
+
+class Steps(NamedTuple):
+    """Scatter and drift as in `Steadiness`, the χ² of the clearest step in any series, and the block after it."""
+
+    scatter: Floats
+    drift: Floats
+    chi2: float
+    first_after: int
+
+
+@kernel
+def step_statistics(lag_score: Floats, information: Floats, coherence: Floats, counts: Floats) -> Steps:
+    """Find the best step in each series by its cumulative sum. The arguments are those of `steadiness`."""
+    receivers = len(coherence)
     counts = counts / _COHERENCE_SIGMA**2
     weight, score = np.concatenate([information, counts]) + TINY, np.concatenate([lag_score, counts * coherence])
     before = weight.cumsum(axis=-1)
@@ -61,8 +79,9 @@ def steadiness(lag_score: Floats, information: Floats, coherence: Floats, counts
     scatter = np.maximum((np.vecdot(score, score / weight) - step) / freedom, 1.0)
     row = int((step / scatter).argmax())
     drift = _DRIFT_FACTOR * np.maximum(step - _DRIFT_CHI2 * scatter, 0.0) / total[:, 0]
-    return Steadiness(
+    return Steps(
         scatter=scatter[:receivers] / (1 + _SCATTER_SIGMAS * math.sqrt(2 / freedom)),
         drift=drift[:receivers],
-        change=int(chi2[row].argmax()) + 1 if step[row] > _CHANGE_CHI2 * scatter[row] else None,
+        chi2=float(step[row] / scatter[row]),
+        first_after=int(chi2[row].argmax()) + 1,
     )

@@ -7,14 +7,15 @@ sample, but lags are measured later. If only the tuner is off, they stay. The la
 import math
 from collections.abc import Sequence
 from dataclasses import replace
-from typing import Final, NamedTuple, Self
+from typing import Final, NamedTuple
 
 import numpy as np
 
-from heimdall.dsp.arrival.bins import TINY, Floats
+from heimdall.dsp.arrival.bins import TINY, Floats, chi2_about_mean, largest
 from heimdall.dsp.arrival.searching.delays import Delays
 from heimdall.dsp.arrival.searching.segments import combined
 from heimdall.dsp.arrival.searching.survey import NEEDED
+from heimdall.dsp.kernels import kernel
 
 _PRIOR_ODDS: Final = 0.5
 """Of a stretch. Receivers that locate by time often have their sampling corrected by GNSS, and their tuning not."""
@@ -30,30 +31,21 @@ class Slopes(NamedTuple):
     slope: Floats
     weight: Floats
 
-    @classmethod
-    def of(cls, parts: Sequence[Delays]) -> Self:
+    @staticmethod
+    def of(parts: Sequence[Delays]) -> "Slopes":
         """Fit lines to the blocks of some parts, which scatter about them by their noise or more."""
+        if len(parts) == 1:
+            return lag_slopes(*parts[0].blocks)
         time_s = np.concatenate([one.blocks.time_s for one in parts])
-        weight = np.concatenate([one.blocks.weight for one in parts], axis=-1) + TINY
+        weight = np.concatenate([one.blocks.weight for one in parts], axis=-1)
         score = np.concatenate(
             [one.blocks.score + one.blocks.weight * (one.lag_s - one.lag_s[0])[:, None] for one in parts], axis=-1
         )
-        # The reference has no lag against itself. It is taken to be as good as the best other receiver.
-        weight[0], score[0] = weight[1:].max(axis=0), 0.0
-        total = weight.sum(axis=-1)
-        middle_s = weight @ time_s / total
-        lever_s, lag_s = time_s - middle_s[:, None], score / weight - (score.sum(axis=-1) / total)[:, None]
-        information = np.vecdot(weight * lever_s, lever_s) + TINY
-        slope = np.vecdot(weight * lever_s, lag_s) / information
-        rest_s = lag_s - slope[:, None] * lever_s
-        scatter = np.maximum(np.vecdot(weight * rest_s, rest_s) / max(len(time_s) - 2, 1), 1.0)
-        scatter[0] = scatter[1:].min()
-        return cls(slope, information / scatter)
+        return lag_slopes(time_s, weight, score)
 
     def misfit(self, expected: Floats | float) -> float:
         """χ² against slopes of any common origin."""
-        rest = self.slope - expected
-        return float(self.weight @ np.square(rest - self.weight @ rest / self.weight.sum()))
+        return chi2_about_mean(self.slope - expected, self.weight)
 
     def share(self, expected: Floats) -> tuple[float, float]:
         """The factor on expected slopes that fits these best, and its sigma."""
@@ -69,6 +61,23 @@ class Slopes(NamedTuple):
         return 1 / (1 + math.exp(-min(max(odds, -_SURE), _SURE)))
 
 
+@kernel
+def lag_slopes(time_s: Floats, weight: Floats, score: Floats) -> Slopes:
+    """Fit a line to each receiver's lags over time. The arguments are as in `BlockLags`."""
+    weight, score = weight + TINY, score.copy()
+    # The reference has no lag against itself. It is taken to be as good as the best other receiver.
+    weight[0], score[0] = weight[1:].max(axis=0), 0.0
+    total = weight.sum(axis=-1)
+    middle_s = weight @ time_s / total
+    lever_s, lag_s = time_s - middle_s[:, None], score / weight - (score.sum(axis=-1) / total)[:, None]
+    information = np.vecdot(weight * lever_s, lever_s) + TINY
+    slope = np.vecdot(weight * lever_s, lag_s) / information
+    rest_s = lag_s - slope[:, None] * lever_s
+    scatter = np.maximum(np.vecdot(weight * rest_s, rest_s) / max(len(time_s) - 2, 1), 1.0)
+    scatter[0] = scatter[1:].min()
+    return Slopes(slope, information / scatter)
+
+
 def at_first_sample(parts: Sequence[Delays], stretch: Floats, resampled: Floats, *, may_fly: bool) -> Delays:
     """Combine parts, each moved to the first sample as far as a stretch is likely. The doubt widens the variances.
 
@@ -82,12 +91,13 @@ def at_first_sample(parts: Sequence[Delays], stretch: Floats, resampled: Floats,
     chance = slopes.chance(stretch - resampled, -resampled)
     left = chance * stretch - resampled
     # A drift has widened the variances. That goes as far as the stretch explains the slopes.
-    explained = max(1 - slopes.misfit(left) / (slopes.misfit(0.0) + TINY), 0.0)
+    drifts = any(largest(part.drift_s2) for part in parts)
+    explained = max(1 - slopes.misfit(left) / (slopes.misfit(0.0) + TINY), 0.0) if drifts else 0.0
     moved = []
     for one in parts:
         weight = one.blocks.weight[1:].sum(axis=0) + TINY
-        time_s = float(weight @ one.blocks.time_s / weight.sum())
-        doubt_s2 = chance * (1 - chance) * np.square(stretch * time_s)
+        time_s = sum((weight * one.blocks.time_s).tolist()) / sum(weight.tolist())
+        doubt_s2 = chance * (1 - chance) * time_s**2 * stretch * stretch
         if may_fly:  # Shared so among the lags, the way since the first sample lies within the ellipse.
             doubt_s2 += chance * np.square(np.clip(stretch, -_FASTEST, _FASTEST) * time_s).sum() / NEEDED
         bias_s2 = one.bias_s2 - explained * one.drift_s2 + doubt_s2

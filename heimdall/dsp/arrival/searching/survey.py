@@ -9,18 +9,18 @@ import itertools
 import math
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
+from functools import cache
 from typing import Final, NamedTuple
 
 import numpy as np
 import numpy.typing as npt
-import scipy.fft
 
-from heimdall.dsp.arrival.bins import TINY, tapered, tukey
-from heimdall.dsp.arrival.recordings import AlignedRecordings, Samples, Span
+from heimdall.dsp.arrival.bins import tukey
+from heimdall.dsp.arrival.recordings import AlignedRecordings, Span
+from heimdall.dsp.arrival.searching.levels import Levels, band_levels, common, common_spectrum, mean_spectra, quantile
 from heimdall.dsp.arrival.spec import Band
 from heimdall.dsp.parallel import map_parts
-
-Levels = npt.NDArray[np.float32]
+from heimdall.dsp.spectra import pooled_power
 
 SHARE_OF_WORK: Final = 0.35
 """The survey's share of the time of a whole search, for reporting progress."""
@@ -42,10 +42,6 @@ _CACHED_SAMPLES: Final = 3 << 15
 """Longer ones are transformed in pieces of 768 KiB, which stay in the processor's cache."""
 _MAX_POWER: Final = 1e22
 """Leaves room for the sums of the later steps in single precision."""
-_FLOOR_QUANTILE: Final = 0.15
-"""Chosen so that the floor is still noise if signals fill 85 % of the spectrum."""
-_MIN_FLOOR: Final = 1e-12
-"""Relative to the highest bin. Below this, a recording without noise holds only rounding errors."""
 
 # Bands. A level in sigmas counts the scatter of noise; a false proposal costs only the time of its test.
 _STEADY_BANDS: Final = 3
@@ -91,10 +87,6 @@ _BURST_SIGMAS: Final = 10
 """Level of a cell in a burst. Chosen so that noise rarely reaches it at three receivers at once."""
 _ROW_SIGMAS: Final = 7
 """Noise alone makes the highest and the lowest rows differ by about five sigmas of their logarithm."""
-_STEADY_LINE: Final = 4
-"""A bin with more than this many times its band's median power is weighted down as a steady line."""
-_QUIET_QUANTILE: Final = 0.05
-"""The level of the pauses. Chosen so that it is still found if the signal is on for 95 % of the time."""
 _ACTIVE_LEVEL: Final = 4
 """A row with this many times the power of the noise is active, however strong the strongest is."""
 _PAUSE_COST: Final = 0.25
@@ -176,17 +168,17 @@ class SignalSurvey:
         self._burst_level = 1 + _BURST_SIGMAS / math.sqrt(_BURST_BINS * self._pooled)
         self._power = _spectrograms(recordings, self._n_fft, self._pooled)
         self._rows: int = self._power.shape[1]
-        mean = self._power.sum(axis=1) / self._rows
-        if not mean.sum() < _MAX_POWER:
+        self._mean, self._gain, total_power = mean_spectra(self._power)
+        if (surveyed := self._rows * self._pooled * self._n_fft) < self._length:
+            rest = recordings.cut(surveyed, self._length)  # Later steps read these samples too.
+            total_power += float(np.vdot(rest, rest).real) / self._rows
+        if not total_power < _MAX_POWER:
             raise OverflowError("the power of the samples overflows")
-        floor = np.maximum(_quantile(mean, _FLOOR_QUANTILE), _MIN_FLOOR * mean.max(axis=-1))
-        self._gain = (1 / np.maximum(floor, TINY))[:, None]
-        self._mean = mean * self._gain
 
     def proposals(self) -> Iterator[Proposal]:
         """Proposals, the most promising first; computed as they are asked for. The whole band is the last."""
         frames, seen = self._rows * self._pooled, {(0, self._n_fft)}
-        for bins, rows in self._regions(_Spectrum(_common(self._mean), frames)):
+        for bins, rows in self._regions(_Spectrum(self._mean, frames)):
             if bins not in seen:
                 seen.add(bins)
                 yield self._proposal(bins, rows)
@@ -209,11 +201,11 @@ class SignalSurvey:
 
         Steady signals between them are left out.
         """
-        level = _common(_cells(self._power * self._gain[:, None]))
+        level = common(_cells(self._power) * self._gain[:, None], NEEDED)
         low, high = self._bins(proposal.edges_hz)
         own = slice(low // _BURST_BINS, -(-high // _BURST_BINS))
         weakest = max(float(level[:, own].max()) / _HOP_RANGE, self._burst_level)
-        quiet = _quantile(level.T, _HOP_PAUSE)
+        quiet = quantile(level.T, _HOP_PAUSE)
         steady = quiet > weakest
         steady[own] = False
         active = (level > np.maximum(weakest, self._burst_level * quiet)) & ~steady
@@ -243,17 +235,17 @@ class SignalSurvey:
         if bins := steady.take_line():
             yield bins, None
         # The third receiver may hear the signal below its noise. If it does not, the answer names the two that do.
-        if bins := _Spectrum(_common(self._mean, NEEDED - 1), self._rows * self._pooled).take_band():
+        if bins := _Spectrum(self._mean, self._rows * self._pooled, NEEDED - 1).take_band():
             yield bins, None
 
     def _burst(self) -> tuple[Span, Span] | None:
         """The strongest burst, which may be too short to show in the mean spectrum."""
-        relative = self._power * (self._gain / np.maximum(self._mean, 1.0))[:, None]
+        relative: Levels = np.multiply(self._power, (self._gain / np.maximum(self._mean, 1.0))[:, None])
         cells = _cells(relative)
         if (cells > self._burst_level).sum(axis=0, dtype=np.int16).max() < min(NEEDED, len(cells)):
             return None
-        row = int(_common(cells).max(axis=-1).argmax())
-        bins = _Spectrum(_common(relative[:, row]), self._pooled).take_band()
+        row = int(common(cells, NEEDED).max(axis=-1).argmax())
+        bins = _Spectrum(relative[:, row], self._pooled).take_band()
         return (bins, self._activity(bins).rows) if bins else None
 
     def _proposal(self, bins: Span, known_rows: Span | None) -> Proposal:
@@ -262,18 +254,18 @@ class SignalSurvey:
         if known_rows is None and rows[1] - rows[0] < _SHORT_BURST * self._rows:
             # The mean over all rows shows only the top of a burst's spectrum.
             during = self._power[:, rows[0] : rows[1]].mean(axis=1) * self._gain
-            wider = _Spectrum(_common(during), (rows[1] - rows[0]) * self._pooled).take_band(bins) or bins
+            wider = _Spectrum(during, (rows[1] - rows[0]) * self._pooled).take_band(bins) or bins
             bins = (min(bins[0], wider[0]), max(bins[1], wider[1]))
         return self._described((self._band(bins, self._margin_hz),), bins, activity)
 
     def _described(self, bands: tuple[Band, ...], bins: Span, activity: _Activity) -> Proposal:
         step, span = self._n_fft * self._pooled, self._span(activity.rows)
         # The logarithm keeps one strong line from deciding.
-        level = np.log1p(self._mean[:, bins[0] : bins[1]]).sum(axis=-1)
-        receivers = (-level).argsort(kind="stable").tolist()
+        level = np.log1p(self._mean[:, bins[0] : bins[1]]).sum(axis=-1).tolist()
+        receivers = sorted(range(len(level)), key=level.__getitem__, reverse=True)
         others = [one for one in _merged(map(self._span, activity.runs)) if one[1] <= span[0] or one[0] >= span[1]]
         bursts = tuple(sorted(others, key=lambda one: one[0] - one[1])[:_MAX_BURSTS])
-        clear = bool(level.min() > (bins[1] - bins[0]) * math.log1p(_CLEAR_LEVEL))
+        clear = min(level) > (bins[1] - bins[0]) * math.log1p(_CLEAR_LEVEL)
         return Proposal(bands, span, activity.strongest * step + step // 2, receivers, clear, not activity.runs, bursts)
 
     def _bins(self, band: Band) -> Span:
@@ -293,18 +285,12 @@ class SignalSurvey:
 
     def _activity(self, bins: Span) -> _Activity:
         """When there is power in these bins."""
-        # Steady lines count no more than other bins: they would hide a burst.
-        mean = self._mean[:, bins[0] : bins[1]]
-        weight = 1 / np.maximum(mean, np.maximum(_STEADY_LINE * _quantile(mean, 0.5), 1.0)[:, None])
-        weight *= self._gain / weight.sum(axis=-1, keepdims=True)
-        power = self._power[:, :, bins[0] : bins[1]]
-        level = _common((power @ weight[:, :, None])[:, :, 0])
-        quiet, peak = float(_quantile(level, _QUIET_QUANTILE)), float(level.max())
+        weight, level, quiet, peak = band_levels(self._power, self._mean, self._gain, *bins, NEEDED)
         least = quiet * max(_BURST, math.exp(_ROW_SIGMAS / math.sqrt((bins[1] - bins[0]) * self._pooled)))
         if peak <= least:
             return _Activity((0, self._rows), self._rows // 2)
         # A pause has level 1 plus that of spurs, or less if a burst that fills the band has raised the floor.
-        spurs = float(_common(np.vecdot(weight, power.min(axis=1))))
+        spurs = float(common(np.vecdot(weight, self._power[:, :, bins[0] : bins[1]].min(axis=1)), NEEDED))
         noise = min(quiet, 1.0 + spurs)
         active = level > max(min(math.sqrt(peak * noise), _ACTIVE_LEVEL * noise), peak / _DYNAMIC_RANGE)
         # The burst is the run of rows with the greatest sum, where active rows gain and pauses cost.
@@ -320,17 +306,15 @@ class _Spectrum:
     """Divides a spectrum into the bands of signals.
 
     Args:
-        level: power relative to the noise, by ascending frequency.
-        frames: number of spectra that it is the mean of.
+        levels: each receiver's power relative to its noise (R, bins), by ascending frequency.
+        frames: number of spectra that these are the mean of.
+        needed: number of receivers that must have a signal.
     """
 
-    def __init__(self, level: Levels, frames: int) -> None:
-        self._level = level
-        near = np.arange(len(level))[:, None] + np.arange(-(_MEDIAN_BINS // 2), _MEDIAN_BINS // 2 + 1)
-        self._smooth = np.sort(level.take(near, mode="clip"), axis=-1)[:, _MEDIAN_BINS // 2]
-        self._floor = max(float(_quantile(self._smooth, _FLOOR_QUANTILE)), TINY)
+    def __init__(self, levels: Levels, frames: int, needed: int = NEEDED) -> None:
+        self._level, self._smooth, self._floor = common_spectrum(levels, needed, _MEDIAN_BINS // 2)
         self._scatter = 1 / math.sqrt(frames)
-        self._free = np.ones(len(level), bool)
+        self._free = np.ones(len(self._level), bool)
 
     def take_band(self, near: Span | None = None) -> Span | None:
         """The band around the highest peak that is left, if that stands out of the noise. Lines are no peaks."""
@@ -384,42 +368,43 @@ class _Spectrum:
 
 def _reach(slope: Levels, least: float) -> int:
     """Number of bins from a peak to where its signal falls below a level, or to the valley before the next signal."""
-    lowest = np.minimum.accumulate(slope)
-    ends = (slope < least) | (slope > _VALLEY * lowest)
-    end = int(ends.argmax())
-    if not ends[end]:
-        return len(slope)
-    return max(1, end if slope[end] < least else int(slope[:end].argmin()))
+    lowest, valley = math.inf, 0
+    for distance, level in enumerate(slope.tolist()):
+        if level < least:
+            return max(1, distance)
+        if level < lowest:
+            lowest, valley = level, distance
+        elif level > _VALLEY * lowest:
+            return max(1, valley)
+    return len(slope)
+
+
+@cache
+def _centring_window(n_fft: int) -> Levels:
+    """A Hann window whose alternating signs move 0 Hz to the middle bin."""
+    window = tukey(n_fft, 1.0).copy()
+    window[1::2] *= -1
+    return window
 
 
 def _spectrograms(recordings: AlignedRecordings, n_fft: int, pooled: int) -> Levels:
     """Power (R, rows, n_fft) by ascending frequency, summed over `pooled` frames in each row."""
     count, rows = len(recordings), recordings.length // (n_fft * pooled)
-    window = tukey(n_fft, 1.0).copy()
-    window[1::2] *= -1  # Moves 0 Hz to the middle.
-
-    if pooled == 1 and count * rows * n_fft <= _CHUNK_SAMPLES:
-        iq = recordings.cut(0, rows * n_fft).reshape(count, rows, n_fft)
-        power: Levels = np.abs(scipy.fft.fft(tapered(iq, window), axis=-1, overwrite_x=True))
-        return np.square(power, out=power)
+    window = _centring_window(n_fft)
+    if count * rows * pooled * n_fft <= _CHUNK_SAMPLES:
+        return pooled_power(recordings.cut(0, rows * pooled * n_fft), window, n_fft, pooled)
 
     found = np.zeros((count, rows, n_fft), np.float32)
-    both_parts, step = window.repeat(2), max(1, _CACHED_SAMPLES // n_fft)
-    frames, together = min(pooled, step), max(1, step // pooled)
-
-    def summed(iq: Samples, count: int) -> Levels:
-        """Power of frames, summed into so many rows."""
-        spectra = scipy.fft.fft((iq.view(np.float32) * both_parts).view(np.complex64), overwrite_x=True)
-        parts = spectra.view(np.float32).reshape(count, -1, 2 * n_fft)
-        squares: Levels = np.einsum("rfk,rfk->rk", parts, parts)
-        return squares[:, ::2] + squares[:, 1::2]
+    step = max(1, _CACHED_SAMPLES // n_fft)
+    together = max(1, step // pooled)
 
     def add_rows(top: int) -> None:
+        """A piece is either several whole rows, or some frames of one row."""
         bottom = min(top + together, rows)
-        for receiver, first in itertools.product(range(count), range(0, pooled, frames)):
-            shape = ((bottom - top) * min(frames, pooled - first), n_fft)
-            iq = recordings.frames(receiver, (top * pooled + first) * n_fft, shape, n_fft)
-            found[receiver, top:bottom] += summed(iq, bottom - top)
+        for receiver, first in itertools.product(range(count), range(0, pooled, step)):
+            start, frames = (top * pooled + first) * n_fft, min(step, pooled - first)
+            iq = recordings.row(receiver, start, start + (bottom - top) * frames * n_fft)
+            found[receiver, top:bottom] += pooled_power(iq[None], window, n_fft, frames)[0]
 
     map_parts(np.errstate(over="ignore", invalid="ignore")(add_rows), range(0, rows, together), (0.0, SHARE_OF_WORK))
     return found
@@ -442,18 +427,6 @@ def _merged(spans: Iterable[Span]) -> list[Span]:
     for start, stop in spans:
         merged.append((merged.pop()[0] if merged and start <= merged[-1][1] else start, stop))
     return merged
-
-
-def _common(levels: Levels, receivers: int = NEEDED) -> Levels:
-    """The level that so many receivers reach: (R, …) to (…)."""
-    found: Levels = np.sort(levels, axis=0)[-min(receivers, len(levels))]
-    return found
-
-
-def _quantile(values: Levels, share: float) -> Levels:
-    """A quantile along the last axis, without the overhead of `np.quantile`."""
-    found: Levels = np.sort(values, axis=-1)[..., int(share * values.shape[-1])]
-    return found
 
 
 def _edges(bands: tuple[Band, ...]) -> Band:

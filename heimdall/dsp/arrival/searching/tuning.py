@@ -12,6 +12,7 @@ import scipy.fft
 from heimdall.dsp.arrival.bins import Floats, tapered, tukey
 from heimdall.dsp.arrival.recordings import AlignedRecordings, Span, around
 from heimdall.dsp.arrival.searching.ambiguity import vertex
+from heimdall.dsp.spectra import padded_fft
 
 _FRAME: Final = (64, 8192)
 """Least and greatest length. Frames must be long beside the delays, and resolve what a search of offsets covers."""
@@ -33,9 +34,9 @@ def tuning_offsets_hz(recordings: AlignedRecordings, span: Span, middle: int, re
     length = span[1] - span[0]
     size = scipy.fft.prev_fast_len(min(max(length // 2, _FRAME[0]), _FRAME[1], length))
     frames = min(length // size, _FRAMES)
-    iq = recordings.cut(*around(middle, frames * size, span)).reshape(len(recordings), frames, size)
+    iq = recordings.cut(*around(middle, frames * size, span)).reshape(-1, size)
     # The root keeps a carrier or a spur from deciding.
-    level = np.sqrt(np.abs(scipy.fft.fft(tapered(iq, tukey(size, 1.0)), 2 * size)))
+    level = np.sqrt(np.abs(padded_fft(tapered(iq, tukey(size, 1.0)), 2 * size))).reshape(len(recordings), frames, -1)
     fine = scipy.fft.rfft(level) * (1 - np.sinc(np.arange(size + 1, dtype=np.float32) * _ENVELOPE_BINS / (2 * size)))
     match = scipy.fft.irfft((fine * fine[reference].conj()).sum(axis=1))
     offsets_hz = scipy.fft.fftfreq(2 * size, 1 / recordings.rate_hz)

@@ -1,0 +1,122 @@
+"""Cut recordings into overlapping blocks, and compute the part of their spectra that holds the signal."""
+
+import itertools
+import math
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import Final
+
+import numpy as np
+import numpy.typing as npt
+import scipy.fft
+
+from heimdall.dsp.arrival.bins import Floats, phasors, take_bins, tukey
+from heimdall.dsp.arrival.recordings import AlignedRecordings, Samples
+from heimdall.dsp.kernels import kernel
+from heimdall.dsp.spectra import frames
+
+_BLOCK_BINS: Final = 256
+"""Bins of a block within the band, unless the signal is weak: 16 for each of 16 groups."""
+_BLOCK_SCORE: Final = 40.0
+"""Signal-to-noise ratio that the sum over a block needs, so that its phase is known to 0.11 rad."""
+_TAPER: Final = 0.5
+"""Share of a block in its tapers. Chosen so that a line leaks into few bins."""
+_HOP: Final = 1 - _TAPER / 2
+"""Blocks overlap by one taper, so that their windows add up to 1."""
+_HOP_SLACK: Final = 0.1
+"""Share of a hop that does not get a block of its own; the other blocks move apart instead."""
+MANY_BLOCKS: Final = 4
+"""Fewer blocks must fit their span closely, so their length may have the slower factors 7 and 11."""
+_GROUPS: Final = (3, 16)
+"""Least and greatest number of groups. Three test a line; more than 16 cost time and show little more."""
+_GROUP_BINS: Final = 14
+"""Least number of a block's bins in a group, so that a line of up to five bins does not move their median."""
+_GROUP_SCORE: Final = 15.0
+"""Signal-to-noise ratio that the sum over a group needs, so that its phase error is small and nearly normal."""
+CACHED_SAMPLES: Final = 1 << 17
+"""Samples that are transformed at once: 1 MiB, which stays in the processor's cache."""
+_LANES: Final = 4
+"""DFTs that scipy computes together in one vector register."""
+
+
+@dataclass(frozen=True, slots=True)
+class Blocks:
+    """How a span is cut: `count` blocks of `size` samples, `hop` apart, whose bins form so many `groups`."""
+
+    count: int
+    size: int
+    hop: int
+    groups: int
+
+    @classmethod
+    def of(cls, length: int, bandwidth: float, weakest: float, coherent_bins: int) -> "Blocks":
+        """Choose longer blocks and fewer groups for a weak signal.
+
+        Args:
+            length: samples in the span.
+            bandwidth: width of the band as a share of the sample rate.
+            weakest: lowest squared coherence of a receiver.
+            coherent_bins: number of bins over which the phase is known to be steady.
+        """
+        bins = max(_BLOCK_BINS, min(_BLOCK_SCORE / weakest, coherent_bins))
+        wanted = min(math.ceil(bins / bandwidth), length)
+        size = scipy.fft.prev_fast_len(wanted, real=MANY_BLOCKS * wanted < length)
+        count = 1 + math.ceil((length - size) / (_HOP * size) - _HOP_SLACK)
+        groups = int(bandwidth * min(size / _GROUP_BINS, weakest * length / _GROUP_SCORE))
+        return cls(
+            count, size, (length - size) // (count - 1) if count > 1 else size, min(max(groups, _GROUPS[0]), _GROUPS[1])
+        )
+
+    @property
+    def independent(self) -> float:
+        """Number of independent values in each bin."""
+        return self.hop * (self.count - 1) / self.size + _HOP
+
+    @property
+    def window(self) -> npt.NDArray[np.float32]:
+        """The taper of a block."""
+        return tukey(self.size, _TAPER)
+
+    def transform(
+        self, recordings: AlignedRecordings, starts: list[tuple[int, int]], windows: Samples, bins: range
+    ) -> Samples:
+        """The spectra (H, blocks, groups, bins per group) of H recordings.
+
+        Args:
+            starts: the row of each recording, and the sample at which its first block begins.
+            windows: the window of each recording (H, size).
+            bins: the numbers of the bins to keep.
+        """
+
+        def piece(rows: slice, first: int, count: int) -> Samples:
+            begin, end = first * self.hop, (first + count - 1) * self.hop + self.size
+            iq = [recordings.row(row, start + begin, start + end) for row, start in starts[rows]]
+            spectra = block_spectra(iq, windows[rows], self.hop, bins.start, len(bins))
+            return spectra.reshape(len(iq), count, self.groups, -1)
+
+        row_step = CACHED_SAMPLES // (self.count * self.size)
+        if row_step >= len(starts):
+            return piece(slice(None), 0, self.count)
+        block_step = self.count if row_step else _LANES * max(1, CACHED_SAMPLES // (_LANES * self.size))
+        row_step = max(row_step, 1)
+        found = np.empty((len(starts), self.count, self.groups, len(bins) // self.groups), np.complex64)
+        for top, first in itertools.product(range(0, len(starts), row_step), range(0, self.count, block_step)):
+            rows, count = slice(top, top + row_step), min(block_step, self.count - first)
+            found[rows, first : first + count] = piece(rows, first, count)
+        return found
+
+
+@kernel
+def mixing_windows(window: npt.NDArray[np.float32], turns_per_sample: Floats) -> Samples:
+    """A window (H, N) for each receiver that also shifts its frequency, by `turns_per_sample` (H,)."""
+    return phasors(np.zeros(len(turns_per_sample)), turns_per_sample, len(window)) * window
+
+
+@kernel
+def block_spectra(iq: Sequence[Samples], windows: Samples, hop: int, first_bin: int, bins: int) -> Samples:
+    """Consecutive bins (H, blocks, bins) of the short-time spectra of H recordings, each with its own window."""
+    size = windows.shape[1]
+    blocks = np.empty((len(iq), (len(iq[0]) - size) // hop + 1, size), np.complex64)
+    for samples, window, out in zip(iq, windows, blocks, strict=True):
+        np.multiply(frames(samples, size, hop), window, out=out)
+    return take_bins(scipy.fft.fft(blocks, overwrite_x=True), first_bin, bins)

@@ -1,0 +1,18 @@
+/* Forward DFTs in single precision: X[k] = Σ x[n]·W^{nk} with W = e^{-j2π/N}.
+ *
+ * Any length works. Those of `scipy.fft.next_fast_len` are fast. A plan belongs to its call, so threads share nothing.
+ */
+#pragma once
+
+#include "vectors.h"
+
+typedef struct RowFft RowFft;
+typedef struct LaneFft LaneFft;
+
+const RowFft *plan_row_fft(Call *call, Size length);
+/* Transforms each row of a matrix (count, length) in place. */
+void fft_rows(const RowFft *plan, Sample *matrix, Size count);
+
+const LaneFft *plan_lane_fft(Call *call, Size length);
+/* Transforms each column of a matrix (length, width) in place. The width is a multiple of LANES. */
+void fft_columns(const LaneFft *plan, Sample *matrix, Size width);

@@ -1,0 +1,42 @@
+"""FFTs and power spectra of many samples, for the searches of signals."""
+
+import numpy as np
+import scipy.fft
+from numpy.typing import NDArray
+
+from heimdall.dsp.kernels import kernel
+
+
+def frames(samples: NDArray[np.complex64], size: int, hop: int) -> NDArray[np.complex64]:
+    """A view (frames, size) of all whole frames in one recording, which begin `hop` samples apart."""
+    shape, strides = ((len(samples) - size) // hop + 1, size), (hop * samples.itemsize, samples.itemsize)
+    return np.ndarray(shape, np.complex64, np.ascontiguousarray(samples), 0, strides)
+
+
+@kernel
+def padded_fft(iq: NDArray[np.complex64], n_fft: int) -> NDArray[np.complex64]:
+    """The DFT (R, n_fft) of each row of `iq` (R, N), after padding it with zeros."""
+    return np.asarray(scipy.fft.fft(iq, n_fft))
+
+
+@kernel
+def pooled_power(iq: NDArray[np.complex64], window: NDArray[np.float32], hop: int, pooled: int) -> NDArray[np.float32]:
+    """Spectrograms (R, rows, n_fft) of recordings (R, N). Samples after the last whole row are ignored.
+
+    Args:
+        window: its length is that of a frame, n_fft.
+        hop: the number of samples from one frame to the next.
+        pooled: the number of consecutive frames whose power is summed into a row.
+    """
+    n_fft, for_both_parts = len(window), window.repeat(2)
+    rows = ((iq.shape[1] - n_fft) // hop + 1) // pooled
+    windowed = np.empty((len(iq), rows * pooled, 2 * n_fft), np.float32)
+    for samples, out in zip(iq, windowed, strict=True):
+        np.multiply(frames(samples, n_fft, hop)[: len(out)].view(np.float32), for_both_parts, out=out)
+    spectra = scipy.fft.fft(windowed.view(np.complex64), overwrite_x=True)
+    if pooled == 1:
+        magnitude: NDArray[np.float32] = np.abs(spectra)
+        return np.square(magnitude, out=magnitude)
+    parts = spectra.view(np.float32).reshape(len(iq), rows, pooled, 2 * n_fft)
+    squares: NDArray[np.float32] = np.einsum("rwfk,rwfk->rwk", parts, parts)
+    return squares[..., ::2] + squares[..., 1::2]

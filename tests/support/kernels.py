@@ -1,0 +1,30 @@
+"""Choose the kernels within a test."""
+
+import os
+from contextlib import contextmanager
+from importlib import import_module
+from importlib.util import find_spec
+from unittest import mock
+
+import pytest
+
+from heimdall.dsp import kernels
+
+BUILDS = ["portable", "avx2"]
+
+
+def library_of(build):
+    """The compiled module. Skips the test if this machine cannot have it."""
+    if os.environ.get(kernels.VARIABLE) != "compiled" and not find_spec(f"{kernels.__name__}._portable"):
+        pytest.skip("the C kernels are not built: install a C compiler and Python's headers")
+    if build == "avx2" and not library_of("portable").cpu_has_avx2():
+        pytest.skip("this processor has no AVX2")
+    return import_module(f"{kernels.__name__}._{build}")
+
+
+@contextmanager
+def using(name, library=None):
+    """Within the block, this process uses `numpy`, one of the builds, or a stand-in for a library."""
+    chosen = kernels.Kernels(name, None if name == "numpy" else library or library_of(name))
+    with mock.patch.object(kernels, "chosen_kernels", return_value=chosen):
+        yield

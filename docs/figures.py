@@ -36,7 +36,11 @@ class Part:
 PARTS: Final = {
     "benchmarks": Part(
         "docs/benchmarks.md",
-        (f"bench --rounds 6 --workloads {_WORKLOADS} --under-load timing network --publish", "bench.local"),
+        (
+            f"bench --rounds 6 --workloads {_WORKLOADS} --under-load timing network --publish",
+            "bench.local",
+            "bench.local --parts wideband",
+        ),
     ),
     "reliability": Part("docs/reliability.md", ("tests.chaos --quick --scenarios all", "tests.chaos.publish")),
     "evaluation": Part(

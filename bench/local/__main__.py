@@ -2,19 +2,24 @@
 
 import argparse
 import tempfile
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Final
 
 from bench.local import band, recordings, stamps
 
-PARTS: Final = {"stamps": stamps.compare, "recordings": recordings.compare, "band": band.compare}
+PARTS: Final[dict[str, Callable[[Path, int, float], str]]] = {
+    "stamps": stamps.compare,
+    "recordings": recordings.compare,
+    "band": band.compare,
+    "wideband": band.compare_wide,
+}
 
 
 def main(argv: Sequence[str] | None = None) -> None:
     """Print a table for each part. Within a round the subjects take turns, and ratios are those of each round."""
     parser = argparse.ArgumentParser(prog="python -m bench.local", description=__doc__)
-    parser.add_argument("--parts", nargs="+", choices=PARTS, default=list(PARTS))
+    parser.add_argument("--parts", nargs="+", choices=PARTS, default=["stamps", "recordings", "band"])
     parser.add_argument("--rounds", type=int, default=5)
     parser.add_argument("--scale", type=float, default=1.0, help="factor on the length of the inputs")
     options = parser.parse_args(argv)

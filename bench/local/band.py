@@ -12,12 +12,20 @@ from bench.report import estimate, markdown
 
 _SECONDS: Final = 12.0
 _TIMES: Final = (1, 10)
+_RTL_SDR_HZ: Final = 2.4e6
+_WIDE_SHARE: Final = 1 / 6
+"""Ten times the rate is simulated for only this share of the time, to bound the memory."""
 
 
-def compare(folder: Path, rounds: int, scale: float = 1.0) -> str:
-    """Simulate five receivers at 240 kS/s, repeat their recording, and return the table. The start is included."""
+def compare_wide(folder: Path, rounds: int, scale: float = 1.0) -> str:
+    """As `compare`, at the usual rate of RTL-SDRs."""
+    return compare(folder, rounds, scale * _WIDE_SHARE, _RTL_SDR_HZ)
+
+
+def compare(folder: Path, rounds: int, scale: float = 1.0, rate_hz: float = 240e3) -> str:
+    """Simulate five receivers, repeat their recording, and return the table. The start is included."""
     seconds, output = max(1, round(scale * _SECONDS)), folder / "transmitters.json"
-    scene = simulate(Setting(duration_s=seconds), np.random.default_rng(1))
+    scene = simulate(Setting(rate_hz=rate_hz, duration_s=seconds), np.random.default_rng(1))
     for times in _TIMES:
         (folder / f"{times}.sigmf-meta").write_bytes(orjson.dumps(scene.capture.metadata()))
         with (folder / f"{times}.sigmf-data").open("wb") as data:
@@ -28,7 +36,16 @@ def compare(folder: Path, rounds: int, scale: float = 1.0) -> str:
         for times in _TIMES:
             costs[times].append(locate(["--all", "--json", folder / f"{times}.sigmf-meta"], output))
             found[times] = len(positions(output))
-    table = [["--all, 5 x 240 kS/s", "CPU, s", "over the shortest's", "elapsed, s", "memory, MiB", "transmitters"]]
+    table = [
+        [
+            f"--all, 5 x {rate_hz / 1e3:,.0f} kS/s",
+            "CPU, s",
+            "over the shortest's",
+            "elapsed, s",
+            "memory, MiB",
+            "transmitters",
+        ]
+    ]
     for times, runs in costs.items():
         cpu_s, wall_s, memory_mib = np.median(runs, axis=0)
         ratio = estimate([one.cpu_s for one in runs], [one.cpu_s for one in costs[_TIMES[0]]])

@@ -14,6 +14,9 @@ from numpy.typing import NDArray
 
 from heimdall.band.spectrogram import Samples
 from heimdall.capture import Capture
+from heimdall.dsp.arrival.bins import bin_slices, tapered
+from heimdall.dsp.parallel import map_parts
+from heimdall.dsp.spectra import padded_fft
 from heimdall.wire.time import NANOSECONDS, format_datetime_ns, parse_datetime_ns
 from heimdall.wire.transmitter import Transmitter
 
@@ -26,6 +29,8 @@ _FEWEST: Final = 160
 """Samples of a short emission, which is oversampled for it: the built-in model takes 128 plus the greatest delay."""
 _GUARD: Final = 16
 """Samples at the new rate on either side of a span, in which the taper's response dies away."""
+_LONG_FFT: Final = 1 << 17
+"""A longer transform takes a millisecond or more, which is worth a thread for each receiver."""
 
 
 def narrow_rate_hz(band_hz: tuple[float, float], rate_hz: float) -> float:
@@ -49,20 +54,16 @@ class Cutter:
             guard = math.ceil(_GUARD / share)
             first = max(start - guard, 0)
             spectrum = _transform(self._iq[:, first : stop + guard])
-        size = spectrum.shape[1]
+        size = len(spectrum[0])
         kept = min(scipy.fft.next_fast_len(math.ceil(share * size)), size)
         middle = round(sum(band_hz) / 2 / wide.sample_rate * size)
-        bins = np.arange(kept) - kept // 2
-        tapered = spectrum.take(middle + bins, axis=1, mode="wrap")
-        if kept < size:
-            tapered *= _taper(bins / kept) * np.float32(kept / size)
-        narrow = scipy.fft.ifft(scipy.fft.ifftshift(tapered, axes=1), overwrite_x=True)
+        conjugate = _band_in_time(spectrum, middle, kept)
         begin, end = (round((sample - first) * kept / size) for sample in (start, stop))
         rate_hz, shift_hz = wide.sample_rate * kept / size, wide.sample_rate * middle / size
         half_hz = min((band_hz[1] - band_hz[0]) / 2, rate_hz / 2)
         return replace(
             wide,
-            samples=narrow[:, begin:end].copy(),
+            samples=conjugate[:, begin:end].conj(),
             datatype="cf32_le",
             channels=None,
             sample_rate=rate_hz,
@@ -72,7 +73,7 @@ class Cutter:
         )
 
     @cached_property
-    def _spectrum(self) -> Samples:
+    def _spectrum(self) -> list[Samples]:
         return _transform(self._iq)
 
 
@@ -81,8 +82,21 @@ def _later(time: str | None, by_s: float) -> str | None:
     return None if time is None else format_datetime_ns(parse_datetime_ns(time) + round(by_s * NANOSECONDS))
 
 
-def _transform(iq: Samples) -> Samples:
-    return np.asarray(scipy.fft.fft(iq, scipy.fft.next_fast_len(iq.shape[1], real=True)))
+def _transform(iq: Samples) -> list[Samples]:
+    """The spectrum of each receiver."""
+    n_fft = scipy.fft.next_fast_len(iq.shape[1], real=True)
+    parts = np.split(iq, len(iq)) if n_fft > _LONG_FFT else [iq]
+    return [row for spectra in map_parts(lambda rows: padded_fft(rows, n_fft), parts) for row in spectra]
+
+
+def _band_in_time(spectra: list[Samples], middle: int, kept: int) -> Samples:
+    """The conjugate samples (R, kept) of the bins around `middle`: conj(IDFT(X)) is DFT(conj X)/N."""
+    size, below = len(spectra[0]), kept // 2
+    middle = (middle + size // 2) % size - size // 2
+    parts = [*bin_slices(middle, middle + kept - below, size), *bin_slices(middle - below, middle, size)]
+    band = np.concatenate([row[part] for row in spectra for part in parts]).reshape(len(spectra), kept)
+    taper = _taper(scipy.fft.fftfreq(kept)) if kept < size else np.ones(kept, np.float32)
+    return padded_fft(tapered(np.conjugate(band, out=band), taper / np.float32(size)), kept)
 
 
 def _taper(frequency: NDArray[np.floating]) -> NDArray[np.float32]:

@@ -24,6 +24,7 @@ from heimdall.errors import CaptureError
 from heimdall.files.load import JOB_BYTES
 from heimdall.iq import sample_bytes
 from heimdall.jobs.recording import CLIPPED_FRACTION
+from heimdall.locating.cores import keep_freed_memory, using_all_cores
 from heimdall.omissions import Omission, count_omission
 from heimdall.options import JobOptions
 from heimdall.wire.sigmf import Datatype
@@ -110,10 +111,13 @@ class EmissionJobs:
         Raises:
             CaptureError: a piece cannot be read, or is not finite.
         """
+        keep_freed_memory()
         most_rows = max(_PIECE_SAMPLES // (self.steadied.num_channels * self._grid.row_samples), 4 * _MARGIN_ROWS)
         for first, last in _evenly(0, self._rows, most_rows):
             self.searched = last / self._rows
-            yield list(self._jobs_of(first, last))
+            with using_all_cores():
+                jobs = list(self._jobs_of(first, last))
+            yield jobs
 
     def _jobs_of(self, first: int, last: int) -> Iterator[EmissionJob]:
         """The jobs of the piece between two rows."""

@@ -60,6 +60,8 @@ def joined(power: Levels, boxes: Iterable[Box]) -> list[Box]:
 
 
 def _are_alike(power: Levels, one: Box, other: Box) -> bool:
+    if one.bins.stop <= other.bins.start or other.bins.stop <= one.bins.start:
+        return False
     gap = max(one.rows.start, other.rows.start) - min(one.rows.stop, other.rows.stop)
     if gap > _TOUCHING_ROWS and min(one.product, other.product) > _DASH_PRODUCT:
         return False

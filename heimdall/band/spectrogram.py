@@ -9,10 +9,12 @@ from dataclasses import dataclass
 from typing import Final, Self
 
 import numpy as np
-import scipy.fft
-from numpy.lib.stride_tricks import sliding_window_view
 from numpy.typing import NDArray
 from scipy import ndimage, special
+
+from heimdall.dsp.arrival.searching.levels import common
+from heimdall.dsp.parallel import map_parts
+from heimdall.dsp.spectra import pooled_power
 
 Levels = NDArray[np.float32]
 Samples = NDArray[np.complex64]
@@ -105,13 +107,16 @@ class Spectrograms:
         """Transform recordings (R, N) of at least one row."""
         power = np.empty((len(iq), grid.rows(iq.shape[1]), grid.bins), np.float32)
         plateau = np.empty((len(iq), grid.bins), np.float32)
-        for index, samples in enumerate(iq):
-            _transform(samples, grid, out=power[index])
+
+        def fill(index: int) -> None:
+            _transform(iq[index], grid, out=power[index])
             quiet = _quiet_level(power[index])
             floor = _floor(quiet, _NARROW_SHARE)
             power[index] /= floor
             _remove_lines(power[index], quiet / floor)
             plateau[index] = floor / _floor(quiet, _WIDE_SHARE)
+
+        map_parts(fill, range(len(iq)))
         return cls(power, plateau)
 
     def common(self) -> Levels:
@@ -120,17 +125,16 @@ class Spectrograms:
         # The third highest of many noisy cells lies above their mean. Blom's rule gives its quantile.
         quantile = (count - RECEIVERS_NEEDED + 1 - 0.375) / (count + 0.25)
         of_noise = special.gammaincinv(_FRAMES_PER_ROW, quantile) / _FRAMES_PER_ROW
-        return third_highest(self.power) / np.float32(of_noise)
+        step = max(1, _CACHED_SAMPLES // (2 * self.power.shape[2]))
+        level = np.empty(self.power.shape[1:], np.float32)
+        for rows in (slice(first, first + step) for first in range(0, len(level), step)):
+            np.divide(third_highest(self.power[:, rows]), np.float32(of_noise), out=level[rows])
+        return level
 
 
 def third_highest(levels: Levels) -> Levels:
-    """The third highest along the first axis; several times faster than sorting along it."""
-    highest = np.zeros((RECEIVERS_NEEDED, *levels.shape[1:]), np.float32)
-    for level in levels:
-        passed_on = level
-        for rank in range(RECEIVERS_NEEDED):
-            highest[rank], passed_on = np.maximum(highest[rank], passed_on), np.minimum(highest[rank], passed_on)
-    return np.asarray(highest[-1])
+    """The third highest along the first axis."""
+    return common(levels, RECEIVERS_NEEDED)
 
 
 def snr_db(levels: Levels) -> float:
@@ -142,11 +146,10 @@ def _transform(samples: Samples, grid: Grid, out: Levels) -> None:
     turns = np.arange(grid.bins) / grid.bins
     window = sum(term * np.cos(2 * np.pi * order * turns) for order, term in enumerate(_BLACKMAN_HARRIS))
     centring = np.asarray(window * (-1.0) ** np.arange(grid.bins), np.float32)  # Moves 0 Hz to the middle bin.
-    frames = sliding_window_view(samples, grid.bins)[:: grid.bins // 2][: len(out) * _FRAMES_PER_ROW]
-    step = max(1, _CACHED_SAMPLES // (_FRAMES_PER_ROW * grid.bins))
+    step, hop = max(1, _CACHED_SAMPLES // (_FRAMES_PER_ROW * grid.bins)), grid.bins // 2
     for row in range(0, len(out), step):
-        spectra = scipy.fft.fft(frames[row * _FRAMES_PER_ROW :][: step * _FRAMES_PER_ROW] * centring, overwrite_x=True)
-        np.square(np.abs(spectra)).reshape(-1, _FRAMES_PER_ROW, grid.bins).mean(axis=1, out=out[row : row + step])
+        piece = samples[None, row * grid.row_samples : (row + step) * grid.row_samples + hop]
+        np.divide(pooled_power(piece, centring, hop, _FRAMES_PER_ROW)[0], _FRAMES_PER_ROW, out=out[row : row + step])
 
 
 def _quiet_level(power: Levels) -> Levels:
@@ -157,7 +160,7 @@ def _quiet_level(power: Levels) -> Levels:
     recorded = blocks[blocks.any(axis=1)]  # Lost samples are filled with zeros.
     if not len(recorded):
         recorded = np.ones_like(blocks)
-    low, median = np.quantile(recorded, [_QUIET_SHARE, 0.5], axis=0)
+    low, median = np.quantile(np.sort(recorded.T), [_QUIET_SHARE, 0.5], axis=1)  # Sorting first is faster.
     lowest = max(recorded.max() / _DYNAMIC_RANGE, np.finfo(np.float32).tiny)
     return np.asarray(np.maximum(np.minimum(median, _QUIET_MARGIN * low), lowest), np.float32)
 

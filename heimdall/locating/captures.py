@@ -14,6 +14,7 @@ from heimdall.iq import sample_bytes
 from heimdall.jobs.digests import input_digest
 from heimdall.jobs.reading import read_sigmf
 from heimdall.jobs.recording import JobDataset
+from heimdall.locating.cores import keep_freed_memory
 from heimdall.wire.job import SIGMF_CONTENT_TYPE
 
 _DIGEST_PART: Final = 1 << 16
@@ -21,8 +22,6 @@ _DIGEST_PART: Final = 1 << 16
 _SPOOLED_SAMPLES: Final = 1 << 27
 """1 GiB, chosen to fit any folder for temporary files. More are converted each time that they are read."""
 _SPOOLED_PART: Final = 1 << 18
-_REUSED_BYTES: Final = 31 * 1024 * 1024
-"""Just below the largest block that glibc learns from (M_MMAP_THRESHOLD in mallopt(3))."""
 
 
 def read_capture(capture: Capture) -> tuple[JobDataset, str]:
@@ -32,7 +31,7 @@ def read_capture(capture: Capture) -> tuple[JobDataset, str]:
     header = orjson.dumps(capture.metadata(), option=orjson.OPT_SERIALIZE_NUMPY).decode()
     digest, samples = blake3(), capture.samples
     if isinstance(samples, StreamedSamples):
-        _keep_freed_memory()
+        keep_freed_memory()
         if samples.is_converted and samples.size <= _SPOOLED_SAMPLES:
             samples = _spooled(samples)
         # Decoding and interleaving only for the digest would cost as much as the first pass of the search.
@@ -68,14 +67,6 @@ def _spooled(samples: StreamedSamples) -> StreamedSamples:
             Stream(Interleaved(spool.append(pieces, "the resampled recording"), "cf32_le", 1), 0, one.rate_hz)
         )
     return replace(samples, streams=tuple(streams))
-
-
-def _keep_freed_memory() -> None:
-    """Free a large block that was never touched, after which glibc reuses blocks up to that size.
-
-    Otherwise it returns the arrays of each span to the kernel, and faulting them in again costs a third of the time.
-    """
-    np.empty(_REUSED_BYTES, np.uint8)
 
 
 def _without_body(header: str, capture: Capture) -> JobDataset:

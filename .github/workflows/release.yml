@@ -22,7 +22,9 @@ jobs:
       # The tests would use containers otherwise, which cannot take the configuration that many of them need.
       - run: sudo apt-get update && sudo apt-get install --yes --no-install-recommends rabbitmq-server redis-server
       - run: sudo env "PATH=$PATH" bash .ci/run
-      - run: pip install "build>=1.2,<2" && python -m build
+      # A wheel for every platform, and one with the compiled kernels under a tag that PyPI accepts.
+      - run: pip install "build>=1.2,<2" "auditwheel>=6,<7" patchelf && HEIMDALL_KERNELS=numpy python -m build
+      - run: HEIMDALL_KERNELS=compiled python -m build --wheel --outdir out && auditwheel repair --wheel-dir dist out/*.whl
       - uses: actions/upload-artifact@v4
         with:
           name: dist

@@ -159,6 +159,11 @@ class Settings(BaseSettings):
     providers: Names = Field(
         ("CPUExecutionProvider",), description="Execution providers of ONNX Runtime, preferred first."
     )
+    kernels: Literal["auto", "compiled", "numpy"] = Field(
+        "auto",
+        description="`auto` uses the compiled kernels if they are built, `compiled` insists on them, and `numpy` turns "
+        "them off. The library, the commands and the build read this variable too.",
+    )
     provider_fallback: bool = Field(False, description="Serve even if one of the providers cannot be started.")
     intra_op_threads: int = Field(1, ge=1, description="Threads per ONNX run.")
     require_golden: bool = Field(True, description="Refuse models without golden vectors.")

@@ -17,6 +17,7 @@ import aiohttp
 import onnxruntime as ort
 
 from heimdall.doctor.finding import Finding, Findings, Part
+from heimdall.dsp.kernels import KernelsUnavailable, chosen_kernels
 from heimdall.errors import reason_of
 from heimdall.job_errors import ClaimMissing, JobError
 from worker.config import Settings, ignored_variables, unknown_variables
@@ -42,6 +43,7 @@ async def examine_host(settings: Settings, environment: Mapping[str, str]) -> Fi
     yield HOST.well("releases", _releases())
     for finding in (
         _providers(settings),
+        _kernels(),
         _descriptors(),
         _memory(settings, memory_limit()),
         *_folders(settings),
@@ -67,6 +69,19 @@ def _releases() -> str:
 
 def _installed(name: str) -> bool:
     return bool(list(importlib.metadata.Distribution.discover(name=name)))
+
+
+def _kernels() -> Finding:
+    cure = "install a C compiler and Python's headers, then install Heimdall again with HEIMDALL_KERNELS=compiled"
+    try:
+        kernels = chosen_kernels()
+    except KernelsUnavailable as error:
+        return HOST.wrong("kernels", str(error), cure)
+    if kernels.fallback_reason:
+        return HOST.note(
+            "kernels", f"numpy, at twice the CPU time for the built-in model: {kernels.fallback_reason}", cure
+        )
+    return HOST.well("kernels", f"compiled ({kernels.name})" if kernels.library else "numpy, as HEIMDALL_KERNELS asks")
 
 
 def _providers(settings: Settings) -> Finding:

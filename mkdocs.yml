@@ -17,6 +17,8 @@ theme:
       toggle: { icon: material/weather-sunny, name: Light }
   features: [navigation.tabs, navigation.top, toc.follow, content.code.copy, search.highlight]
 
+extra_css: [docs/site.css]
+
 plugins:
   - search
   - offline

@@ -34,6 +34,7 @@ def main() -> int:
         _copy(page)
         for target in _linked_files(page):
             _copy(target)
+    _copy(ROOT / "docs/site.css")
     (SOURCE / "docs/commands.md").write_text(_commands(), encoding="utf-8")
     (SOURCE / "docs/api.md").write_text(api_page(), encoding="utf-8")
     command = [sys.executable, "-m", "mkdocs", "build", "--strict", "--config-file", str(ROOT / "mkdocs.yml")]

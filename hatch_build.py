@@ -27,7 +27,8 @@ BUILDS: Final[dict[str, list[str]]] = {"portable": [], **_X86_BUILDS}
 """Each is a module of its own, and `heimdall.dsp.kernels` imports the one that suits the processor."""
 
 # -ffast-math is ruled out, because the checks for NaN must stay.
-_FLAGS: Final = ["-std=gnu11", "-O3", "-fno-math-errno", "-fno-trapping-math", "-Wall", "-Wextra", "-Wshadow"]
+_FLAGS: Final = ["-std=gnu11", "-O3", "-fno-math-errno", "-fno-trapping-math", "-fno-signed-zeros"]
+_WARNINGS: Final = ["-Wall", "-Wextra", "-Wshadow"]
 _LIBRARY_FLAGS: Final = ["-shared", "-fPIC", "-fvisibility=hidden"]
 _PLAIN_COMPLEX_PRODUCTS: Final = "-fcx-limited-range"
 """Multiplies as numpy does, without special cases for infinity. Clang has it only from version 18."""
@@ -73,7 +74,7 @@ def compile_if_possible(target: Path) -> list[Path]:
 
 def _compiler_command() -> list[str]:
     compiler = shlex.split(os.environ.get("CC") or "cc")
-    flags = [*_FLAGS, *_LIBRARY_FLAGS, "-isystem", sysconfig.get_path("include")]
+    flags = [*_FLAGS, *_WARNINGS, *_LIBRARY_FLAGS, "-isystem", sysconfig.get_path("include")]
     if sys.platform == "darwin":
         flags += ["-undefined", "dynamic_lookup"]
     if _accepts(compiler, _PLAIN_COMPLEX_PRODUCTS):

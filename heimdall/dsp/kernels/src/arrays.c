@@ -1,12 +1,7 @@
 /* See arrays.h. Each loop over whole vectors is followed by one over the values that are left. */
 #include "arrays.h"
 
-enum {
-    SAMPLES_PER_VECTOR = LANES / 2,
-    /* Sums are kept in single precision for this many terms only, so that long sums stay accurate. */
-    PARTIAL_SUM = 512,
-    FINE_PHASORS = 32,
-};
+enum { FINE_PHASORS = 32 };
 
 void fill_phasors(Sample *out, double start, double step, Size length) {
     /* A short series, times each phasor of a coarse one. Both advance in double precision. */
@@ -50,16 +45,6 @@ void multiply_by_reals(Sample *out, const Sample *x, const float *factors, Size 
         out[i] = x[i] * factors[i];
 }
 
-void scale(Sample *out, const Sample *x, Sample factor, Size length) {
-    Size i = 0;
-    for (; i + SAMPLES_PER_VECTOR <= length; i += SAMPLES_PER_VECTOR) {
-        const Vector value = load(x + i);
-        store(out + i, value * crealf(factor) + interleaved_times_j(value) * cimagf(factor));
-    }
-    for (; i < length; i++)
-        out[i] = x[i] * factor;
-}
-
 void conjugate(Sample *out, const Sample *x, Size length) {
     for (Size i = 0; i < length; i++)
         out[i] = conjf(x[i]);
@@ -91,41 +76,6 @@ void add_power(float *total, const Sample *x, Size length) {
     }
     for (; i < length; i++)
         total[i] += crealf(x[i]) * crealf(x[i]) + cimagf(x[i]) * cimagf(x[i]);
-}
-
-Complex dot(const Sample *a, const Sample *b, Size length) {
-    Complex total = 0;
-    Size i = 0;
-    /* With samples taken as pairs of reals, the real part is Σ a·b, and the imaginary part is Σ (ja)·b. */
-    while (i + LANES <= length) {
-        Vector re[2] = {{0}, {0}}, im[2] = {{0}, {0}};
-        for (const Size stop = smaller(i + PARTIAL_SUM, length); i + LANES <= stop; i += LANES) {
-            for (int half = 0; half < 2; half++) {
-                const Vector left = load(a + i + half * SAMPLES_PER_VECTOR);
-                const Vector right = load(b + i + half * SAMPLES_PER_VECTOR);
-                re[half] += left * right;
-                im[half] += interleaved_times_j(left) * right;
-            }
-        }
-        total += sum_lanes(re[0] + re[1]) + I * sum_lanes(im[0] + im[1]);
-    }
-    for (; i < length; i++)
-        total += conjf(a[i]) * b[i];
-    return total;
-}
-
-double real_dot(const float *a, const float *b, Size length) {
-    double total = 0;
-    Size i = 0;
-    while (i + LANES <= length) {
-        Vector sum = {0};
-        for (const Size stop = smaller(i + PARTIAL_SUM, length); i + LANES <= stop; i += LANES)
-            sum += load(a + i) * load(b + i);
-        total += sum_lanes(sum);
-    }
-    for (; i < length; i++)
-        total += a[i] * b[i];
-    return total;
 }
 
 Size argmax(const float *values, Size length, Size stride) {

@@ -31,11 +31,15 @@ void block_spectra(Call *call) {
 
     const RowFft *plan = plan_row_fft(call, size);
     Sample *spectrum = SCRATCH(call, Sample, size);
+    float *window_re = SCRATCH(call, float, size), *window_im = SCRATCH(call, float, size);
     /* X[k] = DFT(window·block)[first_bin + k] */
     for (Size receiver = 0; receiver < receivers; receiver++) {
+        for (Size n = 0; n < size; n++) {
+            window_re[n] = crealf(windows[receiver * size + n]);
+            window_im[n] = cimagf(windows[receiver * size + n]);
+        }
         for (Size block = 0; block < blocks; block++) {
-            multiply(spectrum, iq[receiver] + block * hop, windows + receiver * size, size);
-            fft_rows(plan, spectrum, 1);
+            windowed_fft(plan, spectrum, iq[receiver] + block * hop, (Window){window_re, window_im});
             copy_wrapped(spectra + (receiver * blocks + block) * bins, spectrum, size, first_bin, bins);
         }
     }

@@ -26,7 +26,7 @@ INLINE void convert(Dataset dataset, Type type) {
                 source = (const char *)gathered;
             }
             /* value = (code - centre) / full scale */
-            float *values = (float *)(dataset.out[channel] + first);
+            float *restrict values = (float *)(dataset.out[channel] + first);
             for (Size i = 0; i < 2 * count; i++) {
                 const int16_t code = type == INT16  ? ((const int16_t *)source)[i]
                                      : type == INT8 ? (int8_t)source[i]

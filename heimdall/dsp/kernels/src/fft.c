@@ -46,14 +46,34 @@ INLINE void odd_butterfly(int radix, ComplexVector x[], const Sample roots[]) {
     }
     /* X[±k] = x[0] + Σ (x[n] + x[-n])·Re W^{nk} ± j·Σ (x[n] - x[-n])·Im W^{nk} */
     for (int k = 1; k <= radix / 2; k++) {
-        ComplexVector cosines = first, sines = {{0}, {0}};
-        for (int n = 1; n <= radix / 2; n++) {
+        ComplexVector cosines = plus(first, times_real(sums[1], crealf(roots[k])));
+        ComplexVector sines = times_real(differences[1], cimagf(roots[k]));
+        for (int n = 2; n <= radix / 2; n++) {
             cosines = plus(cosines, times_real(sums[n], crealf(roots[n * k % radix])));
             sines = plus(sines, times_real(differences[n], cimagf(roots[n * k % radix])));
         }
         x[k] = plus(cosines, times_j(sines));
         x[radix - k] = minus(cosines, times_j(sines));
     }
+}
+
+/* Good and Thomas: a radix of twice an odd p needs no twiddles. With indices modulo the radix,
+ *
+ *     X[k] = Σ_n (x[2n] + (-1)^k·x[2n + p])·e^{-j2πnk/p} */
+INLINE void twice_odd_butterfly(int radix, ComplexVector x[], const Sample roots[]) {
+    const int odd = radix / 2;
+    ComplexVector sums[MAX_RADIX], differences[MAX_RADIX];
+    Sample odd_roots[MAX_RADIX];
+    for (int n = 0; n < odd; n++) {
+        sums[n] = plus(x[2 * n], x[(2 * n + odd) % radix]);
+        differences[n] = minus(x[2 * n], x[(2 * n + odd) % radix]);
+        odd_roots[n] = roots[2 * n];
+    }
+    odd_butterfly(odd, sums, odd_roots);
+    odd_butterfly(odd, differences, odd_roots);
+#pragma GCC unroll 10
+    for (int k = 0; k < radix; k++)
+        x[k] = k % 2 == 0 ? sums[k % odd] : differences[k % odd];
 }
 
 /* --- Stockham's algorithm, which needs no reordering --- */
@@ -93,6 +113,8 @@ INLINE void fast_pass(int radix, Pass pass, const Sample *roots, const ComplexVe
                 butterfly4(points);
             else if (radix == 8)
                 butterfly8(points);
+            else if (radix % 2 == 0)
+                twice_odd_butterfly(radix, points, butterfly_roots);
             else
                 odd_butterfly(radix, points, butterfly_roots);
 #pragma GCC unroll 11
@@ -118,8 +140,8 @@ static void direct_pass(Pass pass, const Sample *roots, const ComplexVector *x, 
 }
 
 static Size next_radix(Size length) {
-    static const Size radices[] = {8, 4, 5, 3, 2, 7, 11};
-    if (length % 32 == 16)
+    static const Size radices[] = {8, 10, 6, 4, 5, 3, 2, 7, 11};
+    if (length == 16)
         return 4; /* 4·4 is faster than 8·2. */
     for (size_t i = 0; i < sizeof radices / sizeof *radices; i++)
         if (length % radices[i] == 0)
@@ -162,8 +184,10 @@ static const ComplexVector *fft_lanes(const LaneFft *plan, ComplexVector *x) {
         case 3: fast_pass(3, pass, plan->roots, x, y); break;
         case 4: fast_pass(4, pass, plan->roots, x, y); break;
         case 5: fast_pass(5, pass, plan->roots, x, y); break;
+        case 6: fast_pass(6, pass, plan->roots, x, y); break;
         case 7: fast_pass(7, pass, plan->roots, x, y); break;
         case 8: fast_pass(8, pass, plan->roots, x, y); break;
+        case 10: fast_pass(10, pass, plan->roots, x, y); break;
         case 11: fast_pass(11, pass, plan->roots, x, y); break;
         default: direct_pass(pass, plan->roots, x, y);
         }
@@ -174,31 +198,59 @@ static const ComplexVector *fft_lanes(const LaneFft *plan, ComplexVector *x) {
     return x;
 }
 
+static const Window NO_WINDOW = {NULL, NULL};
+
 /* --- Columns: neighbouring columns share a vector --- */
 
-/* The processor does not foresee steps as long as those down a large matrix. A prefetch cannot fault. */
-INLINE void prefetch_next_strip(const Sample *strip) {
-    __builtin_prefetch((const void *)((uintptr_t)strip + 2 * sizeof(ComplexVector) - 1));
+enum { NEXT_STRIP = 2 * LANES - 1, SMALL_MATRIX = 4096 /* samples: 32 KiB */ };
+
+/* The processor does not foresee the steps down a matrix. A prefetch beyond an array has no effect. */
+INLINE void prefetch(const Sample *x, Size ahead) {
+    __builtin_prefetch((const void *)((uintptr_t)x + ahead * sizeof *x));
 }
 
-static const ComplexVector *column_spectra(const LaneFft *plan, const Sample *columns, Size width) {
-    for (Size n = 0; n < plan->length; n++) {
-        prefetch_next_strip(columns + n * width);
-        plan->input[n] = load_samples(columns + n * width);
+INLINE ComplexVector load_windowed(const Sample *x, Window window, Size index, Size ahead) {
+    prefetch(x + index, ahead);
+    const ComplexVector value = load_samples(x + index);
+    if (window.im)
+        return times(value, (ComplexVector){load(window.re + index), load(window.im + index)});
+    if (window.re)
+        return (ComplexVector){value.re * load(window.re + index), value.im * load(window.re + index)};
+    return value;
+}
+
+/* The DFTs of LANES columns, from `column` on. */
+INLINE const ComplexVector *column_spectra(const LaneFft *plan, const Sample *matrix, Window window, Size column,
+                                           Size width) {
+    const Size length = plan->length;
+    ComplexVector *input = plan->input;
+    /* What is read next: the samples after a small matrix, or else the next columns. */
+    const Size ahead = length * width <= SMALL_MATRIX ? length * width : NEXT_STRIP;
+    if (length == 8) { /* The most frequent height fits into the registers. */
+        ComplexVector points[8];
+#pragma GCC unroll 8
+        for (int n = 0; n < 8; n++)
+            points[n] = load_windowed(matrix, window, n * width + column, ahead);
+        butterfly8(points);
+        for (int k = 0; k < 8; k++)
+            input[k] = (ComplexVector){points[k].re, points[k].im};
+        return input;
     }
-    return fft_lanes(plan, plan->input);
+    for (Size n = 0; n < length; n++)
+        input[n] = load_windowed(matrix, window, n * width + column, ahead);
+    return fft_lanes(plan, input);
 }
 
 static void store_columns(Sample *columns, Size width, const ComplexVector *values, Size length) {
     for (Size k = 0; k < length; k++) {
-        prefetch_next_strip(columns + k * width);
+        prefetch(columns + k * width, NEXT_STRIP);
         store_samples(columns + k * width, values[k]);
     }
 }
 
 void fft_columns(const LaneFft *plan, Sample *matrix, Size width) {
     for (Size first = 0; first < width; first += LANES)
-        store_columns(matrix + first, width, column_spectra(plan, matrix + first, width), plan->length);
+        store_columns(matrix + first, width, column_spectra(plan, matrix, NO_WINDOW, first, width), plan->length);
 }
 
 /* --- Rows --- */
@@ -283,11 +335,12 @@ const RowFft *plan_row_fft(Call *call, Size length) {
     return plan;
 }
 
-static void fft_folded(const RowFft *plan, Sample *x) {
+/* `spectrum` may be `x`. */
+static void fft_folded(const RowFft *plan, Sample *spectrum, const Sample *x, Window window) {
     const Size height = plan->down->length, width = plan->across->length;
     for (Size column_strip = 0; column_strip < strip_count(width); column_strip++) {
         const Size column = strip_start(column_strip, width);
-        const ComplexVector *spectra = column_spectra(plan->down, x + column, width);
+        const ComplexVector *spectra = column_spectra(plan->down, x, window, column, width);
         const Sample *twiddles = plan->strip_twiddles + column_strip * height;
         /* Multiply by W^{ck}, and transpose square by square, so that each lane holds one k. */
         for (Size row_strip = 0; row_strip < strip_count(height); row_strip++) {
@@ -307,7 +360,7 @@ static void fft_folded(const RowFft *plan, Sample *x) {
     }
     for (Size row_strip = 0; row_strip < strip_count(height); row_strip++) {
         const ComplexVector *spectra = fft_lanes(plan->across, plan->transposed + row_strip * width);
-        store_columns(x + strip_start(row_strip, height), height, spectra, width);
+        store_columns(spectrum + strip_start(row_strip, height), height, spectra, width);
     }
 }
 
@@ -335,6 +388,16 @@ void fft_rows(const RowFft *plan, Sample *matrix, Size count) {
             fft_unfolded(plan->unfolded, matrix + row * plan->length, count - row);
     } else {
         for (Size row = 0; row < count; row++)
-            fft_folded(plan, matrix + row * plan->length);
+            fft_folded(plan, matrix + row * plan->length, matrix + row * plan->length, NO_WINDOW);
+    }
+}
+
+void windowed_fft(const RowFft *plan, Sample *spectrum, const Sample *x, Window window) {
+    if (plan->unfolded) {
+        for (Size n = 0; n < plan->length; n++)
+            spectrum[n] = x[n] * (window.re[n] + I * (window.im ? window.im[n] : 0));
+        fft_unfolded(plan->unfolded, spectrum, 1);
+    } else {
+        fft_folded(plan, spectrum, x, window);
     }
 }

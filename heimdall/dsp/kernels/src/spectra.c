@@ -35,8 +35,7 @@ void pooled_power(Call *call) {
             /* P[k] = Σ over the row's frames of |DFT(window·frame)[k]|² */
             float *total = memset(power + (receiver * rows + row) * n_fft, 0, n_fft * sizeof *power);
             for (Size frame = row * pooled; frame < (row + 1) * pooled; frame++) {
-                multiply_by_reals(spectrum, iq[receiver] + frame * hop, window, n_fft);
-                fft_rows(plan, spectrum, 1);
+                windowed_fft(plan, spectrum, iq[receiver] + frame * hop, (Window){window, NULL});
                 add_power(total, spectrum, n_fft);
             }
         }

@@ -70,7 +70,8 @@ def test_a_misspelt_variable_and_a_port_in_use(taken: str) -> None:
 @pytest.mark.slow
 def test_a_variable_without_effect(taken: str) -> None:
     """The warning names it, and the setting that overrules it."""
-    warning, _ = events(started(MAX_WAIT_MS="50", EAGER="true", HTTP_PORT=taken))
+    warning, kernels, _ = events(started(MAX_WAIT_MS="50", EAGER="true", HTTP_PORT=taken))
+    assert kernels["event"] == "kernels.chosen"
     assert (warning["event"], warning["level"]) == ("settings.ignored", "warning")
     assert (warning["variable"], warning["reason"]) == ("HEIMDALL_MAX_WAIT_MS", "HEIMDALL_EAGER is true")
 

@@ -60,7 +60,7 @@ def test_each_setting_that_does_not_fit_has_its_line() -> None:
 def test_a_misspelt_variable_and_a_port_in_use(taken: str) -> None:
     """The first is a warning, because other programs may use the prefix; the second ends the worker with code 2."""
     done = started(PREFETCH="256", HTTP_PORT=taken)
-    warning, refusal = events(done)
+    warning, _kernels, refusal = events(done)
     assert (warning["event"], warning["level"]) == ("settings.unknown", "warning")
     assert (warning["variable"], warning["resembles"]) == ("HEIMDALL_PREFETCH", "HEIMDALL_PREFETCH_COUNT")
     assert (refusal["event"], refusal["level"], done.returncode) == ("settings.refused", "critical", 2)

@@ -23,6 +23,8 @@ from worker.rollout.registry.client import Registry
 
 _CLIENT_JOBS: Final = 100
 _PATIENCE_S: Final = 90.0
+_MAX_RATE: Final = 100.0
+"""Jobs per second. Three brokers on two cores sustain about 300; beyond that, the client's jobs expire in a backlog."""
 
 
 def each_broker_killed(world: World) -> None:
@@ -38,7 +40,8 @@ def each_broker_killed(world: World) -> None:
         (worker,) = world.fleet(1, env=settings | {"HEIMDALL_AMQP_URL": _urls(brokers, "worker")})
         members = _members_by_doctor(world, brokers)
         world.check("members according to doctor", "3, all online" in members, members, "3, all online")
-        with world.load(queue_type="quorum"), heimdall.BlockingClient(_urls(brokers, "client")) as client:
+        load = world.load(rate=min(world.scale.rate, _MAX_RATE), queue_type="quorum")
+        with load, heimdall.BlockingClient(_urls(brokers, "client")) as client:
             for member in brokers.members:
                 world.answers(50)
                 with world.disturbance():

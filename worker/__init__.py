@@ -1,8 +1,8 @@
-"""The Heimdall worker: IQ jobs from a queue, through a model, to positions with uncertainty ellipses."""
+"""The Heimdall worker, a service that consumes IQ jobs from a queue and locates each transmitter with a model."""
 
 from heimdall.aliases import alias_modules
 
-# What the examples of earlier releases imported from here is now in the library.
+# These modules moved to the library. Their old paths still work, because earlier releases' examples import them.
 _SAME_PATH = (
     "geo.ellipse",
     "geo.receiver_geometry",

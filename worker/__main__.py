@@ -58,19 +58,19 @@ gc.enable()
 log = structlog.get_logger(__name__)
 
 TRACES_S = 1.0
-"""Time to send the remaining traces, because the collector may not respond."""
+"""Timeout for exporting the remaining traces at shutdown, in case the collector does not respond."""
 EXIT_S = TRACES_S + 1.0
-"""Time for the process to exit once the service has stopped."""
+"""Time allowed for the process to exit after the service has stopped."""
 SWITCH_INTERVAL_S = 0.0002
-"""How long a thread may hold the interpreter lock.
+"""Longest time that a thread may hold the GIL while another thread waits for it.
 
-A job has dozens of steps that release it. With the default of 5 ms, each would wait that long while another thread
-reads the registry.
+A job releases the GIL dozens of times. With Python's default of 5 ms, the job would wait that long each time while
+another thread reads the model registry.
 """
 
 
 def main() -> int:
-    """Run a worker. Returns its exit code."""
+    """Run the worker and return its exit code."""
     _read_options()
     try:
         settings = Settings()
@@ -105,7 +105,7 @@ def _report_kernels() -> None:
 
 
 def _read_options() -> None:
-    """Read the command line. Its options set the same settings as environment variables, and take precedence."""
+    """Parse the command line and copy its options to the environment, overriding the variables already set."""
     parser = ArgumentParser("heimdall-worker", description="Serve jobs. Settings come from HEIMDALL_* variables.")
     parser.add_argument("--processes", metavar="N", help="processes of this worker, or `auto`: one per core")
     if (processes := parser.parse_args().processes) is not None:
@@ -113,7 +113,7 @@ def _read_options() -> None:
 
 
 def _serve(settings: Settings, address: str | None = None) -> int:
-    """Run one process that serves jobs. For `address`, see `Service`."""
+    """Run the service in this process and return the exit code. `address` is passed on to `Service`."""
     configure(settings.log_level, settings.log_format, settings.instance)
     tracing.configure(settings.instance, settings.queue)
 
@@ -133,33 +133,36 @@ def _serve(settings: Settings, address: str | None = None) -> int:
 
 
 def _exit_within(seconds: float, code: int) -> None:
-    """Exit after this time even if threads are still running.
+    """Force the process to exit after `seconds`, even if threads are still running.
 
-    Python waits for them, but one may hang for ever: in a model's run, or reading from a network drive that is gone.
+    Python normally waits for all threads, but a thread may hang for ever in model inference or on a disconnected
+    network drive.
     """
 
-    def leave() -> None:
-        left = {thread.name for thread in threading.enumerate() if not thread.daemon} - {threading.main_thread().name}
-        log.warning("service.threads_left", threads=sorted(left))
+    def force_exit() -> None:
+        still_running = {thread.name for thread in threading.enumerate() if not thread.daemon} - {
+            threading.main_thread().name
+        }
+        log.warning("service.threads_left", threads=sorted(still_running))
         os._exit(code)
 
-    timer = threading.Timer(seconds, leave)
+    timer = threading.Timer(seconds, force_exit)
     timer.daemon = True
     timer.start()
 
 
 def _supervise(settings: Settings, count: int) -> int:
-    """Run several processes that serve jobs, and one that serves HTTP for all of them."""
+    """Run `count` worker processes, plus one process that serves their combined HTTP endpoints."""
     token = token_hex(8)
     addresses = {f"{settings.instance}-{number}": f"\0heimdall-{token}-{number}" for number in range(1, count + 1)}
     workers = {
         name: partial(_serve, settings.model_copy(update={"instance": name}), address)
         for name, address in addresses.items()
     }
-    return Supervisor(workers, partial(_answer_for, addresses, settings)).run()
+    return Supervisor(workers, partial(_serve_http, addresses, settings)).run()
 
 
-def _answer_for(addresses: dict[str, str], settings: Settings) -> int:
+def _serve_http(addresses: dict[str, str], settings: Settings) -> int:
     """Run the process that serves HTTP for the workers at these addresses."""
     asyncio.run(Front(addresses).serve(settings.http_host, settings.http_port))
     return 0

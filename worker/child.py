@@ -1,14 +1,14 @@
 """Run work in a child process, so that a crash, a hang or exhausted memory does not affect the caller.
 
-Models and MLflow's client run this way. The child is a fresh interpreter with one thread, and dies with its parent.
-It imports one module, and passes each order from standard input to that module's function `work(order, tell)`.
-Results go back as lines of JSON as soon as they are known, so that a crash loses none. A last line marks the end of
-the order. Without it, the child died, whatever its exit code.
+Models and MLflow's client run this way. The child is a fresh, single-threaded interpreter that dies with its parent. It
+imports one module, reads requests ("orders") from standard input, and passes each to the module's function `work(order,
+tell)`. `tell` sends a result back immediately as a line of JSON, so a later crash does not lose it. A final line marks
+the request as complete. If that line is missing, the child has died, whatever its exit code.
 
-A child starts with its parent's priority, which is lowered only once it competes with jobs: see `giving_way`.
+A child starts with its parent's priority, which is lowered only when it competes with jobs (see `giving_way`).
 
-macOS and Windows run only the commands, not the worker. There a child may outlive its parent, and Windows limits
-neither memory nor CPU time.
+macOS and Windows run only the commands, not the worker. On those systems a child may outlive its parent, and Windows
+limits neither memory nor CPU time.
 """
 
 import ctypes
@@ -36,27 +36,33 @@ Line = dict[str, Any]
 Tell = Callable[[Line], None]
 
 START_S: Final = 300.0
-"""Time for a child to import its modules: usually seconds, but minutes at low priority if all cores are busy."""
+"""Timeout for a child to import its modules.
+
+Importing usually takes seconds, but can take minutes at low priority if all cores are busy.
+"""
 _END: Final = "ended"
-"""Key of an order's last line. Its value is the error that ended the work, or null."""
+"""JSON key that marks the last line of a response. Its value is the error that ended the work, or null."""
 _MEBIBYTE: Final = 1 << 20
 _SHARE: Final = 0.1
-"""Part of a core that its low priority leaves a child beside a process of normal priority."""
+"""Fraction of a core that a low-priority child gets when it competes with a process of normal priority."""
 _FROM_OUTSIDE: Final = frozenset({"SIGTERM", "SIGINT", "SIGHUP"})
-"""Signals that a service manager or terminal sends to a whole process group. The work never causes them."""
+"""Signals that indicate an external stop by a service manager or terminal, rather than a crash of the child."""
 _MAX_TEXT: Final = 600
 _NICENESS: Final = 10
-"""At 19, a child starves for over a minute while other work uses all cores."""
+"""Nice value of a low-priority child. The maximum, 19, would starve it for over a minute on a busy machine."""
 _PR_SET_PDEATHSIG: Final = 1
 _WATCH_INTERVAL_S: Final = 0.05
-"""How often a working child is checked. A tenth of the latency target, so that it cannot delay jobs for long."""
+"""Interval at which a busy child's deadline and priority are checked.
+
+The interval is a tenth of the latency target, so that a child cannot delay jobs for long.
+"""
 
 _serving_checks: list[Callable[[], bool]] = []
 
 
 @dataclass(frozen=True, slots=True)
 class ChildLimits:
-    """Limits for running a model. Other work on the machine does not count against them.
+    """CPU and memory limits for a child process that runs a model. They are independent of the machine's load.
 
     Attributes:
         cpu_s: limit of CPU time after the imports, seconds (RLIMIT_CPU).
@@ -68,18 +74,18 @@ class ChildLimits:
 
     @property
     def wall_s(self) -> float:
-        """Time limit after the imports, seconds. Ends a child that waits for ever, which uses no CPU time."""
+        """Wall-clock timeout in seconds, excluding imports. It catches a child that hangs without using CPU time."""
         return self.cpu_s / _SHARE
 
 
 @dataclass(frozen=True, slots=True)
 class Ended:
-    """Result of an order.
+    """The result of one request to a child process.
 
     Attributes:
-        lines: those that the work sent, in order.
-        death: why it failed, such as "crashes the process that runs it (SIGSEGV)"; None if it succeeded.
-        timed_out: whether it was killed for taking too long.
+        lines: the JSON lines that the child sent, in order.
+        death: why the child failed, such as "crashes the process that runs it (SIGSEGV)", or None on success.
+        timed_out: whether the child was killed for taking too long.
     """
 
     lines: list[Line]
@@ -88,10 +94,10 @@ class Ended:
 
 
 class Child:
-    """A child process that carries out orders, one at a time. Only `kill` may be called from other threads.
+    """A child process that handles one request at a time. Only `kill` may be called from other threads.
 
     Args:
-        module: has the function `work(order, tell)`.
+        module: name of the module that provides the function `work(order, tell)`.
 
     Raises:
         OSError: no process can be started.
@@ -115,28 +121,28 @@ class Child:
 
     @property
     def alive(self) -> bool:
-        """Whether it can take another order."""
+        """Whether the process is still running."""
         return self._process.poll() is None
 
     def run(
         self, order: Line, timeout_s: float, limits: ChildLimits | None = None, on_line: Tell = lambda _: None
     ) -> Ended:
-        """Send an order, and wait for its end. Blocking.
+        """Send a request to the child, and block until it has been handled.
 
         Args:
             order: input of the work; must be JSON serialisable.
             timeout_s: the child is killed after this time; its imports do not count.
-            limits: of CPU time and memory. They cannot be lifted, so the child exits after this order.
+            limits: CPU and memory limits. They cannot be lifted, so the child exits after this request.
             on_line: called with each line as it arrives.
 
         Raises:
             Unavailable: the child was ended by `kill` or a signal, or did not start in time.
         """
-        self._send({"order": order, "limits": limits and asdict(limits)})
+        self._send({"order": order, "limits": asdict(limits) if limits else None})
         assert self._process.stdout is not None
         lines: list[Line] = []
         last = None
-        with self._watched(timeout_s) as late:
+        with self._watched(timeout_s) as timed_out:
             for line in filter(None, map(_parse, self._process.stdout)):
                 if _END in line:
                     last = line
@@ -145,46 +151,49 @@ class Child:
                 on_line(line)
             if last is None or limits is not None:
                 self._process.wait()
-        if late.is_set():
+        if timed_out.is_set():
             self._process.wait()
             return Ended(lines, f"does not end within {timeout_s:g} s", timed_out=True)
-        return Ended(lines, self._death(last, limits))
+        return Ended(lines, self._failure_reason(last, limits))
 
     def kill(self) -> None:
-        """End the process. A waiting `run` raises `Unavailable`."""
+        """Kill the process. A call of `run` that is in progress raises `Unavailable`."""
         self._killed = True
         self._process.kill()
 
     def close(self) -> None:
-        """End the process, and free its pipes."""
+        """Kill the process and close its pipes."""
         self.kill()
         with self._errors, suppress(BrokenPipeError), self._process:  # Closing sends what it has not read.
             pass
 
     def _send(self, document: Line) -> None:
-        """Write an order, and wait until the child has imported its modules."""
+        """Write a request to the child, and wait until the child has imported its modules."""
         assert self._process.stdin is not None
         assert self._process.stdout is not None
-        with self._watched(START_S) as late:
+        with self._watched(START_S) as timed_out:
             with suppress(BrokenPipeError):  # It died before reading; its exit code says why.
                 self._process.stdin.write(json.dumps(document, default=str).encode() + b"\n")
                 self._process.stdin.flush()
             if not self._ready:
                 self._process.stdout.readline()
                 self._ready = True
-        if late.is_set():
+        if timed_out.is_set():
             raise Unavailable(f"a child process did not start within {START_S:g} s: is the CPU overloaded?")
 
     @contextmanager
     def _watched(self, limit_s: float) -> Iterator[threading.Event]:
-        """Let the process give way to jobs during the block, and kill it at the time limit, which sets the event."""
-        late, done = threading.Event(), threading.Event()
+        """Watch the child during the `with` block, and kill it after `limit_s` seconds.
+
+        The yielded event is set on timeout. The watcher also lowers the child's priority if jobs are being processed.
+        """
+        timed_out, done = threading.Event(), threading.Event()
         deadline = time.monotonic() + limit_s
 
         def watch() -> None:
             while not done.wait(min(_WATCH_INTERVAL_S, deadline - time.monotonic())):
                 if time.monotonic() >= deadline:
-                    late.set()
+                    timed_out.set()
                     self._process.kill()
                     return
                 self._give_way_to_jobs()
@@ -192,17 +201,20 @@ class Child:
         self._give_way_to_jobs()
         threading.Thread(target=watch, name="child-watcher", daemon=True).start()
         try:
-            yield late
+            yield timed_out
         finally:
             done.set()
 
     def _give_way_to_jobs(self) -> None:
-        """Lower the priority if jobs are being served. It stays low, because raising it takes privileges."""
+        """Lower the child's priority if the worker is processing jobs.
+
+        The priority stays low afterwards, because raising it again requires privileges.
+        """
         if sys.platform != "win32" and any(is_serving() for is_serving in _serving_checks):
             with suppress(OSError):  # It has ended already, or the container forbids it.
                 os.setpriority(os.PRIO_PROCESS, self._process.pid, max(_NICENESS, os.nice(0)))
 
-    def _death(self, last: Line | None, limits: ChildLimits | None) -> str | None:
+    def _failure_reason(self, last: Line | None, limits: ChildLimits | None) -> str | None:
         code = self._process.returncode or 0
         killed_by = signal.Signals(-code).name if code < 0 else None
         if self._killed or killed_by in _FROM_OUTSIDE:
@@ -219,12 +231,12 @@ class Child:
 
 
 start: Callable[[str], Child] = Child
-"""Starts every child. Tests replace it, to do the work in their own process."""
+"""Factory for all child processes. Tests replace it to run the work in-process."""
 _running: set[Child] = set()
 
 
 def run_child(module: str, order: Line, limits: ChildLimits, on_line: Tell = lambda _: None) -> Ended:
-    """Run a model in a child of its own; see `Child`. Blocking: call it in a thread."""
+    """Handle one request in a new, resource-limited `Child`. The call blocks, so run it in a thread."""
     with closing(start(module)) as child:
         _running.add(child)
         try:
@@ -235,7 +247,7 @@ def run_child(module: str, order: Line, limits: ChildLimits, on_line: Tell = lam
 
 @contextmanager
 def giving_way(is_serving: Callable[[], bool]) -> Iterator[None]:
-    """During the block, lower the priority of every child that works while this process serves jobs.
+    """Within the `with` block, lower the priority of busy child processes whenever jobs are being processed.
 
     At other times a low priority helps no job, and on a busy machine it turns seconds into minutes.
 
@@ -250,13 +262,13 @@ def giving_way(is_serving: Callable[[], bool]) -> Iterator[None]:
 
 
 def end_all() -> None:
-    """Kill the children of `run_child`, whose callers get `Unavailable`."""
+    """Kill all processes started by `run_child`. The interrupted calls raise `Unavailable`."""
     for child in list(_running):
         child.kill()
 
 
 def die_with(parent: int) -> None:
-    """Called in the child: get killed when the parent, or its thread that started this process, ends."""
+    """Arrange for this process to be killed when its parent, or the parent thread that started it, exits."""
     if sys.platform == "linux":
         ctypes.CDLL(None).prctl(_PR_SET_PDEATHSIG, signal.SIGKILL)
         if os.getppid() != parent:  # The parent died before prctl took effect.
@@ -273,7 +285,7 @@ def _parse(line: bytes) -> Line | None:
 
 
 def _serve(module: str, parent: int) -> None:
-    """Called in the child: import the module, then carry out orders."""
+    """Run the child's main loop: import the module, then handle requests from standard input."""
     die_with(parent)
     answers = os.fdopen(os.dup(1), "w")
     os.dup2(2, 1)  # Native libraries may print to standard output.
@@ -295,7 +307,7 @@ def _serve(module: str, parent: int) -> None:
 
 
 def _work_within(limits: ChildLimits, work: Callable[[], None]) -> str | None:
-    """Called in the child: limit memory, and the CPU time from now on. Returns the error if memory runs out."""
+    """Run `work` in the child under CPU and memory limits. Return an error message if memory runs out."""
     if sys.platform != "win32":
         import resource  # noqa: PLC0415 - missing on Windows
 

@@ -1,1 +1,1 @@
-"""RabbitMQ transport: sessions, the frame stream, publishing, acknowledgements, topology. It knows nothing of jobs."""
+"""RabbitMQ transport, independent of the job format: sessions, framing, publishing, acknowledgements and topology."""

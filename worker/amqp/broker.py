@@ -24,12 +24,18 @@ log = structlog.get_logger(__name__)
 MAX_PAUSE_S: Final = 10.0
 _FIRST_PAUSE_S: Final = 0.5
 _UNDELIVERABLE_PAUSE_S: Final = 0.05
-"""Short, so that the broker's delivery limit is reached within seconds. Until then, nothing else is delivered."""
+"""Delay before reconnecting after the broker failed to deliver a message.
+
+Such a message blocks the queue until it reaches the delivery limit. The short delay gets it there within seconds.
+"""
 _SHORT_LIVED_S: Final = 5.0
 _MAX_DOUBLINGS: Final = 5
 MAX_BACKOFF_S: Final = 10.0
 _CANCEL_AGAIN_S: Final = 0.5
-"""A consumer that is cancelled has nothing to finish: its connection is closed next."""
+"""Interval at which a task that ignores cancellation is cancelled again.
+
+A cancelled consumer needs no time to clean up, because its connection is closed next.
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -50,11 +56,11 @@ class SessionEnd:
 
 
 class ReconnectPolicy:
-    """Chooses the pause before the next session, and how many jobs it takes at once. Pure.
+    """Policy that chooses the delay before reconnecting, and how many jobs the next session takes at once.
 
-    Losing a session raises the delivery count of every unacknowledged job, and the broker's delivery limit cannot tell
-    the job at fault from the others. After an end that a job may have caused, jobs are therefore taken one by one, so
-    that only the count of the job at fault rises.
+    Losing a session raises the delivery count of every unacknowledged job, so healthy jobs would reach the delivery
+    limit together with a poison message. If a job may have ended the session, the next session therefore takes jobs one
+    at a time, and only the poison message's count rises. The class does no I/O.
 
     Args:
         prefetch_count: prefetch count of a normal session.
@@ -63,17 +69,20 @@ class ReconnectPolicy:
     def __init__(self, prefetch_count: int) -> None:
         self._prefetch_count = prefetch_count
         self._undeliverable = 0
-        """Number of consecutive sessions that ended with an undeliverable message, and settled none."""
+        """Number of consecutive sessions that ended on an undeliverable message without acknowledging any job."""
         self._unproductive = 0
-        """Number of sessions that a refusal ended, or that settled none of their jobs, since one that did."""
+        """Number of failed sessions since the last productive session.
+
+        A session has failed if the broker closed a channel, or if it received jobs but acknowledged none.
+        """
         self.one_by_one = 0
-        """Number of jobs to settle one by one, before several are taken at once."""
+        """Number of jobs to process one at a time before the normal prefetch count is restored."""
 
     def after(self, end: SessionEnd) -> float:
-        """Record how a session ended. Returns the pause before the next one, seconds, without jitter."""
+        """Record how a session ended, and return the delay before reconnecting, in seconds and without jitter."""
         self._undeliverable = self._undeliverable + 1 if end.undeliverable and not end.settled else 0
         if end.undeliverable:
-            # The message at fault was among those held, and these are delivered first.
+            # The message at fault was one of the prefetched messages, which are redelivered first.
             self.one_by_one = self._prefetch_count
             # More failures than this mean that the queue has a higher delivery limit than this worker declares, or
             # none.
@@ -113,14 +122,14 @@ class Broker:
         self._on_open = on_open
         self._policy = ReconnectPolicy(prefetch_count)
         self.session: AmqpSession | None = None
-        """The open session; None while disconnected."""
+        """The open session, or None while disconnected."""
         self.trouble = ""
-        """Why the last session ended, or why no new one can be opened."""
+        """Last connection error: why the previous session ended, or why reconnecting fails."""
 
     @property
     def connected(self) -> bool:
         """Whether a session is open."""
-        session = self.session  # Read once, because other threads ask too.
+        session = self.session  # Read once, because other threads read this property too.
         return session is not None and not session.lost.is_set()
 
     @property

@@ -1,8 +1,8 @@
-"""Direct reply-to: which addresses are valid, and which cluster nodes replies can reach.
+"""Validate direct reply-to addresses, and check that their cluster nodes are reachable.
 
-To find the requester, the broker decodes the address in the channel that replies. If this fails, it closes the whole
-connection with code 541: up to RabbitMQ 4.0 for addresses that no broker makes, and before 3.10.11 and 3.11.3 also for
-those of a cluster node that is not running.
+The broker decodes the address when a reply is published. If decoding fails, it closes the publisher's whole connection
+with code 541. Up to RabbitMQ 4.0, malformed addresses trigger this. Before 3.10.11 and 3.11.3, so does the address of a
+cluster node that is not running.
 """
 
 import asyncio
@@ -30,7 +30,7 @@ _PROCESS: Final = re.compile(rb"\x83Xv(..)([a-z]+@\d{1,10}).{12}", re.DOTALL)
 
 @lru_cache(maxsize=1024)
 def node_of(address: str) -> str | None:
-    """The cluster node in a direct reply-to address, such as `reply@40583287`; None if no broker makes such an address.
+    """Return the cluster node in a direct reply-to address, such as `reply@40583287`, or None if it is malformed.
 
     The address contains a process id and a key, both in base64. In the process id, a hash replaces the node's name.
     """
@@ -44,7 +44,7 @@ def node_of(address: str) -> str | None:
 
 
 class ReplyNodes:
-    """Finds out which cluster nodes direct replies can reach, without risking the connection that sends them.
+    """Checks which cluster nodes can receive direct replies, using a disposable connection for each check.
 
     Args:
         connect: opens a connection. Raises one of `worker.amqp.connect.LOST`.
@@ -55,20 +55,25 @@ class ReplyNodes:
         self._reached: set[str] = set()
 
     async def without_unreachable(self, publications: Sequence[Publication]) -> Sequence[Publication | None]:
-        """Replace direct replies to nodes that cannot be reached by None."""
-        addresses = [one.routing_key for one in publications if not one.exchange]
-        new = {node: address for address in addresses if (node := node_of(address)) and node not in self._reached}
-        if not new:
+        """Return the publications, with None in place of each direct reply to an unreachable node."""
+        addresses = [publication.routing_key for publication in publications if not publication.exchange]
+        unchecked = {node: address for address in addresses if (node := node_of(address)) and node not in self._reached}
+        if not unchecked:
             return publications
-        reached = await asyncio.gather(*map(self._reaches, new.values()))
-        unreachable = {node for node, yes in zip(new, reached, strict=True) if not yes}
-        if len(self._reached) > _MAX_NODES:  # Addresses can be forged: these are not all nodes of a cluster.
+        reached = await asyncio.gather(*map(self._reaches, unchecked.values()))
+        unreachable = {node for node, reachable in zip(unchecked, reached, strict=True) if not reachable}
+        if len(self._reached) > _MAX_NODES:  # Forged addresses could make the set grow without limit.
             self._reached.clear()
-        self._reached |= new.keys() - unreachable
-        return [None if node_of(one.routing_key) in unreachable else one for one in publications]
+        self._reached |= unchecked.keys() - unreachable
+        return [
+            None if node_of(publication.routing_key) in unreachable else publication for publication in publications
+        ]
 
     async def _reaches(self, address: str) -> bool:
-        """Reply with a wrong key, which the requester's channel ignores, on a connection of its own."""
+        """Return whether the address's node is reachable, by sending a probe on a separate connection.
+
+        The probe is a reply with a wrong key, which the requester's channel ignores.
+        """
         try:
             connection = await self._connect()
             try:

@@ -1,10 +1,13 @@
-"""Whether jobs are consumed, with the reasons if they are not."""
+"""Flow control that pauses and resumes the consumption of jobs."""
 
 import asyncio
 
 
 class Flow:
-    """Open while there is no reason to stop. It only controls consumption; jobs already held continue."""
+    """A gate that pauses consumption while at least one reason to stop is set.
+
+    Jobs that were already delivered continue to be processed.
+    """
 
     def __init__(self, *reasons: str) -> None:
         self._reasons: set[str] = set(reasons)
@@ -12,26 +15,26 @@ class Flow:
 
     @property
     def reasons(self) -> tuple[str, ...]:
-        """Why no jobs are consumed; empty if they are."""
+        """The reasons why consumption is paused. Empty while the flow is open."""
         return tuple(sorted(self._reasons))
 
     @property
     def open(self) -> bool:
-        """Whether jobs are consumed."""
+        """Whether the worker may consume jobs."""
         return not self._reasons
 
     def stop(self, reason: str) -> None:
-        """Stop consuming for this reason."""
+        """Pause consumption until `reason` is cleared."""
         self._reasons.add(reason)
         self._wake()
 
     def clear(self, reason: str) -> None:
-        """Remove a reason to stop."""
+        """Remove a reason for pausing. Consumption resumes when no reason is left."""
         self._reasons.discard(reason)
         self._wake()
 
     async def wait(self, *, open_: bool) -> None:
-        """Wait until the flow is open, or until it is closed."""
+        """Wait until the flow is open if `open_` is true, or closed if it is false."""
         while self.open != open_:
             waker = asyncio.Event()
             self._wakers.add(waker)

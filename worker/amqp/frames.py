@@ -1,14 +1,14 @@
-"""The frames of AMQP 0-9-1 (sections 2.3.5 and 4.2) that are read and written without aiormq."""
+"""Constants and encoders for the AMQP 0-9-1 frames that bypass aiormq (sections 2.3.5 and 4.2)."""
 
 import struct
 from typing import Final
 
 BASIC: Final = 60
-"""Class id of all methods in this module, and of content headers."""
+"""ID of the AMQP class Basic, used by all methods in this module and by content headers."""
 PUBLISH, RETURN, DELIVER, ACK, NACK = (struct.pack(">HH", BASIC, method) for method in (40, 50, 60, 80, 120))
 """First octets of a method's payload: class id and method id."""
 ID_BYTES: Final = 4
-"""Length of class id and method id."""
+"""Combined length in bytes of the class ID and the method ID."""
 METHOD, HEADER, BODY, HEARTBEAT = 1, 2, 3, 8
 """Types of frames."""
 FRAME: Final = struct.Struct(">BHI")
@@ -22,15 +22,18 @@ _SETTLE: Final = struct.Struct(">QB")
 
 
 def frame(kind: int, channel: int, payload: bytes) -> tuple[bytes, bytes, bytes]:
-    """The parts of a frame, to be joined with those of others so that bodies are copied only once."""
+    """Return the header, payload and end marker of a frame.
+
+    The parts stay separate so that the caller can join many frames while copying each body only once.
+    """
     return FRAME.pack(kind, channel, len(payload)), payload, FRAME_END
 
 
 def ack_frame(channel: int, delivery_tag: int, multiple: bool) -> bytes:  # noqa: FBT001 - like the ledger's tuples
-    """Basic.Ack of one delivery, or of all up to it."""
+    """Encode a Basic.Ack frame. With `multiple`, it also acknowledges all earlier deliveries."""
     return b"".join(frame(METHOD, channel, ACK + _SETTLE.pack(delivery_tag, MULTIPLE if multiple else 0)))
 
 
 def requeue_frame(channel: int, delivery_tag: int) -> bytes:
-    """Basic.Nack of one delivery, with requeue."""
+    """Encode a Basic.Nack frame that requeues one delivery."""
     return b"".join(frame(METHOD, channel, NACK + _SETTLE.pack(delivery_tag, _REQUEUE)))

@@ -1,4 +1,4 @@
-"""Track the unsettled deliveries of a channel, so that one acknowledgement can cover many. Pure."""
+"""Track the unsettled deliveries of a channel, so that one acknowledgement can cover many deliveries."""
 
 
 class AckLedger:
@@ -17,11 +17,11 @@ class AckLedger:
         return tag in self._open
 
     def deliver(self, tag: int) -> None:
-        """Add a delivery. The tags of a channel only increase."""
+        """Record a new delivery. Tags must be added in increasing order, as a channel delivers them."""
         self._open[tag] = True
 
     def finish(self, tags: set[int]) -> list[tuple[int, bool]]:
-        """Settle tags.
+        """Mark deliveries as finished, and work out the fewest acknowledgements that cover them.
 
         Returns:
             The acknowledgements to send, as (tag, multiple). Tags that are already settled are ignored.
@@ -37,5 +37,5 @@ class AckLedger:
         return ([] if prefix is None else [(prefix, True)]) + [(tag, False) for tag in sorted(finished)]
 
     def drop(self, tag: int) -> bool:
-        """Remove a tag that is settled without an acknowledgement. Returns False if it was settled before."""
+        """Remove a tag without acknowledging it. Return False if the tag was already settled."""
         return self._open.pop(tag, False)

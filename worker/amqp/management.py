@@ -8,7 +8,10 @@ from yarl import URL
 
 
 def get(http: aiohttp.ClientSession, base: str, path: str) -> AbstractAsyncContextManager[aiohttp.ClientResponse]:
-    """Request a path with the URL's login in UTF-8, as RabbitMQ expects it; aiohttp would send Latin-1."""
+    """Send a GET request to the management API, using the credentials in the base URL.
+
+    The credentials are encoded in UTF-8, as RabbitMQ expects. By default, aiohttp would use Latin-1.
+    """
     url = URL(base.rstrip("/") + path)
     login = b64encode(f"{url.user}:{url.password or ''}".encode()).decode()
     return http.get(url.with_user(None), headers={"Authorization": f"Basic {login}"} if url.user else None)

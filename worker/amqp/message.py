@@ -1,8 +1,8 @@
-"""A delivered message, decoded from its frames (AMQP 0-9-1, sections 1.8.3.13 and 4.2.6.1).
+"""Decode a delivered message from its frames (AMQP 0-9-1, sections 1.8.3.13 and 4.2.6.1).
 
-Properties and headers are decoded leniently. The broker forwards any bytes that a publisher puts there, and a consumer
-that drops its connection over them does so at each redelivery, with all other jobs in flight. Here the message arrives,
-and its envelope is refused like any other invalid one.
+Properties and headers are decoded leniently, because the broker forwards whatever bytes a publisher puts there. A
+strict decoder would drop the connection at every redelivery and interrupt all other jobs in flight. With lenient
+decoding, the message arrives and is rejected like any other invalid job.
 """
 
 import struct
@@ -36,14 +36,15 @@ _Property = tuple[str, Callable[[bytes], tuple[int, Any]]]
 
 @dataclass(eq=False, slots=True)
 class Message:
-    """One delivery.
+    """A message delivered by the broker.
 
     Attributes:
-        delivery_tag: only valid on the channel that delivered it.
-        redelivered: whether the broker delivered it before.
-        routing_key: routing key it was published with.
-        headers: decoded headers; never copy them to another message as a whole.
-        message_type: the property `type`. RabbitMQ sets `amqp-1.0` if the body is in that protocol's encoding.
+        delivery_tag: the broker's tag, valid only on the channel that delivered the message.
+        redelivered: whether the broker has delivered the message before.
+        routing_key: routing key that the message was published with.
+        headers: decoded headers. Never copy them all to another message.
+        message_type: the AMQP property `type`. RabbitMQ sets it to `amqp-1.0` if the body uses that protocol's
+            encoding.
         timestamp: the publisher's timestamp, in whole seconds.
     """
 
@@ -65,7 +66,7 @@ class Message:
 def tolerate_bad_content() -> None:
     """Make pamqp decode properties and headers leniently in this process.
 
-    pamqp has no public hook for this, so pyproject.toml bounds its version, and a test fails if `METHODS` goes.
+    pamqp has no public hook for this, so pyproject.toml bounds its version, and a test fails if `METHODS` is gone.
     """
     pamqp.decode.METHODS |= {"shortstr": read_short_string, "table": read_headers, "timestamp": read_timestamp}
 
@@ -87,7 +88,10 @@ def read_short_string(value: bytes) -> tuple[int, str]:
 
 
 def read_headers(value: bytes) -> tuple[int, Any]:
-    """Read a field table. Returns the bytes read and the table. Skips an unreadable table by its length (4.2.5.5)."""
+    """Read a field table, and return the number of bytes consumed and the table.
+
+    A malformed table is skipped using its length field (AMQP 0-9-1, section 4.2.5.5).
+    """
     try:
         return read_table(value)
     except _FAILURES as error:
@@ -96,7 +100,7 @@ def read_headers(value: bytes) -> tuple[int, Any]:
 
 
 def read_timestamp(value: bytes) -> tuple[int, Any]:
-    """Read a timestamp. Returns the bytes read and the time, or None if it is out of range."""
+    """Read a timestamp, and return the number of bytes consumed and the time (None if out of range)."""
     try:
         return _read_timestamp(value)
     except _FAILURES:
@@ -123,7 +127,7 @@ _PROPERTIES: Final[tuple[_Property, ...]] = (
     ("app_id", read_short_string),
     ("cluster_id", read_short_string),
 )
-"""In the order of their flags, from the highest bit down."""
+"""Name and decoder of each message property, in the order of the property flags from the highest bit down."""
 
 
 def read_delivery_frames(method: bytes, header: bytes, body: bytes) -> Message:
@@ -138,7 +142,7 @@ def read_delivery_frames(method: bytes, header: bytes, body: bytes) -> Message:
     """
     try:
         tag, redelivered, key = _read_arguments(method)
-        read = read_properties(header)
+        properties = read_properties(header)
     except (ValueError, LookupError, struct.error) as error:
         raise InvalidFrameError(f"a delivery cannot be read: {error}") from error
     return Message(
@@ -146,15 +150,15 @@ def read_delivery_frames(method: bytes, header: bytes, body: bytes) -> Message:
         redelivered,
         body,
         routing_key=key,
-        message_id=read.get("message_id") or None,
-        content_type=read.get("content_type") or None,
-        correlation_id=read.get("correlation_id") or None,
-        reply_to=read.get("reply_to") or None,
-        user_id=read.get("user_id") or None,
-        content_encoding=read.get("content_encoding") or None,
-        message_type=read.get("message_type") or None,
-        headers=read.get("headers") or {},
-        timestamp=read.get("timestamp"),
+        message_id=properties.get("message_id") or None,
+        content_type=properties.get("content_type") or None,
+        correlation_id=properties.get("correlation_id") or None,
+        reply_to=properties.get("reply_to") or None,
+        user_id=properties.get("user_id") or None,
+        content_encoding=properties.get("content_encoding") or None,
+        message_type=properties.get("message_type") or None,
+        headers=properties.get("headers") or {},
+        timestamp=properties.get("timestamp"),
     )
 
 
@@ -179,13 +183,13 @@ def read_properties(header: bytes) -> dict[str, Any]:
     while more & _MORE_FLAGS:  # Flags of properties that AMQP 0-9-1 does not define.
         (more,) = _FLAGS.unpack_from(header, at)
         at += _FLAGS.size
-    found: dict[str, Any] = {}
+    properties: dict[str, Any] = {}
     for name, read in _present(flags):
-        size, found[name] = read(header[at:])
+        size, properties[name] = read(header[at:])
         at += size
     if at > len(header):
         raise ValueError("a content header ends within a property")
-    return found
+    return properties
 
 
 @lru_cache(maxsize=64)

@@ -42,21 +42,22 @@ from worker.amqp.stream import StreamConnection
 
 log = structlog.get_logger(__name__)
 
-DELIVERY_MODE: Final = {False: 1, True: 2}
-"""By whether the message is persistent."""
+_TRANSIENT, _PERSISTENT = 1, 2
+"""AMQP delivery modes of transient and of persistent messages."""
 
 # Property flags: AMQP 0-9-1, section 4.2.6.1. Confirms are a RabbitMQ extension: a tag, and the bit `multiple`.
 _CONFIRM: Final = struct.Struct(">4xQB")
 _CONTENT: Final = struct.Struct(">HHQH")
 _FRAME_MAX: Final = 131_072
-"""RabbitMQ's default, used if the broker reports 0, which means no limit."""
+"""Maximum frame size to use if the broker sets no limit. The value is RabbitMQ's default."""
 _FRAME_OVERHEAD: Final = FRAME.size + len(FRAME_END)
 _CONTENT_TYPE, _CONTENT_ENCODING, _HEADERS, _MODE = 1 << 15, 1 << 14, 1 << 13, 1 << 12
 _CORRELATION_ID, _MESSAGE_ID = 1 << 10, 1 << 7
 PATIENCE_S: Final = 3.0
-"""Time from the start of a session in which refused messages are tried again: an election may still be going on.
+"""Period at the start of a session during which nacked messages are retried.
 
-Later, a refusal means that a queue is full. Its owner must not be able to delay others' jobs, or to end the session.
+An early nack may mean that a quorum queue is still electing its leader. A later nack means that a queue is full, and is
+not retried: one client's full queue must not delay other jobs or end the session.
 """
 _PAUSE_S: Final = 0.2
 
@@ -74,11 +75,11 @@ class Publication(NamedTuple):
     correlation_id: str | None = None
     headers: Mapping[str, Any] = MappingProxyType({})
     sheds: tuple[str, ...] = ()
-    """Headers that may be dropped, in this order, until the rest fits into the broker's largest frame."""
+    """Optional headers, which are dropped in this order until the content header fits into one frame."""
 
 
 class Confirm(Enum):
-    """What became of a message."""
+    """The result of publishing a message."""
 
     ACCEPTED = "a queue has it"
     DROPPED = "it was not sent, or no queue was bound"
@@ -86,10 +87,10 @@ class Confirm(Enum):
 
 
 class Publisher:
-    """Publishes on a channel in confirm mode that nothing else publishes on.
+    """Batch publisher that has exclusive use of a channel in confirm mode.
 
     Args:
-        connection: connection of the channel. Replaces the interception on its stream, if there is one.
+        connection: the channel's connection. Any earlier frame interceptor on its stream is replaced.
         channel: channel opened by aiormq, with nothing published on it yet.
     """
 
@@ -100,13 +101,13 @@ class Publisher:
         self._name = uuid4().hex
         self._tag = 0
         self._open: dict[int, tuple[_Confirms, int]] = {}
-        """Unconfirmed messages in order of their tags: their batch, and their position in it."""
+        """The batch and index of each unconfirmed message, keyed by tag in ascending order."""
         self._returned: set[int] = set()
         channel.closing.add_done_callback(self._on_closed)
         connection.reader.intercept(channel.number, (ACK, NACK, RETURN), self._on_method)
 
     async def publish(self, publications: Sequence[Publication | None]) -> list[Confirm]:
-        """Publish messages except None, and wait for their confirms, which are returned in the same order.
+        """Publish the messages and return their confirms in the same order. A None entry counts as dropped.
 
         Raises:
             aiormq.exceptions.AMQPError, ConnectionError: the channel or connection is closed.
@@ -132,7 +133,7 @@ class Publisher:
             await confirms.all
         finally:
             confirms.all.cancel()
-        return confirms.found
+        return confirms.results
 
     def _framed(self, tag: int, publication: Publication) -> list[bytes] | None:
         """Encode the frames of a message. Returns None if it cannot be encoded."""
@@ -162,7 +163,7 @@ class Publisher:
             self._returned.discard(settled)
 
     def _until(self, last: int) -> list[int]:
-        """Unconfirmed tags up to `last`."""
+        """Return the unconfirmed tags up to and including `last`."""
         return list(takewhile(lambda tag: tag <= last, self._open))
 
     def _on_closed(self, closing: "asyncio.Future[Any]") -> None:
@@ -174,16 +175,16 @@ class Publisher:
 
 
 class _Confirms:
-    """Results of a batch of messages; `all` is done when the last one is confirmed."""
+    """Collects the confirms of a batch of messages. The future `all` completes when the last confirm arrives."""
 
     def __init__(self, count: int) -> None:
         self.all: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        self.found = [Confirm.DROPPED] * count
+        self.results = [Confirm.DROPPED] * count
         self._missing = count
 
     def settle(self, index: int, confirm: Confirm) -> None:
         """Set the result of one message."""
-        self.found[index] = confirm
+        self.results[index] = confirm
         self._missing -= 1
         if not self._missing and not self.all.done():
             self.all.set_result(None)
@@ -195,7 +196,7 @@ class _Confirms:
 
 
 def max_payload(channel: AbstractChannel) -> int:
-    """The largest payload of a frame on the channel's connection, bytes."""
+    """Return the maximum frame payload in bytes on the channel's connection."""
     return (channel.connection.connection_tune.frame_max or _FRAME_MAX) - _FRAME_OVERHEAD
 
 
@@ -217,7 +218,10 @@ def _frames(publication: Publication, message_id: str | None, channel: int, limi
 
 @lru_cache(maxsize=1024)
 def _method_frame(exchange: str, routing_key: str, mandatory: bool, channel: int) -> bytes:  # noqa: FBT001 - cached by position
-    """Basic.Publish: a reserved short, two short strings, and the bits `mandatory` and `immediate`."""
+    """Encode a Basic.Publish method frame.
+
+    Its arguments are a reserved short, two short strings, and the bits `mandatory` and `immediate`.
+    """
     arguments = (PUBLISH, b"\0\0", _short(exchange), _short(routing_key), bytes((mandatory,)))
     return b"".join(frame(METHOD, channel, b"".join(arguments)))
 
@@ -245,7 +249,7 @@ def fitted(publication: Publication, message_id: str | None, limit: int) -> Publ
 
 
 def _header(publication: Publication, message_id: str | None) -> bytes:
-    """Encode class, weight, body size, property flags, and the properties in the order of their flags."""
+    """Encode a content header: class, weight, body size, property flags, and the properties in flag order."""
     flags = _CONTENT_TYPE | _MODE
     properties = _short(publication.content_type)
     if publication.content_encoding:
@@ -254,7 +258,7 @@ def _header(publication: Publication, message_id: str | None) -> bytes:
     if publication.headers:
         flags |= _HEADERS
         properties += field_table(dict(publication.headers))
-    properties += DELIVERY_MODE[publication.persistent].to_bytes()
+    properties += (_PERSISTENT if publication.persistent else _TRANSIENT).to_bytes()
     if publication.correlation_id:
         flags |= _CORRELATION_ID
         properties += _short(publication.correlation_id)
@@ -271,35 +275,35 @@ def _short(text: str) -> bytes:
 
 
 class NackRetry:
-    """Publishes on another channel what the broker refuses on the session's own.
+    """Retries nacked messages on a fresh channel.
 
-    In a cluster of RabbitMQ 3.10, a channel that first publishes to a quorum queue while the queue elects a leader
-    refuses every message for it until the old leader is back. Another channel finds the new leader.
+    This works around a fault in RabbitMQ 3.10 clusters. If a channel first publishes to a quorum queue during a leader
+    election, every message to that queue is nacked until the old leader is back. A fresh channel finds the new leader.
 
     Args:
-        connection: opens the other channels.
+        connection: connection on which the fresh channels are opened.
     """
 
     def __init__(self, connection: StreamConnection) -> None:
         self._connection = connection
         self._until = time.monotonic() + PATIENCE_S
-        self._helps = False
-        """Whether another channel has accepted what the session's own refuses."""
+        self._has_succeeded = False
+        """Whether a retry on a fresh channel has ever succeeded in this session."""
 
     async def publish(self, publications: Sequence[Publication], confirms: list[Confirm]) -> None:
-        """Publish refused messages on other channels, and correct their confirms if a queue accepts them.
+        """Retry the nacked messages on fresh channels, and update `confirms` in place for each success.
 
         Raises:
             One of `worker.amqp.connect.LOST`.
         """
         pause_s = 0.0
-        while Confirm.REFUSED in confirms and (time.monotonic() < self._until or (self._helps and not pause_s)):
+        while Confirm.REFUSED in confirms and (time.monotonic() < self._until or (self._has_succeeded and not pause_s)):
             await asyncio.sleep(pause_s)
             async with self._connection.channel(on_return_raises=True) as channel:
                 underlay = await channel.get_underlay_channel()
                 for index, publication in enumerate(publications):
                     if confirms[index] is Confirm.REFUSED and await _accepts(underlay, publication):
-                        confirms[index], self._helps = Confirm.ACCEPTED, True
+                        confirms[index], self._has_succeeded = Confirm.ACCEPTED, True
             pause_s = _PAUSE_S
 
 
@@ -311,7 +315,7 @@ async def _accepts(channel: AbstractChannel, publication: Publication) -> bool:
         content_type=publication.content_type,
         content_encoding=publication.content_encoding,
         correlation_id=publication.correlation_id,
-        delivery_mode=DELIVERY_MODE[publication.persistent],
+        delivery_mode=_PERSISTENT if publication.persistent else _TRANSIENT,
         headers=dict(publication.headers) or None,
     )
     try:

@@ -1,8 +1,8 @@
-"""A session with the broker: one connection that consumes and one that publishes.
+"""A session with the broker, made of one connection that consumes and one that publishes.
 
-The broker blocks publishing connections during an alarm, hence two connections. If either is lost, the session ends.
-Deliveries belong to the session that delivered them: the broker redelivers those that were not acknowledged, and
-outcomes already computed are found in the store. A lost session therefore needs no recovery.
+Two connections are needed because the broker blocks publishing connections during a resource alarm. If either is lost,
+the session ends. A lost session needs no recovery: the broker redelivers the unacknowledged messages, and the worker
+finds any outcome that it has already computed in the store.
 """
 
 import asyncio
@@ -31,7 +31,7 @@ from worker.errors import Unavailable
 log = structlog.get_logger(__name__)
 
 TOPOLOGY_CHECK_S: Final = 5.0
-"""Interval at which a session looks for deleted exchanges, seconds."""
+"""Interval in seconds at which a session checks for deleted exchanges."""
 
 
 class AmqpSession:
@@ -50,16 +50,16 @@ class AmqpSession:
         self.delivered = self.settled = 0
         """Numbers of delivered and of acknowledged messages."""
         self.refused = self.undeliverable = False
-        """How the broker ended the session; see `worker.amqp.broker.SessionEnd`."""
+        """Flags for how the broker ended the session, as described in `worker.amqp.broker.SessionEnd`."""
         self.lost = asyncio.Event()
         self.reason = ""
         """Why the session was lost."""
         self.missing: list[str] = []
-        """What did not exist at the last check, and could not be declared."""
+        """Exchanges and bindings that were missing at the last topology check and could not be declared."""
         self.recurring: list[TopologyStep] = []
-        """The steps of that check."""
+        """Steps that the periodic topology check runs."""
         self.idle = asyncio.Event()
-        """Set while the session does not consume."""
+        """Event that is set while the session is not consuming."""
         self.idle.set()
         self._reply_nodes = reply_nodes
         self._confirm_timeout = confirm_timeout
@@ -77,7 +77,7 @@ class AmqpSession:
         self._prefetch_count = 1
         self._one_by_one = 0
         self._full_prefetch = asyncio.Event()
-        """Set once several jobs may be taken at a time."""
+        """Event that is set once the session may use its full prefetch count instead of one job at a time."""
 
     async def prepare(self, topology: Topology, prefetch_count: int) -> None:
         """Set up the topology, check the permission to publish, and open the channels."""
@@ -132,7 +132,10 @@ class AmqpSession:
             log.info("consumer.stopped", reasons=flow.reasons)
 
     async def watch_topology(self) -> None:
-        """Look for deleted exchanges, of which the broker tells nobody, and declare them if allowed. Never returns."""
+        """Check periodically for deleted exchanges, and declare them again if allowed. Runs until cancelled.
+
+        Polling is needed because the broker does not notify clients when an exchange is deleted.
+        """
         channel = None
         while True:
             with suppress(*LOST):  # A lost connection ends the session by itself; anything else is tried again.
@@ -191,8 +194,8 @@ class AmqpSession:
                 await self._nack_retry.publish(publications, confirms)
                 return [confirm is Confirm.ACCEPTED for confirm in confirms]
         except LOST as error:
-            missing = isinstance(error, TimeoutError)
-            reason = f"no confirm within {self._confirm_timeout:g} s" if missing else f"publishing failed: {error!r}"
+            timed_out = isinstance(error, TimeoutError)
+            reason = f"no confirm within {self._confirm_timeout:g} s" if timed_out else f"publishing failed: {error!r}"
             self.lose(reason)
             raise Unavailable(reason) from error
 
@@ -212,12 +215,12 @@ class AmqpSession:
         Returns:
             Number of released messages.
         """
-        open_ = [message.delivery_tag for message in messages if self._ledger.drop(message.delivery_tag)]
-        self._settle([requeue_frame(self._inbox.number, tag) for tag in open_])
-        return len(open_)
+        unsettled = [message.delivery_tag for message in messages if self._ledger.drop(message.delivery_tag)]
+        self._settle([requeue_frame(self._inbox.number, tag) for tag in unsettled])
+        return len(unsettled)
 
     def holds(self, message: Message) -> bool:
-        """Whether a message of this session is not settled yet."""
+        """Return whether a message delivered by this session is still unsettled."""
         return message.delivery_tag in self._ledger
 
     @property
@@ -263,7 +266,7 @@ class AmqpSession:
         self.refused |= isinstance(error, aiormq.exceptions.ChannelClosed)
         if error is None:
             self.lose("the broker closed it, or cancelled the consumer")
-        elif isinstance(error, asyncio.CancelledError):  # By aiormq, which says so in its own log only.
+        elif isinstance(error, asyncio.CancelledError):  # aiormq cancels on a missed heartbeat, and only logs why.
             self.lose("no heartbeat from the broker")
         else:
             self.lose(repr(error))

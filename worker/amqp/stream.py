@@ -1,11 +1,17 @@
-"""Read and write some AMQP frames directly on a connection that otherwise belongs to aiormq.
+"""Read and write performance-critical AMQP frames directly, on a connection that aiormq otherwise manages.
 
-For each frame, aiormq switches between two tasks with two queues; it copies a body six times, and wakes up each
-publisher separately. Read here, a delivery costs one copy, a confirm almost nothing, and all frames of one socket read
-are processed before the event loop continues.
+For each frame, aiormq switches between two tasks with two queues. It also copies a body six times and wakes up each
+publisher separately. This module copies a body once, handles a confirm at almost no cost, and processes all frames of
+one socket read before it returns to the event loop.
 
-This uses only public interfaces: aiormq's hook for transports (`aiormq.TransportFactory`), and the frames of AMQP 0-9-1
-(sections 2.3.5 and 4.2). Both sides write whole frames, so their writes may alternate.
+The module plugs into aiormq's public hook `aiormq.TransportFactory` and follows AMQP 0-9-1 (sections 2.3.5 and 4.2). It
+also relies on behaviour that is not a public interface, and that needs checking when the libraries are upgraded:
+
+- aio-pika passes `Connection.kwargs["transport_factory"]` on to aiormq.
+- aiormq passes an `ssl_context_provider` to the factory.
+- aiormq checks `at_eof` before it reads a frame.
+- aiormq takes any received frame as a sign of life, including the heartbeats that this module injects.
+- aiormq writes whole frames, so its writes can be interleaved with direct writes.
 """
 
 import asyncio
@@ -21,13 +27,14 @@ from yarl import URL
 from worker.amqp.frames import BODY, DELIVER, FRAME, FRAME_END, HEADER, HEARTBEAT, ID_BYTES, METHOD, RETURN, frame
 
 Take = Callable[[bytes, bytes, bytes], None]
-"""Receives an intercepted method: its payload, content header and body. Without content, the last two are empty.
+"""Callback that receives an intercepted method's payload, content header and body.
 
-It must not block. `InvalidFrameError` ends the connection.
+The header and body are empty for a method without content. The callback must not block. If it raises
+`InvalidFrameError`, the connection is closed.
 """
 
 _CLOSE: Final = struct.pack(">HH", 10, 50)
-"""Connection.Close. A reply code and a text follow."""
+"""First bytes of a Connection.Close method, which are followed by a reply code and a reply text."""
 _CLOSE_CODE_BYTES: Final = 2
 _REFUSAL_BYTES: Final = 512
 _KINDS: Final = (METHOD, HEADER, BODY, HEARTBEAT)
@@ -39,7 +46,7 @@ _HEARTBEAT_INTERVAL_S: Final = 1.0
 
 
 class FrameReader(asyncio.StreamReader):
-    """A stream of AMQP frames. Chosen methods of one channel go to a callback, all other frames to aiormq.
+    """Stream reader that passes selected AMQP methods of one channel to a callback, and all other frames to aiormq.
 
     Args:
         loop: event loop of the connection.
@@ -52,16 +59,16 @@ class FrameReader(asyncio.StreamReader):
         self._methods: Collection[bytes] = ()
         self._channel = 0
         self._rest = b""
-        """Start of an incomplete frame that must be complete before it is read."""
+        """Buffered start of a frame that cannot be parsed until more data arrives."""
         self._passing = 0
-        """Remaining bytes of a frame that goes to aiormq."""
+        """Number of bytes of the current frame that have yet to be forwarded to aiormq."""
         self._body_frame = 0
         """Remaining bytes of a body frame, including its end octet."""
         self._method = b""
         """The method whose content is being received."""
         self._header = b""
         self._missing = 0
-        """Remaining bytes of its body."""
+        """Number of bytes of the current message body that have yet to arrive."""
         self._pieces: list[memoryview] = []
         self._heartbeat_at = 0.0
         self._opening = b""
@@ -69,14 +76,15 @@ class FrameReader(asyncio.StreamReader):
 
     @property
     def refusal(self) -> str:
-        """The broker's reason for closing the connection instead of opening it; empty if it did not."""
+        """The broker's reason for rejecting the connection during the handshake, or an empty string."""
         _, found, close = self._opening.rpartition(_CLOSE)
         return close[3 : 3 + close[2]].decode(errors="replace") if found and len(close) > _CLOSE_CODE_BYTES else ""
 
     def at_eof(self) -> bool:
-        """Always False, so that aiormq tries to read, and reports the end of the stream as a lost connection.
+        """Return False always, so that aiormq keeps reading and reports end of stream as a lost connection.
 
-        If it finds the end between two frames, all calls in progress fail with a bare `Exception`.
+        If aiormq saw the end of the stream between two frames, all calls in progress would fail with a bare
+        `Exception`.
         """
         return False
 
@@ -90,7 +98,7 @@ class FrameReader(asyncio.StreamReader):
         self._channel, self._methods, self._take = channel, methods, take
 
     def feed_data(self, data: bytes) -> None:  # type: ignore[override]  # Transports pass `bytes`.
-        """Split received data into intercepted frames and those for aiormq.
+        """Split received data into frames to intercept and frames to forward to aiormq.
 
         Raises:
             InvalidFrameError: the data is not a valid sequence of frames. The transport then closes the connection.
@@ -119,7 +127,7 @@ class FrameReader(asyncio.StreamReader):
             super().feed_data(b"".join(passed))
 
     def _begin(self, view: memoryview) -> int | None:
-        """Start a frame. Returns the bytes consumed, or None if more data is needed."""
+        """Start parsing a frame. Return the number of bytes consumed, or None if more data is needed."""
         if len(view) < _HEAD_BYTES:
             return None
         kind, channel, length = FRAME.unpack_from(view)
@@ -133,7 +141,7 @@ class FrameReader(asyncio.StreamReader):
             return _HEAD_BYTES
         elif len(view) < size:
             return None
-        elif self._is_ours(kind, view):
+        elif self._is_intercepted(kind, view):
             _check_end(view[size - 1])
             self._read(kind, bytes(view[_HEAD_BYTES : size - 1]))
             return size
@@ -141,7 +149,7 @@ class FrameReader(asyncio.StreamReader):
             self._passing = size
         return 0
 
-    def _is_ours(self, kind: int, view: memoryview) -> bool:
+    def _is_intercepted(self, kind: int, view: memoryview) -> bool:
         if kind == METHOD:
             return bytes(view[_HEAD_BYTES : _HEAD_BYTES + ID_BYTES]) in self._methods
         return kind == HEADER and bool(self._method)
@@ -154,7 +162,7 @@ class FrameReader(asyncio.StreamReader):
             if payload[:ID_BYTES] in _WITH_CONTENT:
                 self._method, self._header = payload, b""
             else:
-                self._give(payload, b"", b"")
+                self._dispatch(payload, b"", b"")
             return
         if len(payload) < _BODY_SIZE.size:
             raise InvalidFrameError(f"a content header of {len(payload)} bytes")
@@ -185,14 +193,17 @@ class FrameReader(asyncio.StreamReader):
         method, self._method = self._method, b""
         body = b"".join(self._pieces)
         self._pieces.clear()
-        self._give(method, self._header, body)
+        self._dispatch(method, self._header, body)
 
-    def _give(self, method: bytes, header: bytes, body: bytes) -> None:
+    def _dispatch(self, method: bytes, header: bytes, body: bytes) -> None:
         assert self._take is not None
         self._take(method, header, body)
 
     def _inject_heartbeat(self, passed: list[memoryview | bytes]) -> None:
-        """Pass on a heartbeat now and then, since aiormq closes a connection on which it receives nothing."""
+        """Forward a synthetic heartbeat to aiormq periodically.
+
+        aiormq does not see intercepted frames, and would close a connection that seems silent.
+        """
         if self._take is None or self._passing:
             return
         now = self._clock()

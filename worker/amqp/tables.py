@@ -1,4 +1,4 @@
-"""Decode AMQP field tables in linear time, with limited nesting. Pure.
+"""Decode AMQP field tables in linear time, with a limit on nesting depth.
 
 For each entry, pamqp copies the rest of the table. A table of 128 KiB of empty entries, which any publisher can send,
 would block the event loop for most of a second at each delivery.
@@ -12,7 +12,7 @@ would block the event loop for most of a second at each delivery.
 | l L     | 64 bits, signed                                           | int            |
 | f d     | IEEE 754, single and double                               | float          |
 | D       | octet of decimal places, 32 bits unsigned                 | Decimal        |
-| S       | 32 bits of length, then text                              | str, or bytes where it is no UTF-8 |
+| S       | 32 bits of length, then text                              | str, or bytes if not valid UTF-8 |
 | x       | 32 bits of length, then bytes                             | bytes          |
 | T       | 64 bits, seconds (or, beyond 2106, milliseconds)          | datetime, UTC  |
 | A F     | 32 bits of length, then values, or keys and values        | list, dict     |
@@ -74,7 +74,7 @@ def _array(data: bytes, start: int, limit: int, depth: int) -> tuple[list[Any], 
 
 
 def _value(data: bytes, start: int, limit: int, depth: int) -> _Read:
-    """Decode the tagged value at `start`. Returns it with its end, which is at most `limit`."""
+    """Decode the tagged value at `start`. Return the value and its end offset, which is at most `limit`."""
     if start >= limit:
         raise ValueError("an entry has no value")
     tag = data[start]
@@ -95,7 +95,7 @@ def _value(data: bytes, start: int, limit: int, depth: int) -> _Read:
 
 
 def _span(data: bytes, start: int, limit: int) -> tuple[int, int]:
-    """Read a length field. Returns start and end of the data that follows it."""
+    """Read a length field, and return the start and end offsets of the data that follows it."""
     (length,) = _LENGTH.unpack_from(data, start)
     first = start + _LENGTH.size
     if first + length > limit:

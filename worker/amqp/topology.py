@@ -1,6 +1,6 @@
-"""Exchanges and queues: their names, their declaration, and checks that a login may use them.
+"""Names and declarations of the exchanges and queues, and checks of the user's permissions on them.
 
-Keep deploy/rabbitmq/definitions.json in line with it.
+Keep deploy/rabbitmq/definitions.json consistent with this module.
 """
 
 import asyncio
@@ -23,22 +23,28 @@ log = structlog.get_logger(__name__)
 
 _INVALID: Final = "none"
 OpenChannel = Callable[[], AbstractChannel]
-"""Creates a channel that is not open yet."""
+"""Factory that returns a new, unopened channel."""
 Act = Callable[[AbstractChannel], Awaitable[object]]
 
 UNROUTED: Final = "heimdall.unrouted"
 DEAD: Final = "heimdall.dead"
 DEAD_ROUTING_KEY: Final = "dead"
 DELIVERY_LIMIT: Final = 100
-"""A last resort: the worker itself dead-letters a job that crashes it long before this limit."""
+"""Number of deliveries after which the broker dead-letters a job.
+
+The limit is a last resort. The worker itself dead-letters a poison message much earlier.
+"""
 
 BINDING: Final = "binding"
-"""First word of a step that binds. The others start with `exchange` or `queue`."""
+"""Prefix of `TopologyStep.what` for bindings. Other steps start with `exchange` or `queue`."""
 
 _USED_EXCHANGES: Final = (job.EXCHANGE, DEAD, events.EXCHANGE, control.EXCHANGE)
 _NO_QUEUE: Final = "heimdall.no-queue"
 _INSPECTED_DELIVERY_LIMIT: Final = 1_000_000
-"""For queues that people inspect: reading a message and putting it back must not exhaust it."""
+"""Delivery limit of the dead-letter and unrouted queues.
+
+The limit is very high because each inspection of a message counts as a delivery.
+"""
 
 _EXCHANGES: Final[dict[str, tuple[ExchangeType, dict[str, Any]]]] = {
     job.EXCHANGE: (ExchangeType.DIRECT, {"alternate-exchange": UNROUTED}),
@@ -57,18 +63,18 @@ class Route(NamedTuple):
 
 
 async def prove_may_publish(connection: AbstractConnection, route: Route, timeout: float) -> None:
-    """Check that a login may publish, on a channel of its own, without publishing anything.
+    """Check that the user has permission to publish, without actually publishing a message.
 
-    The broker checks permissions before arguments. An invalid argument, such as an expiration that is not a number, is
-    therefore refused with 406 if the login has the permission, and with 403 if it does not.
+    The check publishes with an invalid expiration on a separate channel. The broker checks permissions before
+    arguments, so it replies with 406 if the user has the permission and with 403 otherwise.
 
     Args:
         route: exchange and routing key. Brokers before version 4 also check a permission for the key.
         timeout: seconds to wait for the broker.
 
     Raises:
-        aiormq.exceptions.AMQPError: it may not publish, or the exchange does not exist.
-        TimeoutError: the broker did not answer.
+        aiormq.exceptions.AMQPError: the user may not publish, or the exchange does not exist.
+        TimeoutError: the broker did not reply.
     """
     async with asyncio.timeout(timeout), connection.channel() as channel:
         underlay = await channel.get_underlay_channel()
@@ -82,7 +88,10 @@ async def prove_may_publish(connection: AbstractConnection, route: Route, timeou
 
 
 async def prove_may_consume(connection: AbstractConnection, queue: str, timeout: float) -> None:
-    """Check that a login may consume from a queue; see `prove_may_publish`."""
+    """Check that the user has permission to consume from a queue, without actually consuming.
+
+    `prove_may_publish` explains the technique.
+    """
     async with asyncio.timeout(timeout), connection.channel() as channel:
         underlay = await channel.get_underlay_channel()
         try:
@@ -92,7 +101,10 @@ async def prove_may_consume(connection: AbstractConnection, queue: str, timeout:
 
 
 async def prove_may_declare(kind: str, name: str, channel: AbstractChannel) -> None:
-    """Check that a login may declare an `exchange` or `queue` that is missing; see `prove_may_publish`."""
+    """Check that the user has permission to declare a missing exchange or queue, without creating it.
+
+    `kind` is `exchange` or `queue`. `prove_may_publish` explains the technique.
+    """
     with suppress(ChannelPreconditionFailed):
         if kind == "queue":
             await channel.declare_queue(name, durable=True, arguments={"x-max-length": _INVALID})
@@ -101,7 +113,7 @@ async def prove_may_declare(kind: str, name: str, channel: AbstractChannel) -> N
 
 
 async def _nothing(_: aiormq.abc.DeliveredMessage) -> None:
-    """Never called, because the consumer is refused."""
+    """Do nothing. This placeholder is the callback of a consumer that the broker always rejects."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -110,8 +122,9 @@ class TopologyStep:
 
     Attributes:
         what: type and name of the exchange, queue or binding.
-        act: declares it, or checks that it exists. Raises if the broker refuses, which closes the channel.
-        may_differ: whether an existing one with other properties is acceptable.
+        act: declares the object or checks that it exists. Raises if the broker rejects the request, which closes the
+            channel.
+        may_differ: whether the object may already exist with different properties.
         undo: removes a binding. Call it if `act` finds no exchange: RabbitMQ 4.2 keeps a binding that was made while
             its exchange was being deleted. That binding routes nothing, and binding again does not repair it.
     """
@@ -144,7 +157,7 @@ class Topology:
     events_durable: bool = True
 
     async def establish(self, open_channel: OpenChannel, timeout: float) -> None:
-        """Declare exchanges and queues, or check that those used by the worker exist.
+        """Declare the exchanges and queues. If `declare` is off, only check that the required ones exist.
 
         Args:
             open_channel: opens a channel for each step, which is closed afterwards.
@@ -168,11 +181,14 @@ class Topology:
                 log.info("topology.unknown", what=step.what, error=str(error))
 
     def steps(self) -> list[TopologyStep]:
-        """The steps of `establish`, in order."""
+        """Return the steps that `establish` runs, in order."""
         return self._declarations() if self.declare else self._checks()
 
     def recurring_steps(self) -> list[TopologyStep]:
-        """Steps that notice a deleted exchange and, if this worker declares, restore the bindings that went with it."""
+        """Return the steps of the periodic check for deleted exchanges.
+
+        If this worker declares the topology, the steps also restore the bindings that were deleted with an exchange.
+        """
         checks = [TopologyStep(f"exchange {name}", partial(check_exchange, name)) for name in _USED_EXCHANGES]
         return checks + [step for step in self.steps() if step.what.startswith(BINDING)]
 
@@ -217,7 +233,10 @@ def _bounded(max_bytes: int) -> dict[str, Any]:
 
 
 def published_routes(*, events_enabled: bool) -> tuple[Route, ...]:
-    """Routes for `prove_may_publish`: dead letters, replies and events. Only the one for events may lead to a queue."""
+    """Return the routes on which to check publish permission: dead letters, replies and, if enabled, events.
+
+    Only the events route can have a queue bound to it.
+    """
     routes = (Route(DEAD, _NO_QUEUE), Route("", _NO_QUEUE))
     return (*routes, Route(events.EXCHANGE, events.COMPLETE)) if events_enabled else routes
 
@@ -233,7 +252,7 @@ def _bound_queue(
 
 
 def binding_step(what: str, queue: str, exchange: str, routing_keys: Sequence[str]) -> TopologyStep:
-    """The step that binds a queue to an exchange."""
+    """Return a step that binds a queue to an exchange."""
 
     async def bind(channel: AbstractChannel) -> None:
         for key in routing_keys:

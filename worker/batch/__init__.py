@@ -1,1 +1,1 @@
-"""One micro-batch, from deliveries to acknowledgements."""
+"""Processing of jobs in micro-batches, from delivery to acknowledgement."""

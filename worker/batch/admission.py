@@ -1,4 +1,7 @@
-"""Read a delivery, and admit it to the model version that will locate it. No I/O, so it may run in a thread."""
+"""Parse a delivered job and validate it against the model version that will process it.
+
+This step is called admission. It does no I/O, so it can run in a thread.
+"""
 
 import math
 from collections.abc import Sequence
@@ -26,7 +29,7 @@ log = structlog.get_logger(__name__)
 
 @record
 class CanaryAttempt:
-    """What the canary gave for each sample of a job, before production took the job over."""
+    """The canary's result for each sample of a job that was then retried on production."""
 
     version: ModelVersion
     results: Sequence[LocatedSample | JobError]
@@ -34,11 +37,11 @@ class CanaryAttempt:
 
 @record
 class AdmittedJob:
-    """A job that its model version accepts.
+    """A job that has been parsed and has passed its model version's input checks.
 
     Attributes:
-        front_keys: each sample's key in the cache; empty if the cache is not used.
-        canary_attempt: set if the job was meant for the canary, which could not answer it.
+        front_keys: each sample's cache key, derived from its raw input. Empty if the cache is not used.
+        canary_attempt: the canary's results, if the job went to the canary first and failed there.
     """
 
     delivery: Delivery
@@ -52,17 +55,17 @@ class AdmittedJob:
 
     @property
     def identity(self) -> JobIdentity:
-        """What the job's outcome says about it."""
+        """The fields that identify the job in its outcome."""
         return self.spec.identity
 
 
 @record
 class RefusedJob:
-    """A job that is not computed.
+    """A job that was rejected before computation.
 
     Attributes:
-        version: the version that refused the job; None if the job did not get that far.
-        parsed: the job as it was offered to that version, so that another one can try it. It has no samples.
+        version: the model version that rejected the job, or None if the job failed before one was chosen.
+        parsed: the parsed job without its samples, kept so that another version can try it.
     """
 
     delivery: Delivery
@@ -74,11 +77,11 @@ class RefusedJob:
 
 @record
 class AdmissionRules:
-    """How jobs are admitted.
+    """Settings that apply when jobs are parsed and validated.
 
     Attributes:
         caching: whether the worker has a cache.
-        max_overlap: how many times over the samples of one job may cover its dataset.
+        max_overlap: maximum ratio of the total length of a job's samples to the length of its dataset.
     """
 
     caching: bool = False
@@ -88,10 +91,12 @@ class AdmissionRules:
 def admit(
     delivery: Delivery, rollout: Rollout[ModelVersion], rules: AdmissionRules, canary_error: JobError | None = None
 ) -> AdmittedJob | RefusedJob:
-    """Decompress, hash, parse and check a job. Production gets the jobs that the canary refuses. Never raises.
+    """Decompress, hash, parse and validate a job.
+
+    A job that the canary rejects falls back to production. Errors are returned as a `RefusedJob`, never raised.
 
     Args:
-        canary_error: how an earlier attempt at this job ended. If it is given, the canary does not get the job again.
+        canary_error: the error that ended an earlier attempt at this job. If given, the job bypasses the canary.
     """
     body, error = delivery.decompressed()
     body_digest, digest = _digests(delivery, body)
@@ -109,26 +114,26 @@ def admit(
 
 
 def readmit(job: AdmittedJob, version: ModelVersion, rules: AdmissionRules) -> AdmittedJob | RefusedJob:
-    """Admit a job to another version, without reading it again."""
+    """Validate an already parsed job against another model version."""
     return _admit_to(version, rules, job.delivery, job.spec, job.body_digest, StepTimes(queue=job.times.queue))
 
 
 def hand_over(
     job: AdmittedJob, results: Sequence[LocatedSample | JobError], production: ModelVersion, rules: AdmissionRules
 ) -> AdmittedJob | RefusedJob:
-    """Admit a job of the canary to production, together with the canary's results."""
-    again, attempt = readmit(job, production, rules), CanaryAttempt(job.version, results)
-    if isinstance(again, RefusedJob):
+    """Reassign a job from the canary to production, and attach the canary's results to it."""
+    readmitted, attempt = readmit(job, production, rules), CanaryAttempt(job.version, results)
+    if isinstance(readmitted, RefusedJob):
         return replace(
-            again, parsed=replace(job, version=production, samples=(), front_keys=(), canary_attempt=attempt)
+            readmitted, parsed=replace(job, version=production, samples=(), front_keys=(), canary_attempt=attempt)
         )
-    return replace(again, canary_attempt=attempt)
+    return replace(readmitted, canary_attempt=attempt)
 
 
 def _bypass_canary(
     job: AdmittedJob | RefusedJob, production: ModelVersion, rules: AdmissionRules, error: JobError | None
 ) -> AdmittedJob | RefusedJob:
-    """Hand a job over to production if the canary refuses it, or has already failed on it with `error`."""
+    """Reassign a job to production if the canary rejected it, or failed on it earlier with `error`."""
     if isinstance(job, RefusedJob):
         assert job.parsed is not None, "a version has refused it"
         error, job = job.error, job.parsed
@@ -136,13 +141,19 @@ def _bypass_canary(
 
 
 def refuse(delivery: Delivery, error: JobError) -> RefusedJob:
-    """Refuse a job without parsing it. Its digest still tells whether a stored outcome is its own."""
+    """Reject a job without parsing it.
+
+    The input digest is still computed, so that the job can be matched with a stored outcome.
+    """
     _, digest = _digests(delivery, delivery.decompressed()[0])
     return RefusedJob(delivery, _identity(delivery, digest), None, error)
 
 
 def job_error(error: Exception, delivery: Delivery) -> JobError:
-    """The error that answers a job. Anything but a `JobError` is a bug, whose traceback is logged."""
+    """Convert an exception into the `JobError` to reply with.
+
+    Any exception other than a `JobError` is a bug. It is logged with its traceback and becomes an `InternalError`.
+    """
     if isinstance(error, JobError):
         return error.detach_traceback()
     message = delivery.message
@@ -151,7 +162,10 @@ def job_error(error: Exception, delivery: Delivery) -> JobError:
 
 
 def _digests(delivery: Delivery, body: bytes) -> tuple[bytes, str]:
-    """The digests of the body and of the whole input. A claim that states its digest saves hashing the dataset."""
+    """Return the digest of the body and the digest of the job's whole input.
+
+    If the job refers to an external dataset (claim check) and specifies its digest, the dataset is not hashed.
+    """
     claim = delivery.headers.claim
     body_digest = (None if claim is None or body else claimed_digest(claim)) or blake3(body).digest()
     digest = input_digest(delivery.message.user_id, delivery.content_type, delivery.sigmf, body_digest)
@@ -189,12 +203,12 @@ def _admit_to(  # noqa: PLR0913, PLR0917 - the fields of the result
 
 
 def _front_keys(version: ModelVersion, recording: JobDataset, body_digest: bytes) -> list[bytes]:
-    scope, described = version.cache_scope, recording.describe()
-    return [front_key(scope, body_digest, described, place, index) for index, place in enumerate(recording.ranges)]
+    scope, description = version.cache_scope, recording.describe()
+    return [front_key(scope, body_digest, description, span, index) for index, span in enumerate(recording.ranges)]
 
 
 def _check_overlap(recording: JobDataset, limit: float) -> None:
-    """Refuse a job whose samples overlap so often that the work far exceeds the size of its dataset."""
+    """Raise `TooLarge` if a job's samples overlap so much that the work far exceeds the size of its dataset."""
     if recording.datatype is None:
         return
     frame = recording.datatype.sample_bytes * recording.channels

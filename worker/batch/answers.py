@@ -1,4 +1,4 @@
-"""From raw outputs to answers: the fix of each sample, then the JSON that is stored and sent."""
+"""Convert raw model outputs into fixes, and encode each job's outcome as the JSON that is stored and sent."""
 
 import time
 from collections.abc import Mapping, Sequence
@@ -28,15 +28,20 @@ from worker.jobs.delivery import Delivery
 from worker.rollout.versions import ModelVersion
 
 _LARGEST_COUNT: Final = 2.0**32
-"""No converter gives larger samples, even unscaled. They are other data that was sent as floating point."""
+"""Largest plausible magnitude of an IQ value.
+
+No ADC produces larger values, even unscaled. They occur when other data is mislabelled as floating point.
+"""
 
 
 @record
 class ComputedJob:
-    """A job with the fix or the error of each sample, and the error that fails it as a whole, if any.
+    """A job after inference, with a fix or an error for each sample.
 
     Attributes:
-        absurd: whether a model failed on samples that no receiver can give. Such a job says nothing about a version.
+        error: the error that fails the whole job, if there is one.
+        absurd: whether the model failed only on IQ values too large to come from a receiver. Such failures do not count
+            against the model version.
     """
 
     job: AdmittedJob
@@ -46,7 +51,7 @@ class ComputedJob:
 
     @classmethod
     def of_refusal(cls, refused: RefusedJob) -> Self:
-        """A job that a version has refused, with that error for each of its samples."""
+        """Build the result for a job that its model version rejected, repeating the error for each sample."""
         assert refused.parsed is not None, "a version has refused it"
         return cls(refused.parsed, [refused.error] * len(refused.parsed.spec.recording.ranges), refused.error)
 
@@ -57,7 +62,7 @@ class ComputedJob:
 
     @property
     def rescued(self) -> list[tuple[JobError, LocatedSample]]:
-        """The canary's error and production's fix, for each sample that only production has located."""
+        """The canary's error and production's fix, for each sample that only production could locate."""
         if self.job.canary_attempt is None or self.error is not None:
             return []
         pairs = zip(self.job.canary_attempt.results, self.results, strict=True)
@@ -76,8 +81,9 @@ class Outcome:
     Attributes:
         body: JSON, as stored and sent.
         error: error code, or None for a result.
-        detail, reason: of the error.
-        fresh: whether it was computed now, not found in the store.
+        detail: human-readable description of the error.
+        reason: machine-readable cause of the error, more specific than its code.
+        fresh: whether the outcome was just computed, rather than read from the store.
         storable: False for errors that must not replace a stored outcome, or have no job id.
         batch: whether it holds one prediction per sample of a batch job.
     """
@@ -98,12 +104,13 @@ class Outcome:
 
 @record
 class Answer:
-    """A delivery with its outcome, ready to be settled.
+    """A delivery paired with its outcome, ready to be stored, replied to and acknowledged.
 
     Attributes:
-        version: the model version that the job was given to, if it got that far.
-        computed, flags: what a fresh result was made from, and the flags of all its fixes; for the metrics.
-        failed: what a fresh error was made from, if a version refused the job or found no fix.
+        version: the model version that the job was assigned to, if any.
+        computed: the computation behind a new result. Used for metrics.
+        flags: the flags of all fixes in a new result. Used for metrics.
+        failed: the computation behind a new error, if a model version rejected the job or found no fix.
     """
 
     delivery: Delivery
@@ -116,7 +123,7 @@ class Answer:
 
 
 def read_outputs(jobs: Sequence[AdmittedJob], outputs: Mapping[Sample, RawOutput | Exception]) -> list[ComputedJob]:
-    """Read the fixes of jobs whose samples all have a raw output or an error."""
+    """Convert raw model outputs into fixes. `outputs` must hold an output or an error for every sample."""
     started = time.perf_counter()
     results: dict[Sample, LocatedSample | JobError] = {}
     by_version: dict[ModelVersion, dict[Sample, RawOutput]] = {}
@@ -125,23 +132,24 @@ def read_outputs(jobs: Sequence[AdmittedJob], outputs: Mapping[Sample, RawOutput
             output = outputs[sample]
             if isinstance(output, Exception):
                 results[sample] = job_error(output, job.delivery)
-                # Their frames refer to `outputs`, and would keep the batch in memory.
+                # The traceback's frames refer to `outputs`, and would keep the batch in memory.
                 output.__traceback__ = output.__cause__ = output.__context__ = None
             else:
                 by_version.setdefault(job.version, {})[sample] = output
-    for version, some in by_version.items():
-        fixes = read_fixes(version.model, [(sample.job, output) for sample, output in some.items()])
-        results.update(zip(some, fixes, strict=True))
-    took, computed = time.perf_counter() - started, []
+    for version, version_outputs in by_version.items():
+        fixes = read_fixes(version.model, [(sample.job, output) for sample, output in version_outputs.items()])
+        results.update(zip(version_outputs, fixes, strict=True))
+    elapsed_s = time.perf_counter() - started
+    computed = []
     for job in jobs:
-        job.times.geometry += took
-        own = [results[sample] for sample in job.samples]
-        attempts = (own,) if job.canary_attempt is None else (own, job.canary_attempt.results)
+        job.times.geometry += elapsed_s
+        job_results = [results[sample] for sample in job.samples]
+        attempts = (job_results,) if job.canary_attempt is None else (job_results, job.canary_attempt.results)
         failed = [
             index for attempt in attempts for index, result in enumerate(attempt) if isinstance(result, InferenceFailed)
         ]
         absurd = bool(failed) and all(_is_absurd(job, index) for index in failed)
-        computed.append(ComputedJob(job, own, fatal_error(own, job.spec.headers), absurd))
+        computed.append(ComputedJob(job, job_results, fatal_error(job_results, job.spec.headers), absurd))
     return computed
 
 
@@ -151,11 +159,17 @@ def _is_absurd(job: AdmittedJob, index: int) -> bool:
 
 
 def encode_answers(jobs: Sequence[ComputedJob], stale_after_s: float) -> list[Answer]:
-    """The answer to each job: its result, or the error that fails it as a whole."""
+    """Encode each job's result as JSON, or its error if the whole job failed."""
     started = time.perf_counter()
-    located = [LocatedJob(c.job.spec, c.job.version.reference(), c.results) for c in jobs if c.error is None]
+    located = [
+        LocatedJob(computed.job.spec, computed.job.version.reference(), computed.results)
+        for computed in jobs
+        if computed.error is None
+    ]
     documents = iter(result_members(located, stale_after_s))
-    took, now, answers = time.perf_counter() - started, time.monotonic(), []
+    elapsed_s = time.perf_counter() - started
+    now = time.monotonic()
+    answers = []
     for computed in jobs:
         job, error = computed.job, computed.error
         if error is not None:
@@ -164,16 +178,19 @@ def encode_answers(jobs: Sequence[ComputedJob], stale_after_s: float) -> list[An
             )
             answers.append(replace(answer, failed=computed))
             continue
-        job.times.geometry += took
-        members, batch = next(documents), job.spec.recording.batch
-        flags = [f for one in members["predictions"] for f in one.get("flags", ())] if batch else members["flags"]
-        outcome = Outcome(encode_result(members, job.times.seconds, now - job.delivery.received), batch=batch)
+        job.times.geometry += elapsed_s
+        fields, batch = next(documents), job.spec.recording.batch
+        if batch:
+            flags = [flag for prediction in fields["predictions"] for flag in prediction.get("flags", ())]
+        else:
+            flags = fields["flags"]
+        outcome = Outcome(encode_result(fields, job.times.seconds, now - job.delivery.received), batch=batch)
         answers.append(Answer(job.delivery, job.identity, job.version, outcome, computed, flags))
     return answers
 
 
 def error_answer(job: AdmittedJob | RefusedJob | Answer, error: JobError, sample: int | None = None) -> Answer:
-    """The answer to a job that failed as a whole."""
+    """Build the error answer for a job that failed as a whole."""
     body = orjson.dumps(problem_members(error, job.identity, sample))
     storable = job.delivery.job_id is not None and not isinstance(error, JobIdConflict)
     outcome = Outcome(body, str(error.code), error.detail, error.reason and str(error.reason), storable=storable)
@@ -181,13 +198,16 @@ def error_answer(job: AdmittedJob | RefusedJob | Answer, error: JobError, sample
 
 
 def refusal_answer(job: RefusedJob) -> Answer:
-    """The answer to a job that is not computed."""
+    """Build the error answer for a job that was rejected before computation."""
     answer = error_answer(job, job.error)
     return answer if job.parsed is None else replace(answer, failed=ComputedJob.of_refusal(job))
 
 
 def stored_answer(job: AdmittedJob | RefusedJob | Answer, body: bytes) -> Answer:
-    """The answer to a job whose id has an outcome in the store: that outcome, unless it belongs to other input."""
+    """Build the answer for a duplicate job from the outcome stored under its ID.
+
+    If the stored outcome belongs to different input, the answer is a `JobIdConflict` error instead.
+    """
     try:
         document = orjson.loads(body)
         digest = document.get("input_digest")
@@ -203,7 +223,7 @@ def stored_answer(job: AdmittedJob | RefusedJob | Answer, body: bytes) -> Answer
 
 
 def _was_sent_by_earlier_release(delivery: Delivery, stored_digest: object) -> bool:
-    """Whether a stored outcome belongs to this job as a client before 0.5.0 encoded it."""
+    """Return whether the stored digest matches this job in the encoding used by clients before 0.5.0."""
     if delivery.content_type != JSON_CONTENT_TYPE or delivery.headers.within is not None:
         return False
     return str(stored_digest) in earlier_digests(delivery.publisher, delivery.message.body)

@@ -1,7 +1,7 @@
 """Collect items into micro-batches and run them.
 
-An item that may have crashed a worker runs alone, with no other batch beside it. If the process dies, that item
-is the cause.
+A suspected poison message (a "suspect") runs alone, while no other batch is running. If the process then dies, the
+crash can be attributed to that message.
 """
 
 import asyncio
@@ -21,7 +21,9 @@ _CANCEL_AGAIN_S: Final = 1.0
 
 @dataclass(frozen=True, slots=True)
 class BatchSlot:
-    """Lets a running batch make way for the next ones early. Both functions may be called more than once.
+    """Callbacks with which a running batch frees capacity for later batches before it has finished.
+
+    Both callbacks may be called more than once.
 
     Attributes:
         leave_features: the batch no longer occupies the features stage, so that the next one can be dispatched.
@@ -33,7 +35,7 @@ class BatchSlot:
 
 
 class MicroBatcher(Generic[Item]):
-    """A queue that hands out micro-batches.
+    """A queue that groups items into micro-batches and runs them.
 
     `put` never blocks and never raises. Exceptions of `run_batch` go to `on_crash`, and the batcher continues.
 
@@ -66,10 +68,13 @@ class MicroBatcher(Generic[Item]):
         self._in_features: object | None = None
         self._wake = asyncio.Event()
         self.progress_at = time.monotonic()
-        """When a batch last started or ended, or idleness did, monotonic seconds. Used by the liveness check."""
+        """Monotonic time of the last progress, for the liveness check.
+
+        It is updated when a batch starts or ends, and when an item arrives at an idle batcher.
+        """
 
     def put(self, item: Item) -> None:
-        """Add an item."""
+        """Queue an item for a later batch."""
         if self.idle:
             self.progress_at = time.monotonic()
         if self._is_suspect(item):
@@ -80,21 +85,21 @@ class MicroBatcher(Generic[Item]):
 
     @property
     def waiting(self) -> int:
-        """Items not yet in a batch."""
+        """Number of queued items that are not yet in a batch."""
         return len(self._waiting) + len(self._suspects)
 
     @property
     def in_flight(self) -> int:
-        """Running batches, including those that only compute large jobs."""
+        """Number of running batches, including low-priority batches of large jobs."""
         return len(self._running) + len(self._background)
 
     @property
     def idle(self) -> bool:
-        """Whether nothing waits and nothing runs."""
+        """Whether the queue is empty and no batch is running."""
         return not self.waiting and not self.in_flight
 
     async def run(self) -> None:
-        """Dispatch until cancelled. Running batches then continue; `drain` waits for them."""
+        """Dispatch batches until cancelled. Cancellation does not stop batches that are already running."""
         while True:
             self._wake.clear()
             if self._suspects:
@@ -109,7 +114,7 @@ class MicroBatcher(Generic[Item]):
             await self._wait(due)
 
     async def drain(self) -> None:
-        """Wait until nothing waits and nothing runs. `run` must be running."""
+        """Wait until the queue is empty and all batches have finished. `run` must be active meanwhile."""
         while not self.idle:
             running = self._running | self._background
             if running:
@@ -122,14 +127,14 @@ class MicroBatcher(Generic[Item]):
         await cancel_all(self._running | self._background, _CANCEL_AGAIN_S)
 
     def withdraw(self) -> list[Item]:
-        """Remove and return the waiting items, so that they can be released."""
+        """Remove and return all waiting items, so that the caller can requeue them."""
         withdrawn = [*self._suspects, *(item for _, item in self._waiting)]
         self._suspects.clear()
         self._waiting.clear()
         return withdrawn
 
     def drop(self, lost: Callable[[Item], bool]) -> list[Item]:
-        """Remove and return the waiting items that are lost."""
+        """Remove and return the waiting items for which the predicate `lost` is true."""
         dropped = [item for item in (*self._suspects, *(entry[1] for entry in self._waiting)) if lost(item)]
         self._suspects = deque(item for item in self._suspects if not lost(item))
         self._waiting = deque(entry for entry in self._waiting if not lost(entry[1]))
@@ -153,32 +158,32 @@ class MicroBatcher(Generic[Item]):
     async def _run_next_alone(self) -> None:
         while running := self._running | self._background:
             await asyncio.wait(running)
-        if self._suspects:  # It stays queued until it starts, so that `drain` and `withdraw` see it.
+        if self._suspects:  # A suspect stays queued until it starts, so that `drain` and `withdraw` see it.
             await asyncio.wait({self._start([self._suspects.popleft()])})
 
     def _start(self, batch: list[Item]) -> asyncio.Task[None]:
-        # Occupied from here, not from when the task first runs; otherwise a second batch would be dispatched too early.
+        # Occupy the features stage before the task first runs, or a second batch would be dispatched too early.
         self._in_features = token = object()
 
-        def leave() -> None:
+        def leave_features() -> None:
             if self._in_features is token:
                 self._in_features = None
                 self._wake.set()
 
         def leave_flight() -> None:
-            leave()
+            leave_features()
             if task in self._running:
                 self._running.discard(task)
                 self._background.add(task)
                 self._wake.set()
 
         self.progress_at = time.monotonic()
-        task = asyncio.create_task(self._guarded(batch, BatchSlot(leave, leave_flight)))
+        task = asyncio.create_task(self._run_guarded(batch, BatchSlot(leave_features, leave_flight)))
         self._running.add(task)
-        task.add_done_callback(self._ended)
+        task.add_done_callback(self._on_batch_done)
         return task
 
-    async def _guarded(self, batch: list[Item], slot: BatchSlot) -> None:
+    async def _run_guarded(self, batch: list[Item], slot: BatchSlot) -> None:
         try:
             await self._run_batch(batch, slot)
         except Exception as error:  # A failed batch must not stop the others.
@@ -186,7 +191,7 @@ class MicroBatcher(Generic[Item]):
         finally:
             slot.leave_features()
 
-    def _ended(self, task: asyncio.Task[None]) -> None:
+    def _on_batch_done(self, task: asyncio.Task[None]) -> None:
         self._running.discard(task)
         self._background.discard(task)
         self.progress_at = time.monotonic()

@@ -1,4 +1,4 @@
-"""How long a micro-batch waits for the canary before production takes its jobs over."""
+"""Timeout for canary inference, after which the affected jobs are retried on production."""
 
 from collections.abc import Callable
 from typing import Final
@@ -9,16 +9,22 @@ from worker.rollout.plan import Rollout
 from worker.rollout.versions import ModelVersion
 
 _PRODUCTION_BATCHES: Final = 16
-"""The canary has at least the time of so many full batches on production: four in flight, each four times as slow."""
+"""Minimum canary timeout, as a multiple of production's time for a full batch.
+
+The value allows for four batches in flight on a canary that is four times as slow as production.
+"""
 _CLEARLY_FASTER: Final = 0.25
-"""If production needs a larger share of the limit, the cause may be a long recording or a busy machine."""
+"""Fraction of the timeout within which production must finish a job for the canary's timeout to count as a fault.
+
+If production is slow too, the cause may be a long recording or a busy machine.
+"""
 
 
 class CanaryRunner:
-    """Runs the canary for one micro-batch, in a thread that production never waits for.
+    """Runs the canary for one micro-batch, in a separate thread so that it cannot block production.
 
     Attributes:
-        timeout: the error of all samples for which the canary has taken too long; None while there are none.
+        timeout: the error shared by all samples on which the canary timed out, or None if it has not timed out.
     """
 
     def __init__(self, stage: TimeLimitedStage, rollout: Rollout[ModelVersion], timeout_s: float) -> None:
@@ -28,7 +34,11 @@ class CanaryRunner:
         self._limit_s = max(timeout_s, _PRODUCTION_BATCHES * rollout.primary.model.session.full_batch_s)
 
     async def run(self, work: Callable[[], None]) -> None:
-        """Do an ONNX run. Raises `timeout` if it takes too long, or if an earlier one of the batch did."""
+        """Run one inference call on the canary's thread.
+
+        Raises:
+            InferenceFailed: this call timed out, or an earlier call of the same batch did.
+        """
         if self.timeout is None:
             try:
                 return await self._stage.run(work, self._limit_s)
@@ -37,5 +47,5 @@ class CanaryRunner:
         raise self.timeout
 
     def excuses(self, error: JobError, production_s: float) -> bool:
-        """Whether an error is the timeout, on a job for which production has taken long too."""
+        """Return whether `error` is a canary timeout that should be ignored because production was slow too."""
         return error is self.timeout and production_s > _CLEARLY_FASTER * self._limit_s

@@ -1,4 +1,4 @@
-"""Carry out planned runs: cache, features, cache, ONNX run.
+"""Execute planned inference runs: compute the features and run the ONNX model, using the cache where possible.
 
 The cache is used twice. A lookup by input digest saves both features and inference. A lookup by the computed tensors
 saves inference, if the model is slower than the lookup.
@@ -25,11 +25,11 @@ from worker.telemetry.metrics import Metrics
 
 @dataclass(slots=True)
 class BatchOutputs:
-    """What the cache and the runs have given for the samples of a micro-batch so far.
+    """The raw model outputs collected so far for a micro-batch, from the cache or from inference.
 
     Attributes:
-        samples: each one's raw output, or why it has none.
-        row_keys: cache keys of the outputs of samples that use the cache.
+        samples: the raw output or the error of each sample.
+        row_keys: the cache key of the output, for each sample that uses the cache.
     """
 
     samples: dict[Sample, RawOutput | Exception] = field(default_factory=dict)
@@ -38,7 +38,7 @@ class BatchOutputs:
 
 @dataclass(eq=False, slots=True)
 class FilledRun:
-    """A run whose features are computed. `outputs` is empty until the model has run."""
+    """An inference run whose input features have been computed. `outputs` is empty until the model has run."""
 
     planned: PlannedRun
     run: Run
@@ -50,21 +50,21 @@ class FilledRun:
         return self.run.model.session.full_batch_s <= SMALL_RUN_S
 
     def part(self, rows: Iterable[int]) -> "FilledRun":
-        """A run of some of the samples."""
+        """Return a new run that contains only the samples at the given rows."""
         return FilledRun(self.planned, self.run.part(rows))
 
 
 class Executor:
-    """Computes features and runs the model. Several batches may be in progress: one in each thread, the others waiting.
+    """Computes features and runs the model, each in its own thread, for several micro-batches concurrently.
 
-    While a slow model runs, jobs that arrive one by one form several small micro-batches. Their runs are combined when
-    the ONNX session is free, so that the last of them does not wait for each of the others.
+    While a slow model runs, jobs that arrive one by one form several small micro-batches. Their runs are merged when
+    the ONNX session becomes free, so that they do not have to queue behind each other.
 
     Args:
         cache: cache of raw outputs, or None.
         metrics: counts runs and cache hits.
-        features: leads to the thread that computes features.
-        session: leads to the thread that runs models.
+        features: submits work to the feature thread.
+        session: submits work to the inference thread.
     """
 
     def __init__(self, cache: OutputCache | None, metrics: Metrics, features: Lane, session: Lane) -> None:
@@ -73,12 +73,15 @@ class Executor:
         self._features = features
         self._session = session
         self._waiting: dict[FilledRun, bool] = {}
-        """Runs that may be combined, oldest first. Event loop and thread share it, and use atomic operations only."""
+        """Runs that are waiting for inference and may be merged, oldest first.
+
+        The event loop and the inference thread share this dict, so they must use only atomic operations on it.
+        """
         self.progress_at = time.monotonic()
-        """When features or a run were last completed, monotonic seconds."""
+        """Monotonic time at which feature computation or inference last finished."""
 
     async def recall(self, jobs: Sequence[AdmittedJob], outputs: BatchOutputs) -> None:
-        """Look up the outputs of jobs by their input."""
+        """Look up the jobs' samples in the cache by input digest, and add the hits to `outputs`."""
         keys = [key for job in jobs for key in job.front_keys]
         if self._cache is None or not keys:
             return
@@ -96,8 +99,12 @@ class Executor:
                     outputs.row_keys[sample] = entry.row_key
 
     async def fill(self, runs: Sequence[PlannedRun], outputs: BatchOutputs) -> list[FilledRun]:
-        """Compute features. Samples for which this fails get their error, and are left out of the result."""
-        started, filled = time.perf_counter(), []
+        """Compute the input features of the planned runs.
+
+        If a sample fails, its error is recorded in `outputs` and it is excluded from the returned runs.
+        """
+        started = time.perf_counter()
+        filled = []
         for planned in runs:
             with tracing.stage("features"):
                 run = Run.allocate(planned.version.model, planned.samples)
@@ -114,29 +121,34 @@ class Executor:
         return filled
 
     async def infer(self, runs: Sequence[FilledRun], outputs: BatchOutputs, canary: CanaryRunner | None = None) -> None:
-        """Give each sample of the runs its raw output, or its error. `canary` does the runs of its version."""
+        """Run inference, and record each sample's raw output or error in `outputs`.
+
+        Runs for the canary version go through `canary`, which enforces its timeout.
+        """
         await all_of([self._infer(filled, outputs, canary) for filled in runs])
 
     async def remember(self, jobs: Sequence[ComputedJob], outputs: BatchOutputs) -> None:
-        """Cache the outputs that gave a fix."""
+        """Cache the raw outputs of the samples that were located successfully."""
         if self._cache is None:
             return
         fronts, rows = {}, {}
-        for one in jobs:
-            for sample, key, result in zip(one.job.samples, one.job.front_keys, one.results, strict=False):
+        for computed in jobs:
+            for sample, key, result in zip(
+                computed.job.samples, computed.job.front_keys, computed.results, strict=False
+            ):
                 if isinstance(result, LocatedSample):
-                    output, kept_as = result.output, outputs.row_keys[sample]
-                    fronts[key] = FrontEntry(kept_as, output.rows.channels, output.clipped, output.rows.silent)
+                    output, output_key = result.output, outputs.row_keys[sample]
+                    fronts[key] = FrontEntry(output_key, output.rows.channels, output.clipped, output.rows.silent)
                     if not output.cache_hit:
-                        rows[kept_as] = dict(output.row)
+                        rows[output_key] = dict(output.row)
         await self._cache.store(fronts, rows)
 
     def count_hits(self, jobs: Sequence[AdmittedJob], outputs: BatchOutputs) -> None:
-        """Count which samples of computed jobs came from the cache."""
+        """Record the cache hits and misses of these jobs in the metrics."""
         if self._cache is not None:
-            found = [outputs.samples[sample] for job in jobs for sample in job.samples]
-            hits = sum(isinstance(output, RawOutput) and output.cache_hit for output in found)
-            self._metrics.cache_result(hits, len(found) - hits)
+            sample_outputs = [outputs.samples[sample] for job in jobs for sample in job.samples]
+            hits = sum(isinstance(output, RawOutput) and output.cache_hit for output in sample_outputs)
+            self._metrics.cache_result(hits, len(sample_outputs) - hits)
 
     def _fill(self, planned: PlannedRun, run: Run, outputs: BatchOutputs, rows: range) -> None:
         run.fill(rows)
@@ -156,15 +168,15 @@ class Executor:
         started = time.perf_counter()
         self._waiting[filled] = True
         try:
-            await self._isolating(filled, outputs, canary)
+            await self._infer_or_bisect(filled, outputs, canary)
         finally:
             self._waiting.pop(filled, None)
-        took = time.perf_counter() - started
+        elapsed_s = time.perf_counter() - started
         for times in {sample.times for sample in filled.run.samples}:
-            times.inference += took
+            times.inference += elapsed_s
 
     async def _recall_rows(self, cache: OutputCache, filled: FilledRun, outputs: BatchOutputs) -> FilledRun:
-        """Look up outputs by their tensors. Returns a run of the samples that were not found."""
+        """Look up cached outputs by feature digest, and return a run of the samples that missed the cache."""
         run = filled.run
         keys = {sample: outputs.row_keys[sample] for sample in run.samples if sample in outputs.row_keys}
         rows = await cache.rows(list(keys.values()))
@@ -175,15 +187,15 @@ class Executor:
                 outputs.samples[sample] = RawOutput(assigned, rows[key], clipped, cache_hit=True)
         return filled.part(row for row, sample in enumerate(run.samples) if sample not in outputs.samples)
 
-    async def _isolating(self, filled: FilledRun, outputs: BatchOutputs, canary: CanaryRunner | None) -> None:
-        """Run the model once. If the run fails, retry each half, until the sample at fault is found."""
+    async def _infer_or_bisect(self, filled: FilledRun, outputs: BatchOutputs, canary: CanaryRunner | None) -> None:
+        """Run the model. On failure, retry each half of the samples recursively to isolate the faulty sample."""
         samples = filled.run.samples
         try:
             with tracing.stage("inference"):
                 if canary is not None and canary.version is filled.planned.version:
-                    await canary.run(partial(self._take_turn, filled))
+                    await canary.run(partial(self._compute_merged, filled))
                 else:
-                    await self._session.run(partial(self._take_turn, filled), small=filled.quick)
+                    await self._session.run(partial(self._compute_merged, filled), small=filled.quick)
         except InferenceFailed as error:  # The canary has timed out, so halves would only wait again.
             outputs.samples.update(dict.fromkeys(samples, error))
         except RuntimeError as error:
@@ -192,14 +204,19 @@ class Executor:
                 return
             self._metrics.splits.inc()
             middle = len(samples) // 2
-            await self._isolating(filled.part(range(middle)), outputs, canary)
-            await self._isolating(filled.part(range(middle, len(samples))), outputs, canary)
+            await self._infer_or_bisect(filled.part(range(middle)), outputs, canary)
+            await self._infer_or_bisect(filled.part(range(middle, len(samples))), outputs, canary)
         else:
             outputs.samples.update(zip(samples, filled.outputs, strict=True))
 
-    def _take_turn(self, filled: FilledRun) -> None:
-        """Compute a run, unless an earlier one took it along. If a combined run fails, each member runs on its own."""
-        if self._waiting.pop(filled, False) and (others := self._take_along(filled)):
+    def _compute_merged(self, filled: FilledRun) -> None:
+        """Compute a run, merged with other waiting runs where possible.
+
+        The run is skipped if an earlier merged run already covered it. If a merged run fails, its parts run separately.
+        """
+        was_waiting = self._waiting.pop(filled, False)
+        others = self._pop_mergeable(filled) if was_waiting else []
+        if others:
             try:
                 self._compute([filled, *others])
             except RuntimeError:
@@ -207,15 +224,19 @@ class Executor:
         if not filled.outputs:
             self._compute([filled])
 
-    def _take_along(self, filled: FilledRun) -> list[FilledRun]:
-        """Remove and return the waiting runs that fit into one with this run."""
-        planned, others, size = filled.planned, [], len(filled.run.samples)
+    def _pop_mergeable(self, filled: FilledRun) -> list[FilledRun]:
+        """Remove and return the waiting runs that can be merged with `filled`."""
+        planned = filled.planned
+        size = len(filled.run.samples)
+        others = []
         for other in self._waiting.copy():
-            together = size + len(other.run.samples)
-            alike = other.planned.version is planned.version and other.planned.shape == planned.shape
-            if alike and together <= min(planned.capacity, other.planned.capacity) and self._waiting.pop(other, False):
+            merged_size = size + len(other.run.samples)
+            compatible = other.planned.version is planned.version and other.planned.shape == planned.shape
+            if not compatible or merged_size > min(planned.capacity, other.planned.capacity):
+                continue
+            if self._waiting.pop(other, False):  # Another thread may have removed it since the copy.
                 others.append(other)
-                size = together
+                size = merged_size
         return others
 
     def _compute(self, members: Sequence[FilledRun]) -> None:

@@ -1,4 +1,4 @@
-"""Find out whether production is at fault when it keeps failing, or only the jobs are."""
+"""Decide whether repeated inference failures are caused by the production model or by bad jobs."""
 
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
@@ -22,14 +22,19 @@ from worker.rollout.versions import ModelVersion
 log = structlog.get_logger(__name__)
 
 _TIMEOUT_S: Final = 45.0
-"""The jobs wait meanwhile, and by default a worker counts as dead after a minute without progress."""
+"""Timeout of the fault check.
+
+Jobs are blocked during the check, so it must end before the liveness probe fails (after a minute by default).
+"""
 
 
 class FaultCheck:
-    """Tries production's golden vectors, and then the failed jobs on the version that would take over.
+    """Diagnoses a failing production model before it is rolled back.
+
+    The check first reruns the model's golden vectors. If they pass, it tries the failed jobs on the previous version.
 
     Args:
-        load_previous: loads that version, or gives None if there is none.
+        load_previous: loads the version that a rollback would restore. Returns None if there is no such version.
     """
 
     def __init__(self, load_previous: Callable[[], Awaitable[ModelVersion | None]], limits: ComputeLimits) -> None:
@@ -37,7 +42,7 @@ class FaultCheck:
         self._limits = limits
 
     async def evidence(self, production: ModelVersion, failed: Sequence[ComputedJob]) -> str | None:
-        """What shows that production is at fault for these jobs; None if nothing does."""
+        """Return a description of the evidence that production caused these failures, or None if there is none."""
         try:
             async with asyncio.timeout(_TIMEOUT_S):
                 is_at_fault, finding = await self._examine(production, failed)

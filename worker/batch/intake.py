@@ -1,4 +1,4 @@
-"""Intake: check the envelope of a message, fetch its claimed body, and pass the job to the micro-batcher."""
+"""Accept incoming messages: validate the envelope, fetch any external dataset, and queue the job for batching."""
 
 import time
 from collections.abc import Awaitable, Callable, Sequence
@@ -44,7 +44,10 @@ class Intake:
         self._max_body_bytes = max_body_bytes
 
     def take(self, session: AmqpSession, message: Message) -> None:
-        """Take a message. Never blocks and never raises: an invalid message becomes a delivery with an error."""
+        """Accept a delivered message for processing.
+
+        This method never blocks or raises. An invalid message is queued as a delivery that carries an error.
+        """
         delivery = read_delivery(session, message, self._max_body_bytes)
         self._metrics.delivered(redelivered=message.redelivered)
         if message.timestamp is not None:  # Whole seconds, from the publisher's clock.
@@ -53,17 +56,17 @@ class Intake:
 
     @property
     def progress_at(self) -> float:
-        """When a fetch last ended, or a batch last started or ended, monotonic seconds. Used by the liveness check."""
+        """Monotonic time of the last progress in fetching or batching, for the liveness check."""
         return max(self._batcher.progress_at, self._claims.progress_at)
 
     @property
     def waiting(self) -> int:
-        """Jobs that are ready to run but not yet in a batch."""
+        """Number of jobs that are ready to run but not yet in a batch."""
         return self._batcher.waiting
 
     @property
     def in_flight(self) -> int:
-        """Running micro-batches."""
+        """Number of running micro-batches."""
         return self._batcher.in_flight
 
     async def run(self) -> None:
@@ -71,20 +74,20 @@ class Intake:
         await self._batcher.run()
 
     async def drain(self) -> None:
-        """Wait until no job is held. `run` must be running, and no message may be taken meanwhile."""
-        await self._claims.drain()  # Afterwards, everything they held is in the batcher.
+        """Wait until all accepted jobs have finished. `run` must be active, and no new messages may arrive."""
+        await self._claims.drain()  # Jobs move on to the batcher when their dataset is fetched.
         await self._batcher.drain()
 
     def release(self) -> int:
-        """Return jobs that are not in a batch to the queue. Returns their number."""
-        left = [*self._batcher.withdraw(), *self._claims.withdraw()]
-        self._claims.forget(left)
-        for job in left:
+        """Requeue the jobs that are not yet in a batch, and return how many there were."""
+        unstarted = [*self._batcher.withdraw(), *self._claims.withdraw()]
+        self._claims.forget(unstarted)
+        for job in unstarted:
             self._metrics.released.inc(job.session.release([job.message]))
-        return len(left)
+        return len(unstarted)
 
     async def cancel(self) -> None:
-        """Cancel the running micro-batches. Their jobs are left to the broker."""
+        """Cancel the running micro-batches. Their jobs stay unacknowledged, so the broker will redeliver them."""
         await self._batcher.cancel()
 
     def drop_lost(self) -> None:
@@ -92,7 +95,7 @@ class Intake:
         self._claims.forget(self._batcher.drop(lambda delivery: not delivery.held))
 
     def close(self) -> None:
-        """Stop the threads."""
+        """Stop the threads that fetch external datasets."""
         self._claims.close()
 
     async def _run(self, deliveries: Sequence[Delivery], slot: BatchSlot) -> None:

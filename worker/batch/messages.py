@@ -1,4 +1,7 @@
-"""Messages published for a settled job: reply, events, dead letter. They never contain all headers of the job."""
+"""Build the messages published for a finished job: its reply, its events and its dead letter.
+
+The job's headers are never copied wholesale into these messages.
+"""
 
 import platform
 import struct
@@ -24,14 +27,19 @@ from worker.jobs.delivery import Delivery
 from worker.jobs.reply_to import reply_publication
 
 DIAGNOSTICS_VERSION: Final = 1
-"""Increase it when a diagnostic header changes its meaning or type. A letter without it has version 1."""
+"""Format version of a dead letter's diagnostic headers.
+
+Increase it when a header changes its meaning or type. Dead letters that carry no version have version 1.
+"""
 MAX_BATCH_JOB_IDS: Final = 32
-"""Job ids have up to 128 characters, and the broker closes the connection if headers exceed 128 KiB."""
+"""Maximum number of other job IDs from the same batch that a dead letter lists.
+
+An ID has up to 128 characters, and the broker closes the connection if the headers exceed 128 KiB.
+"""
 _LIBRARIES: Final = ("heimdall-worker", "onnxruntime", "numpy")
 _JOB_FIELDS: Final = tuple(JobFields.model_fields)
-"""Members of the whole job, which the event of each sample repeats."""
-# Original headers that a dead letter keeps, because a replay needs them. Others are dropped: CC and BCC would add
-# routes.
+"""Names of the job-level JSON fields that are copied into each sample's event."""
+# Headers that are dropped in this order if a dead letter's headers do not fit into one frame.
 _SHED: Final = (
     "heimdall-reason",
     "heimdall-problem-reason",
@@ -43,18 +51,21 @@ _MAX_VALUE_BYTES: Final = 4 * MAX_SESSION_ID
 _MAX_BYTES: Final = {"sigmf": MAX_SIGMF_HEADER_BYTES, "claim": MAX_CLAIM_HEADER_BYTES}
 _MAX_REASON: Final = 1000
 _MAX_ENCODING: Final = 40
-"""Characters. A longer value is not a valid encoding, and might not fit into the property."""
+"""Maximum length of a dead letter's `content_encoding`, in characters.
+
+A longer value is not a valid encoding, and might not fit into the AMQP property.
+"""
 
 
 def is_dead(answer: Answer) -> bool:
-    """Whether the job's error sends it to the dead-letter queue."""
+    """Return whether the job must be sent to the dead-letter queue."""
     code = answer.outcome.error
     row = None if code is None else error_row(code, answer.outcome.reason)  # A stored code may be another release's.
-    return row is not None and row.disposition is Disposition.DEAD and _is_news(answer)
+    return row is not None and row.disposition is Disposition.DEAD and _should_publish(answer)
 
 
 def reply(answer: Answer) -> Publication | None:
-    """The reply, or None if the job requests none."""
+    """Build the reply to a job, or return None if the job requests no reply."""
     delivery, outcome = answer.delivery, answer.outcome
     if delivery.reply_to is None:
         return None
@@ -62,16 +73,16 @@ def reply(answer: Answer) -> Publication | None:
 
 
 def event_publications(answer: Answer) -> list[Publication]:
-    """The job's events."""
+    """Build the event messages that announce a job's outcome."""
     # A message without an id is not a job. If a binding routed events to the job queue, they would cause further
     # events.
-    if answer.delivery.job_id is None or not _is_news(answer):
+    if answer.delivery.job_id is None or not _should_publish(answer):
         return []
     return [Publication(events.EXCHANGE, key, body, "application/json") for key, body in event_bodies(answer.outcome)]
 
 
 def event_bodies(outcome: Outcome) -> Iterator[tuple[str, bytes]]:
-    """Routing key and body of each event of an outcome: one event per sample."""
+    """Yield the routing key and body of one event for each sample in an outcome."""
     timestamp = format_datetime_ns(time.time_ns())
     if not outcome.batch:
         key = events.FAILED if outcome.error else events.COMPLETE
@@ -88,9 +99,12 @@ def event_bodies(outcome: Outcome) -> Iterator[tuple[str, bytes]]:
 
 
 def dead_letter(answer: Answer, batch: Sequence[Delivery], instance: str) -> Publication:
-    """The body as received, with headers that describe the error, the job, its publisher and this worker."""
+    """Build the dead letter for a failed job.
+
+    It has the original body, and headers that describe the error, the job, its publisher and this worker.
+    """
     delivery, message = answer.delivery, answer.delivery.message
-    about = {
+    failure_headers = {
         "heimdall-job-id": delivery.job_id or message.message_id,
         "heimdall-code": answer.outcome.error,
         "heimdall-problem-reason": answer.outcome.reason,
@@ -99,7 +113,7 @@ def dead_letter(answer: Answer, batch: Sequence[Delivery], instance: str) -> Pub
         "heimdall-worker": instance,
         "heimdall-model-version": answer.version.record.version if answer.version else None,
     }
-    original, diagnostics = _original(message.headers), diagnostic_headers(answer, batch)
+    original, diagnostics = _headers_for_replay(message.headers), diagnostic_headers(answer, batch)
     return Publication(
         exchange=DEAD,
         routing_key=DEAD_ROUTING_KEY,
@@ -109,15 +123,17 @@ def dead_letter(answer: Answer, batch: Sequence[Delivery], instance: str) -> Pub
         mandatory=True,
         persistent=True,
         correlation_id=message.correlation_id,
-        headers=original | {n: value for n, value in about.items() if value is not None} | diagnostics,
+        headers=original | {name: value for name, value in failure_headers.items() if value is not None} | diagnostics,
         # Dropped first: diagnostics, then facts known elsewhere, then what a replay needs. The code is always kept.
         sheds=(*reversed(diagnostics), *_SHED, *original, "heimdall-job-id"),
     )
 
 
 def diagnostic_headers(answer: Answer, batch: Sequence[Delivery]) -> dict[str, Any]:
-    """The `heimdall-*` headers that describe how a failed job was computed."""
-    others = [one.job_id for one in batch if one.job_id and one.job_id != answer.delivery.job_id]
+    """Return the `heimdall-*` headers that describe how a failed job was computed."""
+    other_job_ids = [
+        delivery.job_id for delivery in batch if delivery.job_id and delivery.job_id != answer.delivery.job_id
+    ]
     model = answer.version.reference() if answer.version else {}
     headers = {
         "heimdall-diagnostics-version": DIAGNOSTICS_VERSION,
@@ -127,8 +143,8 @@ def diagnostic_headers(answer: Answer, batch: Sequence[Delivery]) -> dict[str, A
         "heimdall-model-name": model.get("name"),
         "heimdall-model-digest": model.get("digest"),
         "heimdall-model-alias": model.get("alias"),
-        "heimdall-batch-size": len(others) + 1,
-        "heimdall-batch-mates": others[:MAX_BATCH_JOB_IDS],
+        "heimdall-batch-size": len(other_job_ids) + 1,
+        "heimdall-batch-mates": other_job_ids[:MAX_BATCH_JOB_IDS],
         "heimdall-versions": _versions(),
     }
     return {name: value for name, value in headers.items() if value is not None}
@@ -136,9 +152,9 @@ def diagnostic_headers(answer: Answer, batch: Sequence[Delivery]) -> dict[str, A
 
 @cache
 def _versions() -> str:
-    """Versions of the worker, its numerical libraries and Python."""
-    found = [f"{name} {_version(name)}" for name in _LIBRARIES]
-    return ", ".join([*found, f"python {platform.python_version()}"])
+    """Return the versions of the worker, its numerical libraries and Python as one string."""
+    libraries = [f"{name} {_version(name)}" for name in _LIBRARIES]
+    return ", ".join([*libraries, f"python {platform.python_version()}"])
 
 
 def _version(name: str) -> str:
@@ -148,8 +164,12 @@ def _version(name: str) -> str:
         return "unknown"
 
 
-def _is_news(answer: Answer) -> bool:
-    """A stored outcome is published again only after a redelivery, since the first attempt may have failed."""
+def _should_publish(answer: Answer) -> bool:
+    """Return whether to publish events and a dead letter for this answer.
+
+    A new outcome is always published. A stored outcome is published again only if the message was redelivered, because
+    the first attempt may have been interrupted.
+    """
     return answer.outcome.fresh or answer.delivery.message.redelivered
 
 
@@ -157,7 +177,8 @@ def _event(key: str, timestamp: str, data: Any) -> bytes:
     return orjson.dumps({"event": key, "timestamp": timestamp, "data": data})
 
 
-def _original(raw: Mapping[str, Any]) -> dict[str, Any]:
+def _headers_for_replay(raw: Mapping[str, Any]) -> dict[str, Any]:
+    # Keep only the headers that a replay needs. Copying others is unsafe: CC and BCC would add routes.
     kept = {name: raw[name] for name in JOB_HEADERS if name in raw and _is_valid_size(name, raw[name])}
     # pamqp decodes some header values as bytes, but cannot encode bytes.
     text = {name: v.decode(errors="replace") if isinstance(v, bytes) else v for name, v in kept.items()}

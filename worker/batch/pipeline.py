@@ -2,7 +2,8 @@
 
     Delivery → AdmittedJob → PlannedRun → FilledRun → ComputedJob → Answer → store → reply and event → acknowledgement
 
-`_run` and `_answer` are that line. The side roads are large jobs, the canary, a version at fault, and bugs.
+`Pipeline._run` and `Pipeline._answer` implement this main path. The sections after them handle the special cases: large
+jobs, the canary, a faulty model version, and unexpected exceptions.
 """
 
 import asyncio
@@ -46,9 +47,12 @@ from worker.telemetry.metrics import Metrics
 log = structlog.get_logger(__name__)
 
 _MAX_SOLO_CRASHES: Final = 2
-"""A suspect is refused after so many crashes while it ran alone. A single one may be a coincidence."""
+"""Number of worker crashes after which a suspected poison message is rejected.
+
+Only crashes while the job ran alone count. A single crash may be a coincidence.
+"""
 _LARGE_AT_ONCE: Final = 2
-"""Turns of large jobs that are computed at once: one in the features stage, one in the ONNX session."""
+"""Number of runs from large jobs that may be in progress at once: one computing features, one in inference."""
 
 
 @dataclass(slots=True)
@@ -79,7 +83,7 @@ class Pipeline:
         on_settled: called with answers once they are acknowledged; must not block.
     """
 
-    def __init__(  # noqa: PLR0913 - its parts
+    def __init__(  # noqa: PLR0913 - one argument per collaborator
         self,
         models: Models,
         settler: Settler,
@@ -103,20 +107,23 @@ class Pipeline:
         self._executor = Executor(cache, metrics, self._features, self._session)
         self._large_executor = Executor(cache, metrics, LowPriority(self._features), LowPriority(self._session))
         self._large_geometry = LowPriority(self._geometry)
-        self._large_turns = asyncio.Semaphore(_LARGE_AT_ONCE)  # First come, first served.
+        self._large_slots = asyncio.Semaphore(_LARGE_AT_ONCE)  # First come, first served.
 
     @property
     def progress_at(self) -> float:
-        """When any batch last completed a step, monotonic seconds."""
+        """Monotonic time at which any batch last completed a step."""
         return max(self._executor.progress_at, self._large_executor.progress_at)
 
     def close(self) -> None:
-        """Stop the threads."""
+        """Stop the threads of all pipeline stages."""
         for stage in (self._features, self._session, self._geometry, self._canary):
             stage.close()
 
     async def run(self, deliveries: Sequence[Delivery], slot: BatchSlot, canary_error: JobError | None = None) -> None:
-        """Run one micro-batch to completion. Every job is settled, released, or left to a lost AMQP session."""
+        """Run one micro-batch to completion.
+
+        Every job ends up acknowledged or requeued. If its AMQP session was lost, the broker redelivers it.
+        """
         held = [delivery for delivery in deliveries if delivery.held]
         if not held:
             return
@@ -133,7 +140,7 @@ class Pipeline:
         except Unavailable as error:
             log.warning("batch.released", jobs=len(held), reason=str(error))
             await self._settler.release(held)
-        except asyncio.CancelledError:  # The worker stops, which is no fault of a suspect.
+        except asyncio.CancelledError:  # A shutdown must not count as a crash of a suspected poison message.
             await self._settler.clear_suspects([delivery for delivery in held if delivery.open])
             raise
         except Exception as error:
@@ -147,7 +154,8 @@ class Pipeline:
     async def _run(self, batch: _Batch) -> None:
         jobs, answers = await self._admit(batch)
         groups = plan(jobs, batch.outputs.samples, self._limits)
-        small, large = [g for g in groups if not g.large], [g for g in groups if g.large]
+        small = [group for group in groups if not group.large]
+        large = [group for group in groups if group.large]
         if not any(group.runs for group in small):
             batch.slot.leave_features()
         steps = [self._settle(batch, answers)] if answers else []  # First, since features may block the event loop.
@@ -171,29 +179,34 @@ class Pipeline:
         self._monitor.compare(jobs, batch.rollout)
 
     async def _admit(self, batch: _Batch) -> tuple[list[AdmittedJob], list[Answer]]:
-        """The jobs to compute, and the answers to those that are refused or have a stored outcome."""
-        started, refusals = time.monotonic(), await self._refusals(batch)
-        read: list[AdmittedJob | RefusedJob] = []
+        """Parse and validate the batch's jobs.
 
-        def reading(part: range) -> None:
+        Returns:
+            The jobs to compute, and ready answers for the jobs that were rejected or already have a stored outcome.
+        """
+        started = time.monotonic()
+        rejections = await self._early_rejections(batch)
+        parsed: list[AdmittedJob | RefusedJob] = []
+
+        def parse(part: range) -> None:
             for index in part:
-                delivery, error = batch.deliveries[index], refusals[index]
+                delivery, error = batch.deliveries[index], rejections[index]
                 if error is None:
-                    read.append(admit(delivery, batch.rollout, self._rules, batch.canary_error))
+                    parsed.append(admit(delivery, batch.rollout, self._rules, batch.canary_error))
                 else:
-                    read.append(refuse(delivery, error))
+                    parsed.append(refuse(delivery, error))
 
         lookup = asyncio.create_task(self._settler.look_up(batch.deliveries))
         try:
-            await asyncio.sleep(0)  # Sends the request, since reading may block the event loop.
+            await asyncio.sleep(0)  # Send the lookup now, because parsing may block the event loop.
             with tracing.stage("read"):
-                await self._features.run_each(reading, list(map(_reading_size, batch.deliveries)), SMALL_BYTES)
-            await self._executor.recall([job for job in read if isinstance(job, AdmittedJob)], batch.outputs)
+                await self._features.run_each(parse, list(map(_parsing_size, batch.deliveries)), SMALL_BYTES)
+            await self._executor.recall([job for job in parsed if isinstance(job, AdmittedJob)], batch.outputs)
             stored = await lookup
         finally:
             lookup.cancel()
         jobs, answers = [], []
-        for job in read:
+        for job in parsed:
             if job.delivery.job_id in stored:
                 answers.append(stored_answer(job, stored[job.delivery.job_id]))
             elif isinstance(job, RefusedJob):
@@ -203,9 +216,13 @@ class Pipeline:
                 jobs.append(job)
         return jobs, answers
 
-    async def _refusals(self, batch: _Batch) -> list[JobError | None]:
-        """For each delivery, the error that ends it before it is read: its own, expiry, or too many crashes."""
-        now_ms, refusals = time.time() * 1000, []
+    async def _early_rejections(self, batch: _Batch) -> list[JobError | None]:
+        """Return the error that rejects each delivery before parsing, or None for a delivery that may proceed.
+
+        A delivery is rejected if it failed at intake, has expired, or has crashed the worker too often.
+        """
+        now_ms = time.time() * 1000
+        rejections = []
         for delivery in batch.deliveries:
             error = delivery.error or delivery.expiry(now_ms)
             crashes = await self._settler.count_start(delivery) if error is None and delivery.suspect else 0
@@ -213,13 +230,13 @@ class Pipeline:
                 error = CrashesWorker(f"the worker process died {crashes} times while it worked on this job alone")
             elif crashes > 0:  # A suspect is alone in its batch.
                 batch.canary_error = CrashesWorker("the worker process died while it worked on this job alone")
-            refusals.append(error)
-        return refusals
+            rejections.append(error)
+        return rejections
 
     async def _compute(self, batch: _Batch, group: JobGroup) -> list[ComputedJob]:
         batch.outputs.samples.update(group.oversized)
         if group.large:
-            await self._compute_in_turns(batch, group)
+            await self._compute_large(batch, group)
         elif group.runs:
             async with self._memory.reserved(sum(run.memory_bytes for run in group.runs)):
                 filled = await self._executor.fill(group.runs, batch.outputs)
@@ -238,18 +255,21 @@ class Pipeline:
 
     # Large jobs
 
-    async def _compute_in_turns(self, batch: _Batch, group: JobGroup) -> None:
-        """Compute one run at a time, at low priority, so that small jobs overtake and large ones alternate."""
+    async def _compute_large(self, batch: _Batch, group: JobGroup) -> None:
+        """Compute a large job one run at a time, at low priority.
+
+        Small jobs can overtake between runs, and several large jobs take turns.
+        """
         executor = self._large_executor
         for run in group.runs:
-            async with self._large_turns, self._memory.reserved(run.memory_bytes):
+            async with self._large_slots, self._memory.reserved(run.memory_bytes):
                 if not any(job.delivery.held for job in group.jobs):
                     raise Unavailable("the session was lost; the broker delivers the job again")
                 await executor.infer(await executor.fill([run], batch.outputs), batch.outputs, batch.canary_runner)
 
     def _geometry_lane(self, group: JobGroup) -> Lane:
-        few = sum([len(job.samples) for job in group.jobs]) <= SMALL_SAMPLES
-        return self._geometry if few else self._large_geometry
+        is_small = sum([len(job.samples) for job in group.jobs]) <= SMALL_SAMPLES
+        return self._geometry if is_small else self._large_geometry
 
     # The canary
 
@@ -259,31 +279,33 @@ class Pipeline:
     async def _rescue_from_canary(
         self, batch: _Batch, jobs: Sequence[ComputedJob], canary: ModelVersion
     ) -> list[ComputedJob]:
-        """Let production answer the jobs in which the canary left a sample without a fix."""
+        """Retry on production each job in which the canary failed to locate a sample, and return all jobs."""
         incomplete = {
             index: computed
             for index, computed in enumerate(jobs)
             if computed.job.version is canary and computed.fixes < len(computed.results)
         }
         final = list(jobs)
-        for index, again in zip(incomplete, await self._on_production(batch, list(incomplete.values())), strict=True):
-            if again.rescued or jobs[index].error is not None:  # Otherwise the canary's partial result is no worse.
-                final[index] = again
+        for index, retried in zip(
+            incomplete, await self._retry_on_production(batch, list(incomplete.values())), strict=True
+        ):
+            if retried.rescued or jobs[index].error is not None:  # Otherwise the canary's partial result is no worse.
+                final[index] = retried
         return final
 
-    async def _on_production(self, batch: _Batch, jobs: Sequence[ComputedJob]) -> list[ComputedJob]:
-        """Compute jobs of the canary again on production."""
-        again = [hand_over(tried.job, tried.results, batch.rollout.primary, self._rules) for tried in jobs]
-        admitted = [job for job in again if isinstance(job, AdmittedJob)]
+    async def _retry_on_production(self, batch: _Batch, jobs: Sequence[ComputedJob]) -> list[ComputedJob]:
+        """Recompute the given canary jobs with the production model."""
+        reassigned = [hand_over(tried.job, tried.results, batch.rollout.primary, self._rules) for tried in jobs]
+        admitted = [job for job in reassigned if isinstance(job, AdmittedJob)]
         await self._executor.recall(admitted, batch.outputs)
         groups = plan(admitted, batch.outputs.samples, self._limits)
         computed = iter([job for group in groups for job in await self._compute(batch, group)])
-        return [ComputedJob.of_refusal(job) if isinstance(job, RefusedJob) else next(computed) for job in again]
+        return [ComputedJob.of_refusal(job) if isinstance(job, RefusedJob) else next(computed) for job in reassigned]
 
     # Faults
 
     async def _keep_for_next_version(self, held: Sequence[Delivery], slot: BatchSlot, fault: VersionAtFault) -> None:
-        """Hold the jobs until another version serves, then run them again."""
+        """Hold the jobs until the faulty model version has been replaced, then run them again."""
         log.warning("batch.kept", jobs=len(held), reason=str(fault))
         slot.leave_features()
         await self._settler.clear_suspects(held)
@@ -292,7 +314,7 @@ class Pipeline:
         await self.run(held, slot)
 
     async def _isolate_bug(self, deliveries: Sequence[Delivery], slot: BatchSlot, error: Exception) -> None:
-        """Handle a bug that no single job accounts for: run each job alone, so that only those at fault fail."""
+        """Handle an unexpected exception by rerunning each job alone, so that only the jobs that trigger it fail."""
         if len(deliveries) > 1:
             log.error("batch.internal_error", jobs=len(deliveries), exc_info=error)
             for delivery in deliveries:
@@ -301,12 +323,15 @@ class Pipeline:
             job = refuse(deliveries[0], job_error(error, deliveries[0]))
             try:
                 await self._settler.settle([error_answer(job, job.error)], deliveries)
-            except Exception as second:
-                log.exception("batch.released", jobs=1, reason=str(second))
+            except Exception as settle_error:
+                log.exception("batch.released", jobs=1, reason=str(settle_error))
                 await self._settler.release(deliveries)
 
 
-def _reading_size(delivery: Delivery) -> int:
-    """Bytes to read. JSON and compressed bodies never count as small, because they take far longer per byte."""
+def _parsing_size(delivery: Delivery) -> int:
+    """Return the size in bytes used to decide whether a job is parsed on the event loop or in a thread.
+
+    JSON and compressed bodies always count as large, because they take far longer per byte.
+    """
     slow = delivery.content_type == JSON_CONTENT_TYPE or delivery.compressed
     return SMALL_BYTES + 1 if slow else len(delivery.dataset)

@@ -1,4 +1,7 @@
-"""The planner: when a micro-batch starts, which jobs it takes, and which ONNX runs compute them. Pure."""
+"""Plan micro-batches: when a batch starts, which jobs it takes, and how they are split into ONNX runs.
+
+This module does no I/O.
+"""
 
 from collections import deque
 from collections.abc import Callable, Container, Iterable, Iterator, Sequence
@@ -15,24 +18,24 @@ from worker.rollout.versions import ModelVersion
 Waiting = TypeVar("Waiting")
 
 TURN_IQ: Final = 2_250_000
-"""Complex numbers computed in one turn, before other jobs get theirs.
+"""Maximum number of IQ values processed in one time slice (a "turn") before other jobs may run.
 
-This is about 30 ms of work, and a full batch of the usual job: 7 receivers of 10,000 samples.
+This is about 30 ms of work. It fits a full batch of typical jobs, each with 7 receivers of 10,000 IQ values.
 """
 _DECODED_BYTES: Final = 16
-"""Bytes per complex number of a sample that is being decoded: its reordered bytes, and the decoded value."""
+"""Memory needed per IQ value during decoding, in bytes. It covers the reordered input and the decoded value."""
 _TENSOR_COPIES: Final = 2
-"""The second copy is in the graph's own axis order."""
+"""Number of copies of each input tensor held in memory. The second copy is in the ONNX graph's axis order."""
 _RUNS_AT_ONCE: Final = 4
 _IQ_COUNT: Final = attrgetter("iq_count")
 
 RunKind = tuple[ModelVersion, tuple[int, ...]]
-"""What the samples of one run have in common: model version and shape of the features."""
+"""Model version and feature shape, which must be equal for all samples of one run."""
 
 
 @dataclass(frozen=True, slots=True)
 class BatchPolicy:
-    """The limits of a micro-batch.
+    """Policy that decides when a micro-batch is dispatched and how large it may be.
 
     Attributes:
         max_batch_size: dispatch at once when this many items wait.
@@ -52,10 +55,10 @@ class BatchPolicy:
     max_bytes: int = 32 << 20
 
     def due_in(self, *, waiting: int, first_arrival: float, now: float, stage_free: bool) -> float | None:
-        """Seconds until the next batch is due.
+        """Return the number of seconds until the next batch is due.
 
         Args:
-            first_arrival: when the oldest of them arrived, on the clock of `now`.
+            first_arrival: when the oldest waiting item arrived, on the clock of `now`.
             stage_free: whether the features stage can take a batch now.
 
         Returns:
@@ -75,17 +78,17 @@ class BatchPolicy:
             size_of: size of an item in bytes.
         """
         batch: list[Waiting] = []
-        passed: list[Waiting] = []
-        taken = 0
+        deferred: list[Waiting] = []
+        batch_bytes = 0
         while waiting and len(batch) < self.max_batch_size:
-            one = waiting.popleft()
-            size = size_of(one)
-            if not batch or size * self.max_batch_size <= self.max_bytes or taken + size <= self.max_bytes:
-                batch.append(one)
-                taken += size
+            item = waiting.popleft()
+            size = size_of(item)
+            if not batch or size * self.max_batch_size <= self.max_bytes or batch_bytes + size <= self.max_bytes:
+                batch.append(item)
+                batch_bytes += size
             else:
-                passed.append(one)
-        waiting.extendleft(reversed(passed))
+                deferred.append(item)
+        waiting.extendleft(reversed(deferred))
         return batch
 
 
@@ -96,7 +99,7 @@ class ComputeLimits:
     Attributes:
         max_batch_size: maximum number of samples in one run.
         memory_bytes: memory for computation, without message bodies.
-        max_overlap: how many times over the samples of one job may cover its dataset.
+        max_overlap: maximum ratio of the total length of a job's samples to the length of its dataset.
         canary_timeout_s: how long a run of the canary may take, unless production is slow too.
     """
 
@@ -108,10 +111,10 @@ class ComputeLimits:
 
 @record
 class PlannedRun:
-    """Samples for one ONNX run.
+    """A set of samples to be computed in one ONNX run.
 
     Attributes:
-        shape: of the features. Runs of one version and shape can be combined, up to `capacity` samples.
+        shape: shape of the features. Runs with the same version and shape can be merged, up to `capacity` samples.
     """
 
     version: ModelVersion
@@ -126,8 +129,8 @@ class JobGroup:
     """Jobs that are computed and answered together.
 
     Attributes:
-        oversized: samples that need more than all the memory, and are in no run.
-        large: whether the runs are too much for one turn. Each is then a turn of its own.
+        oversized: the errors of the samples that exceed the whole memory budget. These samples are in no run.
+        large: whether the work exceeds one time slice. Each run is then scheduled separately.
     """
 
     jobs: Sequence[AdmittedJob]
@@ -137,12 +140,15 @@ class JobGroup:
 
 
 def plan(jobs: Iterable[AdmittedJob], cached: Container[Sample], limits: ComputeLimits) -> list[JobGroup]:
-    """Group jobs so that small ones do not wait for a large one, and plan runs for the samples that are not cached."""
-    return [_group(some, cached, limits) for some in _packed(jobs, limits.max_batch_size)]
+    """Group the jobs and plan ONNX runs for their uncached samples.
+
+    Large jobs get groups of their own, so that small jobs do not wait for them.
+    """
+    return [_plan_group(grouped_jobs, cached, limits) for grouped_jobs in _pack_jobs(jobs, limits.max_batch_size)]
 
 
-def _packed(jobs: Iterable[AdmittedJob], max_samples: int) -> Iterator[list[AdmittedJob]]:
-    """Cut the jobs into one turn's work each. A job that exceeds a turn stands alone."""
+def _pack_jobs(jobs: Iterable[AdmittedJob], max_samples: int) -> Iterator[list[AdmittedJob]]:
+    """Split the jobs into groups that each fit into one time slice. A larger job forms a group by itself."""
     group: list[AdmittedJob] = []
     samples = iq = 0
     for job in jobs:
@@ -156,8 +162,8 @@ def _packed(jobs: Iterable[AdmittedJob], max_samples: int) -> Iterator[list[Admi
         yield group
 
 
-def _group(jobs: Sequence[AdmittedJob], cached: Container[Sample], limits: ComputeLimits) -> JobGroup:
-    kinds: dict[RunKind, list[Sample]] = {}
+def _plan_group(jobs: Sequence[AdmittedJob], cached: Container[Sample], limits: ComputeLimits) -> JobGroup:
+    samples_by_kind: dict[RunKind, list[Sample]] = {}
     oversized = {}
     count = iq = 0
     for job in jobs:
@@ -165,29 +171,32 @@ def _group(jobs: Sequence[AdmittedJob], cached: Container[Sample], limits: Compu
         for sample in job.samples:
             if sample in cached:
                 continue
-            needed = _DECODED_BYTES * sample.iq_count + _TENSOR_COPIES * features.item_bytes(sample.length)
-            if needed > limits.memory_bytes:
+            needed_bytes = _DECODED_BYTES * sample.iq_count + _TENSOR_COPIES * features.item_bytes(sample.length)
+            if needed_bytes > limits.memory_bytes:
                 oversized[sample] = TooLarge(
-                    f"computing the sample takes {needed} bytes of memory; this worker has {limits.memory_bytes} "
+                    f"computing the sample takes {needed_bytes} bytes of memory; this worker has {limits.memory_bytes} "
                     "(HEIMDALL_MEMORY_BUDGET_BYTES): send a shorter recording"
                 )
                 continue
-            kinds.setdefault((job.version, features.shape_key(sample.length)), []).append(sample)
+            samples_by_kind.setdefault((job.version, features.shape_key(sample.length)), []).append(sample)
             count, iq = count + 1, iq + sample.iq_count
-    runs = [run for kind, samples in kinds.items() for run in _runs(kind, samples, limits)]
+    runs = [run for kind, samples in samples_by_kind.items() for run in _plan_runs(kind, samples, limits)]
     large = count > limits.max_batch_size or iq > TURN_IQ or sum(run.memory_bytes for run in runs) > limits.memory_bytes
     return JobGroup(jobs, runs, oversized, large)
 
 
-def _runs(kind: RunKind, samples: Sequence[Sample], limits: ComputeLimits) -> Iterator[PlannedRun]:
-    """Cut samples of one kind into runs of at most a turn, small enough that other runs fit into memory as well."""
+def _plan_runs(kind: RunKind, samples: Sequence[Sample], limits: ComputeLimits) -> Iterator[PlannedRun]:
+    """Split samples with the same version and shape into runs.
+
+    Each run fits into one time slice, and leaves enough memory for other runs.
+    """
     version, shape = kind
     iq_counts = list(map(_IQ_COUNT, samples))
-    decoded = _DECODED_BYTES * max(iq_counts)
-    tensors = _TENSOR_COPIES * version.model.plan.item_bytes(samples[0].length)
-    fitting = (limits.memory_bytes // _RUNS_AT_ONCE - decoded) // max(1, tensors)
+    decoding_bytes = _DECODED_BYTES * max(iq_counts)
+    tensor_bytes = _TENSOR_COPIES * version.model.plan.item_bytes(samples[0].length)
+    fitting = (limits.memory_bytes // _RUNS_AT_ONCE - decoding_bytes) // max(1, tensor_bytes)
     capacity = max(1, min(version.model.contract.limited(limits.max_batch_size), fitting))
-    for turn in split(iq_counts, TURN_IQ):
-        for start in turn[::capacity]:
-            some = samples[start : min(start + capacity, turn.stop)]
-            yield PlannedRun(version, shape, some, capacity, decoded + len(some) * tensors)
+    for time_slice in split(iq_counts, TURN_IQ):
+        for start in time_slice[::capacity]:
+            run_samples = samples[start : min(start + capacity, time_slice.stop)]
+            yield PlannedRun(version, shape, run_samples, capacity, decoding_bytes + len(run_samples) * tensor_bytes)

@@ -1,7 +1,7 @@
-"""Settle jobs in the order that loses none: store → dead letters → replies and events → acknowledgement.
+"""Settle finished jobs: store the outcome, publish dead letters, publish replies and events, then acknowledge.
 
-The stored outcome is the one that is sent, and a job is acknowledged only after its reply is confirmed. Each job is
-first looked up in the store, so that a redelivered job gets its stored outcome.
+This order gives at-least-once delivery, because a job is acknowledged only after its reply is confirmed. The reply
+always contains the stored outcome, so a redelivered job gets the same outcome again.
 """
 
 import time
@@ -30,7 +30,7 @@ log = structlog.get_logger(__name__)
 
 @dataclass(frozen=True, slots=True)
 class AnswerPolicy:
-    """How jobs are answered.
+    """Settings that control the outcomes and messages produced for finished jobs.
 
     Attributes:
         instance: name of this worker, for dead letters.
@@ -48,8 +48,8 @@ class Settler:
     """Stores outcomes, publishes answers, and acknowledges jobs.
 
     Args:
-        performance: latencies by version.
-        shares: limit on stored results per publisher, or None.
+        performance: records latencies by model version.
+        shares: per-publisher quotas on stored results, or None for no quotas.
     """
 
     def __init__(
@@ -67,17 +67,20 @@ class Settler:
         self.policy = policy
 
     async def count_start(self, suspect: Delivery) -> int:
-        """Count a suspect's start in the store, so that a crash leaves a trace. Returns the crashes so far."""
+        """Record in Redis that a suspected poison message is starting, and return its number of earlier crashes.
+
+        The record survives if the job crashes the worker.
+        """
         starts = await self._outcomes.count_suspect(suspect.job_id or "")
         log.warning("job.suspect", job_id=suspect.job_id, starts=starts)
         return starts - 1
 
     async def clear_suspects(self, deliveries: Sequence[Delivery]) -> None:
-        """Undo `count_start` for jobs that ended without an outcome, but also without a crash."""
+        """Undo `count_start` for jobs that were interrupted, so that the attempt does not count as a crash."""
         await self._outcomes.forgive_suspects(_suspect_ids(deliveries))
 
     async def look_up(self, deliveries: Sequence[Delivery]) -> dict[str, bytes]:
-        """The stored outcomes of jobs, by their ids.
+        """Return the outcomes already stored for these deliveries, keyed by job ID.
 
         Raises:
             Unavailable: Redis does not answer.
@@ -88,21 +91,21 @@ class Settler:
         """Store, send and acknowledge answers. Returns them as they were sent.
 
         Args:
-            answers: of some jobs of a micro-batch.
-            batch: all its jobs, which a dead letter names.
+            answers: the answers for some or all jobs of a micro-batch.
+            batch: all jobs of that micro-batch, which are listed in dead letters.
 
         Raises:
             Unavailable: Redis or the broker does not answer. The caller must release the jobs that are not settled.
         """
         with tracing.stage("store"):
-            final, stored = await self._store([self._bounded(answer) for answer in answers])
+            final, stored = await self._store([self._enforce_size_limits(answer) for answer in answers])
         sessions: dict[AmqpSession, list[Answer]] = {}
         for answer in final:
             sessions.setdefault(answer.delivery.session, []).append(answer)
-        for session, members in sessions.items():
+        for session, session_answers in sessions.items():
             with tracing.stage("reply"):
-                await self._publish(session, members, batch)
-            session.ack([answer.delivery.message for answer in members])
+                await self._publish(session, session_answers, batch)
+            session.ack([answer.delivery.message for answer in session_answers])
         await self._outcomes.clear_suspects(_suspect_ids([answer.delivery for answer in final]))
         if self._shares is not None:
             await self._shares.fill(stored)
@@ -112,57 +115,63 @@ class Settler:
     async def release(self, deliveries: Sequence[Delivery]) -> None:
         """Return unsettled jobs to the queue."""
         for session in {delivery.session for delivery in deliveries}:
-            self._metrics.released.inc(session.release(one.message for one in deliveries if one.session is session))
+            self._metrics.released.inc(
+                session.release(delivery.message for delivery in deliveries if delivery.session is session)
+            )
         await self.clear_suspects(deliveries)
 
-    def _bounded(self, answer: Answer) -> Answer:
-        """The answer, or an error if it is a result too large to store."""
+    def _enforce_size_limits(self, answer: Answer) -> Answer:
+        """Return the answer unchanged, or an error answer if it exceeds the size limit or the publisher's quota."""
         if answer.computed is None:
             return answer
         size, limit = len(answer.outcome.body), self.policy.max_outcome_bytes
         if size > limit:
-            wrong = f"the result has {size} bytes; the limit is {limit}: ask for fewer samples or confidences"
-            return error_answer(answer, TooLarge(wrong))
+            detail = f"the result has {size} bytes; the limit is {limit}: ask for fewer samples or confidences"
+            return error_answer(answer, TooLarge(detail))
         if self._shares is not None and not self._shares.admits(answer.identity.publisher, size):
-            wrong = f"this publisher's quota in Redis is used up: a result of {size} bytes is refused for now"
-            return error_answer(answer, QuotaExceeded(wrong))
+            detail = f"this publisher's quota in Redis is used up: a result of {size} bytes is refused for now"
+            return error_answer(answer, QuotaExceeded(detail))
         return answer
 
     async def _store(self, answers: list[Answer]) -> tuple[list[Answer], list[Stored]]:
-        """Store the fresh outcomes. Where another worker was first, its outcome replaces ours."""
-        fresh = {index: one for index, one in enumerate(answers) if one.outcome.fresh and one.outcome.storable}
-        entries = [(one.delivery.job_id or "", one.outcome.body) for one in fresh.values()]
-        lives = [self._shares.life_s(one.identity.publisher) for one in fresh.values()] if self._shares else []
+        """Store newly computed outcomes. If another worker stored a job's outcome first, use that outcome instead."""
+        fresh = {
+            index: answer for index, answer in enumerate(answers) if answer.outcome.fresh and answer.outcome.storable
+        }
+        entries = [(answer.delivery.job_id or "", answer.outcome.body) for answer in fresh.values()]
+        ttls_s = [self._shares.life_s(answer.identity.publisher) for answer in fresh.values()] if self._shares else []
         started = time.perf_counter()
-        bodies = await self._outcomes.save(entries, lives)
+        bodies = await self._outcomes.save(entries, ttls_s)
         self._metrics.stage.labels("store").observe(time.perf_counter() - started)
         for (index, answer), body in zip(fresh.items(), bodies, strict=True):
             if body != answer.outcome.body:
                 answers[index] = stored_answer(answer, body)
         return answers, [
-            Stored(job_id, answer.identity.publisher, len(body), life)
-            for (index, answer), (job_id, body), life in zip(fresh.items(), entries, lives, strict=False)
+            Stored(job_id, answer.identity.publisher, len(body), ttl_s)
+            for (index, answer), (job_id, body), ttl_s in zip(fresh.items(), entries, ttls_s, strict=False)
             if answers[index] is answer
         ]
 
     async def _publish(self, session: AmqpSession, answers: Sequence[Answer], batch: Sequence[Delivery]) -> None:
         started = time.perf_counter()
-        letters = [dead_letter(answer, batch, self.policy.instance) for answer in answers if is_dead(answer)]
-        if letters and not all(await session.publish(letters)):
+        dead_letters = [dead_letter(answer, batch, self.policy.instance) for answer in answers if is_dead(answer)]
+        if dead_letters and not all(await session.publish(dead_letters)):
             session.lose("the dead-letter queue is missing or refuses messages")
             raise Unavailable(
                 "the dead-letter queue is missing or refuses messages, so the failed job is not acknowledged"
             )
         replies = [(answer.delivery, publication) for answer in answers if (publication := reply(answer)) is not None]
-        events = [e for answer in answers for e in event_publications(answer)] if self.policy.events_enabled else []
+        events = (
+            [event for answer in answers for event in event_publications(answer)] if self.policy.events_enabled else []
+        )
         routed = await session.publish([publication for _, publication in replies] + events)
-        lost = [job for (job, _), arrived in zip(replies, routed, strict=False) if not arrived]
-        if lost:  # One line for all: a client that leaves may have thousands of jobs under way.
-            self._metrics.undeliverable.inc(len(lost))
-            first = lost[0]
+        undelivered = [job for (job, _), arrived in zip(replies, routed, strict=False) if not arrived]
+        if undelivered:  # Log only once: a disconnected client may have thousands of jobs in flight.
+            self._metrics.undeliverable.inc(len(undelivered))
+            first = undelivered[0]
             log.warning(
                 "reply.undeliverable",
-                jobs=len(lost),
+                jobs=len(undelivered),
                 job_id=first.job_id,
                 correlation_id=first.message.correlation_id,
                 reply_to=first.reply_to,
@@ -170,7 +179,7 @@ class Settler:
         self._metrics.stage.labels("reply").observe(time.perf_counter() - started)
 
     def _count(self, answers: Sequence[Answer]) -> None:
-        """Count settled jobs in metrics, latency figures and logs."""
+        """Record finished jobs in the metrics, latency statistics and logs."""
         located: dict[str, list[ComputedJob]] = {}
         for answer in answers:
             if answer.computed is not None:
@@ -189,8 +198,9 @@ class Settler:
         delivery, code = answer.delivery, answer.outcome.error or ""
         self._metrics.failed(answer.outcome.reason or code)
         attempt = answer.failed.job.canary_attempt if answer.failed else None
-        # The version that got the job first, so that canary and production have their share of bad jobs.
-        if (assigned := attempt.version if attempt else answer.version) is not None:
+        # Charge the error to the version that got the job first, so that canary and production compare fairly.
+        assigned = attempt.version if attempt else answer.version
+        if assigned is not None:
             self._performance.count_jobs(assigned.label, errors=1)
         log.info(
             "job.failed",
@@ -203,11 +213,13 @@ class Settler:
             self._metrics.dead_letters.labels(code).inc()
 
     def _count_results(self, version: str, jobs: Sequence[ComputedJob]) -> None:
-        now, deliveries = time.monotonic(), [one.job.delivery for one in jobs]
+        now, deliveries = time.monotonic(), [computed.job.delivery for computed in jobs]
         totals = [now - delivery.received for delivery in deliveries]
-        fixes = [result.estimate for one in jobs for result in one.results if isinstance(result, LocatedSample)]
+        fixes = [
+            result.estimate for computed in jobs for result in computed.results if isinstance(result, LocatedSample)
+        ]
         self._metrics.fixed(version, [sigma_area_m2(fix.covariance_m2) for fix in fixes])
-        steps = zip(*[one.job.times.seconds for one in jobs], strict=True)
+        steps = zip(*[computed.job.times.seconds for computed in jobs], strict=True)
         self._metrics.located(version, totals, zip(STEPS, steps, strict=True))
         version_log = log.bind(version=version)  # Bound once, because this creates a logger even if nothing is logged.
         for delivery in deliveries:

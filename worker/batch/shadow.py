@@ -41,12 +41,12 @@ class Shadow:
         self._task: asyncio.Task[None] | None = None
 
     def offer(self, jobs: Sequence[ComputedJob], version: ModelVersion) -> None:
-        """Offer settled jobs for comparison; returns at once."""
-        located = [one for one in jobs if any(isinstance(result, LocatedSample) for result in one.results)]
+        """Start comparing these finished jobs in the background, unless the shadow or the worker is busy."""
+        located = [job for job in jobs if any(isinstance(result, LocatedSample) for result in job.results)]
         if not located:
             return
         if self._under_load() or (self._task is not None and not self._task.done()):
-            self._metrics.shadow_runs.labels("dropped").inc(sum(len(one.results) for one in located))
+            self._metrics.shadow_runs.labels("dropped").inc(sum(len(job.results) for job in located))
             return
         self._task = asyncio.create_task(self._run(located, version))
 
@@ -61,16 +61,18 @@ class Shadow:
         try:
             await self._stage.run(partial(self._compare, jobs, version))
         except Exception as error:
-            self._metrics.shadow_runs.labels("failed").inc(sum(len(one.results) for one in jobs))
+            self._metrics.shadow_runs.labels("failed").inc(sum(len(job.results) for job in jobs))
             log.warning("shadow.failed", version=version.label, error=repr(error))
 
     def _compare(self, jobs: Sequence[ComputedJob], version: ModelVersion) -> None:
-        for one, shadows in zip(jobs, locate_again(jobs, version, self._limits), strict=True):
-            for result, shadow in zip(one.results, shadows, strict=True):
+        for job, shadows in zip(jobs, locate_again(jobs, version, self._limits), strict=True):
+            for result, shadow in zip(job.results, shadows, strict=True):
                 if isinstance(result, LocatedSample):
-                    self._note(result.estimate, shadow.estimate if isinstance(shadow, LocatedSample) else None)
+                    self._record_comparison(
+                        result.estimate, shadow.estimate if isinstance(shadow, LocatedSample) else None
+                    )
 
-    def _note(self, fix: Estimate, shadow: Estimate | None) -> None:
+    def _record_comparison(self, fix: Estimate, shadow: Estimate | None) -> None:
         metrics = self._metrics
         metrics.shadow_runs.labels("failed" if shadow is None else "compared").inc()
         if shadow is None:
@@ -80,16 +82,19 @@ class Shadow:
         ).reshape(2)
         metrics.shadow_distance.observe(float(np.hypot(*offset)))
         metrics.shadow_mahalanobis.observe(float(np.sqrt(offset @ np.linalg.solve(fix.covariance_m2, offset))))
-        areas = np.sqrt(np.linalg.det(shadow.covariance_m2) / np.linalg.det(fix.covariance_m2))
-        metrics.shadow_area.observe(float(areas))
+        area_ratio = np.sqrt(np.linalg.det(shadow.covariance_m2) / np.linalg.det(fix.covariance_m2))
+        metrics.shadow_area.observe(float(area_ratio))
 
 
 def locate_again(
     jobs: Sequence[ComputedJob], version: ModelVersion, limits: ComputeLimits
 ) -> list[Sequence[LocatedSample | JobError]]:
-    """The results of each job on another version, without the cache. Blocks; raises RuntimeError if a run fails."""
-    again = [readmit(one.job, version, AdmissionRules(max_overlap=limits.max_overlap)) for one in jobs]
-    admitted = [job for job in again if isinstance(job, AdmittedJob)]
+    """Recompute jobs with another model version, bypassing the cache, and return each job's results.
+
+    The call blocks. It raises `RuntimeError` if inference fails.
+    """
+    readmitted = [readmit(original.job, version, AdmissionRules(max_overlap=limits.max_overlap)) for original in jobs]
+    admitted = [job for job in readmitted if isinstance(job, AdmittedJob)]
     outputs: dict[Sample, RawOutput | Exception] = {}
     for group in plan(admitted, (), limits):
         outputs.update(group.oversized)
@@ -97,15 +102,18 @@ def locate_again(
             outputs.update(_compute(planned))
     computed = iter(read_outputs(admitted, outputs))
     return [
-        next(computed).results if isinstance(job, AdmittedJob) else [job.error] * len(one.results)
-        for one, job in zip(jobs, again, strict=True)
+        next(computed).results if isinstance(job, AdmittedJob) else [job.error] * len(original.results)
+        for original, job in zip(jobs, readmitted, strict=True)
     ]
 
 
 def locate_each(
     jobs: Sequence[ComputedJob], version: ModelVersion, limits: ComputeLimits
 ) -> list[Sequence[LocatedSample | JobError]]:
-    """As `locate_again`, but a job on which the model fails costs no other job its fix."""
+    """Recompute jobs with another model version, and isolate inference failures.
+
+    Unlike `locate_again`, this retries a failed batch job by job, so that one bad job does not fail the rest.
+    """
     try:
         return locate_again(jobs, version, limits)
     except (RuntimeError, ValueError) as error:

@@ -17,47 +17,56 @@ from heimdall.locating.runs import split
 from heimdall.model.session import Interrupter
 
 SMALL_BYTES: Final = 1 << 20
-"""Maximum size of a small piece of reading: hashing recordings and parsing their metadata."""
+"""Maximum number of bytes that are hashed and parsed in one step on the event loop."""
 SMALL_IQ: Final = 200_000
-"""Maximum number of complex numbers in a small piece of feature computation."""
+"""Maximum number of IQ values for which features are computed in one step on the event loop."""
 SMALL_RUN_S: Final = 0.002
-"""Maximum duration of a small run, measured with the largest batch."""
+"""Maximum inference time of a full batch for which a model still runs on the event loop."""
 SMALL_SAMPLES: Final = 32
-"""Maximum number of samples in a small piece of geometry and encoding."""
+"""Maximum number of samples whose fixes are derived and encoded in one step on the event loop."""
 _BACKGROUND_LIMIT_S: Final = 120.0
-"""Far more than a batch takes on any model that a worker could serve."""
+"""Default timeout for background inference. It is far longer than a batch takes on any usable model."""
 _WAITS: Final = 20
-"""A time limit is spent in so many waits. If the whole process stalls, that uses up only one of them."""
+"""Number of short waits into which a timeout is divided.
+
+A stall of the whole process then uses up only one wait, and does not cause a false timeout.
+"""
 
 ResultT = TypeVar("ResultT")
 
 
 class Lane(ABC):
-    """A way into a thread that runs one piece of work at a time."""
+    """Interface for submitting work to a thread that runs one task at a time."""
 
     @abstractmethod
     async def run(self, work: Callable[[], ResultT], *, small: bool = False) -> ResultT:
-        """Run a piece of work. `small` says that it is short enough for the event loop."""
+        """Run `work` and return its result. Set `small` if the work is short enough to run on the event loop."""
 
     async def run_each(self, work: Callable[[range], None], sizes: Sequence[int], limit: int) -> None:
-        """Process a sequence in order: small pieces of up to `limit` in size, and elements above it in one go."""
+        """Call `work` on consecutive index ranges that together cover `sizes`.
+
+        Small elements are grouped into ranges with a total size of up to `limit`, which may run on the event loop.
+        Adjacent elements that each exceed `limit` go to the thread as one range.
+        """
         for small, parts in groupby(split(sizes, limit), key=lambda part: sizes[part.start] <= limit):
             pieces = list(parts)
-            for piece in pieces if small else [range(pieces[0].start, pieces[-1].stop)]:
+            if not small:
+                pieces = [range(pieces[0].start, pieces[-1].stop)]
+            for piece in pieces:
                 if piece.start:
                     await asyncio.sleep(0)
                 await self.run(partial(work, piece), small=small)
 
 
 class Stage(Lane):
-    """A thread with its own queue, so that the next piece starts even while the event loop is busy."""
+    """A pipeline thread with its own work queue, so that the next task starts even while the event loop is busy."""
 
     def __init__(self, name: str) -> None:
         self._executor = ThreadPoolExecutor(1, thread_name_prefix=name)
         self._busy = 0
 
     async def run(self, work: Callable[[], ResultT], *, small: bool = False) -> ResultT:
-        """Run in the thread. Small work runs on the event loop, unless the thread is busy."""
+        """Run `work` in the stage's thread. If the work is small and the thread is idle, run it on the event loop."""
         if small and not self._busy:
             return work()
         self._busy += 1
@@ -72,30 +81,33 @@ class Stage(Lane):
 
 
 class LowPriority(Lane):
-    """Hands a stage one piece at a time, so that its other work waits for one such piece at most."""
+    """Submits low-priority tasks to a stage one at a time, so that normal work waits behind at most one such task."""
 
     def __init__(self, stage: Stage) -> None:
         self._stage = stage
         self._turn = asyncio.Lock()
 
     async def run(self, work: Callable[[], ResultT], *, small: bool = False) -> ResultT:  # noqa: ARG002
-        """Run in the thread even if the work is small, because many such pieces follow each other."""
+        """Run `work` in the stage's thread.
+
+        `small` is ignored, because a long series of small tasks would hold up the event loop.
+        """
         async with self._turn:
             return await self._stage.run(work)
 
 
 class TimeLimitedStage:
-    """A thread for models that may hang."""
+    """A thread that runs work with a timeout, for models that may hang."""
 
     def __init__(self, name: str) -> None:
         self._name = name
         self._executor = ThreadPoolExecutor(1, thread_name_prefix=name)
 
     async def run(self, work: Callable[[], ResultT], limit_s: float = _BACKGROUND_LIMIT_S) -> ResultT:
-        """Run a piece of work. Its ONNX runs are interrupted once nobody waits for it.
+        """Run `work` in the thread, and interrupt its ONNX inference on timeout or cancellation.
 
         Raises:
-            TimeoutError: it has not ended within the limit, which includes the wait for earlier pieces.
+            TimeoutError: the work did not finish within `limit_s`, which includes the time spent queueing.
         """
         interrupter = Interrupter()
         running = asyncio.get_running_loop().run_in_executor(self._executor, interrupter.call, work)
@@ -119,10 +131,12 @@ class TimeLimitedStage:
 
 
 async def all_of(steps: Sequence[Coroutine[Any, Any, None]]) -> None:
-    """Await all steps to their end, then raise the first failure."""
+    """Run the coroutines concurrently until all have finished, then raise the first exception, if any."""
     if len(steps) == 1:
         await steps[0]  # Saves a task and a future.
         return
-    failures = [one for one in await asyncio.gather(*steps, return_exceptions=True) if isinstance(one, BaseException)]
+    failures = [
+        result for result in await asyncio.gather(*steps, return_exceptions=True) if isinstance(result, BaseException)
+    ]
     if failures:
         raise failures.pop(0)  # If this frame kept it, its traceback would form a cycle that holds the batch.

@@ -1,4 +1,7 @@
-"""Detect faulty model versions: a failing canary is rolled back; if production fails, its jobs are kept."""
+"""Detect faulty model versions and roll them back.
+
+If the production version is faulty, its jobs are held and recomputed by the version that replaces it.
+"""
 
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
@@ -16,7 +19,7 @@ from worker.telemetry.metrics import Metrics
 
 
 class VersionAtFault(HeimdallError):
-    """Production is at fault, not the jobs. They are kept, and computed again when another version serves."""
+    """Raised when the production model is faulty, so its jobs must be held and recomputed by another version."""
 
     def __init__(self, rollout: Rollout[ModelVersion]) -> None:
         super().__init__(f"version {rollout.primary.label} is at fault")
@@ -24,12 +27,13 @@ class VersionAtFault(HeimdallError):
 
 
 class VersionMonitor:
-    """Judges versions by the failures of their samples.
+    """Tracks the inference failures of each model version, and triggers rollbacks.
 
     Args:
-        fail: marks a version as failed and lets another one serve.
-        evidence: given production and jobs on which it failed, says what shows that it is at fault, or gives None.
-        shadow: compares a version that does not answer jobs.
+        fail: marks a version as failed and switches to another version.
+        evidence: takes the production version and its failed jobs, and describes the evidence that the version is
+            faulty. Returns None if there is no evidence.
+        shadow: compares the shadow version with production.
     """
 
     def __init__(
@@ -44,12 +48,12 @@ class VersionMonitor:
         self._checking = asyncio.Lock()
         self._shadow = shadow
         self._metrics = metrics
-        self._trials: dict[ModelVersion, CanaryWatch] = {}
-        self._watches: dict[ModelVersion, ProductionWatch] = {}
-        self._failing: dict[ModelVersion, asyncio.Task[None]] = {}
+        self._canary_watches: dict[ModelVersion, CanaryWatch] = {}
+        self._production_watches: dict[ModelVersion, ProductionWatch] = {}
+        self._rollbacks: dict[ModelVersion, asyncio.Task[None]] = {}
 
     async def judge_production(self, jobs: Sequence[ComputedJob], rollout: Rollout[ModelVersion]) -> None:
-        """Record the results of a batch on production.
+        """Record production's failures in a batch, and start a rollback if the model turns out to be faulty.
 
         Raises:
             VersionAtFault: production is at fault; the batch's failures must not be sent.
@@ -58,30 +62,35 @@ class VersionMonitor:
         tried = [computed for computed in jobs if computed.job.version is version and not computed.absurd]
         failed = sum([computed.model_failures for computed in tried])
         self._metrics.failures.labels(version.label).inc(failed)
-        watch = self._watches.setdefault(version, ProductionWatch())
-        reason = watch.observe(_samples(tried), failed)
+        watch = self._production_watches.setdefault(version, ProductionWatch())
+        reason = watch.observe(_count_samples_with_signal(tried), failed)
         if reason is None:
             return
         async with self._checking:  # Batches that fail meanwhile share the finding.
-            if watch.evidence is None and self._watches.get(version) is watch:
+            if watch.evidence is None and self._production_watches.get(version) is watch:
                 watch.evidence = await self._evidence(
                     version, [computed for computed in tried if computed.model_failures]
                 )
                 if watch.evidence is None:
-                    self._watches.pop(version, None)
+                    self._production_watches.pop(version, None)
         if watch.evidence is not None:
             self.begin_to_fail(version, f"{reason}; {watch.evidence}")
             raise VersionAtFault(rollout)
 
     def compare(self, jobs: Sequence[ComputedJob], rollout: Rollout[ModelVersion]) -> None:
-        """Offer jobs that production answered to the shadow, if there is one. Returns at once."""
+        """Pass the jobs that production answered to the shadow version, if any, for comparison in the background."""
         if rollout.shadow is not None:
-            self._shadow.offer([one for one in jobs if one.job.version is rollout.primary], rollout.shadow)
+            self._shadow.offer(
+                [computed for computed in jobs if computed.job.version is rollout.primary], rollout.shadow
+            )
 
     def judge_canary(
         self, version: ModelVersion, jobs: Sequence[ComputedJob], runner: CanaryRunner | None = None
     ) -> None:
-        """Record how the canary did on its share of a batch. Samples that neither version locates do not count."""
+        """Record the canary's failures in a batch, and roll it back if it crashed, timed out or fails too often.
+
+        Samples that production cannot locate either are not counted.
+        """
         handed_over = [computed for computed in jobs if computed.job.canary_attempt is not None]
         answered = [computed for computed in jobs if computed.job.version is version]
         errors = [
@@ -94,8 +103,8 @@ class VersionMonitor:
         self._metrics.reruns.inc(len(handed_over))
         self._metrics.failures.labels(version.label).inc(len(errors))
         locatable = sum(computed.fixes for computed in answered + handed_over)
-        reason = self._trials.setdefault(version, CanaryWatch()).observe(locatable, len(errors))
-        if any(isinstance(error, CrashesWorker) for error in errors):  # No count survives a crash, so one is enough.
+        reason = self._canary_watches.setdefault(version, CanaryWatch()).observe(locatable, len(errors))
+        if any(isinstance(error, CrashesWorker) for error in errors):  # Counters reset on a crash, so act at once.
             self.begin_to_fail(version, "it crashed the worker process on a job that production then located")
         elif runner and runner.timeout and runner.timeout in errors:
             self.begin_to_fail(version, f"{runner.timeout.detail} for a job that production then located")
@@ -104,30 +113,31 @@ class VersionMonitor:
             self.begin_to_fail(version, f"{reason}; the last with {last.reason or last.code}: {last.detail}")
 
     def begin_to_fail(self, version: ModelVersion, reason: str) -> None:
-        """Roll a version back; returns at once."""
-        if version not in self._failing:
+        """Start rolling back a version in the background, unless its rollback is already in progress."""
+        if version not in self._rollbacks:
             task = asyncio.ensure_future(self._fail(version, reason))
-            self._failing[version] = task
-            task.add_done_callback(lambda _: self._failing.pop(version, None))
+            self._rollbacks[version] = task
+            task.add_done_callback(lambda _: self._rollbacks.pop(version, None))
 
     def forget(self, version: ModelVersion) -> None:
-        """Forget a retired version."""
-        self._trials.pop(version, None)
-        self._watches.pop(version, None)
+        """Discard the failure statistics of a retired version."""
+        self._canary_watches.pop(version, None)
+        self._production_watches.pop(version, None)
 
     async def close(self) -> None:
         """Cancel running rollbacks, and close the shadow."""
-        for task in self._failing.values():
+        for task in self._rollbacks.values():
             task.cancel()
-        await asyncio.gather(*self._failing.values(), return_exceptions=True)
+        await asyncio.gather(*self._rollbacks.values(), return_exceptions=True)
         await self._shadow.close()
 
 
 def _canary_failures(computed: ComputedJob) -> list[JobError]:
-    """The canary's errors on the samples that production has located.
+    """Return the canary's errors on samples that production located.
 
-    Some models give a position for pure noise or garbage. So a canary that blames the samples is only wrong if
-    production could have noticed that, and did not. Otherwise a quiet channel would roll back the better model.
+    Some models return a position even for pure noise. If the canary reports that the input has no usable signal, the
+    error therefore counts only if production checked the input too and accepted it. Otherwise a quiet channel would
+    roll back the better model.
     """
     return [
         error
@@ -142,6 +152,6 @@ def _confirms_signal(version: ModelVersion, fix: LocatedSample) -> bool:
     return (contract.needs_arrivals or checks_input) and "unfamiliar" not in fix.flags
 
 
-def _samples(jobs: Sequence[ComputedJob]) -> int:
-    """The number of samples that say something about a version. Silence does not."""
-    return sum([not isinstance(result, NoCommonSignal) for one in jobs for result in one.results])
+def _count_samples_with_signal(jobs: Sequence[ComputedJob]) -> int:
+    """Count the samples that enter a version's failure rate, which excludes samples without a common signal."""
+    return sum([not isinstance(result, NoCommonSignal) for job in jobs for result in job.results])

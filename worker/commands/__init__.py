@@ -1,1 +1,1 @@
-"""Commands of `heimdall` that need the extra `worker`: model, ctl, dead, top, and the worker's part of doctor."""
+"""The `heimdall` subcommands that need the `worker` extra: `model`, `ctl`, `dead`, `top` and part of `doctor`."""

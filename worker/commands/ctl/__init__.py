@@ -1,1 +1,1 @@
-"""`heimdall ctl`: change the roll-out and check that the workers follow."""
+"""`heimdall ctl`: change which model versions serve, and check that the workers apply the change."""

@@ -42,7 +42,7 @@ app = command_app(
 def promote(
     version: o.Version, *, report: o.Report = False, fleet: o.FleetOptions, registry: o.RegistryOptions
 ) -> None:
-    """Put a version into production once every worker has proven it; revert if one does not serve it."""
+    """Promote a version to production after all workers validate it; revert if any fails to switch."""
     rollouts = _rollouts(registry)
     order = Order(
         f"promote {version}",
@@ -57,7 +57,7 @@ def promote(
 @app.command()
 @grouped
 def rollback(*, fleet: o.FleetOptions, registry: o.RegistryOptions) -> None:
-    """Return to the newest version that served before, and mark the current one as failed."""
+    """Restore the last good production version, and mark the current version as failed."""
     rollouts, user = _rollouts(registry), _user(fleet.url)
     _run(fleet, Order("rollback", "reload", registry.name, promotion=rollouts.rollback_by(user)))
 
@@ -72,9 +72,9 @@ def canary(
     fleet: o.FleetOptions,
     registry: o.RegistryOptions,
 ) -> None:
-    """Try a version on a share of the sessions, or stop it."""
+    """Route a percentage of sessions to a canary version, or remove the canary."""
     rollouts = _rollouts(registry)
-    if _one_of(version, off=off) is None:
+    if _version_or_off(version, off=off) is None:
         order = Order("canary --off", "reload", registry.name, change=lambda: rollouts.end(CANARY))
     else:
         share, tried = _share(weight), str(version)
@@ -94,9 +94,9 @@ def canary(
 def shadow(
     version: o.OptionalVersion = None, *, off: o.Off = False, fleet: o.FleetOptions, registry: o.RegistryOptions
 ) -> None:
-    """Run a version beside production, without effect on replies, or stop it."""
+    """Run a shadow version beside production without affecting replies, or remove it."""
     rollouts = _rollouts(registry)
-    if _one_of(version, off=off) is None:
+    if _version_or_off(version, off=off) is None:
         order = Order("shadow --off", "reload", registry.name, change=lambda: rollouts.end(SHADOW))
     else:
         order = Order(
@@ -114,7 +114,7 @@ def shadow(
 def pause(
     *, instance: o.Instance = None, reason: o.Reason = "paused", fleet: o.FleetOptions, registry: o.RegistryOptions
 ) -> None:
-    """Stop taking jobs: the whole fleet, with workers that start later, or one worker."""
+    """Pause one worker, or the whole fleet including workers that start later."""
     rollouts, user = _rollouts(registry), _user(fleet.url)
     change = None if instance else lambda: rollouts.pause(user, reason)
     _run(fleet, Order("pause", "pause", registry.name, instance, change))
@@ -123,7 +123,7 @@ def pause(
 @app.command()
 @grouped
 def resume(*, instance: o.Instance = None, fleet: o.FleetOptions, registry: o.RegistryOptions) -> None:
-    """Take jobs again: the whole fleet, or one worker (unless the fleet is paused)."""
+    """Resume the whole fleet, or one worker (unless the fleet is paused)."""
     rollouts = _rollouts(registry)
     _run(fleet, Order("resume", "resume", registry.name, instance, None if instance else rollouts.resume))
 
@@ -156,11 +156,11 @@ def info(*, instance: o.Instance = None, fleet: o.FleetOptions, name: o.Name = o
 @app.command()
 @grouped
 def ping(*, instance: o.Instance = None, fleet: o.FleetOptions, name: o.Name = o.DEFAULT_NAME) -> None:
-    """List the workers that answer."""
+    """List the workers that reply to a ping."""
     _run(fleet, Order("ping", "ping", name, instance))
 
 
-def _one_of(version: str | None, *, off: bool) -> str | None:
+def _version_or_off(version: str | None, *, off: bool) -> str | None:
     if (version is None) != off:
         raise typer.BadParameter("give either a VERSION or --off")
     return version
@@ -183,7 +183,7 @@ def _warnings(rollouts: Rollouts, version: str) -> list[str]:
 
 
 def _user(url: str) -> str:
-    """The operator's name, as recorded in the registry's tags."""
+    """Return the operator's name for the registry's tags: the broker user, or else the system user."""
     try:
         user = user_of(check_url(url))
     except CaptureError as error:
@@ -195,12 +195,12 @@ def _user(url: str) -> str:
 
 
 def _run(fleet: o.FleetOptions, order: Order, *, report: bool = False) -> None:
-    """Carry out an order, print its status, and exit with its code."""
+    """Execute the operator's command, print the result, and exit with the matching exit code."""
     silence_amqp()
     console = stdout()
     try:
         with live(console, wanted=not fleet.json) as watch:
-            act = _reported if report else _unreported
+            act = _execute_with_report if report else _execute
             status, figures = asyncio.run(act(fleet.url, order, fleet.timeout, watch))
     except CaptureError as error:
         raise error_exit("ctl", error, ExitCode.USAGE) from None
@@ -219,26 +219,26 @@ def _run(fleet: o.FleetOptions, order: Order, *, report: bool = False) -> None:
 
 
 def exit_code(status: OrderStatus) -> ExitCode:
-    """The exit code for a status."""
+    """Return the exit code that reflects how the workers responded to the command."""
     if status.agreed:
         return ExitCode.DONE
     return ExitCode.FAILED if status.complaints or status.replies else ExitCode.UNREACHABLE
 
 
-async def _unreported(url: str, order: Order, timeout: float, watch: Watch) -> tuple[OrderStatus, None]:
+async def _execute(url: str, order: Order, timeout: float, watch: Watch) -> tuple[OrderStatus, None]:
     async with open_fleet(url) as fleet:
         act = carry_out if order.promotion is None else carry_out_promotion
         return await act(fleet, order, timeout, watch), None
 
 
-async def _reported(url: str, order: Order, timeout: float, watch: Watch) -> tuple[OrderStatus, SwapFigures]:
+async def _execute_with_report(url: str, order: Order, timeout: float, watch: Watch) -> tuple[OrderStatus, SwapFigures]:
     async with follow_events(url) as events:
         began = await events.baseline()
-        status, _ = await _unreported(url, order, timeout, watch)
+        status, _ = await _execute(url, order, timeout, watch)
         return status, await events.figures(began, _known_versions(status))
 
 
 def _known_versions(status: OrderStatus) -> set[str]:
-    """Versions that may answer during the change."""
+    """Return the model versions that the workers served before or after the change."""
     replies = [*status.called.values(), *status.replies.values()]
     return {version for reply in replies for version in parts_of(reply).values()}

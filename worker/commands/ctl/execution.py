@@ -1,6 +1,6 @@
-"""Carry out an operator's order: ping the workers, change the registry, broadcast the command, collect replies.
+"""Execute a `ctl` command: ping the workers, change the registry, broadcast the command and collect replies.
 
-In a promotion, the workers first prove the version, and the change is undone if one of them does not serve it.
+In a promotion, the workers first validate the new version. The change is undone if any worker then fails to serve it.
 """
 
 import asyncio
@@ -22,14 +22,14 @@ Watch = Callable[[OrderStatus], None]
 
 
 class NoWorkers(Unavailable):
-    """No worker is there to prove a version; nothing was changed."""
+    """Raised when no worker is running to validate a model version. The registry is left unchanged."""
 
 
 async def carry_out(fleet: Fleet, order: Order, timeout: float, watch: Watch = lambda _: None) -> OrderStatus:
-    """Carry out an order that has no promotion, and wait until the workers agree.
+    """Execute a command other than a promotion or rollback, and wait for the workers' replies.
 
     Args:
-        timeout: for replies, seconds.
+        timeout: seconds to wait for replies.
         watch: called with the status after every change.
 
     Raises:
@@ -64,7 +64,7 @@ async def _warn(status: OrderStatus, watch: Watch) -> None:
 
 
 async def change_registry(status: OrderStatus, change: Callable[[], Change], watch: Watch) -> None:
-    """Change the registry, to the end even if the order is interrupted, and note the change in the status."""
+    """Apply a change to the registry and record it in `status`. The change completes even if cancelled."""
 
     def make() -> None:
         status.change = change()
@@ -78,7 +78,7 @@ async def change_registry(status: OrderStatus, change: Callable[[], Change], wat
 
 
 async def broadcast(fleet: Fleet, status: OrderStatus, timeout: float, watch: Watch) -> None:
-    """Broadcast the order's command, and collect the replies of the willing workers."""
+    """Broadcast the command, and collect replies from the workers that accept commands from this user."""
 
     def take(replies: Replies) -> None:
         status.replies = replies
@@ -90,7 +90,11 @@ async def broadcast(fleet: Fleet, status: OrderStatus, timeout: float, watch: Wa
 async def ask_willing(
     fleet: Fleet, status: OrderStatus, command: str, take: Callable[[Replies], None], timeout: float, **fields: str
 ) -> str | None:
-    """Send a command and wait until every willing worker has replied. Returns its id; None if it was not sent."""
+    """Send a command, and wait for a reply from every worker that accepts commands from this user.
+
+    Returns:
+        The command's ID, or None if it was not sent.
+    """
     if not status.willing:
         return None
     sent = await fleet.ask(command, status.order.key, **fields)
@@ -107,13 +111,13 @@ async def ask_willing(
 
 
 def _fields(status: OrderStatus) -> dict[str, str]:
-    """The fields of a `reload`: the production version to expect."""
+    """Return the command's extra fields. Only `reload` has one, the expected production version."""
     parts = status.change.parts if status.change else {}
     return {"expect": parts[PRODUCTION]} if status.order.command == "reload" and PRODUCTION in parts else {}
 
 
 def _of_model(replies: Replies, model: str) -> Replies:
-    """Replies of workers that serve this registered model, or nothing yet."""
+    """Filter out the replies of workers that serve a different registered model."""
     return {
         instance: reply
         for instance, reply in replies.items()
@@ -122,10 +126,10 @@ def _of_model(replies: Replies, model: str) -> Replies:
 
 
 async def promote(fleet: Fleet, order: Order, timeout: float, watch: Watch = lambda _: None) -> OrderStatus:
-    """Carry out an order that has a promotion.
+    """Execute a promotion or rollback: have the workers validate the version, then switch production to it.
 
     Args:
-        timeout: for each round of replies, seconds.
+        timeout: seconds to wait for each round of replies.
         watch: called with the status after every change.
 
     Raises:
@@ -225,6 +229,6 @@ class _Steps:
 
 
 def _serving(called: Replies) -> str | None:
-    """The production version that most workers serve; None if no worker serves one."""
+    """Return the production version that most workers serve, or None if no worker has a model loaded."""
     serving = Counter(parts[PRODUCTION] for reply in called.values() if PRODUCTION in (parts := parts_of(reply)))
     return serving.most_common(1)[0][0] if serving else None

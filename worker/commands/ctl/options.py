@@ -12,13 +12,13 @@ from heimdall.commands.common.parameters import DEFAULT_URL, Url, option, panel
 DEFAULT_TRACKING_URI: Final = "http://127.0.0.1:5000"
 DEFAULT_NAME: Final = "heimdall"
 DEFAULT_TIMEOUT_S: Final = 60.0
-"""Longer than a version may compute to prove itself (HEIMDALL_PROOF_TIMEOUT_S)."""
+"""Default time to wait for the workers. It exceeds the model validation limit, HEIMDALL_PROOF_TIMEOUT_S."""
 
 _registry: Final = panel("Registry")
 
 
 def _matching(pattern: str, demand: str) -> Callable[[str | None], str | None]:
-    """Make a check of an argument; it runs before anything is sent."""
+    """Return a typer callback that rejects values not matching `pattern`, with `demand` as the error message."""
     compiled = re.compile(pattern)
 
     def check(value: str | None) -> str | None:
@@ -37,7 +37,10 @@ _name = _matching("[A-Za-z0-9_.-]{1,64}", "a registered model is named by letter
 
 
 def _registry_uri(uri: str) -> str:
-    """Refuse what a worker refuses. MLflow would take a host without `http://` for a folder."""
+    """Validate the registry URI by the same rules as the worker.
+
+    Without this check, MLflow would treat a host name that lacks `http://` as a local folder.
+    """
     from worker.config.urls import check_registry_uri  # noqa: PLC0415 - other commands start faster without it
 
     try:
@@ -83,7 +86,7 @@ AsJson = Annotated[bool, option("--json", "Print one JSON object.")]
 
 @dataclass(frozen=True, slots=True)
 class FleetOptions:
-    """How to reach the workers, and how to show their replies."""
+    """Options for connecting to the workers and printing their replies."""
 
     url: Url = DEFAULT_URL
     timeout: Timeout = DEFAULT_TIMEOUT_S
@@ -92,7 +95,7 @@ class FleetOptions:
 
 @dataclass(frozen=True, slots=True)
 class RegistryOptions:
-    """The registered model."""
+    """Options that select the MLflow registry and the registered model."""
 
     tracking_uri: TrackingUri = DEFAULT_TRACKING_URI
     name: Name = DEFAULT_NAME

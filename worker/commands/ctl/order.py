@@ -1,4 +1,4 @@
-"""An operator's order, and the changes that it makes in the registry."""
+"""Data classes that describe a `ctl` command (an "order") and the changes it makes in the model registry."""
 
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -8,11 +8,11 @@ from heimdall.wire.control import ALL_WORKERS
 
 @dataclass(frozen=True, slots=True)
 class Change:
-    """A change, and what a worker that follows the registry serves afterwards.
+    """A completed registry change and the rollout that results from it.
 
     Attributes:
-        messages: each step, for people.
-        parts: role → version, as `plan_rollout` reads the registry afterwards; empty if no version can serve.
+        messages: a human-readable description of each step.
+        parts: the version that workers should now serve in each role. Empty if no version can serve.
     """
 
     messages: tuple[str, ...]
@@ -24,8 +24,8 @@ class Choice:
     """The version chosen for production.
 
     Attributes:
-        served: whether workers have served it before.
-        left: production according to the registry when the choice was made; None = none.
+        served: whether workers have served this version before.
+        left: the version being replaced, which was in production when the choice was made. None if there was none.
     """
 
     version: str
@@ -35,16 +35,16 @@ class Choice:
 
 @dataclass(frozen=True, slots=True)
 class Promotion:
-    """The steps that put another version into production. Each may raise `ModelRejected` or `Unavailable`.
+    """Callbacks that put another version into production. Each may raise `ModelRejected` or `Unavailable`.
 
     Attributes:
-        choose: pick the version, given the one that workers serve.
-        commit: make the change, given the choice and the version that workers serve. Refuses if production is no longer
-            the version to leave.
-        undo: undo the change, also one that failed half way, except for what others have changed since.
-        served: record that workers now serve the version.
-        one_is_enough: succeed if a single worker proves and serves the version. For rollbacks: the version they leave
-            is worse.
+        choose: picks the new version, given the version that workers currently serve.
+        commit: changes the registry, given the choice and the version that workers currently serve. Fails if production
+            has changed since the choice was made.
+        undo: reverts a complete or partial change, keeping anything that other users have changed since.
+        served: records that workers now serve the version.
+        one_is_enough: whether success on a single worker is sufficient. Set for rollbacks, where staying on the current
+            version would be worse.
     """
 
     choose: Callable[[str | None], Choice]
@@ -56,15 +56,15 @@ class Promotion:
 
 @dataclass(frozen=True, slots=True)
 class Order:
-    """A command for the workers, and the change of the registry that precedes it.
+    """A command for the workers, together with the registry change to make before sending it.
 
     Attributes:
-        title: as the user typed it.
-        model: registered model; workers that serve another model are ignored.
-        instance: the only worker addressed; None = all.
-        change: made once the workers have accepted the user; None = the registry stays as it is.
-        promotion: instead of `change`: a change that workers must prove first.
-        preflight: gives the warnings to show before anything is changed.
+        title: the command as the user typed it.
+        model: name of the registered model. Workers that serve another model are ignored.
+        instance: the worker to address, or None for all workers.
+        change: changes the registry once the workers have authorised the user. None if no change is needed.
+        promotion: used instead of `change` when the workers must validate a version first.
+        preflight: returns the warnings to show before anything is changed.
     """
 
     title: str

@@ -1,4 +1,4 @@
-"""What an operator should know before a version gets a role. Blocking."""
+"""Warnings shown to the operator before a version becomes production, canary or shadow. All calls block."""
 
 import onnx
 from pydantic import ValidationError
@@ -14,7 +14,9 @@ from worker.rollout.registry.client import Registry
 
 
 def warnings_about(registry: Registry, version: str) -> list[str]:
-    """The rollback that a new role overrides, and the jobs of production that the version refuses.
+    """Return warnings about deploying a model version.
+
+    The operator is warned if the version was rolled back earlier, or if it rejects jobs that production accepts.
 
     Raises:
         ModelRejected: there is no such version.

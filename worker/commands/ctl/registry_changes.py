@@ -1,4 +1,4 @@
-"""Changes of the roll-out in the registry, made with the operator's credentials. Blocking."""
+"""Change the rollout in the model registry, using the operator's credentials. All calls block."""
 
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -21,15 +21,16 @@ from worker.rollout.plan import (
 )
 from worker.rollout.registry.client import Registry
 
-_Given = ParamSpec("_Given")
+_Params = ParamSpec("_Params")
 
 
 @dataclass(frozen=True, slots=True)
 class _Write:
-    """An alias, or a tag of a version, that was changed. A value of None means that there is none.
+    """Undo record for one change to an alias or a version tag.
 
     Attributes:
-        version: the tag's version; None for an alias.
+        version: the version that carries the tag, or None for an alias.
+        before, after: the old and the new value. None means that the alias or tag is absent.
     """
 
     name: str
@@ -39,18 +40,18 @@ class _Write:
 
 
 class UndoableRegistry(Registry):
-    """The registry with write access, and a record of the last change."""
+    """A writable registry client that can undo its last change."""
 
     def __init__(self, tracking_uri: str, name: str) -> None:
         super().__init__(tracking_uri, name)
         self._writes: list[_Write] = []
 
     def parts(self) -> dict[str, str]:
-        """Role → version, as workers read the registry; empty if no version can serve."""
+        """Return the version that workers should serve in each role, or an empty dict if no version can serve."""
         return planned_parts(self.view())
 
     def undo(self) -> Change:
-        """Undo the last change of aliases and versions' tags, except for what others have changed since.
+        """Revert the last change to aliases and version tags, keeping values that other users have changed since.
 
         Raises:
             ModelRejected: one of the versions was deleted.
@@ -66,12 +67,12 @@ class UndoableRegistry(Registry):
 
     def _undo(self, writes: list[_Write]) -> list[str]:
         messages = []
-        # In reverse, so that a worker that starts in between finds no state that it could not have found before.
+        # Undo in reverse order, so that workers only see intermediate states that have existed before.
         for write in reversed(writes):
             if write.version is None:
                 messages += self._undo_alias(write)
-            elif (found := self._version(write.version)).tags.get(write.name) == write.after:
-                messages += self._tag(found, write.name, write.before)
+            elif (model_version := self._version(write.version)).tags.get(write.name) == write.after:
+                messages += self._tag(model_version, write.name, write.before)
         return messages
 
     def _undo_alias(self, write: _Write) -> list[str]:
@@ -84,7 +85,7 @@ class UndoableRegistry(Registry):
         return [f"{write.name} stays version {now or 'none'}, because somebody else has changed it"]
 
     def _point(self, alias: str, version: str | None) -> None:
-        """Set an alias; None removes it."""
+        """Point an alias to a version, or delete the alias if `version` is None."""
         # Recorded first, because a change may succeed although the registry does not answer in time.
         self._writes.append(_Write(alias, None, self._aliases().get(alias), version))
         if version is None:
@@ -92,43 +93,46 @@ class UndoableRegistry(Registry):
         else:
             self._client().set_registered_model_alias(self._name, alias, version)
 
-    def _tag(self, found: Any, name: str, value: str | None) -> list[str]:
-        """Set a tag of a version; None removes it."""
-        before = found.tags.get(name)
+    def _tag(self, model_version: Any, name: str, value: str | None) -> list[str]:
+        """Set a tag on a model version, or delete the tag if `value` is None. Return messages for the user."""
+        before = model_version.tags.get(name)
         if before == value:
             return []
-        self._writes.append(_Write(name, found.version, before, value))
+        self._writes.append(_Write(name, model_version.version, before, value))
         if value is None:
-            self._client().delete_model_version_tag(self._name, found.version, name)
-            return [f"version {found.version}: {name} removed (was: {before})"]
-        self._client().set_model_version_tag(self._name, found.version, name, value)
-        return [f"version {found.version}: {name} = {value}"]
+            self._client().delete_model_version_tag(self._name, model_version.version, name)
+            return [f"version {model_version.version}: {name} removed (was: {before})"]
+        self._client().set_model_version_tag(self._name, model_version.version, name, value)
+        return [f"version {model_version.version}: {name} = {value}"]
 
     def _version(self, version: str) -> Any:
         return self._client().get_model_version(self._name, version)
 
     def _aliases(self) -> dict[str, str]:
-        """Alias → version, without the stage that `_view` reads if there is no alias `production`."""
+        """Return the version that each alias points to, without falling back to MLflow stages as `_view` does."""
         aliases = self._client().get_registered_model(self._name).aliases
         return {str(alias): str(version) for alias, version in aliases.items()}
 
 
 def _changing(
-    act: Callable[Concatenate["Rollouts", _Given], list[str]],
-) -> Callable[Concatenate["Rollouts", _Given], Change]:
-    """Make a method that returns its messages one `Change`, which `undo` can take back."""
-    return lambda self, /, *given, **named: self._change(lambda: act(self, *given, **named))
+    act: Callable[Concatenate["Rollouts", _Params], list[str]],
+) -> Callable[Concatenate["Rollouts", _Params], Change]:
+    """Decorate a method so that its registry writes form one undoable change.
+
+    The method returns a list of messages, which the decorator wraps in a `Change`.
+    """
+    return lambda self, /, *args, **kwargs: self._change(lambda: act(self, *args, **kwargs))
 
 
 class Rollouts(UndoableRegistry):
-    """The registry with write access. Every change is idempotent.
+    """Idempotent rollout operations on the model registry, such as promote, rollback, canary and pause.
 
     Every method raises `ModelRejected` if the registry or its current state does not allow the change, and
     `Unavailable` if the registry does not answer.
     """
 
     def promotion(self, version: str) -> Promotion:
-        """The promotion of a given version."""
+        """Return the steps that promote `version` to production."""
         return Promotion(
             choose=lambda _: self.chosen(version),
             commit=self.promote,
@@ -138,7 +142,7 @@ class Rollouts(UndoableRegistry):
         )
 
     def rollback_by(self, user: str) -> Promotion:
-        """The promotion of the version that `rollback_choice` picks."""
+        """Return the steps that roll production back on behalf of `user`."""
         return Promotion(
             choose=self.rollback_choice,
             commit=lambda choice, _: self.rollback(user, choice),
@@ -148,11 +152,15 @@ class Rollouts(UndoableRegistry):
         )
 
     def chosen(self, version: str) -> Choice:
-        """The given version, and whether it has served before."""
+        """Return a `Choice` of `version` for production, noting whether it has served before."""
         return self._ask(lambda: Choice(version, SERVED_TAG in self._version(version).tags, self._production()))
 
     def rollback_choice(self, serving: str | None) -> Choice:
-        """The version to roll back to: the one workers serve if it is not production's, else the latest that served."""
+        """Choose the version to roll back to.
+
+        If the workers never switched to the registry's production version, the version that they still serve is chosen.
+        Otherwise the choice is the most recently served version that has not failed.
+        """
         if (left := self._ask(self._production)) is None:
             raise ModelRejected(f"the registry names no version for {PRODUCTION}: there is nothing to roll back")
         return Choice(self._ask(lambda: self._rollback_target(left, serving)), served=True, left=left)
@@ -162,7 +170,7 @@ class Rollouts(UndoableRegistry):
         self._ask(lambda: self._note_served(version))
 
     def shadow(self, version: str) -> Change:
-        """Run a version beside production, without effect on replies."""
+        """Make a version the shadow, which runs beside production without affecting replies."""
         return self._change(lambda: self._assign(SHADOW, version))
 
     def assign(self, role: str, version: str) -> None:
@@ -175,15 +183,15 @@ class Rollouts(UndoableRegistry):
 
     @_changing
     def promote(self, choice: Choice, before: str | None = None) -> list[str]:
-        """Make a version production, and record the one that workers served before."""
+        """Point the production alias to the chosen version, and record `before` as its predecessor."""
         self._refuse_outdated(choice)
         version, messages = choice.version, []
-        found = self._version(version)
+        model_version = self._version(version)
         # Tags first, so that production always has a version to roll back to.
         if before is not None and before != version:
             self._note_served(before, again=False)
-            messages += self._tag(found, PREVIOUS_TAG, before)
-        messages += self._clear_mark(found)
+            messages += self._tag(model_version, PREVIOUS_TAG, before)
+        messages += self._clear_mark(model_version)
         if self._aliases().get(PRODUCTION) != version:
             self._point(PRODUCTION, version)
             messages.append(f"{PRODUCTION} is version {version}, was {choice.left or 'none'}")
@@ -192,7 +200,10 @@ class Rollouts(UndoableRegistry):
         return messages
 
     def _refuse_outdated(self, choice: Choice) -> None:
-        """Refuse a choice that another operator has overtaken, as far as a registry without transactions allows."""
+        """Raise `ModelRejected` if another operator has changed production since the choice was made.
+
+        The check is best effort, because the registry has no transactions.
+        """
         if (now := self._production()) != choice.left:
             raise ModelRejected(
                 f"{PRODUCTION} has changed from version {choice.left or 'none'} to {now or 'none'} in the meantime: "
@@ -209,7 +220,7 @@ class Rollouts(UndoableRegistry):
         served = [version for version, tags in sound.items() if SERVED_TAG in tags and version != left]
         if served:
             return max(served, key=lambda version: _rank(sound[version]))
-        previous = str(self._version(left).tags.get(PREVIOUS_TAG))  # All that earlier releases recorded.
+        previous = str(self._version(left).tags.get(PREVIOUS_TAG))  # Earlier releases recorded only this tag.
         if previous in sound:
             return previous
         raise ModelRejected(
@@ -218,7 +229,7 @@ class Rollouts(UndoableRegistry):
 
     @_changing
     def rollback(self, user: str, choice: Choice) -> list[str]:
-        """Make an earlier version production again, and mark the one that it leaves as failed."""
+        """Point production back to an earlier version, and mark the replaced version as failed."""
         self._refuse_outdated(choice)
         left = self._version(str(choice.left))
         # Alias first: once the current version is marked as failed, there may be none to take its place.
@@ -230,21 +241,21 @@ class Rollouts(UndoableRegistry):
         self._tag(left, ROLLBACK_TAG, rollback.model_dump_json())
         return messages + self._tag(left, FAILED_TAG, rollback.reason)
 
-    def _clear_mark(self, found: Any) -> list[str]:
-        messages = self._tag(found, FAILED_TAG, None)
-        self._tag(found, ROLLBACK_TAG, None)
+    def _clear_mark(self, model_version: Any) -> list[str]:
+        messages = self._tag(model_version, FAILED_TAG, None)
+        self._tag(model_version, ROLLBACK_TAG, None)
         return messages
 
     def _note_served(self, version: str, *, again: bool = True) -> None:
-        found = self._version(version)
+        model_version = self._version(version)
         last = max((_rank(other.tags) for other in self._versions()), default=0)
-        if SERVED_TAG not in found.tags or (again and _rank(found.tags) < last):
+        if SERVED_TAG not in model_version.tags or (again and _rank(model_version.tags) < last):
             # Not recorded for `undo`: that a version served stays true.
             self._client().set_model_version_tag(self._name, version, SERVED_TAG, str(last + 1))
 
     @_changing
     def canary(self, version: str, weight: float) -> list[str]:
-        """Make a version the canary for a share of the sessions, in percent."""
+        """Make a version the canary for `weight` percent of the sessions."""
         self._refuse_production(CANARY, version)
         # Weight first: an alias without it, or with that of an earlier canary, would mean another share.
         messages = self._tag(self._version(version), WEIGHT_TAG, f"{weight:g}")
@@ -291,6 +302,9 @@ class Rollouts(UndoableRegistry):
 
 
 def _rank(tags: Any) -> int:
-    """The order in which versions served, from the tag; 0 = never served, or the tag is not a number."""
+    """Return a version's position in the history of production versions, as recorded in its tags.
+
+    A higher number is more recent. The result is 0 if the version never served or the tag is not a number.
+    """
     text = str(tags.get(SERVED_TAG, ""))
     return int(text) if text.isdecimal() else 0

@@ -1,4 +1,4 @@
-"""The status of an order: which workers replied, and whether their replies agree with it."""
+"""Track the progress of a `ctl` command: which workers replied, and whether they reached the requested state."""
 
 from collections import Counter
 from collections.abc import Mapping
@@ -15,16 +15,16 @@ SHARED_NAME: Final = "another worker has the same name: give each its own HEIMDA
 
 @dataclass(slots=True)
 class OrderStatus:
-    """The status of an order, updated while it is carried out.
+    """The progress of a `ctl` command, updated while it runs.
 
     Attributes:
-        called: replies to the ping sent first.
-        other_models: registered models of the workers that were ignored because they serve another one.
-        proofs: replies of workers that were asked to prove a version; None if none were.
-        change: made in the registry; None = no change.
-        reverted: the change that undid it; None = it stands.
-        command_id: id of the broadcast command; None = nothing was broadcast.
-        warnings: what the operator was told before the change.
+        called: replies to the initial ping.
+        other_models: names of other registered models, whose workers were ignored.
+        proofs: replies to the request to validate a version, or None if no validation was requested.
+        change: the change made in the registry, if any.
+        reverted: the change that undid `change`, if it was undone.
+        command_id: ID of the broadcast command, or None if nothing was broadcast.
+        warnings: the warnings shown to the operator before the change.
     """
 
     order: Order
@@ -39,7 +39,7 @@ class OrderStatus:
 
     @property
     def silence(self) -> str:
-        """Why there are no replies, if there are none: nobody is there, or only workers of another model."""
+        """The message to show if nobody replied: either no worker is running, or all serve a different model."""
         who = f"worker {self.order.instance}" if self.order.instance else None
         if self.other_models:
             served = ", ".join(sorted(self.other_models))
@@ -48,7 +48,7 @@ class OrderStatus:
 
     @property
     def unwilling(self) -> dict[str, str]:
-        """Instance → why it refused the ping."""
+        """The reason given by each worker that rejected the ping, keyed by instance name."""
         return {name: reply.detail for name, reply in self.called.items() if not reply.ok}
 
     @property
@@ -58,12 +58,12 @@ class OrderStatus:
 
     @property
     def refused(self) -> bool:
-        """Whether nothing was changed because workers refuse commands from this user."""
+        """Whether a registry change was abandoned because some workers reject commands from this user."""
         return bool(self.unwilling) and self.order.changes
 
     @property
     def unproven(self) -> dict[str, str]:
-        """Instance → why it has not proven that it can serve the version."""
+        """The reason why validation of the version failed or timed out, for each affected worker."""
         if self.proofs is None:
             return {}
         silent = {name: "did not prove the version in time" for name in self.willing if name not in self.proofs}
@@ -71,7 +71,7 @@ class OrderStatus:
 
     @property
     def stopped(self) -> bool:
-        """Whether the order ended before workers got the command: refused, or the version not proven."""
+        """Whether the command was aborted before the broadcast, because authorisation or validation failed."""
         return self.refused or (bool(self.unproven) and self.change is None)
 
     @property
@@ -81,17 +81,17 @@ class OrderStatus:
 
     @property
     def complaints(self) -> dict[str, str]:
-        """Instance → how its reply disagrees with the order."""
+        """A description of the problem for each worker that did not reach the requested state."""
         if self.stopped:
             return self.unwilling | self.unproven
         parts = self._expected_parts()
-        found = {name: _complaint(self.order.command, reply, parts) for name, reply in self.replies.items()}
-        found |= dict.fromkeys(filter(is_duplicate, self.replies), SHARED_NAME)
-        return self.unwilling | {name: complaint for name, complaint in found.items() if complaint is not None}
+        problems = {name: _complaint(self.order.command, reply, parts) for name, reply in self.replies.items()}
+        problems |= dict.fromkeys(filter(is_duplicate, self.replies), SHARED_NAME)
+        return self.unwilling | {name: complaint for name, complaint in problems.items() if complaint is not None}
 
     @property
     def agreed(self) -> bool:
-        """Whether every worker that answered the ping did what was ordered."""
+        """Whether every worker that replied to the ping carried out the command."""
         return bool(self.replies) and not self.missing and not self.complaints and self.reverted is None
 
     @property
@@ -105,13 +105,13 @@ class OrderStatus:
         if self.change is not None:
             return self.change.parts
         replies = [reply for reply in self.replies.values() if reply.ok]
-        # Most workers may serve something else than the registry names: the one that follows it is right.
-        parts = [(self.order.command == "info" and reply.named) or parts_of(reply) for reply in replies]
-        common = Counter(tuple(sorted(one.items())) for one in parts)
+        # For `info`, compare with the registry, because the majority of workers may serve the wrong versions.
+        parts = [reply.named if self.order.command == "info" and reply.named else parts_of(reply) for reply in replies]
+        common = Counter(tuple(sorted(roles.items())) for roles in parts)
         return dict(common.most_common(1)[0][0]) if common else None
 
     def document(self) -> dict[str, Any]:
-        """The JSON document of `--json`."""
+        """Return the status as the JSON document that `--json` prints."""
         complaints, reverted = self.complaints, list(self.reverted.messages) if self.reverted else []
         return {
             "order": self.order.title,
@@ -120,7 +120,7 @@ class OrderStatus:
             "agreed": self.agreed,
             "registry": list(self.change.messages) if self.change else [],
             "reverted": reverted,
-            "put_back": reverted,  # Its first name.
+            "put_back": reverted,  # The field's original name, kept for compatibility.
             "expected": self.change.parts if self.change else None,
             "workers": [
                 reply.model_dump(exclude={"command_id", "command", "figures"})
@@ -136,12 +136,12 @@ class OrderStatus:
 
 
 def parts_of(reply: CommandReply) -> dict[str, str]:
-    """Role (production, canary, shadow) → version that a worker serves."""
+    """Return the version that a worker serves in each role (production, canary, shadow)."""
     return {served.alias.lower(): served.version for served in reply.serving}
 
 
 def rollbacks_of(replies: Replies) -> list[Rollback]:
-    """The rollbacks that workers report, one for each version of each model."""
+    """Return the rollbacks that the workers report, without duplicates."""
     found: dict[tuple[str, str], Rollback] = {}
     for _, reply in sorted(replies.items()):
         model = reply.serving[0].name if reply.serving else ""
@@ -151,7 +151,7 @@ def rollbacks_of(replies: Replies) -> list[Rollback]:
 
 
 def difference(reply: CommandReply) -> str | None:
-    """How the versions a worker serves differ from those the registry named when it last looked; None = they agree."""
+    """Describe how a worker's versions differ from its last view of the registry. Return None if they match."""
     if reply.named is None or reply.named == parts_of(reply):
         return None
     return f"the registry names {listed(reply.named)}; it serves {listed(parts_of(reply))}"
@@ -173,10 +173,10 @@ def _complaint(command: str, reply: CommandReply, parts: Mapping[str, str] | Non
 
 
 def _known(parts: Mapping[str, str]) -> dict[str, str]:
-    """Without the roles of newer releases."""
+    """Return the role-to-version mapping without roles that this release does not know."""
     return {part: version for part, version in parts.items() if part in {PRODUCTION, CANARY, SHADOW}}
 
 
 def listed(parts: Mapping[str, str]) -> str:
-    """Format roles and versions for people."""
+    """Format a role-to-version mapping as text, such as `production 3, canary 4`."""
     return ", ".join(f"{part} {version}" for part, version in parts.items()) or "nothing"

@@ -1,4 +1,4 @@
-"""Figures on how jobs fared while the model version changed, measured from `heimdall.events`."""
+"""Error and latency statistics of jobs during a model swap, measured from `heimdall.events`."""
 
 import asyncio
 import time
@@ -17,21 +17,21 @@ from heimdall.wire import events
 BASELINE_S: Final = 5.0
 """Time over which latencies are measured before the promotion."""
 AFTERMATH_S: Final = 1.0
-"""Time after the fleet agrees in which a job still counts as one during the change."""
+"""Time for which jobs are still attributed to a swap after all workers have switched."""
 
 
 @dataclass(frozen=True, slots=True)
 class SwapFigures:
-    """Figures of one or more changes; None = not observable where they were taken.
+    """Job statistics over one or more model swaps. A field is None if it could not be measured.
 
     Attributes:
-        jobs: all jobs, answered or not.
-        lost: jobs without an answer.
-        refused: jobs that the broker refused.
-        errors: jobs answered with an error.
-        mixed: answers not computed by exactly the one version they name.
-        p99_ratio: 99th percentile of latency during the changes, divided by that before.
-        rss_growth: of the worker whose memory grew most; 0.1 = 10 %.
+        jobs: total number of jobs.
+        lost: number of jobs that got no reply.
+        refused: number of jobs that the broker rejected.
+        errors: number of jobs that ended in an error.
+        mixed: number of results not computed solely by the model version that they name.
+        p99_ratio: 99th-percentile latency during the swaps, divided by the value before them.
+        rss_growth: largest relative memory growth of any worker (0.1 means 10 %).
     """
 
     swaps: int
@@ -45,11 +45,11 @@ class SwapFigures:
 
     @property
     def clean(self) -> bool:
-        """Whether no job was lost, refused, answered with an error or mixed, as far as observable."""
+        """Whether no lost, rejected, failed or mixed-version job was observed."""
         return not (self.lost or self.refused or self.errors or self.mixed)
 
     def line(self) -> str:
-        """The figures in a line; `-` = not observable."""
+        """Format the statistics as one line, with `-` for values that could not be measured."""
         growth = "-" if self.rss_growth is None else f"{100 * self.rss_growth:+.1f}%"
         ratio = "-" if self.p99_ratio is None else f"{self.p99_ratio:.2f}"
         lost, refused = ("-" if value is None else value for value in (self.lost, self.refused))
@@ -60,7 +60,7 @@ class SwapFigures:
 
 
 def p99_ratio(during: Sequence[float], before: Sequence[float]) -> float | None:
-    """99th percentile of `during` divided by that of `before`; None if either is empty or the latter is 0."""
+    """Return the ratio of the 99th percentiles of `during` and `before`, or None if it is undefined."""
     if not during or not before:
         return None
     base = float(np.percentile(before, 99))
@@ -69,12 +69,12 @@ def p99_ratio(during: Sequence[float], before: Sequence[float]) -> float | None:
 
 @dataclass(frozen=True, slots=True)
 class Seen:
-    """One event.
+    """Summary of one received job event.
 
     Attributes:
-        at: `time.monotonic()`.
-        versions: versions that it names; empty for an error.
-        total_ms: time the worker spent on the job; None for an error and for a sample of a batch job.
+        at: time of reception, from `time.monotonic()`.
+        versions: the model versions named in the event. Empty for an error.
+        total_ms: time that the worker spent on the job. None for errors and for samples of a batch job.
     """
 
     at: float
@@ -89,7 +89,7 @@ class LiveReport:
     seen: list[Seen]
 
     async def baseline(self) -> float:
-        """Measure latencies for `BASELINE_S`. Returns the time at which the promotion may begin."""
+        """Collect baseline latencies for `BASELINE_S` seconds, then return the current monotonic time."""
         await asyncio.sleep(BASELINE_S)
         return time.monotonic()
 
@@ -116,7 +116,7 @@ class LiveReport:
 
 @asynccontextmanager
 async def follow_events(url: str) -> AsyncIterator[LiveReport]:
-    """Subscribe to results.
+    """Subscribe to job events, and yield the report that collects them.
 
     Raises:
         BrokerUnreachable: the broker cannot be reached.

@@ -1,4 +1,4 @@
-"""Terminal output of `heimdall ctl`: changes of the registry, and a table of workers that fills as they reply."""
+"""Terminal output of `heimdall ctl`: the registry changes, and a live table of the workers' replies."""
 
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager, nullcontext
@@ -16,9 +16,10 @@ from worker.commands.ctl.status import OrderStatus, listed, parts_of, rollbacks_
 
 @contextmanager
 def live(console: Console, *, wanted: bool) -> Iterator[Watch]:
-    """Show the status live on a terminal; elsewhere show only warnings until the order has ended.
+    """Yield a callback that displays a command's progress.
 
-    If the order ends early, such as by Ctrl-C, standard error says what it has changed in the registry.
+    A terminal gets a live table, and other outputs get only warnings. If the command is interrupted, for example by
+    Ctrl-C, the registry changes made so far are printed to standard error.
     """
     display = Live(console=console, transient=True) if wanted and console.is_terminal else None
     latest: list[OrderStatus] = []
@@ -42,7 +43,7 @@ def live(console: Console, *, wanted: bool) -> Iterator[Watch]:
 
 
 def show_warnings(warnings: Iterable[str], console: Console) -> None:
-    """Print what the operator should know before a change."""
+    """Print warnings about a change before it is made."""
     for warning in warnings:
         console.print(Text(f"warning: {warning}", "yellow"), soft_wrap=True)
 

@@ -1,4 +1,4 @@
-"""What `heimdall dead` does on the broker: find, replay, drop."""
+"""The broker operations behind `heimdall dead`: find, replay and drop dead letters."""
 
 from collections import Counter
 from collections.abc import Awaitable, Callable, Sequence
@@ -16,12 +16,12 @@ ResultT = TypeVar("ResultT")
 
 @dataclass(frozen=True, slots=True)
 class Matches:
-    """The letters that match a selection.
+    """The dead letters that match a filter.
 
     Attributes:
-        letters: oldest first, up to the limit.
-        matched: number of letters that match, with those over the limit.
-        in_queue: number of letters read.
+        letters: the matching dead letters, oldest first, up to the limit.
+        matched: total number of matches, including those beyond the limit.
+        in_queue: number of dead letters that were read.
     """
 
     letters: list[Letter]
@@ -29,7 +29,7 @@ class Matches:
     in_queue: int
 
     def document(self) -> dict[str, Any]:
-        """The JSON document of `--json`."""
+        """Return the matches as the JSON document that `--json` prints."""
         return {
             "letters": [letter.document() for letter in self.letters],
             "counts": dict(Counter(letter.code for letter in self.letters)),
@@ -40,7 +40,7 @@ class Matches:
 
 
 async def find(url: str, selection: Selection, limit: int) -> Matches:
-    """Find the matching letters; the queue stays as it is."""
+    """Return the matching dead letters without removing them from the queue."""
 
     async def look(dead: DeadLetters) -> Matches:
         letters = [held.letter async for held in dead.read() if held.letter in selection]
@@ -50,7 +50,7 @@ async def find(url: str, selection: Selection, limit: int) -> Matches:
 
 
 async def find_bodies(url: str, job_id: str) -> list[tuple[Letter, bytes]]:
-    """Find the letters of one job, with their bodies; the queue stays as it is."""
+    """Return a job's dead letters and their bodies, without removing them from the queue."""
 
     async def look(dead: DeadLetters) -> list[tuple[Letter, bytes]]:
         return [(held.letter, held.body) async for held in dead.read() if held.letter.job_id == job_id]
@@ -61,7 +61,7 @@ async def find_bodies(url: str, job_id: str) -> list[tuple[Letter, bytes]]:
 async def replay(  # noqa: PLR0913 - a command's options
     url: str, redis_url: str, selection: Selection, limit: int, *, new_id: bool, routing_key: str | None
 ) -> list[Replayed]:
-    """Replay the matching letters; see `worker.commands.dead.replay`.
+    """Republish the jobs of the matching dead letters, as described in `worker.commands.dead.replay`.
 
     Raises:
         CaptureError: a URL is not valid.
@@ -84,7 +84,10 @@ async def replay(  # noqa: PLR0913 - a command's options
 
 
 async def drop(url: str, selection: Selection, limit: int, agree: Callable[[Matches], Awaitable[bool]]) -> list[Letter]:
-    """Remove the matching letters if `agree`, which is given them, returns true. They are held until it does."""
+    """Delete the matching dead letters if the `agree` callback confirms, and return the deleted ones.
+
+    The messages stay unacknowledged while the callback runs.
+    """
 
     async def work(dead: DeadLetters) -> list[Letter]:
         matching = {held.place: held.letter async for held in dead.read() if held.letter in selection}
@@ -99,7 +102,7 @@ async def drop(url: str, selection: Selection, limit: int, agree: Callable[[Matc
 
 
 def replay_document(done: Sequence[Replayed]) -> dict[str, Any]:
-    """The JSON document of `heimdall dead replay --json`."""
+    """Return the JSON document that `heimdall dead replay --json` prints."""
     return {
         "counts": {str(result): sum(replayed.result is result for replayed in done) for result in ReplayResult},
         "letters": [
@@ -117,12 +120,15 @@ def replay_document(done: Sequence[Replayed]) -> dict[str, Any]:
 
 
 def all_gone(done: Sequence[Replayed]) -> bool:
-    """Whether no letter was kept."""
+    """Return whether the replay removed all selected messages from the dead-letter queue."""
     return all(replayed.result is not ReplayResult.KEPT for replayed in done)
 
 
 async def _with_letters(url: str, work: Callable[[DeadLetters], Awaitable[ResultT]]) -> ResultT:
-    """Run `work` on the dead letters. If the broker fails to deliver one, hold such letters by AMQP 1.0 and retry."""
+    """Open the dead-letter queue and run `work` on it.
+
+    If the broker cannot deliver some messages over AMQP 0-9-1, fetch them over AMQP 1.0 and run `work` again.
+    """
     try:
         async with open_dead_letters(url) as dead:
             return await work(dead)

@@ -1,9 +1,9 @@
-"""Hold letters that RabbitMQ cannot deliver by AMQP 0-9-1, so that the letters behind them can be read.
+"""Read dead letters that RabbitMQ cannot deliver over AMQP 0-9-1, so that they do not block the queue.
 
-Such a letter has an application property of a type that AMQP 0-9-1 does not have (uuid, char, in some releases
-decimal). The broker fails to deliver it and closes the connection (541), but can deliver it by AMQP 1.0. So all letters
-are taken by AMQP 1.0 first; those with such properties are kept, and the others return in order for a reader with
-0-9-1.
+Such a message has an application property of a type that AMQP 0-9-1 lacks (uuid, char, in some releases decimal).
+Delivering it closes the connection with code 541, but works over AMQP 1.0. This module therefore receives the whole
+queue over AMQP 1.0 and holds the affected messages unsettled. It requeues the remaining messages in order, for the
+normal AMQP 0-9-1 reader.
 """
 
 from collections.abc import AsyncIterator
@@ -19,7 +19,7 @@ from worker.commands.dead.amqp10.message import Amqp10Message, read_message
 from worker.commands.dead.letter import Letter, read_letter, unreadable
 
 ROUND: Final = 32
-"""Up to this number, letters returned by one command keep their order; see `worker.commands.dead.queue`."""
+"""Largest number of messages that keep their order when requeued together (see `worker.commands.dead.queue`)."""
 
 
 class Amqp10Letters:
@@ -28,54 +28,54 @@ class Amqp10Letters:
     def __init__(self, receiver: Amqp10Receiver) -> None:
         self._receiver = receiver
         self.seen = 0
-        """Number of letters in the queue."""
+        """Number of messages received from the dead-letter queue."""
         self.held: dict[int, tuple[Letter, bytes]] = {}
-        """Held letters, each with its body, by the tag that acknowledges them."""
+        """The unsettled dead letters and their bodies, keyed by delivery tag."""
 
     async def collect(self, limit: int) -> None:
-        """Take the letters in the queue, keep those that AMQP 0-9-1 cannot represent, and return the others.
+        """Receive the dead letters, hold those that AMQP 0-9-1 cannot represent, and requeue the rest.
 
-        Bodies of the others are not kept, because the queue may exceed the memory.
+        The bodies of requeued messages are discarded, because the whole queue may not fit into memory.
         """
         ordinary: list[int] = []
         while self.seen < limit and (taken := await self._receiver.take(min(ROUND, limit - self.seen))):
             self.seen += len(taken)
-            ordinary += [one.delivery_id for one in taken if not self._keep(one)]
+            ordinary += [received.delivery_id for received in taken if not self._keep(received)]
         for first, last in ranges(ordinary, ROUND):
             self._receiver.release(first, last)
         await self._receiver.flush()
 
     def letters(self) -> list[tuple[Letter, bytes, int]]:
-        """The held letters, each with its body and tag."""
+        """Return each unsettled dead letter with its body and delivery tag."""
         return [(letter, body, tag) for tag, (letter, body) in self.held.items()]
 
     async def acknowledge(self, tag: int) -> None:
-        """Remove a letter from the queue permanently."""
+        """Remove a dead letter from the queue permanently."""
         self._receiver.accept(tag)
         await self._receiver.flush()
         del self.held[tag]
 
     async def close(self) -> None:
-        """Return the held letters."""
+        """Requeue all dead letters that are still unsettled."""
         for first, last in ranges(list(self.held), ROUND):
             self._receiver.release(first, last)
         self.held.clear()
         await self._receiver.flush()
 
-    def _keep(self, one: Received) -> bool:
+    def _keep(self, received: Received) -> bool:
         try:
-            message = read_message(one.octets)
+            message = read_message(received.octets)
         except Exception as error:  # One malformed letter must not hide the others.
-            self.held[one.delivery_id] = unreadable(one.octets, error), b""
+            self.held[received.delivery_id] = unreadable(received.octets, error), b""
             return True
         if message.foreign:
-            self.held[one.delivery_id] = _letter(message), message.body
+            self.held[received.delivery_id] = _letter(message), message.body
         return bool(message.foreign)
 
 
 @asynccontextmanager
 async def open_amqp10_letters(url: str, limit: int) -> AsyncIterator[Amqp10Letters]:
-    """Hold the letters that AMQP 0-9-1 cannot represent until the block ends.
+    """Receive the dead letters that AMQP 0-9-1 cannot represent, and hold them during the `with` block.
 
     Raises:
         BrokerUnreachable: the broker does not support AMQP 1.0, refuses the login, or the connection was lost.
@@ -93,7 +93,7 @@ async def open_amqp10_letters(url: str, limit: int) -> AsyncIterator[Amqp10Lette
 
 
 def ranges(numbers: list[int], longest: int) -> list[tuple[int, int]]:
-    """Split numbers into runs of consecutive ones, at most `longest` long: first and last of each. Pure."""
+    """Group consecutive numbers into runs of at most `longest`, and return each run as (first, last)."""
     runs: list[tuple[int, int]] = []
     for number in numbers:
         first, last = runs[-1] if runs else (number, number - 2)

@@ -1,4 +1,4 @@
-"""`heimdall dead`: inspect failed jobs, replay them after a fix, or drop them."""
+"""`heimdall dead`: inspect, replay or drop failed jobs."""
 
 import asyncio
 from collections.abc import Coroutine, Sequence
@@ -43,12 +43,12 @@ def list_(
     json: o.AsJson = False,
 ) -> None:
     """List failed jobs and why they failed."""
-    found = _run(actions.find(url, _known(o.selection(None, code, since), url), limit))
-    _warn_of_newer(found.letters)
+    matches = _run(actions.find(url, _check_codes(o.selection(None, code, since), url), limit))
+    _warn_of_newer(matches.letters)
     if json:
-        _print_json(found.document())
+        _print_json(matches.document())
         return
-    view.show_list(found.letters, matched=found.matched, in_queue=found.in_queue, console=stdout())
+    view.show_list(matches.letters, matched=matches.matched, in_queue=matches.in_queue, console=stdout())
 
 
 @app.command()
@@ -87,8 +87,8 @@ def replay(  # noqa: PLR0913 - a command's options
     redis_url: o.RedisUrl = o.DEFAULT_REDIS_URL,
     json: o.AsJson = False,
 ) -> None:
-    """Publish failed jobs again, after a fix. Deletes their stored errors, never a result."""
-    selected = _known(o.deliberate(o.selection(jobs, code, since), everything=everything), url)
+    """Publish failed jobs again. Deletes their stored errors, but never a stored result."""
+    selected = _check_codes(o.deliberate(o.selection(jobs, code, since), everything=everything), url)
     done = _run(actions.replay(url, redis_url, selected, limit, new_id=new_id, routing_key=routing_key))
     if json:
         _print_json(actions.replay_document(done))
@@ -109,8 +109,8 @@ def drop(  # noqa: PLR0913 - a command's options
     url: o.Url = o.DEFAULT_URL,
     json: o.AsJson = False,
 ) -> None:
-    """Delete letters permanently. Stored outcomes stay."""
-    selected = _known(o.deliberate(o.selection(jobs, code, since), everything=everything), url)
+    """Delete dead letters permanently. Outcomes stored in Redis are kept."""
+    selected = _check_codes(o.deliberate(o.selection(jobs, code, since), everything=everything), url)
 
     async def agree(found: actions.Matches) -> bool:
         if not json:
@@ -136,7 +136,7 @@ def explain(  # noqa: PLR0913 - a command's options
     name: o.Name = o.DEFAULT_NAME,
     json: o.AsJson = False,
 ) -> None:
-    """Run a failed job again here, step by step in a child process, and show where it fails."""
+    """Rerun a failed job locally, step by step in a child process, and show where it fails."""
     letter, body = _letters_of(job, url)[-1]
     explanation = dead_explain.explain(letter, body, Registry(tracking_uri, name), version, timeout)
     if json:
@@ -158,7 +158,7 @@ def _run(action: Coroutine[Any, Any, ResultT]) -> ResultT:
 
 
 def _letters_of(job: str, url: str) -> list[tuple[Letter, bytes]]:
-    """The dead letters of a job with their bodies, at least one."""
+    """Return a job's dead letters with their bodies. Exit with an error if there are none."""
     letters = _run(actions.find_bodies(url, job))
     if not letters:
         raise error_exit("dead", f"no dead letter of job {job}", ExitCode.FAILED)
@@ -166,8 +166,11 @@ def _letters_of(job: str, url: str) -> list[tuple[Letter, bytes]]:
     return letters
 
 
-def _known(selected: Selection, url: str) -> Selection:
-    """Refuse a code that would silently match nothing: this release does not know it, and no letter has it."""
+def _check_codes(selected: Selection, url: str) -> Selection:
+    """Return the selection after checking its error codes for typos.
+
+    A code is rejected if this release does not know it and no dead letter has it.
+    """
     if unknown := selected.codes.difference(CODES):
         silence_amqp()
         with suppress(HeimdallError, AMQPError):  # A newer worker may have written it.

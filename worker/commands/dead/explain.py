@@ -21,19 +21,19 @@ from worker.rollout.registry.client import Registry
 _DATA_BYTES: Final = 4 * 1024**3
 _CRASHES: Final = "crashes_worker"
 _MODEL: Final = "model"
-"""The first step that needs the model."""
+"""Name of the first rerun step that needs the model."""
 
 
 @dataclass(frozen=True, slots=True)
 class Explanation:
-    """The result of running the job again.
+    """The result of rerunning a failed job.
 
     Attributes:
-        version: of the model used; None if none was available.
-        missing: why no model was available; None if one was.
+        version: the model version used, or None if no model was available.
+        missing: the error that prevented fetching the model, if any.
         notes: further information for the user.
-        steps: in order, with their results; if the last one has none, the process died in it.
-        died: how the process died; None if it ended normally.
+        steps: the steps and their results, in order. A last step without a result is where the process died.
+        died: how the process died, or None if it ended normally.
     """
 
     letter: Letter
@@ -45,7 +45,7 @@ class Explanation:
 
     @property
     def code(self) -> str | None:
-        """The error code that the job would get now; None = it is located."""
+        """The error code that the job would get now, or None if it now succeeds."""
         if self.died is not None:
             return _CRASHES
         failed = [step for step in self.steps if step.get("ok") is False]
@@ -53,29 +53,29 @@ class Explanation:
 
     @property
     def undecided(self) -> bool:
-        """Whether the job passed the steps that need no model, and there was none for the others."""
+        """Whether the rerun was inconclusive because it reached the model step and no model was available."""
         return self.missing is not None and bool(self.steps) and self.steps[-1]["step"] == _MODEL
 
     @property
     def verdict(self) -> str:
-        """The result in a sentence."""
+        """A one-sentence summary of the rerun."""
         step = self.steps[-1]["step"] if self.steps else "start"
         if self.undecided:
             return "undecided: the job does not fail before the model is needed"
         if self.died is not None:
-            found = f"the model {self.died}, in the step {step}"
+            finding = f"the model {self.died}, in the step {step}"
         elif self.code is not None:
-            found = f"fails in the step {step}: {self.code}"
+            finding = f"fails in the step {step}: {self.code}"
         else:
-            found = f"is located by version {self.version}"
+            finding = f"is located by version {self.version}"
         if self.code == self.letter.code:
-            return f"reproduced: {found}"
+            return f"reproduced: {finding}"
         if self.code is None:
-            return f"not reproduced: run again, alone, the job {found}; replay it"
-        return f"the job {found}; originally, it was {self.letter.code}"
+            return f"not reproduced: run again, alone, the job {finding}; replay it"
+        return f"the job {finding}; originally, it was {self.letter.code}"
 
     def document(self) -> dict[str, Any]:
-        """The JSON document of `--json`."""
+        """Return the explanation as the JSON document that `--json` prints."""
         return {
             "job_id": self.letter.job_id,
             "code": self.letter.code,
@@ -91,12 +91,12 @@ class Explanation:
 
 
 def explain(letter: Letter, body: bytes, registry: Registry, version: str | None, timeout: float) -> Explanation:
-    """Run the job of a letter again.
+    """Rerun a dead-lettered job in a child process, and report the result of each step.
 
     Args:
-        body: of the job, as it was sent.
-        version: to use; None = the one in the letter, or production if it names none.
-        timeout: CPU time limit of the child process, seconds.
+        body: the job's original message body.
+        version: the model version to use. Defaults to the version that the job failed on, or else production.
+        timeout: CPU time limit of the child process, in seconds.
     """
     with (
         _model(registry, version or letter.model_version) as (record, directory, missing),
@@ -124,7 +124,10 @@ def explain(letter: Letter, body: bytes, registry: Registry, version: str | None
 def _model(
     registry: Registry, version: str | None
 ) -> Iterator[tuple[VersionRecord | None, Path | None, HeimdallError | None]]:
-    """Provide the version and its files, or the reason why not; the first steps do not need them."""
+    """Download a model version, and yield `(record, directory, error)`.
+
+    A failure is yielded instead of raised, because the first steps of a rerun work without a model.
+    """
     found: tuple[VersionRecord | None, Path | None, HeimdallError | None]
     with ExitStack() as kept:
         try:

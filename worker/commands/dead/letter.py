@@ -1,7 +1,7 @@
-"""A dead letter: which job failed, why, and what a replay publishes.
+"""Parse and filter dead-lettered jobs.
 
-Workers add `heimdall-*` headers to the letters they publish. Letters that the broker itself dead-letters carry only
-`x-death`.
+Dead letters published by a worker describe the failure in `heimdall-*` headers. Messages that the broker itself
+dead-letters carry only `x-death`.
 """
 
 import re
@@ -24,7 +24,10 @@ from heimdall.wire.time import NANOSECONDS, format_datetime_ns, parse_datetime_n
 from worker.jobs.encoding import decode_body, encoding_of
 
 REPLAYED_HEADERS: Final = frozenset(JOB_HEADERS) - {"deadline_ms"}
-"""Every header that workers read except the deadline: it has passed, and the replayed job would end as `expired`."""
+"""The job headers that a replay republishes.
+
+The deadline is excluded because it has passed, so the replayed job would fail as `expired`.
+"""
 
 _PREFIX: Final = "heimdall-"
 _UNFIT: Final = re.compile(r"[^A-Za-z0-9._-]")
@@ -38,17 +41,17 @@ _BROKER_REASONS: Final = {
 _KEPT_OF_ID: Final = 100
 _KEPT_OF_REASON: Final = 300
 DIAGNOSTICS_VERSION: Final = 1
-"""The latest format of diagnostics that is understood. Letters without a version have format 1."""
+"""Newest version of the diagnostic headers that this release can read. Unversioned headers count as 1."""
 MAX_DECODED_BYTES: Final = 64 * 2**20
 UNREADABLE: Final = "unreadable"
-"""Code given to a letter that cannot be parsed; it can still be dropped."""
+"""Error code shown for a dead letter that cannot be parsed. Such a message can still be dropped."""
 _UNKNOWN: Final = "unknown"
 CODES: Final = (
     *DEAD_CODES,
     *(f"{_BROKER}{reason}" for reason in (*_BROKER_REASONS, _UNKNOWN)),
     UNREADABLE,
 )
-"""Every code that this release gives to letters."""
+"""All error codes that a dead letter can have in this release."""
 _AGE: Final = re.compile(r"([0-9]+(?:\.[0-9]+)?)(s|m|h|d)")
 _SECONDS: Final = {"s": 1, "m": 60, "h": 3600, "d": 86_400}
 
@@ -58,18 +61,18 @@ class Letter:
     """One dead letter, without its body.
 
     Attributes:
-        job_id: None if the job had none.
-        code: from the error table, or `broker:` and the broker's reason if the broker dead-lettered the message.
-        reason: what went wrong, for people.
+        job_id: the job's ID, or None if it had none.
+        code: the error code, or `broker:` and the broker's reason if the broker dead-lettered the message.
+        reason: human-readable description of the failure.
         problem_reason: the problem's `reason`, a more exact cause than the code; None if it has none.
         publisher: user that published the job; None if unknown.
         failed_ns: Unix time in nanoseconds; None if unknown.
         body_bytes, body_digest: size and BLAKE3 digest of the body as it was sent.
-        input_digest: as in the job's outcome.
+        input_digest: digest of the job's input, as in the job's outcome.
         headers: the job's headers that a replay needs.
         diagnostics: further facts about the failure: model digest, other jobs in the batch, library versions.
-        diagnostics_version: version of their format.
-        reply_to: set only if the job has not been answered.
+        diagnostics_version: format version of `diagnostics`.
+        reply_to: the reply address, set only if the job has not been answered.
     """
 
     job_id: str | None
@@ -99,7 +102,7 @@ class Letter:
 
     @property
     def is_newer(self) -> bool:
-        """Whether its diagnostics have a format that this release does not know."""
+        """Whether the diagnostic headers use a newer format than this release knows."""
         return self.diagnostics_version > DIAGNOSTICS_VERSION
 
     @property
@@ -108,13 +111,13 @@ class Letter:
         return None if self.failed_ns is None else format_datetime_ns(self.failed_ns)
 
     def new_id(self) -> str:
-        """A new id for the same job. It is deterministic, so that a second replay is a repeat and not another job."""
+        """Return a new job ID for a replay. It is deterministic, so a second replay is recognised as a duplicate."""
         kept = _UNFIT.sub("_", self.job_id or "job")[:_KEPT_OF_ID]
         seed = "\0".join((self.job_id or "", self.body_digest, str(self.headers.get("sigmf", ""))))
         return f"{kept}.replay-{blake3(seed.encode()).hexdigest()[:12]}"
 
     def document(self) -> dict[str, Any]:
-        """The JSON document of `--json`."""
+        """Return the dead letter as the JSON document that `--json` prints."""
         return {
             "job_id": self.job_id,
             "code": self.code,
@@ -139,10 +142,10 @@ class Letter:
 
 
 def read_letter(message: AbstractIncomingMessage) -> Letter:
-    """Read a message of the dead-letter queue. Never raises; missing fields are None.
+    """Parse a message from the dead-letter queue. Missing fields become None, and no exception is raised.
 
-    If the broker dead-lettered the message (`x-death`), its `heimdall-*` headers are ignored: the job's publisher wrote
-    them. The publisher is then the user that the broker validated, or unknown.
+    If the broker dead-lettered the message (`x-death`), any `heimdall-*` headers came from the job's publisher and are
+    not trusted. The publisher is then taken from the broker-validated `user_id`, if present.
     """
     try:
         return _read(message)
@@ -151,7 +154,7 @@ def read_letter(message: AbstractIncomingMessage) -> Letter:
 
 
 def unreadable(body: bytes, error: Exception, job_id: str | None = None) -> Letter:
-    """The letter of a message that cannot be parsed. It can be dropped, but not replayed."""
+    """Return a placeholder `Letter` for an unparsable message, which can be dropped but not replayed."""
     return Letter(
         job_id=job_id if is_job_id(job_id) else None,
         code=UNREADABLE,
@@ -197,12 +200,12 @@ def _read(message: AbstractIncomingMessage) -> Letter:
 
 
 def is_job_id(text: str | None) -> bool:
-    """Whether a worker would take it."""
+    """Return whether `text` is a valid job ID."""
     return text is not None and JOB_ID.fullmatch(text) is not None
 
 
 def decompressed(body: bytes, content_encoding: str | None) -> bytes:
-    """A job's body without compression; unchanged if it is damaged, or larger than `MAX_DECODED_BYTES`."""
+    """Decompress a job's body. Return it unchanged if it is corrupt or would exceed `MAX_DECODED_BYTES`."""
     try:
         encoding = encoding_of(content_encoding)
         return body if encoding is None else decode_body(body, encoding, MAX_DECODED_BYTES)
@@ -223,7 +226,7 @@ def _input_digest(message: AbstractIncomingMessage, publisher: str | None, heade
 
 
 def _claimed_digest(headers: Mapping[str, Any]) -> bytes | None:
-    """The digest that stands for the body of a job with a claim; None where there is no valid one."""
+    """Return the external dataset's digest from the job's `claim` header, or None if it is missing or invalid."""
     try:
         return claimed_digest(CLAIM_HEADER.validate_json(str(headers.get("claim") or "")))
     except ValidationError:
@@ -259,7 +262,7 @@ def _first(values: Any) -> str | None:
 
 
 def _text(value: Any) -> Any:
-    """Some clients send text as bytes."""
+    """Decode a header value if it is bytes, since some clients send text that way."""
     return value.decode(errors="replace") if isinstance(value, bytes) else value
 
 
@@ -269,7 +272,7 @@ def _optional(value: Any) -> str | None:
 
 @dataclass(frozen=True, slots=True)
 class Selection:
-    """A filter: a letter must meet every condition given.
+    """A filter for dead letters. A message matches if it meets all the given conditions.
 
     Attributes:
         since_ns: Unix time in nanoseconds; letters without a time of failure never match.
@@ -281,7 +284,7 @@ class Selection:
 
     @property
     def everything(self) -> bool:
-        """Whether no condition is given."""
+        """Whether the filter has no conditions, and so matches every dead letter."""
         return not (self.jobs or self.codes or self.since_ns is not None)
 
     def __contains__(self, letter: Letter) -> bool:
@@ -293,10 +296,10 @@ class Selection:
 
 
 def since(text: str, now_ns: Callable[[], int] = time.time_ns) -> int:
-    """An instant, RFC 3339, or an age such as `90s`, `30m`, `2h`, `7d`; Unix time in nanoseconds.
+    """Convert an RFC 3339 timestamp, or an age such as `90s`, `30m`, `2h` or `7d`, to Unix nanoseconds.
 
     Raises:
-        ValueError: neither.
+        ValueError: the text is neither a timestamp nor an age.
     """
     age = _AGE.fullmatch(text)
     if age is not None:

@@ -1,4 +1,4 @@
-"""What the commands of `heimdall dead` ask of the user: options, and the confirmation."""
+"""Command-line options and the confirmation prompt of `heimdall dead`."""
 
 import asyncio
 import select
@@ -62,7 +62,7 @@ def selection(jobs: Sequence[str] | None, codes: Sequence[str] | None, when: str
 
 
 def deliberate(selected: Selection, *, everything: bool) -> Selection:
-    """Return the selection; refuse one that matches every letter without --all."""
+    """Return the selection after checking that the user gave either a filter or --all, but not both."""
     if selected.everything != everything:
         raise typer.BadParameter(
             "give JOBs, --code or --since to choose letters, or --all for every letter, but not both"
@@ -74,13 +74,13 @@ __all__ = ["DEFAULT_NAME", "DEFAULT_TRACKING_URI", "DEFAULT_URL", "AsJson", "Nam
 
 
 async def confirmed(question: str, *, err: bool) -> bool:
-    """Ask whether to do something. Only `y` and `yes` mean that; no input means no.
+    """Ask a yes/no question, and return True only for `y` or `yes`.
 
-    A thread that reads standard input cannot be cancelled, and Python waits for it at exit. So the input is only read
-    once there is some: until then, heartbeats continue and Ctrl-C works.
+    Standard input is polled, so that heartbeats continue and Ctrl-C works during the wait. A blocking read in a thread
+    could not be cancelled, and would keep Python from exiting.
 
     Args:
-        err: ask on standard error.
+        err: whether to print the question to standard error.
     """
     typer.echo(f"{question} [y/N]: ", nl=False, err=err)
     while not _has_input():  # noqa: ASYNC110 - not every file can be awaited
@@ -92,7 +92,7 @@ async def confirmed(question: str, *, err: bool) -> bool:
 
 
 def _has_input() -> bool:
-    """Whether standard input has a line, or has ended."""
+    """Return whether standard input can be read without blocking."""
     try:
         return bool(select.select([sys.stdin], [], [], 0)[0])
     except (OSError, TypeError, ValueError):  # It is closed, or not a file.

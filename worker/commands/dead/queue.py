@@ -1,12 +1,13 @@
-"""Read `heimdall.dead` without losing or reordering letters.
+"""Read the dead-letter queue `heimdall.dead` without losing or reordering messages.
 
-Letters are delivered but not acknowledged, so the broker keeps them whatever happens to this process. At the end, the
-remaining ones are returned. Only as many letters are read as there were at the start, so new ones (from a replayed job
-that fails again) cannot keep a reader busy forever.
+Messages are received but not acknowledged, so the broker keeps them even if this process dies. At the end, the
+remaining messages are requeued. Only as many are read as the queue held at the start, so replayed jobs that fail again
+cannot keep a reader busy for ever.
 
-They are read in rounds of 32, each with its own channel and consumer, because of two properties of the broker:
-a quorum queue requeues messages in the order of an Erlang map, which preserves their order only up to 32
-keys; and a channel with 32 pending acknowledgements delays further ones, and loses them when it closes.
+Messages are read in rounds of 32, each with its own channel and consumer, for two reasons:
+
+- A quorum queue requeues messages in the order of an Erlang map, which preserves order only up to 32 keys.
+- A channel with 32 pending acknowledgements delays further acknowledgements, and loses them when it closes.
 """
 
 import asyncio
@@ -28,21 +29,24 @@ from worker.commands.dead.amqp10_fallback import ROUND, Amqp10Letters
 from worker.commands.dead.letter import Letter, read_letter
 
 MAX_LETTERS: Final = ROUND * 2000
-"""Maximum number of letters per reader, since a connection has 2047 channels."""
+"""Maximum number of dead letters that one reader can hold.
+
+Every 32 messages need their own channel, and a connection has at most 2047 channels.
+"""
 _STEP_TIMEOUT_S: Final = 15.0
 _QUIET_S: Final = 2.0
-"""A letter that does not arrive within this time is held by another reader."""
+"""Time to wait for an expected dead letter before assuming that another reader holds it."""
 _LOOK_AGAIN_S: Final = 0.02
 _LOST: Final = f"letters that were not yet acknowledged are still in {DEAD}, but the connection was lost"
 
 
 class Undeliverable(BrokerUnreachable):
-    """The broker could not deliver a letter by AMQP 0-9-1, and closed the connection."""
+    """Raised when the broker closes the connection because it cannot deliver a message over AMQP 0-9-1."""
 
 
 @dataclass(frozen=True, slots=True)
 class DeliveryKey:
-    """Identifies a held letter by its round and delivery tag."""
+    """Identifies an unacknowledged dead letter by its channel index (`round`) and delivery tag."""
 
     round: int
     tag: int
@@ -50,11 +54,11 @@ class DeliveryKey:
 
 @dataclass(frozen=True, slots=True)
 class Held:
-    """A letter that this reader holds.
+    """A dead letter that has been received but not acknowledged.
 
     Attributes:
-        letter: without its body.
-        place: to acknowledge it.
+        letter: the parsed metadata.
+        place: the key with which the message is acknowledged.
     """
 
     letter: Letter
@@ -64,13 +68,13 @@ class Held:
 
 @dataclass(slots=True)
 class _Round:
-    """A channel and the tags of the letters held on it. Bodies are not kept: the queue may exceed the memory."""
+    """A channel and the tags of its unacknowledged dead letters. Bodies are not kept, to save memory."""
 
     channel: AbstractChannel
     held: set[int] = field(default_factory=set)
 
     async def take(self, count: int) -> list[AbstractIncomingMessage]:
-        """Take up to `count` letters; fewer if other readers hold some."""
+        """Receive up to `count` dead letters. Fewer arrive if other readers hold some of them."""
         arrived: asyncio.Queue[AbstractIncomingMessage] = asyncio.Queue()
         await self.channel.set_qos(prefetch_count=count, timeout=_STEP_TIMEOUT_S)
         queue = await self.channel.get_queue(DEAD, ensure=False)
@@ -86,13 +90,16 @@ class _Round:
         return messages
 
     async def acknowledge(self, tag: int) -> None:
-        """Remove a letter from the queue permanently."""
+        """Remove a dead letter from the queue permanently."""
         underlay = await self.channel.get_underlay_channel()
         await underlay.basic_ack(tag)
         self.held.discard(tag)
 
     async def close(self) -> None:
-        """Return the held letters. The broker confirms this after processing all earlier acknowledgements."""
+        """Requeue the unacknowledged dead letters and close the channel.
+
+        The broker confirms the close only after it has processed all earlier acknowledgements.
+        """
         if self.channel.is_closed:
             return
         if self.held:
@@ -108,7 +115,7 @@ class DeadLetters:
     def __init__(self, connection: AbstractConnection, ready: int, amqp10: Amqp10Letters | None) -> None:
         self.connection = connection
         self.ready = ready
-        """Number of letters at the start, without those held by other readers."""
+        """Number of dead letters in the queue at the start, excluding any held by other readers."""
         self.fetched = 0
         self._amqp10 = amqp10
         self._rounds: list[_Round | Amqp10Letters] = [amqp10] if amqp10 else []
@@ -117,9 +124,11 @@ class DeadLetters:
         connection.close_callbacks.add(self._on_closed)
 
     async def read(self) -> AsyncIterator[Held]:
-        """Yield all letters, first those held by AMQP 1.0, then oldest first. They are held until settled or returned.
+        """Yield all dead letters without acknowledging them.
 
-        Do not stop early and then read again: letters returned from a partial reading go to the end of the queue.
+        Messages received over AMQP 1.0 come first. The rest follow from oldest to newest.
+
+        Do not stop early and then read again: messages requeued after a partial read go to the end of the queue.
 
         Raises:
             Undeliverable: the broker cannot deliver a letter. All unacknowledged letters are back in the queue.
@@ -142,7 +151,7 @@ class DeadLetters:
                 )
 
     async def acknowledge(self, places: Iterable[DeliveryKey]) -> None:
-        """Remove letters from the queue permanently.
+        """Remove dead letters from the queue permanently.
 
         Raises:
             BrokerUnreachable: the connection was lost; they are still in the queue.
@@ -153,7 +162,7 @@ class DeadLetters:
                 self._acknowledged += 1
 
     async def close(self) -> None:
-        """Return the held letters, oldest first, and wait until all are in the queue."""
+        """Requeue the unacknowledged dead letters, oldest first, and wait until they are back in the queue."""
         if self._lost:
             return  # The broker returns them itself.
         for round_ in self._rounds:
@@ -182,7 +191,7 @@ async def open_dead_letters(url: str, amqp10: Amqp10Letters | None = None) -> As
     """Open the dead-letter queue of a broker's virtual host.
 
     Args:
-        amqp10: letters of the same queue that are already held, to be handled with the others.
+        amqp10: dead letters already received over AMQP 1.0, which the reader should include.
 
     Raises:
         CaptureError: the URL is not valid.
@@ -205,7 +214,7 @@ async def open_dead_letters(url: str, amqp10: Amqp10Letters | None = None) -> As
 
 
 async def _count(connection: AbstractConnection, at_least: int) -> int:
-    """Count the letters in the queue, waiting until there are `at_least` as many.
+    """Return the length of the dead-letter queue, after waiting briefly for it to reach `at_least`.
 
     Closing a channel is not enough: RabbitMQ 4.3 may take another second to requeue thousands of letters.
     """
@@ -213,7 +222,7 @@ async def _count(connection: AbstractConnection, at_least: int) -> int:
     async with connection.channel(publisher_confirms=False) as channel:
         while True:
             queue = await channel.declare_queue(DEAD, passive=True, timeout=_STEP_TIMEOUT_S)
-            found = queue.declaration_result.message_count or 0
-            if found >= at_least or time.monotonic() > deadline:
-                return found
+            count = queue.declaration_result.message_count or 0
+            if count >= at_least or time.monotonic() > deadline:
+                return count
             await asyncio.sleep(_LOOK_AGAIN_S)

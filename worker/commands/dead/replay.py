@@ -1,9 +1,10 @@
-"""Replay dead letters, in an order of steps that loses none of them in a crash.
+"""Replay dead letters in a crash-safe order.
 
-delete the stored error → publish the job, confirmed and routed → acknowledge the letter
+1. Delete the job's stored error, provided that it belongs to the same input.
+2. Publish the job, and wait for the broker to confirm that it reached a queue.
+3. Acknowledge the dead letter.
 
-Workers repeat a stored outcome instead of computing the job again. A replay would therefore get the old error back, so
-that error is deleted first, and only if it belongs to this input.
+Without the first step, workers would treat the replay as a duplicate and reply with the old error.
 """
 
 import asyncio
@@ -38,12 +39,12 @@ return left_ms
 """
 _CHANGED: Final = -1  # PTTL also returns -1, for a key without expiry; workers never write one.
 AT_ONCE: Final = 64
-"""Letters published at a time: their bodies are in memory, and their confirms are awaited together."""
+"""Number of dead letters replayed at a time. Their bodies are kept in memory until all are confirmed."""
 _CONFIRM_TIMEOUT_S: Final = 30.0
 
 
 class StoredState(StrEnum):
-    """What is stored under a job's id, as it matters to a replay under the same id."""
+    """Whether a job's ID is free for a replay, already has its result, or is taken by a different job."""
 
     FREE = "free"
     ANSWERED = "a result for the same input is already stored"
@@ -51,7 +52,7 @@ class StoredState(StrEnum):
 
 
 class StoredOutcomes:
-    """The outcomes in Redis.
+    """Deletes and restores the errors stored in Redis for jobs that are being replayed.
 
     Raises:
         CaptureError: the URL is not valid.
@@ -62,7 +63,7 @@ class StoredOutcomes:
         self._taken: dict[Letter, tuple[bytes, int]] = {}
 
     async def delete_error(self, letter: Letter) -> StoredState:
-        """Delete the stored error of this letter's job; leave anything else as it is.
+        """Delete the error stored for this dead letter's job. Results and other jobs' outcomes are kept.
 
         Raises:
             Unavailable: Redis does not answer; nothing was published.
@@ -84,7 +85,7 @@ class StoredOutcomes:
         return StoredState.FREE
 
     async def restore_error(self, letter: Letter) -> None:
-        """Store the deleted error again, with the time to live it had left: the job was not published.
+        """Restore a deleted error with its remaining TTL, after the job could not be republished.
 
         Raises:
             Unavailable: Redis does not answer.
@@ -105,7 +106,10 @@ class StoredOutcomes:
 
 
 def judge(stored: bytes, letter: Letter) -> StoredState:
-    """Classify a stored outcome for a replay of this letter; FREE = an error that may be deleted. Pure."""
+    """Classify the outcome stored under a dead letter's job ID.
+
+    `FREE` means that the outcome is this job's own error, which a replay may delete.
+    """
     try:
         document = orjson.loads(stored)
         digest, is_error = document.get("input_digest"), "code" in document
@@ -117,23 +121,23 @@ def judge(stored: bytes, letter: Letter) -> StoredState:
 
 
 class ReplayResult(StrEnum):
-    """What a replay did with a letter."""
+    """The result of replaying one dead letter."""
 
     REPLAYED = "replayed"
-    """The job is back in the queue; the letter was removed."""
+    """The job is back in the job queue, and its dead letter was removed."""
     ANSWERED = "answered"
-    """A result for the same input is already stored, by an earlier replay; the letter was removed."""
+    """An earlier replay already stored a result for this job, so its dead letter was removed."""
     KEPT = "kept"
-    """The letter is still in the dead-letter queue."""
+    """The job was not republished and is still in the dead-letter queue."""
 
 
 @dataclass(frozen=True, slots=True)
 class Replayed:
-    """A letter and the result of replaying it.
+    """A dead letter and the result of replaying it.
 
     Attributes:
-        job_id: the id it was published under.
-        why: the reason for the result, for people.
+        job_id: the ID under which the job was published.
+        why: human-readable reason for the result.
     """
 
     letter: Letter
@@ -144,12 +148,12 @@ class Replayed:
 
 @dataclass(frozen=True, slots=True)
 class ReplayOptions:
-    """How to replay.
+    """Options for replaying dead letters.
 
     Attributes:
-        new_id: publish under a new id and as the current user; stored outcomes are left alone.
-        user: the current user at the broker.
-        routing_key: None = the job's own, or the default one if it has none.
+        new_id: whether to publish under a new ID and as the current user, leaving stored outcomes untouched.
+        user: name of the current broker user.
+        routing_key: routing key to publish with. If None, the job's original key or else the default key is used.
     """
 
     new_id: bool
@@ -157,13 +161,13 @@ class ReplayOptions:
     routing_key: str | None = None
 
     def job_id(self, letter: Letter) -> str | None:
-        """The id to publish under."""
+        """Return the job ID under which a dead letter is republished."""
         return letter.new_id() if self.new_id else letter.job_id
 
     def message(self, held: Held) -> aio_pika.Message:
-        """The job's message: body, properties, and the headers that workers read."""
+        """Rebuild the job's message from its dead letter, keeping only the headers that workers read."""
         letter = held.letter
-        # Workers may trust the truths of this user, and not those of the job's publisher.
+        # Workers may trust ground truth from this user, but not from the job's publisher.
         is_foreign = self.new_id and self.user != letter.publisher
         return aio_pika.Message(
             held.body,
@@ -180,7 +184,7 @@ class ReplayOptions:
         )
 
     def key(self, letter: Letter) -> str:
-        """The routing key to publish with."""
+        """Return the routing key with which a dead letter is republished."""
         return self.routing_key or letter.routing_key or ROUTING_KEY
 
 
@@ -199,14 +203,16 @@ class Replay:
     done: list[Replayed]
 
     async def run(self, selection: Selection, limit: int) -> None:
-        """Replay up to `limit` matching letters; hold the others until the end, then return them to the queue.
+        """Replay up to `limit` matching dead letters. All other messages are requeued when the reader closes.
 
         Raises:
-            BrokerUnreachable: the connection was lost. Each letter was replayed, or is still in the queue, or both, in
-                which case replaying it once more is a repeat.
+            BrokerUnreachable: the connection was lost. No job is lost, but a replayed job may still have its dead
+                letter. Replaying it again creates a duplicate, which workers recognise.
         """
         waiting: list[Held] = []
-        self.done[:] = [one for one in self.done if one.result is not ReplayResult.KEPT]  # Kept letters are read again.
+        self.done[:] = [
+            replayed for replayed in self.done if replayed.result is not ReplayResult.KEPT
+        ]  # Kept letters are read again.
         matched = len(self.done)
         async for held in self.letters.read():
             if held.letter in selection and matched < limit:
@@ -218,11 +224,17 @@ class Replay:
         await self._replay(waiting)
 
     async def _replay(self, held: Sequence[Held]) -> None:
-        results = await asyncio.gather(*(self._publish(one) for one in held), return_exceptions=True)
-        done = [(one, replayed) for one, replayed in zip(held, results, strict=True) if isinstance(replayed, Replayed)]
+        results = await asyncio.gather(*(self._publish(message) for message in held), return_exceptions=True)
+        done = [
+            (message, replayed)
+            for message, replayed in zip(held, results, strict=True)
+            if isinstance(replayed, Replayed)
+        ]
         self.done += [replayed for _, replayed in done]
         # Acknowledge what was published even if others failed.
-        await self.letters.acknowledge(one.place for one, replayed in done if replayed.result is not ReplayResult.KEPT)
+        await self.letters.acknowledge(
+            message.place for message, replayed in done if replayed.result is not ReplayResult.KEPT
+        )
         for result in results:
             if isinstance(result, BaseException):
                 raise result
@@ -247,7 +259,7 @@ class Replay:
         return Replayed(letter, ReplayResult.REPLAYED if published else ReplayResult.KEPT, job_id, refusal or "")
 
     async def _send(self, held: Held) -> str | None:
-        """Publish the job. Returns None once it is in a queue, otherwise the reason why not."""
+        """Publish the job. Return None if a queue accepted it, or else the reason for the failure."""
         key = self.options.key(held.letter)
         try:
             exchange = await self.channel.get_exchange(EXCHANGE, ensure=False)
@@ -274,7 +286,10 @@ class Replay:
 
 
 def unwritable(message: aio_pika.Message) -> str | None:
-    """Why a message cannot be published, or None if it can. Some header values can be read but not written."""
+    """Return the reason why a message cannot be encoded, or None if it can.
+
+    The AMQP library decodes some header values that it cannot encode again.
+    """
     try:
         message.properties.marshal()
     except (ValueError, TypeError, ArithmeticError, LookupError, RecursionError, struct.error) as error:
@@ -285,6 +300,9 @@ def unwritable(message: aio_pika.Message) -> str | None:
 async def open_replay(
     letters: DeadLetters, stored: StoredOutcomes | None, options: ReplayOptions, done: list[Replayed]
 ) -> Replay:
-    """Open a replay on its own channel, so that a refused publish does not return the letters held on theirs."""
+    """Create a `Replay` with its own publishing channel.
+
+    A rejected publish can close its channel. On a shared channel, that would requeue the dead letters being read.
+    """
     channel = await letters.connection.channel(publisher_confirms=True, on_return_raises=True)
     return Replay(letters, stored, options, channel, done)

@@ -1,4 +1,4 @@
-"""Run a dead letter's job again, step by step. This is a child process, because the job may crash it.
+"""Rerun a dead-lettered job step by step. This module runs in a child process, because the job may crash it.
 
 Each step is announced before it starts and reported afterwards. If the process dies, the last announced step is the one
 that killed it.
@@ -35,15 +35,15 @@ ResultT = TypeVar("ResultT")
 
 
 class StepFailed(Exception):
-    """A step failed and was reported."""
+    """Raised to stop the rerun after a failed step has been reported to the parent process."""
 
 
 @dataclass(slots=True)
 class Rerun:
-    """Runs one job.
+    """Reruns one job and reports each step.
 
     Args:
-        order: from `worker.commands.dead.explain`.
+        order: the request built by `worker.commands.dead.explain`.
         tell: sends a line to the parent process.
     """
 
@@ -56,7 +56,7 @@ class Rerun:
         self.body = Path(self.order["body"]).read_bytes()
 
     def run(self) -> None:
-        """Run all steps, or up to the one that fails.
+        """Run the steps in order, stopping at the first failure.
 
         Raises:
             StepFailed: a step failed.
@@ -84,14 +84,14 @@ class Rerun:
         where = {"step": name} | ({} if self.sample is None else {"sample": self.sample})
         self.tell(where | {"begins": True})
         started = time.perf_counter()
-        with self._judged(where, started):
+        with self._reporting_failure(where, started):
             answer = work()
             found = describe(answer)
         self.tell(where | {"ok": True, "found": found, "took_ms": _since(started)})
         return answer
 
     @contextmanager
-    def _judged(self, where: Line, started: float) -> Iterator[None]:
+    def _reporting_failure(self, where: Line, started: float) -> Iterator[None]:
         try:
             yield
         except JobError as error:
@@ -191,6 +191,6 @@ def _since(started: float) -> float:
 
 
 def work(order: Line, tell: Tell) -> None:
-    """Run in the child process."""
+    """Rerun the requested job. This is the entry point of the child process."""
     with suppress(StepFailed):
         Rerun(order, tell).run()

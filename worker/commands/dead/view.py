@@ -13,13 +13,13 @@ from worker.commands.dead.letter import Letter
 from worker.commands.dead.replay import Replayed, ReplayResult
 
 _SHOWN: Final = 50
-_SECONDS: Final = 19  # of RFC 3339: to the second
+_SECONDS: Final = 19  # Length of an RFC 3339 timestamp up to the whole seconds.
 _UUID: Final = 36  # Characters of the usual job id.
 _COLUMNS: Final = ("failed_at", "job", "code", "publisher", "model", "bytes", "reason")
 
 
 def show_list(letters: Sequence[Letter], *, matched: int, in_queue: int, console: Console) -> None:
-    """Print letters, newest last, and the number of letters per code."""
+    """Print the dead letters, newest last, followed by a count for each error code."""
     shown = letters[-_SHOWN:]
     if shown and console.is_terminal:
         _print_pairs(shown, console)
@@ -41,7 +41,7 @@ def _cells(letter: Letter) -> list[str]:
 
 
 def _print_pairs(letters: Sequence[Letter], console: Console) -> None:
-    """Two lines per letter, to fit a terminal: the job id to type, then why it failed."""
+    """Print each dead letter on two lines to fit a terminal: first its job ID, then why it failed."""
     rows = [_cells(letter) for letter in letters]
     for when, job, code, publisher, model, size, reason in rows:
         console.print(f"{when:{_SECONDS}}  {job:{_UUID}}  {code}", soft_wrap=True)
@@ -50,7 +50,7 @@ def _print_pairs(letters: Sequence[Letter], console: Console) -> None:
 
 
 def show_letter(letter: Letter, console: Console) -> None:
-    """Print every field of a letter."""
+    """Print every field of a dead letter."""
     rows = [(printable(name), printable(value)) for name, value in _rows(letter.document())]
     width = max(len(name) for name, _ in rows)
     for name, value in rows:
@@ -71,7 +71,7 @@ def _plain(value: Any) -> str:
 
 
 def show_replay(done: Sequence[Replayed], console: Console) -> None:
-    """Print the number of letters per result, and why letters were kept."""
+    """Print a summary of a replay, including why any dead letters stayed in the queue."""
     counts = Counter(replayed.result for replayed in done)
     for replayed in [r for r in done if r.result is ReplayResult.KEPT][:_SHOWN]:
         kept = printable(f"kept {replayed.letter.job_id or '-'}: {replayed.why}")

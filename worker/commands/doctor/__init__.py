@@ -1,1 +1,1 @@
-"""The worker's part of `heimdall doctor`, which makes the same calls as a worker."""
+"""The `heimdall doctor` checks for a worker's environment. They make the same calls as a real worker."""

@@ -51,7 +51,7 @@ _MISSING: Final = "import deploy/rabbitmq/definitions.json, or set HEIMDALL_DECL
 _OTHERWISE: Final = (
     "it was declared with other properties: delete it while it is empty, or set HEIMDALL_DECLARE_TOPOLOGY=false"
 )
-_CURES: Final[tuple[tuple[type[AMQPError], str], ...]] = (
+_REMEDIES: Final[tuple[tuple[type[AMQPError], str], ...]] = (
     (ChannelAccessRefused, _GRANT),
     (ChannelNotFoundEntity, _MISSING),
     (ChannelPreconditionFailed, _OTHERWISE),
@@ -62,7 +62,7 @@ _SAME_NAME: Final = "another worker of this name"
 
 
 async def examine_broker(settings: Settings, management_url: str | None = None) -> Findings:
-    """Check what a worker's session needs. It declares nothing but a temporary queue.
+    """Check that RabbitMQ meets a worker's needs. The checks create nothing except a temporary queue.
 
     Yields:
         The result of each check.
@@ -101,7 +101,7 @@ async def _permissions(connection: StreamConnection, topology: Topology, instanc
     jobs = TopologyStep(f"exchange {EXCHANGE}", partial(check_exchange, EXCHANGE))
     for step in topology.steps() if topology.declare else [jobs, *topology.steps()]:
         kind, _, name = step.what.partition(" ")
-        if kind == BINDING:  # AMQP cannot ask for one; `doctor --client` finds it missing.
+        if kind == BINDING:  # AMQP cannot query bindings. `doctor --client` detects a missing binding.
             continue
         if topology.declare and not await _exists(connection, kind, name):
             yield await _undeclared(connection, kind, name, first_start=first_start)
@@ -119,13 +119,13 @@ async def _permissions(connection: StreamConnection, topology: Topology, instanc
 
 
 async def _on_own_channel(connection: StreamConnection, act: Act) -> None:
-    """Act on a channel of its own, because a refusal closes it."""
+    """Run `act` on a new channel, because the broker closes a channel when it rejects a request."""
     async with connection.channel(publisher_confirms=False) as channel:
         await act(channel)
 
 
 async def _exists(connection: StreamConnection, kind: str, name: str) -> bool:
-    """Whether an exchange or queue is known to exist."""
+    """Return whether an exchange or queue exists. Any broker error counts as False."""
     try:
         await _on_own_channel(connection, partial(check_queue if kind == "queue" else check_exchange, name))
     except LOST:
@@ -144,7 +144,10 @@ async def _undeclared(connection: StreamConnection, kind: str, name: str, *, fir
 
 
 async def _unless_missing(use: Callable[[], Awaitable[None]]) -> None:
-    """Check a permission for what is not declared yet: the broker checks it before it looks for the thing itself."""
+    """Run a permission check, ignoring the error that the queue or exchange does not exist yet.
+
+    The broker checks permissions first, so "not found" means that access was granted.
+    """
     with suppress(ChannelNotFoundEntity):
         await use()
 
@@ -161,8 +164,10 @@ async def _tried(
     except LOST as error:
         if may_differ and isinstance(error, ChannelPreconditionFailed):
             return BROKER.note(what, f"it exists with other properties, and is used as it is: {error}")
-        cure = next((cure for kind, cure in _CURES if isinstance(error, kind)), "check the broker and the network")
-        return BROKER.wrong(what, reason_of(error), cure)
+        remedy = next(
+            (remedy for kind, remedy in _REMEDIES if isinstance(error, kind)), "check the broker and the network"
+        )
+        return BROKER.wrong(what, reason_of(error), remedy)
     return BROKER.well(what)
 
 
@@ -200,8 +205,8 @@ async def examine_name(settings: Settings, operator_url: str | None, *, named: b
     """Ping this worker's name to see whether another worker replies.
 
     Args:
-        operator_url: of the broker, with a login that may command workers; None = the worker's login.
-        named: whether the name was set; otherwise it is generated from host name and process id.
+        operator_url: broker URL with credentials that may command workers. Defaults to the worker's own URL.
+        named: whether the name was configured, rather than generated from the host name and process ID.
 
     Yields:
         The finding.
@@ -216,8 +221,8 @@ async def examine_name(settings: Settings, operator_url: str | None, *, named: b
             if question is not None:
                 await question.until(lambda _: False, 2 * ROLL_CALL_S)
     except (BrokerUnreachable, CaptureError) as error:
-        cure = "give --operator-url, with a login that may command workers"
-        yield NAME.note(_SAME_NAME, f"{settings.instance}: not checked ({error})", cure)
+        remedy = "give --operator-url, with a login that may command workers"
+        yield NAME.note(_SAME_NAME, f"{settings.instance}: not checked ({error})", remedy)
         return
     yield _judged(settings.instance, {} if question is None else question.counts)
 
@@ -225,9 +230,9 @@ async def examine_name(settings: Settings, operator_url: str | None, *, named: b
 def _judged(instance: str, counts: Mapping[str, int]) -> Finding:
     answers = counts.get(instance, 0)
     if answers > 1:
-        cure = "give each worker its own HEIMDALL_INSTANCE, or unset it"
-        return NAME.wrong(_SAME_NAME, f"{answers} workers answer to {instance}", cure)
+        remedy = "give each worker its own HEIMDALL_INSTANCE, or unset it"
+        return NAME.wrong(_SAME_NAME, f"{answers} workers answer to {instance}", remedy)
     if answers == 1:
-        cure = "nothing, if it is this worker; otherwise, give each worker its own HEIMDALL_INSTANCE"
-        return NAME.note(_SAME_NAME, f"a worker {instance} is running", cure)
+        remedy = "nothing, if it is this worker; otherwise, give each worker its own HEIMDALL_INSTANCE"
+        return NAME.note(_SAME_NAME, f"a worker {instance} is running", remedy)
     return NAME.well(_SAME_NAME, f"no worker answers to {instance}")

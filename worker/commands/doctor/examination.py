@@ -19,12 +19,12 @@ from worker.config import ENV_PREFIX, Settings, refusals
 
 
 def examine(operator_url: str | None, only: Sequence[str], management_url: str | None = None) -> Findings:
-    """Check what a worker with the settings in this environment needs.
+    """Check everything that a worker depends on, using the settings in the current environment.
 
     Args:
-        operator_url: of the broker, with a login that may command workers; None = the worker's login.
-        only: components to check; empty = all.
-        management_url: the URL of RabbitMQ's HTTP API, which shows the members of the queues.
+        operator_url: broker URL with credentials that may command workers. Defaults to the worker's own URL.
+        only: the components to check. If empty, all are checked.
+        management_url: URL of RabbitMQ's HTTP API, which lists the members of the quorum queues.
 
     Raises:
         CaptureError: the settings are not valid, or there is no such component.

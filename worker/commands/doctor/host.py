@@ -1,4 +1,4 @@
-"""Check this machine: releases, limits, memory, folders, port, trace collector, claim sources, misspelt settings."""
+"""Check the worker's host: versions, limits, memory, folders, port, tracing, dataset stores and settings."""
 
 import asyncio
 import importlib.metadata
@@ -56,7 +56,7 @@ async def examine_host(settings: Settings, environment: Mapping[str, str]) -> Fi
 
 
 def older(version: str, minimum: str) -> bool:
-    """Whether a server's release, such as `3.10.8`, is older than another."""
+    """Return whether a version such as `3.10.8` is older than `minimum`."""
     found, wanted = ([int(number) for number in re.findall(r"\d+", text)[:3]] for text in (version, minimum))
     return found < wanted
 
@@ -72,24 +72,24 @@ def _installed(name: str) -> bool:
 
 
 def _kernels() -> Finding:
-    cure = "install a C compiler and Python's headers, then install Heimdall again with HEIMDALL_KERNELS=compiled"
+    remedy = "install a C compiler and Python's headers, then install Heimdall again with HEIMDALL_KERNELS=compiled"
     try:
         kernels = chosen_kernels()
     except KernelsUnavailable as error:
-        return HOST.wrong("kernels", str(error), cure)
+        return HOST.wrong("kernels", str(error), remedy)
     if kernels.fallback_reason:
         return HOST.note(
-            "kernels", f"numpy, at twice the CPU time for the built-in model: {kernels.fallback_reason}", cure
+            "kernels", f"numpy, at twice the CPU time for the built-in model: {kernels.fallback_reason}", remedy
         )
     return HOST.well("kernels", f"compiled ({kernels.name})" if kernels.library else "numpy, as HEIMDALL_KERNELS asks")
 
 
 def _providers(settings: Settings) -> Finding:
-    what, there = "ONNX Runtime providers", ort.get_available_providers()
-    missing = [name for name in settings.providers if name not in there]
+    what, available = "ONNX Runtime providers", ort.get_available_providers()
+    missing = [name for name in settings.providers if name not in available]
     if missing:
-        cure = f"HEIMDALL_PROVIDERS may name {', '.join(there)} here; others need another package of ONNX Runtime"
-        return HOST.wrong(what, f"{', '.join(missing)} not here", cure)
+        remedy = f"HEIMDALL_PROVIDERS may name {', '.join(available)} here; others need another package of ONNX Runtime"
+        return HOST.wrong(what, f"{', '.join(missing)} not here", remedy)
     return HOST.well(what, ", ".join(settings.providers))
 
 
@@ -110,7 +110,7 @@ def _memory(settings: Settings, limit: int) -> Finding:
 
 
 def _folders(settings: Settings) -> Iterator[Finding]:
-    cure = "free disk space, and give the worker's user write access"
+    remedy = "free disk space, and give the worker's user write access"
     for what, folder in (("temporary folder", _temporary_folder()), ("HEIMDALL_STATE_DIR", settings.state_dir)):
         if folder is None:
             found = "not set: a start needs the registry"
@@ -121,16 +121,16 @@ def _folders(settings: Settings) -> Iterator[Finding]:
             with tempfile.TemporaryFile(dir=existing):  # A worker creates the rest of the path.
                 free = shutil.disk_usage(existing).free
         except OSError as error:
-            yield HOST.wrong(what, f"{folder}: {error.strerror}", cure)
+            yield HOST.wrong(what, f"{folder}: {error.strerror}", remedy)
             continue
         if free < _FREE_BYTES:
-            yield HOST.note(what, f"{folder}: {free} bytes are free", f"{cure}: it keeps complete model versions")
+            yield HOST.note(what, f"{folder}: {free} bytes are free", f"{remedy}: it keeps complete model versions")
         else:
             yield HOST.well(what, f"{folder}: {free} bytes are free")
 
 
 def _temporary_folder() -> Path:
-    """The folder for temporary files; if none is writable, the one that should be."""
+    """Return the temporary folder. If no candidate is writable, return $TMPDIR or /tmp for the error report."""
     try:
         return Path(tempfile.gettempdir())
     except FileNotFoundError:
@@ -139,8 +139,10 @@ def _temporary_folder() -> Path:
 
 def _without_effect(settings: Settings, environment: Mapping[str, str]) -> Iterator[Finding]:
     for name, resembles in unknown_variables(environment).items():
-        cure = f"did you mean {resembles}?" if resembles else "no setting has a similar name: see docs/configuration.md"
-        yield HOST.note("settings", f"{name} is not a setting", cure)
+        remedy = (
+            f"did you mean {resembles}?" if resembles else "no setting has a similar name: see docs/configuration.md"
+        )
+        yield HOST.note("settings", f"{name} is not a setting", remedy)
     for name, reason in ignored_variables(settings, environment).items():
         yield HOST.note("settings", f"{name} has no effect: {reason}", "remove it, or change the other variable")
 
@@ -152,14 +154,14 @@ async def _port(settings: Settings) -> Finding:
             asyncio.Protocol, settings.http_host, settings.http_port, reuse_address=True
         )
     except OSError as error:
-        cure = "nothing, if this worker is running; otherwise, change HEIMDALL_HTTP_HOST or HEIMDALL_HTTP_PORT"
-        return HOST.note("HTTP address", f"{where}: {error.strerror or error}", cure)
+        remedy = "nothing, if this worker is running; otherwise, change HEIMDALL_HTTP_HOST or HEIMDALL_HTTP_PORT"
+        return HOST.note("HTTP address", f"{where}: {error.strerror or error}", remedy)
     server.close()
     return HOST.well("HTTP address", f"{where} is free")
 
 
 async def _traces(environment: Mapping[str, str]) -> Findings:
-    """Check that the collector responds; one that accepts connections but never replies would delay every exit."""
+    """Check that the trace collector responds. An unresponsive collector would delay every worker shutdown."""
     try:
         url = traces_url(environment)
     except ValueError as error:
@@ -184,10 +186,10 @@ async def _traces(environment: Mapping[str, str]) -> Findings:
 
 
 async def examine_claims(settings: Settings) -> Findings:
-    """Check each of HEIMDALL_CLAIM_SOURCES.
+    """Check that each dataset store listed in HEIMDALL_CLAIM_SOURCES is accessible.
 
     Yields:
-        The result for each.
+        One finding per store.
     """
     stores = ClaimStores.of(settings.claim_sources)
     for prefix in stores.prefixes:

@@ -1,4 +1,4 @@
-"""Check that jobs can be kept for retraining."""
+"""Check that the destination for saving jobs as training data is writable."""
 
 import asyncio
 from typing import Final
@@ -22,7 +22,7 @@ async def examine_keep(settings: Settings) -> Findings:
     what = "HEIMDALL_KEEP_TO"
     try:
         await asyncio.to_thread(try_writing, settings.keep_to)
-    except Exception as error:  # Also those of boto3, which is optional.
+    except Exception as error:  # Includes the errors of boto3, an optional dependency.
         remedy = "give the worker a folder or bucket with free space and write access"
         yield KEEP.wrong(what, f"{settings.keep_to}: {reason_of(error)}", remedy)
     else:

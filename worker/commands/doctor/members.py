@@ -1,4 +1,4 @@
-"""Check that the queues survive the loss of a RabbitMQ node. Only the HTTP API shows their members."""
+"""Check through the management API that the queues have enough replicas to survive a RabbitMQ node failure."""
 
 from collections.abc import Mapping
 from http import HTTPStatus
@@ -16,16 +16,16 @@ from worker.amqp.topology import DEAD, UNROUTED
 _BROKER: Final = Part("RabbitMQ")
 _ALL: Final = "members of the queues"
 _SURVIVING: Final = 3
-"""The fewest members of which a majority remains when one is lost."""
+"""Minimum number of members that a quorum queue needs to survive the loss of one node."""
 _TIMEOUT_S: Final = 15.0
 _ADVICE: Final = "give --management-url http://operator:PASSWORD@HOST:15672, with a user that has the tag monitoring"
 
 
 async def examine_members(amqp_url: str, job_queue: str, management_url: str | None) -> Findings:
-    """Check the members of each queue that jobs pass through.
+    """Check the replication of each queue that jobs pass through.
 
     Yields:
-        A finding for each; without `management_url`, a reminder if the broker has several URLs.
+        One finding per queue. Without `management_url` nothing is checked, and a cluster gets a note saying so.
     """
     urls = split_urls(amqp_url)
     if management_url is None:
@@ -50,7 +50,7 @@ async def examine_members(amqp_url: str, job_queue: str, management_url: str | N
 
 
 def judge_members(queue: Mapping[str, Any], nodes: int) -> Finding:
-    """Judge a queue, as the HTTP API describes it, in a cluster that should have so many nodes."""
+    """Check a queue's replication in a cluster of `nodes` nodes, given its management API record."""
     what = f"members of {queue['name']}"
     if nodes == 1:
         return _BROKER.well(what, "1, on the broker's only node")

@@ -1,4 +1,4 @@
-"""Check the registry, and download, prove and load each version that should serve."""
+"""Check the model registry, and download, validate and load each version that should serve."""
 
 import asyncio
 from contextlib import ExitStack
@@ -19,7 +19,7 @@ MODEL: Final = Part("model")
 
 
 async def examine_models(settings: Settings) -> Findings:
-    """Do everything a worker does before it serves, without keeping anything.
+    """Load the models as a worker does at start-up, then discard them.
 
     Yields:
         The result of each check.

@@ -25,11 +25,14 @@ CLOCK: Final = Part("clock")
 _NO_INFO: Final = "INFO is renamed or not permitted: release, eviction policy, memory and clock are unknown"
 _RELEASE: Final = "7.0"
 _RESTORES_FREELY: Final = "8.6"
-"""Earlier releases, and Valkey, replay the transactions of the append-only file as the user `default`."""
+"""First Redis version that restores the append-only file regardless of the `default` user's permissions.
+
+Earlier versions, and Valkey, replay the file's transactions as that user.
+"""
 _SKEW_S: Final = 2.0
 _FULL: Final = 0.9
 _BYTES_PER_JOB: Final = 12_000
-"""Memory for the result of one sample with its key and cache entries; see docs/scaling.md."""
+"""Approximate Redis memory used by a one-sample job, including its cache entries (see docs/scaling.md)."""
 _GRANT: Final = "grant the permissions of `worker` in deploy/redis/users.acl"
 _US_PER_S: Final = 1_000_000
 
@@ -49,7 +52,8 @@ async def examine_store(settings: Settings) -> Findings:
             yield _refused("connection", store.explain(error), "HEIMDALL_REDIS_URL must be that of Redis")
             yield STORE.skipped("the worker's commands", "no connection")
             return
-        yield (calls := await _calls(store))
+        calls = await _calls(store)
+        yield calls
         if calls.state is State.WELL:
             async for finding in _other_keys(store, settings):
                 yield finding
@@ -81,7 +85,10 @@ async def _calls(store: StoreConnection) -> Finding:
 
 
 async def _other_keys(store: StoreConnection, settings: Settings) -> Findings:
-    """Check the keys without which jobs are still answered, so that a missing permission would go unnoticed."""
+    """Check write permission on auxiliary keys, such as the cache and quotas.
+
+    Jobs succeed without these keys, so a missing permission would otherwise go unnoticed.
+    """
     pages_key = MODEL_PAGES_KEY if settings.routing_key == ROUTING_KEY else model_pages_key(settings.routing_key)
     wanted: list[tuple[str, str, Callable[[str, str, str], Finding]]] = [
         ("the gateway's model pages", pages_key, STORE.note),
@@ -100,7 +107,10 @@ async def _other_keys(store: StoreConnection, settings: Settings) -> Findings:
 
 
 async def _write_refusal(store: StoreConnection, key: str) -> str | None:
-    """Why a key may not be written. Nothing changes: Redis checks permissions, and then refuses the expiry of 0."""
+    """Return Redis's error message if `key` is not writable, or None if it is.
+
+    The probe changes nothing. It sets an expiry of 0, which Redis rejects after checking permissions.
+    """
     try:
         await store.commands.execute("SET", key, "", "EX", 0)
     except FAILURES as error:
@@ -110,9 +120,9 @@ async def _write_refusal(store: StoreConnection, key: str) -> str | None:
 
 
 def _refused(what: str, explained: str, otherwise: str) -> Finding:
-    """Report a refusal, with the remedy in its explanation if there is one."""
-    said, _, cure = explained.partition(" - ")
-    return STORE.wrong(what, said, cure or otherwise)
+    """Build a finding for a Redis error. The remedy comes from `explained` if present, or else `otherwise`."""
+    message, _, remedy = explained.partition(" - ")
+    return STORE.wrong(what, message, remedy or otherwise)
 
 
 async def _eviction(store: StoreConnection) -> Finding:
@@ -125,7 +135,7 @@ async def _eviction(store: StoreConnection) -> Finding:
 
 
 def _capacity(store: StoreConnection, ttl_s: int) -> Finding:
-    """The rate of jobs up to which all results live their full time."""
+    """Report the highest job rate at which Redis can keep every result for its full TTL."""
     what = "result lifetime"
     if not store.max_memory:
         return STORE.well(what, f"{ttl_s} s; each job per second needs about {ttl_s * _BYTES_PER_JOB / 1e6:g} MB")
@@ -147,7 +157,10 @@ async def _replicas(store: StoreConnection) -> Finding:
 
 
 async def _restart_loses_results(store: StoreConnection, version: str) -> bool:
-    """False also if the permissions of `default` cannot be seen. The connection may be logged out afterwards."""
+    """Return whether a Redis restart would lose results because the `default` user may not write them.
+
+    The result is False if that user's permissions cannot be determined. The check may log the connection out.
+    """
     if not older(version, _RESTORES_FREELY) or (await store.info("persistence")).get("aof_enabled") != "1":
         return False
     write = ("SET", f"{RESULT_KEY_PREFIX}:doctor", "", "XX")  # There is no such key, so nothing is written.
@@ -180,14 +193,14 @@ def _release(version: str) -> Finding:
 
 def _memory(used: int, limit: int) -> Finding:
     if limit and used > _FULL * limit:
-        cure = "raise its maxmemory, or lower HEIMDALL_RESULT_TTL_S"
-        return STORE.note("memory", f"{used} of {limit} bytes are in use", cure)
+        remedy = "raise its maxmemory, or lower HEIMDALL_RESULT_TTL_S"
+        return STORE.note("memory", f"{used} of {limit} bytes are in use", remedy)
     return STORE.well("memory", f"{used} bytes in use, " + (f"of {limit}" if limit else "without a limit"))
 
 
 def _clock(ahead_s: float) -> Finding:
     if abs(ahead_s) > _SKEW_S:
         found = f"Redis' clock is {abs(ahead_s):.1f} s {'ahead of' if ahead_s > 0 else 'behind'} this machine's"
-        cure = "synchronise both by NTP: deadlines and the flag `stale` depend on the worker's clock"
-        return CLOCK.wrong("agreement", found, cure)
+        remedy = "synchronise both by NTP: deadlines and the flag `stale` depend on the worker's clock"
+        return CLOCK.wrong("agreement", found, remedy)
     return CLOCK.well("agreement", f"within {_SKEW_S:g} s of Redis'")

@@ -1,1 +1,4 @@
-"""A minimal AMQP 1.0 receiver for letters that AMQP 0-9-1 cannot represent (OASIS AMQP 1.0, parts 1, 2, 3, 5)."""
+"""A minimal AMQP 1.0 receiver for dead letters that AMQP 0-9-1 cannot represent.
+
+It follows OASIS AMQP 1.0, parts 1, 2, 3 and 5.
+"""

@@ -25,14 +25,14 @@ _SASL_INIT, _SASL_OUTCOME = 0x41, 0x44
 _MAX_FRAME: Final = 2**20
 _WINDOW: Final = 2**31 - 1
 _SERIAL: Final = 2**32
-"""Modulus of ids and counts (part 2, 2.8.10)."""
+"""Value at which transfer IDs and delivery counts wrap around (AMQP 1.0, part 2, section 2.8.10)."""
 _STEP_TIMEOUT_S: Final = 15.0
 _PORTS: Final = {"amqp": 5672, "amqps": 5671}
 _DEFAULT_LOGIN: Final = "guest"
 
 
 class Amqp10Error(Exception):
-    """The broker refuses, or does not support AMQP 1.0."""
+    """Raised when the broker rejects a request or does not support AMQP 1.0."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,8 +40,8 @@ class Received:
     """A received message.
 
     Attributes:
-        delivery_id: to settle it.
-        octets: its encoded sections.
+        delivery_id: the ID with which the message is settled.
+        octets: the message's encoded sections.
     """
 
     delivery_id: int
@@ -49,7 +49,7 @@ class Received:
 
 
 class Amqp10Receiver:
-    """A link from a queue, created by `open_receiver`. When it closes, unsettled messages return to the queue."""
+    """A receiving link on a queue, created by `open_receiver`. Closing it requeues all unsettled messages."""
 
     def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         self._reader, self._writer = reader, writer
@@ -59,7 +59,7 @@ class Amqp10Receiver:
         """Delivery count of the link, including returned credit. Both sides count from the broker's initial value."""
 
     async def take(self, count: int) -> list[Received]:
-        """Take up to `count` messages; fewer if the queue has no more.
+        """Receive up to `count` messages, stopping early if the queue is empty.
 
         Raises:
             Amqp10Error: the broker closed the link.
@@ -90,7 +90,7 @@ class Amqp10Receiver:
         await self._writer.drain()
 
     async def close(self) -> None:
-        """Close the connection, and wait until the broker has processed everything before."""
+        """Close the connection, and wait until the broker has processed all earlier frames."""
         try:
             self._send(_CLOSE, [])
             with suppress(Amqp10Error):
@@ -104,7 +104,7 @@ class Amqp10Receiver:
         self._writer.write(struct.pack(">IBBH", 8, 2, _AMQP_FRAME, 0))
 
     async def log_in(self, user: str, password: str) -> None:
-        """Log in with SASL PLAIN, then start AMQP (5.3)."""
+        """Authenticate with SASL PLAIN, then exchange the AMQP protocol header (section 5.3)."""
         await self._greet(_SASL_HEADER)
         await self._next()
         self._send(_SASL_INIT, [Symbol("PLAIN"), f"\0{user}\0{password}".encode()], _SASL_FRAME)
@@ -114,7 +114,7 @@ class Amqp10Receiver:
         await self._greet(_AMQP_HEADER)
 
     async def attach(self, vhost: str, queue: str) -> float | None:
-        """Open connection, session and link. Returns the broker's idle timeout, seconds."""
+        """Open the connection, session and link. Return the broker's idle timeout in seconds, if it has one."""
         self._send(_OPEN, [f"heimdall-{uuid4().hex[:8]}", f"vhost:{vhost}", _MAX_FRAME])
         opened, _ = await self._expect(_OPEN)
         self._send(_BEGIN, [None, 0, _WINDOW, _WINDOW])
@@ -161,7 +161,8 @@ class Amqp10Receiver:
         performative = reader.value()
         if performative.descriptor in (_DETACH, _END, _CLOSE):
             raise Amqp10Error(_condition(performative.value))
-        self._incoming_id = (self._incoming_id + (performative.descriptor == _TRANSFER)) % _SERIAL
+        if performative.descriptor == _TRANSFER:
+            self._incoming_id = (self._incoming_id + 1) % _SERIAL
         return performative, body[reader.at :]
 
     def _send(self, descriptor: int, fields: list[Any], kind: int = _AMQP_FRAME) -> None:
@@ -171,10 +172,10 @@ class Amqp10Receiver:
 
 @asynccontextmanager
 async def open_receiver(url: URL, queue: str) -> AsyncIterator[Amqp10Receiver]:
-    """Open a link from a queue.
+    """Connect to the broker, and yield a receiving link on a queue.
 
     Args:
-        url: of the broker, as for AMQP 0-9-1.
+        url: the broker's URL, in the same form as for AMQP 0-9-1.
 
     Raises:
         Amqp10Error: the broker refuses.
@@ -214,7 +215,7 @@ def _tls(url: URL) -> ssl.SSLContext | None:
 
 
 def _condition(fields: Any) -> str:
-    """The peer's error, which is the last field of close, detach and end."""
+    """Return the peer's error message from the fields of a close, detach or end frame."""
     error = next((value.value for value in fields if isinstance(value, Described)), None)
     description = " ".join(str(word) for word in error[:2] if word) if isinstance(error, list) else ""
     return description or "the broker closed it"

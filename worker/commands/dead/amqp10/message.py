@@ -27,7 +27,7 @@ _DEATHS: Final = "x-opt-deaths"
 
 @dataclass(frozen=True, slots=True)
 class Amqp10Message:
-    """A message with the attribute names of AMQP 0-9-1 that `read_letter` uses.
+    """An AMQP 1.0 message exposed under AMQP 0-9-1 attribute names, so that `read_letter` can parse it.
 
     Attributes:
         headers: application properties, with `x-death` from the broker's annotations, never from the publisher.
@@ -63,7 +63,7 @@ def read_message(octets: bytes) -> Amqp10Message:
 
 
 def _sections(octets: bytes) -> tuple[dict[int, Any], bytes]:
-    """The sections before the body by their descriptors, and the content of the data sections."""
+    """Split a message into its metadata sections, keyed by descriptor, and its body."""
     sections: dict[int, Any] = {}
     body, reader = b"", Reader(octets)
     while reader.more:

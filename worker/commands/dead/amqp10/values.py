@@ -64,11 +64,7 @@ class Ulong(int):
 
 
 class Reader:
-    """Decodes consecutive values.
-
-    Raises:
-        ValueError: from `value`: the octets are not valid.
-    """
+    """Decodes consecutive AMQP 1.0 values from bytes. Its methods raise `ValueError` on invalid input."""
 
     def __init__(self, octets: bytes) -> None:
         self.octets = octets
@@ -87,7 +83,7 @@ class Reader:
         return self._of(constructor)
 
     def descriptor(self) -> Any:
-        """Decode the descriptor of a described value, and leave the value itself."""
+        """Decode only the descriptor of a described value, so that the value itself is read next."""
         if self._number(">B") != _DESCRIBED:
             raise ValueError("the next value has no descriptor")
         return self.value()

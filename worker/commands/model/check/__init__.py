@@ -1,1 +1,1 @@
-"""`heimdall model check`: whether a model can serve, and if not, why."""
+"""`heimdall model check`: check whether a model can be served, and explain any problem."""

@@ -1,4 +1,8 @@
-"""What the HTTP servers of the map and the gateway share. Needs uvicorn and Starlette, which both extras contain."""
+"""HTTP server code shared by the live map and the gateway. Both extras install uvicorn and Starlette for it.
+
+`UvicornServer` relies on uvicorn's internals, since it overrides `capture_signals`. For that reason, pyproject.toml
+bounds uvicorn's version.
+"""
 
 import asyncio
 import re
@@ -17,7 +21,7 @@ from starlette.websockets import WebSocketClose
 from heimdall.errors import PortUnavailable
 
 BACKLOG: Final = 4096
-"""Connections that wait to be accepted. uvicorn sets its own limit again when it starts."""
+"""The socket's listen backlog. Pass it to uvicorn too, which sets the backlog again when it starts."""
 _HOST: Final = re.compile(r"(?:\[([0-9a-f:.]+)\]|([a-z0-9._-]+))(?::\d{1,5})?")
 _POLICY_VIOLATION: Final = 1008
 
@@ -25,24 +29,24 @@ Refused = Literal["host", "origin"]
 
 
 class UvicornServer(uvicorn.Server):
-    """A uvicorn server without its own signal handling, which would raise the signals again after shutdown."""
+    """A uvicorn server with signal handling disabled, because uvicorn re-raises the signals after shutdown."""
 
     @contextmanager
     def capture_signals(self) -> Iterator[None]:
-        """Leave the signals to the caller."""
+        """Install no signal handlers, so that the application can install its own."""
         yield
 
 
 class Guard:
-    """ASGI middleware against other web sites, which can make a browser send requests to a server on this machine.
+    """ASGI middleware that protects a local server against cross-site requests and DNS rebinding.
 
-    A site can read the responses if its own name resolves to this machine (DNS rebinding), so the host name must be a
-    known one. It can send forms and open WebSockets in any case, so the origin must be the server's own, or allowed.
+    A website whose name resolves to this machine could read the responses, so the `Host` header must be a known name.
+    Any website can submit forms and open WebSockets, so the `Origin` must be the server's own or an allowed one.
 
     Args:
-        knows_host: gets the requested host name in lower case, without port and brackets; empty if there is none.
-        allows_origin: gets the headers of a request whose `Origin` is another than the requested host.
-        refusal: makes the response to a refused request.
+        knows_host: tests the host name, which is in lower case without port or brackets, and empty if absent.
+        allows_origin: tests the headers of a cross-origin request.
+        refusal: builds the response to a rejected request.
     """
 
     def __init__(
@@ -73,10 +77,10 @@ class Guard:
 
 @contextmanager
 def listening(host: str, port: int) -> Iterator[socket.socket]:
-    """Listen before the server starts, so that its port is known.
+    """Yield a listening socket, so that the port is known before the server starts.
 
     Args:
-        port: port to listen on; 0 = any free port.
+        port: the port to listen on, or 0 for any free port.
 
     Raises:
         PortUnavailable: the address is not available.
@@ -92,13 +96,13 @@ def listening(host: str, port: int) -> Iterator[socket.socket]:
 
 
 def url_of(listener: socket.socket) -> str:
-    """The URL at which a socket is reached."""
+    """Return the HTTP URL of a listening socket."""
     host, port = listener.getsockname()[:2]
     return f"http://[{host}]:{port}/" if ":" in host else f"http://{host}:{port}/"
 
 
 def on_end(end: Callable[[], None]) -> None:
-    """Call a function at SIGINT or SIGTERM; it must be set from the event loop of the main thread."""
+    """Register `end` as the handler of SIGINT and SIGTERM. Call this from the main thread's event loop."""
     loop = asyncio.get_running_loop()
     for number in (signal.SIGINT, signal.SIGTERM):
         if sys.platform == "win32":  # Its event loops do not handle signals, but wake up for them.

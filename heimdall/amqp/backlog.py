@@ -1,4 +1,4 @@
-"""Read live results only when somebody wants them; until then, the broker keeps the latest.
+"""Buffer the latest result events at the broker, and consume them only while a subscriber needs them.
 
 Most events have no reader, and receiving one costs a third of publishing a job and receiving its reply.
 """
@@ -21,33 +21,33 @@ _STEP_S: Final = 10.0
 
 
 class Backlog:
-    """The latest events, in a queue at the broker. Made by `open_backlog`.
+    """A broker queue that buffers the latest events. Create it with `open_backlog`.
 
     Args:
-        take: called with each event that is read; must not block.
+        take: called with each consumed event. It must not block.
     """
 
     def __init__(self, feed: Feed, take: Take) -> None:
         self._feed, self._take = feed, take
         self._consumer: str | None = None
         self.lost = feed.lost
-        """Resolves to the reason when the connection is lost."""
+        """A future that is resolved, with the reason, when the connection is lost."""
 
     async def read(self) -> None:
-        """Start reading. Returns when the events that the broker kept are read, or the connection is lost."""
+        """Start consuming, and wait until the buffered events have been delivered or the connection is lost."""
         if self._consumer is None:
             with self._feed.lost_on_error():
                 await self._start()
 
     async def pause(self) -> None:
-        """Stop reading."""
+        """Stop consuming, so that the broker buffers new events again."""
         if self._consumer is not None:
             with self._feed.lost_on_error():
                 consumer, self._consumer = self._consumer, None
                 await self._feed.queue.cancel(consumer, timeout=_STEP_S)
 
     async def _start(self) -> None:
-        # The library's own message, which could be answered and acknowledged, takes as long to make as all the rest.
+        # Use the low-level channel: building aio-pika's message object would double the cost of each event.
         channel = await self._feed.queue.channel.get_underlay_channel()
         declared = await channel.queue_declare(self._feed.queue.name, passive=True, timeout=_STEP_S)
         kept, read = declared.message_count or 0, asyncio.get_running_loop().create_future()
@@ -67,12 +67,12 @@ class Backlog:
 
 @asynccontextmanager
 async def open_backlog(url: str, length: int, take: Take, *, timeout: float) -> AsyncIterator[Backlog]:
-    """Have the broker keep events until the block ends.
+    """Declare a queue that buffers the latest events for the duration of the `async with` block.
 
     Args:
-        length: number of events to keep.
-        take: see `Backlog`.
-        timeout: for connecting, seconds.
+        length: number of events to buffer.
+        take: called with each consumed event. It must not block.
+        timeout: connection timeout, in seconds.
 
     Raises:
         InvalidUrl: the URL is not a valid AMQP URL.

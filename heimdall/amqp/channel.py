@@ -1,7 +1,7 @@
-"""A connection to RabbitMQ with one channel that publishes jobs and receives their replies.
+"""A RabbitMQ connection with one channel (together, a "link") that publishes jobs and receives replies.
 
-With direct reply-to, replies only reach the channel that published the job. So a broken link is replaced by a new one,
-and waiting jobs are published again.
+With direct reply-to, a reply only reaches the channel that published the job. When a link breaks, the client therefore
+opens a new one and republishes the unanswered jobs.
 """
 
 import asyncio
@@ -26,48 +26,49 @@ from heimdall.wire.urls import parse_url, split_urls
 _DEFAULT_USER: Final = "guest"
 _TOO_LARGE: Final = re.compile(r"message size (\d+) is larger than")
 _ROUTING_KEY: Final = re.compile(r"localize(\.[A-Za-z0-9_-]{1,246})?")
-"""The keys that a worker can be set to, within the 255 bytes that AMQP allows."""
+"""Matches the routing keys that a worker can be configured with. AMQP limits a key to 255 bytes."""
 
 REFUSES_ALL_S: Final = 3.0
-"""A link on which the broker has refused every job for this time is replaced.
+"""Seconds after which a channel is replaced if the broker has rejected every job published on it.
 
-In a cluster of RabbitMQ 3.10, a channel opened while a queue elects a leader is refused until the old leader is back.
+In a RabbitMQ 3.10 cluster, a channel opened during a queue's leader election has all its messages rejected until the
+old leader returns.
 """
 REFUSES_ALL: Final = "it refuses every job"
-"""The reason with which such a link ends."""
+"""The reason recorded when a channel is abandoned because the broker rejects every job on it."""
 
 OnReply = Callable[[str, RawReply], None]
-"""Called with the correlation id of a job, and the reply to it."""
+"""A callback that receives a job's correlation id and its reply."""
 
 
 def nodes_of(url: str) -> Nodes:
-    """Parse a broker's URL, or those of its nodes, separated by white space.
+    """Parse a broker URL, or the whitespace-separated URLs of a cluster's nodes.
 
     Raises:
-        InvalidUrl: no AMQP URL; the message omits it, because it may contain a password.
+        InvalidUrl: a URL is not a valid AMQP URL. The message omits the URL, which may contain a password.
     """
     try:
-        urls = [parse_url(one) for one in split_urls(url)]
+        urls = [parse_url(text) for text in split_urls(url)]
     except ValueError as error:
         raise InvalidUrl(f"the broker's URL {error}") from None
-    if any(one.scheme not in ("amqp", "amqps") or not one.host for one in urls):
+    if any(node.scheme not in ("amqp", "amqps") or not node.host for node in urls):
         raise InvalidUrl("the broker's URL must be amqp://user:password@host:port/vhost, or amqps://")
-    if len({(user_of(one), one.path.removeprefix("/") or "/") for one in urls}) > 1:
+    if len({(user_of(node), node.path.removeprefix("/") or "/") for node in urls}) > 1:
         # A job that is sent again by another user conflicts with its own outcome.
         raise InvalidUrl("the broker's URLs must all have the same user and virtual host")
     return Nodes(urls)
 
 
 def check_url(url: str) -> URL:
-    """The first URL of `nodes_of`, for the user and the virtual host. Raises the same error."""
+    """Validate one or more broker URLs and return the first. Raise `InvalidUrl` if any is invalid."""
     return nodes_of(url).urls[0]
 
 
 def check_routing_key(key: object) -> str:
-    """Return a routing key for jobs.
+    """Validate a routing key for jobs, and return it.
 
     Raises:
-        CaptureError: no worker can have this key.
+        CaptureError: the key is neither `localize` nor `localize.NAME`.
     """
     if not isinstance(key, str) or not _ROUTING_KEY.fullmatch(key):
         raise CaptureError(
@@ -78,25 +79,25 @@ def check_routing_key(key: object) -> str:
 
 
 def user_of(url: URL) -> str | None:
-    """The user of a connection, for `user_id`; None if only the broker knows it (certificate login)."""
+    """Return the user name to send as AMQP `user_id`, or None if the URL authenticates by certificate."""
     return None if url.query.get("auth", "").lower() == "external" else url.user or _DEFAULT_USER
 
 
 class LinkLost(ConnectionError):
-    """The link broke; unconfirmed jobs may or may not have arrived."""
+    """The connection or channel broke. Unconfirmed jobs may or may not have reached the broker."""
 
 
 class MessageTooLarge(PublishRefused):
-    """The broker takes no messages of this size."""
+    """The message exceeds the broker's maximum message size."""
 
 
 class JobChannel:
     """A connection with its channel and reply consumer. Created by `open_channel`.
 
     Args:
-        connection: an open one.
-        channel: a channel of it.
-        bare: the same channel without aio-pika's message objects, which are slow to make.
+        connection: an open connection.
+        channel: a channel of that connection.
+        bare: the underlying aiormq channel, which avoids the cost of building aio-pika's message objects.
     """
 
     def __init__(
@@ -118,8 +119,8 @@ class JobChannel:
         """Publish a job, and wait until the broker confirms it.
 
         Raises:
-            PublishRefused: the broker refused the job. If that is retriable, a queue may have it all the same.
-            LinkLost: the link broke or did not respond; the job may be in the queue.
+            PublishRefused: the broker rejected the job. If the error is retriable, the job may still have been queued.
+            LinkLost: the connection broke or timed out. The job may have been queued.
         """
         try:
             await self._bare.basic_publish(
@@ -160,7 +161,7 @@ class JobChannel:
         self._confirmed = True
 
     async def close(self) -> None:
-        """Close the link. Never raises or blocks for long, even if it is broken."""
+        """Close the connection. This never raises or blocks for long, even if the connection is broken."""
         self._break("closed")
         await disconnect(self._connection)
 
@@ -176,14 +177,14 @@ class JobChannel:
 async def open_channel(
     nodes: Nodes, on_reply: OnReply, *, timeout: float, routing_key: str = ROUTING_KEY
 ) -> JobChannel:
-    """Open a link, with retries.
+    """Connect to the broker, with retries, and open a channel for jobs and replies.
 
     Args:
-        on_reply: called with every reply; must not block.
-        timeout: for all attempts together, seconds.
+        on_reply: called with every reply. It must not block.
+        timeout: total time allowed for all attempts, in seconds.
 
     Raises:
-        BrokerUnreachable: no connection within the timeout, or the login was refused.
+        BrokerUnreachable: the timeout expired, or the credentials were rejected.
     """
     return await connect(nodes, lambda connection: _prepare(connection, on_reply, routing_key), timeout=timeout)
 
@@ -202,6 +203,6 @@ async def _prepare(connection: AbstractConnection, on_reply: OnReply, routing_ke
 
 
 def _refused_size(error: ChannelClosed) -> int | None:
-    """Size of the message for which RabbitMQ closed the channel; None if there was another reason."""
-    found = _TOO_LARGE.search(str(error))
-    return int(found[1]) if found else None
+    """Return the message size from RabbitMQ's "message too large" error, or None for any other error."""
+    match = _TOO_LARGE.search(str(error))
+    return int(match[1]) if match else None

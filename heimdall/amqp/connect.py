@@ -33,7 +33,7 @@ _CLOSE_TIMEOUT_S: Final = 2.0
 _FIRST_WAIT_S: Final = 0.1
 _LONGEST_WAIT_S: Final = 2.0
 _LONGEST_TURN_S: Final = 5.0
-"""Then a silent node is left for the next one. A connection takes a dozen round trips."""
+"""Longest wait for one cluster node before the next is tried. Connecting takes about a dozen round trips."""
 
 _NO_VHOST: Final = "the virtual host does not exist, the login may not use it, or its connection limit is reached"
 
@@ -41,7 +41,7 @@ Prepared = TypeVar("Prepared")
 
 
 class Nodes:
-    """The URLs of a broker's nodes. Each attempt goes to the next one, so a node that has failed is tried last."""
+    """The URLs of a broker's nodes. They are tried round-robin, so a node that has just failed is tried last."""
 
     def __init__(self, urls: Sequence[URL]) -> None:
         self.urls = urls
@@ -51,11 +51,14 @@ class Nodes:
         return " or ".join(map(without_password, self.urls))
 
     async def first(self, attempt: Callable[[URL], Awaitable[Prepared]], timeout: float = math.inf) -> Prepared:
-        """The result of the first node that does not fail. Each is tried once, for its share of `timeout` seconds.
+        """Call `attempt` on each node in turn, and return the first successful result.
+
+        Each node is tried once, and gets an equal part of `timeout` seconds. If there is only one node, its exception
+        propagates unchanged.
 
         Raises:
-            BrokerUnreachable: the attempt raised it for every node.
-            ConnectionError: all failed, with the reason of each. The error of an only node is raised as it is.
+            BrokerUnreachable: `attempt` raised this error for every node.
+            ConnectionError: all nodes failed. The message gives the reason for each.
         """
         if len(self.urls) == 1:
             return await attempt(self.urls[0])
@@ -77,14 +80,14 @@ class Nodes:
 async def connect(
     nodes: Nodes, prepare: Callable[[AbstractConnection], Awaitable[Prepared]], *, timeout: float
 ) -> Prepared:
-    """Connect and prepare the connection, with retries.
+    """Connect to the broker, with retries, and return the result of `prepare(connection)`.
 
     Args:
-        prepare: returns the result for a connection, such as `as_it_is`; if it fails, the connection is closed.
-        timeout: seconds for all attempts together; closing a failed connection may take a few seconds more.
+        prepare: sets up the new connection. If it fails, the connection is closed.
+        timeout: total seconds allowed for all attempts. Closing a failed connection may take a few seconds more.
 
     Raises:
-        BrokerUnreachable: no connection within the timeout, or the login was refused.
+        BrokerUnreachable: the timeout expired, or the credentials were rejected.
     """
     failures: list[str] = []
     retrying = AsyncRetrying(
@@ -102,7 +105,7 @@ async def connect(
 
 
 async def as_it_is(connection: AbstractConnection) -> AbstractConnection:
-    """For `connect`: return the connection itself."""
+    """Return the connection unchanged. Pass this to `connect` as `prepare` when no set-up is needed."""
     return connection
 
 
@@ -122,7 +125,7 @@ async def open_connection(url: URL, name: str = "heimdall client") -> AbstractCo
     """Connect, without retries.
 
     Args:
-        name: of the connection in the broker's management page.
+        name: the connection name shown in RabbitMQ's management UI.
 
     Raises:
         AMQPError, OSError, RuntimeError: the connection failed.
@@ -148,7 +151,7 @@ async def open_connection(url: URL, name: str = "heimdall client") -> AbstractCo
 
 
 def warn_if_unverified(url: URL) -> None:
-    """Warn if a URL turns off the check of the server's certificate: once per server, whatever the login."""
+    """Log a warning, once per server, if a URL disables TLS certificate verification."""
     if name := trusting_parameter(url):
         _warn_once(name, without_password(url.with_user(None)))
 
@@ -176,7 +179,7 @@ async def disconnect(connection: AbstractConnection) -> None:
 
 @contextmanager
 def broker_errors(message: str) -> Iterator[None]:
-    """Raise `BrokerUnreachable`, with this message and the reason, if the connection fails in the block."""
+    """Convert connection failures in the `with` block to `BrokerUnreachable`, prefixed with `message`."""
     try:
         yield
     except Exception as error:
@@ -186,7 +189,7 @@ def broker_errors(message: str) -> Iterator[None]:
 
 
 def why_lost(error: BaseException) -> str | None:
-    """The reason, if an exception of the AMQP library means that the connection or a channel failed, else None."""
+    """Return a description of `error` if it signals a failed connection or channel, otherwise None."""
     if type(error) is Exception:  # For calls that are pending when the peer ends the connection without a reason.
         return "the broker closed the connection"
     lost = isinstance(error, AMQPError | OSError | RuntimeError | TimeoutError)
@@ -204,6 +207,9 @@ def without_password(url: URL) -> str:
 
 
 def was_cancelled() -> bool:
-    """Whether this task was cancelled. An unresponsive broker causes CancelledError without it."""
+    """Return whether the current task was really cancelled.
+
+    The AMQP library also raises CancelledError when the broker stops responding.
+    """
     task = asyncio.current_task()
     return task is not None and task.cancelling() > 0

@@ -20,14 +20,14 @@ from heimdall.errors import BrokerUnreachable
 from heimdall.wire.control import ALL_WORKERS, COMMAND, EXCHANGE, CommandReply
 
 ROLL_CALL_S: Final = 1.0
-"""Time for replies to a ping; workers reply within milliseconds."""
+"""Seconds to wait for replies to a ping. Workers normally reply within milliseconds."""
 _PATIENCE_S: Final = 5.0
-"""Time limit for the first reply if there are workers."""
+"""Timeout in seconds for connecting, for publishing a command, and for the first reply."""
 _TOGETHER_S: Final = 0.2
-"""Time after the first reply of a single worker, in which another worker of the same name would reply, too."""
+"""Extra seconds to wait after a pinged worker has replied, to detect a second worker with the same name."""
 
 Replies = dict[str, CommandReply]
-"""Replies by instance, or by `INSTANCE/PROCESS` if several processes share a name."""
+"""Replies keyed by worker instance name, or by `INSTANCE/PROCESS` if several processes share a name."""
 
 
 class SentCommand:
@@ -45,7 +45,7 @@ class SentCommand:
 
     @property
     def counts(self) -> dict[str, int]:
-        """Number of processes that replied per instance; more than one share a name by mistake."""
+        """The number of processes that replied under each instance name. More than one is a misconfiguration."""
         return {instance: len(processes) for instance, processes in self._processes.items()}
 
     def add(self, reply: CommandReply) -> None:
@@ -54,7 +54,7 @@ class SentCommand:
         known[reply.process] = reply
         if len(known) > 1:
             self.replies.pop(reply.instance, None)
-            self.replies |= {f"{reply.instance}/{process}": one for process, one in known.items()}
+            self.replies |= {f"{reply.instance}/{process}": known_reply for process, known_reply in known.items()}
         else:
             self.replies[reply.instance] = reply
         self._news.set()
@@ -62,12 +62,11 @@ class SentCommand:
     async def until(
         self, enough: Callable[[Replies], bool], timeout: float, on_answer: Callable[[Replies], None] = lambda _: None
     ) -> Replies:
-        """Wait until there are enough replies, or the time is over.
+        """Wait until `enough(replies)` is true or the timeout expires, and return the replies.
 
         Args:
-            enough: returns whether to stop waiting.
-            timeout: seconds.
-            on_answer: called with all replies after each new one.
+            timeout: longest wait, in seconds.
+            on_answer: called with all replies so far whenever a new one arrives.
         """
         try:
             async with asyncio.timeout(timeout):
@@ -81,7 +80,7 @@ class SentCommand:
 
 
 class Fleet:
-    """All workers of a broker's virtual host. Made by `open_fleet`."""
+    """Sends commands to the workers on a broker's virtual host. Create it with `open_fleet`."""
 
     def __init__(self, channel: AbstractChannel, user: str | None) -> None:
         self.user = user
@@ -90,7 +89,7 @@ class Fleet:
         self._pending: WeakValueDictionary[str, SentCommand] = WeakValueDictionary()
 
     async def roll_call(self, key: str = ALL_WORKERS) -> Replies:
-        """Ping the workers. Returns their replies, which say whether they accept this user."""
+        """Ping the workers and return their replies, which show whether this user may send them commands."""
         sent = await self.ask("ping", key)
         if sent is None:
             return {}
@@ -148,11 +147,14 @@ class Fleet:
 
 
 def _read_reply(body: bytes) -> CommandReply | None:
-    """Read a reply of any release, without the fields that this one cannot read. None if it names no worker."""
+    """Parse a worker's reply, dropping any fields that this release cannot read.
+
+    Return None if the reply does not identify the worker.
+    """
     try:
         return CommandReply.model_validate_json(body)
     except ValidationError as error:
-        unreadable = {str(one["loc"][0]) if one["loc"] else "instance" for one in error.errors()}
+        unreadable = {str(issue["loc"][0]) if issue["loc"] else "instance" for issue in error.errors()}
     if "instance" in unreadable:
         return None
     fields = {key: value for key, value in json.loads(body).items() if key not in unreadable}
@@ -165,7 +167,7 @@ def _read_reply(body: bytes) -> CommandReply | None:
 
 @asynccontextmanager
 async def open_fleet(url: str, timeout: float = _PATIENCE_S) -> AsyncIterator[Fleet]:
-    """Connect to the broker.
+    """Connect to the broker, and yield a `Fleet` for sending commands to its workers.
 
     Raises:
         CaptureError: the URL is not valid.
@@ -200,10 +202,10 @@ async def connect(url: str, timeout: float = _PATIENCE_S) -> AbstractConnection:
 
 
 def all_of(expected: Collection[str]) -> Callable[[Replies], bool]:
-    """Make a condition: all expected instances have replied."""
+    """Return a predicate that is true once all the expected worker instances have replied."""
     return lambda answers: all(instance in answers for instance in expected)
 
 
 def is_duplicate(name: str) -> bool:
-    """Whether a key of `Replies` belongs to one of several processes that share a name."""
+    """Return whether a reply's key has the form `INSTANCE/PROCESS`, which marks a duplicate worker name."""
     return "/" in name

@@ -1,4 +1,4 @@
-"""Make the messages of jobs."""
+"""Build and validate the AMQP messages that carry jobs."""
 
 import re
 import uuid
@@ -38,7 +38,10 @@ if TYPE_CHECKING:
 REPLY_TO: Final = "amq.rabbitmq.reply-to"
 """RabbitMQ's direct reply-to. It needs no queue, and no permission beyond publishing jobs."""
 MAX_BODY_BYTES: Final = 16 * 1024 * 1024
-"""RabbitMQ 4 closes the channel after a larger message, and with it the replies of all other jobs."""
+"""The largest message body to send.
+
+RabbitMQ 4 closes the channel on a larger message, which also loses the replies to all other jobs on that channel.
+"""
 _PERSISTENT: Final = 2
 _KEPT_OF_ID: Final = 100
 _DECIMALS: Final = 9  # AMQP decimals are a 32-bit integer and a power of ten.
@@ -46,15 +49,15 @@ _DECIMALS: Final = 9  # AMQP decimals are a 32-bit integer and a power of ten.
 
 @dataclass(frozen=True, slots=True)
 class JobMessage:
-    """A job's message, which can be repeated exactly.
+    """The AMQP message of a job. It is immutable, so that a retry publishes exactly the same message.
 
     Attributes:
-        job_id: used as message id.
-        correlation_id: of this request; differs between requests with the same job id.
-        body: the dataset.
+        job_id: sent as the AMQP message id.
+        correlation_id: identifies this request. Separate requests with the same job id have different ones.
+        body: the SigMF dataset or JSON document.
         headers: see `heimdall.wire.job.JobHeaders`.
-        user_id: the publisher, validated by the broker; None = not stated.
-        reply_to: address for the reply; None = no reply.
+        user_id: the publishing user, which the broker validates, or None to omit it.
+        reply_to: the reply address, or None if no reply is wanted.
     """
 
     job_id: str
@@ -66,7 +69,7 @@ class JobMessage:
     content_type: str = SIGMF_CONTENT_TYPE
 
     def properties(self) -> "spec.Basic.Properties":
-        """The properties of the AMQP message, which is persistent."""
+        """Return the AMQP properties of the message, with persistent delivery mode."""
         from aiormq import spec  # noqa: PLC0415 - local commands check jobs too, and start sooner without AMQP
 
         return spec.Basic.Properties(
@@ -113,19 +116,19 @@ def make_job(  # noqa: PLR0913 - the options of a job
     reply_to: str | None = REPLY_TO,
     max_body_bytes: int = MAX_BODY_BYTES,
 ) -> JobMessage:
-    """Make a job from a capture, or from times of arrival.
+    """Build a job message from an IQ capture or from times of arrival.
 
     Args:
-        job_id: 1-128 of `[A-Za-z0-9._-]`; default: a new one.
-        session_id: groups the fixes of one source.
-        confidence: of the ellipses, each in (0, 0.999]; default: the worker's.
+        job_id: 1-128 characters of `[A-Za-z0-9._-]`. By default, a new id is generated.
+        session_id: a label that groups the fixes of one source.
+        confidence: confidence levels of the ellipses, each in (0, 0.999]. By default, the worker chooses.
         deadline_ms: Unix time in milliseconds after which the job expires.
         cache_enabled: whether cached model output may be used.
-        continue_on_error: for batch jobs: whether the others are located if one sample fails.
-        compact: whether to omit the features of `geojson`.
-        truth: where the transmitter really is.
-        within: where it can be.
-        reply_to: address for the reply; None = no reply.
+        continue_on_error: whether a batch job continues after one of its items fails.
+        compact: whether to omit the GeoJSON features from the result.
+        truth: the transmitter's ground-truth position.
+        within: the area in which the transmitter is known to be.
+        reply_to: the reply address, or None if no reply is wanted.
         max_body_bytes: maximum size of the body.
 
     Raises:
@@ -165,42 +168,49 @@ def make_raw_job(
     reply_to: str | None = REPLY_TO,
     **headers: Any,
 ) -> JobMessage:
-    """Make a job from a body in wire format.
+    """Build a job message from a body that is already serialised.
 
     Args:
-        body: SigMF dataset, or JSON document.
-        job_id: 1-128 of `[A-Za-z0-9._-]`; default: a new one.
-        reply_to: address for the reply; None = no reply.
-        **headers: see `heimdall.wire.job.JobHeaders`; None = not given.
+        body: a SigMF dataset or a JSON document.
+        job_id: 1-128 characters of `[A-Za-z0-9._-]`. By default, a new id is generated.
+        reply_to: the reply address, or None if no reply is wanted.
+        **headers: see `heimdall.wire.job.JobHeaders`. Headers whose value is None are omitted.
 
     Raises:
         CaptureError: the id or a header is not valid.
     """
-    chosen = new_job_id() if job_id is None else check_job_id(job_id)
-    given = {name: value for name, value in headers.items() if value is not None}
-    _check(given)
-    return JobMessage(chosen, uuid.uuid4().hex, body, given, user_id, reply_to, content_type)
+    checked_id = new_job_id() if job_id is None else check_job_id(job_id)
+    present_headers = {name: value for name, value in headers.items() if value is not None}
+    _check(present_headers)
+    return JobMessage(checked_id, uuid.uuid4().hex, body, present_headers, user_id, reply_to, content_type)
 
 
 def check_job_options(job_id: str | None, session_id: str | None, confidence: float | Sequence[float] | None) -> None:
-    """Raise CaptureError if `make_job` would refuse one of these."""
+    """Raise CaptureError if the job id, the session id or a confidence level is invalid."""
     levels = confidence_header(confidence)
     make_raw_job(b"", JSON_CONTENT_TYPE, user_id=None, job_id=job_id, session_id=session_id, confidence=levels)
 
 
 def check_truth(text: str | None) -> None:
-    """Raise CaptureError if `--truth` is no place, whether the receivers turn out to be in degrees or in metres."""
+    """Raise CaptureError unless the text of `--truth` is a valid position, in either degrees or metres."""
     if text is not None and not MAY_BE_METRES.fullmatch(_split_sigma(text, "--truth")[0]):
         truth_header(text, None)
 
 
 def truth_header(truth: Place | None, frame: LocalFrame | None, what: str = "--truth") -> str | None:
-    """Convert a place in the receivers' coordinates; raise a `CaptureError` about `what` if it is not valid."""
+    """Convert a ground-truth position, given in the receivers' coordinate system, to the `truth` header.
+
+    Raises:
+        CaptureError: the position is invalid. The message refers to it as `what`.
+    """
     return truth_headers(truth, frame, what).get("truth")
 
 
 def truth_headers(truth: Place | None, frame: LocalFrame | None, what: str = "--truth") -> dict[str, str]:
-    """The headers of a ground truth, whose text may end with its uncertainty: `,sigma=50m`. See `truth_header`."""
+    """Return the message headers for a ground-truth position and its uncertainty.
+
+    A position given as text may end with its standard deviation, as in `,sigma=50m`.
+    """
     if truth is None:
         return {}
     if isinstance(truth, Point):
@@ -215,7 +225,7 @@ def truth_headers(truth: Place | None, frame: LocalFrame | None, what: str = "--
 
 
 def _split_sigma(text: str, what: str) -> tuple[str, float]:
-    """The position in a ground truth's text, and its standard deviation in metres, which is 0 unless stated."""
+    """Split `POSITION,sigma=50m` into the position text and the sigma in metres (0 if absent)."""
     place, *stated = re.split(r",\s*sigma\s*=", text, maxsplit=1)
     sigma_m = parse_length_m(stated[0], f"{what}: sigma") if stated else 0.0
     if not 0 <= sigma_m <= MAX_TRUTH_SIGMA_M:
@@ -224,7 +234,7 @@ def _split_sigma(text: str, what: str) -> tuple[str, float]:
 
 
 def with_claim(job: JobMessage, claim: Claim) -> JobMessage:
-    """Replace a job's body by a claim."""
+    """Return the message with its body replaced by a claim check, which refers to the body in an external store."""
     return replace(job, body=b"", headers={**job.headers, "claim": claim.model_dump_json()})
 
 
@@ -232,7 +242,7 @@ def confidence_header(confidence: float | Sequence[float] | None) -> Decimal | l
     """Convert confidence levels for the message header; raise `CaptureError` if one is not valid."""
     if confidence is None:
         return None
-    return [_level(one) for one in confidence] if isinstance(confidence, Iterable) else _level(confidence)
+    return [_level(level) for level in confidence] if isinstance(confidence, Iterable) else _level(confidence)
 
 
 def _level(confidence: float) -> Decimal:
@@ -271,5 +281,5 @@ def _check(headers: Mapping[str, Any]) -> None:
 
 
 def resampled_id(job_id: str | None) -> str | None:
-    """The id of a resampled job; deterministic, so that a retry finds its outcome."""
+    """Derive the id for the resampled version of a job. The id is deterministic, so retries stay idempotent."""
     return None if job_id is None else f"{job_id[:_KEPT_OF_ID]}.resampled"

@@ -1,7 +1,7 @@
-"""Publish jobs until the broker has confirmed each of them, without waiting for results.
+"""Publish jobs with publisher confirms and retries, without waiting for their results.
 
-A confirmed job is in the queue and will end with an outcome. Until then the client keeps it: it waits for a full queue,
-restores a lost connection, and publishes the job again under the same id, which causes no second inference.
+Once confirmed, a job is in the queue and will get an outcome. Until then, the client retries: it waits while the queue
+is full, reconnects if necessary, and republishes the job under the same id. A duplicate is not computed twice.
 """
 
 import asyncio
@@ -33,7 +33,7 @@ class Sender:
 
     Args:
         outstanding: maximum number of unconfirmed jobs.
-        patience_s: how long to retry if the broker refuses a job or is unreachable, seconds.
+        patience_s: seconds to keep retrying if the broker rejects a job or is unreachable.
     """
 
     def __init__(self, connection: Connection, *, outstanding: int, patience_s: float) -> None:
@@ -48,7 +48,7 @@ class Sender:
         """Start publishing a job. Waits while too many are unconfirmed.
 
         Args:
-            confirmed: called once the broker has it.
+            confirmed: called once the broker has confirmed the job.
 
         Raises:
             PublishRefused, BrokerUnreachable: an earlier job could not be published.
@@ -69,7 +69,7 @@ class Sender:
             raise self._failure
 
     async def close(self) -> None:
-        """Give up unconfirmed jobs."""
+        """Stop retrying the jobs that are still unconfirmed."""
         await cancel_all(self._tasks)
 
     async def connect(self) -> None:
@@ -85,7 +85,7 @@ class Sender:
             raise BrokerUnreachable(f"{last}; gave up after {self._patience_s:g} s") from last
 
     async def send(self, job: JobMessage) -> None:
-        """Publish one job until it is confirmed.
+        """Publish one job, retrying until the broker confirms it.
 
         Raises:
             PublishRefused: the broker refuses it permanently, or for longer than `patience_s`.
@@ -101,7 +101,7 @@ class Sender:
 
     def _retrying(self) -> AsyncRetrying:
         return AsyncRetrying(
-            retry=retry_if_exception(_may_pass),
+            retry=retry_if_exception(_is_transient),
             stop=stop_after_delay(self._patience_s),
             wait=backoff(_FIRST_WAIT_S, _LONGEST_WAIT_S),
             before_sleep=self._log,
@@ -130,7 +130,7 @@ class Sender:
         logger.info("waiting for the broker: %s", state.outcome.exception() if state.outcome else "no reply")
 
 
-def _may_pass(error: BaseException) -> bool:
+def _is_transient(error: BaseException) -> bool:
     if isinstance(error, PublishRefused):
         return error.retriable
     return isinstance(error, LinkLost) or (isinstance(error, BrokerUnreachable) and not error.final)

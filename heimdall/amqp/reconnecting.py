@@ -11,16 +11,16 @@ from heimdall.errors import BrokerUnreachable, HeimdallError
 from heimdall.wire.job import ROUTING_KEY
 
 _ELECTION_S: Final = 30.0
-"""Time after the loss of a node in which its queues may still be electing their leaders."""
+"""Seconds after losing a broker node during which its queues may still be electing new leaders."""
 
 
 class Connection:
-    """Keeps a link to the broker open. Any number of tasks may share it.
+    """A broker connection that reconnects when necessary. Any number of tasks may share it.
 
     Args:
-        url: `amqp://user:password@host:port/vhost`, or `amqps://`; for a cluster several.
-        timeout: for connecting, with retries, seconds.
-        on_reply: called with every reply; must not block.
+        url: `amqp://user:password@host:port/vhost` or `amqps://...`. For a cluster, separate URLs by spaces.
+        timeout: seconds allowed for connecting, including retries.
+        on_reply: called with every reply. It must not block.
         routing_key: the key with which all jobs are published.
 
     Raises:
@@ -35,17 +35,17 @@ class Connection:
         self._link: JobChannel | None = None
         self._lost_at = -math.inf
         self._linking = asyncio.Lock()
-        self._failure: BrokerUnreachable | None = None  # Of the last attempt to connect that failed.
-        self._loop: asyncio.AbstractEventLoop | None = None  # While the connection is open.
+        self._failure: BrokerUnreachable | None = None  # The error of the last failed connection attempt.
+        self._loop: asyncio.AbstractEventLoop | None = None  # Set while the connection is open.
 
     @property
     def user(self) -> str | None:
-        """The user that jobs state as their publisher; None if only the broker knows it."""
+        """The user name that is sent as each job's `user_id`, or None with certificate authentication."""
         return user_of(self._nodes.urls[0])
 
     @property
     def is_failing_over(self) -> bool:
-        """Whether a link was lost so recently that a refusal may mean a leader election, rather than a full queue."""
+        """Whether the connection was lost recently. If so, a nack may mean a leader election, not a full queue."""
         return time.monotonic() < self._lost_at + _ELECTION_S
 
     async def open(self) -> None:
@@ -64,7 +64,7 @@ class Connection:
             await self._link.close()
 
     async def linked(self) -> JobChannel:
-        """Return an open link, reconnecting if necessary.
+        """Return an open channel, reconnecting if necessary.
 
         Raises:
             BrokerUnreachable: the link was lost and not restored within the timeout.
@@ -83,7 +83,7 @@ class Connection:
                 await self._link.close()
                 self._link = None
             if self._link is None:
-                # While this call waited for others, their attempts took of its time: it must not wait for all of them.
+                # Time spent waiting for other tasks' attempts counts towards this call's timeout.
                 left_s, min_s = self._timeout - (time.monotonic() - began), self._timeout / 10
                 failure = None if self._failure is known else self._failure
                 if failure is not None and (failure.final or left_s < min_s):

@@ -28,14 +28,14 @@ class RawReply:
 
 
 def read_reply(job_id: str, content_type: str | None, body: bytes, *, batch: bool) -> JobResult:
-    """Parse a reply.
+    """Parse a worker's reply into a result.
 
     Args:
         batch: whether the job was a batch job.
 
     Raises:
-        LocalizationError: the reply is a problem.
-        BadReply: it is not valid.
+        LocalizationError: the reply is an error (a problem document).
+        BadReply: the reply is malformed.
     """
     if content_type == PROBLEM_CONTENT_TYPE:
         raise LocalizationError(_validate(Problem, job_id, body))
@@ -48,15 +48,15 @@ def read_reply(job_id: str, content_type: str | None, body: bytes, *, batch: boo
 
 
 def unused_statements(job: Capture | Arrivals, answer: JobResult) -> list[str]:
-    """What a job states about the transmitter, but its answer neither shows as used nor warns of.
+    """Return the job's transmitter properties (band, height, propagation) that the worker silently ignored.
 
-    Workers before 0.3.0 do not know these statements, and skip them silently.
+    Workers before 0.3.0 do not know these properties, and skip them without a warning.
     """
     stated = job.transmitter
     if stated is None:
         return []
     fixes = answer.predictions if isinstance(answer, BatchResult) else [answer]
-    fix = next((one for one in fixes if isinstance(one, Fix)), None)
+    fix = next((entry for entry in fixes if isinstance(entry, Fix)), None)
     if fix is None or any(warning.code == "transmitter_ignored" for warning in fix.warnings):
         return []
     unused = {
@@ -68,15 +68,17 @@ def unused_statements(job: Capture | Arrivals, answer: JobResult) -> list[str]:
 
 
 def noting_unused_within(reply: RawReply) -> RawReply:
-    """The reply to a job with `within`, with a warning in each fix if the worker is too old to know that header."""
+    """Add a warning to each fix in a reply if the worker ignored the job's `within` header, as old workers do."""
     try:
         answer = orjson.loads(reply.body)
-        fixes = [one for one in answer.get("predictions", [answer]) if "position" in one and "within" not in one]
-        fixes = [one for one in fixes if all(each["code"] != _IGNORED["code"] for each in one.get("warnings", ()))]
+        fixes = [fix for fix in answer.get("predictions", [answer]) if "position" in fix and "within" not in fix]
+        fixes = [
+            fix for fix in fixes if all(warning["code"] != _IGNORED["code"] for warning in fix.get("warnings", ()))
+        ]
         for fix in fixes:
             fix["flags"] = list(dict.fromkeys([*fix["flags"], "unfamiliar"]))
             fix["warnings"] = [*fix.get("warnings", ()), _IGNORED]
-    except (ValueError, LookupError, TypeError, AttributeError):  # Whoever reads it will say what is wrong.
+    except (ValueError, LookupError, TypeError, AttributeError):  # Parsing will report a malformed reply.
         return reply
     return RawReply(reply.content_type, orjson.dumps(answer)) if fixes else reply
 

@@ -1,4 +1,4 @@
-"""Publish a job until it is answered, repeating it under the same id if necessary."""
+"""Publish a job and wait for its reply, retrying under the same job id if necessary."""
 
 import asyncio
 import logging
@@ -16,16 +16,17 @@ from heimdall.wire.job import ROUTING_KEY
 logger = logging.getLogger(__name__)
 
 _FIRST_ATTEMPT: Final = 0.6
-"""Fraction of the timeout after which an unanswered job is published again; leaves time for one repeat."""
+"""Fraction of the timeout after which an unanswered job is republished. This leaves time for one retry."""
 _FIRST_WAIT_S: Final = 0.05
 _LONGEST_WAIT_S: Final = 2.0
 _REFUSALS: Final = 5
-"""Refusals in a row that mean a full queue; chosen so that the pauses between them stay below a second.
+"""Number of consecutive nacks after which the queue is considered full.
 
-One does not: RabbitMQ 4 refuses a job that it has queued if another queue that the job is routed to is being deleted.
+One nack is not enough: RabbitMQ 4 also nacks a job that it has queued, if the job was routed to a second queue that is
+being deleted. The value keeps the pauses between the retries below a second.
 """
 _MIN_CONFIRM_S: Final = 5.0
-"""Minimum wait for a confirm; giving up earlier would end the link for all its users."""
+"""Minimum wait for a publisher confirm. A confirm timeout closes the channel, which other jobs share."""
 
 
 class _NoReplyYet(Exception):
@@ -46,7 +47,7 @@ class _Call:
 
     @property
     def always_refused(self) -> bool:
-        """Whether the broker has refused every attempt. After any other, the reply may still come."""
+        """Whether the broker has rejected every attempt to publish the job, so that no reply is expected."""
         return 0 < len(self.refusals) == self.publishes
 
 
@@ -57,7 +58,7 @@ class RpcClient:
         self._waiting: dict[str, _Call] = {}
 
     def on_reply(self, correlation_id: str, reply: RawReply) -> None:
-        """Pass a reply to its job."""
+        """Deliver a reply to the call that is waiting for it. Late replies are ignored."""
         call = self._waiting.get(correlation_id)
         if call is None:
             logger.debug("late reply ignored: correlation id %s", correlation_id)
@@ -67,13 +68,13 @@ class RpcClient:
     async def ask(
         self, connection: Connection, job: JobMessage, *, timeout: float, attempt_timeout: float | None = None
     ) -> RawReply:
-        """Publish a job until it is answered.
+        """Publish a job and return its reply, republishing the job if the reply does not come.
 
         Args:
-            connection: its replies must go to `on_reply`.
-            job: to publish, with a reply address.
-            timeout: for all attempts together, seconds.
-            attempt_timeout: time after which the job is published again, seconds; default: 0.6 of the timeout.
+            connection: a connection that delivers its replies to this object's `on_reply`.
+            job: the message to publish. It must have a reply address.
+            timeout: total time allowed for all attempts, in seconds.
+            attempt_timeout: seconds after which the job is republished. The default is 0.6 times `timeout`.
 
         Raises:
             LocalizationTimeout: no answer in time.

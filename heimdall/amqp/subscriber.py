@@ -1,7 +1,8 @@
-"""Follow live results from the event exchange.
+"""Subscribe to live results on the event exchange.
 
-Each follower has its own queue, which the broker deletes with the connection. Events during a lost connection are
-missed, but every outcome can still be looked up. A deleted exchange counts as a lost connection.
+Each subscriber has its own exclusive queue, which the broker deletes when the connection closes. Events published while
+disconnected are missed, but their outcomes can still be looked up in the store. If the exchange is deleted, the
+subscriber reconnects as if the connection had been lost.
 """
 
 import asyncio
@@ -30,11 +31,11 @@ Event = CompleteEvent | FailedEvent
 
 @dataclass(frozen=True, slots=True)
 class RawEvent:
-    """An event as published by a worker.
+    """An unparsed event, as published by a worker.
 
     Attributes:
-        key: routing key; the event's name.
-        body: its JSON.
+        key: the routing key, which is the name of the event.
+        body: the event as JSON.
     """
 
     key: str
@@ -42,20 +43,20 @@ class RawEvent:
 
 
 _HELD: Final = 200
-"""Number of events that the broker sends in advance."""
+"""The prefetch count: the number of unacknowledged events that the broker may send."""
 _QUEUED: Final = 100_000
 """Number of events kept for a slow reader; beyond that, the oldest are dropped."""
 _STEP_S: Final = 10.0
 BINDING_CHECK_S: Final = 2.0
-"""Interval at which a follower checks that its queue is still bound, seconds."""
+"""Seconds between a subscriber's checks that its queue is still bound to the exchange."""
 
 
 class Feed:
     """A queue of events on one connection. Made by `declare_feed`.
 
     Args:
-        queue: bound to the event exchange.
-        sentinel: a second queue that was bound with it; see `_watch_binding`.
+        queue: the subscriber's queue, bound to the event exchange.
+        sentinel: a second queue, bound at the same time, which `_watch_binding` uses to detect a lost binding.
     """
 
     def __init__(
@@ -69,7 +70,7 @@ class Feed:
         self._watching = asyncio.create_task(self._watch_binding(sentinel))
 
     async def take(self) -> AbstractIncomingMessage | None:
-        """Return the next event, acknowledged; None if the connection is lost and all events of it are read."""
+        """Acknowledge and return the next event. Return None once the connection is lost and no events remain."""
         message = await self.arrived.get()
         if message is not None:
             with self.lost_on_error():
@@ -78,7 +79,7 @@ class Feed:
 
     @contextmanager
     def lost_on_error(self) -> Iterator[None]:
-        """Give up the connection if a call to the broker fails in the block."""
+        """Mark the connection as lost if a call to the broker fails inside the `with` block."""
         try:
             yield
         except Exception as error:
@@ -89,18 +90,18 @@ class Feed:
             self.lose("the broker stopped responding")
 
     def lose(self, reason: str) -> None:
-        """Give up the connection."""
+        """Mark the connection as lost, and wake up the reader."""
         if not self.lost.done():
             self.lost.set_result(reason)
             self.arrived.put_nowait(None)
             self._watching.cancel()
 
     async def _watch_binding(self, sentinel: AbstractQueue) -> None:
-        """Bind the queue again while no events come, and give up the connection if its binding had been deleted.
+        """Detect that the event exchange was deleted and redeclared, and then mark the connection as lost.
 
-        A deleted exchange takes its bindings with it. The broker tells nobody, and AMQP cannot ask for a binding. So
-        the sentinel is never bound again: an event that reaches a newly bound probe, but not the sentinel, proves that
-        events may have been missed.
+        Deleting an exchange silently removes its bindings, and AMQP cannot query a binding. While no events arrive,
+        this task therefore keeps rebinding the main queue and a probe queue. The sentinel queue is never rebound. If an
+        event reaches the probe but not the sentinel, the original binding is gone and events may have been missed.
         """
         probe: AbstractQueue | None = None
         with self.lost_on_error():
@@ -131,14 +132,14 @@ async def follow(  # noqa: PLR0913 - options of following
     on_ready: Callable[[], None] = lambda: None,
     on_lost: Callable[[str], None] = lambda _: None,
 ) -> AsyncGenerator[Event, None]:
-    """Yield live results forever. Restores a lost connection.
+    """Yield the workers' results and failures as they are published, reconnecting when necessary.
 
     Args:
-        url: of the broker, `amqp://user:password@host:port/vhost`.
-        session_id: yield only fixes and failures of this session.
-        connect_timeout: for the first connection, seconds.
-        patience_s: how long the broker may be unreachable later.
-        on_ready: called after each connection, once events arrive.
+        url: the broker's URL, `amqp://user:password@host:port/vhost`.
+        session_id: if given, yield only the events of this session.
+        connect_timeout: timeout for the first connection, in seconds.
+        patience_s: how long to keep trying to reconnect, in seconds.
+        on_ready: called each time that the subscription has been established.
         on_lost: called with the reason whenever the connection is lost.
 
     Yields:
@@ -180,14 +181,17 @@ async def listen(
 
 
 async def subscribe(connection: AbstractConnection) -> Feed:
-    """Receive events on a connection; for `heimdall.amqp.connect.connect`. Raises the same errors as `declare_feed`."""
+    """Declare an event queue on the connection and start consuming it. See `declare_feed` for the errors."""
     feed = await declare_feed(connection, _QUEUED)
     await feed.queue.consume(feed.arrived.put, timeout=_STEP_S)
     return feed
 
 
 async def _subscribe_again(connection: AbstractConnection) -> Feed:
-    """Like `subscribe`, but a missing exchange is retried: after a broker has lost its data, a worker declares it."""
+    """Subscribe after a reconnection, treating a missing exchange as a retriable error.
+
+    A broker that has lost its data lacks the exchange until a worker declares it again.
+    """
     try:
         return await subscribe(connection)
     except BrokerUnreachable as error:
@@ -195,11 +199,10 @@ async def _subscribe_again(connection: AbstractConnection) -> Feed:
 
 
 async def declare_feed(connection: AbstractConnection, length: int) -> Feed:
-    """Declare a queue of events that is not read yet.
+    """Declare and bind an event queue, without consuming it yet.
 
     Args:
-        connection: an open one.
-        length: number of events that the queue holds; beyond that, the oldest are dropped.
+        length: maximum number of queued events. Beyond that, the oldest are dropped.
 
     Raises:
         BrokerUnreachable: there is no event exchange.

@@ -1,1 +1,1 @@
-"""Clocks from a reference transmitter at a known place, for receivers without GPS."""
+"""Calibrate the clocks of receivers without GPS, using a reference transmitter at a known position."""

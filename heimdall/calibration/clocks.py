@@ -1,4 +1,4 @@
-"""The calibrated clocks of a network, for jobs whose receivers do not carry them. See docs/methods.md, "Clocks"."""
+"""Apply a table of calibrated receiver clocks to jobs. See docs/methods.md, "Clocks"."""
 
 import os
 from collections.abc import Mapping
@@ -27,29 +27,37 @@ class Calibration:
 
     @classmethod
     def read(cls, path: str | os.PathLike[str] | None) -> Self:
-        """Read the clocks in a receivers' table; there are none in other tables, in GeoJSON, or without a path.
+        """Read the calibrated clocks from a receiver table.
+
+        The calibration is empty if `path` is None, a GeoJSON file, or a table without clock columns.
 
         Raises:
-            CaptureError: the file cannot be read, or a clock's cells are not valid.
+            CaptureError: the file cannot be read, or a clock column has an invalid value.
         """
         return cls() if path is None else cls(read_clocks(Path(path)))
 
     def correct(self, job: Job) -> Job:
-        """Add each clock's error to its receiver's `time_error_ns`, and its uncertainty to `time_sigma_ns`.
+        """Return a copy of the job, corrected for the errors of the calibrated clocks.
 
-        Drift, wander and mistuning are taken out of IQ. These clocks replace those that the receivers carry.
+        Each clock's error is added to its receiver's `time_error_ns`, and its uncertainty to `time_sigma_ns`. IQ
+        samples are also compensated for clock drift, wander and frequency offset. This calibration takes precedence
+        over any clock already attached to a receiver.
 
         Raises:
-            CaptureError: the job has no time, or the calibration does not hold at its time.
+            CaptureError: the job has no timestamp, or lies outside the period in which the calibration is valid.
         """
         clocks = self.clocks
-        if not clocks or not any(one.id in clocks for one in job.receivers):
+        if not clocks or not any(receiver.id in clocks for receiver in job.receivers):
             return job
         if not isinstance(job, Arrivals):
-            receivers = [listed(one, clock=clocks.get(one.id) or clock_of(one)) for one in job.receivers]
+            receivers = [
+                listed(receiver, clock=clocks.get(receiver.id) or clock_of(receiver)) for receiver in job.receivers
+            ]
             return replace(job, receivers=receivers).corrected()
         arrivals = [
-            one.model_copy(update=clocks[one.id].stated(one, one.arrival_ns)) if one.id in clocks else one
-            for one in job.receivers
+            arrival.model_copy(update=clocks[arrival.id].stated(arrival, arrival.arrival_ns))
+            if arrival.id in clocks
+            else arrival
+            for arrival in job.receivers
         ]
         return job.model_copy(update={"receivers": arrivals})

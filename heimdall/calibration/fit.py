@@ -1,7 +1,7 @@
-"""Estimate each receiver's clock from references: a line, its wander, and how well both are known. Pure.
+"""Estimate each receiver clock's offset, drift, wander and uncertainty from reference transmissions.
 
-Reference k was sent at an unknown time t_k; by the clock of receiver r it was sent at t_k + error_r(t_k). See
-docs/methods.md, "Clocks".
+Reference transmission k is sent at an unknown time t_k. According to the clock of receiver r, it was sent at t_k +
+error_r(t_k). See docs/methods.md, "Clocks".
 """
 
 from collections.abc import Collection, Sequence
@@ -28,29 +28,47 @@ from heimdall.wire.geo import Receiver
 from heimdall.wire.time import NANOSECONDS
 
 GNSS_AGE_S: Final = 3600.0
-"""How long before and after its references a calibration holds by default, if the clock seems to follow GNSS."""
+"""Default validity of a GNSS-disciplined clock's calibration, in seconds before and after the references."""
 FREE_AGE_S: Final = 30.0
-"""The same for a free clock. By then, a wander of `WANDER_PPB` has moved it by a microsecond."""
+"""Default validity of a free-running clock's calibration, in seconds before and after the references.
+
+In this time, a wander of `WANDER_PPB` moves the clock by a microsecond.
+"""
 MAX_DRIFT_PPM: Final = 100.0
-"""The tolerance of the cheapest crystals."""
+"""The largest plausible clock drift, which is the tolerance of the cheapest crystals."""
 SIGMA_NS: Final = 100.0
-"""Of an arrival, unless stated. Chosen as an echo that is 30 m longer than the direct path."""
+"""Default standard deviation of a time of arrival. It corresponds to a multipath excess length of 30 m."""
 _SIGMA_SHARE: Final = 0.02
-"""In a network of less than 1.5 km, that sigma is this share of the time to cross it: 8 cm in a room of 4 m."""
+"""Default timing sigma in networks smaller than 1.5 km, as a fraction of the signal's time to cross them.
+
+In a room of 4 m, this corresponds to 8 cm.
+"""
 WANDER_PPB: Final = 10.0
-"""Change of frequency in a second, until references show it: a crystal of 1 ppm/K in air that changes by 0.01 K."""
+"""Assumed change in a clock's frequency over one second, used where the references cannot measure it.
+
+The value corresponds to a crystal of 1 ppm/K whose temperature changes by 0.01 K.
+"""
 _RUN: Final = 5
-"""If most of so many references in a row miss a clock, the clock is at fault. One or two may be outliers."""
+"""Length of the median filter that distinguishes a clock jump from isolated outliers.
+
+If most of this many consecutive references disagree with the fit, the clock is at fault.
+"""
 _NEAREST_S: Final = 0.01
-"""The first sample of a steady clock's sigma after a reference; by then 1 ppm has added 10 ns."""
+"""Seconds from a reference to the nearest point at which a GNSS clock's uncertainty is sampled.
+
+In this time, a drift of 1 ppm adds 10 ns.
+"""
 _SAMPLED_REFERENCES: Final = 200
-"""At whose times the curves are sampled. Chosen to bound the work; among more, the sigma hardly dips."""
+"""Maximum number of reference times at which the clock curves are sampled.
+
+The limit bounds the work. With more references than this, the uncertainty hardly dips at each one.
+"""
 _TIME_DECIMALS: Final = 6
-"""Of a curve's seconds. In a microsecond, a clock that leaves its line by 1 ppm moves by a picosecond."""
+"""Decimal places kept in a clock curve's times, in seconds. Over 1 µs, a 1 ppm error adds only 1 ps."""
 
 
 class _Sampled(NamedTuple):
-    """A clock's distance from its line, and the variance of that, at times in seconds after the lines' epoch."""
+    """A clock's deviation from its linear fit, and the variance, sampled at `times_s` after the fit's epoch."""
 
     times_s: Floats
     wander_ns: Floats
@@ -58,7 +76,7 @@ class _Sampled(NamedTuple):
 
 
 def usual_sigma_ns(receivers: Sequence[Receiver]) -> float:
-    """The sigma of an arrival at these receivers, if none is stated."""
+    """Return the default standard deviation of a time of arrival, which is smaller for small networks."""
     crossing_ns = max(separations_m(tuple(receivers)), default=0.0) / SPEED_IN_AIR_M_S * NANOSECONDS
     return min(SIGMA_NS, float(f"{_SIGMA_SHARE * crossing_ns:.2g}")) or SIGMA_NS
 
@@ -74,44 +92,46 @@ def fit_clocks(  # noqa: PLR0913 - independent options
     gnss: Collection[str] = (),
     long_delays: bool = False,
 ) -> dict[str, FittedClock]:
-    """Fit the clocks of all receivers that heard a reference together with another.
+    """Fit the clock of every receiver that shares a reference transmission with another receiver.
 
     Args:
-        references: of any transmitters and times.
-        sigma_ns: standard deviation of a reference's arrival beyond its noise, mostly from echoes. No clock's
-            scatter is stated as less; with 0, it is stated as measured.
+        references: the reference transmissions, from any transmitters and at any times.
+        sigma_ns: standard deviation of a time of arrival in addition to its noise, mostly due to multipath. It is a
+            lower bound on each clock's reported scatter. Pass 0 to report the measured scatter.
         usual_ns: the scatter to expect if `sigma_ns` is 0.
-        max_age_s: how long before and after the references the clocks hold; default: `GNSS_AGE_S` or `FREE_AGE_S`.
-        wander_ppb: by how much a free clock's frequency changes in a second, where the references do not show it.
-        gnss: receivers that are said to follow GNSS. If they seem to, their uncertainty does not grow with time.
-        long_delays: whether clocks may follow GNSS although they are far apart, as behind unequal filters.
+        max_age_s: how long the calibration is valid before and after the references. The default is `GNSS_AGE_S` or
+            `FREE_AGE_S`.
+        wander_ppb: assumed frequency change of a free-running clock in one second, where it cannot be measured.
+        gnss: ids of receivers declared as GNSS-disciplined. If the data agree, their uncertainty does not grow with
+            time.
+        long_delays: whether GNSS-disciplined clocks may have large constant offsets, as unequal filters cause.
 
     Raises:
-        CaptureError: no reference was heard by two receivers, or no plausible clocks explain the references.
+        CaptureError: no reference was detected by two receivers, or no plausible clocks explain the references.
     """
-    references = [one for one in references if len(one.sent_ns) > 1]
+    references = [reference for reference in references if len(reference.sent_ns) > 1]
     if not references:
         raise CaptureError("no reference was heard by two receivers")
-    ids = list(dict.fromkeys(name for one in references for name in one.sent_ns))
-    origin_ns = sorted(one.time_ns for one in references)[len(references) // 2]
+    ids = list(dict.fromkeys(name for reference in references for name in reference.sent_ns))
+    origin_ns = sorted(reference.time_ns for reference in references)[len(references) // 2]
     expected_ns = sigma_ns or usual_ns
-    seen = Observations.of(references, ids, origin_ns, expected_ns)
-    lines = fit_lines(seen, np.ones(len(ids), bool))
-    steady, hidden_drifts = like_gnss(seen, lines, long_delays=long_delays)
+    observations = Observations.of(references, ids, origin_ns, expected_ns)
+    lines = fit_lines(observations, np.ones(len(ids), bool))
+    steady, hidden_drifts = like_gnss(observations, lines, long_delays=long_delays)
     fitted = {
-        name: FittedClock(None, not steady[index], int(np.sum(seen.receiver == index)), note=note)
-        for index, (name, note) in enumerate(zip(ids, _obstacles(seen, lines, ~steady), strict=True))
+        name: FittedClock(None, not steady[index], int(np.sum(observations.receiver == index)), note=note)
+        for index, (name, note) in enumerate(zip(ids, _obstacles(observations, lines, ~steady), strict=True))
     }
-    usable = np.array([not one.note for one in fitted.values()])
-    ids = [name for name, one in fitted.items() if not one.note]
-    if not any(len(one.sent_ns.keys() & ids) > 1 for one in references):
+    usable = np.array([not estimate.note for estimate in fitted.values()])
+    ids = [name for name, estimate in fitted.items() if not estimate.note]
+    if not any(len(reference.sent_ns.keys() & ids) > 1 for reference in references):
         raise CaptureError("no clock can be estimated: the drifts need references at two times or more")
     if steady.any() or not usable.all():
-        apart_ns = from_middle_ns(seen, lines)[usable]
-        seen = Observations.of(references, ids, origin_ns, expected_ns)
-        lines = fit_lines(seen, ~steady[usable], apart_ns)
+        apart_ns = from_middle_ns(observations, lines)[usable]
+        observations = Observations.of(references, ids, origin_ns, expected_ns)
+        lines = fit_lines(observations, ~steady[usable], apart_ns)
     hidden_drifts = np.where([name in gnss for name in ids], 0.0, hidden_drifts[usable])
-    fit = _Fit(seen, lines, ~steady[usable], wander_ppb, max_age_s)
+    fit = _Fit(observations, lines, ~steady[usable], wander_ppb, max_age_s)
     multipath_ns2 = lasting_variances_ns2(references, ids, fit.unseen_ns2(sigma_ns), expected_ns)
     for index, (name, frequency_ppm) in enumerate(zip(ids, _frequencies_ppm(references, ids), strict=True)):
         clock = fit.clock(index, origin_ns, hidden_drifts[index], sigma_ns, multipath_ns2[index])
@@ -121,7 +141,7 @@ def fit_clocks(  # noqa: PLR0913 - independent options
 
 
 class _Fit:
-    """The lines with their wander, from which each receiver's clock is made."""
+    """The linear clock fits and their wander, from which each receiver's `Clock` is built."""
 
     def __init__(
         self, seen: Observations, lines: Lines, free: Mask, wander_ppb: float, max_age_s: float | None
@@ -147,13 +167,13 @@ class _Fit:
         self._sigmas = seen.sigmas(self._residuals_ns, self._variance_ns2)
 
     def unseen_ns2(self, sigma_ns: float) -> Floats:
-        """The part of a stated variance that each receiver's references do not show as scatter."""
+        """Return, for each receiver, how much `sigma_ns` squared exceeds the measured variance (at least 0)."""
         return np.maximum(sigma_ns**2 - self._variance_ns2, 0.0)
 
     def clock(
         self, index: int, origin_ns: int, hidden_drift: float, least_scatter_ns: float, multipath_ns2: float
     ) -> Clock:
-        """A receiver's clock. If it seems to follow GNSS, its sigma allows for the drift that may be hidden."""
+        """Build one receiver's `Clock`. If it appears GNSS-disciplined, its sigma allows for undetected drift."""
         heard_s, age_s = self._times_s[self._rows(index)], self._ages_s[index]
         first_s, last_s = heard_s[0] - age_s, heard_s[-1] + age_s
         if self._free[index]:
@@ -161,7 +181,7 @@ class _Fit:
             sampled = _Sampled(times_s, wander_ns[:, index], variance_ns2[:, index])
         else:
             sampled = self._steady(index, heard_s, hidden_drift)
-        # From here on, times count from the first for which the clock holds.
+        # From here on, times are relative to the start of the validity period.
         times_s = np.clip(np.concatenate([sampled.times_s, heard_s, [first_s, last_s]]), first_s, last_s) - first_s
         times_s = np.union1d(times_s.round(_TIME_DECIMALS), [10.0**-_TIME_DECIMALS])
         wander_ns = np.interp(times_s, sampled.times_s - first_s, sampled.wander_ns)
@@ -185,7 +205,7 @@ class _Fit:
         )
 
     def judged(self, index: int, clock: Clock) -> FittedClock:
-        """A clock with the figures of its fit."""
+        """Return the clock together with its goodness-of-fit statistics."""
         rows = self._rows(index)
         expected = self._seen.sigmas(self._residuals_ns, np.full(len(self._free), self._seen.expected_ns**2))
         return FittedClock(
@@ -200,18 +220,22 @@ class _Fit:
         )
 
     def _rows(self, index: int) -> Indices:
-        """A receiver's rows in the order of time."""
+        """Return the indices of one receiver's observations, sorted by time."""
         rows = np.flatnonzero(self._seen.receiver == index)
         return rows[np.argsort(self._times_s[rows])]
 
     def _missed_ns(self, index: int) -> Floats:
-        """By how much the fit misses a clock at each of its references, where it does so in a run of them."""
+        """Return a receiver's absolute residual at each reference in a run of outliers, and 0 elsewhere."""
         rows = self._rows(index)
         outliers_ns = np.where(self._sigmas[rows] >= OUTLIER_SIGMAS, self._residuals_ns[rows], 0.0)
         return np.asarray(np.abs(ndimage.median_filter(outliers_ns, _RUN, mode="mirror")))
 
     def _steady(self, index: int, heard_s: Floats, hidden_drift: float) -> _Sampled:
-        """A clock that seems to follow GNSS: no wander, but the variance of a free one that would have seemed so."""
+        """Sample the curve of a clock that appears to be GNSS-disciplined.
+
+        The wander is zero. The variance grows with time, since the clock might be free-running with a drift too small
+        to detect.
+        """
         first_s, last_s = self._times_s.min(), self._times_s.max()
         span_s, drift_ppb = max(last_s - first_s, 1 / NANOSECONDS), hidden_drift * NANOSECONDS
         times_s = sample_times(np.array([heard_s[0], heard_s.mean(), heard_s[-1]]), _NEAREST_S, self._ages_s[index])
@@ -223,29 +247,36 @@ class _Fit:
 
 
 def _distances_s(times_s: Floats, ascending_s: Floats) -> Floats:
-    """From each time to the nearest of others."""
+    """Return the distance from each of `times_s` to the nearest value in the sorted array `ascending_s`."""
     after = np.minimum(np.searchsorted(ascending_s, times_s), len(ascending_s) - 1)
     distances_s: Floats = np.abs(times_s - ascending_s[[np.maximum(after - 1, 0), after]]).min(axis=0)
     return distances_s
 
 
 def _obstacles(seen: Observations, lines: Lines, free: Mask) -> list[str]:
-    """For each receiver, why its clock cannot be estimated, if so."""
+    """Return, for each receiver, the reason why its clock cannot be estimated, or an empty string."""
     heard = sparse.csr_array((np.ones(len(seen.receiver)), (seen.reference, seen.receiver)))
     _, groups = connected_components(heard.T @ heard, directed=False)
-    # One time scale reaches, through common references, from the clocks on GNSS; else it is that of the most.
+    # A receiver must be linked by shared references to a GNSS clock or, if there is none, to the largest group.
     linked = np.isin(groups, np.bincount(groups).argmax() if free.all() else groups[~free])
     notes = np.where(free & (lines.spans_ns < 1), "its drift needs references at two times", "")
     return list(map(str, np.where(linked, notes, "no chain of common references links it to the others")))
 
 
 def _frequencies_ppm(references: Sequence[Reference], ids: Sequence[str]) -> list[float | None]:
-    """Each oscillator's error against the middle one, from the references that the most receivers heard."""
-    fullest = max(references, key=lambda one: len(one.frequency_ppm)).frequency_ppm
-    alike = [one.frequency_ppm for one in references if fullest and one.frequency_ppm.keys() == fullest.keys()]
-    middles = [float(np.median(list(one.values()))) for one in alike]
+    """Return each receiver's frequency error relative to the median receiver, or None if it is unknown.
+
+    Only the references that were detected by the largest set of receivers are used.
+    """
+    fullest = max(references, key=lambda reference: len(reference.frequency_ppm)).frequency_ppm
+    alike = [
+        reference.frequency_ppm
+        for reference in references
+        if fullest and reference.frequency_ppm.keys() == fullest.keys()
+    ]
+    middles = [float(np.median(list(errors_ppm.values()))) for errors_ppm in alike]
     return [
-        float(np.median([one[name] - middle for one, middle in zip(alike, middles, strict=True)]))
+        float(np.median([errors_ppm[name] - middle for errors_ppm, middle in zip(alike, middles, strict=True)]))
         if name in fullest
         else None
         for name in ids

@@ -1,4 +1,4 @@
-"""Leave out the receivers whose calibration does not hold at a job's time, if enough others remain."""
+"""Exclude receivers whose calibration is not valid at the time of a job, provided that enough receivers remain."""
 
 import logging
 from collections.abc import Iterable, Mapping
@@ -24,7 +24,7 @@ Lapsed = tuple[IgnoredReceiver, ...]
 
 
 def calibrated_channels(capture: Capture) -> tuple[Capture, Lapsed]:
-    """The capture without such receivers, and these with the reason, which is also logged."""
+    """Drop and log the channels whose calibration has expired. Return the capture and the excluded receivers."""
     if capture.capture_time is None or not any(map(clock_of, capture.receivers)):
         return capture, ()
     time_ns = middle_ns(capture)
@@ -39,13 +39,16 @@ def calibrated_channels(capture: Capture) -> tuple[Capture, Lapsed]:
 
 
 def calibrated_arrivals(job: Arrivals, clocks: Mapping[str, Clock]) -> tuple[Arrivals, Lapsed]:
-    """The timestamps without those of such receivers, and these with the reason."""
+    """Drop the arrivals whose clock calibration has expired. Return the job and the excluded receivers."""
     rows, lapsed = _sorted_out((arrival, clocks.get(arrival.id), arrival.arrival_ns) for arrival in job.receivers)
     return (job.model_copy(update={"receivers": [job.receivers[row] for row in rows]}) if lapsed else job), lapsed
 
 
 def _sorted_out(readings: Iterable[tuple[Receiver, Clock | None, float]]) -> tuple[list[int], Lapsed]:
-    """The rows whose clocks hold at their timestamps, and the receivers to leave out: none if too few would remain."""
+    """Return the indices of the readings with a valid calibration, and the receivers to exclude.
+
+    No receiver is excluded if too few would remain for an unambiguous fix.
+    """
     rows, lapsed = [], []
     for row, (receiver, clock, stamp_ns) in enumerate(readings):
         try:

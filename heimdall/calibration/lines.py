@@ -1,7 +1,7 @@
-"""Fit a straight line to each receiver's clock, and tell which clocks seem to follow GNSS. Pure.
+"""Fit an offset and a drift to each receiver's clock, and identify the clocks that appear GNSS-disciplined.
 
-Only differences of clocks can be seen. A clock on GNSS has no drift, and a prior keeps its offset small, which ties
-everything to true time. See docs/methods.md, "Clocks".
+Only differences between clocks are observable. A GNSS-disciplined clock is modelled without drift and with a prior that
+keeps its offset small, which anchors the solution to true time. See docs/methods.md, "Clocks".
 """
 
 from dataclasses import dataclass
@@ -15,45 +15,66 @@ from heimdall.calibration.variances import Floats, own_variances
 from heimdall.wire.time import NANOSECONDS
 
 _GNSS_WITHIN_NS: Final = 5000.0
-"""Chosen above the delays of cables and wide filters, and far below the error of a clock set over a network."""
+"""Largest offset from the median clock at which a clock can count as GNSS-disciplined.
+
+The value is above the delays of cables and wide filters, and far below the error of a clock set over a network.
+"""
 _FILTER_DELAY_NS: Final = 1e6
-"""The same if the user vouches for GNSS: a filter of 100 taps at 48 kS/s delays by this much."""
+"""Largest offset allowed if the user declares the clocks GNSS-disciplined: the delay of 100 taps at 48 kS/s."""
 _SHOWN_DRIFT: Final = 1e-7
-"""Any delay may be constant once the references would show this drift, a tenth of a TCXO's tolerance."""
+"""The drift that the references must be able to detect before an offset of any size counts as a fixed delay.
+
+The value is a tenth of a TCXO's tolerance.
+"""
 _GNSS_PRIOR_NS: Final = 300.0
-"""Chosen as the delay of 60 m of cable. It is widened for a clock that the references show to be farther off."""
+"""Prior standard deviation of a GNSS-disciplined clock's offset, equal to the delay of 60 m of cable.
+
+The prior is widened for a clock whose measured offset is larger.
+"""
 _DRIFT_SIGMAS: Final = 3.5
-"""A drift beyond this is significant: noise reaches it in one receiver of 2,000."""
+"""Significance threshold for a drift, in standard deviations. Noise exceeds it for one receiver in 2,000."""
 _GNSS_DRIFT: Final = 1e-8
 _GNSS_MOVE_SIGMAS: Final = 50.0
-"""A clock may follow GNSS up to this drift, if that moves it by no more expected sigmas. The errors of references are
-not independent: in `python -m bench.accuracy.aircraft`, clocks on GNSS seem to move by up to 20 sigmas."""
+"""Largest accumulated drift, in expected standard deviations, of a clock that counts as GNSS-disciplined.
+
+The limit is generous because the errors of references are correlated. In `python -m bench.accuracy.aircraft`, GNSS
+clocks appear to move by up to 20 sigmas.
+"""
 _MOST_UNSTEADY: Final = 3.5
-"""Times the possible drift of the steadiest clock. Chosen so that it never limits a clock that was heard as well."""
+"""Cap on a GNSS clock's possible undetected drift, as a multiple of the value for the steadiest clock.
+
+The cap is high enough to affect only clocks with poorer measurements than the steadiest one.
+"""
 _UNSEEN_DRIFT: Final = 1e-6
-"""Assumed where the references are too close in time to show one: the tolerance of a TCXO."""
+"""The drift assumed when the references are too close in time to measure it. This is a TCXO's tolerance."""
 _FITTING_ROUNDS: Final = 12
-"""With one robust scatter for all, until outliers have lost their weight; chosen generously, since rounds are cheap."""
+"""Number of reweighting iterations that fit the lines, with one robust scale shared by all receivers.
+
+Outliers lose their weight during these iterations. The number is generous, since iterations are cheap.
+"""
 _SETTLING_ROUNDS: Final = 6
-"""Then each receiver's own scatter, and the covariance, are found. The lines stay: weighting them by that scatter makes
-`python -m bench.accuracy.aircraft` worse, because much of it is the error of the references' places."""
+"""Number of final iterations, which estimate each receiver's own scatter and the covariance.
+
+The lines stay fixed in these iterations. Reweighting them by each receiver's scatter worsens `python -m
+bench.accuracy.aircraft`, because much of the scatter comes from errors in the reference positions.
+"""
 _DEGREES: Final = 4
-"""Of Student's t, by which the lines are weighted: a usual choice for robust fits."""
+"""Degrees of freedom of the Student's t weights. Four is a common choice for robust fits."""
 _SIGMA_PER_MEDIAN: Final = 1.4826
-"""A normal distribution's sigma over its median absolute value."""
+"""The ratio of a normal distribution's standard deviation to its median absolute deviation."""
 _UNDETERMINED: Final = 1e-10
-"""Share of the normal matrix's greatest eigenvalue below which one is rounding, as that of a common offset is."""
+"""Relative eigenvalue cut-off for the pseudo-inverse. It removes unobservable modes, such as a common offset."""
 
 
 @dataclass(frozen=True, slots=True)
 class Lines:
-    """Straight clocks: stamp = t + offset + drift·(t - epoch).
+    """Linear models of R receiver clocks: timestamp = t + offset + drift·(t - epoch).
 
     Attributes:
-        covariance: (2R, 2R), of the offsets and then the drifts.
-        spans_ns: of each receiver: from its first reference to its last.
-        times_ns: of each row: the true time of its arrival.
-        errors_ns: of each row: its line at that time.
+        covariance: covariance of the offsets followed by the drifts, shape (2R, 2R).
+        spans_ns: time from each receiver's first reference to its last.
+        times_ns: the true time of arrival of each observation.
+        errors_ns: the fitted clock error at each observation.
     """
 
     epoch_ns: float
@@ -68,10 +89,10 @@ class Lines:
 
 
 def fit_lines(seen: Observations, free: Mask, apart_ns: Floats | float = 0.0) -> Lines:
-    """Fit offsets, and the drifts of the free clocks, by least squares that are reweighted against outliers.
+    """Fit the clock offsets, and the drifts of free-running clocks, by iteratively reweighted least squares.
 
-    `apart_ns` is `from_middle_ns` of an earlier fit. Without it, the few references of a long cable would pass for
-    outliers.
+    `apart_ns` widens the prior on each offset. Pass the result of `from_middle_ns` for an earlier fit. Otherwise, a
+    receiver with a long cable and few references would have them all treated as outliers.
     """
     count, rows = seen.receivers, np.arange(len(seen.receiver))
     prior = np.concatenate([~free / np.maximum(_GNSS_PRIOR_NS, apart_ns) ** 2, np.zeros(count)])
@@ -110,22 +131,29 @@ def fit_lines(seen: Observations, free: Mask, apart_ns: Floats | float = 0.0) ->
 
 
 def from_middle_ns(seen: Observations, lines: Lines) -> Floats:
-    """How far each clock is from the middle one while it heard references; its line may be far off at other times."""
+    """Return each clock's mean absolute offset from the median clock, at the times of its own references.
+
+    Other times are not used, because the extrapolated line may be far off there.
+    """
     middle_ns = np.median(lines.offsets_ns) + np.median(lines.drifts) * (lines.times_ns - lines.epoch_ns)
     return seen.totals(np.abs(lines.errors_ns - middle_ns)) / np.bincount(seen.receiver)
 
 
 def like_gnss(seen: Observations, lines: Lines, *, long_delays: bool = False) -> tuple[Mask, Floats]:
-    """Which clocks stay with the middle one, if most do; and the drift (rms) that each may have nevertheless.
+    """Identify the clocks that appear GNSS-disciplined because they stay close to the median clock.
 
     Args:
-        lines: fitted to them with all clocks free.
-        long_delays: whether a clock may stay at a long but constant distance.
+        lines: a fit in which all clocks were treated as free-running.
+        long_delays: whether to allow large offsets, provided that they are constant.
+
+    Returns:
+        A mask of those clocks, which is all False unless they are a majority, and the RMS drift that each clock could
+            still have.
     """
     count, middle_drift = seen.receivers, np.median(lines.drifts)
     near = from_middle_ns(seen, lines) <= (_FILTER_DELAY_NS if long_delays else _GNSS_WITHIN_NS)
     drifts = np.abs(lines.drifts - middle_drift)
-    # In ns/s, since `own_variances` takes less than 1e-12 for nothing.
+    # In ns/s, since `own_variances` treats values below 1e-12 as zero.
     sigmas = np.sqrt(own_variances(lines.covariance[count:, count:] * NANOSECONDS**2)) / NANOSECONDS
     if long_delays:
         near |= (_DRIFT_SIGMAS * sigmas < _SHOWN_DRIFT) & (lines.spans_ns >= 1)
@@ -135,5 +163,5 @@ def like_gnss(seen: Observations, lines: Lines, *, long_delays: bool = False) ->
     if 2 * steady.sum() <= count:
         return np.zeros(count, bool), np.zeros(count)
     possible = np.where(lines.spans_ns >= 1, np.minimum(np.hypot(drifts, sigmas), _UNSEEN_DRIFT), _UNSEEN_DRIFT)
-    # A clock that was hardly heard, but agrees with clocks that have been shown to be steady, is one of them.
+    # A clock with few references is assumed to be steady if it agrees with clocks that are known to be.
     return steady, np.where(significant, possible, np.minimum(possible, _MOST_UNSTEADY * possible[steady].min()))

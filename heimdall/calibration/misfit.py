@@ -1,4 +1,4 @@
-"""Judge a calibration: refuse what no plausible clocks explain, state doubts, and name the likely cause. Pure."""
+"""Check a clock calibration: reject implausible fits, warn about suspicious ones, and name the likely cause."""
 
 from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
@@ -16,44 +16,62 @@ from heimdall.receivers.clock import Clock
 from heimdall.wire.geo import Point, Receiver
 
 _UNEVEN_SIGMAS: Final = 8.0
-"""Chosen so that noise never reaches it, even if its sigma is understated by half."""
+"""The residual, in standard deviations, above which a clock is judged to run unevenly within a recording.
+
+Noise does not reach this value even if its sigma is underestimated by half.
+"""
 _ONE_CRYSTAL_PPM: Final = 0.3
-"""Chosen as ten times the error of a drift in `bench.accuracy.clocks`; one lost sample there is 5 ppm."""
+"""Largest difference between clock drift and tuning error that is consistent with a shared crystal.
+
+The value is ten times the drift error in `bench.accuracy.clocks`, where one lost sample amounts to 5 ppm.
+"""
 _ODD_SHARE: Final = 1 / 3
-"""If so many receivers differ, they probably tune by another crystal. Chosen so that one among four is still named."""
+"""Fraction of receivers with mismatched drift and tuning error at which the lost-samples warning is suppressed.
+
+So common a mismatch suggests that the tuners have their own crystals. One receiver in four is still reported.
+"""
 _MOST_SCATTER: Final = 100.0
-"""In expected sigmas. Chosen so that LoRaWAN's echoes of 3 µs pass with the default of 100 ns, with room to spare."""
+"""The scatter, as a multiple of the expected sigma, above which a calibration is rejected.
+
+LoRaWAN's multipath of 3 µs passes comfortably with the default sigma of 100 ns.
+"""
 _DOUBTFUL_SCATTER: Final = 3.0
-"""Likewise; chosen beyond what an estimate from a few references is off by chance."""
+"""The scatter, as a multiple of the expected sigma, above which a warning is given.
+
+The value exceeds the chance error of an estimate from a few references.
+"""
 _MOST_OUTLIERS: Final = 0.3
-"""Share of all arrivals. Chosen well below the half at which the fit could follow either kind."""
+"""Fraction of outliers above which a calibration is rejected. Near one half, the fit could follow the outliers."""
 _DOUBTFUL_OUTLIERS: Final = 0.05
-"""Share of a receiver's arrivals. Chosen as what a 95 % ellipse may miss."""
+"""Fraction of outliers at one receiver above which a warning is given. It matches a 95 % ellipse's miss rate."""
 _MOSTLY_RISING: Final = 0.75
-"""Share of rising stamps in a table that is in the order of time. In a shuffled one it is a half."""
+"""Fraction of timestamps that must increase for a table to count as chronological. In a shuffled table, half do."""
 _SKY_WAVE_BELOW_HZ: Final = 30e6
-"""The end of short wave. Higher frequencies hardly pass the horizon."""
+"""The upper edge of the HF band. Higher frequencies rarely propagate beyond the horizon."""
 _RADIO_EARTH_M: Final = 4 / 3 * MEAN_RADIUS_M
-"""Refraction bends a path as if the Earth had this radius."""
+"""The effective Earth radius (4/3 of the true one), which accounts for atmospheric refraction."""
 _DOUBTFUL_BEYOND_M: Final = 130_000.0
-"""Beyond the horizon: as far as a mast on a mountain of 1,000 m sees, whose height may not be stated."""
+"""Distance beyond the radio horizon at which a reference transmitter's position causes a warning.
+
+The value is the horizon of a mast on a 1,000 m mountain, since the user may have omitted the height.
+"""
 _MOST_BEYOND_M: Final = 300_000.0
-"""Likewise, from 5,000 m."""
+"""Distance beyond the radio horizon at which a reference is rejected. It is the horizon from 5,000 m altitude."""
 
 
 @dataclass(frozen=True, slots=True)
 class FittedClock:
-    """A receiver's clock, and how well it explains the references.
+    """A receiver's fitted clock, with goodness-of-fit statistics.
 
     Attributes:
-        clock: None if it cannot be estimated; `note` says why.
-        free_running: whether it is not disciplined by GNSS.
-        references: number that the receiver heard.
-        residual_ns: standard deviation of its arrivals beyond their stated noise, without outliers.
-        largest_residual: in standard deviations of a reference, as expected.
-        wander_ppb: by how much its frequency changes in a second.
-        outliers: number of its references that the fit ignored.
-        jump_ns: by how much the fit misses the clock in several references in a row; 0 = nowhere.
+        clock: the clock, or None if it cannot be estimated. In that case, `note` says why.
+        free_running: true unless the clock appears GNSS-disciplined.
+        references: number of reference transmissions that the receiver detected.
+        residual_ns: standard deviation of the arrival times in excess of their noise, without outliers.
+        largest_residual: the largest residual, in expected standard deviations.
+        wander_ppb: change in the clock's frequency over one second.
+        outliers: number of references that the fit ignored.
+        jump_ns: the largest residual that persists over several consecutive references, or 0 if there is none.
     """
 
     clock: Clock | None
@@ -71,10 +89,10 @@ def refuse_misfit(
     fitted: Mapping[str, FittedClock], references: Sequence[Reference], sigma_ns: float, max_drift_ppm: float
 ) -> None:
     """Raise CaptureError if a drift is not plausible, or the references are far from the fitted clocks."""
-    drifts = {name: one.clock.drift_ppm for name, one in fitted.items() if one.clock}
+    drifts = {name: fit.clock.drift_ppm for name, fit in fitted.items() if fit.clock}
     middle = float(np.median(list(drifts.values())))
     worst = max(fitted, key=lambda name: fitted[name].residual_ns)
-    outliers = sum(one.outliers for one in fitted.values()) / sum(one.references for one in fitted.values())
+    outliers = sum(fit.outliers for fit in fitted.values()) / sum(fit.references for fit in fitted.values())
     cause = (
         "Check the places of references and receivers (latitude first), whether a clock restarted or lost "
         "samples, and whether a recording holds more than the reference. If the arrivals are that coarse, give "
@@ -93,7 +111,7 @@ def refuse_misfit(
 
 
 def refuse_uneven(fitted: Mapping[str, FittedClock]) -> None:
-    """Raise CaptureError if a clock does not run evenly through one recording, where no outlier is to be expected."""
+    """Raise CaptureError if a clock has a large residual. Use this for a single recording, which has no outliers."""
     worst = max(fitted, key=lambda name: fitted[name].largest_residual)
     if fitted[worst].largest_residual > _UNEVEN_SIGMAS:
         raise CaptureError(
@@ -104,14 +122,14 @@ def refuse_uneven(fitted: Mapping[str, FittedClock]) -> None:
 
 
 def doubts(fitted: Mapping[str, FittedClock], references: Sequence[Reference], sigma_ns: float) -> Iterator[str]:
-    """What is odd about clocks that were not refused, in words."""
-    if any(one.outliers for one in fitted.values()) and (advice := _wrapping(references)):
+    """Yield warning messages about anything suspicious in an accepted calibration."""
+    if any(fit.outliers for fit in fitted.values()) and (advice := _wrapping(references)):
         yield f"some references do not fit. {advice}"
-    for name, one in fitted.items():
-        if one.jump_ns or one.wander_ppb >= MOST_WANDER_PPB:
+    for name, estimate in fitted.items():
+        if estimate.jump_ns or estimate.wander_ppb >= MOST_WANDER_PPB:
             yield f"the clock of {name} does not run evenly: suspect a restart, lost samples or misplaced references"
-        elif one.outliers > _DOUBTFUL_OUTLIERS * one.references:
-            yield f"{one.outliers} of the {one.references} references of {name} do not fit, and were ignored"
+        elif estimate.outliers > _DOUBTFUL_OUTLIERS * estimate.references:
+            yield f"{estimate.outliers} of the {estimate.references} references of {name} do not fit, and were ignored"
     worst = max(fitted, key=lambda name: fitted[name].residual_ns)
     if sigma_ns and fitted[worst].residual_ns > _DOUBTFUL_SCATTER * sigma_ns:
         yield f"{_scatters(worst, fitted[worst], sigma_ns)}; the table states what was measured"
@@ -120,11 +138,11 @@ def doubts(fitted: Mapping[str, FittedClock], references: Sequence[Reference], s
 
 
 def _wrapping(references: Sequence[Reference]) -> str:
-    """Advice, if a receiver's stamps mostly rise in the references' order, but fall back by most of their range."""
+    """Return a hint if a receiver's timestamps look like a counter that wraps around, otherwise an empty string."""
     stamps_ns = defaultdict(list)
-    for one in references:
-        for name, sent_ns in one.sent_ns.items():
-            stamps_ns[name].append(one.time_ns + sent_ns)
+    for reference in references:
+        for name, sent_ns in reference.sent_ns.items():
+            stamps_ns[name].append(reference.time_ns + sent_ns)
     for name, own_ns in stamps_ns.items():
         steps_ns = np.diff(own_ns)
         if steps_ns.size and np.mean(steps_ns > 0) >= _MOSTLY_RISING and -steps_ns.min() > np.ptp(own_ns) / 2:
@@ -136,15 +154,19 @@ def _wrapping(references: Sequence[Reference]) -> str:
 
 
 def out_of_reach(place: Point, receivers: Sequence[Receiver], frequency_hz: float | None) -> str:
-    """A doubt in words, if a reference is far beyond the horizon of every receiver and may not be able to pass it.
+    """Return a warning if a reference transmitter is far beyond every receiver's radio horizon, otherwise "".
+
+    Frequencies below 30 MHz are exempt, because they can propagate by sky wave.
 
     Raises:
-        CaptureError: at its frequency, it cannot have been heard.
+        CaptureError: the transmitter is too far away to have been received at its frequency.
     """
     if not receivers or (frequency_hz and frequency_hz < _SKY_WAVE_BELOW_HZ):
         return ""
-    points = [one.geolocation for one in receivers]
-    latitudes, longitudes, heights_m = np.array([(one.latitude, one.longitude, one.altitude_m) for one in points]).T
+    points = [receiver.geolocation for receiver in receivers]
+    latitudes, longitudes, heights_m = np.array(
+        [(point.latitude, point.longitude, point.altitude_m) for point in points]
+    ).T
     distances_m = path_length_m((place.latitude, place.longitude, 0), (latitudes, longitudes, 0))
     beyond_m = float(np.min(distances_m - _horizon_m(place.altitude_m) - _horizon_m(heights_m)))
     if beyond_m < _DOUBTFUL_BEYOND_M:
@@ -167,12 +189,15 @@ def _scatters(name: str, fitted: FittedClock, sigma_ns: float) -> str:
 
 
 def _mistuned(fitted: Mapping[str, FittedClock]) -> dict[str, float]:
-    """The receivers whose drift differs from their tuning error, by ppm, if the two agree in most others.
+    """Return the mismatch in ppm for each receiver whose clock drift differs from its tuning error.
 
-    One crystal usually causes both. Then a difference shows lost samples that are too few for the other checks.
+    One crystal usually causes both, so a mismatch reveals lost samples that are too few for the other checks. The
+    result is empty unless the two values agree for most receivers.
     """
-    clocks = {name: one.clock for name, one in fitted.items() if one.clock and one.free_running}
-    apart = {name: one.drift_ppm - one.frequency_ppm for name, one in clocks.items() if one.frequency_ppm is not None}
+    clocks = {name: fit.clock for name, fit in fitted.items() if fit.clock and fit.free_running}
+    apart = {
+        name: clock.drift_ppm - clock.frequency_ppm for name, clock in clocks.items() if clock.frequency_ppm is not None
+    }
     middle = float(np.median(list(apart.values()) or [0.0]))
     odd = {name: ppm - middle for name, ppm in apart.items() if abs(ppm - middle) > _ONE_CRYSTAL_PPM}
     return odd if len(odd) < _ODD_SHARE * len(apart) else {}

@@ -1,7 +1,8 @@
-"""The error that the references' multipath leaves in the clocks. Pure. See docs/methods.md, "Clocks".
+"""Estimate the clock error caused by multipath on the reference signals. See docs/methods.md, "Clocks".
 
-A reference that stays in its place has the same multipath each time. The fit takes that for the clocks' offsets, and no
-residual shows it. So it falls with the number of places, but not with the number of repeats.
+A stationary reference transmitter has the same multipath in every transmission. The fit absorbs that bias into the
+clock offsets, so no residual reveals it. The error decreases with more reference positions, but not with more
+transmissions from one position.
 """
 
 from collections.abc import Hashable, Sequence
@@ -16,22 +17,26 @@ from heimdall.geo.paths import SPEED_IN_AIR_M_S, earth_centred_m
 from heimdall.wire.time import NANOSECONDS
 
 _CENTRING_ROUNDS: Final = 10
-"""One is exact if all receivers heard all references. Chosen generously for the others, since rounds are cheap."""
+"""Number of iterations that remove each reference's common spectral tilt.
+
+One is enough if every receiver detected every reference. The number is generous, since iterations are cheap.
+"""
 _LEAST_NOISE_NS2: Final = 1e-6
-"""A picosecond squared keeps the weight of a tilt without noise finite."""
+"""A floor on the noise variance (1 ps squared), which keeps the weight of a noiseless measurement finite."""
 
 
 def lasting_variances_ns2(
     references: Sequence[Reference], ids: Sequence[str], unseen_ns2: Floats, sigma_ns: float
 ) -> Floats:
-    """The variance (R,) that multipath adds to each clock.
+    """Return the variance that multipath adds to each of the R clocks, shape (R,).
 
     Args:
-        references: those that the clocks were fitted to. One without a place adds nothing.
-        ids: the names of the R receivers.
-        unseen_ns2: the part of each receiver's stated variance that does not vary between references. It is assumed
-            for each place, unless its recordings show more.
-        sigma_ns: the expected error from multipath. Places count as one within the distance that a signal covers in it.
+        references: the transmissions that the clocks were fitted to. Those without a position add no variance.
+        ids: the ids of the R receivers.
+        unseen_ns2: the part of each receiver's specified variance that does not show up as scatter. This is the minimum
+            variance assumed for each reference position.
+        sigma_ns: the expected multipath error. Positions are merged if the signal travels between them in about this
+            time.
     """
     cell_m = sigma_ns / NANOSECONDS * SPEED_IN_AIR_M_S
     placed = [(reference, place) for reference in references if (place := reference.place)]
@@ -50,7 +55,10 @@ def _counts(references: Sequence[Reference], ids: Sequence[str]) -> Floats:
 
 
 def _measured_ns2(repeats: Sequence[Reference], ids: Sequence[str]) -> Floats:
-    """What the mean tilts of one place's spectra show, also of multipath that the noise hides in a single recording."""
+    """Estimate each receiver's multipath variance from its mean spectral tilt over transmissions from one position.
+
+    Averaging reveals multipath that noise hides in a single recording.
+    """
     variances_ns2 = np.zeros(len(ids))
     tilted = [reference.tilt_ns for reference in repeats if reference.tilt_ns]
     if not tilted:

@@ -1,4 +1,4 @@
-"""References as rows of a weighted fit, and what their residuals say about each receiver's scatter. Pure.
+"""Arrange reference arrivals for weighted least squares, and estimate each receiver's timing scatter.
 
 See docs/methods.md, "Clocks".
 """
@@ -18,17 +18,23 @@ Indices = NDArray[np.intp]
 Mask = NDArray[np.bool_]
 
 OUTLIER_SIGMAS: Final = 10.0
-"""A residual beyond this says nothing about the scatter. Chosen so that the long tail of echoes still counts."""
+"""The residual, in standard deviations, beyond which an observation is excluded from the scatter estimate.
+
+The limit is high so that the long tail of multipath errors still counts.
+"""
 _FULL_WEIGHT_SIGMAS: Final = 4.0
-"""Beyond this, a row's weight falls with its squared residual. Normal noise is within it in all but 6 of 100,000."""
+"""The residual, in standard deviations, beyond which an observation's weight falls as 1/residual².
+
+Gaussian noise exceeds this limit in 6 of 100,000 cases.
+"""
 _SCATTER: Final = Prior(lower=4, higher=4)
-"""Chosen so that a handful of references cannot overrule the expected scatter, and some dozens can."""
+"""Prior on the timing scatter. A handful of references cannot override it, but a few dozen can."""
 _MOST_IMPROVEMENT: Final = 1000.0
-"""Of the scatter on what was expected: from the default of 100 ns to the 0.1 ns of UWB."""
+"""Largest factor by which the estimated scatter may be below the expected one: from 100 ns to UWB's 0.1 ns."""
 
 
 class Scatter(NamedTuple):
-    """The variance (R,) of each receiver's arrivals beyond their stated noise, and the weight of each row."""
+    """Each receiver's timing variance in excess of its reported noise, and the weight of each observation."""
 
     variance_ns2: Floats
     weights: Floats
@@ -36,10 +42,12 @@ class Scatter(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Observations:
-    """One row for each receiver in each reference. The fields are those of `Reference`; times count from an origin.
+    """The observations of a clock fit, as arrays with one row per reference transmission and receiver.
+
+    The fields have the same meaning as in `Reference`. Times are relative to a common origin.
 
     Attributes:
-        expected_ns: the scatter to expect until the residuals show it.
+        expected_ns: the prior standard deviation of the timing scatter.
     """
 
     reference: Indices
@@ -53,13 +61,20 @@ class Observations:
 
     @classmethod
     def of(cls, references: Sequence[Reference], ids: Sequence[str], origin_ns: int, expected_ns: float) -> Self:
-        """The rows of these receivers, from the references that two of them heard."""
+        """Build the observations for the receivers `ids`, using references that at least two of them detected."""
         number = {name: index for index, name in enumerate(ids)}
-        shared = [one for one in references if len(one.sent_ns.keys() & number.keys()) > 1]
+        shared = [transmission for transmission in references if len(transmission.sent_ns.keys() & number.keys()) > 1]
         rows = [
-            (index, number[name], one.time_ns - origin_ns, sent, one.flight_ns.get(name, 0.0), one.sigma_ns[name])
-            for index, one in enumerate(shared)
-            for name, sent in one.sent_ns.items()
+            (
+                index,
+                number[name],
+                transmission.time_ns - origin_ns,
+                sent,
+                transmission.flight_ns.get(name, 0.0),
+                transmission.sigma_ns[name],
+            )
+            for index, transmission in enumerate(shared)
+            for name, sent in transmission.sent_ns.items()
             if name in number
         ]
         reference, receiver, time_ns, sent_ns, flight_ns, sigma_ns = np.array(rows, np.float64).T
@@ -67,34 +82,37 @@ class Observations:
         return cls(*indices, time_ns, sent_ns, flight_ns, sigma_ns, len(ids), expected_ns)
 
     def centred(self, values: Floats, weights: Floats) -> Floats:
-        """Values minus the weighted mean of their reference, which takes out its unknown time."""
+        """Subtract each reference's weighted mean from its values, which eliminates its unknown transmit time."""
         means = np.bincount(self.reference, weights * values) / np.bincount(self.reference, weights)
         centred: Floats = values - means[self.reference]
         return centred
 
     def normal_matrix(self, design: sparse.csr_array, weights: Floats) -> sparse.csr_array:
-        """Aᵀ·W·A for the design matrix A of centred values."""
+        """Return the normal matrix Aᵀ·W·A, where A is `design` with each reference's weighted mean removed."""
         membership = sparse.csr_array((np.ones(len(weights)), (self.reference, np.arange(len(weights)))))
         weighted = sparse.diags_array(weights) @ design
         sums = membership @ weighted
         return sparse.csr_array(design.T @ weighted - sums.T @ sparse.diags_array(1 / (membership @ weights)) @ sums)
 
     def totals(self, values: Floats) -> Floats:
-        """The sum over each receiver's rows."""
+        """Sum per-observation values by receiver."""
         return np.bincount(self.receiver, values, self.receivers).astype(np.float64)
 
     def sigmas(self, residuals_ns: Floats, variance_ns2: Floats) -> Floats:
-        """Each residual in standard deviations of its row."""
+        """Return the absolute residuals, each divided by its standard deviation."""
         sigmas: Floats = np.abs(residuals_ns) / np.sqrt(variance_ns2[self.receiver] + self.sigma_ns**2)
         return sigmas
 
     def weighted(self, residuals_ns: Floats, variance_ns2: Floats) -> Scatter:
-        """The weights for these variances, less for outliers."""
+        """Return inverse-variance weights for the observations, with outliers down-weighted."""
         excess = np.maximum(self.sigmas(residuals_ns, variance_ns2) / _FULL_WEIGHT_SIGMAS, 1)
         return Scatter(variance_ns2, 1 / (variance_ns2[self.receiver] + self.sigma_ns**2) / excess**2)
 
     def rescattered(self, scatter: Scatter, residuals_ns: Floats, parameters: Floats) -> Scatter:
-        """A better estimate of the scatter, after a fit that spent so many degrees of freedom on each receiver."""
+        """Re-estimate each receiver's timing variance, and the weights, from the residuals of a fit.
+
+        `parameters` is the number of degrees of freedom that the fit used for each receiver.
+        """
         variance_ns2, weights = scatter
         sigmas = self.sigmas(residuals_ns, variance_ns2)
         ordinary = sigmas < OUTLIER_SIGMAS
@@ -106,5 +124,5 @@ class Observations:
         squares = self.totals(unstated * ordinary * np.minimum(sigmas, _FULL_WEIGHT_SIGMAS) ** 2)
         freedom = self.totals(unstated * free) * left
         better = rescaled(variance_ns2, squares, freedom, self.expected_ns**2, _SCATTER)
-        # Exact stamps would shrink it without end.
+        # Without a floor, noiseless timestamps would drive the variance to zero.
         return self.weighted(residuals_ns, np.maximum(better, (self.expected_ns / _MOST_IMPROVEMENT) ** 2))

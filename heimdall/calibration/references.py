@@ -1,4 +1,4 @@
-"""Measure by how much the receivers' clocks differ at one moment, from a transmitter at a known place.
+"""Measure the offsets between the receivers' clocks, using a transmitter at a known position.
 
 See docs/methods.md, "Clocks".
 """
@@ -25,33 +25,36 @@ from heimdall.wire.time import NANOSECONDS, parse_datetime_ns
 _BLOCKS: Final = 4
 """Measurements per recording. Two give a drift, and two more show whether the clocks run evenly."""
 _BLOCK_SAMPLES: Final = (1024, 65_536)
-"""Least and greatest length of one. Chosen so that a drift of 15 ppm smears the longest by one sample."""
+"""Minimum and maximum length of a measurement block. A drift of 15 ppm smears the longest by one sample."""
 _ALIGNING_SAMPLES: Final = 1 << 19
-"""Searched for the whole lags. Chosen to bound time and memory; it finds stamps that are 70 ms off at 2.4 MS/s."""
+"""Number of samples used for coarse alignment.
+
+The limit bounds time and memory. At 2.4 MS/s, it covers timestamp errors of up to 70 ms.
+"""
 _LAG_SHARE: Final = 3
-"""Whole lags are searched up to a third of the length, so that two thirds still overlap."""
+"""The coarse lag search covers the signal length divided by this number, so that two thirds still overlap."""
 _BASES: Final = 3
-"""Receivers that are tried as the base of the alignment, in case the first ones are deaf."""
+"""Number of receivers tried as the alignment reference, in case the first ones did not detect the signal."""
 _FINE_LAG_SAMPLES: Final = 32
-"""Searched around a whole lag. Chosen to cover the correlation peak of a signal that fills a thirtieth of the band."""
+"""Half-width of the fine lag search. It covers the correlation peak of a signal that fills 1/30 of the band."""
 _TONE_PADDING: Final = 8
-"""The spectrum is padded so, which leaves at most 1/16 of a cycle of frequency offset over a block."""
+"""Zero-padding factor of the FFT that finds frequency offsets. The error is at most 1/16 cycle per block."""
 
 Iq = NDArray[np.complex64]
 
 
 @dataclass(frozen=True, slots=True)
 class Reference:
-    """One reference transmission.
+    """The measurements of one reference transmission. All mappings are keyed by receiver id.
 
     Attributes:
-        time_ns: about when it was heard, by the receivers' stamps.
-        sent_ns: by receiver id: when it was sent by that receiver's clock, after `time_ns`.
-        sigma_ns: by receiver id: standard deviation of that figure from noise.
-        frequency_ppm: by receiver id: by how much its oscillator is above the others; empty if unknown.
-        flight_ns: by receiver id: how much later it arrived, which is when the clock was read; empty = at once.
-        tilt_ns: by receiver id: the slope of its amplitude over frequency, which shows multipath; empty if unknown.
-        place: where it was sent from; None if unknown.
+        time_ns: the approximate time of reception, according to the receivers' timestamps.
+        sent_ns: the transmit time according to each receiver's clock, relative to `time_ns`.
+        sigma_ns: the standard deviation of `sent_ns` due to noise.
+        frequency_ppm: each oscillator's frequency error relative to the other receivers. Empty if unknown.
+        flight_ns: the time of flight, after which the receiver's clock was read. Missing entries count as zero.
+        tilt_ns: the slope of the received amplitude over frequency, which indicates multipath. Empty if unknown.
+        place: the transmitter's position, or None if unknown.
     """
 
     time_ns: int
@@ -64,46 +67,48 @@ class Reference:
 
 
 def from_arrivals(arrivals: Sequence[Arrival], place: Point) -> Reference:
-    """The reference of one transmission's time stamps."""
-    time_ns = round(statistics.median_low(one.arrival_ns for one in arrivals))
+    """Build a `Reference` from the times of arrival of one transmission from the position `place`."""
+    time_ns = round(statistics.median_low(arrival.arrival_ns for arrival in arrivals))
     flights_ns, delays_ns = _delays_ns(place, arrivals)
     return Reference(
         time_ns,
-        {one.id: one.arrival_ns - time_ns - delay for one, delay in zip(arrivals, delays_ns, strict=True)},
-        {one.id: one.arrival_sigma_ns or 0.0 for one in arrivals},
+        {arrival.id: arrival.arrival_ns - time_ns - delay for arrival, delay in zip(arrivals, delays_ns, strict=True)},
+        {arrival.id: arrival.arrival_sigma_ns or 0.0 for arrival in arrivals},
         flight_ns=flights_ns,
         place=place,
     )
 
 
 def from_capture(capture: Capture, place: Point) -> list[Reference]:
-    """The references in a recording of the transmitter. The stamps may be off by up to a third of its length.
+    """Measure the clock offsets at several times in a recording of a transmitter at the position `place`.
+
+    The receivers' timestamps may be wrong by up to a third of the recording's length.
 
     Raises:
-        CaptureError: it has no time or receivers, is too short, or no two receivers hear the same signal.
+        CaptureError: the recording lacks a time or receivers, is too short, or has no signal common to two receivers.
     """
     if capture.capture_time is None or len(capture.receivers) < 2:  # noqa: PLR2004 - a difference
         raise CaptureError("a reference needs the time of its first sample (--time), and two receivers or more")
     if capture.length < (least := _BLOCKS * _BLOCK_SAMPLES[0]):
         raise CaptureError(f"a reference needs {least} samples per receiver; this one has {capture.length}")
-    found = list(_blocks(capture, parse_datetime_ns(capture.capture_time), place))
-    if not found:
+    references = list(_blocks(capture, parse_datetime_ns(capture.capture_time), place))
+    if not references:
         raise CaptureError(
             f"no two receivers hear the same signal in these {capture.duration_s:.3g} s: check the frequency, and "
             "record the reference for at least three times as long as the stamps may be off"
         )
-    return found
+    return references
 
 
 def _blocks(capture: Capture, start_ns: int, place: Point) -> Iterator[Reference]:
     flights_ns, delays_ns = _delays_ns(place, capture.receivers)
-    rate, ids = capture.sample_rate, [one.id for one in capture.receivers]
+    rate, ids = capture.sample_rate, [receiver.id for receiver in capture.receivers]
     margin = max(0, (capture.length - _ALIGNING_SAMPLES) // 2)
     base, lags = _clearest_alignment(capture.read(margin, min(margin + _ALIGNING_SAMPLES, capture.length)))
     first, end = -lags.min(), capture.length - lags.max()
     length = min((end - first) // _BLOCKS, _BLOCK_SAMPLES[1])
     timing = Timing(bands="auto", max_lag_s=_FINE_LAG_SAMPLES / rate, time_sigma_ns=0)
-    unstated = [Receiver(id=one.id, geolocation=one.geolocation) for one in capture.receivers]
+    unstated = [Receiver(id=receiver.id, geolocation=receiver.geolocation) for receiver in capture.receivers]
     for start in np.linspace(first, end - length, _BLOCKS).astype(int):
         iq = capture.read(start + lags.min(), start + lags.max() + length)
         block = np.stack([row[lag:][:length] for row, lag in zip(iq, lags - lags.min(), strict=True)])
@@ -130,16 +135,19 @@ def _blocks(capture: Capture, start_ns: int, place: Point) -> Iterator[Reference
 
 
 def _clearest_alignment(iq: Iq) -> tuple[int, NDArray[np.intp]]:
-    """The receiver that matches the others best, of the first few, and everyone's lag behind it in samples."""
-    found = [_whole_lags(iq, base) for base in range(min(len(iq), _BASES))]
-    base = int(np.argmax([clarity for _, clarity in found]))
-    return base, found[base][0]
+    """Choose the base receiver that correlates best with the rest. Return its index and all lags in samples.
+
+    Only the first few receivers are candidates.
+    """
+    alignments = [_whole_lags(iq, base) for base in range(min(len(iq), _BASES))]
+    base = int(np.argmax([clarity for _, clarity in alignments]))
+    return base, alignments[base][0]
 
 
 def _whole_lags(iq: Iq, base: int) -> tuple[NDArray[np.intp], float]:
-    """Lags in whole samples behind one receiver, and the sum of the correlations at them.
+    """Return each receiver's integer lag behind receiver `base`, and the sum of the correlation peaks.
 
-    The products of neighbouring samples are correlated, since a frequency offset only turns them by a constant phase.
+    The correlation uses x[n]·conj(x[n-1]), in which a frequency offset is only a constant phase.
     """
     steps = iq[:, 1:] * iq[:, :-1].conj()
     steps -= steps.mean(axis=1, keepdims=True)
@@ -151,7 +159,7 @@ def _whole_lags(iq: Iq, base: int) -> tuple[NDArray[np.intp], float]:
 
 
 def _offsets(aligned: Iq, base: int) -> NDArray[np.float64]:
-    """Frequency offsets from one receiver in cycles per sample: the tone that is left of x_r·conj(x_base)."""
+    """Estimate frequency offsets from receiver `base`, in cycles per sample, from the FFT of x_r·conj(x_base)."""
     centred = aligned - aligned.mean(axis=1, keepdims=True)
     size = fft.next_fast_len(_TONE_PADDING * aligned.shape[1])
     offsets: NDArray[np.float64] = fft.fftfreq(size)[np.abs(fft.fft(centred * centred[base].conj(), size)).argmax(1)]
@@ -159,18 +167,23 @@ def _offsets(aligned: Iq, base: int) -> NDArray[np.float64]:
 
 
 def _delays_ns(place: Point, receivers: Sequence[Receiver]) -> tuple[dict[str, float], list[float]]:
-    """Each receiver's flight; and what makes its stamp late besides the error that is sought: that, and a stated one.
+    """Return each receiver's time of flight, and its total known delay (flight plus `time_error_ns`).
 
-    The flight is straight if the transmitter's height is known, else along the ground at the receiver's height.
+    The path is a straight line if the transmitter's height is known. Otherwise it follows the ground at the receiver's
+    height.
     """
-    if absurd := [one for one in receivers if abs(one.time_error_ns or 0.0) >= MOST_ERROR_NS]:
+    if absurd := [receiver for receiver in receivers if abs(receiver.time_error_ns or 0.0) >= MOST_ERROR_NS]:
         raise CaptureError(f"{absurd[0].id}: no clock is off by {absurd[0].time_error_ns:g} ns (time_error_ns)")
-    points = [one.geolocation for one in receivers]
-    latitudes, longitudes, heights_m = np.array([(one.latitude, one.longitude, one.altitude_m) for one in points]).T
+    points = [receiver.geolocation for receiver in receivers]
+    latitudes, longitudes, heights_m = np.array(
+        [(point.latitude, point.longitude, point.altitude_m) for point in points]
+    ).T
     has_height = len(place.coordinates) > 2  # noqa: PLR2004 - the third coordinate
     transmitter = place.latitude, place.longitude, place.altitude_m if has_height else heights_m
     flights_s = travel_time_s(
         transmitter, (latitudes, longitudes, heights_m), "line_of_sight" if has_height else "ground"
     )
-    flights_ns = {one.id: flight_s * NANOSECONDS for one, flight_s in zip(receivers, flights_s.tolist(), strict=True)}
-    return flights_ns, [flights_ns[one.id] + (one.time_error_ns or 0.0) for one in receivers]
+    flights_ns = {
+        receiver.id: flight_s * NANOSECONDS for receiver, flight_s in zip(receivers, flights_s.tolist(), strict=True)
+    }
+    return flights_ns, [flights_ns[receiver.id] + (receiver.time_error_ns or 0.0) for receiver in receivers]

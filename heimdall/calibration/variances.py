@@ -1,4 +1,4 @@
-"""Estimate a variance for each receiver, also from little data. Pure. See docs/methods.md, "Clocks"."""
+"""Estimate per-receiver variances, with priors for small samples. See docs/methods.md, "Clocks"."""
 
 from typing import Final, NamedTuple
 
@@ -8,31 +8,33 @@ from numpy.typing import ArrayLike, NDArray
 Floats = NDArray[np.float64]
 
 _SHARING_ROUNDS: Final = 20
-"""Of `own_variances`. Chosen generously: equal variances need one round, and a round is cheap."""
+"""Number of iterations in `own_variances`. This is generous: equal variances need one, and each is cheap."""
 _TINY: Final = 1e-12
-"""Keeps a division finite; as a variance, it is a femtosecond squared."""
+"""A floor that prevents division by zero. As a variance, it equals one femtosecond squared."""
 _MISSED: Final = 0.05
-"""Share of fixes that the 95 % ellipse may miss."""
+"""The probability that the true position lies outside a 95 % ellipse."""
 
 
 class Prior(NamedTuple):
-    """An F distribution of a variance around its expected value. Its tails are long, so data always overrule it.
+    """An F-distribution prior on a variance. Its heavy tails let enough data override it.
 
     Attributes:
-        lower: degrees of freedom that data need to show a much smaller variance.
-        higher: likewise, a much greater one.
+        lower: degrees of freedom that the data need to establish a much smaller variance than expected.
+        higher: degrees of freedom that the data need to establish a much larger variance than expected.
     """
 
     lower: float
     higher: float
 
     def factor(self, ratio: ArrayLike, squares: ArrayLike, freedom: ArrayLike) -> Floats:
-        """The factor that takes a variance towards the most probable one. Without a prior, it is squares / freedom.
+        """Return the factor that moves a variance estimate one step towards the posterior mode.
+
+        Without a prior, the factor would be squares / freedom.
 
         Args:
-            ratio: of the present variance to the expected one.
-            squares: sum of squared residuals, in units of the present variance.
-            freedom: their degrees of freedom.
+            ratio: the current variance divided by the expected variance.
+            squares: sum of squared residuals, in units of the current variance.
+            freedom: degrees of freedom of the residuals.
         """
         pull = self.lower * np.asarray(ratio)
         prior_freedom = (self.lower + self.higher) * pull / (pull + self.higher)
@@ -40,31 +42,34 @@ class Prior(NamedTuple):
 
 
 _ALIKE: Final = Prior(lower=6, higher=6)
-"""Of a receiver against the typical one. Chosen by the coverage of `python -m bench.accuracy.wander`."""
+"""Prior on a receiver's variance relative to the median, tuned for coverage in `bench.accuracy.wander`."""
 
 
 def rescaled(variances: Floats, squares: Floats, freedom: Floats, expected: float, prior: Prior) -> Floats:
-    """One step towards the receivers' most probable variances: all together, and then each against the typical one."""
+    """Update the receivers' variances by one step towards the posterior mode.
+
+    All variances are first scaled by a common factor. Each is then adjusted relative to the median variance.
+    """
     typical = np.exp(np.median(np.log(variances)))
     common = prior.factor(typical / expected, squares.sum(), freedom.sum())
     return variances * common * _ALIKE.factor(variances / typical, squares / common, freedom)
 
 
 def allowance(freedom: Floats) -> Floats:
-    """By what factor variances that `rescaled` found from so many degrees of freedom must grow for honest ellipses.
+    """Return the factor by which to inflate estimated variances so that 95 % ellipses keep their coverage.
 
-    With an estimated variance, the error follows Student's t. This is the ratio of its 95 % quantile of the squared
-    distance in two dimensions to that of a normal distribution.
+    When a variance is estimated from `freedom` degrees of freedom, the error follows Student's t. The factor is the 95
+    % quantile of the squared 2-D distance under that distribution, divided by the Gaussian quantile.
     """
     degrees = freedom + _ALIKE.lower
     return np.asarray(degrees * (_MISSED ** (-2 / degrees) - 1) / (-2 * np.log(_MISSED)))
 
 
 def own_variances(covariances: Floats) -> Floats:
-    """Independent variances (…, R) that explain the differences of clocks with these covariances (…, R, R).
+    """Approximate clock covariance matrices (…, R, R) by independent per-receiver variances (…, R).
 
-    A job states one sigma for each receiver, and an error that all share does no harm. So each clock is compared with
-    the weighted mean of the others, whose own variance is then taken off.
+    A job carries only one sigma per receiver, and an error common to all clocks cancels in TDOA. Each clock is
+    therefore compared with the weighted mean of the other clocks, and the variance of that mean is subtracted.
     """
     diagonal = np.diagonal(covariances, axis1=-2, axis2=-1)
     variances = np.ones(diagonal.shape)

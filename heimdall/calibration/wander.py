@@ -1,4 +1,4 @@
-"""Follow the clocks where they leave their straight lines, and say how well they are known at any time. Pure.
+"""Estimate clock wander, the deviation of each clock from its linear fit, and its uncertainty at any time.
 
 Each clock's frequency is a random walk of its own strength q. The unknowns are each clock's phase and frequency at some
 knots. Between two knots, the most probable phase is the cubic through them, so the fit is a smoothing spline whose
@@ -18,27 +18,42 @@ from heimdall.calibration.variances import Floats, Prior, allowance, own_varianc
 from heimdall.wire.time import NANOSECONDS
 
 MOST_WANDER_PPB: Final = 300.0
-"""Chosen as a crystal of 1 ppm/K whose temperature changes by 0.3 K in a second. Beyond it, a clock has jumped."""
+"""The largest plausible frequency change in one second. A larger one means that the clock has jumped.
+
+The value corresponds to a crystal of 1 ppm/K whose temperature changes by 0.3 K in a second.
+"""
 _WANDER: Final = Prior(lower=1, higher=1)
-"""With it the prior of √q is half-Cauchy, and wander that the references cannot exclude is taken to be there."""
+"""Prior on the random-walk strength q, half-Cauchy in √q. It assumes wander unless the data rule it out."""
 _BETWEEN_KNOTS: Final = 0.1
-"""q·h³ for the least distance h of knots, in variances of an arrival. The cubic then misses 1/192 of that."""
+"""Sets the minimum spline knot spacing h, such that q·h³ is this fraction of an arrival time's variance.
+
+Here q is the random-walk strength. The interpolation error between two knots has the variance q·h³/192.
+"""
 _STIFFEST: Final = 1e-8
-"""The least q·h³, likewise. A stiffer clock would leave the normal matrix less than half of float64's digits."""
+"""Lower bound on q·h³ (random-walk strength times knot spacing cubed), relative to an arrival's variance.
+
+With a smaller value, solving the normal equations would lose more than half of float64's digits.
+"""
 _ON_GNSS: Final = 1e-8
-"""The q of a clock on GNSS, as a share of that least one. It stands for 0, which cannot be inverted."""
+"""Random-walk strength of a GNSS clock, relative to the minimum for free clocks. Zero could not be inverted."""
 _RIDGE: Final = 1e-14
-"""Added to the diagonal, as a share of it, so that what no reference determines gets a huge variance."""
+"""Relative regularisation of the normal matrix's diagonal, which gives unobservable parameters a huge variance."""
 _MOST_KNOTS: Final = 30_000
-"""With `_MOST_NUMBERS` per array (40 MB), this bounds time and memory; knots move apart to keep within both."""
+"""Maximum number of spline knots. Together with `_MOST_NUMBERS` (40 MB per array), it bounds time and memory."""
 _MOST_NUMBERS: Final = 5_000_000
 _MOST_ROUNDS: Final = 30
 _SETTLED: Final = 1.05
-"""The fit ends when no variance changes by more than this factor, which is 2.5 % of a sigma; or after those rounds."""
+"""Convergence threshold: the fit stops when no variance changes by more than this factor (2.5 % in sigma)."""
 
 
 class _Posterior(NamedTuple):
-    """Means (K, 2M), covariances (K, 2M, 2M), and those with the next knot (K - 1, 2M, 2M): M phases, M frequencies."""
+    """The posterior of M clock phases and M frequencies at each of K spline knots.
+
+    Attributes:
+        means: shape (K, 2M).
+        covariances: shape (K, 2M, 2M).
+        with_next: the cross-covariance of each knot with the next, shape (K - 1, 2M, 2M).
+    """
 
     means: Floats
     covariances: Floats
@@ -47,13 +62,13 @@ class _Posterior(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Wander:
-    """How the clocks leave their lines.
+    """The fitted deviations of the clocks from their linear models.
 
     Attributes:
-        strengths: q of each receiver; about 0 for a clock on GNSS.
+        strengths: each receiver's random-walk strength q, which is nearly 0 for a GNSS-disciplined clock.
         freedom: degrees of freedom from which each q was estimated.
-        moving: the receivers whose wander is counted against the others, which define the time.
-        spacing_s: least distance of two knots.
+        moving: indices of the receivers whose wander is estimated. The remaining receivers define the time scale.
+        spacing_s: minimum spacing of the spline knots.
     """
 
     strengths: Floats
@@ -66,7 +81,7 @@ class Wander:
     posterior: _Posterior
 
     def at(self, times_s: Floats) -> tuple[Floats, Floats]:
-        """Each clock's distance from its line, and the variance of that, both (T, R)."""
+        """Return each clock's wander and its variance at the given times, both of shape (times, receivers)."""
         count = len(self.strengths)
         chunks = np.array_split(times_s, 1 + len(times_s) * (4 * count) ** 2 // _MOST_NUMBERS)
         phases_ns, variances_ns2 = zip(*map(self._at, chunks), strict=True)
@@ -91,7 +106,7 @@ class Wander:
 
 
 def fit_wander(seen: Observations, lines: Lines, free: Mask, expected_ppb: float) -> Wander:
-    """Fit the free clocks' wander, its strength and the receivers' scatter in turns, until they settle."""
+    """Fit the wander of free-running clocks, re-estimating its strength and the scatter until they converge."""
     # Without GNSS, the clock that was heard most defines the time.
     anchor = np.bincount(seen.receiver).argmax() if free.all() else -1
     moving = np.flatnonzero(free & (np.arange(seen.receivers) != anchor))
@@ -110,25 +125,30 @@ def fit_wander(seen: Observations, lines: Lines, free: Mask, expected_ppb: float
         posterior = _solve(*walk.added_to(*blocks), gradient.reshape(len(knots_s), -1))
         residuals_ns = seen.centred(off_line_ns - design @ posterior.means.ravel(), scatter.weights)
         squares, freedom = walk.evidence(posterior)
-        found = Wander(strengths, freedom, scatter, residuals_ns, moving, knots_s, spacing_s, posterior)
+        wander = Wander(strengths, freedom, scatter, residuals_ns, moving, knots_s, spacing_s, posterior)
         of_line = 2 * len(moving) / free.sum()
         scatter = seen.rescattered(scatter, residuals_ns, free * (freedom + of_line))
         strengths = strengths.copy()
         strengths[free] = rescaled(strengths[free], squares[free], freedom[free], expected_ppb**2, _WANDER)
         bounded = np.clip(strengths, least, max(least, MOST_WANDER_PPB**2))
-        changes = np.concatenate([(bounded / found.strengths)[free], scatter.variance_ns2 / found.scatter.variance_ns2])
+        changes = np.concatenate(
+            [(bounded / wander.strengths)[free], scatter.variance_ns2 / wander.scatter.variance_ns2]
+        )
         if np.abs(np.log(changes)).max() < np.log(_SETTLED):
             break
-    return found
+    return wander
 
 
 class _Walk:
-    """The prior. Over h seconds, (phase, frequency) leaves its tangent with covariance q·[[h³/3, h²/2], [h²/2, h]]."""
+    """The random-walk prior on clock frequency.
+
+    Over h seconds, the process noise of (phase, frequency) has the covariance q·[[h³/3, h²/2], [h²/2, h]].
+    """
 
     def __init__(self, knots_s: Floats, strengths: Floats, moving: Indices) -> None:
         steps_s = np.diff(knots_s)
-        one, zero = np.ones_like(steps_s), np.zeros_like(steps_s)
-        leaving = np.array([[-one, -steps_s, one, zero], [zero, -one, zero, one]]).transpose(2, 0, 1)
+        ones, zeros = np.ones_like(steps_s), np.zeros_like(steps_s)
+        leaving = np.array([[-ones, -steps_s, ones, zeros], [zeros, -ones, zeros, ones]]).transpose(2, 0, 1)
         spread = np.array([[steps_s**3 / 3, steps_s**2 / 2], [steps_s**2 / 2, steps_s]]).transpose(2, 0, 1)
         # (K - 1, 4, 4): the cost of an interval for q = 1, in phase and frequency at its two knots.
         self._bending = leaving.swapaxes(1, 2) @ np.linalg.inv(spread) @ leaving
@@ -137,7 +157,7 @@ class _Walk:
         self._own = (np.eye(len(strengths)) - self._shares)[:, moving] / np.sqrt(strengths)[:, np.newaxis]
 
     def added_to(self, diagonal: Floats, upper: Floats) -> tuple[Floats, Floats]:
-        """The blocks of a normal matrix, with the prior's added in place."""
+        """Add the prior's precision to the blocks of a normal matrix in place, and return the blocks."""
         coupling = (self._own.T @ self._own)[np.newaxis]
         diagonal[:-1] += np.kron(self._bending[:, :2, :2], coupling)
         diagonal[1:] += np.kron(self._bending[:, 2:, 2:], coupling)
@@ -145,16 +165,19 @@ class _Walk:
         return diagonal, upper
 
     def evidence(self, posterior: _Posterior) -> tuple[Floats, Floats]:
-        """For each clock: the squares of its fitted wander in units of q, and the degrees of freedom spent on it."""
+        """Return each clock's sum of squared wander, divided by its strength q, and the degrees of freedom used."""
         means, covariances = _of_intervals(posterior, np.arange(len(self._bending)))
         fitted = np.einsum("kam,kan->mn", means, self._bending @ means)
         uncertain = np.einsum("kab,kambn->mn", self._bending, covariances)
-        squares, unknown = (np.einsum("rm,mn,rn->r", self._own, one, self._own) for one in (fitted, uncertain))
+        squares, unknown = (np.einsum("rm,mn,rn->r", self._own, moment, self._own) for moment in (fitted, uncertain))
         return np.maximum(squares, 0), np.maximum(2 * len(self._bending) * (1 - self._shares) - unknown, 0)
 
 
 def _knots(times_s: Floats, spacing_s: float, most: int) -> tuple[Floats, float]:
-    """At least two points of a grid, which are the nearest to the times; and the grid's spacing."""
+    """Return spline knots, which are the grid points nearest to the times, and the grid spacing.
+
+    The spacing is doubled until there are at most `most` knots. There are always at least two.
+    """
     first_s = times_s.min()
     while len(steps := np.union1d(np.round((times_s - first_s) / spacing_s), [1])) > max(most, 2):
         spacing_s *= 2
@@ -162,12 +185,12 @@ def _knots(times_s: Floats, spacing_s: float, most: int) -> tuple[Floats, float]
 
 
 def _intervals(knots_s: Floats, times_s: Floats) -> Indices:
-    """The knot that begins each time's interval; the first and the last interval reach outwards."""
+    """Return the index of the knot interval that contains each time. Times outside use the nearest interval."""
     return np.clip(np.searchsorted(knots_s, times_s, side="right") - 1, 0, len(knots_s) - 2)
 
 
 def _basis(knots_s: Floats, first: Indices, times_s: Floats) -> Floats:
-    """Weights (T, 4) of phase and frequency at an interval's knots: Hermite's cubic, and its tangents outside."""
+    """Return the cubic Hermite basis (T, 4) for phase and frequency at two knots, extrapolated linearly outside."""
     step_s = knots_s[first + 1] - knots_s[first]
     place = (times_s - knots_s[first]) / step_s
     part = np.clip(place, 0, 1)
@@ -177,9 +200,9 @@ def _basis(knots_s: Floats, first: Indices, times_s: Floats) -> Floats:
 
 
 def _design(seen: Observations, lines: Lines, moving: Indices, knots_s: Floats, first: Indices) -> sparse.csr_array:
-    """From the unknowns to each row's wander.
+    """Build the design matrix that maps the spline parameters to the wander of each observation.
 
-    A clock's wander is a function of its own stamp, corrected by its line, since that is all that a job has.
+    Wander is a function of the receiver's own timestamp after linear correction, because a job has no other time.
     """
     own_s = (seen.time_ns + seen.sent_ns + seen.flight_ns - lines.errors_ns - lines.epoch_ns) / NANOSECONDS
     rows = np.flatnonzero(np.isin(seen.receiver, moving))
@@ -191,7 +214,7 @@ def _design(seen: Observations, lines: Lines, moving: Indices, knots_s: Floats, 
 
 
 def _blocks(normal: sparse.csr_array, knots: int) -> tuple[Floats, Floats]:
-    """The blocks on the diagonal, and those to their right."""
+    """Split a block-tridiagonal matrix into its diagonal and superdiagonal blocks."""
     size, entries = normal.shape[0] // knots, normal.tocoo()
     (knot, row), (other, column) = np.divmod(entries.row, size), np.divmod(entries.col, size)
     blocks, kept = np.zeros((2, knots, size, size)), other >= knot
@@ -200,7 +223,7 @@ def _blocks(normal: sparse.csr_array, knots: int) -> tuple[Floats, Floats]:
 
 
 def _solve(diagonal: Floats, upper: Floats, gradient: Floats) -> _Posterior:
-    """Solve a block-tridiagonal system, with the same blocks of its inverse: eliminate forwards, substitute back."""
+    """Solve a block-tridiagonal system by elimination, and compute the tridiagonal blocks of its inverse."""
     covariances, means = diagonal * (1 + _RIDGE * np.eye(diagonal.shape[1])), gradient.copy()
     gains, with_next = np.empty_like(upper), np.empty_like(upper)
     for knot in range(len(diagonal)):
@@ -218,7 +241,7 @@ def _solve(diagonal: Floats, upper: Floats, gradient: Floats) -> _Posterior:
 
 
 def _of_intervals(posterior: _Posterior, first: Indices) -> tuple[Floats, Floats]:
-    """Means (T, 4, M) and covariances (T, 4, M, 4, M) of phase and frequency at both knots of intervals."""
+    """Return the joint means (T, 4, M) and covariances (T, 4, M, 4, M) at both ends of T knot intervals."""
     means, covariances, with_next = posterior
     across, count = with_next[first], means.shape[1] // 2
     joint = np.block([[covariances[first], across], [across.swapaxes(1, 2), covariances[first + 1]]])

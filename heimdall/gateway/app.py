@@ -35,7 +35,10 @@ _JOB: Final = (400, 401, 403, 409, 413, 415, 422, 429, 500, 502, 503, 504)
 _EITHER: Final = {"anyOf": [openapi.ref("LocalizationResult"), openapi.ref("BatchResult")]}
 _PAGE: Final = (401, 403, 503)
 _LOOPBACK: Final = ("localhost", "127.0.0.1", "::1", "")
-"""Only browsers are a danger, and they always send a host name."""
+"""The `Host` values accepted when no tokens are configured.
+
+The check protects against requests from web pages. Browsers always send a host name, so an empty one is allowed.
+"""
 _REFUSALS: Final = {
     "host": "without tokens, the gateway must be addressed by a name of this machine, such as localhost",
     "origin": "pages of this origin are not allowed: add it with --cors-origin",
@@ -118,8 +121,8 @@ def _add_description(app: FastAPI, *, secured: bool) -> None:
     app.openapi = described  # type: ignore[method-assign]  # FastAPI's documented way to extend the schema.
 
 
-def _for(gateway: Gateway, role: Role) -> APIRouter:
-    """A router that checks the token before anything else."""
+def _router_for(gateway: Gateway, role: Role) -> APIRouter:
+    """Return a router whose routes first check that the caller's token has the given role."""
 
     class Guarded(APIRoute):
         def get_route_handler(self) -> Handler:
@@ -159,7 +162,7 @@ def _add_jobs(app: FastAPI, gateway: Gateway) -> None:
 
 
 def _add_outcomes(app: FastAPI, gateway: Gateway) -> None:
-    read = _for(gateway, Role.READ)
+    read = _router_for(gateway, Role.READ)
 
     @read.get(
         "/api/v1/results/{job_id}",
@@ -168,7 +171,7 @@ def _add_outcomes(app: FastAPI, gateway: Gateway) -> None:
         openapi_extra=openapi.SECURED,
     )
     async def result(request: Request, job_id: JobId) -> Response:
-        """The stored outcome of one of the caller's own jobs, as in the reply to it."""
+        """Return the stored result or error of a job that the caller submitted."""
         return await gateway.result(request.state.caller, job_id)
 
     @read.get(
@@ -186,7 +189,7 @@ def _add_outcomes(app: FastAPI, gateway: Gateway) -> None:
 
 
 def _add_model(app: FastAPI, gateway: Gateway) -> None:
-    read, operate = _for(gateway, Role.READ), _for(gateway, Role.OPERATE)
+    read, operate = _router_for(gateway, Role.READ), _router_for(gateway, Role.OPERATE)
 
     def add(name: str, text: str) -> None:
         path = f"/model/{name}"
@@ -211,7 +214,7 @@ def _add_model(app: FastAPI, gateway: Gateway) -> None:
         openapi_extra=openapi.SECURED | openapi.optional_body("ReloadOrder"),
     )
     async def model_reload(request: Request) -> Response:
-        """Tell all workers to load the versions that the registry names now. Requires the role `operate`."""
+        """Tell all workers to load the model versions now selected in the registry. Requires the role `operate`."""
         return _json({"workers": await gateway.reload(request.state.caller, request)})
 
     app.include_router(read)
@@ -239,7 +242,7 @@ def _add_operation(app: FastAPI, gateway: Gateway) -> None:
 
     @app.get("/health/ready", response_class=Response, responses=openapi.health_answers())
     async def ready() -> Response:
-        """Readiness: whether it is connected to the broker, and receives events."""
+        """Readiness: whether the gateway is connected to the broker and subscribed to events."""
         return health(gateway.hub.trouble)
 
     @app.get("/health/startup", response_class=Response, responses=openapi.health_answers())
@@ -247,7 +250,7 @@ def _add_operation(app: FastAPI, gateway: Gateway) -> None:
         """Whether startup has completed."""
         return health()
 
-    read = _for(gateway, Role.READ)
+    read = _router_for(gateway, Role.READ)
 
     @read.get(
         "/metrics",

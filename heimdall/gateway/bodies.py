@@ -1,4 +1,4 @@
-"""Request bodies: their total size in memory is limited, and each is released when its request ends."""
+"""Read HTTP request bodies, and limit the memory that they use in total."""
 
 from collections import Counter
 from collections.abc import Callable, Iterator
@@ -12,11 +12,7 @@ from heimdall.gateway.problems import GatewayProblem
 
 
 class Bodies:
-    """Accounts for all bodies in memory.
-
-    Args:
-        limits: for one body and for all together.
-    """
+    """Tracks the memory used by all request bodies, and enforces its limits."""
 
     def __init__(self, limits: GatewayLimits) -> None:
         self._limits = limits
@@ -24,12 +20,12 @@ class Bodies:
 
     @property
     def held(self) -> int:
-        """Total size, bytes."""
+        """Total size of the request bodies in memory, in bytes."""
         return self._held.total()
 
     @contextmanager
     def reading(self, request: Request, caller: str) -> Iterator["Body"]:
-        """A request's body; its memory is accounted for until the block ends."""
+        """Yield a reader for a request's body. The bytes read count towards the limits until the block ends."""
         body = Body(request, partial(self._take, caller), self._limits.body_bytes)
         try:
             yield body
@@ -37,7 +33,7 @@ class Bodies:
             self._held[caller] -= body.length
 
     def _take(self, caller: str, more: int) -> None:
-        """Account for more bytes. One caller gets at most half of the total, so that it cannot block the others."""
+        """Reserve memory for `more` bytes. Each caller may use half of the total, so none can starve the rest."""
         if self._held[caller] + more > self._limits.held_bytes // 2:
             raise GatewayProblem("too_many_requests", "your other requests take up your share of the memory: try again")
         if self.held + more > self._limits.held_bytes:
@@ -46,7 +42,7 @@ class Bodies:
 
 
 class Body:
-    """One request's body. If the request states a length, it is checked before anything is read."""
+    """Reads one request's body. A `Content-Length` above the limit is rejected before anything is read."""
 
     def __init__(self, request: Request, hold: Callable[[int], None], limit: int) -> None:
         self._request, self._hold, self._limit = request, hold, limit

@@ -1,9 +1,12 @@
-"""Limits on client connections: their number, the size of request heads, and time.
+"""Limit the number of client connections, the size of request headers, and the time that a request may take.
 
-uvicorn accepts any number of connections and request heads of any size, and waits for requests without a timeout. Here
-a limited number of connections is served; the others wait unread. A waiting connection gets its turn when another
-closes, or replaces one that has been idle for a second: first one that has not sent a complete request, otherwise one
-that is between requests.
+uvicorn accepts any number of connections and headers of any size, and waits for requests without a timeout. This module
+serves a limited number of connections, and queues the rest without reading from them. A queued connection is served
+when another one closes, or is evicted after being idle for a second. Connections with an incomplete request are evicted
+before those that are between requests.
+
+This module relies on uvicorn's internals: it subclasses `HttpToolsProtocol` and uses its `parser`, `cycle` and
+`pipeline` attributes. For that reason, pyproject.toml bounds uvicorn's version.
 """
 
 import asyncio
@@ -20,10 +23,13 @@ from heimdall.gateway.problems import GatewayProblem
 from heimdall.wire.job import PROBLEM_CONTENT_TYPE
 
 _SECURE_S: Final = 1.0
-"""A connection cannot be replaced for this long; an honest client has sent its request by then."""
+"""Seconds for which an idle connection is safe from eviction. A normal client sends its request sooner."""
 _EVICT_EVERY_S: Final = 0.1
 _DISCARDED_BYTES: Final = 4 * 1024 * 1024
-"""Read after a refusal. Closing with unread data would reset the connection, and the client would lose the response."""
+"""Maximum number of bytes to read and discard after rejecting a request.
+
+Closing a socket with unread data would reset the connection, and the client would lose the response.
+"""
 _HEAD_TOO_LARGE: Final = (
     b"HTTP/1.1 431 Request Header Fields Too Large\r\n"
     b"content-type: %s\r\ncontent-length: %d\r\nconnection: close\r\n\r\n%s"
@@ -31,18 +37,20 @@ _HEAD_TOO_LARGE: Final = (
 
 
 class Connections:
-    """All client connections."""
+    """Tracks all client connections, and decides which are served, queued or evicted."""
 
     def __init__(self, limits: GatewayLimits, metrics: GatewayMetrics) -> None:
         self.limits = limits
         self._metrics = metrics
         self._served: set[_Connection] = set()
         self._queued: dict[_Connection, None] = {}
-        self._idle: tuple[dict[_Connection, float], dict[_Connection, float]] = ({}, {})
+        # Idle connections, with the time at which each became idle.
+        self._incomplete: dict[_Connection, float] = {}
+        self._between_requests: dict[_Connection, float] = {}
         self._eviction: asyncio.TimerHandle | None = None
 
     def protocol(self) -> type[HttpToolsProtocol]:
-        """The protocol class for uvicorn, which creates an instance per connection."""
+        """Return the protocol class for uvicorn, which creates one instance per connection."""
         return type("_Bound", (_Connection,), {"all": self})
 
     @property
@@ -62,14 +70,15 @@ class Connections:
 
     def mark_busy(self, connection: "_Connection") -> None:
         """Note that a connection has sent a complete request."""
-        for idle in self._idle:
-            idle.pop(connection, None)
+        self._incomplete.pop(connection, None)
+        self._between_requests.pop(connection, None)
 
     def mark_idle(self, connection: "_Connection", *, between: bool) -> None:
         """Note that a connection is idle: waiting for a request's data, or between two requests."""
         self.mark_busy(connection)
         if connection in self._served:
-            self._idle[between][connection] = connection.loop.time()
+            idle = self._between_requests if between else self._incomplete
+            idle[connection] = connection.loop.time()
 
     def closed(self, connection: "_Connection") -> None:
         """Remove a connection that is closed or about to close."""
@@ -94,7 +103,8 @@ class Connections:
     def _evict_idle(self) -> None:
         self._eviction = None
         secure_since = asyncio.get_running_loop().time() - _SECURE_S
-        old = [c for idle in self._idle for c, since in idle.items() if since < secure_since]
+        idle = self._incomplete | self._between_requests
+        old = [connection for connection, since in idle.items() if since < secure_since]
         for connection in old[: len(self._queued)]:
             connection.cut("room")
         self._serve_queued()
@@ -139,7 +149,7 @@ class _Connection(HttpToolsProtocol):
                 self._refuse_head()
 
     def _refuse_head(self) -> None:
-        """Answer 431; or abort, if that would be taken for the response to another request."""
+        """Reject oversized headers with 431. Abort instead if the client could attribute it to another request."""
         self._refused = True
         if not self._in_head or self.transport.is_closing() or not (self.cycle is None or self.cycle.response_complete):
             self.cut("head")
@@ -151,10 +161,11 @@ class _Connection(HttpToolsProtocol):
         self.all.count_cut("head")
 
     def _parse(self, data: bytes) -> bytes:
-        """Feed the parser; returns what has to be parsed again.
+        """Feed data to the HTTP parser, and return any bytes that must be parsed again.
 
-        A server may ignore `Upgrade` (RFC 9110, 7.8), which Java sends for HTTP/2. httptools would take the body of
-        such a request for data of the other protocol, so the request is parsed again without that header.
+        A server may ignore the `Upgrade` header (RFC 9110, 7.8), which Java clients send to offer HTTP/2. httptools
+        would treat the body of such a request as data of the new protocol, so the request is reparsed without that
+        header.
         """
         try:
             self.parser.feed_data(data)

@@ -22,19 +22,19 @@ logger = logging.getLogger(__name__)
 KEPT: Final = 1000
 """Number of recent events kept for listeners that reconnect."""
 _WAITING: Final = 2 * KEPT
-"""Events that may wait for one listener. A slower listener is disconnected, and may reconnect for the recent events."""
+"""Maximum number of events queued for one listener. A slower one is disconnected, and may reconnect to catch up."""
 _BEAT_S: Final = 15.0
 _BEAT: Final = b": \n\n"
 _GAP: Final = b"event: gap\ndata: {}\n\n"
 _PATIENCE_S: Final = 5.0
 _READ_EVERY_S: Final = 60.0
-"""Interval for reading what the broker keeps while nobody listens. It may delete a queue that is not read for long."""
+"""Seconds between reads of the event queue while there are no listeners. The broker may delete unused queues."""
 _RETRY_S: Final = 2.0
 
 
 @dataclass(frozen=True, slots=True)
 class SentEvent:
-    """An event in the form in which it is sent.
+    """An event, serialised for sending as a Server-Sent Event.
 
     Attributes:
         name: the event's id, from the job id and the sample number; a listener sends it back when it reconnects.
@@ -48,15 +48,15 @@ class SentEvent:
 
 
 _BREAK: Final = SentEvent("", None, None, _GAP)
-"""Stands between the events before and after a lost connection."""
+"""A marker in the event history where the broker connection was lost. Listeners receive it as a `gap` event."""
 
 
 class Listener:
     """One listener's stream of events.
 
     Args:
-        caller: the listener; it gets only events that it may see.
-        session: only events of this session; None = all.
+        caller: the authenticated caller, who receives only the events that they may see.
+        session: the session to filter by, or None for all sessions.
     """
 
     def __init__(self, caller: Caller, session: str | None) -> None:
@@ -64,7 +64,7 @@ class Listener:
         self._waiting: asyncio.Queue[bytes | None] = asyncio.Queue(_WAITING)
 
     def concerns(self, event: SentEvent) -> bool:
-        """Whether the listener gets this event."""
+        """Return whether the event passes this listener's session filter and permissions."""
         return event is _BREAK or (self._session in (None, event.session) and self.caller.owns(event.publisher))
 
     def tell(self, frame: bytes) -> bool:
@@ -97,10 +97,10 @@ class Listener:
 
 
 class EventHub:
-    """Receives events and passes them to the listeners. While there are none, the broker keeps the events.
+    """Distributes events from the broker to the listeners. Without listeners, events are buffered at the broker.
 
     Args:
-        url: the broker's URL, with a login that may follow events.
+        url: the broker's URL, with a user who may subscribe to events.
         streams: maximum number of open streams.
     """
 
@@ -112,7 +112,7 @@ class EventHub:
         self._backlog: Backlog | None = None
         self._reading = asyncio.Lock()
         self.trouble: str | None = "connecting to the broker"
-        """Why no events are received; None while they are."""
+        """The reason why events are not being received, or None if the subscription works."""
 
     @property
     def listening(self) -> int:
@@ -121,7 +121,7 @@ class EventHub:
 
     async def run(self) -> None:
         """Receive events until cancelled; reconnects after a lost connection."""
-        while not was_cancelled():  # The library may swallow it while it closes a connection.
+        while not was_cancelled():  # The library may swallow a cancellation while it closes a connection.
             try:
                 async with open_backlog(self._url, KEPT, self.take, timeout=_PATIENCE_S) as backlog:
                     self._on_ready(backlog)
@@ -150,9 +150,9 @@ class EventHub:
         if self._backlog is not None:
             async with self._reading:
                 await self._backlog.read()
-        own = sum(listener.caller.name == caller.name for listener in self._listeners)
-        if own >= self._streams // 2:  # So that one caller cannot block the others.
-            raise GatewayProblem("too_many_requests", f"{own} of your event streams are open already")
+        caller_streams = sum(listener.caller.name == caller.name for listener in self._listeners)
+        if caller_streams >= self._streams // 2:  # So that one caller cannot block the others.
+            raise GatewayProblem("too_many_requests", f"{caller_streams} of your event streams are open already")
         if len(self._listeners) >= self._streams:
             raise GatewayProblem("unavailable", f"{self._streams} event streams are open already")
         self._read()
@@ -177,12 +177,15 @@ class EventHub:
             listener.end()
 
     def _tell(self, event: SentEvent) -> None:
-        for listener in [one for one in self._listeners if one.concerns(event)]:
+        for listener in [candidate for candidate in self._listeners if candidate.concerns(event)]:
             if not listener.tell(event.frame):
                 self._listeners.discard(listener)
 
     def _read(self) -> list[SentEvent]:
-        """Parse new events; only called when there is a listener, because most events have none."""
+        """Parse the pending events, add them to the history, and return them.
+
+        Parsing is deferred until there is a listener, because most events are never read.
+        """
         new = [event for raw in self._unread if (event := _sent_event(raw)) is not None]
         self._unread.clear()
         self._kept.extend(new)
@@ -195,7 +198,10 @@ class EventHub:
         return [event for event in list(self._kept)[names.index(last) + 1 :] if event.name != last]
 
     async def _until_lost(self, backlog: Backlog) -> str:
-        """Read the backlog now and then, or all the time if there are listeners. Returns why the connection is lost."""
+        """Consume events until the connection is lost, and return the reason.
+
+        Events are consumed continuously while there are listeners, and otherwise once a minute.
+        """
         while not backlog.lost.done():
             async with self._reading:
                 await backlog.read()

@@ -13,7 +13,7 @@ _SECONDS: Final = (0.005, 0.01, 0.02, 0.05, 0.1, 0.2, 0.5, 1.0, 2.0, 5.0, 30.0)
 
 
 class GatewayMetrics:
-    """All metrics, in a registry of their own."""
+    """The gateway's Prometheus metrics, in their own registry."""
 
     def __init__(self) -> None:
         self._registry = CollectorRegistry()
@@ -32,7 +32,7 @@ class GatewayMetrics:
         self.cut = self._counter("cut_connections", "Connections closed by the gateway, by reason.", "why")
 
     def render(self) -> bytes:
-        """The metrics in Prometheus's text format."""
+        """Return the metrics in the Prometheus text format."""
         return generate_latest(self._registry)
 
     def _counter(self, name: str, text: str, *labels: str) -> Counter:

@@ -1,4 +1,4 @@
-"""The API reference: the parts of the OpenAPI document that FastAPI cannot derive, and its readable form at `/docs`."""
+"""Complete the OpenAPI document with the parts that FastAPI cannot derive, and render it as HTML for `/docs`."""
 
 from html import escape
 from typing import Any, Final
@@ -17,7 +17,7 @@ from heimdall.wire.problems import ErrorCode
 from heimdall.wire.result import BatchResult, LocalizationResult
 
 SECURED: Final[dict[str, Any]] = {"security": [{"bearer": []}]}
-"""For routes that require a token."""
+"""The OpenAPI security requirement for routes that need a bearer token."""
 _REF: Final = "#/components/schemas/"
 _WIRE: Final[tuple[type[BaseModel], ...]] = (
     BatchResult,
@@ -110,14 +110,14 @@ td {{ padding-right: 1.5rem; vertical-align: top }} pre {{ background: #f4f6f8; 
 
 
 def ref(name: str) -> dict[str, Any]:
-    """A reference to a schema in the components."""
+    """Return a `$ref` to a schema in the OpenAPI components."""
     return {"$ref": _REF + name}
 
 
 def answers(
     schema: dict[str, Any] | None, *statuses: int, content_type: str = JSON_CONTENT_TYPE
 ) -> dict[int | str, Any]:
-    """The responses of a route: 200 with a schema, and problem documents for the other statuses."""
+    """Describe a route's responses: 200 with the given schema, and a problem document for each error status."""
     good = {"description": "The answer", "content": {content_type: {"schema": schema or {}}}}
     problem = {PROBLEM_CONTENT_TYPE: {"schema": ref("Problem")}}
     problems: dict[int | str, Any] = {
@@ -127,21 +127,21 @@ def answers(
 
 
 def outcome_answers(schema: dict[str, Any], *statuses: int) -> dict[int | str, Any]:
-    """The responses of a lookup: 200 can be a result, or the problem with which the job ended."""
-    found = answers(schema, *statuses)
-    found[200]["content"][PROBLEM_CONTENT_TYPE] = {"schema": ref("Problem")}
-    return found
+    """Describe the responses of an outcome lookup, where status 200 carries either a result or the job's error."""
+    responses = answers(schema, *statuses)
+    responses[200]["content"][PROBLEM_CONTENT_TYPE] = {"schema": ref("Problem")}
+    return responses
 
 
 def health_answers() -> dict[int | str, Any]:
-    """The responses of a health check."""
+    """Describe the responses of a health endpoint."""
     content: Any = {JSON_CONTENT_TYPE: {"schema": ref("Health")}}
     texts: dict[int | str, str] = {200: "Yes", 503: "No"}
     return {status: {"description": text, "content": content} for status, text in texts.items()}
 
 
 def job(schema: str) -> dict[str, Any]:
-    """The parameters and the request body for submitting a job."""
+    """Describe the parameters and the request body of a job submission."""
     either = {"anyOf": [ref(schema), ref("Arrivals")]} if schema == "JsonJob" else ref(schema)
     json = {"schema": either, "example": _EXAMPLES[schema]}
     content = {JSON_CONTENT_TYPE: json, "multipart/form-data": {"schema": _FORM}}
@@ -149,7 +149,7 @@ def job(schema: str) -> dict[str, Any]:
 
 
 def _query() -> list[dict[str, Any]]:
-    """The fields of `JobQuery` as parameters."""
+    """Describe the fields of `JobQuery` as OpenAPI query parameters."""
     properties = JobQuery.model_json_schema()["properties"]
     return [
         {"name": name, "in": "query", "description": schema.pop("description"), "schema": schema}
@@ -158,7 +158,7 @@ def _query() -> list[dict[str, Any]]:
 
 
 def optional_body(schema: str) -> dict[str, Any]:
-    """An optional JSON request body."""
+    """Describe an optional JSON request body."""
     return {"requestBody": {"required": False, "content": {JSON_CONTENT_TYPE: {"schema": ref(schema)}}}}
 
 
@@ -199,7 +199,7 @@ def _schemas() -> dict[str, Any]:
     either = problem | both | {"properties": problem["properties"] | {"code": codes}}
     predictions = schemas["BatchResult"]["properties"]["predictions"]["items"]["anyOf"]
     schemas["BatchResult"]["properties"]["predictions"]["items"]["anyOf"] = [
-        ref("WireProblem") if one == ref("Problem") else one for one in predictions
+        ref("WireProblem") if schema == ref("Problem") else schema for schema in predictions
     ]
     single = schemas["JsonJob"] | {"oneOf": [_only("iq_data", "iq_samples"), _only("iq_samples", "iq_data")]}
     fields = single["properties"] | {"continue_on_error": {"type": "boolean"}}
@@ -208,7 +208,7 @@ def _schemas() -> dict[str, Any]:
 
 
 def reference_page(document: dict[str, Any]) -> str:
-    """Render the OpenAPI document as a page that needs nothing from other servers."""
+    """Render the OpenAPI document as a self-contained HTML page."""
     operations = "".join(
         _operation(method, path, operation)
         for path, methods in document["paths"].items()
@@ -222,7 +222,9 @@ def reference_page(document: dict[str, Any]) -> str:
 
 def _operation(method: str, path: str, operation: dict[str, Any]) -> str:
     rows = [(p["name"], p["in"], p.get("description", "")) for p in operation.get("parameters", ())]
-    rows += [("body", kind, _kind(one)) for kind, one in operation.get("requestBody", {}).get("content", {}).items()]
+    rows += [
+        ("body", kind, _kind(content)) for kind, content in operation.get("requestBody", {}).get("content", {}).items()
+    ]
     rows += [(status, " ".join(r.get("content", ())), r["description"]) for status, r in operation["responses"].items()]
     token = "<p>Requires a token if the gateway was started with tokens.</p>" if "security" in operation else ""
     head = f"<h2>{method.upper()} {escape(path)}</h2><p>{escape(operation.get('description', ''))}</p>{token}"
@@ -235,4 +237,4 @@ def _row(cells: tuple[str, ...]) -> str:
 
 def _kind(content: dict[str, Any]) -> str:
     schemas = content["schema"].get("anyOf", [content["schema"]])
-    return " or ".join(one.get("$ref", "parts").rpartition("/")[2] for one in schemas)
+    return " or ".join(schema.get("$ref", "parts").rpartition("/")[2] for schema in schemas)

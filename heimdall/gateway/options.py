@@ -19,9 +19,9 @@ class GatewayLimits:
         body_bytes: maximum size of a request body.
         held_bytes: maximum total size of the bodies in memory; one token may use half of it.
         in_flight: requests of one token that may be pending at a time.
-        connections: connections served at a time; as many again may wait.
+        connections: connections served at a time; the same number may be queued.
         streams: event streams open at a time; one token may use half of them.
-        head_bytes: maximum size of a request head.
+        head_bytes: maximum size of the request line and headers.
         receive_s: time within which a complete request must arrive.
         idle_s: maximum time between two requests on a connection.
         stall_s: time after which a client that does not read its response is disconnected.
@@ -43,13 +43,13 @@ class GatewayOptions:
     """Options of one gateway.
 
     Attributes:
-        url: the broker's URL, with the gateway's own login, which must be allowed to follow events.
-        redis_url: the Redis with the stored outcomes.
-        worker_url: HTTP address of a worker or their load balancer; None = the model pages come from Redis.
-        tokens: the callers and their roles; None = no token is required, which is only allowed on loopback.
-        origins: foreign web origins that may call the gateway.
+        url: the broker's URL with the gateway's own credentials, which must allow subscribing to events.
+        redis_url: the URL of the Redis server that stores the outcomes.
+        worker_url: the HTTP address of a worker or load balancer. If None, model information is read from Redis.
+        tokens: the callers and their roles. None disables authentication, which is only allowed on loopback.
+        origins: the web origins that may make cross-origin requests.
         timeout_s: default time to wait for a reply.
-        routing_key: selects the workers that get the jobs, and whose model is described.
+        routing_key: selects the workers that receive the jobs, and whose model the `/model` endpoints describe.
     """
 
     url: str

@@ -1,4 +1,4 @@
-"""Errors as HTTP responses: the workers' problems, and the gateway's own in the same format (RFC 9457)."""
+"""Convert worker and gateway errors to HTTP responses in the problem details format (RFC 9457)."""
 
 from dataclasses import dataclass
 from typing import Any, Final
@@ -37,7 +37,10 @@ STATUS: Final[dict[ErrorCode, int]] = {
 }
 """HTTP status of each worker error."""
 _QUOTA_RETRY_AFTER_S: Final = 15
-"""By then the stored refusal has expired, and the publisher's latest results have been freed."""
+"""`Retry-After` for a publisher who has exceeded their storage quota.
+
+After this time, the stored rejection has expired and the publisher's latest results have been freed.
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -99,7 +102,7 @@ class GatewayProblem(Exception):
         return headers | ({"Allow": self.allow} if self.allow else {})
 
     def body(self) -> bytes:
-        """The problem document, JSON."""
+        """Return the problem document as JSON."""
         row = TABLE[self.code]
         document: dict[str, Any] = {
             "type": PROBLEM_TYPE_PREFIX + self.code,
@@ -112,12 +115,12 @@ class GatewayProblem(Exception):
         return orjson.dumps(document)
 
     def response(self) -> Response:
-        """The complete response."""
+        """Build the HTTP response for this error."""
         return Response(self.body(), self.status, self.headers, PROBLEM_CONTENT_TYPE)
 
 
 def of_client(error: HeimdallError, job_id: str | None = None) -> GatewayProblem:
-    """Convert a client error to the problem that the caller gets."""
+    """Convert an exception from the client library to the gateway error that the HTTP caller receives."""
     if isinstance(error, CaptureError):
         return GatewayProblem("malformed_request", str(error), job_id=job_id)
     if isinstance(error, PublishRefused):
@@ -130,12 +133,12 @@ def of_client(error: HeimdallError, job_id: str | None = None) -> GatewayProblem
 
 
 def lacks_permission(error: HeimdallError) -> bool:
-    """Whether the broker refused the login, or what it asked for."""
+    """Return whether the error was caused by an ACCESS_REFUSED from the broker."""
     return "ACCESS_REFUSED" in str(error.__cause__)
 
 
 def _refusal(error: PublishRefused) -> str:
-    """The code for a job that the broker refused."""
+    """Return the gateway error code for a job that the broker rejected."""
     if error.retriable:
         return "queue_full"
     if isinstance(error, MessageTooLarge):
@@ -146,7 +149,7 @@ def _refusal(error: PublishRefused) -> str:
 
 
 def outcome_response(body: bytes, content_type: str | None, code: str | None) -> Response:
-    """A response with a worker's unchanged reply, and the status for its error code; None = a result."""
+    """Wrap a worker's reply in an HTTP response. The status follows from the error code, and is 200 without one."""
     if code is None:
         return Response(body, media_type=content_type)
     if code == ErrorCode.TOO_LARGE and orjson.loads(body).get("reason") == Reason.QUOTA_EXCEEDED:
@@ -159,7 +162,7 @@ def outcome_response(body: bytes, content_type: str | None, code: str | None) ->
 
 
 def add_handlers(app: FastAPI) -> None:
-    """Answer every exception with a problem document."""
+    """Register exception handlers that turn every error into a problem document."""
 
     async def handle(request: Request, error: Exception) -> Response:
         if isinstance(error, ClientDisconnect):

@@ -18,7 +18,7 @@ from heimdall.wire.validation import explain
 
 MAX_TIMEOUT_S: Final = 60.0
 _UNPACKED_BYTES: Final = 4 * MAX_BODY_BYTES
-"""Maximum size of arrays in compressed files. Zeros are compressed to a thousandth."""
+"""Maximum decompressed size of uploaded arrays. A limit is needed because zeros compress a thousandfold."""
 
 
 def _check_instant(text: str) -> str:
@@ -110,10 +110,10 @@ class JobQuery(BaseModel):
 
     @property
     def transmitter(self) -> Transmitter | None:
-        """What the query says of the transmitter; it replaces what the body says.
+        """The transmitter properties given in the query, which override those in the body.
 
         Raises:
-            GatewayProblem, CaptureError: that is not valid.
+            GatewayProblem, CaptureError: a property is invalid.
         """
         stated = self.model_dump(include=set(Transmitter.model_fields), exclude_none=True)
         if self.band_hz is not None:
@@ -127,12 +127,12 @@ class JobQuery(BaseModel):
             raise GatewayProblem("malformed_request", f"query/{explain(error)}") from None
 
     def refuse_those_of_files(self) -> None:
-        """Raise GatewayProblem if a parameter describes a `file`, which a request of another kind would ignore."""
+        """Raise GatewayProblem if the query has a parameter that only applies to uploaded files."""
         for name in sorted(self.model_fields_set & _OF_FILES):
             raise GatewayProblem("malformed_request", f"query/{name}: it describes a part `file`, and there is none")
 
     def reading(self, receivers: Path | None) -> ReadOptions:
-        """The options for reading uploaded files.
+        """Return the options for reading uploaded files.
 
         Args:
             receivers: a receiver file, instead of `rx`.
@@ -156,5 +156,5 @@ class JobQuery(BaseModel):
 
 _NOTHING: Final = JobQuery()
 _SEVERAL: Final = {name for name, field in JobQuery.model_fields.items() if get_origin(field.annotation) is list}
-"""Parameters that may be repeated."""
+"""Names of the query parameters that may be repeated."""
 _OF_FILES: Final = {name for name, field in JobQuery.model_fields.items() if "`file`" in (field.description or "")}

@@ -16,8 +16,10 @@ from heimdall.gateway.service import Gateway
 from heimdall.http_server import BACKLOG, UvicornServer, listening, on_end, url_of
 
 _COLLECT_AFTER: Final = 50_000
-"""Allocations before the garbage collector runs. At Python's default it takes a fifth of the time of a job, and finds
-no cycles."""
+"""Number of allocations between garbage collections.
+
+With Python's default, the collector takes a fifth of each job's time and finds no cycles.
+"""
 _GRACE_S: Final = 25
 """Time to finish pending requests at shutdown. Kubernetes kills the process after 30 s."""
 
@@ -26,8 +28,8 @@ async def serve(options: GatewayOptions, host: str, port: int, on_ready: Callabl
     """Serve until SIGINT or SIGTERM, then finish pending requests.
 
     Args:
-        port: port to listen on; 0 = any free port.
-        on_ready: called with the URL when the gateway is listening.
+        port: the port to listen on, or 0 for any free port.
+        on_ready: called with the URL once the gateway is listening.
 
     Raises:
         PortUnavailable: the address is not available.

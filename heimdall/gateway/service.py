@@ -36,7 +36,7 @@ _CONNECT_S: Final = 3.0
 
 
 class Gateway:
-    """Connects the parts of one gateway."""
+    """The state and operations of a gateway: its broker connections, result store, event streams and limits."""
 
     def __init__(self, options: GatewayOptions) -> None:
         self.options = options
@@ -103,10 +103,10 @@ class Gateway:
         return _answer(submission.completed(reply))
 
     async def result(self, caller: Caller, job_id: str) -> Response:
-        """The stored outcome of a job.
+        """Return the stored outcome of a job.
 
         Raises:
-            GatewayProblem: there is none, or it belongs to another login; the response is the same for both.
+            GatewayProblem: no outcome is stored, or it belongs to another user. Both cases give the same response.
         """
         try:
             body = await self._outcomes.stored(job_id)
@@ -123,7 +123,7 @@ class Gateway:
         return Response(body, media_type=PROBLEM_CONTENT_TYPE if failed else JSON_CONTENT_TYPE)
 
     async def events(self, caller: Caller, session: str | None, last: str | None) -> AsyncIterator[bytes]:
-        """Open a stream of events; it is registered before this returns.
+        """Subscribe the caller to events immediately, and return an iterator over the event frames.
 
         Raises:
             GatewayProblem: too many streams are open.
@@ -140,7 +140,7 @@ class Gateway:
         return frames()
 
     async def reload(self, caller: Caller, request: Request) -> list[dict[str, Any]]:
-        """Tell all workers to reload; returns their replies.
+        """Tell all workers to reload their model, and return their replies.
 
         Raises:
             GatewayProblem: the request is not valid, or a worker did not reload.
@@ -154,7 +154,7 @@ class Gateway:
             return await unless_gone(request, reload(caller, order))
 
     async def _ask(self, caller: Caller, job: JobMessage, timeout: float) -> RawReply:
-        """Publish a job with its caller's login, and return the worker's reply."""
+        """Publish a job with the caller's broker credentials, and return the worker's reply."""
         try:
             if caller.url not in self._connections:
                 self._connections[caller.url] = Connection(
@@ -201,7 +201,7 @@ async def unless_gone(request: Request, wanted: Coroutine[Any, Any, Value]) -> V
     except TimeoutError:
         if limit.expired():
             raise ClientDisconnect from None
-        raise  # The coroutine's own.
+        raise  # The coroutine itself timed out.
 
 
 async def _expire_when_gone(request: Request, limit: asyncio.Timeout) -> None:

@@ -1,4 +1,4 @@
-"""Convert a request to a job: JSON as on the wire, a SigMF recording as form parts, or other files of IQ."""
+"""Convert an HTTP request to a job. The body is a JSON job, or a form with a SigMF recording or other IQ files."""
 
 import asyncio
 from collections.abc import Awaitable, Callable
@@ -36,21 +36,21 @@ from heimdall.wire.sigmf import SampleRange
 
 Value = TypeVar("Value")
 TRACE_HEADERS: Final = ("traceparent", "tracestate")
-"""W3C Trace Context, which the worker continues."""
+"""The W3C Trace Context headers, which are forwarded so that the worker continues the trace."""
 _LONGEST_TRACE_HEADER: Final = 512
 _READING: Final = ThreadPoolExecutor(2, "files")
-"""Reads uploaded files and long JSON, two at a time: each may take 400 MiB of memory."""
+"""Thread pool that parses uploads and large JSON bodies. It has two threads, since each may need 400 MiB."""
 
 
 @dataclass(slots=True)
 class Submission:
-    """A request for a job.
+    """An HTTP request that submits a job.
 
     Attributes:
-        caller: the job is published with this caller's login.
-        batch: whether it must be a batch job.
-        model_rate: looks up the sample rate of the model that serves; None if it takes any.
-        upload: what was read of uploaded files, once the job has been made.
+        caller: the caller, whose broker credentials are used to publish the job.
+        batch: whether the request must be a batch job.
+        model_rate: returns the served model's sample rate, or None if the model accepts any rate.
+        upload: the recording read from uploaded files, if any. It is set by `job`.
     """
 
     request: Request
@@ -80,7 +80,10 @@ class Submission:
         )
 
     def completed(self, reply: RawReply) -> RawReply:
-        """The reply, with what only the query and the reader of uploaded files know."""
+        """Amend a worker's reply with information that only the gateway has.
+
+        This adds a warning if the worker ignored `within`, and what was learnt while reading uploaded files.
+        """
         reply = reply if self.query.within is None else noting_unused_within(reply)
         if self.upload is None or reply.content_type != JSON_CONTENT_TYPE:
             return reply
@@ -127,7 +130,9 @@ class Submission:
                 raise GatewayProblem("malformed_request", "continue_on_error must be true or false")
         if transmitter:
             document["transmitter"] = transmitter.model_dump(exclude_none=True)
-        return _json_text(document, "the body") if headers or transmitter else body, headers
+        if headers or transmitter:
+            body = _json_text(document, "the body")
+        return body, headers
 
     async def _from_form(self, form: Form) -> JobMessage:
         if set(form) == {"metadata", "dataset"}:
@@ -174,13 +179,17 @@ class Submission:
         return self._message(job.body, job.content_type, **job.headers, **headers)
 
     def _message(self, body: bytes, content_type: str, **headers: Any) -> JobMessage:
-        """Make the message, with the headers that the request's query and headers ask for."""
-        query, given = self.query, self.request.headers
-        key = given.get("idempotency-key")
+        """Build the job message, with AMQP headers derived from the query and the HTTP headers."""
+        query, http_headers = self.query, self.request.headers
+        key = http_headers.get("idempotency-key")
         if key and key[0] == key[-1] == '"':  # The IETF's draft of this header prescribes the quotes.
             key = key[1:-1]
-        trace = {name: given[name] for name in TRACE_HEADERS if 0 < len(given.get(name, "")) <= _LONGEST_TRACE_HEADER}
-        asked: dict[str, Any] = {
+        trace = {
+            name: http_headers[name]
+            for name in TRACE_HEADERS
+            if 0 < len(http_headers.get(name, "")) <= _LONGEST_TRACE_HEADER
+        }
+        from_query: dict[str, Any] = {
             "session_id": query.session_id,
             "confidence": confidence_header(query.confidence or None),
             "cache_enabled": None if query.cache_enabled else False,
@@ -188,7 +197,7 @@ class Submission:
             **self._truth(content_type),
             "within": self._within(),
         }
-        return make_raw_job(body, content_type, user_id=self.caller.user, job_id=key, **(trace | asked | headers))
+        return make_raw_job(body, content_type, user_id=self.caller.user, job_id=key, **(trace | from_query | headers))
 
     def _frame(self) -> LocalFrame | None:
         return frame_of_job(self.upload.transmission.job) if self.upload else None
@@ -199,7 +208,10 @@ class Submission:
         return parse_within(self.query.within, "query/within", self._frame()).model_dump_json(exclude_none=True)
 
     def _truth(self, content_type: str) -> dict[str, str]:
-        """The truth's headers. Workers may trust the gateway's own login, which is not that of an anonymous caller."""
+        """Return the job's ground-truth headers, and prevent anonymous callers from supplying ground truth.
+
+        Anonymous jobs are published as the gateway's own user, whose ground truth the workers may trust.
+        """
         if not self.caller.anonymous:
             return truth_headers(self.query.truth, self._frame(), "query/truth")
         if self.query.truth is not None:

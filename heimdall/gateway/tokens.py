@@ -1,4 +1,4 @@
-"""Bearer tokens: each has a role and the broker login that it uses."""
+"""Bearer-token authentication. Each token maps to a role and to broker credentials."""
 
 import hashlib
 import tomllib
@@ -15,18 +15,18 @@ from heimdall.wire.validation import explain
 
 _SCHEME: Final = b"bearer "
 _MIN_TOKEN: Final = 16
-"""Minimum length in characters; shorter tokens could be guessed."""
+"""Minimum length of a token, in characters. Shorter tokens could be guessed."""
 
 
 class Role(IntEnum):
     """What a token may do; each role includes the ones before it."""
 
     READ = 1
-    """Read results and events of its own login, and the model pages."""
+    """May read its own user's results and events, and the `/model` endpoints."""
     SUBMIT = 2
     """Submit jobs."""
     OPERATE = 3
-    """Reload the model; read results and events of every login."""
+    """May reload the model, and read the results and events of all users."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -34,10 +34,10 @@ class Caller:
     """The identity behind a token.
 
     Attributes:
-        name: the token's name, for limits and logs.
-        url: the broker's URL, with the token's login.
-        user: the login's name. The caller may see this user's jobs; None if only the broker knows it.
-        anonymous: whether it has shown no token, and borrows the gateway's login.
+        name: the token's name, used for limits and logs.
+        url: the broker's URL, with the token's credentials.
+        user: the broker user whose jobs the caller may see, or None with certificate authentication.
+        anonymous: whether the caller has no token, and uses the gateway's own credentials.
     """
 
     name: str
@@ -47,7 +47,7 @@ class Caller:
     anonymous: bool = False
 
     def owns(self, publisher: object) -> bool:
-        """Whether the caller may see an outcome of this publisher."""
+        """Return whether the caller may see the outcomes of jobs published by the user `publisher`."""
         return self.role is Role.OPERATE or (self.user is not None and publisher == self.user)
 
 
@@ -82,7 +82,7 @@ class Tokens:
         self._by_digest = by_digest
 
     def caller(self, authorization: bytes | None) -> Caller | None:
-        """The caller for an `Authorization` header; None if the token is unknown."""
+        """Return the caller identified by an `Authorization` header, or None if the token is unknown."""
         if authorization is None or authorization[: len(_SCHEME)].lower() != _SCHEME:
             return None
         return self._by_digest.get(_digest(authorization[len(_SCHEME) :].strip()))
@@ -92,7 +92,7 @@ def read_tokens(text: str, url: str) -> Tokens:
     """Parse a TOML document with a table for each token: `role`, `user`, `password`, and `token` or `sha256`.
 
     Args:
-        url: the broker's URL; each token's login replaces the one in it.
+        url: the broker's URL. Each token's credentials replace those in the URL.
 
     Raises:
         CaptureError: it is not valid. The message contains no tokens or passwords.
@@ -107,13 +107,13 @@ def read_tokens(text: str, url: str) -> Tokens:
         raise CaptureError(f"the tokens: {explain(error)}") from None
     if not tokens:
         raise CaptureError("the tokens: none is given")
-    if len({one.digest for one in tokens.values()}) < len(tokens):
+    if len({token.digest for token in tokens.values()}) < len(tokens):
         raise CaptureError("the tokens: two of them are the same")
-    return Tokens({one.digest: _caller(name, one, url) for name, one in tokens.items()})
+    return Tokens({token.digest: _caller(name, token, url) for name, token in tokens.items()})
 
 
 def everybody(url: str) -> Caller:
-    """The caller when no tokens are configured: it uses the gateway's own login, with every role."""
+    """Return the anonymous caller used without tokens. It has the gateway's credentials and all roles."""
     return Caller("everybody", Role.OPERATE, url, user_of(check_url(url)), anonymous=True)
 
 

@@ -1,4 +1,4 @@
-"""Uploads: the parts of a form, and the files of one recording, which are read as `heimdall locate` reads them."""
+"""Parse multipart uploads, and read the uploaded files as one recording, as `heimdall locate` would."""
 
 import re
 import tempfile
@@ -21,11 +21,11 @@ from heimdall.gateway.query import JobQuery
 
 MULTIPART: Final = "multipart/form-data"
 _PARTS: Final = 130
-"""Enough for a collection with the maximum number of receivers: two files for each, and the collection's own."""
+"""Maximum number of form parts. This fits the largest SigMF collection: two files per receiver, plus its index."""
 _LONGEST_NAME: Final = 200
-"""Bytes; file systems accept 255."""
+"""Maximum length of an uploaded file's name, in bytes. File systems allow 255."""
 _RECEIVERS: Final = ".receivers"
-"""An uploaded file cannot have this name."""
+"""Temporary file name for the receiver table. It cannot collide, since upload names may not start with a dot."""
 _PARAMETERS: Final = {
     "rate": "sample_rate",
     "freq": "center_frequency",
@@ -34,23 +34,25 @@ _PARAMETERS: Final = {
     "duration": "duration_s",
     "time-sigma": "time_sigma_ns",
 }
-"""Option of `heimdall locate` → query parameter, where the names differ."""
+"""Maps options of `heimdall locate` to the equivalent query parameters, where the names differ."""
 
 
 @dataclass(frozen=True, slots=True)
 class FormPart:
-    """The content of a part, and its file name or None."""
+    """One part of a multipart form: its content and, if it has one, its file name."""
 
     content: bytes
     filename: str | None
 
 
 Form = Mapping[str, Sequence[FormPart]]
-"""Parts by name."""
+"""The parts of a multipart form, grouped by field name."""
 
 
 def read_form(content_type: str, body: bytes) -> Form:
-    """Parse a complete body. Starlette's forms would decode a part without a file name as text, and so damage samples.
+    """Parse a complete multipart body.
+
+    Starlette's parser is not used, because it decodes parts without a file name as text, which corrupts samples.
 
     Raises:
         GatewayProblem: it is not a valid form, or has too many parts.
@@ -86,7 +88,7 @@ def _invalid_form(reason: str) -> GatewayProblem:
 
 
 def read_files(form: Form, query: JobQuery) -> Loaded:
-    """Read the parts `file` and, optionally, `receivers`.
+    """Read a recording from the form fields `file` and, if present, `receivers`.
 
     Raises:
         GatewayProblem, CaptureError: the files are not valid.
@@ -96,11 +98,13 @@ def read_files(form: Form, query: JobQuery) -> Loaded:
         raise GatewayProblem("malformed_request", "two files have the same name")
     with tempfile.TemporaryDirectory(prefix="heimdall-") as folder:
         paths = [_written(Path(folder, name), content) for name, content in contents.items()]
-        places = _written(Path(folder, _RECEIVERS), form["receivers"][-1].content) if "receivers" in form else None
+        receivers_path = (
+            _written(Path(folder, _RECEIVERS), form["receivers"][-1].content) if "receivers" in form else None
+        )
         try:
-            reading = query.reading(places)
-            each = replace(reading, unpacked_bytes=reading.unpacked_bytes // len(paths))
-            return _recording(paths, each)
+            reading = query.reading(receivers_path)
+            per_file = replace(reading, unpacked_bytes=reading.unpacked_bytes // len(paths))
+            return _recording(paths, per_file)
         except (ValueError, OSError) as error:  # Also if a file refers to another by an invalid name.
             raise CaptureError(_of_query(str(error).replace(f"{folder}/", ""))) from None
 
@@ -111,12 +115,12 @@ def _written(path: Path, content: bytes) -> Path:
 
 
 def _of_query(text: str) -> str:
-    """Replace the command's options in a message by the query parameters."""
+    """Rewrite an error message to name query parameters instead of command-line options."""
     return re.sub(r"--([a-z-]+)", lambda option: _PARAMETERS.get(option[1], option[1]), text)
 
 
 def _recording(paths: Sequence[Path], reading: ReadOptions) -> Loaded:
-    """Read the files as one recording: either one of them refers to the others, or each has a receiver."""
+    """Load files as one recording: a SigMF recording or collection, a single file, or one file per receiver."""
     for suffix in (COLLECTION_SUFFIX, META_SUFFIX):
         found = [path for path in paths if path.name.endswith(suffix)]
         if len(found) == 1:

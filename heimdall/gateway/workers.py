@@ -1,4 +1,4 @@
-"""Model pages from the workers, and the command to reload."""
+"""Fetch model information from the workers, and tell them to reload their model."""
 
 from typing import Annotated, Any, Final
 
@@ -21,7 +21,7 @@ _ADVICE: Final = f"Redis must let workers write {MODEL_PAGES_KEY}* and the gatew
 
 
 class ReloadOrder(BaseModel):
-    """What to reload."""
+    """The body of a request to reload the model."""
 
     model_config = ConfigDict(extra="forbid", frozen=True)
 
@@ -31,11 +31,13 @@ class ReloadOrder(BaseModel):
 
 
 class WorkerPages:
-    """A worker's pages about its model. They come through Redis, because clients may not command workers.
+    """Fetches the JSON documents ("pages") of the workers' `/model` endpoints.
+
+    By default they are read from Redis, because clients are not allowed to send commands to workers.
 
     Args:
-        url: a worker's HTTP address, to ask it directly instead. The figures then cover that worker, not the fleet.
-        store: where the workers put their pages every few seconds.
+        url: a worker's HTTP address, to query it directly. The statistics then cover only that worker.
+        store: the store to which the workers write these documents every few seconds.
         routing_key: selects the workers, if several models share the store.
     """
 
@@ -45,7 +47,7 @@ class WorkerPages:
         self._client = None if url is None else httpx.AsyncClient(base_url=url, timeout=_PAGE_S, trust_env=False)
 
     async def get(self, path: str) -> bytes:
-        """Fetch a page.
+        """Return the JSON document of a model endpoint, such as `/model/info`.
 
         Raises:
             GatewayProblem: no worker answers.
@@ -61,12 +63,12 @@ class WorkerPages:
         return answer.content
 
     async def sample_rate(self) -> float | None:
-        """The sample rate of the model in production; None if it takes any. Raises what `get` raises."""
+        """Return the production model's sample rate, or None if it accepts any. Errors are as for `get`."""
         rate: float | None = (await self._info()).get("sample_rate")
         return rate
 
     async def trouble(self) -> str | None:
-        """Why no model is known to serve; None if one does."""
+        """Return the reason why no model is available, or None if a worker is serving one."""
         try:
             await self._info()
         except GatewayProblem as problem:
@@ -95,7 +97,7 @@ class WorkerPages:
 
 
 async def reload(caller: Caller, order: ReloadOrder) -> list[dict[str, Any]]:
-    """Tell all workers to load the model that the registry names now; returns their replies.
+    """Tell all workers to load the model currently selected in the registry, and return their replies.
 
     Raises:
         GatewayProblem: no worker answers, or one of them refuses or does not reply.

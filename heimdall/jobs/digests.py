@@ -1,4 +1,4 @@
-"""The digest that identifies a job's input: publisher, content type, metadata and body. Pure."""
+"""Compute the digest that identifies a job's input: its publisher, content type, metadata and body."""
 
 import struct
 from collections.abc import Iterator
@@ -13,11 +13,11 @@ from heimdall.wire.transmitter import Within
 
 _LENGTH: Final = struct.Struct(">Q")
 _LATER_FIELDS: Final = ("session_id", "capture_time", "center_frequency")
-"""Fields of a job of arrival times that clients before 0.5.0 left out, given the same table and options."""
+"""Fields of an arrival-times job that clients before 0.5.0 did not send, and that therefore change its digest."""
 
 
 def input_digest(publisher: str | None, content_type: str | None, sigmf: str | bytes | None, body_digest: bytes) -> str:
-    """Compute the `input_digest` of an outcome.
+    """Compute the digest of a job's input, which is stored with its outcome as `input_digest`.
 
     Args:
         publisher: the job's user, as validated by the broker; None if not set.
@@ -32,14 +32,14 @@ def input_digest(publisher: str | None, content_type: str | None, sigmf: str | b
 
 
 def digest_with(digest: str, within: Within | None) -> str:
-    """The `input_digest` of a job whose header `within` is part of its input, because it changes the fix."""
+    """Extend an input digest with the job's `within` area, if it has one, since the area affects the fix."""
     return digest if within is None else f"blake3:{blake3((digest + within.model_dump_json()).encode()).hexdigest()}"
 
 
 def earlier_digests(publisher: str | None, body: bytes) -> Iterator[str]:
-    """The `input_digest`s that a job of arrival times may have had when an earlier release's client sent it.
+    """Yield the digests that an arrival-times job could have had if an older client had sent it.
 
-    They let a command that is repeated after an upgrade find its stored outcome. Other bodies have none.
+    They let a job that is retried after a client upgrade match its stored outcome. Other kinds of job yield nothing.
     """
     if len(body) > MAX_JSON_BODY_BYTES:
         return

@@ -30,15 +30,17 @@ from heimdall.wire.sigmf import (
 from heimdall.wire.time import parse_datetime_ns
 
 MAX_KNOWN_BYTES: Final = 16 * 1024
-"""Maximum size of a cached header or global object; enough for more than a hundred receivers."""
+"""Maximum size of a SigMF header or global object whose parsed form is cached. It fits over 100 receivers."""
 _TIME: Final = re.compile(r'datetime": ?"([^"]*)"')
 _ANY_TIME: Final = "1970-01-01T00:00:00Z"
 _PAIR: Final = 2  # [i, q]
 _EXACT_DELAY_NS: Final = 2**43
-"""Up to here, a float holds nanoseconds to a picosecond."""
+"""The largest delay, in nanoseconds, that a float64 represents to within a picosecond."""
 _RECEIVER_FIELDS: Final = tuple(Receiver.model_fields)
-_receiver_values: Final = attrgetter(*(name + ".coordinates" * (name == "geolocation") for name in _RECEIVER_FIELDS))
-"""Plain values, which are quicker to hash than a model."""
+_receiver_values: Final = attrgetter(
+    *("geolocation.coordinates" if name == "geolocation" else name for name in _RECEIVER_FIELDS)
+)
+"""Extracts a receiver's fields as a tuple of plain values, which hashes faster than the pydantic model."""
 
 Model = TypeVar("Model", SigmfMetadata, JsonJob, Arrivals)
 
@@ -128,11 +130,11 @@ def read_json(body: bytes, limit: int = MAX_JSON_BODY_BYTES) -> JobDataset:
 
 def _has_arrivals(document: Any) -> bool:
     receivers = document.get("receivers") if isinstance(document, dict) else None
-    return isinstance(receivers, list) and any(isinstance(one, dict) and "arrival_ns" in one for one in receivers)
+    return isinstance(receivers, list) and any(isinstance(entry, dict) and "arrival_ns" in entry for entry in receivers)
 
 
 def read_arrivals_job(job: Arrivals, body: bytes) -> JobDataset:
-    """Read a job of time stamps that is valid already. `body` is its JSON."""
+    """Convert a validated arrival-times job to a `JobDataset`. `body` is the job's JSON."""
     return JobDataset(
         datatype=None,
         body=body,
@@ -147,17 +149,21 @@ def read_arrivals_job(job: Arrivals, body: bytes) -> JobDataset:
         cache_enabled=job.cache_enabled,
         transmitter=job.transmitter,
         arrivals=StatedArrivals(
-            delays_ns([one.arrival_ns for one in job.receivers]),
-            tuple([one.arrival_sigma_ns or 0.0 for one in job.receivers]),
+            delays_ns([arrival.arrival_ns for arrival in job.receivers]),
+            tuple([arrival.arrival_sigma_ns or 0.0 for arrival in job.receivers]),
         ),
     )
 
 
 def delays_ns(stamps_ns: Sequence[float]) -> tuple[float, ...]:
-    """Stamps as floats that count from one of them: the first, unless that may be a faulty one far from the others."""
+    """Convert absolute timestamps to relative floats without losing precision.
+
+    The origin is the first timestamp. If the timestamps are hours apart, the origin is taken from the largest cluster,
+    because the first one may be faulty.
+    """
     origin = stamps_ns[0]
     if max(stamps_ns) - min(stamps_ns) > _EXACT_DELAY_NS:
-        origin = max(stamps_ns, key=lambda one: sum(abs(other - one) <= _EXACT_DELAY_NS for other in stamps_ns))
+        origin = max(stamps_ns, key=lambda stamp: sum(abs(other - stamp) <= _EXACT_DELAY_NS for other in stamps_ns))
     # Whole nanoseconds are subtracted as integers: a float would round Unix time to 256 ns.
     start = int(origin)
     return tuple([float(stamp - start) for stamp in stamps_ns])
@@ -165,28 +171,32 @@ def delays_ns(stamps_ns: Sequence[float]) -> tuple[float, ...]:
 
 @lru_cache(maxsize=1024)
 def _receiver(values: tuple[Any, ...]) -> Receiver:
-    """A receiver without its arrival, so that what depends only on receivers is computed once for a network."""
+    """Build a cached `Receiver` from its field values, so that jobs from one network share derived data."""
     fields = dict(zip(_RECEIVER_FIELDS, values, strict=True))
     return Receiver(**fields | {"geolocation": {"coordinates": fields["geolocation"]}})
 
 
 def _read_metadata(header: str | bytes) -> tuple[SigmfMetadata, str | None]:
-    """Validate a header. Returns its metadata, whose own time may be a placeholder, and the capture time.
+    """Validate a SigMF header, and return its metadata and capture time.
 
-    The headers of a source usually differ only in their time, so the rest of the text is validated once.
+    Headers from one source usually differ only in the time, so the metadata is cached with a placeholder time. Use the
+    returned capture time instead of the one in the metadata.
     """
-    if found := _only_time(header):
+    if match := _only_time(header):
         with suppress(ValueError, MalformedMetadata):  # Reported below, with the place in the original text.
-            parse_datetime_ns(found[1])
-            metadata = _known_metadata(found.string[: found.start(1)] + _ANY_TIME + found.string[found.end(1) :])
+            parse_datetime_ns(match[1])
+            metadata = _known_metadata(match.string[: match.start(1)] + _ANY_TIME + match.string[match.end(1) :])
             if metadata.capture_time == _ANY_TIME:
-                return metadata, found[1]
+                return metadata, match[1]
     metadata = _parse_metadata(header)
     return metadata, metadata.capture_time
 
 
 def _only_time(header: str | bytes) -> re.Match[str] | None:
-    """Find the time in a short header that cannot contain a second one, not even under an escaped name."""
+    """Find the `datetime` value in a SigMF header by regular expression, or return None if that would be unsafe.
+
+    The header must be short, mention `datetime` exactly once, and contain no escapes that could hide a second one.
+    """
     if not isinstance(header, str) or len(header) > MAX_KNOWN_BYTES or "\\" in header or header.count("datetime") != 1:
         return None
     return _TIME.search(header)
@@ -207,9 +217,9 @@ def _parse_json(text: str | bytes, what: str) -> Any:
 
 
 def _with_known_global(document: Any) -> Any:
-    """Replace the global object by a cached, validated one; it is usually the same for all jobs of a source.
+    """Replace the SigMF global object with a cached, validated one. Jobs from one source usually share it.
 
-    If it is not valid, leave it as it is: validating the whole document then reports the place.
+    An invalid object is left in place, so that validating the whole document reports the full path of the error.
     """
     try:
         text = orjson.dumps(document["global"])
@@ -274,9 +284,9 @@ def _complex_array(iq: Any, pointer: str) -> NDArray[np.complex64]:
 
 
 def _scalars(nested: list[Any]) -> set[type]:
-    """Types of the innermost elements of nested lists; includes `list` if the nesting is uneven.
+    """Return the types of the innermost elements of nested lists, including `list` if the nesting is uneven.
 
-    Checked first, because numpy would store every number in as many bytes as the longest text among them.
+    This check runs before conversion: given one long string, numpy would allocate that length for every element.
     """
     level: list[Any] = nested
     while (kinds := set(map(type, level))) == {list}:

@@ -16,7 +16,7 @@ from heimdall.wire.transmitter import Transmitter, Within
 
 CLIPPED_FRACTION: Final = 0.01
 _LARGEST_DECODED_BYTES: Final = 4 * 1024**3
-"""Of a recording that a model needs in memory as a whole; its features take as much again."""
+"""Maximum decoded size of a recording that must be held in memory. Its features need as much memory again."""
 _RECEIVERS: Final = TypeAdapter(tuple[Receiver, ...])
 _JSON_DATATYPE: Final = Datatype.parse("cf32_le")  # JSON numbers are decoded to this.
 
@@ -24,11 +24,12 @@ Level = Literal["dbfs", "dbm"]
 
 
 class StatedArrivals(NamedTuple):
-    """The time stamps of a job without IQ, one per receiver.
+    """The times of arrival supplied by a job without IQ, one per receiver.
 
     Attributes:
-        delay_ns: from the first receiver's stamp, so that a float holds them exactly. Clock errors are still in them.
-        sigma_ns: standard deviation of each, without the clock's.
+        delay_ns: times relative to one receiver's timestamp, so that floats hold them exactly. Clock errors have not
+            been subtracted.
+        sigma_ns: the standard deviation of each time, excluding the clock's uncertainty.
     """
 
     delay_ns: tuple[float, ...]
@@ -36,20 +37,20 @@ class StatedArrivals(NamedTuple):
 
 
 class IqCapture(NamedTuple):
-    """One sample to locate: the simultaneous recordings of all receivers.
+    """The decoded input for one fix: the simultaneous recordings of all receivers.
 
     Attributes:
-        samples: (R, N) complex64, a private copy; full scale = 1, or |x|² in milliwatts for the level `dbm`.
-        sample_rate: hertz; None if a JSON job leaves it to the model.
-        center_frequency_hz: None if unknown.
-        receivers: one per row of `samples`; empty if the job names none.
+        samples: a private complex64 array (R, N). Full scale is 1 or, at the level `dbm`, |x|² is in milliwatts.
+        sample_rate: the rate in hertz, or None if a JSON job relies on the model's rate.
+        center_frequency_hz: the tuned frequency, or None if unknown.
+        receivers: one receiver per row of `samples`, or empty if the job names none.
         clipped: whether more than 1 % of the samples are at full scale.
-        level: reference of |x|².
-        transmitter: what the job states about it.
-        arrivals: of a job without IQ, whose `samples` have the length 0.
-        streamed: the samples of a long recording that stays in its files; `samples` then have the length 0.
-        windows: number of samples to locate in its job, which share the budget of the search.
-        within: where the job expects the transmitter.
+        level: the power scale of the samples.
+        transmitter: the transmitter properties that the job specifies.
+        arrivals: the times of arrival, if the job has no IQ. `samples` is then empty.
+        streamed: a long recording that is read from its files on demand. `samples` is then empty.
+        windows: the number of windows in the job, which share the signal search's compute budget.
+        within: the area in which the job expects the transmitter.
     """
 
     samples: NDArray[np.complex64]
@@ -69,12 +70,12 @@ class JobDataset(NamedTuple):
     """A job's dataset before it is decoded.
 
     Attributes:
-        datatype: of the body; None for JSON, which is already decoded.
-        body: the dataset's bytes, or for each sample an (R, N) complex64 array or its streamed samples.
-        ranges: (start, count) per sample to locate, counted per channel.
-        batch: whether the job lists its samples, so that its result is a list.
-        arrivals: of a job without IQ. Its body is the JSON, and its one range is empty.
-        within: from the job's header.
+        datatype: the body's SigMF datatype, or None for a JSON job, which is already decoded.
+        body: the dataset's bytes, or one entry per window: a complex64 array (R, N) or streamed samples.
+        ranges: the (start, count) of each window to locate, in samples per channel.
+        batch: whether this is a batch job, whose result is a list.
+        arrivals: the times of arrival, if the job has no IQ. The body is then its JSON, with one empty range.
+        within: the area in which the job expects the transmitter.
     """
 
     datatype: Datatype | None
@@ -98,7 +99,7 @@ class JobDataset(NamedTuple):
         return not isinstance(self.body, bytes) and isinstance(self.body[0], StreamedSamples)
 
     def describe(self) -> bytes:
-        """Canonical bytes of everything except the body that determines the features."""
+        """Serialise, in canonical form, all the metadata that affects the model's input features."""
         datatype = self.datatype.name if self.datatype else "json"
         head = orjson.dumps([datatype, self.channels, self.sample_rate, self.center_frequency_hz])
         stated = self.transmitter.model_dump_json().encode() if self.transmitter else b""
@@ -108,7 +109,7 @@ class JobDataset(NamedTuple):
 
 
 def decode_capture(recording: JobDataset, index: int, level: Level = "dbfs", *, may_stream: bool = False) -> IqCapture:
-    """Decode one sample to locate; reads only its own bytes.
+    """Decode window number `index` of a job's dataset, reading only that window's bytes.
 
     Args:
         level: `dbm` scales each receiver by its `full_scale_dbm`, so that |x|² is the power of a tone at the antenna,
@@ -141,7 +142,7 @@ def decode_capture(recording: JobDataset, index: int, level: Level = "dbfs", *, 
 
 
 def _decode(recording: JobDataset, index: int, level: Level) -> tuple[NDArray[np.complex64], float]:
-    """The samples (R, N), and the share of them that is at full scale."""
+    """Decode one window, and return its samples (R, N) and the fraction of them at full scale."""
     if recording.arrivals is not None:
         return np.empty((recording.channels, 0), np.complex64), 0.0
     calibrated = recording.receivers if level == "dbm" else ()  # Admission has checked that all state a full scale.

@@ -1,4 +1,4 @@
-"""Immutable records for the values that every job passes through."""
+"""A decorator for lightweight read-only records, used on the per-job hot path."""
 
 from dataclasses import dataclass
 from typing import TypeVar, dataclass_transform
@@ -8,8 +8,8 @@ Record = TypeVar("Record")
 
 @dataclass_transform(frozen_default=True)
 def record(cls: type[Record]) -> type[Record]:
-    """A dataclass with slots that the type checker keeps frozen.
+    """Make a class a slotted dataclass that type checkers treat as frozen, with no check at run time.
 
-    Frozen dataclasses are slow to create, and named tuples slow to read, which shows in the cost of a small job.
+    Frozen dataclasses are slow to create and named tuples are slow to read, which is measurable for small jobs.
     """
     return dataclass(slots=True)(cls)

@@ -1,1 +1,1 @@
-"""From a job's samples to its result: the code that the worker and `heimdall.locate` share."""
+"""Turn a job's samples into its result. The worker and `heimdall.locate` share this code."""

@@ -1,4 +1,4 @@
-"""Read a capture as a worker reads the job that is made of it."""
+"""Convert a `Capture` to the same dataset that a worker would read from the job message."""
 
 from dataclasses import replace
 from typing import Final
@@ -18,14 +18,17 @@ from heimdall.locating.cores import keep_freed_memory
 from heimdall.wire.job import SIGMF_CONTENT_TYPE
 
 _DIGEST_PART: Final = 1 << 16
-"""Samples per receiver that are interleaved at once for the digest."""
+"""Number of samples per receiver that are interleaved and hashed at a time."""
 _SPOOLED_SAMPLES: Final = 1 << 27
-"""1 GiB, chosen to fit any folder for temporary files. More are converted each time that they are read."""
+"""Maximum number of converted samples to cache in a temporary file. This is 1 GiB, which should fit anywhere.
+
+Longer recordings are converted again each time that they are read.
+"""
 _SPOOLED_PART: Final = 1 << 18
 
 
 def read_capture(capture: Capture) -> tuple[JobDataset, str]:
-    """The recording and its input digest. An array of floats is used as it is, and streamed samples stay unread."""
+    """Return a capture's dataset and input digest, without copying float arrays or loading long recordings."""
     if isinstance(capture.samples, StreamedSamples) and capture.samples.size <= HELD_SAMPLES:
         capture = capture.in_memory()
     header = orjson.dumps(capture.metadata(), option=orjson.OPT_SERIALIZE_NUMPY).decode()
@@ -35,7 +38,9 @@ def read_capture(capture: Capture) -> tuple[JobDataset, str]:
         if samples.is_converted and samples.size <= _SPOOLED_SAMPLES:
             samples = _spooled(samples)
         # Decoding and interleaving only for the digest would cost as much as the first pass of the search.
-        digest.update(repr([(one.rate_hz, one.first, one.shift_hz, *one.late) for one in samples.streams]).encode())
+        digest.update(
+            repr([(stream.rate_hz, stream.first, stream.shift_hz, *stream.late) for stream in samples.streams]).encode()
+        )
         for piece in samples.pieces():
             digest.update(piece.datatype.name.encode())
             digest.update(piece.body)
@@ -56,20 +61,21 @@ def read_capture(capture: Capture) -> tuple[JobDataset, str]:
 
 
 def _spooled(samples: StreamedSamples) -> StreamedSamples:
-    """Convert the samples once, into a temporary file: the search reads them several times."""
+    """Cache converted samples in a temporary file, because the signal search reads them several times."""
     spool, streams = Spool(), []
     for row in range(len(samples)):
-        one = samples.rows([row])
+        channel = samples.rows([row])
         pieces = (
-            one.read(at, at + _SPOOLED_PART).astype("<c8").tobytes() for at in range(0, one.length, _SPOOLED_PART)
+            channel.read(at, at + _SPOOLED_PART).astype("<c8").tobytes()
+            for at in range(0, channel.length, _SPOOLED_PART)
         )
         streams.append(
-            Stream(Interleaved(spool.append(pieces, "the resampled recording"), "cf32_le", 1), 0, one.rate_hz)
+            Stream(Interleaved(spool.append(pieces, "the resampled recording"), "cf32_le", 1), 0, channel.rate_hz)
         )
     return replace(samples, streams=tuple(streams))
 
 
 def _without_body(header: str, capture: Capture) -> JobDataset:
-    """Check the metadata against the size that the body would have."""
+    """Parse and validate the metadata against the size of the capture's body, without building that body."""
     size = capture.length * capture.num_channels * sample_bytes(capture.datatype)
     return read_sigmf(header, range(size))  # type: ignore[arg-type]  # Only its length is read.

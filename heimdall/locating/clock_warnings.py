@@ -1,7 +1,7 @@
-"""Name the clock behind measured times of arrival that no position could explain. Pure.
+"""Identify the faulty clock when measured time differences are physically impossible.
 
-Lags are searched as far as the longest baseline and a sky wave allow. So a wrong clock's lag may be found and used,
-although it is impossible for a shorter baseline, or for the propagation that the fix assumes.
+The lag search covers the longest baseline plus a sky-wave detour. It can therefore find a lag caused by a wrong clock,
+even though that lag is impossible for a shorter baseline or for the assumed propagation mode.
 """
 
 import math
@@ -21,10 +21,12 @@ from heimdall.model.stated_arrivals import ECHO_NS, SKY_WAVE_NS, greatest_differ
 from heimdall.wire.geo import Receiver
 
 CLOCK_WARNING_FLAGS: Final = {"clock_offset": "inconsistent"}
-"""The code of the warning, and the flag that is raised with it for clients that know no warnings."""
+"""Maps each warning code to the flag that is set with it, for older clients that only read flags."""
 _PEAK_SHARE: Final = 0.5
-"""Noise moves a detected correlation peak by less than this share of its width, 1/bandwidth. This stands in for the
-sigmas of the measurement, which the cache does not keep."""
+"""Upper bound on the shift of a correlation peak by noise, as a fraction of the peak's width (1/bandwidth).
+
+It substitutes for the measured standard deviations, which the cache does not store.
+"""
 _NS_PER_S: Final = 1e9
 _NS_PER_MS: Final = 1e6
 
@@ -40,11 +42,11 @@ class _Conflict(NamedTuple):
 def clock_warnings(
     row: Row, used: Mapping[int, Receiver], timing: Timing, prior: PathPrior, frequency_hz: float | None
 ) -> Iterator[tuple[str, str]]:
-    """Code and text of the warning, if times of arrival in a sample of IQ differ by more than is possible.
+    """Yield a (code, message) warning if times of arrival measured from IQ differ by more than is possible.
 
     Args:
-        row: the sample's measures. Rows that an earlier release has cached lack later ones.
-        used: the receivers on which the fix rests, by their rows in the tensors.
+        row: the measurements for this fix. Entries cached by an older release may lack some of them.
+        used: the receivers used in the fix, keyed by their row in the model's tensors.
         prior: the propagation that the fix assumes.
     """
     # The lag of another transmitter or of another correlation peak says nothing about a clock.
@@ -73,7 +75,7 @@ def _conflicts(row: Row, receivers: Mapping[int, Receiver], timing: Timing, deto
 
 
 def _describe(conflicts: Sequence[_Conflict]) -> str:
-    """Name the receiver that all conflicts share, or else the pair with the largest conflict."""
+    """Describe a clock error, blaming the receiver common to all conflicts, or else the worst pair."""
     worst = max(conflicts)
     offset = f"at least {worst.excess_ns / _NS_PER_MS:.3g} ms"
     share_late = all(conflict.late == worst.late for conflict in conflicts)

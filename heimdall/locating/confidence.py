@@ -1,4 +1,4 @@
-"""The `confidence` of a fix whose model states none: the probability of lying within a fixed radius."""
+"""Compute a fix's default `confidence`: the probability that its error is within a fixed radius."""
 
 from typing import Final
 
@@ -14,14 +14,17 @@ _SMALLEST_M: Final = 1e-3
 
 
 def default_confidences(sigmas_m: ArrayLike) -> NDArray[np.float64]:
-    """The probability that a normal error is at most `CONFIDENCE_RADIUS_M`, ± 0.005, for principal axes (…, 2).
+    """Return the probability (± 0.005) that a 2-D Gaussian error is within the radius R = `CONFIDENCE_RADIUS_M`.
 
-    In polar coordinates of the whitened error, it is 1 minus the mean over φ of exp(-R² / 2(a² cos² φ + b² sin² φ)).
+    `sigmas_m` holds the standard deviations a and b along the principal axes, with shape (…, 2).
+
+    In polar coordinates of the whitened error, the probability is 1 minus the mean over φ of
+    exp(-R² / 2(a² cos² φ + b² sin² φ)).
     """
     outside = np.exp(1 / (np.square(np.maximum(sigmas_m, _SMALLEST_M)) @ _MIX)) @ _WEIGHTS / 2
     return np.asarray(np.rint(1e4 * (1 - outside)) / 1e4)
 
 
 def default_confidence(sigma_major_m: float, sigma_minor_m: float) -> float:
-    """The same for one fix."""
+    """Return the probability that the error of one fix is within `CONFIDENCE_RADIUS_M`."""
     return float(default_confidences((sigma_major_m, sigma_minor_m)))

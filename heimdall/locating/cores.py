@@ -1,4 +1,4 @@
-"""Use this machine's cores and memory for long recordings. A worker does not: its other jobs need them."""
+"""Speed up local processing of long recordings with more cores and memory. Workers keep those for other jobs."""
 
 import os
 from collections.abc import Iterator
@@ -11,22 +11,25 @@ import numpy as np
 from heimdall.dsp.parallel import mapping_parts
 
 _MAX_THREADS: Final = 8
-"""Bounds the memory: each thread holds the spectra of one part, up to 30 MiB."""
+"""Maximum number of threads. This bounds memory, since each thread holds up to 30 MiB of spectra."""
 _REUSED_BYTES: Final = 31 * 1024 * 1024
-"""Just below the largest block that glibc learns from (M_MMAP_THRESHOLD in mallopt(3))."""
+"""A block size just below the upper limit of glibc's dynamic mmap threshold (M_MMAP_THRESHOLD in mallopt(3))."""
 
 
 def keep_freed_memory() -> None:
-    """Free a large block that was never touched, after which glibc reuses blocks up to that size.
+    """Raise glibc's dynamic mmap threshold by allocating and freeing one large block.
 
-    Otherwise it returns the arrays of each span to the kernel, and faulting them in again costs a third of the time.
+    Otherwise glibc returns each large array to the kernel, and the resulting page faults take a third of the time.
     """
     np.empty(_REUSED_BYTES, np.uint8)
 
 
 @contextmanager
 def using_all_cores() -> Iterator[None]:
-    """Within the block, parts are measured by a thread per core. Threads start only if there are several parts."""
+    """Process the segments of long recordings on one thread per core inside the `with` block.
+
+    No thread starts unless a recording has several segments.
+    """
     cores = len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1
     with ThreadPoolExecutor(min(cores, _MAX_THREADS), "parts") as pool, mapping_parts(pool.map if cores > 1 else map):
         yield

@@ -37,19 +37,19 @@ from heimdall.wire.problems import Problem
 
 Progress = Callable[[float], None]
 LocalJob = tuple[Capture | Arrivals, str]
-"""What to locate, and the id of its result."""
+"""A capture or times of arrival, paired with the job id."""
 Located = dict[Sample, LocatedSample | JobError]
 
 _LOCAL: Final = "local"
 _RUN_SIZE: Final = 256
-"""Jobs of time stamps in one ONNX run: enough to spread its fixed cost, few enough to stay in the processor's cache."""
+"""Maximum number of jobs per ONNX run: enough to amortise its overhead, few enough to fit the CPU cache."""
 _RUN_BYTES: Final = 1 << 25
-"""Of the decoded samples, or of the features, of one run. A larger recording runs alone."""
+"""Maximum size of the decoded samples or features in one ONNX run. A larger recording runs alone."""
 _DECODED_BYTES: Final = 8
 
 
 class FileModel:
-    """A model file that has reproduced its golden vectors.
+    """A model that is loaded from an ONNX file and validated against its golden test vectors.
 
     Raises:
         ModelRejected: the message names the file, and what is wrong with it.
@@ -68,31 +68,31 @@ class FileModel:
     def answer(
         self, jobs: Sequence[LocalJob], headers: JobHeaders, progress: Progress | None = None
     ) -> list[Members | LocalizationError]:
-        """For each job, the members of its result's JSON, or the error with the problem that a worker would send."""
+        """Locate the jobs, and return for each its result as a dict, or the error that a worker would report."""
         started = time.monotonic()
         admitted = [self._admit(job, headers) for job in jobs]
-        samples = [sample for one in admitted if isinstance(one, list) for sample in one]
+        samples = [sample for entry in admitted if isinstance(entry, list) for sample in entry]
         with using_all_cores():
             located = self._locate_all(samples, progress or (lambda _: None))
-        outcomes = [self._outcome(one, located) if isinstance(one, list) else one for one in admitted]
+        outcomes = [self._outcome(entry, located) if isinstance(entry, list) else entry for entry in admitted]
         drawing = time.perf_counter()
-        results = result_members([one for one in outcomes if isinstance(one, LocatedJob)], STALE_AFTER_S)
+        results = result_members([outcome for outcome in outcomes if isinstance(outcome, LocatedJob)], STALE_AFTER_S)
         geometry_s, total_s = (time.perf_counter() - drawing) / max(len(results), 1), time.monotonic() - started
         answers: list[Members | LocalizationError] = []
         written = iter(results)
-        for of_job, outcome in zip(admitted, outcomes, strict=True):
+        for job_samples, outcome in zip(admitted, outcomes, strict=True):
             if isinstance(outcome, LocalizationError):
                 answers.append(outcome)
                 continue
-            assert isinstance(of_job, list)
-            times, members = of_job[0].times, next(written)
+            assert isinstance(job_samples, list)
+            times, members = job_samples[0].times, next(written)
             times.geometry = geometry_s
             add_timings(members, times.seconds, total_s)
             answers.append(members)
         return answers
 
     def _admit(self, job: LocalJob, headers: JobHeaders) -> list[Sample] | LocalizationError:
-        """The samples of a job that the model accepts."""
+        """Read a job and check that the model accepts it. Return its items to locate, or the error."""
         content, job_id = job
         try:
             recording, digest = read_capture(content) if isinstance(content, Capture) else _read_arrivals(content)
@@ -124,14 +124,14 @@ class FileModel:
         return located
 
     def _runs(self, samples: Sequence[Sample]) -> Iterator[Sequence[Sample]]:
-        """Samples of one feature shape run together, sorted so that those with equally many receivers are adjacent."""
+        """Group items into ONNX runs of equal feature shape and bounded size, sorted by number of receivers."""
         plan, most = self.model.plan, self.model.contract.limited(_RUN_SIZE)
         kinds: dict[tuple[bool, tuple[int, ...]], list[Sample]] = {}
-        for sample in sorted(samples, key=lambda one: one.job.recording.channels):
+        for sample in sorted(samples, key=lambda sample: sample.job.recording.channels):
             kinds.setdefault((sample.length > 0, plan.shape_key(sample.length)), []).append(sample)
         for alike in kinds.values():
             least = max(_RUN_BYTES // most, plan.item_bytes(alike[0].length))
-            for part in split([max(least, _DECODED_BYTES * one.iq_count) for one in alike], _RUN_BYTES):
+            for part in split([max(least, _DECODED_BYTES * sample.iq_count) for sample in alike], _RUN_BYTES):
                 yield alike[part.start : part.stop]
 
     def _locate(self, samples: Sequence[Sample]) -> Located:
@@ -152,12 +152,12 @@ class FileModel:
             if len(run.samples) == 1:
                 return {run.samples[0]: InferenceFailed(str(error))}
             singly = (self._compute(run.part([row])) for row in range(len(run.samples)))  # Find the one at fault.
-            return {sample: fix for one in singly for sample, fix in one.items()}
+            return {sample: fix for located in singly for sample, fix in located.items()}
         took_s = time.perf_counter() - started
         for sample in run.samples:
             sample.times.inference += took_s
         try:
-            fixes = read_fixes(self.model, list(zip([one.job for one in run.samples], outputs, strict=True)))
+            fixes = read_fixes(self.model, list(zip([sample.job for sample in run.samples], outputs, strict=True)))
         except ValueError as error:  # A worker finds this out in its warm-up.
             raise ModelRejected(f"the model's outputs do not match its contract: {error}") from error
         return dict(zip(run.samples, fixes, strict=True))

@@ -1,4 +1,4 @@
-"""Read the raw outputs of a batch as fixes, and flag them. Pure."""
+"""Convert the model's raw outputs for a batch to fixes with quality flags."""
 
 from collections.abc import Sequence
 from itertools import compress
@@ -18,7 +18,7 @@ from heimdall.wire.job import JobHeaders
 
 @record
 class JobIdentity:
-    """What a problem says about its job. `job_id` is None if the message has no valid one."""
+    """The fields that identify a job in an error reply. `job_id` is None if the message has no valid id."""
 
     job_id: str | None
     session_id: str | None
@@ -28,7 +28,7 @@ class JobIdentity:
 
 @record
 class JobSpec:
-    """A job that has been read: what to locate, and how to answer."""
+    """A parsed job: its dataset, its identity and the options for its result."""
 
     job_id: str
     recording: JobDataset
@@ -41,7 +41,7 @@ class JobSpec:
 
     @classmethod
     def of(cls, job_id: str, recording: JobDataset, headers: JobHeaders, digest: str, publisher: str | None) -> Self:
-        """Where headers and recording both say so, the session is the header's, and the time the recording's."""
+        """Build the spec. If both are set, the header's session id and the recording's capture time take precedence."""
         session_id, captured = (
             headers.session_id or recording.session_id,
             recording.capture_time or headers.capture_time,
@@ -52,19 +52,19 @@ class JobSpec:
 
     @property
     def cache_enabled(self) -> bool:
-        """Whether cached outputs may be used: from the JSON body, or else from the header."""
+        """Whether cached model outputs may be used. The JSON body's setting overrides the header's."""
         in_body = self.recording.cache_enabled
         return self.headers.cache_enabled if in_body is None else in_body
 
     @property
     def identity(self) -> JobIdentity:
-        """What a problem says about the job."""
+        """The fields that identify this job in an error reply."""
         return JobIdentity(self.job_id, self.session_id, self.publisher, self.input_digest)
 
 
 @record
 class RawOutput:
-    """What an ONNX run, or the cache, gives for one sample."""
+    """The model's raw output for one item, from an ONNX run or from the cache."""
 
     rows: ReceiverRows
     row: Row
@@ -74,7 +74,7 @@ class RawOutput:
 
 @record
 class LocatedSample:
-    """A sample with a valid position. `flags` lacks `stale`, which depends on when the result is written."""
+    """An item that was located successfully. The `stale` flag is added later, when the result is written."""
 
     output: RawOutput
     estimate: Estimate
@@ -83,12 +83,14 @@ class LocatedSample:
 
 
 def read_fixes(model: Model, samples: Sequence[tuple[JobSpec, RawOutput]]) -> list[LocatedSample | JobError]:
-    """The fix of each sample, or why it has none."""
+    """Convert each item's raw model output to an assessed fix, or to the error that prevents one."""
     if not samples:
         return []
     outputs = {name: np.array([output.row[name] for _, output in samples]) for name in model.contract.outputs}
     estimates = model.read(outputs, [output.rows.origin for _, output in samples])
-    places = [(0.0, 0.0) if fault else one[:2] for one, fault in zip(estimates.items, estimates.faults, strict=True)]
+    places = [
+        (0.0, 0.0) if fault else estimate[:2] for estimate, fault in zip(estimates.items, estimates.faults, strict=True)
+    ]
     outside = model.admission.outside_area(*np.array(places).T).tolist()
     return [
         InferenceFailed(fault) if fault else _assessed(model, job, output, estimate, outside=is_outside)

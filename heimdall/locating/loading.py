@@ -35,10 +35,10 @@ def load_model(path: Path, options: SessionOptions) -> tuple[Model, bytes]:
 
 
 def read_contract(path: Path, session: OnnxSession) -> tuple[ModelContract, bytes]:
-    """Read the contract of a model file. Returns it with its bytes.
+    """Return a model file's contract, both parsed and as raw bytes.
 
-    `contract.json` beside `model.onnx` replaces the contract inside. Beside a file of another name it may belong to
-    another model, and is read only if there is none inside.
+    If the file is named `model.onnx`, a `contract.json` beside it overrides the embedded contract. For other file
+    names, `contract.json` may belong to a different model, so it is only used if no contract is embedded.
 
     Raises:
         ModelRejected: there is no contract, or it is not valid.
@@ -57,7 +57,7 @@ def read_contract(path: Path, session: OnnxSession) -> tuple[ModelContract, byte
 
 
 def check_golden(model: Model) -> list[Tensors]:
-    """Compare the graph's outputs with those of each golden vector. Returns the graph's inputs for each.
+    """Check that the model reproduces each golden test vector, and return the input tensors of the vectors.
 
     Raises:
         ModelRejected: a vector cannot be run, or gives other outputs.
@@ -84,7 +84,7 @@ def _reproduce(model: Model, golden: Golden, where: str) -> Tensors:
 
 
 def _mismatch(where: str, got: NDArray[np.generic], expected: list[float], tolerance: Tolerance) -> str | None:
-    """Describe how an output misses its tolerance, if it does. Raises ModelRejected if it cannot be compared."""
+    """Describe how an output exceeds its tolerance, or return None. Raise ModelRejected if the shapes differ."""
     try:
         wanted = np.asarray(expected, dtype=np.float64)
     except (ValueError, TypeError) as error:

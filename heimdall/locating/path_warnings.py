@@ -1,4 +1,4 @@
-"""Doubts about the way that the signal took, and about statements that the model ignores. Pure."""
+"""Warnings about the assumed propagation path, and about transmitter properties that the model ignores."""
 
 from collections.abc import Iterator, Sequence
 from typing import Final
@@ -16,9 +16,9 @@ PATH_WARNING_FLAGS: Final = {
     "ground_wave_assumed": "unfamiliar",
     "transmitter_ignored": "unfamiliar",
 }
-"""The code of each warning, and the flag that is raised with it for clients that know no warnings."""
+"""Maps each warning code to the flag that is set with it, for older clients that only read flags."""
 _BEYOND_HORIZON_M: Final = 500e3
-"""Receivers farther apart than this rarely hear one transmitter on the ground, except on long and short waves."""
+"""Receiver separation beyond which a common signal from a ground transmitter is unlikely, except at HF and below."""
 
 
 def path_warnings(
@@ -28,7 +28,7 @@ def path_warnings(
     fix: Estimate,
     used: Sequence[Receiver],
 ) -> Iterator[tuple[str, str]]:
-    """Code and text of each doubt about the path from a fix to the receivers that were used. Runs for every fix."""
+    """Yield (code, message) warnings about the propagation assumed for a fix. This runs for every fix."""
     frequency_hz = recording.center_frequency_hz
     uses_path = model.plan.uses_path
     if prior.stated and prior.propagation != "sky":
@@ -45,7 +45,7 @@ def path_warnings(
                 "propagation `ground`"
             ),
         )
-        if far := [one.id for one, hops in zip(used, hop_counts(fix, prior, used), strict=True) if hops > 1]:
+        if far := [receiver.id for receiver, hops in zip(used, hop_counts(fix, prior, used), strict=True) if hops > 1]:
             yield (
                 "several_hops",
                 (
@@ -78,7 +78,7 @@ def _may_be_short_wave(recording: JobDataset, prior: PathPrior) -> bool:
 
 
 def ignored_statement(model: Model, recording: JobDataset) -> Iterator[tuple[str, str]]:
-    """Code and text of each statement about the transmitter that the model cannot use."""
+    """Yield a (code, message) warning for each transmitter property in the job that the model cannot use."""
     stated = stated_propagation(recording.transmitter)
     if stated not in {None, "ground"} and not model.plan.uses_path:
         yield (

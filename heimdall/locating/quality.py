@@ -1,7 +1,7 @@
-"""Judge a fix: the contract's checks, warnings, a second position, and what each receiver measured. Pure.
+"""Assess a fix: run the model contract's checks, and report warnings, ambiguity and per-receiver measurements.
 
-docs/methods.md, "Flags and warnings", lists the tests. A fix has a handful of receivers, so their figures are read into
-lists once: each call of numpy would take longer than the work.
+The tests are listed in docs/methods.md, "Flags and warnings". A fix has only a handful of receivers, so this module
+uses Python lists: numpy's call overhead would exceed the work.
 """
 
 import math
@@ -47,7 +47,7 @@ WARNING_FLAGS: Final = {
     **SIGNAL_WARNING_FLAGS,
     **WITHIN_WARNING_FLAGS,
 }
-"""The code of each warning, and the flag that is raised with it for clients that know no warnings."""
+"""Maps each warning code to the flag that is set with it, for older clients that only read flags."""
 _UNHEARD: Final = "it does not hear the signal"
 _IMPOSSIBLE: Final = "no position could explain its time stamp"
 _CONTRADICTING: Final = "its time of arrival contradicts the others"
@@ -66,18 +66,18 @@ _QUANTITIES: Final = {
     "gap_deg": "gap in degrees",
     "axis_ratio": "axis ratio",
 }
-"""What a check compares with its limit, by its `value` or else its flag."""
+"""Display names of the quantities that checks compare with their limits, keyed by a check's `value` or flag."""
 
 
 class Assessment(NamedTuple):
-    """What the checks found out about one fix.
+    """The result of the quality checks on one fix.
 
     Attributes:
-        flags: released flags to raise.
-        warnings: each with `code` and `detail`.
-        members: further members of the fix's JSON. They replace those of the same name, such as `quality` or
-            `receivers_used`. Leave out what is empty.
-        estimate: replaces the model's estimate; None keeps it.
+        flags: the flags to set on the fix.
+        warnings: the warnings, each with a `code` and a `detail`.
+        members: JSON fields to add to the fix or to override, such as `quality` or `receivers_used`. Empty fields
+            should be omitted.
+        estimate: a replacement for the model's estimate, or None to keep it.
     """
 
     flags: Sequence[str] = ()
@@ -92,7 +92,7 @@ UNCHECKED: Final = Assessment()
 def assess(  # noqa: PLR0913, PLR0917
     model: Model, recording: JobDataset, rows: ReceiverRows, row: Row, fix: Estimate, confidences: Sequence[float]
 ) -> Assessment:
-    """Judge a fix. `row` may come from the cache, so the IQ is not read.
+    """Assess the quality of a fix. The IQ is not read, because the model output may come from the cache.
 
     Args:
         recording: the job's metadata.
@@ -102,12 +102,13 @@ def assess(  # noqa: PLR0913, PLR0917
         confidences: levels of the ellipses that the job asks for.
 
     Raises:
-        NoCommonSignal: the model uses times of arrival, and fewer than three receivers hear the same signal.
-        ReceiverMismatch: they are at too few sites.
+        NoCommonSignal: the model uses times of arrival, and fewer than three receivers detect the signal.
+        ReceiverMismatch: the receivers are at too few distinct sites.
     """
     warnings = dict(ignored_statement(model, recording)) if recording.transmitter else {}
     members: Members = {}
-    if circle := Circle.of(recording) if model.plan.uses_within else None:
+    circle = Circle.of(recording) if model.plan.uses_within else None
+    if circle:
         members["within"] = circle.member()
     elif recording.within:
         warnings["within_ignored"] = UNUSED
@@ -141,7 +142,7 @@ def _assessment(warnings: Mapping[str, str], members: Members, fix: Estimate | N
 
 
 class _Evidence:
-    """What is known about one sample. Lists and arrays have an entry per occupied row."""
+    """The measurements and model outputs behind one fix. Lists have one entry per receiver given to the model."""
 
     def __init__(self, model: Model, recording: JobDataset, rows: ReceiverRows, row: Row) -> None:
         self._model, self._contract, self._recording = model, model.contract, recording
@@ -151,10 +152,11 @@ class _Evidence:
         self._heard = self._used = list(map(bool, row[HEARD].take(self._occupied).tolist()))
         self._in_use: tuple[Receiver, ...] = self._receivers
         details = self._contract.details
-        if any(left_out := self._per_receiver(details.left_out) or ()) or not all(self._heard):
+        left_out = self._per_receiver(details.left_out) or ()
+        if any(left_out) or not all(self._heard):
             self._used = [heard and not out for heard, out in zip(self._heard, left_out or repeat(0), strict=False)]
             self._in_use = tuple(compress(self._receivers, self._used))
-        self._places = [one.geolocation.coordinates[1::-1] for one in self._in_use]
+        self._places = [receiver.geolocation.coordinates[1::-1] for receiver in self._in_use]
         self._residual_ns = self._per_receiver(details.residuals)
         self._height = details.height
         self._shared_sites = shared_sites(self._in_use) if model.plan.uses_arrivals else []
@@ -165,7 +167,7 @@ class _Evidence:
         return path_prior(job.receivers, channels, job.center_frequency_hz, job.transmitter, self._contract.transmitter)
 
     def require_common_signal(self) -> None:
-        """Raise `NoCommonSignal` unless enough receivers hear the transmission."""
+        """Raise `NoCommonSignal` unless enough receivers detected the transmission."""
         if sum(self._heard) >= min(UNAMBIGUOUS_RECEIVERS, len(self._heard)):
             return
         heard_by, deaf = self._names(self._heard), self._names(map(not_, self._heard))
@@ -175,13 +177,13 @@ class _Evidence:
                 f"by more than the signal needs between the receivers. {_CHECK_STAMPS}"
             )
         if clock_offsets(self._row, self._names_by_row()):
-            found = "too few receivers have the signal at the same time"
+            summary = "too few receivers have the signal at the same time"
         elif sum(self._heard) > 1:
-            found = f"only {heard_by} hear a common signal; it is not heard by {deaf}"
+            summary = f"only {heard_by} hear a common signal; it is not heard by {deaf}"
         else:
-            found = f"no two of {self._names([True] * len(self._heard))} hear the same signal"
+            summary = f"no two of {self._names([True] * len(self._heard))} hear the same signal"
         if causes := causes_of_no_signal(self._row, self._names_by_row()):
-            raise NoCommonSignal("; ".join([found, *causes]))
+            raise NoCommonSignal("; ".join([summary, *causes]))
         band = self.signal_members().get("signal", {}).get("band_hz")
         timing = self._contract.timing
         fixed = band is not None and timing is not None and timing.bands != "auto"
@@ -189,12 +191,12 @@ class _Evidence:
             "that the signal lies in the model's band, {:g} to {:g} Hz from the centre".format(*band) if fixed else ""
         )
         raise NoCommonSignal(
-            f"{found}. Check that the transmitter was on, the receivers' frequencies, antennas and time stamps"
+            f"{summary}. Check that the transmitter was on, the receivers' frequencies, antennas and time stamps"
             f"{', and ' if where else ''}{where}; try a longer recording{'' if fixed else ', or state the band'}"
         )
 
     def require_sites(self) -> None:
-        """Raise `ReceiverMismatch` if receivers that share a site leave the model too few."""
+        """Raise `ReceiverMismatch` if, with co-located receivers counted once, there are too few for the model."""
         if not self._shared_sites:
             return
         sites = count_sites(len(self._in_use), self._shared_sites)
@@ -206,7 +208,7 @@ class _Evidence:
             )
 
     def positions(self, fix: Estimate) -> tuple[Estimate, Estimate | None]:
-        """The fix, and another position in the model's area that fits the same times of arrival."""
+        """Return the fix, and a second position in the model's area that fits the same arrivals, or None."""
         if self._contract.details.second_position:
             second = read_second_position(self._contract, self._row, self._rows.origin)
         else:
@@ -222,12 +224,12 @@ class _Evidence:
         return fix, second
 
     def widened(self, position: Estimate) -> Estimate:
-        """The position, with a covariance that allows for several hops if the model has assumed one."""
+        """Return the position, with its covariance inflated for multi-hop paths if a sky wave was assumed."""
         by_sky = self._model.plan.uses_path and self._prior.propagation == "sky"
         return allowing_for_hops(position, self._prior, self._in_use) if by_sky else position
 
     def receiver_members(self, fix: Estimate) -> Members:
-        """`arrivals`, and the lists of receivers if some were not used."""
+        """Return the result's `arrivals` field and, if any receiver was excluded, the used and ignored lists."""
         members: Members = {}
         if ARRIVALS in self._row:  # Rows that an earlier release cached lack it.
             coherences, delays_ns, offsets_hz = self._row[ARRIVALS].take(self._occupied, axis=1).tolist()
@@ -251,18 +253,20 @@ class _Evidence:
         if not all(self._used):
             ignored = dict(self._rows.ignored) | clock_offsets(self._row, self._names_by_row())
             unheard = _UNHEARD if self._recording.arrivals is None else _IMPOSSIBLE
-            for one, heard, used in zip(self._receivers, self._heard, self._used, strict=True):
+            for receiver, heard, used in zip(self._receivers, self._heard, self._used, strict=True):
                 if not used:
-                    ignored.setdefault(one.id, _CONTRADICTING if heard else unheard)
-            members["receivers_used"] = [receiver_json(one) for one in self._receivers if one.id not in ignored]
+                    ignored.setdefault(receiver.id, _CONTRADICTING if heard else unheard)
+            members["receivers_used"] = [
+                receiver_json(receiver) for receiver in self._receivers if receiver.id not in ignored
+            ]
             members["receivers_ignored"] = [{"id": name, "reason": reason} for name, reason in ignored.items()]
         return members
 
     def signal_members(self) -> Members:
-        """`signal` and `path`, as far as they are known."""
+        """Return the result's `signal` and `path` fields, where they are known."""
         members: Members = {}
-        if SIGNAL in self._row and not math.isnan((found := self._row[SIGNAL].tolist())[0]):
-            low, high, start_s, duration_s, source, _ = found
+        if SIGNAL in self._row and not math.isnan(self._row[SIGNAL].item(0)):
+            low, high, start_s, duration_s, source, _ = self._row[SIGNAL].tolist()
             members["signal"] = {
                 "band_hz": (low, high),
                 "start_s": start_s,
@@ -278,7 +282,7 @@ class _Evidence:
         return members
 
     def warnings(self, fix: Estimate) -> Iterator[tuple[str, str]]:
-        """Code and text of each doubt about the times of arrival."""
+        """Yield (code, message) warnings about excluded receivers, the signal and the propagation path."""
         if not all(self._used) and (left_out := "; ".join(self._left_out())):
             yield "receiver_left_out", left_out
         if self._recording.arrivals is None:
@@ -286,17 +290,17 @@ class _Evidence:
         yield from path_warnings(self._model, self._recording, self._prior, fix, self._in_use)
 
     def checked(self, fix: Estimate, warnings: Sequence[str]) -> tuple[dict[str, str], Members]:
-        """The warnings that follow from the contract's checks, by their codes, and the member `quality`."""
+        """Run the model contract's checks. Return their warnings by code, and the result's `quality` field."""
         dop = gap_deg = None
         if self._receivers:
             units = unit_vectors(fix.latitude_deg, fix.longitude_deg, self._places)
             dop, gap_deg = dilution(units), azimuthal_gap_deg(units)
         # Receivers that do not determine the position dilute it infinitely.
         geometry = {"dop": math.inf if dop is None and self._receivers else dop, "gap_deg": gap_deg}
-        found: dict[str, float | None] = {}
+        values: dict[str, float | None] = {}
         flags: dict[str, str] = {}
         for check in self._contract.checks:
-            value = found[check.flag] = _value(check, self._row, fix, geometry)
+            value = values[check.flag] = _value(check, self._row, fix, geometry)
             if check.raised(value):
                 flags[check.flag] = _reason(check, value)
         if "inconsistent" in flags:
@@ -305,51 +309,55 @@ class _Evidence:
         if self._shared_sites:
             notes.append(describe_sites(self._in_use, self._shared_sites))
         sites = count_sites(heard, self._shared_sites)
-        if sites <= UNAMBIGUOUS_RECEIVERS and "inconsistent" in found and "inconsistent" not in flags:
+        if sites <= UNAMBIGUOUS_RECEIVERS and "inconsistent" in values and "inconsistent" not in flags:
             notes.append(NOTHING_TO_CHECK)
         return flags, {
             "dop": dop,
             "gap_deg": gap_deg,
-            "consistency": found.get("inconsistent"),
-            "unfamiliarity": found.get("unfamiliar"),
+            "consistency": values.get("inconsistent"),
+            "unfamiliarity": values.get("unfamiliar"),
             "receivers_heard": heard,
             "notes": notes,
         }
 
     def _clock_warnings(self) -> Iterator[tuple[str, str]]:
-        """Only for IQ, because stated timestamps are checked before solving."""
+        """Yield clock-offset warnings for an IQ job. Supplied timestamps are checked before solving instead."""
         timing, job = self._contract.timing, self._recording
         if timing and self._model.plan.uses_arrivals and job.arrivals is None:
             used = dict(zip(compress(self._occupied.tolist(), self._used), self._in_use, strict=True))
             yield from clock_warnings(self._row, used, timing, self._prior, job.center_frequency_hz)
 
     def _all_residuals_ns(self, fix: Estimate, delays_ns: list[float], known_ns: list[float]) -> list[float]:
-        """Add to the model's residuals those of the stamps that it has not seen."""
+        """Return all timing residuals, computing those of the timestamps that were excluded before solving."""
         height_m = self._row[self._height].item(0) if self._height else self._prior.height_m
-        places = [(one.latitude, one.longitude, one.altitude_m) for one in (r.geolocation for r in self._receivers)]
+        places = [
+            (point.latitude, point.longitude, point.altitude_m) for point in (r.geolocation for r in self._receivers)
+        ]
         travel_s = travel_time_s((*fix[:2], height_m), tuple(np.array(places).T), self._prior.propagation)
         sent_ns = np.array(delays_ns) - travel_s * _NS_PER_S
         first = self._used.index(True)
         return list(np.where(self._heard, known_ns, sent_ns - sent_ns[first] + known_ns[first]).tolist())
 
     def _left_out(self) -> Iterator[str]:
-        """Why stamps were left out before solving, and arrivals by the solver."""
+        """Yield messages that explain which receivers were excluded from the fix, and why."""
         if self._recording.arrivals is not None and not all(self._heard):
             impossible = list(map(not_, self._heard))
             delays_ns = self._row[ARRIVALS][ARRIVAL_FIGURES.index("arrival_ns"), self._occupied].tolist()
-            by = ", ".join(f"{one / _NS_PER_S:+.3g} s" for one in compress(delays_ns, impossible))
+            by = ", ".join(f"{delay_ns / _NS_PER_S:+.3g} s" for delay_ns in compress(delays_ns, impossible))
             yield f"left out {self._names(impossible)}, whose time stamp is {by} from the others: {_IMPOSSIBLE}"
         for name, reason in clock_offsets(self._row, self._names_by_row()).items():
             yield f"left out {name}: {reason}"
-        if any(faulty := [heard and not used for heard, used in zip(self._heard, self._used, strict=True)]):
+        faulty = [heard and not used for heard, used in zip(self._heard, self._used, strict=True)]
+        if any(faulty):
             by = ", ".join(map(_signed_ns, compress(self._residual_ns or (), faulty)))
+            amount = f" by {by}" if by else ""
             yield (
-                f"left out {self._names(faulty)}, whose arrival differs{by and f' by {by}'} from what the others agree "
+                f"left out {self._names(faulty)}, whose arrival differs{amount} from what the others agree "
                 "on: check its clock, its position, and its antenna for echoes"
             )
 
     def _other_intersection(self, fix: Estimate) -> Estimate | None:
-        """The second position of a model that does not report one, for a ground wave."""
+        """Compute the ambiguous second solution for a ground wave, for models that do not output one."""
         places = np.array(self._places)
         other = second_position(*fix[:3], places)
         covariance = None if other is None else covariance_at(other, *fix[:3], places)
@@ -359,20 +367,21 @@ class _Evidence:
         return None if output is None else list(self._row[output].take(self._occupied).tolist())
 
     def _names_by_row(self) -> dict[int, str]:
-        return {row: one.id for row, one in zip(self._occupied.tolist(), self._receivers, strict=True)}
+        return {row: receiver.id for row, receiver in zip(self._occupied.tolist(), self._receivers, strict=True)}
 
     def _names(self, chosen: Iterable[bool]) -> str:
-        return ", ".join(one.id for one in compress(self._receivers, chosen))
+        return ", ".join(receiver.id for receiver in compress(self._receivers, chosen))
 
 
 def _rounded(value: float) -> float | None:
-    """To three decimals: picoseconds, millihertz or millimetres. None if it was not measured."""
+    """Round to three decimal places. Return None for a non-finite value, which means "not measured"."""
     return round(value * 1e3) / 1e3 if math.isfinite(value) else None
 
 
 def _signed_ns(time_ns: float) -> str:
-    """Whole nanoseconds, or tenths where those count, as in a room."""
-    return f"{time_ns:+,.{int(abs(time_ns) < _TENTHS_BELOW_NS)}f} ns"
+    """Format a time in nanoseconds with its sign, and with one decimal place if it is below 10 ns."""
+    decimals = 1 if abs(time_ns) < _TENTHS_BELOW_NS else 0
+    return f"{time_ns:+,.{decimals}f} ns"
 
 
 def _second_members(second: Estimate, confidences: Sequence[float]) -> Members:

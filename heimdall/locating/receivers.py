@@ -1,4 +1,4 @@
-"""Receivers in the JSON of results. Each is encoded once, because a network's receivers recur in all its jobs."""
+"""Encode receivers for JSON results. Positions are cached, because the same receivers recur in many jobs."""
 
 from functools import lru_cache
 from typing import Any
@@ -10,10 +10,10 @@ from heimdall.wire.geo import Receiver
 
 @lru_cache(maxsize=4096)
 def geolocation_json(coordinates: tuple[float, ...]) -> orjson.Fragment:
-    """The GeoJSON Point with these coordinates."""
+    """Return a pre-encoded GeoJSON Point with these coordinates."""
     return orjson.Fragment(orjson.dumps({"type": "Point", "coordinates": coordinates}))
 
 
 def receiver_json(receiver: Receiver) -> dict[str, Any]:
-    """An entry of `receivers_used`."""
+    """Return a receiver's id and position, as an entry for a result's `receivers_used` list."""
     return {"id": receiver.id, "geolocation": geolocation_json(receiver.geolocation.coordinates)}

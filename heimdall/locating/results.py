@@ -1,4 +1,4 @@
-"""Write fixes as the JSON of results: positions, ellipses and GeoJSON, for a whole batch of jobs at once."""
+"""Build the JSON results, with positions, ellipses and GeoJSON, for a batch of located jobs."""
 
 import math
 import time
@@ -20,19 +20,22 @@ from heimdall.wire.job import JobHeaders
 from heimdall.wire.time import format_datetime_ns, parse_datetime_ns
 
 STEPS: Final = ("queue", "decode", "features", "inference", "geometry")
-"""The steps that a result times."""
+"""The processing steps whose durations are reported in a result."""
 STALE_AFTER_S: Final = 10.0
 """Default age of a capture above which its fix is flagged `stale`."""
 _TIMINGS: Final = (*STEPS, "total")
 _NS_PER_MS: Final = 1_000_000
 _WHOLE_RINGS: Final = 200
-"""Rings of one job that are drawn in full. Above this, every second point is drawn; above twice this, every fourth."""
+"""Maximum number of ellipses per job that are drawn at full resolution.
+
+With more, every second vertex is kept. With more than twice as many, every fourth is kept.
+"""
 _NO_FEATURES: Final = {"type": "FeatureCollection", "features": []}
 
 
 @record
 class LocatedJob:
-    """A job with the fix or the error of each sample. `model` is the result's member of that name."""
+    """A job with the fix or error of each of its items, and the identity of the model that produced them."""
 
     spec: JobSpec
     model: Mapping[str, str]
@@ -40,32 +43,32 @@ class LocatedJob:
 
 
 _Drawing = tuple[Members, FixIdentity, float, float, list[ErrorEllipse], int]
-"""The members of a fix that need GeoJSON, followed by its arguments for `feature_collections`."""
+"""A fix that still needs its GeoJSON, followed by the arguments that `feature_collections` needs for it."""
 
 
 @dataclass(slots=True)
 class _Deferred:
-    """Members that are computed for all fixes of a batch at once, which takes numpy hardly longer than for one."""
+    """Collects result fields to compute for a whole batch in one vectorised call, which is much cheaper."""
 
     drawings: list[_Drawing] = field(default_factory=list)
     unrated: list[tuple[Members, tuple[float, float]]] = field(default_factory=list)
 
     def write(self) -> None:
-        """Put GeoJSON and default confidences into their fixes."""
+        """Compute the deferred GeoJSON and default confidences, and store them in their fixes."""
         if self.drawings:
             fixes, *arguments = zip(*self.drawings, strict=True)
             for fix, collection in zip(fixes, feature_collections(*arguments), strict=True):
                 fix["geojson"] = collection
-                if fix["flags"] and fix["flags"][0] != "stale":  # It comes last, and is no doubt.
-                    _add_doubts(fix)
+                if fix["flags"] and fix["flags"][0] != "stale":  # "stale" comes last, and is not about quality.
+                    _copy_warnings_to_geojson(fix)
         if self.unrated:
             fixes, sigmas_m = zip(*self.unrated, strict=True)
             for fix, confidence in zip(fixes, default_confidences(sigmas_m).tolist(), strict=True):
                 fix["confidence"] = confidence
 
 
-def _add_doubts(fix: Members) -> None:
-    """Let a fix's features carry its doubts, because they are often passed on alone."""
+def _copy_warnings_to_geojson(fix: Members) -> None:
+    """Copy a fix's flags and warnings into its GeoJSON features, which are often used without the result."""
     flags = "; ".join(flag for flag in fix["flags"] if flag != "stale")
     warnings = "; ".join(warning["detail"] for warning in fix.get("warnings", ()))
     for feature in fix["geojson"]["features"]:
@@ -73,7 +76,10 @@ def _add_doubts(fix: Members) -> None:
 
 
 def fatal_error(samples: Sequence[LocatedSample | JobError], headers: JobHeaders) -> JobError | None:
-    """The error that fails the whole job: all samples failed, or one did and the job does not continue on errors."""
+    """Return the error that fails the whole job, or None.
+
+    A job fails if all its items failed, or if any failed and `continue_on_error` is off.
+    """
     errors = [sample for sample in samples if isinstance(sample, JobError)]
     if errors and (len(errors) == len(samples) or not headers.continue_on_error):
         return errors[0]
@@ -81,7 +87,7 @@ def fatal_error(samples: Sequence[LocatedSample | JobError], headers: JobHeaders
 
 
 def result_members(jobs: Sequence[LocatedJob], stale_after_s: float) -> list[Members]:
-    """The result of each job without its timings. No job may have a `fatal_error`."""
+    """Build each job's result as a dict, without timings. Pass only jobs that have no `fatal_error`."""
     now_ns = time.time_ns()
     timestamp = format_datetime_ns(now_ns)
     deferred, results = _Deferred(), []
@@ -99,13 +105,13 @@ def result_members(jobs: Sequence[LocatedJob], stale_after_s: float) -> list[Mem
 
 
 def encode_result(members: Members, step_s: Sequence[float], total_s: float) -> bytes:
-    """The JSON of a result, given the seconds of each of `STEPS` and of the whole job."""
+    """Add the step durations and the total duration to a result, and serialise it as JSON."""
     add_timings(members, step_s, total_s)
     return encode_members(members)
 
 
 def add_timings(members: Members, step_s: Sequence[float], total_s: float) -> None:
-    """Complete the members of a result; the arguments are those of `encode_result`."""
+    """Add the timing fields to a result dict. `step_s` holds the duration of each of `STEPS`, in seconds."""
     timings = {step: round(1e7 * seconds) / 1e4 for step, seconds in zip(_TIMINGS, (*step_s, total_s), strict=True)}
     if "predictions" in members:
         members["total_time_ms"] = timings["total"]
@@ -115,12 +121,12 @@ def add_timings(members: Members, step_s: Sequence[float], total_s: float) -> No
 
 
 def sample_at_fault(job: JobSpec, samples: Sequence[LocatedSample | JobError], error: JobError) -> int | None:
-    """The index of the sample of a batch job whose error fails the whole job."""
+    """Return the index of the batch item that caused `error`, or None if the job is not a batch."""
     return next((i for i, sample in enumerate(samples) if sample is error), None) if job.recording.batch else None
 
 
 def problem_members(error: JobError, job: JobIdentity, sample: int | None = None) -> Members:
-    """The problem of a job that failed as a whole."""
+    """Build the problem details document for a job that failed as a whole."""
     problem = error.problem(job.job_id)
     problem |= {"session_id": job.session_id, "publisher": job.publisher, "input_digest": job.input_digest}
     return problem if sample is None else problem | {"sample": sample}
@@ -143,7 +149,7 @@ def _about(job: LocatedJob, timestamp: str, age_ms: float | None) -> Members:
 
 
 def _write_samples(job: LocatedJob, answers: Sequence[Members], deferred: _Deferred, *, stale: bool) -> None:
-    """Add each sample's fix or problem to its answer."""
+    """Write each item's fix or error into the corresponding dict in `answers`."""
     spec, confidences = job.spec, job.spec.confidences
     rings = len(job.samples) * len(confidences)
     every = 1 if rings <= _WHOLE_RINGS else 2 if rings <= 2 * _WHOLE_RINGS else 4
@@ -201,7 +207,7 @@ def _fix(
 
 
 def _receivers(named: tuple[Receiver, ...], channels: tuple[int, ...]) -> list[Members]:
-    """The receivers that were used."""
+    """Return the `receivers_used` entries for the given channels. Unnamed receivers get their channel number."""
     if named:
         return [receiver_json(named[channel]) for channel in channels]
     return [{"id": f"channel {channel}", "geolocation": None} for channel in channels]

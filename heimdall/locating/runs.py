@@ -1,4 +1,4 @@
-"""One ONNX run: decode samples, compute their features into tensors, run the graph. No I/O; may run in a thread."""
+"""Decode a batch of items, compute their features and run the ONNX graph on them. This may run in a thread."""
 
 import time
 from collections.abc import Iterable, Iterator, Sequence
@@ -15,10 +15,13 @@ from heimdall.model.model import Model
 from heimdall.model.receiver_rows import TOGETHER_IQ, Item, ReceiverRows
 
 TIMED_TOGETHER_IQ: Final = 1 << 19
-"""Replaces `TOGETHER_IQ` for models that use times of arrival, whose measurement has a larger fixed cost."""
+"""Maximum number of IQ samples processed together for models that measure times of arrival.
+
+It replaces `TOGETHER_IQ`, because that measurement has a larger overhead per call.
+"""
 
 Decoded = tuple[ReceiverRows, bool]
-"""What remains of a sample's IQ apart from its features: its receivers' rows, and whether it is clipped."""
+"""What is kept after decoding an item: its receiver-to-row assignment, and whether the IQ was clipped."""
 
 
 @dataclass(eq=False, slots=True)
@@ -39,13 +42,13 @@ class StepTimes:
 
 @dataclass(eq=False, slots=True)
 class Sample:
-    """One sample to locate: a whole recording, or one window of a batch job.
+    """One item to locate: a whole recording, or one window of a batch job.
 
     Attributes:
-        times: shared by the samples of the job.
-        index: position within the job.
-        length: complex numbers per receiver.
-        iq_count: complex numbers of all receivers together.
+        times: the step durations, shared by all items of the job.
+        index: the item's index within the job.
+        length: number of IQ samples per receiver.
+        iq_count: total number of IQ samples of all receivers.
     """
 
     job: JobSpec
@@ -56,13 +59,13 @@ class Sample:
 
 
 def samples_of(job: JobSpec, times: StepTimes) -> list[Sample]:
-    """The samples of a job."""
+    """Return the items to locate in a job, one per window."""
     channels, ranges = job.recording.channels, job.recording.ranges
     return [Sample(job, times, index, length, length * channels) for index, (_, length) in enumerate(ranges)]
 
 
 def split(weights: Iterable[int], limit: int) -> Iterator[range]:
-    """Split a sequence into ranges of at most `limit` in weight. A heavier element is a range of its own."""
+    """Yield consecutive index ranges whose weights sum to at most `limit`. A heavier element gets its own range."""
     start = end = total = 0
     for weight in weights:
         if end > start and total + weight > limit:
@@ -75,12 +78,12 @@ def split(weights: Iterable[int], limit: int) -> Iterator[range]:
 
 @dataclass(eq=False, slots=True)
 class Run:
-    """Samples of one feature shape, with their input tensors.
+    """A batch of items with the same feature shape, and their input tensors for one ONNX run.
 
     Attributes:
-        tensors: in canonical axis order, one row per sample.
-        decoded: the samples whose rows are filled.
-        errors: the samples whose rows cannot be filled. Anything but a `JobError` is a bug.
+        tensors: the inputs in canonical axis order, with one row per item.
+        decoded: the items whose features have been computed.
+        errors: the items that failed. Any exception other than a `JobError` is a bug.
     """
 
     model: Model
@@ -91,14 +94,14 @@ class Run:
 
     @classmethod
     def allocate(cls, model: Model, samples: Sequence[Sample]) -> Self:
-        """A run whose tensors are still to be filled."""
+        """Create a run with allocated but unfilled input tensors."""
         return cls(model, samples, model.plan.allocate(len(samples), samples[0].length))
 
     def fill(self, rows: range) -> None:
-        """Decode samples and compute their features.
+        """Decode the items in `rows`, and write their features into the tensors.
 
-        Short samples are computed together, because numpy's calls take longer than the work on one of them. Long ones
-        are computed one by one, while their decoded IQ is still in the processor's cache.
+        Short items are processed together to amortise numpy's call overhead. Long items are processed one by one, while
+        their decoded IQ is still in the CPU cache.
         """
         limit = TIMED_TOGETHER_IQ if self.model.contract.needs_arrivals else TOGETHER_IQ
         for part in split([self.samples[row].iq_count for row in rows], limit):
@@ -120,7 +123,7 @@ class Run:
         ]
 
     def part(self, rows: Iterable[int]) -> "Run":
-        """A run of some filled rows."""
+        """Return a run that contains only the given rows, which must already be filled."""
         kept = list(rows)
         if len(kept) == len(self.samples):
             return self
@@ -128,12 +131,12 @@ class Run:
         return Run(self.model, [self.samples[row] for row in kept], tensors, self.decoded)
 
     def without_errors(self) -> "Run":
-        """A run of the rows that could be filled."""
+        """Return a run that contains only the items whose features were computed successfully."""
         return self.part(row for row, sample in enumerate(self.samples) if sample in self.decoded)
 
     @classmethod
     def combined(cls, runs: Sequence[Self]) -> Self:
-        """One run of several filled ones. Their tensors become views of its own, so that memory does not grow."""
+        """Concatenate filled runs into one. To save memory, their tensors become views of the combined tensors."""
         samples: list[Sample] = []
         decoded: dict[Sample, Decoded] = {}
         tensors = {name: np.concatenate([run.tensors[name] for run in runs]) for name in runs[0].tensors}

@@ -1,4 +1,4 @@
-"""Doubts about the signal in which the times of arrival were measured. Pure."""
+"""Warnings about the recorded signal, such as clipping, lost samples or a second transmitter."""
 
 from collections.abc import Iterator, Mapping
 from typing import Final
@@ -22,7 +22,7 @@ SIGNAL_WARNING_FLAGS: Final = {
     "two_transmitters": "inconsistent",
     "fading_or_two_transmitters": "inconsistent",
 }
-"""The code of each warning, and the flag that is raised with it for clients that know no warnings."""
+"""Maps each warning code to the flag that is set with it, for older clients that only read flags."""
 _RECORDING_FAULTS: Final = {
     Fault.IDENTICAL: (
         "identical_recordings",
@@ -58,7 +58,7 @@ _TOO_SHORT: Final = (
 
 
 def causes_of_no_signal(row: Row, names: Mapping[int, str]) -> list[str]:
-    """What is known of why too few receivers hear a signal."""
+    """Return messages that describe the known reasons why too few receivers detected a signal."""
     causes = [text for _, text in _recording_faults(row, names)]
     causes += [f"{name}: {reason}" for name, reason in clock_offsets(row, names).items()]
     if FAULTS in row and (short := _having(Fault.TOO_SHORT, row, names)):
@@ -67,9 +67,11 @@ def causes_of_no_signal(row: Row, names: Mapping[int, str]) -> list[str]:
 
 
 def clock_offsets(row: Row, names: Mapping[int, str]) -> dict[str, str]:
-    """The receivers that have the signal at an impossible time, each with its offset and the remedy in words."""
+    """Return an explanatory message, by receiver id, for each receiver whose signal came at an impossible time."""
+    if FAULTS not in row:
+        return {}
     reasons = {}
-    for index, name in names.items() if FAULTS in row else ():
+    for index, name in names.items():
         faults, _, late_s = row[FAULTS][:, index].tolist()
         if int(faults) & Fault.CLOCK_OFFSET:
             reasons[name] = (
@@ -80,7 +82,7 @@ def clock_offsets(row: Row, names: Mapping[int, str]) -> dict[str, str]:
 
 
 def _recording_faults(row: Row, names: Mapping[int, str]) -> Iterator[tuple[str, str]]:
-    """Code and text of each fault of the recordings themselves, which may also be why there is no fix."""
+    """Yield (code, message) warnings for identical, clipped or I/Q-swapped recordings."""
     if FAULTS in row:
         for fault, (code, text) in _RECORDING_FAULTS.items():
             if faulty := _having(fault, row, names):
@@ -88,11 +90,11 @@ def _recording_faults(row: Row, names: Mapping[int, str]) -> Iterator[tuple[str,
 
 
 def signal_warnings(row: Row, names: Mapping[int, str]) -> Iterator[tuple[str, str]]:
-    """Code and text of each doubt about a sample of IQ.
+    """Yield (code, message) warnings about the signal in an IQ recording.
 
     Args:
-        row: the sample's measures. Rows that an earlier release has cached lack later ones.
-        names: the id of the receiver in each occupied row of the tensors.
+        row: the measurements for this fix. Entries cached by an older release may lack some of them.
+        names: the receiver id for each occupied row of the model's tensors.
     """
     faults: dict[str, str] = {}
     if FAULTS in row and row[FAULTS].any():
@@ -104,7 +106,8 @@ def signal_warnings(row: Row, names: Mapping[int, str]) -> Iterator[tuple[str, s
         if ambiguous and np.count_nonzero(row[HEARD]) - len(ambiguous) <= UNAMBIGUOUS_RECEIVERS:
             yield "ambiguous_delay", _AMBIGUOUS.format(", ".join(ambiguous))
     # The distortion of clipped recordings is a second signal that they have in common.
-    if SIGNAL in row and (warning := _COMPANY.get(row[SIGNAL].item(-1))) and "clipped_recording" not in faults:
+    warning = _COMPANY.get(row[SIGNAL].item(-1)) if SIGNAL in row else None
+    if warning and "clipped_recording" not in faults:
         yield warning
 
 

@@ -1,4 +1,4 @@
-"""Judge a fix by the circle in which its job expects the transmitter. Pure."""
+"""Check a fix against the job's `within` circle, in which the transmitter is expected to be."""
 
 import math
 from collections.abc import Iterator
@@ -13,17 +13,20 @@ from heimdall.model.outputs import Estimate
 from heimdall.model.receiver_rows import centre_of
 
 WITHIN_WARNING_FLAGS: Final = {"within_ignored": "unfamiliar", "outside_within": "inconsistent"}
-"""The code of each warning, and the flag that is raised with it for clients that know no warnings."""
+"""Maps each warning code to the flag that is set with it, for older clients that only read flags."""
 UNUSED: Final = (
     "the job states where the transmitter can be (within), but this model does not take that; this release's built-in "
     "model does"
 )
 _OUTSIDE_SIGMAS: Final = 2.33
-"""A transmitter on the circle's very edge seems to be so far outside in one fix of a hundred."""
+"""Number of standard deviations by which a fix must lie outside the circle to cause a warning.
+
+This gives 1 % false alarms for a transmitter exactly on the edge.
+"""
 
 
 class Circle(NamedTuple):
-    """A job's `within`, with its centre."""
+    """The circle in which a job expects the transmitter, with its centre resolved to coordinates."""
 
     latitude_deg: float
     longitude_deg: float
@@ -31,20 +34,20 @@ class Circle(NamedTuple):
 
     @classmethod
     def of(cls, job: JobDataset) -> Self | None:
-        """That of a job with receivers, if it states one."""
+        """Return the job's `within` circle, or None if it has none. The job must name its receivers."""
         return None if job.within is None else cls(*centre_of(job.within, job.receivers), job.within.radius_m)
 
     def member(self) -> Members:
-        """The fix's `within`."""
+        """Return the circle as the JSON value of a result's `within` field."""
         centre = {"type": "Point", "coordinates": (self.longitude_deg, self.latitude_deg)}
         return {"radius_m": self.radius_m, "centre": centre}
 
     def beyond_m(self, fix: Estimate) -> float:
-        """How far a position lies outside; negative inside."""
+        """Return the distance by which a fix lies outside the circle. It is negative inside."""
         return distance_m(*fix[:2], *self[:2]) - self.radius_m
 
     def warnings(self, fix: Estimate) -> Iterator[tuple[str, str]]:
-        """Code and text, if the measurements put the fix outside although the circle has drawn it in."""
+        """Yield a (code, message) warning if the fix lies significantly outside the circle."""
         if (beyond_m := self.beyond_m(fix)) <= 0:
             return
         inwards = np.ravel(wgs84_to_enu(*fix[:2], *self[:2]))

@@ -1,4 +1,4 @@
-"""Exceptions of the service. Those that end a job are in `heimdall.job_errors`."""
+"""Service-level exceptions. Errors of individual jobs are in `heimdall.job_errors`."""
 
 from typing import ClassVar
 
@@ -6,14 +6,14 @@ from heimdall.errors import HeimdallError
 
 
 class SettingRefused(HeimdallError):
-    """A setting that cannot work on this machine; the message names its variable.
+    """Raised when a setting cannot work on this machine. The message names the environment variable.
 
     Attributes:
-        exit_code: of the process that exits because of it.
+        exit_code: the code with which the process exits after this error.
     """
 
     exit_code: ClassVar[int] = 2
 
 
 class Unavailable(HeimdallError):
-    """A dependency does not answer. The job is not answered: it is kept, or returns to the queue."""
+    """Raised when a dependency such as Redis is unavailable. Affected jobs are held or requeued, not failed."""

@@ -1,4 +1,4 @@
-"""Build the parts of a worker from its settings. Nothing is started here; `worker.service` does that."""
+"""Build the worker's components from its settings. `worker.service` starts and stops them."""
 
 from collections import deque
 from collections.abc import Awaitable, Callable, Sequence
@@ -40,7 +40,11 @@ from worker.telemetry.metrics import Metrics
 from worker.telemetry.performance import Performance
 
 BATCHES_IN_FLIGHT: Final = 4
-"""One batch in features, one in the session, and two being settled. The prefetch count covers four batches."""
+"""Maximum number of micro-batches in progress at once.
+
+One batch can compute features while one runs inference and two are being stored and acknowledged. The prefetch count
+must cover all four.
+"""
 
 
 def build_store(settings: Settings, metrics: Metrics, on_change: Callable[[bool], None]) -> StoreConnection:
@@ -58,13 +62,13 @@ def build_store(settings: Settings, metrics: Metrics, on_change: Callable[[bool]
 
 
 def compute_limits(settings: Settings) -> ComputeLimits:
-    """Limits on concurrent computation."""
+    """Build the batch size, memory and time limits for computation from the settings."""
     return ComputeLimits(
         settings.max_batch_size, settings.compute_bytes, settings.max_overlap, settings.canary_timeout_s
     )
 
 
-def build_pipeline(  # noqa: PLR0913, PLR0917 - its parts
+def build_pipeline(  # noqa: PLR0913, PLR0917 - one argument per collaborator
     settings: Settings,
     models: Models,
     store: StoreConnection,
@@ -73,12 +77,12 @@ def build_pipeline(  # noqa: PLR0913, PLR0917 - its parts
     metrics: Metrics,
     on_settled: Callable[[Sequence[Answer]], None] = lambda _: None,
 ) -> Pipeline:
-    """Build the part that runs micro-batches, with a cache of raw outputs if enabled."""
+    """Build the pipeline that runs micro-batches, with a cache of raw model outputs if enabled."""
     cache = OutputCache(store, settings.cache_ttl_s) if settings.cache_enabled else None
     return Pipeline(models, settler, monitor, metrics, compute_limits(settings), cache=cache, on_settled=on_settled)
 
 
-def build_feedback(  # noqa: PLR0913, PLR0917 - its parts
+def build_feedback(  # noqa: PLR0913, PLR0917 - one argument per collaborator
     settings: Settings,
     models: Models,
     store: StoreConnection,
@@ -86,7 +90,7 @@ def build_feedback(  # noqa: PLR0913, PLR0917 - its parts
     metrics: Metrics,
     performance: Performance,
 ) -> Feedback:
-    """Build the part that scores jobs with a truth, and keeps jobs for retraining."""
+    """Build the component that scores jobs against their ground truth and saves jobs for retraining."""
     evidence = EvidenceStore(store.commands, max(settings.result_ttl_s, settings.cache_ttl_s))
     accuracy = Accuracy(models, evidence, metrics, performance, compute_limits(settings), monitor.begin_to_fail)
     keep = KeepPolicy(settings.keep_to, settings.keep_share, settings.keep_bytes_per_day, settings.keep_memory_bytes)
@@ -96,11 +100,11 @@ def build_feedback(  # noqa: PLR0913, PLR0917 - its parts
 def build_swapper(
     settings: Settings, models: Models, metrics: Metrics, on_registry: Callable[[str | None], None]
 ) -> Swapper:
-    """Build the part that keeps the serving versions in line with the registry.
+    """Build the component that keeps the serving model versions in sync with the registry.
 
     Args:
-        models: holds the versions that serve.
-        on_registry: called after each look at the registry with who paused the fleet, or None.
+        models: holds the serving versions.
+        on_registry: called after each registry poll with who paused the fleet, or None if it is not paused.
     """
     registry = build_registry(settings, keep_view=True)
     cache = ModelCache(registry, settings.state_dir, settings.model_name)
@@ -112,7 +116,7 @@ def build_registry(settings: Settings, *, keep_view: bool = False) -> RegistryPr
     """Build the client of the model registry.
 
     Args:
-        keep_view: keep the last view in the state directory, and use it while the registry is unchanged.
+        keep_view: whether to save the last registry snapshot in the state directory, for reuse while it is current.
     """
     return RegistryProcess(
         settings.mlflow_tracking_uri.get_secret_value(),
@@ -126,7 +130,7 @@ def build_registry(settings: Settings, *, keep_view: bool = False) -> RegistryPr
 def build_settler(
     settings: Settings, store: StoreConnection, shares: Shares, metrics: Metrics, performance: Performance
 ) -> Settler:
-    """Build the part that settles jobs."""
+    """Build the component that stores outcomes, publishes replies and acknowledges jobs."""
     policy = AnswerPolicy(
         settings.instance, settings.events_enabled, settings.stale_after_s, settings.max_outcome_bytes
     )
@@ -134,7 +138,7 @@ def build_settler(
 
 
 def build_intake(settings: Settings, pipeline: Pipeline, metrics: Metrics) -> Intake:
-    """Build the part that receives messages, fetches claimed datasets, and collects jobs into micro-batches."""
+    """Build the component that receives messages, fetches external datasets and forms micro-batches."""
     policy = BatchPolicy(settings.max_batch_size, settings.max_wait_ms / 1000, settings.eager, BATCHES_IN_FLIGHT)
     claims = Claims(
         ClaimStores.of(settings.claim_sources, settings.claim_immutable_sources),
@@ -146,7 +150,7 @@ def build_intake(settings: Settings, pipeline: Pipeline, metrics: Metrics) -> In
 
 
 def topology_of(settings: Settings) -> Topology:
-    """Exchanges and queues of a worker, and the routes it publishes to."""
+    """Build the description of the worker's exchanges, queues and publishing routes."""
     return Topology(
         queue=settings.queue,
         routing_key=settings.routing_key,
@@ -159,7 +163,7 @@ def topology_of(settings: Settings) -> Topology:
 
 
 def session_opener(settings: Settings) -> Callable[[], Awaitable[AmqpSession]]:
-    """Build the function that opens a session on one of the broker's nodes, or raises `Unavailable`."""
+    """Return a function that opens a session on any reachable broker node. That function may raise `Unavailable`."""
     on_node = partial(
         open_session,
         topology=topology_of(settings),
@@ -171,7 +175,7 @@ def session_opener(settings: Settings) -> Callable[[], Awaitable[AmqpSession]]:
 
 
 def load_options(settings: Settings) -> LoadOptions:
-    """Options for proving, loading and running model versions."""
+    """Build the options for validating, loading and running model versions."""
     return LoadOptions(
         settings.max_batch_size,
         settings.require_golden,

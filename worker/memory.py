@@ -1,7 +1,7 @@
-"""Memory limit of the machine, garbage collection, and release of memory after a model retires.
+"""Detect the memory limit, tune garbage collection, and release memory after a model is unloaded.
 
-Registry calls and loaded versions leave reference cycles behind, which only a full garbage collection frees. These are
-rare in a worker (see `tune_memory`). In addition, the allocator keeps freed pages until it is told to return them.
+Registry calls and loaded models leave reference cycles, which only a full garbage collection frees. Full collections
+are rare in a worker (see `tune_memory`). The allocator also keeps freed pages until it is told to return them.
 """
 
 import asyncio
@@ -16,7 +16,7 @@ BASE_BYTES: Final = 512 * 1024 * 1024
 """Memory of a worker without jobs: interpreter, libraries, a small model."""
 
 DELAY_S: Final = 1.0
-"""Delay after the last lease of a version ends, so that its last batch is freed as well."""
+"""Delay between retiring a model version and collecting garbage, so that its last batch is freed too."""
 _COLLECT_AFTER: Final = 20_000
 """Number of new objects between garbage collections.
 
@@ -25,19 +25,19 @@ few jobs.
 """
 _M_TRIM_THRESHOLD, _M_MMAP_THRESHOLD = -1, -3
 _MALLOC_THRESHOLDS: Final = {_M_MMAP_THRESHOLD: 32 << 20, _M_TRIM_THRESHOLD: 64 << 20}
-"""The highest values to which glibc would raise them by itself, bytes; see mallopt(3).
+"""glibc malloc thresholds in bytes, set to the maxima that its automatic tuning can reach (see mallopt(3)).
 
-With lower ones, the arrays of a batch are returned to the system, and the next batch has a page fault every 4 KiB.
+With lower thresholds, each batch's arrays are returned to the system, and the next batch has a page fault every 4 KiB.
 """
 _CGROUPS: Final = Path("/sys/fs/cgroup")
 _OWN_CGROUP: Final = Path("/proc/self/cgroup")
 
 
 def read_cgroups(name: str) -> list[str]:
-    """Contents of a file of this process's cgroup, and of those that contain it.
+    """Read the control file `name` from this process's cgroup and from each parent cgroup.
 
-    In a container, its own cgroup is usually the root. A service of systemd is in one of its own, with limits on each
-    level.
+    In a container, the process's cgroup is usually the root. A systemd service has a nested cgroup, and limits may be
+    set at each level.
     """
     membership = _OWN_CGROUP.read_text("utf-8") if _OWN_CGROUP.is_file() else ""
     own = membership.partition("0::/")[2].strip()  # Empty with version 1.
@@ -46,7 +46,7 @@ def read_cgroups(name: str) -> list[str]:
 
 
 def memory_limit() -> int:
-    """Memory that this process may use, bytes: the limit of its cgroup, or the machine's memory if that is less."""
+    """Return the bytes of memory that this process may use, limited by its cgroup and by the installed RAM."""
     limits = [*read_cgroups("memory.max"), *read_cgroups("memory/memory.limit_in_bytes")]
     installed = os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES")
     return min([installed, *(int(limit) for limit in limits if limit.isdecimal())])

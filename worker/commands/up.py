@@ -1,6 +1,7 @@
 """`heimdall up`: run servers, a worker, the gateway and the map on this machine.
 
-Exit codes: 0 ended by Ctrl-C; 1 something did not start or has ended; 2 wrong option or model, or one is running.
+The exit code is 0 after Ctrl-C, and 1 if a component fails to start or exits. It is 2 if an option or the model is
+invalid, or if `heimdall up` is already running.
 """
 
 import shlex
@@ -93,7 +94,10 @@ def up(*, model: Model = None, temporary: Temporary = False, servers: Servers = 
 
 
 def _checked(model: str | None) -> Path | None:
-    """The model's file. One that cannot serve is refused here, because the registry would keep it in production."""
+    """Validate the `--model` argument and return the model's path.
+
+    An invalid model is rejected up front, because the registry would otherwise keep it in production.
+    """
     if model is None:
         return None
     if model == "builtin":

@@ -1,4 +1,4 @@
-"""Settings of a worker, and their alternative names in deployments of the Heimdall system."""
+"""The worker's settings, and the alternative environment variables that can set them."""
 
 from worker.config.ignored import ignored_variables
 from worker.config.settings import ENV_PREFIX, Settings, refusals, unknown_variables

@@ -1,4 +1,7 @@
-"""Settings by the variable names of the Heimdall system's deployments, used if `HEIMDALL_*` is not set."""
+"""Alternative environment variables, such as `REDIS_URL`, that apply when the `HEIMDALL_*` variable is not set.
+
+Deployments of the wider Heimdall system use these names.
+"""
 
 from collections.abc import Mapping
 from typing import Final
@@ -11,17 +14,23 @@ DIRECT: Final = {
     "MLFLOW_TRACKING_URI": "mlflow_tracking_uri",
     "MLFLOW_MODEL_NAME": "model_name",
 }
-"""Variable → setting."""
+"""Maps each alternative environment variable to the setting that it provides."""
 COMPOSED: Final = {
     "amqp_url": ("RABBITMQ_HOST", "RABBITMQ_PORT", "RABBITMQ_USER", "RABBITMQ_PASSWORD", "RABBITMQ_VHOST"),
     "redis_url": ("REDIS_HOST", "REDIS_PORT", "REDIS_USERNAME", "REDIS_PASSWORD", "REDIS_DB"),
 }
-"""Setting → variables with the parts of its URL: host, port, user, password, path. Ignored without a host."""
+"""Variables from which each URL setting can be assembled: host, port, user, password and path.
+
+They are ignored unless the host variable is set.
+"""
 STAGE: Final = "MLFLOW_MODEL_STAGE"
 _SCHEMES: Final = {"amqp_url": "amqp", "redis_url": "redis"}
 _DEFAULT_PATH: Final = {"amqp_url": "", "redis_url": "0"}
 _KUBERNETES: Final = "tcp://"
-"""With a service named `redis`, Kubernetes sets `REDIS_PORT` in every container to a URL with this prefix."""
+"""Prefix of port variables that Kubernetes injects, which are ignored.
+
+If a service is named `redis`, Kubernetes sets `REDIS_PORT` to a `tcp://` URL in every container.
+"""
 
 
 def specified(environment: Mapping[str, str]) -> dict[str, str]:
@@ -31,15 +40,15 @@ def specified(environment: Mapping[str, str]) -> dict[str, str]:
         ValueError: a stage that is not served, or an invalid port; the message names the variable.
     """
     _check_stage(environment.get(STAGE))
-    found = {setting: environment[name] for name, setting in DIRECT.items() if environment.get(name)}
+    values = {setting: environment[name] for name, setting in DIRECT.items() if environment.get(name)}
     for setting, names in COMPOSED.items():
-        if setting not in found and environment.get(names[0]):
-            found[setting] = _url(setting, names, environment)
-    return found
+        if setting not in values and environment.get(names[0]):
+            values[setting] = _url(setting, names, environment)
+    return values
 
 
 def variables_of(setting: str, environment: Mapping[str, str]) -> str:
-    """Names of the alternative variables that a setting is read from, such as `REDIS_HOST, REDIS_DB`; empty if none."""
+    """Return the alternative variables that are set for a setting, as text such as `REDIS_HOST, REDIS_DB`."""
     direct = [name for name, known in DIRECT.items() if known == setting and environment.get(name)]
     parts = [name for name in COMPOSED.get(setting, ()) if environment.get(name)]
     return ", ".join(direct or parts)
@@ -60,9 +69,11 @@ def _url(setting: str, names: tuple[str, ...], environment: Mapping[str, str]) -
         port = ""
     if port and not port.isdecimal():
         raise ValueError(f"{names[1]} {port[:32]!r}: it must be the number of a port")
-    login = f"{quote(user, safe='')}:{quote(password, safe='')}@" if user or password else ""
-    place = f"[{host}]" if ":" in host else host
+    credentials = f"{quote(user, safe='')}:{quote(password, safe='')}@" if user or password else ""
+    address = f"[{host}]" if ":" in host else host
+    if port:
+        address += f":{port}"
     if setting == "redis_url" or path == "/":  # Otherwise a slash is part of the virtual host's name.
         path = path.removeprefix("/")
     database = quote(path or _DEFAULT_PATH[setting], safe="")
-    return f"{_SCHEMES[setting]}://{login}{place}{port and f':{port}'}/{database}"
+    return f"{_SCHEMES[setting]}://{credentials}{address}/{database}"

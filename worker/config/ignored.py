@@ -1,4 +1,4 @@
-"""Settings that are valid, but have no effect because of others."""
+"""Detect settings that are valid but have no effect because of other settings."""
 
 from collections.abc import Callable, Mapping
 from typing import Final
@@ -26,18 +26,18 @@ _RULES: Final[tuple[tuple[tuple[str, ...], Callable[[Settings], bool], str], ...
         "HEIMDALL_PROVIDERS names only the CPU",
     ),
 )
-"""Settings, when they have no effect, and that condition in words."""
+"""Rules for ineffective settings, each a tuple of setting names, a condition, and an explanation for the user."""
 
 
 def ignored_variables(settings: Settings, environment: Mapping[str, str]) -> dict[str, str]:
-    """Variables that are set without effect, each with the reason."""
+    """Return the environment variables that are set but have no effect, each with the reason."""
     ignored = {
         variable_of(name, environment): reason
         for names, applies, reason in _RULES
         for name in names
         if name in settings.model_fields_set and applies(settings)
     }
-    # Beside a whole URL, such parts are meant for other programs, or are what Kubernetes composes it of.
+    # If the full URL is set, do not warn about its parts: other programs or Kubernetes may be using them.
     for name, (host, *parts) in COMPOSED.items():
         if name not in settings.model_fields_set:
             ignored |= {part: f"{host} is not set" for part in parts if environment.get(part)}

@@ -1,4 +1,4 @@
-"""Check the URLs of a worker's servers. Each check raises a ValueError without any part of a password."""
+"""Validate the URLs of RabbitMQ, Redis and MLflow. Errors are raised as `ValueError` and never reveal a password."""
 
 import re
 from typing import Final
@@ -15,7 +15,7 @@ _REGISTRY_URI: Final = re.compile(
 
 
 def check_amqp_url(url: str) -> None:
-    """Refuse anything but the URL of RabbitMQ, or those of its nodes."""
+    """Validate a RabbitMQ URL, or a white-space-separated list of cluster node URLs."""
     for node in split_urls(url):
         if not node.startswith(("amqp://", "amqps://")):
             raise ValueError("must start with amqp:// or amqps://")
@@ -23,7 +23,7 @@ def check_amqp_url(url: str) -> None:
 
 
 def check_redis_url(url: str) -> None:
-    """Refuse a URL that the Redis client cannot use, or from which it would read the wrong database."""
+    """Reject a URL that the Redis client cannot use, or that would select the wrong database."""
     parsed = parse_redis_url(url)
     check_url(redis_address(url).first_url)
     try:
@@ -34,7 +34,7 @@ def check_redis_url(url: str) -> None:
 
 
 def check_registry_uri(uri: str) -> None:
-    """Refuse a URI that MLflow would not take for both tracking and registry."""
+    """Reject a URI unless MLflow supports it for both tracking and the model registry."""
     if uri.startswith("databricks"):
         raise ValueError(
             "cannot be Databricks: its workspace registry has no aliases, and Unity Catalog takes no plain ONNX file. "
@@ -52,7 +52,7 @@ def check_registry_uri(uri: str) -> None:
 
 
 def _check_database(uri: str) -> None:
-    """Refuse a database that MLflow cannot open here; otherwise the worker would fail much later."""
+    """Reject a database URI that is malformed or whose driver is not installed, so that the worker fails early."""
     from sqlalchemy.engine import make_url  # noqa: PLC0415 - takes half a second, needed for database URIs only
     from sqlalchemy.exc import SQLAlchemyError  # noqa: PLC0415
 

@@ -1,1 +1,1 @@
-"""What answered jobs say about the model: its accuracy on those with a known position, and inputs for retraining."""
+"""Feedback from finished jobs: measure model accuracy against ground truth, and save inputs for retraining."""

@@ -1,6 +1,6 @@
-"""Score every serving version on the jobs with a truth, and fail a canary that is clearly worse than production.
+"""Score each serving version against ground truth, and roll back a canary that is clearly worse than production.
 
-It happens after a job is acknowledged, in a thread of its own, so it neither changes nor holds up an answer.
+Scoring runs in its own thread after a job is acknowledged, so it neither changes nor delays a reply.
 """
 
 import asyncio
@@ -39,19 +39,19 @@ from worker.telemetry.performance import Performance
 log = structlog.get_logger(__name__)
 
 WAITING_BYTES: Final = 128 << 20
-"""Memory for the jobs that wait to be scored: over 200 of the usual size. Further ones are dropped."""
+"""Memory limit for jobs waiting to be scored, enough for over 200 typical jobs. Excess jobs are not scored."""
 
 _Waiting = tuple[ComputedJob, Truths]
 _Fixes = Mapping[tuple[int, int], tuple[Estimate, Annotation]]
-"""A version's fixes with their truths, by the number of the job and of its sample."""
+"""One version's fixes paired with their ground truth, keyed by (job index, sample index)."""
 
 
 @dataclass
 class Accuracy:
-    """Scores jobs in the background.
+    """Scores finished jobs against their ground truth in the background.
 
     Attributes:
-        fail: rolls a version back, for a reason.
+        fail: called with a version and a reason to roll that version back.
     """
 
     models: Models
@@ -67,7 +67,7 @@ class Accuracy:
         self._stage = TimeLimitedStage("truth")
 
     def offer(self, job: ComputedJob, truths: Truths) -> None:
-        """Offer an answered job; returns at once."""
+        """Queue a finished job for scoring without blocking. The job is skipped if the queue is full."""
         if self._bytes + _size(job) > WAITING_BYTES and self._bytes:
             self.metrics.truth_jobs.labels("dropped").inc()
             return
@@ -75,7 +75,7 @@ class Accuracy:
         self._waiting.put_nowait((job, truths))
 
     async def run(self) -> None:
-        """Score what is offered, until cancelled."""
+        """Score queued jobs until cancelled."""
         try:
             while True:
                 await self._take_batch()
@@ -95,7 +95,7 @@ class Accuracy:
         self._bytes -= sum(_size(job) for job, _ in batch)
 
     async def _score(self, batch: Sequence[_Waiting], rollout: Rollout[ModelVersion]) -> None:
-        # By content, not by job id or cache: the same recording counts once for a version, and again for the next.
+        # Deduplicate by content rather than job ID, so that each recording counts exactly once per version.
         new = {v: await self.evidence.are_new([_digest(job, v) for job, _ in batch]) for v in rollout.versions}
         wanted = [any(flags) for flags in zip(*new.values(), strict=True)]
         fixes: dict[ModelVersion, _Fixes] = {}
@@ -104,13 +104,17 @@ class Accuracy:
             chosen = wanted if version is rollout.primary else new[version]
             fixes[version] = await self._stage.run(partial(self._locate, batch, chosen, version))
             scores = [_score(*fix) for (number, _), fix in fixes[version].items() if new[version][number]]
-            errors_m, covered = [one.error_m for one in scores], [one.covered for one in scores]
+            errors_m, covered = [score.error_m for score in scores], [score.covered for score in scores]
             no_fixes = sum(len(truths) for _, truths in compress(batch, new[version])) - len(scores)
             self.metrics.scored(version.label, errors_m, sum(covered), no_fixes)
             self.performance.record_truths(version.label, list(zip(errors_m, covered, strict=True)), no_fixes)
         if (canary := rollout.canary) is not None and fixes[canary]:
-            theirs = fixes[rollout.primary]
-            pairs = [_pair(theirs[key][0], *ours) for key, ours in fixes[canary].items() if key in theirs]
+            production_fixes = fixes[rollout.primary]
+            pairs = [
+                _pair(production_fixes[key][0], *canary_fix)
+                for key, canary_fix in fixes[canary].items()
+                if key in production_fixes
+            ]
             name = blake3(_scope(canary) + _scope(rollout.primary)).hexdigest(16)
             if reason := await self.evidence.update(name, partial(_judge, pairs)):
                 self.fail(canary, reason)
@@ -120,20 +124,25 @@ class Accuracy:
         self.metrics.truth_jobs.labels("repeated").inc(len(batch) - sum(wanted))
 
     def _locate(self, batch: Sequence[_Waiting], chosen: Sequence[bool], version: ModelVersion) -> _Fixes:
-        """The fixes of the chosen jobs. Those that this version has answered are not computed again."""
+        """Return `version`'s fixes for the chosen jobs, recomputing only the jobs that another version handled."""
         jobs = dict(compress(enumerate(job for job, _ in batch), chosen))
-        others = {number: one for number, one in jobs.items() if one.job.version is not version}
-        again = dict(zip(others, locate_each(list(others.values()), version, self.limits), strict=True))
+        others = {number: computed for number, computed in jobs.items() if computed.job.version is not version}
+        recomputed = dict(zip(others, locate_each(list(others.values()), version, self.limits), strict=True))
         return {
-            (number, index): (result.estimate, stated)
+            (number, index): (result.estimate, annotation)
             for number, job in jobs.items()
-            for index, (result, stated) in enumerate(zip(again.get(number, job.results), batch[number][1], strict=True))
-            if isinstance(result, LocatedSample) and stated.truth is not None
+            for index, (result, annotation) in enumerate(
+                zip(recomputed.get(number, job.results), batch[number][1], strict=True)
+            )
+            if isinstance(result, LocatedSample) and annotation.truth is not None
         }
 
 
 def _judge(pairs: Sequence[Pair], stored: bytes) -> tuple[bytes, str | None]:
-    """Add pairs to the evidence. A verdict clears it, so that a second chance starts afresh."""
+    """Add pairs of fixes to the stored canary comparison. Return the new state and any reason for a rollback.
+
+    A rollback clears the state, so that the comparison starts afresh if the version is tried again.
+    """
     comparison = Comparison(**orjson.loads(stored or b"{}"))
     reason = next(filter(None, map(comparison.observe, pairs)), None)
     return b"" if reason else orjson.dumps(comparison), reason
@@ -143,24 +152,24 @@ def _offset_m(fix: Estimate, truth: Point) -> tuple[float, ...]:
     return tuple(map(float, wgs84_to_enu(fix.latitude_deg, fix.longitude_deg, truth.latitude, truth.longitude)))
 
 
-def _score(fix: Estimate, stated: Annotation) -> Score:
-    """The errors of fix and ground truth are independent, so their covariances add."""
-    assert stated.truth is not None
-    offset = np.array(_offset_m(fix, stated.truth))
-    covariance_m2 = np.array(fix.covariance_m2) + stated.truth_sigma_m**2 * np.eye(2)
+def _score(fix: Estimate, annotation: Annotation) -> Score:
+    """Score a fix against the ground truth. Their errors are independent, so the covariances are added."""
+    assert annotation.truth is not None
+    offset = np.array(_offset_m(fix, annotation.truth))
+    covariance_m2 = np.array(fix.covariance_m2) + annotation.truth_sigma_m**2 * np.eye(2)
     squared = float(offset @ np.linalg.solve(covariance_m2, offset))
     return Score(math.hypot(*offset), squared, math.sqrt(sigma_area_m2(covariance_m2.tolist()) / math.pi))
 
 
-def _pair(production: Estimate, canary: Estimate, stated: Annotation) -> Pair:
-    assert stated.truth is not None
+def _pair(production: Estimate, canary: Estimate, annotation: Annotation) -> Pair:
+    assert annotation.truth is not None
     return Pair(
-        place_m=tuple(earth_centred_m(stated.truth.latitude, stated.truth.longitude).round(2).tolist()),
-        production=_score(production, stated),
-        canary=_score(canary, stated),
-        crossed=_score(canary._replace(covariance_m2=production.covariance_m2), stated).squared,
-        offset_m=_offset_m(production, stated.truth),
-        truth_sigma_m=stated.truth_sigma_m,
+        place_m=tuple(earth_centred_m(annotation.truth.latitude, annotation.truth.longitude).round(2).tolist()),
+        production=_score(production, annotation),
+        canary=_score(canary, annotation),
+        crossed=_score(canary._replace(covariance_m2=production.covariance_m2), annotation).squared,
+        offset_m=_offset_m(production, annotation.truth),
+        truth_sigma_m=annotation.truth_sigma_m,
     )
 
 
@@ -168,13 +177,13 @@ def _scope(version: ModelVersion) -> bytes:
     return orjson.dumps([version.record.name, version.label]) + version.cache_scope
 
 
-def _digest(one: ComputedJob, version: ModelVersion) -> str:
-    recording = one.job.spec.recording
-    parts = _scope(version), one.job.body_digest, recording.describe(), orjson.dumps(recording.ranges)
+def _digest(computed: ComputedJob, version: ModelVersion) -> str:
+    recording = computed.job.spec.recording
+    parts = _scope(version), computed.job.body_digest, recording.describe(), orjson.dumps(recording.ranges)
     return blake3(b"".join(parts)).hexdigest(16)
 
 
-def _size(one: ComputedJob) -> int:
-    """Bytes of memory: as delivered, and once more if the dataset was decompressed or parsed."""
-    delivered, recording = one.job.delivery.dataset, one.job.spec.recording
+def _size(computed: ComputedJob) -> int:
+    """Estimate a job's memory use in bytes, including the decompressed or parsed copy of its dataset."""
+    delivered, recording = computed.job.delivery.dataset, computed.job.spec.recording
     return JOB_BYTES + len(delivered) + (0 if recording.body is delivered else dataset_bytes(recording))

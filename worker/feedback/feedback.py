@@ -1,4 +1,4 @@
-"""Hand settled jobs to the parts that score and keep them."""
+"""Pass finished jobs on for accuracy scoring and for saving as training data."""
 
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass, field
@@ -17,16 +17,16 @@ from worker.feedback.truths import Truths, states_truth, truths_of
 log = structlog.get_logger(__name__)
 
 _MAX_WARNINGS: Final = 100
-"""Publishers whose ignored ground truths are logged, once each. The limit bounds memory and log."""
+"""Maximum number of publishers for which ignored ground truth is logged. It bounds memory use and log size."""
 
 
 @dataclass(frozen=True, slots=True)
 class Feedback:
-    """Sorts the jobs that were answered with a new outcome.
+    """Routes newly finished jobs to accuracy scoring and to the training data store.
 
     Attributes:
-        users: the publishers whose truths count.
-        keeper: None if nothing is kept.
+        users: the publishers whose ground truth is trusted.
+        keeper: saves jobs for retraining, or None if that is disabled.
     """
 
     users: Collection[str]
@@ -35,7 +35,7 @@ class Feedback:
     _warned_about: set[str | None] = field(default_factory=set)
 
     def offer(self, answers: Sequence[Answer]) -> None:
-        """Offer settled jobs; returns at once."""
+        """Queue finished jobs for scoring and saving, without blocking."""
         for answer in answers:
             truths = self._score(answer) if answer.outcome.fresh and states_truth(answer.delivery) else ()
             if self.keeper is None or answer.computed is None:
@@ -48,18 +48,21 @@ class Feedback:
                 self.keeper.offer(KeptJob(recording, truths, answer.outcome.body))
 
     async def close(self) -> None:
-        """Finish writing."""
+        """Flush the jobs that are still waiting to be saved."""
         if self.keeper:
             await self.keeper.close()
 
     def _score(self, answer: Answer) -> Truths:
-        """Have a job with a ground truth scored, or count why it is not. Returns its truths if they count."""
+        """Queue a job for scoring and return its ground truth.
+
+        If the job cannot be scored, count the reason in the metrics and return an empty sequence.
+        """
         metrics, publisher = self.accuracy.metrics, answer.delivery.publisher
         if publisher is None or publisher not in self.users:
             self._ignore(publisher)
             return ()
         tried = answer.computed or answer.failed
-        if tried is None:  # It has expired, for example, which says nothing about a version.
+        if tried is None:  # The job never reached a model, for example because it expired.
             metrics.truth_jobs.labels("no_fix").inc()
             return ()
         if truths := self._truths(tried.job):

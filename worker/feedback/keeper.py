@@ -1,4 +1,4 @@
-"""Write answered jobs to a folder or an object store. What cannot be written is dropped and counted."""
+"""Save finished jobs to a folder or object store for retraining. Jobs that cannot be saved are only counted."""
 
 import asyncio
 import random
@@ -21,18 +21,21 @@ from worker.telemetry.metrics import Metrics
 log = structlog.get_logger(__name__)
 
 _WITHOUT_TRUTH: Final = 0.8
-"""Share of each limit up to which jobs without a truth are kept, so that they never crowd out those with one."""
+"""Fraction of the memory limit and daily quota that jobs without ground truth may use.
+
+The remainder is reserved for jobs with ground truth.
+"""
 _CLOSE_S: Final = 1.0
 
 
 @dataclass(frozen=True, slots=True)
 class KeepPolicy:
-    """What is kept, and where.
+    """Destination and limits for saving jobs as training data.
 
     Attributes:
-        prefix: `file:///folder/` or `s3://bucket/prefix/`.
-        share: of the jobs without a truth.
-        memory_bytes: for jobs that wait to be written.
+        prefix: the destination, `file:///folder/` or `s3://bucket/prefix/`.
+        share: fraction of the jobs without ground truth to save.
+        memory_bytes: memory limit for jobs waiting to be written.
     """
 
     prefix: str
@@ -42,7 +45,7 @@ class KeepPolicy:
 
 
 class Keeper:
-    """Writes in a daemon thread, so that a store that hangs delays neither jobs nor the end of the process."""
+    """Saves jobs in a daemon thread, so that a hanging store delays neither job processing nor shutdown."""
 
     def __init__(self, policy: KeepPolicy, metrics: Metrics) -> None:
         self._policy = policy
@@ -54,11 +57,11 @@ class Keeper:
         self._thread = threading.Thread(target=self._write_all, name="keep", daemon=True)
 
     def draws(self) -> bool:
-        """Whether to keep a job without a truth."""
+        """Decide at random whether to save a job that has no ground truth."""
         return random.random() < self._policy.share  # noqa: S311 - no secret
 
     def offer(self, job: KeptJob) -> None:
-        """Offer a job; returns at once."""
+        """Queue a job for saving without blocking. The job is skipped if the queue's memory limit is reached."""
         if self._taken_bytes - self._done_bytes + _size(job) > _limit(job, self._policy.memory_bytes):
             self._count("over_memory").inc()
             return
@@ -68,7 +71,7 @@ class Keeper:
         self._waiting.put(job)
 
     async def close(self) -> None:
-        """Write what waits, for a moment at most."""
+        """Stop the writer thread, waiting briefly for queued jobs to be written."""
         self._waiting.put(None)
         if self._thread.is_alive():
             await asyncio.to_thread(self._thread.join, _CLOSE_S)
@@ -103,9 +106,10 @@ class Keeper:
 
 
 def try_writing(prefix: str) -> None:
-    """Write where a keeper would, or raise the store's error.
+    """Check that the destination is writable, and raise the store's error if it is not.
 
-    A folder stays as it is. A bucket keeps the empty object `heimdall-doctor`, as workers need no right to delete.
+    A folder is left unchanged. In a bucket, an empty object `heimdall-doctor` remains, because workers need not have
+    permission to delete.
     """
     if not prefix.startswith(FILE):
         S3Store().put(f"{prefix}heimdall-doctor", b"")
@@ -125,7 +129,7 @@ def _path(url: str) -> Path:
 
 
 def _write_files(folder: Path, files: dict[str, bytes]) -> None:
-    """Write all files of a job, or leave none."""
+    """Write all files of a job. If any write fails, remove the files already written."""
     if all((folder / name).exists() for name in files):
         return
     folder.mkdir(parents=True, exist_ok=True)

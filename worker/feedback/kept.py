@@ -1,4 +1,4 @@
-"""The files of a kept job: a SigMF recording with its truths, and its result. Pure."""
+"""Encode a job saved for retraining as files: a SigMF recording with its ground truth, and the JSON result."""
 
 from dataclasses import dataclass
 from typing import Any, Final
@@ -15,22 +15,24 @@ from heimdall.wire.time import format_datetime_ns, parse_datetime_ns
 from worker.feedback.truths import Truths
 
 JOB_BYTES: Final = 16 << 10
-"""The memory that a job takes beside its dataset, roughly."""
+"""Approximate memory overhead of a job in bytes, excluding its dataset."""
 
 
 def dataset_bytes(recording: JobDataset) -> int:
-    """The size of a job's dataset once it is read."""
+    """Return the size in bytes of a job's parsed dataset."""
     body = recording.body
     return len(body) if isinstance(body, bytes) else CF32_BYTES * sum(part.size for part in body)
 
 
 @dataclass(frozen=True, slots=True)
 class KeptJob:
-    """What is kept of a job. The metadata is written anew, so it holds no truth of a publisher who is not trusted.
+    """The parts of a job that are saved for retraining.
+
+    The SigMF metadata is regenerated, so that ground truth from untrusted publishers is never saved.
 
     Attributes:
-        recording: with the sample rate and the time at which it was located.
-        result: JSON, as it was sent.
+        recording: the job's dataset, with the sample rate and capture time that were used to locate it.
+        result: the JSON result that was sent.
     """
 
     recording: JobDataset
@@ -38,7 +40,7 @@ class KeptJob:
     result: bytes
 
     def files(self) -> dict[str, bytes]:
-        """Contents by name, in the order in which to write them: readers look for the metadata, so it comes last."""
+        """Return the file contents by name, in writing order. The metadata comes last because readers look for it."""
         dataset, ranges = self._dataset()
         metadata = orjson.dumps(self._metadata(ranges))
         name = blake3(dataset).update(metadata).hexdigest(16)  # A repeat replaces its first copy.
@@ -61,7 +63,8 @@ class KeptJob:
             "core:extensions": [{"name": EXTENSION_NAME, "version": EXTENSION_VERSION, "optional": False}],
             KEPT: KEPT_VERSION,
             WITHIN: job.within and job.within.model_dump(mode="json", exclude_none=True),
-            "heimdall:receivers": [one.model_dump(mode="json", exclude_none=True) for one in job.receivers] or None,
+            "heimdall:receivers": [receiver.model_dump(mode="json", exclude_none=True) for receiver in job.receivers]
+            or None,
             "heimdall:samples": [{"sample_start": a, "sample_count": n} for a, n in ranges] if job.batch else None,
             "heimdall:transmitter": job.transmitter and job.transmitter.model_dump(mode="json", exclude_none=True),
         }
@@ -74,16 +77,18 @@ class KeptJob:
             {
                 "core:sample_start": start,
                 "core:sample_count": count,
-                TRUTH: stated.truth.model_dump(),
-                **_stated({TRUTH_SIGMA: stated.truth_sigma_m or None}),
+                TRUTH: annotation.truth.model_dump(),
+                **_without_none({TRUTH_SIGMA: annotation.truth_sigma_m or None}),
                 # The fixes of one beacon are not independent.
-                BLOCK: f"{stated.truth.latitude},{stated.truth.longitude}" if stated.block is None else stated.block,
+                BLOCK: f"{annotation.truth.latitude},{annotation.truth.longitude}"
+                if annotation.block is None
+                else annotation.block,
             }
-            for (start, count), stated in sorted(zip(ranges, self.truths, strict=False), key=lambda both: both[0])
-            if stated.truth is not None
+            for (start, count), annotation in sorted(zip(ranges, self.truths, strict=False), key=lambda both: both[0])
+            if annotation.truth is not None
         ]
-        return {"global": _stated(described), "captures": [_stated(capture)], "annotations": annotations}
+        return {"global": _without_none(described), "captures": [_without_none(capture)], "annotations": annotations}
 
 
-def _stated(fields: dict[str, Any]) -> dict[str, Any]:
+def _without_none(fields: dict[str, Any]) -> dict[str, Any]:
     return {name: value for name, value in fields.items() if value is not None}

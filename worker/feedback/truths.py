@@ -1,4 +1,4 @@
-"""Read the true positions that a job states. Pure."""
+"""Read the ground-truth positions attached to a job."""
 
 from collections.abc import Sequence
 from typing import Final
@@ -14,13 +14,13 @@ from worker.batch.admission import AdmittedJob
 from worker.jobs.delivery import Delivery
 
 Truths = Sequence[Annotation]
-"""One for each sample of a job; empty if it has no truth."""
+"""The ground truth of each sample of a job. Empty if the job has none."""
 
 _HEADER: Final[TypeAdapter[Point | None]] = TypeAdapter(Point | None)
 
 
 def states_truth(delivery: Delivery) -> bool:
-    """Whether a job seems to have a ground truth. It parses nothing, because it runs for every job."""
+    """Return whether a job appears to carry ground truth. This runs for every job, so it avoids parsing."""
     if (header := delivery.message.headers.get("truth")) is not None:
         return header not in (NO_TRUTH, NO_TRUTH.encode())
     sigmf = delivery.sigmf or ""
@@ -28,10 +28,10 @@ def states_truth(delivery: Delivery) -> bool:
 
 
 def truths_of(job: AdmittedJob) -> Truths:
-    """The truths in the header `truth`, or else in the annotations.
+    """Return each sample's ground truth, from the `truth` header or else from the SigMF annotations.
 
     Raises:
-        ValueError: a truth is not valid, or a sample has none or several.
+        ValueError: the ground truth is invalid, or a sample does not have exactly one true position.
     """
     delivery, recording = job.delivery, job.spec.recording
     if (header := delivery.message.headers.get("truth")) is not None:
@@ -43,13 +43,13 @@ def truths_of(job: AdmittedJob) -> Truths:
     if delivery.content_type == JSON_CONTENT_TYPE:
         return ()
     annotations = orjson.loads(delivery.sigmf or "{}").get("annotations", ())
-    stated = [Annotation.model_validate(one) for one in annotations if one.get(TRUTH) is not None]
-    return [_of_sample(stated, start, count) for start, count in recording.ranges] if stated else ()
+    truths = [Annotation.model_validate(entry) for entry in annotations if entry.get(TRUTH) is not None]
+    return [_of_sample(truths, start, count) for start, count in recording.ranges] if truths else ()
 
 
-def _of_sample(stated: Sequence[Annotation], start: int, count: int) -> Annotation:
+def _of_sample(truths: Sequence[Annotation], start: int, count: int) -> Annotation:
     sample = SampleRange(sample_start=start, sample_count=count)
-    found = {one.truth: one for one in stated if one.covers(sample)}
-    if len(found) != 1:
-        raise ValueError(f"the sample from {start} on has {len(found)} truths; it must have one")
-    return found.popitem()[1]
+    by_position = {annotation.truth: annotation for annotation in truths if annotation.covers(sample)}
+    if len(by_position) != 1:
+        raise ValueError(f"the sample from {start} on has {len(by_position)} truths; it must have one")
+    return by_position.popitem()[1]

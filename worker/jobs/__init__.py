@@ -1,1 +1,1 @@
-"""Read a job: envelope, metadata, dataset and claims."""
+"""Read incoming jobs: message properties, headers, body, and datasets stored outside the message (claim check)."""

@@ -14,18 +14,18 @@ from heimdall.job_errors import ClaimMismatch, MalformedIq, MalformedMetadata, U
 from heimdall.wire.sigmf import Datatype, DatatypeError
 
 _COMPLEX: Final = {4: "cf32", 8: "cf64"}
-"""Bytes of a component → SigMF datatype."""
+"""SigMF complex float datatypes, keyed by the size in bytes of one I or Q component."""
 _PAIR: Final = 2
 _HEADERS: Final = {(1, 0): npy.read_array_header_1_0, (2, 0): npy.read_array_header_2_0}
 
 
 def joined(datasets: Sequence[bytes], urls: Sequence[str], sigmf: str) -> bytes:
-    """Interleave datasets of one channel each.
+    """Interleave single-channel datasets into one multi-channel dataset.
 
     Args:
-        datasets: in the order of the channels: raw samples of the metadata's datatype, or a `.npy` array of
+        datasets: one dataset per channel. Each is raw samples of the metadata's datatype, or a `.npy` array of
             shape (N,) complex64 or complex128, or (N, 2) int16.
-        urls: of the datasets, for error messages.
+        urls: the URLs of the datasets, for error messages.
         sigmf: the job's header `sigmf`.
 
     Returns:
@@ -65,7 +65,7 @@ def _datatype(sigmf: str, files: int) -> Datatype:
 
 
 def _channel(dataset: bytes, url: str, datatype: Datatype) -> NDArray[np.void]:
-    """The samples of a channel, as opaque values of equal size."""
+    """Return one channel's samples as an array of opaque fixed-size values, without decoding them."""
     if dataset.startswith(npy.MAGIC_PREFIX):
         name, dataset = _array(dataset, url)
         if name != datatype.name:
@@ -78,7 +78,10 @@ def _channel(dataset: bytes, url: str, datatype: Datatype) -> NDArray[np.void]:
 
 
 def _array(dataset: bytes, url: str) -> tuple[str, bytes]:
-    """Return an array's SigMF datatype and its bytes. Allocates nothing based on the (untrusted) header."""
+    """Return the SigMF datatype and sample bytes of a `.npy` file.
+
+    The file's header is untrusted, so no memory is allocated based on it.
+    """
     file = io.BytesIO(dataset)
     try:
         shape, fortran_order, dtype = _HEADERS[npy.read_magic(file)](file)

@@ -1,8 +1,10 @@
-"""Read claimed datasets, only from places that the operator allows. Blocking: run it in a thread.
+"""Read datasets that jobs refer to by URL (claim-check pattern), from allowed locations only.
 
-A reference is untrusted text, so it is compared with the allow-list first. A file is then opened folder by folder,
-without following symbolic links, and an S3 object by its exact key. If a dataset does not match its claim, the error
-says nothing about its content, because the publisher may have guessed another publisher's reference.
+The URL is untrusted, so it is first compared with the operator's allow-list. A file is then opened one folder at a time
+without following symbolic links, and an S3 object is fetched by its exact key. If a dataset does not match its claim,
+the error reveals nothing about its content, because the publisher may have guessed another publisher's URL.
+
+All calls block, so run them in a thread.
 """
 
 import errno
@@ -30,10 +32,13 @@ S3: Final = "s3://"
 FILE: Final = "file://"
 
 _NOT_THERE: Final = frozenset({"NoSuchKey", "NoSuchBucket", "AccessDenied", "403", "404"})
-"""For a missing key, S3 answers 403 if the login may not list the bucket."""
+"""S3 error codes that are treated as a missing object.
+
+S3 returns 403 for a missing key if the user may not list the bucket.
+"""
 _SOURCE: Final = re.compile(r"s3://[a-z0-9][a-z0-9.-]{1,61}[a-z0-9](?:/[^\x00-\x1f\x7f]*)?|file:///[^\x00-\x1f\x7f]+")
 USER: Final = "{user}"
-"""Stands for the publisher, as validated by the broker, in an entry of the allow-list."""
+"""Placeholder in an allow-list entry that is replaced by the publisher's broker-validated user name."""
 _PLAIN_USER: Final = re.compile(r"(?!\.{1,2}$)[A-Za-z0-9._@+-]+")
 _NO_SEGMENTS: Final = ("", ".", "..")
 
@@ -42,10 +47,10 @@ Chunks = Iterator[bytes]
 
 
 class Store(Protocol):
-    """A store that claims may refer to."""
+    """Interface of a storage backend from which external datasets are read."""
 
     def opened(self, url: str) -> AbstractContextManager[tuple[int, Chunks]]:
-        """Open a dataset: its size, and its bytes in chunks.
+        """Open a dataset, and yield its size and an iterator over its bytes in chunks.
 
         Raises:
             ClaimRefused, ClaimMissing, ClaimUnavailable: it cannot be read; the message says why.
@@ -53,15 +58,15 @@ class Store(Protocol):
 
 
 def plain_url(url: str) -> str:
-    """Decode a reference as its store does: paths of files are percent-encoded, keys of S3 are not."""
+    """Percent-decode a `file://` URL. An S3 URL is returned unchanged, because its key is not encoded."""
     return FILE + unquote(url.removeprefix(FILE)) if url.startswith(FILE) else url
 
 
 class FileStore:
-    """Files below folders that the operator allows.
+    """Reads datasets from files inside the allowed folders.
 
     Args:
-        folders: absolute, with a slash at the end. Unlike anything below them, they may be symbolic links.
+        folders: absolute paths with a trailing slash. These may be symbolic links, but nothing inside them may.
     """
 
     def __init__(self, folders: Sequence[str]) -> None:
@@ -69,9 +74,9 @@ class FileStore:
 
     @contextmanager
     def opened(self, url: str) -> Iterator[tuple[int, Chunks]]:
-        """See `Store`."""
+        """Open a file, and yield its size and an iterator over its bytes in chunks."""
         path = plain_url(url).removeprefix(FILE)
-        folder = max((one for one in self._folders if path.startswith(one)), key=len)
+        folder = max((allowed for allowed in self._folders if path.startswith(allowed)), key=len)
         try:
             descriptor = _open_below(folder, path.removeprefix(folder).split("/"))
         except OSError as error:
@@ -86,7 +91,7 @@ class FileStore:
 
 
 def _open_below(folder: str, parts: Sequence[str]) -> int:
-    """Open a file by the parts of its path below a folder. Refuses symbolic links, which could lead out of it."""
+    """Open a file inside `folder` one path component at a time, rejecting symbolic links that could escape it."""
     at = os.open(folder, os.O_RDONLY | os.O_DIRECTORY)
     for index, part in enumerate(parts):
         # A pipe without a writer would block the open for ever.
@@ -116,7 +121,7 @@ def _file_error(url: str, error: OSError) -> Exception:
 
 
 class S3Store:
-    """Objects in S3. boto3 takes credentials, region and endpoint from the worker's environment."""
+    """Reads and writes S3 objects. boto3 takes the credentials, region and endpoint from the environment."""
 
     def __init__(self) -> None:
         self._lock = Lock()
@@ -124,7 +129,7 @@ class S3Store:
 
     @contextmanager
     def opened(self, url: str) -> Iterator[tuple[int, Chunks]]:
-        """See `Store`."""
+        """Open an S3 object, and yield its size and an iterator over its bytes in chunks."""
         bucket, _, key = url.removeprefix(S3).partition("/")
         try:
             answer = self._connected().get_object(Bucket=bucket, Key=key)
@@ -177,7 +182,7 @@ def _s3_error(url: str, error: Exception) -> Exception:
 
 
 def source_prefix(text: str) -> str:
-    """Normalise an entry of the allow-list: it ends with a slash, so that `iq` does not allow `iq-secret`.
+    """Validate an allow-list entry and add a trailing slash, so that `iq` does not also allow `iq-secret`.
 
     Raises:
         ValueError: it is neither `s3://bucket[/prefix]` nor `file:///folder`.
@@ -192,12 +197,12 @@ def source_prefix(text: str) -> str:
 
 @dataclass(frozen=True, slots=True)
 class ClaimStores:
-    """The allow-list, with the stores that it refers to.
+    """The allow-list of dataset locations, and the storage backends that read from them.
 
     Attributes:
-        prefixes: from `source_prefix`, without percent-encoding.
-        stores: scheme → store.
-        immutable: prefixes below which files never change, so that a URL alone identifies a dataset.
+        prefixes: the allowed URL prefixes, normalised by `source_prefix` and percent-decoded.
+        stores: the backend for each URL scheme.
+        immutable: prefixes under which files never change, so that a URL alone identifies a dataset.
     """
 
     prefixes: tuple[str, ...]
@@ -216,7 +221,7 @@ class ClaimStores:
         )
 
     def check_claim(self, claim: Claim, user: str | None) -> None:
-        """Check a claim's reference, and that it gives size and digest unless the dataset can never change.
+        """Check that a claim's URL is allowed, and that it has a size and digest unless the location is immutable.
 
         Raises:
             ClaimRefused: the reference is not allowed, or size and digest are missing.
@@ -229,14 +234,14 @@ class ClaimStores:
             )
 
     def sized(self, claim: Claim, user: str | None) -> Claim:
-        """Add the dataset's size to a claim that does not give it. Raises the same errors as `read`."""
+        """Return the claim with its size, querying the store if it is missing. Raises the same errors as `read`."""
         if claim.size is not None:
             return claim
         with self.check(claim.url, user).opened(claim.url) as (size, _):
             return claim.model_copy(update={"size": size})
 
     def check(self, url: str, user: str | None) -> Store:
-        """Return the store for a reference, without accessing it.
+        """Check a URL against the allow-list and return its storage backend, without any I/O.
 
         Args:
             user: the publisher, as validated by the broker; None if unknown.
@@ -254,12 +259,12 @@ class ClaimStores:
         return self.stores[scheme]
 
     def read(self, claim: Claim, user: str | None, ends: float) -> bytes:
-        """Read a claim's dataset.
+        """Read the dataset that a claim refers to, and verify its size and digest.
 
         Args:
-            claim: with a size, which was checked against the limit.
-            user: the publisher; see `check`.
-            ends: time at which to give up, monotonic seconds.
+            claim: the claim, whose size must be set and already checked against the limit.
+            user: the publisher as validated by the broker, or None if unknown.
+            ends: deadline on the monotonic clock, in seconds.
 
         Raises:
             ClaimRefused, ClaimMissing, ClaimMismatch, ClaimUnavailable: it cannot be read; the message says why.
@@ -271,7 +276,10 @@ class ClaimStores:
 
 
 def _of_user(prefixes: Sequence[str], user: str | None) -> tuple[str, ...]:
-    """The prefixes for one publisher. A user name with a slash could lead to another publisher's datasets."""
+    """Return the prefixes with `{user}` replaced by the publisher's name.
+
+    Per-user prefixes are omitted if the name is missing or unsafe. A slash in it could reach another user's datasets.
+    """
     known = user is not None and _PLAIN_USER.fullmatch(user) is not None
     return tuple(prefix.replace(USER, user or "") for prefix in prefixes if known or f"/{USER}/" not in prefix)
 
@@ -291,6 +299,9 @@ def _verified(claim: Claim, size: int, chunks: Chunks, ends: float) -> bytes:
 
 
 def _mismatch(claim: Claim) -> ClaimMismatch:
-    """The same message for a wrong size and a wrong digest, so that guessing reveals neither."""
+    """Build the error for a dataset that does not match its claim.
+
+    A wrong size and a wrong digest give the same message, so that a publisher cannot discover either by guessing.
+    """
     known = f" with the SHA-256 {claim.sha256}" if claim.sha256 else ""
     return ClaimMismatch(f"{claim.url} does not match its claim of {claim.size} bytes{known}")

@@ -1,4 +1,4 @@
-"""Fetch claimed datasets, before their jobs join a micro-batch.
+"""Fetch datasets that are stored outside the message (claim-check pattern) before their jobs are batched.
 
 A store may be slow, so no other job waits for a fetch. Each dataset counts against a memory budget until its job
 leaves the worker. If the budget is used up, further claims wait.
@@ -28,14 +28,17 @@ log = structlog.get_logger(__name__)
 
 FETCHES_AT_ONCE: Final = 4
 _MARGIN_S: Final = 1.0
-"""Time for the thread to give up by itself, with a better message. It cannot while a call to the store blocks it."""
+"""Extra time added to the fetch timeout, so that the fetching thread normally times out first.
+
+The thread gives a more precise error message, but cannot time out while it is blocked in a call to the store.
+"""
 
 
 Value = TypeVar("Value")
 
 
 class Claims:
-    """Fetches the datasets of jobs with a claim.
+    """Fetches the external datasets that jobs refer to, in the background and within a memory budget.
 
     Args:
         stores: the allow-list.
@@ -54,16 +57,18 @@ class Claims:
         self._thread_free = asyncio.Semaphore(FETCHES_AT_ONCE)
         self._tasks: dict[asyncio.Task[None], Delivery] = {}
         self.progress_at = time.monotonic()
-        """When a store last answered, or a fetch ended or began after a pause, monotonic seconds.
+        """Monotonic time of the last progress in fetching, for the liveness check.
 
-        Used by the liveness check.
+        It is updated when a store replies, when a fetch ends, and when a fetch starts after an idle period.
         """
 
     def take(self, delivery: Delivery, put: Callable[[Delivery], None]) -> None:
-        """Pass a job on: at once, or when its dataset is fetched. Never blocks, never raises.
+        """Pass a job to `put`, after fetching its external dataset in the background if it has one.
+
+        This method never blocks or raises.
 
         Args:
-            put: takes the job, with `fetched` or `error` if it has a claim.
+            put: receives the job. For a job with a claim, either `fetched` or `error` is set.
         """
         header = delivery.headers.claim
         if header is None or delivery.error is not None:
@@ -76,12 +81,12 @@ class Claims:
         task.add_done_callback(lambda done: self._tasks.pop(done, None))
 
     async def drain(self) -> None:
-        """Wait until all jobs are passed on. No others may be taken meanwhile."""
+        """Wait until all fetches have finished. No new jobs may be added meanwhile."""
         while self._tasks:
             await asyncio.wait(set(self._tasks))
 
     def withdraw(self) -> list[Delivery]:
-        """Cancel all fetches, and return their jobs, so that they can be released."""
+        """Cancel all fetches and return their jobs, so that the caller can requeue them."""
         withdrawn = list(self._tasks.values())
         for task in self._tasks:
             task.cancel()
@@ -93,7 +98,7 @@ class Claims:
             threads.shutdown(wait=False, cancel_futures=True)
 
     def forget(self, deliveries: Iterable[Delivery]) -> None:
-        """Free the memory of the datasets of jobs that were passed on, and have left the worker."""
+        """Release the memory reserved for these jobs' datasets, once the worker is done with the jobs."""
         if self._budget.used:
             self._budget.give(sum(len(delivery.fetched or b"") for delivery in deliveries))
 
@@ -110,7 +115,7 @@ class Claims:
         put(delivery)
 
     async def _fetch(self, delivery: Delivery, header: ClaimHeader) -> bytes:
-        """Fetch the dataset. Its length stays reserved in the budget."""
+        """Fetch a job's dataset. Its size stays reserved in the memory budget until `forget` is called."""
         claims = claims_of(header)
         self._check(delivery, claims)
         if any(claim.size is None for claim in claims):
@@ -158,7 +163,7 @@ class Claims:
         self.progress_at = time.monotonic()
 
     def _check(self, delivery: Delivery, claims: Sequence[Claim]) -> None:
-        """Check everything that does not need the store."""
+        """Validate a job's claims as far as is possible without contacting the store."""
         if delivery.content_type != SIGMF_CONTENT_TYPE or delivery.message.body:
             raise MalformedEnvelope(
                 f"a claim replaces the body of a SigMF Recording: content_type must be {SIGMF_CONTENT_TYPE}, and the "
@@ -173,7 +178,7 @@ class Claims:
         self._size(claims)
 
     def _size(self, claims: Sequence[Claim]) -> int:
-        """Total size of the datasets, as far as it is known."""
+        """Return the sum of the known dataset sizes. Raise `TooLarge` if it exceeds the limit."""
         size = sum(claim.size or 0 for claim in claims)
         if size > self._max_bytes:
             detail = f"the claim is for {size} bytes; the limit is {self._max_bytes}"

@@ -1,4 +1,4 @@
-"""A delivered job, whose message properties and headers are checked without reading the body."""
+"""Validate a delivered job's message properties and headers, without reading its body."""
 
 import math
 import re
@@ -31,19 +31,22 @@ from worker.jobs.reply_to import refuse_reply_to
 
 _SUSPICIOUS_DELIVERIES: Final = 2
 _JSON_WEIGHT: Final = 8
-"""Reading a byte of JSON takes this many times as long as reading a byte of IQ."""
+"""Cost of parsing a byte of JSON, relative to a byte of binary IQ."""
 _DEFAULTS: Final = JobHeaders()
 _LARGEST_SINGLE: Final = 3.4028234e38
 _EXACT_SINGLE: Final = 2**24
-"""Integers above this are rounded in single precision."""
+"""Limit up to which float32 represents every integer exactly."""
 _HALF_STEP: Final = 2**28
-"""Half the distance of single-precision numbers, in units of that of double-precision numbers."""
+"""Half a float32 ULP, expressed in float64 ULPs."""
 _UUID_URN: Final = re.compile(r"urn:uuid:[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}", re.ASCII)
 # How RabbitMQ marks AMQP 1.0 messages that AMQP 0-9-1 cannot express: by their `type`, and by a header.
 _AMQP_1_0: Final = "amqp-1.0"
 _BINARY_MESSAGE_ID: Final = "x-message-id"
 _READ: Final = frozenset(JOB_HEADERS) - {"truth", TRUTH_SIGMA_HEADER, *LENIENT_HEADERS}
-"""The headers that can fail a job. The ground truth is read after the job is answered."""
+"""Headers that are validated strictly, so that an invalid value fails the job.
+
+The ground-truth headers are excluded, because they are read only after the reply is sent.
+"""
 _METADATA: Final = frozenset({"sigmf"})
 
 
@@ -62,15 +65,15 @@ class Delivery:
     """A job as the broker delivered it.
 
     Attributes:
-        session: only the AMQP session that delivered the message can settle it.
-        job_id: None if the message has no valid id.
-        reply_to: None if the message has none, or if it was refused.
+        session: the AMQP session that delivered the message. No other session can acknowledge it.
+        job_id: the job ID, or None if the message has no valid ID.
+        reply_to: the reply address, or None if it is missing or was rejected.
         content_type: media type of the body.
-        headers: defaults if they are not valid.
-        error: what is wrong with the envelope or the claim, or None.
+        headers: the parsed job headers, or the defaults if they are invalid.
+        error: the error found in the envelope or while fetching the dataset, if any.
         max_body_bytes: maximum size of the decompressed body.
-        received: time of delivery, monotonic seconds.
-        fetched: the dataset that the job's claim refers to, once it is fetched.
+        received: monotonic time of delivery, in seconds.
+        fetched: the external dataset that the job's claim refers to, once it has been fetched.
     """
 
     session: AmqpSession
@@ -86,17 +89,17 @@ class Delivery:
 
     @property
     def open(self) -> bool:
-        """Whether the job is not settled yet."""
+        """Whether the message has been neither acknowledged nor requeued."""
         return self.session.holds(self.message)
 
     @property
     def held(self) -> bool:
-        """Whether the job is not settled yet, and its session can still settle it."""
+        """Whether the message is unacknowledged and its AMQP session is still alive."""
         return self.session.holds(self.message) and not self.session.lost.is_set()
 
     @property
     def suspect(self) -> bool:
-        """Whether the message was delivered at least twice before. It may have crashed a worker, so it runs alone."""
+        """Whether this is a suspected poison message, meaning that it was delivered at least twice before."""
         return self.message.redelivered and earlier_deliveries(self.message) >= _SUSPICIOUS_DELIVERIES
 
     @property
@@ -112,7 +115,7 @@ class Delivery:
 
     @property
     def dataset(self) -> bytes:
-        """The message's body, or the dataset that was fetched for its claim."""
+        """The message body, or the fetched data if the job refers to an external dataset."""
         return self.message.body if self.fetched is None else self.fetched
 
     @property
@@ -129,7 +132,7 @@ class Delivery:
         return len(self.dataset) * (_JSON_WEIGHT if self.content_type == JSON_CONTENT_TYPE else 1)
 
     def expiry(self, now_ms: float) -> Expired | None:
-        """The error of a job whose deadline has passed at this Unix time."""
+        """Return an `Expired` error if the job's deadline has passed at Unix time `now_ms`, or else None."""
         deadline_ms = self.headers.deadline_ms
         if deadline_ms is None or now_ms <= deadline_ms:
             return None
@@ -141,7 +144,7 @@ class Delivery:
         return Expired(detail, [ProblemError(detail=clock, pointer="deadline_ms", expected=int(now_ms))])
 
     def decompressed(self) -> tuple[bytes, JobError | None]:
-        """The message's body without its compression. If the job has an error, the body as it is, and the error."""
+        """Return the decompressed body and the job's error, if any. On error, the body is returned unchanged."""
         body = self.message.body
         if self.error is not None or self.message.content_encoding is None:
             return body, self.error
@@ -153,7 +156,7 @@ class Delivery:
 
 
 def read_delivery(session: AmqpSession, message: Message, max_body_bytes: int) -> Delivery:
-    """Check a message without reading its body. Never raises: what is wrong becomes the delivery's `error`."""
+    """Validate a message's properties and headers. Errors are stored in `Delivery.error` instead of raised."""
     job_id = _job_id(message)
     headers, error = _read_envelope(message, job_id, max_body_bytes)
     refused = refuse_reply_to(message.reply_to, message.user_id)
@@ -164,7 +167,10 @@ def read_delivery(session: AmqpSession, message: Message, max_body_bytes: int) -
 
 
 def _why_late(published: datetime | None, deadline_ms: int, delivered_ms: float) -> str:
-    """Why a job arrived after its deadline. A worker cannot tell time in the queue from a slow clock."""
+    """Return text that explains why a job arrived after its deadline.
+
+    The worker cannot distinguish a long wait in the queue from a slow publisher clock, so the text may name both.
+    """
     if published is None:
         return ", and before it arrived: the publisher's clock is behind the worker's, or the job waited in the queue"
     published_ms = 1000 * published.timestamp()
@@ -177,7 +183,10 @@ def _why_late(published: datetime | None, deadline_ms: int, delivered_ms: float)
 
 
 def _read_envelope(message: Message, job_id: str | None, max_body_bytes: int) -> tuple[JobHeaders, JobError | None]:
-    """The headers (defaults if they are not valid), and what is wrong with them, the properties or the body's size."""
+    """Validate the properties, headers and body size. Return the parsed headers and the error, if any.
+
+    Default headers are returned if validation fails before the headers are parsed.
+    """
     headers = _DEFAULTS
     try:
         _check_properties(message, job_id)
@@ -195,7 +204,10 @@ def _read_envelope(message: Message, job_id: str | None, max_body_bytes: int) ->
 
 
 def _job_id(message: Message) -> str | None:
-    """The job id; None if not valid. RabbitMQ writes UUIDs of AMQP 1.0 as `urn:uuid:…`, which is removed."""
+    """Return the message's job ID, or None if it is invalid.
+
+    The `urn:uuid:` prefix that RabbitMQ adds to AMQP 1.0 UUIDs is removed.
+    """
     message_id = message.message_id or ""
     if JOB_ID.fullmatch(message_id):
         return message_id
@@ -203,7 +215,7 @@ def _job_id(message: Message) -> str | None:
 
 
 def earlier_deliveries(message: Message) -> int:
-    """How often the broker delivered a message before; 1 if it does not count."""
+    """Return the number of earlier deliveries of a message. A redelivery without a count header counts as 1."""
     # On a first delivery, the header could only come from the publisher.
     count = message.headers.get("x-delivery-count", 1) if message.redelivered else 0
     return count if isinstance(count, int) else 0
@@ -240,13 +252,13 @@ def _read_headers(raw: dict[str, Any]) -> JobHeaders:
     claim = values.get("claim")
     if isinstance(claim, str) and len(claim.encode(errors="replace")) > MAX_CLAIM_HEADER_BYTES:
         raise TooLarge(f"the header `claim` is longer than {MAX_CLAIM_HEADER_BYTES} bytes")
-    if values.keys() == _METADATA and isinstance(sigmf, str):  # It is read where the job is.
+    if values.keys() == _METADATA and isinstance(sigmf, str):  # The metadata is parsed later, with the body.
         return _DEFAULTS
     return _validated(values)
 
 
 def _lenient_headers(raw: dict[str, Any]) -> dict[str, Any]:
-    """Those of `LENIENT_HEADERS` that parse, and under `unparsed` a warning for each of the others."""
+    """Parse the headers in `LENIENT_HEADERS`. Each invalid header becomes a warning under the key `unparsed`."""
     values: dict[str, Any] = {"unparsed": []}
     for name in filter(raw.__contains__, LENIENT_HEADERS):
         try:
@@ -281,10 +293,10 @@ def _plain(name: str, value: Any) -> Any:
 
 
 def _unrounded(value: float) -> float:
-    """Undo the rounding to single precision, if there was one.
+    """Undo the rounding of a header value that was sent as float32.
 
-    A short decimal such as 0.9 is restored. A large integer, which can only be a deadline, is lost: the result is the
-    latest value that it may have had, so that no job expires early.
+    A short decimal such as 0.9 is restored exactly. A large value can only be a deadline, and cannot be restored. It is
+    rounded up to the latest time that it could have been, so that no job expires early.
     """
     if not abs(value) <= _LARGEST_SINGLE or struct.unpack("f", struct.pack("f", value))[0] != value:
         return value

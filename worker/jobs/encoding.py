@@ -1,4 +1,4 @@
-"""How a body is written: its media type, and its compression, which is undone up to a size limit."""
+"""Normalise a job's content type, and decompress its body within a size limit."""
 
 import re
 import zlib
@@ -10,13 +10,13 @@ from heimdall.wire.problems import ProblemError
 
 TYPES: Final = (SIGMF_CONTENT_TYPE, JSON_CONTENT_TYPE)
 _UTF_8: Final = re.compile(rf'{JSON_CONTENT_TYPE}\s*;\s*charset\s*=\s*("?)utf-?8\1\s*;?', re.ASCII | re.IGNORECASE)
-"""HTTP libraries add the charset, although JSON is always UTF-8."""
+"""Matches the JSON content type with the redundant UTF-8 charset parameter that HTTP libraries add."""
 GZIP: Final = "gzip"
 DEFLATE: Final = "deflate"
 PLAIN: Final = frozenset(
     {"", "identity", "binary", "7bit", "8bit", "utf-8", "utf8", "ascii", "us-ascii", "latin-1", "latin1", "iso-8859-1"}
 )
-"""Values that mean "not compressed". Some libraries, such as Kombu, put a character set there."""
+"""`content_encoding` values that mean "not compressed". Some libraries, such as Kombu, send a character set."""
 _GZIP_BITS: Final = 31
 _ZLIB_BITS: Final = 15
 _RAW_BITS: Final = -15
@@ -24,7 +24,7 @@ _ZLIB_METHOD: Final = 8
 
 
 def media_type(content_type: str | None) -> str:
-    """Return one of `TYPES`, or the value unchanged if it is none of them."""
+    """Normalise a content type to its spelling in `TYPES`. An unsupported type is returned unchanged."""
     if content_type in TYPES:
         return content_type
     text = content_type or ""
@@ -50,10 +50,10 @@ def encoding_of(content_encoding: str | None) -> str | None:
 
 
 def decode_body(body: bytes, encoding: str, limit: int) -> bytes:
-    """Decompress a body, to at most one byte more than the limit.
+    """Decompress a body, stopping as soon as the output exceeds `limit`.
 
     Args:
-        body: as received.
+        body: the compressed bytes.
         encoding: `gzip` (RFC 1952, one member) or `deflate` (RFC 1950, or RFC 1951 without its header).
         limit: maximum decompressed size, bytes.
 

@@ -7,7 +7,7 @@ from contextlib import asynccontextmanager
 
 
 class MemoryBudget:
-    """A budget of bytes. Requests that do not fit wait, and are granted in order."""
+    """A semaphore that counts bytes. Requests wait until they fit, and are granted in arrival order."""
 
     def __init__(self, limit: int) -> None:
         self.limit = limit
@@ -46,7 +46,7 @@ class MemoryBudget:
             raise
 
     def give(self, size: int) -> None:
-        """Return reserved memory."""
+        """Release reserved memory, and wake the waiting requests that now fit."""
         self.used -= size
         while self._waiting and (self._waiting[0][1].cancelled() or self.used + self._waiting[0][0] <= self.limit):
             wanted, turn = self._waiting.popleft()

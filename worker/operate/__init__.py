@@ -1,1 +1,1 @@
-"""The operator's interface to a worker: control commands, health checks, HTTP pages."""
+"""The operator's interface to a worker: control commands, health checks and HTTP endpoints."""

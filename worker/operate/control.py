@@ -1,4 +1,4 @@
-"""Commands from operators. Each worker checks the sender, then the command, and replies for itself."""
+"""Handle operators' control commands. Each worker authorises the sender, runs the command and sends a reply."""
 
 import asyncio
 from collections import OrderedDict
@@ -48,7 +48,7 @@ _NO_USER: Final = (
 
 
 async def bind_control_queue(channel: AbstractChannel, instance: str) -> AbstractQueue:
-    """Declare an exclusive queue that receives the commands to one worker and those to all workers.
+    """Declare an exclusive queue that receives commands addressed to this worker or to all workers.
 
     Raises:
         aiormq.exceptions.AMQPError, TimeoutError: the broker refuses or does not answer.
@@ -71,7 +71,7 @@ class Control:
         models: the model versions that serve.
     """
 
-    def __init__(  # noqa: PLR0913, PLR0917 - its parts
+    def __init__(  # noqa: PLR0913, PLR0917 - one argument per collaborator
         self,
         instance: str,
         users: tuple[str, ...],
@@ -92,7 +92,7 @@ class Control:
         self._replies: OrderedDict[str, asyncio.Future[CommandReply]] = OrderedDict()
 
     async def listen(self, session: AmqpSession) -> None:
-        """Receive commands in this session, on a queue that is deleted with it."""
+        """Start consuming commands from a temporary queue that lasts as long as the session."""
         queue = await bind_control_queue(session.control, self._instance)
         session.recurring.append(_binding(queue.name, self._instance))
 
@@ -106,8 +106,8 @@ class Control:
 
     async def close(self) -> None:
         """Cancel running commands."""
-        carried_out = (reply for reply in self._replies.values() if not reply.done())
-        under_way: list[asyncio.Future[Any]] = [*self._tasks, *carried_out]
+        unfinished = (reply for reply in self._replies.values() if not reply.done())
+        under_way: list[asyncio.Future[Any]] = [*self._tasks, *unfinished]
         for future in under_way:
             future.cancel()
         await asyncio.gather(*under_way, return_exceptions=True)

@@ -1,4 +1,4 @@
-"""Whether a worker takes jobs, and its health checks: alive, ready, started."""
+"""Track whether the worker can accept jobs, and implement its liveness, readiness and startup probes."""
 
 import asyncio
 import time
@@ -17,21 +17,23 @@ OBSTACLES: Final = {
     "paused": "paused by an operator",
     "fleet_paused": "the fleet is paused by an operator",
 }
-"""Each reason, with the text shown to operators."""
+"""Readiness blockers: the reasons why a worker may stop consuming, with the text that operators see."""
 DISCONNECTED: Final = "no connection to RabbitMQ"
 
 LOOP_TIMEOUT_S: Final = 15.0
 
 
 class Readiness:
-    """Opens and closes the flow of jobs. It is closed until a model serves and the store is up.
+    """Pauses and resumes job consumption as the model, Redis and the operator's commands require.
+
+    Consumption starts only when a model is loaded and Redis is up.
 
     Args:
-        before_first: called once, before the first job can be taken.
+        before_first: called once, before the first job can be consumed.
 
     Attributes:
-        started: whether the worker was ever ready, or kept from it only by a pause.
-        cleared_at: when a reason to stop was last removed, monotonic seconds.
+        started: whether the worker has ever been ready, disregarding pauses.
+        cleared_at: monotonic time at which a readiness blocker was last cleared.
     """
 
     def __init__(self, before_first: Callable[[], None] = lambda: None) -> None:
@@ -41,30 +43,30 @@ class Readiness:
         self._before_first: Callable[[], None] | None = before_first
 
     def on_serving(self) -> None:
-        """Called when a valid model serves."""
+        """Record that a valid model is loaded and serving."""
         if self._before_first is not None:
             self._before_first()
             self._before_first = None
-        self._set("model", stands=False)
+        self._set_blocker("model", active=False)
 
     def on_production_failed(self) -> None:
-        """Called when production is at fault. No jobs are taken until another version serves."""
+        """Stop consuming jobs because the production model has failed, until another version replaces it."""
         self.flow.stop("model")
 
     def on_store(self, up: bool) -> None:  # noqa: FBT001 - the only argument of a callback
-        """Called when Redis accepts writes, or no longer does."""
-        self._set("store", stands=not up)
+        """Record whether Redis accepts writes."""
+        self._set_blocker("store", active=not up)
 
     def on_registry(self, paused: str | None) -> None:
-        """Called after each look at the registry, with who paused the fleet, or None."""
-        self._set("fleet_paused", stands=paused is not None)
+        """Apply the fleet's pause tag after a registry poll. `paused` is None if the fleet is not paused."""
+        self._set_blocker("fleet_paused", active=paused is not None)
 
     def pause_fleet(self) -> None:
-        """Stop taking jobs until the next look at the registry, which confirms or ends the pause."""
+        """Pause for a fleet-wide command. The next registry poll confirms or lifts the pause."""
         self.flow.stop("fleet_paused")
 
     def on_stopping(self) -> None:
-        """Called when the worker stops."""
+        """Stop consuming jobs because the worker is shutting down."""
         self.flow.stop("draining")
 
     def pause(self) -> None:
@@ -77,31 +79,31 @@ class Readiness:
 
     @property
     def fleet_paused(self) -> bool:
-        """Whether the fleet was paused at the last look at the registry."""
+        """Whether a fleet-wide pause is in effect."""
         return "fleet_paused" in self.flow.reasons
 
     @property
     def can_compute(self) -> bool:
-        """Whether held jobs can be completed."""
+        """Whether a model and Redis are both available, so that jobs already received can finish."""
         return not {"model", "store"} & set(self.flow.reasons)
 
     def obstacles(self, *, connected: bool, consuming: bool) -> list[str]:
-        """Why no jobs are taken; empty if they are.
+        """Return the reasons why the worker is not consuming jobs, or an empty list if it is ready.
 
         Args:
             connected: whether there is a session with RabbitMQ.
             consuming: whether the session consumes.
         """
-        found = [OBSTACLES[reason] for reason in self.flow.reasons]
+        blockers = [OBSTACLES[reason] for reason in self.flow.reasons]
         if not connected:
-            found.append(DISCONNECTED)
-        elif not found and not consuming:
-            found.append("about to consume")
-        self.started = self.started or set(found) <= {OBSTACLES["paused"], OBSTACLES["fleet_paused"]}
-        return found
+            blockers.append(DISCONNECTED)
+        elif not blockers and not consuming:
+            blockers.append("about to consume")
+        self.started = self.started or set(blockers) <= {OBSTACLES["paused"], OBSTACLES["fleet_paused"]}
+        return blockers
 
-    def _set(self, reason: str, *, stands: bool) -> None:
-        if stands:
+    def _set_blocker(self, reason: str, *, active: bool) -> None:
+        if active:
             self.flow.stop(reason)
         elif reason in self.flow.reasons:
             self.cleared_at = time.monotonic()
@@ -109,7 +111,9 @@ class Readiness:
 
 
 class LoopBeat:
-    """A task that sleeps, and measures how late it wakes up: what blocks the event loop also delays heartbeats.
+    """Measures event loop lag by sleeping and recording how late it wakes up.
+
+    The lag matters because a blocked event loop also delays AMQP heartbeats.
 
     Args:
         histogram: observes the lag, seconds.
@@ -133,16 +137,16 @@ class LoopBeat:
 
 @dataclass(frozen=True, slots=True)
 class Probes:
-    """The sources of the health checks, queried at each check.
+    """The liveness, readiness and startup probes, computed from callbacks at each request.
 
     Attributes:
-        loop_beat_at: when the event loop last ran its heartbeat, monotonic seconds.
-        progress_at: when a batch last made progress, monotonic seconds.
-        busy: whether there is work that no external problem prevents from making progress.
-        obstacles: why no jobs are taken; empty if they are.
-        troubles: cause of each obstacle, if known.
-        started: whether the worker was ever ready, or kept from it only by a pause.
-        live_timeout_s: time without progress after which a busy worker counts as stuck, seconds.
+        loop_beat_at: monotonic time at which the event loop last ran its heartbeat.
+        progress_at: monotonic time at which a batch last made progress.
+        busy: whether the worker has jobs that are not blocked by an external problem.
+        obstacles: the current readiness blockers. Empty if the worker is ready.
+        troubles: the last error behind each readiness blocker, where known.
+        started: whether the worker has ever been ready, disregarding pauses.
+        live_timeout_s: seconds without progress after which a busy worker counts as stuck.
     """
 
     loop_beat_at: Callable[[], float]
@@ -154,7 +158,7 @@ class Probes:
     live_timeout_s: float
 
     def live(self) -> list[str]:
-        """Why the process should be restarted; empty if it is alive. Never because of a dependency."""
+        """Return the reasons to restart the process, if any. An unavailable dependency is never such a reason."""
         now = time.monotonic()
         problems = []
         if now - self.loop_beat_at() > LOOP_TIMEOUT_S:
@@ -164,11 +168,11 @@ class Probes:
         return problems
 
     def ready(self) -> list[str]:
-        """Why no jobs are taken; empty if they are."""
-        troubles = self.troubles()
-        return [": ".join(filter(None, (obstacle, troubles.get(obstacle)))) for obstacle in self.obstacles()]
+        """Return each readiness blocker with its last error, or an empty list if the worker is ready."""
+        last_errors = self.troubles()
+        return [": ".join(filter(None, (obstacle, last_errors.get(obstacle)))) for obstacle in self.obstacles()]
 
     def startup(self) -> list[str]:
-        """Why the start is not complete; empty if it is."""
+        """Return the reasons why start-up has not finished, or an empty list if it has."""
         problems = self.ready()  # Asked first, because a worker that is ready now has started.
         return [] if self.started() else ["starting", *problems]

@@ -19,11 +19,11 @@ log = structlog.get_logger(__name__)
 
 ContentT = TypeVar("ContentT")
 Renderer = Callable[[], ContentT | Awaitable[ContentT]]
-"""Returns the content of a page, directly or as an awaitable."""
+"""Callable that returns an endpoint's content, directly or as an awaitable."""
 Pages = dict[str, Renderer[Any]]
 
 MAX_CONNECTIONS: Final = 64
-"""Beyond this, the oldest connection is closed, so that a health check always gets through."""
+"""Maximum number of open connections. The oldest is closed to make room, so health checks always get through."""
 CONNECTION_S: Final = 10.0
 """Maximum duration of a connection, seconds.
 
@@ -36,23 +36,23 @@ _PAUSE_S: Final = 0.1
 
 
 class Rendered(Protocol):
-    """Metrics of one or several processes."""
+    """Interface of a source of Prometheus metrics, for one or several processes."""
 
     def render(self) -> bytes | Awaitable[bytes]:
-        """Metrics in the Prometheus text format."""
+        """Return the metrics in the Prometheus text format."""
 
 
 class Checks(Protocol):
     """Health checks of one or several processes. Each returns a list of problems."""
 
     def live(self) -> list[str] | Awaitable[list[str]]:
-        """Why the process should be restarted."""
+        """Return the reasons why the process should be restarted, if any."""
 
     def ready(self) -> list[str] | Awaitable[list[str]]:
-        """Why no jobs are taken."""
+        """Return the reasons why the worker is not consuming jobs, if any."""
 
     def startup(self) -> list[str] | Awaitable[list[str]]:
-        """Why the start is not complete."""
+        """Return the reasons why start-up has not finished, if any."""
 
 
 class HttpServer:
@@ -94,12 +94,15 @@ class HttpServer:
                 f"HEIMDALL_HTTP_HOST {host!r}, HEIMDALL_HTTP_PORT {port}: {error}; "
                 "they must be an address of this machine and a free port"
             ) from error
-        found = int(self._server.sockets[0].getsockname()[1])
-        log.info("http.listening", host=host, port=found)
-        return found
+        bound_port = int(self._server.sockets[0].getsockname()[1])
+        log.info("http.listening", host=host, port=bound_port)
+        return bound_port
 
     async def _listen(self, host: str, port: int) -> asyncio.Server:
-        """Listen once the port is free: after a restart, a child of the previous process may hold it for a moment."""
+        """Bind the port, retrying briefly if it is in use.
+
+        After a restart, a child of the previous process may hold the port for a moment.
+        """
         deadline = time.monotonic() + _RELEASED_S
         while True:
             try:
@@ -132,7 +135,7 @@ class HttpServer:
 
 
 class _LimitedConnection(asyncio.Protocol):
-    """A client's connection with a time limit. Everything else is passed to aiohttp's handler.
+    """Wrapper around aiohttp's protocol that limits the lifetime and the number of connections.
 
     aiohttp itself waits indefinitely for a request, and accepts any number of connections.
 
@@ -207,5 +210,5 @@ def _page(page: Renderer[Any]) -> Callable[[web.Request], Any]:
 
 
 async def _rendered(render: Renderer[ContentT]) -> ContentT:
-    found = render()
-    return await found if isawaitable(found) else found
+    content = render()
+    return await content if isawaitable(content) else content

@@ -1,4 +1,4 @@
-"""The actions of control commands, and the state that health checks report."""
+"""Implement the control commands (reload, pause, drain and so on), and report the worker's state."""
 
 import asyncio
 import random
@@ -13,19 +13,22 @@ from worker.operate.health import Readiness
 from worker.rollout.swap import Swapper
 
 LOOK_S: Final = 5.0
-"""Time that a pause waits for a look at the registry, seconds. While a version is loading, a look can take minutes."""
+"""Maximum time in seconds that a pause command waits for a registry poll.
+
+A poll can take minutes while a model version is loading.
+"""
 
 
 class Operations:
-    """Actions on a running worker.
+    """The operations that control commands perform on a running worker.
 
-    Those of commands return a description of what they did, or raise a `HeimdallError`.
+    Each command method returns a description of what it did, or raises a `HeimdallError`.
 
     Args:
-        swapper: changes the versions that serve.
+        swapper: changes the serving model versions.
         broker: the connection to the broker.
-        intake: the jobs that are held.
-        reload_jitter_s: maximum random delay before a reload, seconds.
+        intake: holds the jobs in progress.
+        reload_jitter_s: maximum random delay before a reload, in seconds.
     """
 
     def __init__(
@@ -44,35 +47,35 @@ class Operations:
         return self._broker.session is not None and not self._broker.session.idle.is_set()
 
     def obstacles(self) -> list[str]:
-        """Why no jobs are taken; empty if they are."""
-        found = self._readiness.obstacles(connected=self._broker.connected, consuming=self.consuming)
+        """Return the reasons why the worker is not ready, or an empty list if it is."""
+        blockers = self._readiness.obstacles(connected=self._broker.connected, consuming=self.consuming)
         if self._broker.session is not None and (missing := self._broker.session.missing):
-            found.append(f"missing in RabbitMQ: {', '.join(missing)}")  # Jobs that are queued are still taken.
-        return found
+            blockers.append(f"missing in RabbitMQ: {', '.join(missing)}")  # Jobs that are queued are still taken.
+        return blockers
 
     def state(self) -> str:
-        """`serving`, or why no jobs are taken."""
+        """Return `serving` if the worker is ready, or else a description of what blocks it."""
         return "; ".join(self.obstacles()) or "serving"
 
     async def reload(self, expect: str | None) -> str:
-        """Serve the versions that the registry names; see `Swapper.sync`."""
+        """Synchronise the serving versions with the registry, after a random delay (see `Swapper.sync`)."""
         await asyncio.sleep(random.uniform(0.0, self._reload_jitter_s))  # noqa: S311 - spreads a fleet
         return await self._swapper.sync(expect)
 
     async def prove(self, version: str) -> str:
-        """Check that a version can serve, and keep it ready; see `Swapper.prove`."""
+        """Validate a model version and keep it loaded for a promotion (see `Swapper.prove`)."""
         return await self._swapper.prove(version)
 
     def named(self) -> dict[str, str] | None:
-        """Role → version named by the registry at the last look; None before the first."""
+        """Return the version that the registry assigned to each role at the last poll, or None before the first."""
         return self._swapper.named
 
     def rollbacks(self) -> list[Rollback]:
-        """The versions that have an alias, but were rolled back."""
+        """Return the rollbacks of versions that still have an alias in the registry."""
         return self._swapper.rollbacks
 
     async def pause(self, *, fleet: bool) -> str:
-        """Stop taking jobs. For the whole fleet, the tag in the registry then confirms or ends the pause."""
+        """Stop consuming jobs. A fleet-wide pause lasts as long as the registry's pause tag is set."""
         if fleet:
             self._readiness.pause_fleet()
             await self._follow_tag()
@@ -81,7 +84,7 @@ class Operations:
         return self.state()
 
     async def resume(self, *, fleet: bool) -> str:
-        """Take jobs again. For the whole fleet, the tag in the registry decides."""
+        """Resume consuming jobs. A fleet-wide pause ends only if the registry's pause tag has been removed."""
         self._readiness.resume()
         if fleet:
             try:
@@ -92,9 +95,10 @@ class Operations:
         return self.state()
 
     async def drain(self, *, fleet: bool) -> str:
-        """Stop taking jobs, and return when all held jobs are settled.
+        """Stop consuming jobs, and wait until all jobs in progress have finished.
 
-        For the whole fleet, the tag in the registry decides when the pause ends. Without it, only `resume` does.
+        If a fleet-wide drain finds the registry's pause tag set, the pause ends when the tag is removed. Otherwise it
+        lasts until `resume` is called.
         """
         self._readiness.pause()
         if fleet:
@@ -103,7 +107,10 @@ class Operations:
         return "nothing is held"
 
     async def _follow_tag(self) -> None:
-        """Let the fleet's tag decide when this worker's pause ends. After `LOOK_S`, that goes on in the background."""
+        """Poll the registry so that its pause tag takes control of this worker's pause.
+
+        If the poll takes longer than `LOOK_S`, it continues in the background.
+        """
         following = asyncio.create_task(self._look_at_tag())
         self._following.add(following)
         following.add_done_callback(self._following.discard)

@@ -1,4 +1,4 @@
-"""The content of `/model/info`, `/model/versions` and `/model/performance`."""
+"""Build the responses of the endpoints `/model/info`, `/model/versions` and `/model/performance`."""
 
 import asyncio
 from collections.abc import Sequence
@@ -28,14 +28,14 @@ INFO: Final = "/model/info"
 VERSIONS: Final = "/model/versions"
 PERFORMANCE: Final = "/model/performance"
 SNAPSHOT: Final = "/share/metrics"
-"""Metrics of one of several processes, to be merged."""
+"""Internal endpoint from which the front process fetches one worker process's metrics for merging."""
 FIGURES: Final = "/share/figures"
 _SHARED_INTERVAL_S: Final = 2.0
 _SHARED_TTL_S: Final = 10
 
 
 class ProcessReport(BaseModel):
-    """What one process adds to the figures on the model pages."""
+    """One process's contribution to the statistics of the `/model/*` endpoints."""
 
     versions: dict[str, VersionFigures]
     cache_hits: int
@@ -43,12 +43,12 @@ class ProcessReport(BaseModel):
 
 
 class ServedModelPages:
-    """The model pages, computed at each request.
+    """Computes the responses of the `/model/*` endpoints at each request.
 
-    Their figures are those of this process, or of the `fleet` where its reports are given.
+    The statistics cover this process only, unless a method is given the reports of the whole `fleet`.
 
     Args:
-        models: the model versions that serve.
+        models: the serving model versions.
         metrics: provides the cache's hit rate.
     """
 
@@ -58,20 +58,23 @@ class ServedModelPages:
         self._metrics = metrics
 
     def by_path(self) -> Pages:
-        """All pages by their path."""
+        """Return the handler of each endpoint, keyed by URL path."""
         return {INFO: self.info, VERSIONS: self.versions, PERFORMANCE: self.performance}
 
     def of_fleet(self, fleet: Sequence[ProcessReport]) -> dict[str, Any]:
-        """The content of all pages by their path."""
+        """Return the response of each endpoint with fleet-wide statistics, keyed by URL path."""
         return {INFO: self.info(fleet), VERSIONS: self.versions(), PERFORMANCE: self.performance(fleet)}
 
     def report(self, *, exact: bool = False) -> ProcessReport:
-        """The figures of this process; see `Performance.figures`."""
+        """Return this process's statistics. `exact` is passed on to `Performance.figures`."""
         hits, lookups = self._metrics.cache_counts
         return ProcessReport(versions=self._performance.figures(exact=exact), cache_hits=hits, cache_lookups=lookups)
 
     def info(self, fleet: Sequence[ProcessReport] = ()) -> dict[str, Any]:
-        """The production version with its figures, contract and model card; null if none serves."""
+        """Describe the production version with its statistics, contract and model card.
+
+        The field `model` is null if no version is serving.
+        """
         rollout = self._models.current
         if rollout is None:
             return {"model": None}
@@ -90,12 +93,12 @@ class ServedModelPages:
         }
 
     def versions(self) -> list[dict[str, Any]]:
-        """All versions that serve, production first."""
+        """Describe all serving versions, production first."""
         rollout = self._models.current
         return [self._describe(version) for version in rollout.versions] if rollout else []
 
     def performance(self, fleet: Sequence[ProcessReport] = ()) -> list[dict[str, Any]]:
-        """All versions that serve, with their figures."""
+        """Describe all serving versions with their statistics."""
         rollout = self._models.current
         return [
             self._describe(version) | self._figures(version, fleet) for version in (rollout.versions if rollout else ())
@@ -128,12 +131,12 @@ class ServedModelPages:
 
 
 class SharedPages:
-    """Keeps the model pages in Redis, where the gateway reads them. Their figures cover the whole fleet.
+    """Publishes the `/model/*` responses to Redis for the gateway, with fleet-wide statistics.
 
     Args:
-        pages: the pages of this worker.
-        board: where the workers exchange their figures.
-        routing_key: the key of this worker's jobs, by which a gateway finds the pages of its model.
+        pages: this worker's endpoints.
+        board: the Redis keys through which workers exchange statistics.
+        routing_key: routing key of this worker's jobs, by which a gateway finds the responses for its model.
     """
 
     def __init__(self, pages: ServedModelPages, store: StoreConnection, board: FleetBoard, routing_key: str) -> None:
@@ -144,11 +147,14 @@ class SharedPages:
         self._due = asyncio.Event()
 
     def refresh(self) -> None:
-        """Write the pages now, without waiting for the interval."""
+        """Trigger an immediate update of the responses in Redis."""
         self._due.set()
 
     async def run(self) -> None:
-        """Write the pages while a version serves, until cancelled. A failure concerns no job, and is logged once."""
+        """Write the responses to Redis periodically while a model is serving, until cancelled.
+
+        Failures do not affect jobs, and only the first is logged.
+        """
         warned = False
         while True:
             self._due.clear()

@@ -1,6 +1,7 @@
-"""Spread a rollback to the whole fleet through Redis, because workers poll the registry only now and then.
+"""Propagate rollbacks to all workers through Redis, which is faster than waiting for their next registry poll.
 
-A notice bridges the time until the registry has the mark. When it expires, workers follow the registry again.
+A short-lived notice in Redis covers the time until the version is tagged as failed in the registry. When the notice
+expires, workers follow the registry again.
 """
 
 import asyncio
@@ -21,11 +22,11 @@ from worker.store.fleet import FleetBoard
 log = structlog.get_logger(__name__)
 
 _INTERVAL_S: Final = 0.5
-"""One interval to post a notice and one to read it stop a version within a second."""
+"""Interval at which rollback notices are posted and read. A rollback reaches other workers within two intervals."""
 
 
 class RollbackRelay:
-    """Announces this worker's rollbacks, and follows those of the others."""
+    """Announces this worker's rollbacks, and applies the rollbacks that other workers announce."""
 
     def __init__(self, board: FleetBoard, swapper: Swapper, models: Models, readiness: Readiness) -> None:
         self._board = board
@@ -37,14 +38,17 @@ class RollbackRelay:
         self._paused = False
 
     async def exchange_notices(self) -> None:
-        """Post and read notices until cancelled. Without Redis, a rollback still arrives through the registry."""
+        """Post and read rollback notices until cancelled.
+
+        Redis errors are ignored, because rollbacks also propagate through the registry.
+        """
         while True:
             await asyncio.sleep(_INTERVAL_S)
             with suppress(*FAILURES, ValidationError):
                 await self.exchange()
 
     async def exchange(self) -> None:
-        """Post and read notices once. Raises the errors of the Redis client."""
+        """Post and read rollback notices once. Redis errors are raised to the caller."""
         failures = self._swapper.failures
         for rollback in failures.to_announce():
             self._known.add(rollback)
@@ -59,7 +63,7 @@ class RollbackRelay:
             self._sync_due.set()
 
     async def follow_registry(self) -> None:
-        """Read the registry whenever a notice appears or expires, until cancelled."""
+        """Poll the registry whenever a rollback notice appears or expires, until cancelled."""
         while True:
             await self._sync_due.wait()
             self._sync_due.clear()
@@ -71,14 +75,14 @@ class RollbackRelay:
                 self._readiness.on_serving()
 
     def _watched(self) -> list[str]:
-        """The versions that serve, that are being loaded, or that had a notice."""
+        """Return the versions to check for rollback notices: serving, being loaded, or recently rolled back."""
         rollout = self._models.current
         serving = [version.label for version in rollout.versions] if rollout else []
         named = (self._swapper.named or {}).values()
         return sorted({*serving, *named, *(rollback.version for rollback in self._known)})
 
     def _follow(self, rollback: Rollback) -> None:
-        """Stop using a version. For production, take no jobs while its predecessor is loaded."""
+        """Apply another worker's rollback. If it affects production, pause until the previous version is loaded."""
         log.warning("model.rollback_followed", version=rollback.version, reason=rollback.reason)
         self._swapper.failures.reported[rollback.version] = rollback
         self._sync_due.set()

@@ -1,4 +1,4 @@
-"""The number of processes, checked against the cores and memory of the machine."""
+"""Choose the number of worker processes, and check it against the machine's cores and memory."""
 
 import os
 
@@ -12,7 +12,7 @@ log = structlog.get_logger(__name__)
 
 
 def usable_cores() -> int:
-    """Cores that this process may use: by its affinity, and by the quota of its cgroup, rounded up."""
+    """Return the number of cores that this process may use, given its CPU affinity and cgroup quota (rounded up)."""
     version_1 = [*read_cgroups("cpu/cpu.cfs_quota_us"), *read_cgroups("cpu/cpu.cfs_period_us")]
     limits = [text.split() for text in (*read_cgroups("cpu.max"), " ".join(version_1)) if text]
     quotas = [-(-int(limit[0]) // int(limit[1])) for limit in limits if limit[0].isdecimal()]  # Else `max` or -1.
@@ -20,17 +20,17 @@ def usable_cores() -> int:
 
 
 def wanted_processes(settings: Settings) -> int:
-    """Number of processes according to the settings. `auto` means one per core, as far as memory allows."""
+    """Return the configured number of processes. `auto` means one per core, as far as memory allows."""
     if settings.processes != "auto":
         return settings.processes
     return max(1, min(usable_cores(), (memory_limit() - BASE_BYTES) // settings.memory_budget_bytes))
 
 
 def count_processes(settings: Settings) -> int:
-    """Like `wanted_processes`, but checks several processes against the machine's memory.
+    """Return the configured number of processes, after checking that they fit into memory.
 
     Raises:
-        SettingRefused: their memory budgets exceed it.
+        SettingRefused: the memory budgets of several processes together exceed the available memory.
     """
     count, limit = wanted_processes(settings), memory_limit()
     needed = count * settings.memory_budget_bytes + BASE_BYTES

@@ -1,4 +1,4 @@
-"""HTTP pages for several processes together. Each request is forwarded to all of them, and the responses are merged."""
+"""HTTP front end of a multi-process worker. It forwards each request to all processes and merges the responses."""
 
 import asyncio
 import signal
@@ -15,16 +15,16 @@ from worker.telemetry.performance import summarise
 from worker.telemetry.sums import Snapshot, Sums
 
 ANSWER_S: Final = 3.0
-"""Time limit for the processes' responses, within the 5 s that a health check usually waits."""
+"""Timeout for a worker process's response. It is below the 5 s that a health check usually waits."""
 _SILENT: Final = object()
-"""Replaces the response of a process that runs but does not respond."""
+"""Sentinel for a process that is running but did not respond."""
 
 
 class Front:
-    """Responds for all processes.
+    """HTTP server that merges the metrics, health checks and model information of all worker processes.
 
     Args:
-        addresses: addresses of their HTTP servers, by worker name.
+        addresses: the address of each process's private HTTP server, keyed by worker name.
     """
 
     def __init__(self, addresses: Mapping[str, str]) -> None:
@@ -45,51 +45,51 @@ class Front:
         await asyncio.Event().wait()
 
     async def render(self) -> bytes:
-        """The merged metrics."""
+        """Return the merged metrics of all processes in the Prometheus text format."""
         async with self._one_at_a_time:  # An older snapshot after a newer one would look like a restart.
-            found = await self._ask(SNAPSHOT)
-            return self._sums.render({name: Snapshot(**share) for name, share in found.items()})
+            snapshots = await self._ask(SNAPSHOT)
+            return self._sums.render({name: Snapshot(**share) for name, share in snapshots.items()})
 
     async def live(self) -> list[str]:
-        """Why a process should be restarted. Processes that died do not count, because they are restarted anyway."""
-        found = await self._ask_all("/health/live")
-        silent = [f"{name}: no answer within {ANSWER_S:g} s" for name, answer in found.items() if answer is _SILENT]
-        return silent + _problems(found)
+        """Return the liveness problems of all processes. Dead processes are ignored, as the supervisor restarts them."""
+        responses = await self._ask_all("/health/live")
+        silent = [f"{name}: no answer within {ANSWER_S:g} s" for name, answer in responses.items() if answer is _SILENT]
+        return silent + _problems(responses)
 
     async def ready(self) -> list[str]:
-        """Why no jobs are taken; empty if at least one process takes them."""
-        found = await self._ask("/health/ready")
-        takes = any(not answer["problems"] for answer in found.values())
-        return [] if takes else _problems(found) or ["no process has started"]
+        """Return an empty list if at least one process is ready, or else the readiness problems of all processes."""
+        responses = await self._ask("/health/ready")
+        any_ready = any(not answer["problems"] for answer in responses.values())
+        return [] if any_ready else _problems(responses) or ["no process has started"]
 
     async def startup(self) -> list[str]:
-        """Which processes have not been ready yet."""
-        found = await self._ask("/health/startup")
-        return [f"{name}: starting" for name in self._addresses if name not in found] + _problems(found)
+        """Return the problems of the processes that have not finished starting."""
+        responses = await self._ask("/health/startup")
+        return [f"{name}: starting" for name in self._addresses if name not in responses] + _problems(responses)
 
     async def info(self) -> Any:
-        """The production version, with the figures of all processes."""
-        found = [answer for answer in (await self._ask(INFO)).values() if answer["model"] is not None]
-        if not found:
+        """Describe the production version, with statistics merged over all processes."""
+        responses = [answer for answer in (await self._ask(INFO)).values() if answer["model"] is not None]
+        if not responses:
             return {"model": None}
-        version = found[0]["model"]["version"]
-        return found[0] | (await self._figures(version))[version]
+        version = responses[0]["model"]["version"]
+        return responses[0] | (await self._figures(version))[version]
 
     async def versions(self) -> list[Any]:
-        """All versions that serve, without duplicates."""
-        found: dict[tuple[str, str], Any] = {}
+        """Describe the versions that any process serves, without duplicates."""
+        unique: dict[tuple[str, str], Any] = {}
         for version in chain.from_iterable((await self._ask(VERSIONS)).values()):
-            found.setdefault((version["version"], version["alias"]), version)
-        return list(found.values())
+            unique.setdefault((version["version"], version["alias"]), version)
+        return list(unique.values())
 
     async def performance(self) -> list[Any]:
-        """All versions that serve, with the figures of all processes."""
+        """Describe all serving versions, with statistics merged over all processes."""
         versions = await self.versions()
         figures = await self._figures(*(version["version"] for version in versions))
         return [version | figures[version["version"]] for version in versions]
 
     async def _figures(self, *versions: str) -> dict[str, dict[str, Any]]:
-        """The figures of these versions over all processes."""
+        """Return the statistics of the given versions, merged over all processes."""
         await self.render()
         processes = [
             {version: VersionFigures(**figures) for version, figures in document.items()}
@@ -99,17 +99,17 @@ class Front:
         return {version: summarise(version, processes) | rate for version in versions}
 
     async def _ask(self, path: str) -> dict[str, Any]:
-        """Request a page from all processes. Returns the responses by worker name, leaving out silent processes."""
+        """Query an endpoint on all processes. Return the responses by worker name, omitting unresponsive processes."""
         return {name: answer for name, answer in (await self._ask_all(path)).items() if answer is not _SILENT}
 
     async def _ask_all(self, path: str) -> dict[str, Any]:
-        """Request a page from all running processes. Returns the responses by worker name, or `_SILENT` without one."""
+        """Query an endpoint on all running processes. An unresponsive process is mapped to `_SILENT`."""
         answers = await asyncio.gather(*(_ask(address, path) for address in self._addresses.values()))
         return {name: answer for name, answer in zip(self._addresses, answers, strict=True) if answer is not None}
 
 
 async def _ask(address: str, path: str) -> Any:
-    """Request a page from one process. Returns None if it does not run."""
+    """Query an endpoint on one process. Return None if it is not running, or `_SILENT` if it does not respond."""
     timeout = aiohttp.ClientTimeout(total=ANSWER_S)
     connector = aiohttp.UnixConnector(address, force_close=True)
     try:

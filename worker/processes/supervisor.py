@@ -1,7 +1,7 @@
-"""Start worker processes, restart those that die, and drain them together.
+"""Start worker processes, restart any that die, and drain them together at shutdown.
 
-The processes are forked from this one, which has imported everything: they start within milliseconds and share the
-memory of the libraries. It has no threads and no event loop, because neither survives a fork.
+The workers are forked after the supervisor has imported everything, so they start within milliseconds and share the
+libraries' memory. The supervisor has no threads and no event loop, because neither survives a fork.
 """
 
 import gc
@@ -21,10 +21,10 @@ from worker.errors import SettingRefused
 log = structlog.get_logger(__name__)
 
 Work = Callable[[], int]
-"""The work of a process; returns its exit code."""
+"""Main function of a supervised process, which returns the exit code."""
 MAX_PAUSE_S: Final = 30.0
 STEADY_S: Final = 60.0
-"""After this running time, a death no longer counts as a repeated one."""
+"""Uptime after which a process counts as stable, so that its restart backoff is reset."""
 _PAUSE_S: Final = 0.5
 _ENDING: Final = frozenset({signal.SIGTERM, signal.SIGINT})
 _HANDLED: Final = _ENDING | {signal.SIGHUP, signal.SIGCHLD}
@@ -32,9 +32,12 @@ _HANDLED: Final = _ENDING | {signal.SIGHUP, signal.SIGCHLD}
 
 @dataclass(slots=True)
 class _Process:
-    """A supervised process. `pid` is 0 while it is not running; it may start from `due_at`, monotonic seconds.
+    """A supervised process.
 
-    `pause_s` is the pause before its last restart, 0 before the first.
+    Attributes:
+        pid: the process ID, or 0 while it is not running.
+        due_at: earliest monotonic time of the next start.
+        pause_s: the backoff before the last restart, or 0 if there has been none.
     """
 
     name: str
@@ -49,8 +52,9 @@ class Supervisor:
     """Supervises processes until all workers have ended.
 
     Args:
-        workers: by name. SIGTERM must drain them; SIGHUP is forwarded to them.
-        front: serves HTTP for all of them, until the last worker has ended; must ignore these signals.
+        workers: the main function of each worker, by name. Each must drain on SIGTERM. SIGHUP is forwarded to them.
+        front: main function of the HTTP front end, which runs until the last worker has exited. It must ignore SIGTERM
+            and SIGHUP.
     """
 
     def __init__(self, workers: Mapping[str, Work], front: Work) -> None:
@@ -60,7 +64,7 @@ class Supervisor:
         self._code = 0
 
     def run(self) -> int:
-        """Serve until SIGTERM or SIGINT, and until every worker has drained.
+        """Run the processes until SIGTERM or SIGINT arrives, then wait for every worker to drain.
 
         Returns:
             The exit code: 0 after a drain, 1 if a worker failed during the drain, 2 if one refused a setting. Only the
@@ -86,12 +90,12 @@ class Supervisor:
                 self._start(process)
 
     def _missing(self) -> Iterator[_Process]:
-        """Processes that should run but do not."""
+        """Yield the processes that should be running but are not."""
         wanted = [self._front] if self._stopping else [self._front, *self._workers]
         return (process for process in wanted if not process.pid)
 
     def _pause_s(self) -> float:
-        """Seconds until the next start is due."""
+        """Return the number of seconds until the next process start is due."""
         due = min((process.due_at for process in self._missing()), default=time.monotonic() + STEADY_S)
         return max(0.0, due - time.monotonic())
 
@@ -126,7 +130,7 @@ class Supervisor:
                 os.kill(worker.pid, number)
 
     def _reap(self) -> None:
-        """Collect exit codes. With PID 1, also those of orphans that others left."""
+        """Reap the child processes that have exited. As PID 1, this also reaps orphaned processes."""
         running = {process.pid: process for process in (self._front, *self._workers) if process.pid}
         while running:
             pid, status = os.waitpid(-1, os.WNOHANG)
@@ -137,12 +141,16 @@ class Supervisor:
                 self._on_end(process, os.waitstatus_to_exitcode(status))
 
     def _on_end(self, process: _Process, code: int) -> None:
-        """Schedule a restart, unless the process refused a setting: it would do so again."""
+        """Handle a process's exit by scheduling a restart.
+
+        If the process rejected a setting, a restart would fail too, so the whole worker stops instead.
+        """
         if code == SettingRefused.exit_code:
             self._code = code
             self._stop()
         elif self._stopping and process is not self._front:
-            self._code = self._code or int(code != 0)
+            if code != 0 and self._code == 0:
+                self._code = 1
         else:
             self._postpone(process, code=code)
 

@@ -1,1 +1,1 @@
-"""Which model version serves: registry, plan, loading, proof, swap."""
+"""Model rollout: read the registry, decide which versions should serve, then validate, load and swap them in."""

@@ -43,7 +43,7 @@ def check(  # noqa: PLR0913 - a command's options
     run: o.RunOptions,
     json: Annotated[bool, option("--json", "Print the report as one line of JSON.")] = False,
 ) -> None:
-    """Check whether a model can serve: contract, graph, golden vectors, answers, batches."""
+    """Check a model's contract, graph, golden vectors, outputs and batching before it serves."""
     with _errors():
         passed = check_model(model, contract, tracking_uri, max_batch, run.limits, json=json)
     if not passed:
@@ -103,7 +103,7 @@ def list_(
     url: Url = DEFAULT_URL,
     json: AsJson = False,
 ) -> None:
-    """List the versions with role and verdict, and compare those that serve over the whole fleet."""
+    """List the model's versions with role and status, and compare the serving versions' statistics."""
     from worker.commands.model.listing import list_versions, show  # noqa: PLC0415 - imports AMQP
 
     with _errors():
@@ -137,7 +137,7 @@ def init(  # noqa: PLR0913 - a command's options
     tracking_uri: TrackingUri = DEFAULT_TRACKING_URI,
     target: o.Target,
 ) -> None:
-    """Draft a contract from the graph. Unknown values are null, with questions on standard error."""
+    """Draft a contract from the ONNX graph, and list the values that you must still fill in."""
     with _errors():
         target.check()
         recorded = read_recording(next(recording_files([recording])))[2] if recording else None
@@ -164,7 +164,7 @@ def familiar(  # noqa: PLR0913 - a command's options
     tracking_uri: TrackingUri = DEFAULT_TRACKING_URI,
     target: o.Target,
 ) -> None:
-    """Add a check to the contract that flags jobs unlike the training data."""
+    """Add an out-of-distribution check to the contract, which flags jobs unlike the training data."""
     from worker.commands.model.familiar import familiar_contract  # noqa: PLC0415 - its imports take a second
 
     with _errors():
@@ -218,7 +218,7 @@ def solver(
     variant: SolverOptions,
     force: Annotated[bool, option("--force", "Replace the file if it exists.")] = False,
 ) -> None:
-    """Write a variant of the built-in model. Bands, delay and frequency offset that you omit are found per job."""
+    """Write a variant of the built-in model. Omitted signal options are estimated for each job."""
     with _errors():
         if file.exists() and not force:
             raise NoSuchModel(f"{file}: exists; --force replaces it")
@@ -228,7 +228,7 @@ def solver(
 
 @app.command(epilog="Exit codes: 0 it is up to date; 2 it cannot be migrated.")
 def migrate(tracking_uri: TrackingUri = DEFAULT_TRACKING_URI) -> None:
-    """Migrate a registry's database to the installed MLflow. Workers with an older one cannot read it afterwards."""
+    """Migrate the registry database to the installed MLflow. Older MLflow versions can then no longer read it."""
     with _errors():
         migrated, copy = Registry(tracking_uri, DEFAULT_NAME).migrate()
     console = stdout(soft_wrap=True)
@@ -250,10 +250,10 @@ def _metric(text: str) -> tuple[str, float]:
 
 @contextmanager
 def _errors() -> Iterator[None]:
-    """Turn expected errors into a line and an exit code."""
+    """Catch expected errors, print them as one line, and exit with the usage error code."""
     try:
         yield
-    except BrokenPipeError:  # The reader, such as `head`, has enough: no error of the user.
+    except BrokenPipeError:  # The reader, such as `head`, closed the pipe. That is not a usage error.
         raise
     except OSError as error:
         _refuse(f"{error.filename}: {error.strerror}" if error.filename else str(error))

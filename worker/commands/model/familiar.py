@@ -1,4 +1,4 @@
-"""`heimdall model familiar`: make the contract's check `unfamiliar` from jobs like the training data."""
+"""`heimdall model familiar`: fit the contract's out-of-distribution check, which sets the `unfamiliar` flag."""
 
 from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
@@ -25,26 +25,29 @@ from worker.commands.model.inputs import (
 )
 
 ENOUGH: Final = 2000
-"""Held-out jobs needed; with fewer, a limit for one false alarm in a hundred depends on a handful of jobs."""
+"""Number of held-out jobs needed for a reliable threshold.
+
+With fewer, the threshold for a 1 % false-alarm rate depends on only a handful of jobs.
+"""
 
 
 def familiar_contract(found: Candidate, recordings: Sequence[Path], false_alarm: float, messages: Console) -> Document:
-    """Return the contract with the check `unfamiliar`, made from recordings; replaces an existing one.
+    """Fit an out-of-distribution check to the recordings, and return the contract with it added or replaced.
 
     Args:
         found: the model and its contract.
-        recordings: SigMF recordings like those in jobs, or folders of them; each sample to locate counts as a job. Two
-            or more, because the jobs of half of them determine the limit.
-        false_alarm: share of such jobs that may be flagged.
+        recordings: representative SigMF recordings, or folders of them. Each sample to locate counts as a job. At least
+            two recordings are needed, because half are held out to set the threshold.
+        false_alarm: fraction of in-distribution jobs that may be flagged.
 
     Raises:
         NoSuchModel: a file cannot be read or is not valid, or there are too few jobs.
     """
     document = contract_document(found)
-    read = validated(document)
+    contract = validated(document)
     try:
-        each = (read_recording(meta)[2] for meta in recording_files(recordings))
-        trained, held_out = halves(statistics_of(read, [recording]) for recording in each)
+        datasets = (read_recording(meta)[2] for meta in recording_files(recordings))
+        trained, held_out = halves(statistics_of(contract, [recording]) for recording in datasets)
         changed = with_familiarity(document, trained, held_out, false_alarm)
     except ValueError as error:
         raise NoSuchModel(str(error)) from None
@@ -56,9 +59,9 @@ def familiar_contract(found: Candidate, recordings: Sequence[Path], false_alarm:
 
 
 def halves(recordings: Iterable[Iterable[Floats]]) -> tuple[Floats, Floats]:
-    """Divide jobs into two halves, and keep those of one recording together.
+    """Split jobs into a fitting half and a held-out half, keeping each recording's jobs together.
 
-    Jobs of one recording are alike. If they were in both halves, the limit would be too low for other recordings.
+    Jobs from one recording are correlated. Spreading them over both halves would make the threshold too low.
 
     Args:
         recordings: the statistics of each recording's jobs.
@@ -79,14 +82,16 @@ def halves(recordings: Iterable[Iterable[Floats]]) -> tuple[Floats, Floats]:
 
 
 def with_familiarity(document: Document, trained: Floats, held_out: Floats, false_alarm: float) -> Document:
-    """Add the check to a contract; arguments and errors are those of `fit`."""
+    """Return the contract with a newly fitted out-of-distribution check. See `fit` for arguments and errors."""
     check = fit(trained, held_out, false_alarm).model_dump(mode="json", exclude_none=True)
-    others = [one for one in document.get("checks", []) if one["flag"] != check["flag"]]
+    others = [existing for existing in document.get("checks", []) if existing["flag"] != check["flag"]]
     return document | {"checks": [*others, check]}
 
 
 def statistics_of(contract: ModelContract, recordings: Iterable[JobDataset]) -> Iterator[Floats]:
-    """Statistics of every sample in the recordings, over the receivers used, in the contract's level.
+    """Yield the signal statistics of each sample in the recordings.
+
+    The statistics cover the receivers that the model uses, on the contract's level scale (dBFS or dBm).
 
     Raises:
         JobError: the model does not accept a recording.

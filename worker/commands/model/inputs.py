@@ -1,4 +1,4 @@
-"""What the user passes to `heimdall model`: a model file or registered version, its contract, and recordings."""
+"""Load the inputs of `heimdall model`: a model file or registered version, its contract, and recordings."""
 
 import os
 import re
@@ -34,15 +34,15 @@ Document = dict[str, Any]
 
 @dataclass(frozen=True, slots=True)
 class Candidate:
-    """A model and its contract.
+    """The local files of a model that a command works on.
 
     Attributes:
-        name: as the user named it.
-        contract: file beside the model; None if it can only be inside.
-        version: its registry entry; None for a local file or a logged model.
-        metrics: of the run that trained it.
-        lineage: tags that lead back to its place in MLflow, and to that run.
-        embedded: whether `model` is a copy that also holds the weights from other files.
+        name: the model's name as the user gave it.
+        contract: path of a separate contract file, or None to use the contract embedded in the model.
+        version: the registry entry, or None for a local file or a logged model.
+        metrics: metrics of the training run.
+        lineage: tags that record the model's source in MLflow and its training run.
+        embedded: whether `model` is a temporary copy into which external weights were embedded.
     """
 
     name: str
@@ -55,21 +55,21 @@ class Candidate:
 
 
 class NoSuchModel(Exception):
-    """An argument names no usable model or file."""
+    """Raised when an argument does not refer to a usable model or file."""
 
 
 class NoWeights(NoSuchModel):
-    """The weights that a model keeps in other files cannot be put into it."""
+    """Raised when a model's external weights cannot be embedded in its ONNX file."""
 
 
 @contextmanager
 def candidate(source: str, contract: Path | None, tracking_uri: str, *, weights: bool = True) -> Iterator[Candidate]:
-    """Provide the files of a model; those in MLflow are downloaded to a temporary directory.
+    """Yield the local files of a model, downloading them to a temporary directory if they are in MLflow.
 
     Args:
         source: a path, `builtin`, `models:/NAME@ALIAS`, `models:/NAME/VERSION`, `runs:/RUN/PATH` or `models:/m-ID`.
-        contract: to use instead of the model's own.
-        weights: whether they are needed. If they are in other files, the model is then a temporary copy with them.
+        contract: contract file to use instead of the model's own.
+        weights: whether the weights are needed. If so, external weights are embedded in a temporary copy.
 
     Raises:
         NoSuchModel: the argument names no model, or a file cannot be read.
@@ -79,7 +79,12 @@ def candidate(source: str, contract: Path | None, tracking_uri: str, *, weights:
     """
     if contract is not None:
         check_readable(contract)
-    provide = _local if not source.startswith(_SCHEMES) else _logged if _LOGGED.fullmatch(source) else _registered
+    if not source.startswith(_SCHEMES):
+        provide = _local
+    elif _LOGGED.fullmatch(source):
+        provide = _logged
+    else:
+        provide = _registered
     with ExitStack() as exits:
         found = exits.enter_context(provide(source, tracking_uri, weights=False))
         if weights and _has_weights_elsewhere(found.model):  # Only now, as the other files of a run may be large.
@@ -183,7 +188,7 @@ def contract_document(found: Candidate) -> Document:
 
 
 def validated(document: Document) -> ModelContract:
-    """Read a contract from its document.
+    """Validate a JSON document and return it as a `ModelContract`.
 
     Raises:
         NoSuchModel: it is not valid.
@@ -195,7 +200,7 @@ def validated(document: Document) -> ModelContract:
 
 
 def recording_files(paths: Sequence[Path]) -> Iterator[Path]:
-    """The metadata file of every recording, given by its path or by its folder.
+    """Yield the SigMF metadata file of each given recording, and of all recordings in each given folder.
 
     Raises:
         NoSuchModel: a folder has no recordings.
@@ -208,7 +213,7 @@ def recording_files(paths: Sequence[Path]) -> Iterator[Path]:
 
 
 def read_recording(meta: Path) -> tuple[bytes, bytes, JobDataset]:
-    """Return metadata, dataset, and the recording read from both, as in a job.
+    """Read a SigMF recording, and return its raw metadata, its raw data and the parsed dataset.
 
     Raises:
         NoSuchModel: it cannot be read, or is not valid.

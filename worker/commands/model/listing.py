@@ -1,4 +1,4 @@
-"""`heimdall model list`: the versions in the registry, and how those that serve are doing in the whole fleet."""
+"""`heimdall model list`: show the registered versions, with fleet-wide statistics for the serving versions."""
 
 import asyncio
 from datetime import UTC, datetime
@@ -23,7 +23,7 @@ from worker.rollout.registry.client import Registry
 from worker.telemetry.performance import Summary, summarise
 
 _REPLY_S: Final = 10.0
-"""Time for the figures of a worker that has just answered a ping."""
+"""Timeout for a worker to send its statistics after it has replied to a ping."""
 _ROWS: Final = (
     ("processes", "processes", ","),
     ("jobs", "job_count", ","),
@@ -37,16 +37,16 @@ _ROWS: Final = (
     ("  error, p90 (m)", "truth_error_p90_m", ",.1f"),
     ("  coverage of the 95 % ellipse", "truth_coverage95", ".1%"),
 )
-"""Title, key and format of each figure in the comparison."""
+"""Title, key and number format of each row in the version comparison table."""
 
 
 class ListedVersion(BaseModel):
-    """A version in the registry.
+    """One model version in the listing.
 
     Attributes:
-        role: its aliases, or `production` if it stands in for a version that was rolled back.
-        verdict: `rolled back`, `serving`, `served` (as production), or None if nothing is known.
-        figures: over all processes that serve it; None if none of them reports.
+        role: the version's aliases, or `production` if it replaces a version that was rolled back.
+        verdict: `rolled back`, `serving`, `served` (formerly in production), or None if nothing is known.
+        figures: statistics summed over all processes that serve the version, or None if none were reported.
     """
 
     version: str
@@ -59,7 +59,7 @@ class ListedVersion(BaseModel):
 
 
 class Listing(BaseModel):
-    """The document of `--json`. `warnings` names the workers that the figures lack."""
+    """The output of `heimdall model list --json`. `warnings` names the workers missing from the statistics."""
 
     name: str
     versions: list[ListedVersion]
@@ -67,7 +67,7 @@ class Listing(BaseModel):
 
 
 def list_versions(tracking_uri: str, name: str, amqp_url: str) -> Listing:
-    """Read the registry, and ask the workers for their figures. Without workers, the versions are still listed.
+    """List the registry's versions, adding statistics from any workers that reply.
 
     Raises:
         ModelRejected, Unavailable: the registry lacks the model, or does not answer.
@@ -80,7 +80,7 @@ def list_versions(tracking_uri: str, name: str, amqp_url: str) -> Listing:
 
 
 async def _ask_workers(url: str, name: str) -> tuple[Replies, list[str]]:
-    """The workers' replies to `info`, and a warning for whatever the figures lack."""
+    """Send `info` to the workers. Return their replies, and warnings about workers that sent no statistics."""
     silence_amqp()
     try:
         async with open_fleet(url) as fleet:
@@ -122,7 +122,7 @@ def _verdict(record: VersionRecord, rollback: Rollback | None, *, serves: bool) 
 
 
 def show(listing: Listing, console: Console) -> None:
-    """Print the versions, and then the figures of those that serve side by side."""
+    """Print a table of all versions, followed by a side-by-side comparison of the serving versions."""
     columns = ("version", "role", "registered (UTC)", "training run", "verdict")
     print_table(console, columns, [_version_row(listed) for listed in listing.versions])
     compared = {

@@ -28,28 +28,34 @@ from worker.commands.model.inputs import (
     validated,
 )
 
-_OF_A_FILE: Final = ("core:sha512", "core:dataset", "core:collection", "heimdall:samples")
-"""Global fields that concern the original file as a whole."""
+_WHOLE_FILE_FIELDS: Final = ("core:sha512", "core:dataset", "core:collection", "heimdall:samples")
+"""Global SigMF fields that describe the whole original file, and are removed from a golden vector's excerpt."""
 _LARGE_BYTES: Final = 4 << 20
 _RTOL: Final = 1e-4
 _ATOL: Final = 1e-4
-"""For absolute degrees this is 11 m; a relative tolerance would be kilometres."""
-_OF_METRES: Final = {"rtol": 1e-3, "atol": 1e-3}
-"""For an uncertainty in metres. The tolerance of degrees would be a few steps of float32 at 200 m."""
+"""Default absolute tolerance of golden vectors, about 11 m for latitude and longitude.
+
+Such outputs get no relative tolerance, which would amount to kilometres.
+"""
+_METRE_TOLERANCES: Final = {"rtol": 1e-3, "atol": 1e-3}
+"""Default tolerances for an uncertainty output in metres.
+
+The tolerance used for degrees would allow only a few float32 rounding steps at 200 m.
+"""
 _SHOWN: Final = 4
 
 
 @dataclass(frozen=True, slots=True)
 class Wanted:
-    """The golden vectors to make.
+    """Options for creating golden vectors.
 
     Attributes:
         found: the model and its contract.
-        recordings: files or folders; the first sample to locate of each recording is used.
-        expected: JSON list with the training code's outputs for each; None = use the model's own outputs.
-        samples: number to use per receiver; None = all.
-        rtol, atol: tolerances; None = suitable for the contract.
-        add: keep the contract's existing vectors.
+        recordings: SigMF files or folders. From each recording, the first sample to locate is used.
+        expected: JSON file listing the training code's outputs per recording. If None, the model's outputs are used.
+        samples: number of IQ samples to use per receiver, or None for all.
+        rtol, atol: tolerances, or None for defaults that suit the contract.
+        add: whether to keep the contract's existing vectors.
     """
 
     found: Candidate
@@ -74,10 +80,12 @@ def golden_contract(wanted: Wanted, messages: Console) -> tuple[Document, bool]:
     expected = _expected(wanted.expected, len(metas), contract)
     vectors = [_vector(meta, wanted, contract) for meta in metas]
     computed = _run(wanted, document, vectors, metas)
-    met = True
+    all_reproduced = True
     for vector, meta, got, stated in zip(vectors, metas, computed, expected, strict=True):
         vector["expected"] = got if stated is None else stated
-        met &= _explain(meta, Golden.model_validate(vector), got, given=stated is not None, messages=messages)
+        all_reproduced &= _explain(
+            meta, Golden.model_validate(vector), got, given=stated is not None, messages=messages
+        )
     if wanted.expected is None:
         messages.print(
             "The expected outputs are the model's own. They prove that workers compute the same, but not that "
@@ -86,7 +94,7 @@ def golden_contract(wanted: Wanted, messages: Console) -> tuple[Document, bool]:
             soft_wrap=True,
         )
     document["golden"] = [*(document.get("golden") or [] if wanted.add else []), *vectors]
-    return document, met
+    return document, all_reproduced
 
 
 def _expected(file: Path | None, count: int, contract: ModelContract) -> list[dict[str, Any] | None]:
@@ -96,11 +104,15 @@ def _expected(file: Path | None, count: int, contract: ModelContract) -> list[di
         stated = orjson.loads(file.read_bytes())
     except orjson.JSONDecodeError as error:
         raise NoSuchModel(f"{file}: not valid JSON: {error}") from None
-    if not isinstance(stated, list) or len(stated) != count or not all(isinstance(one, dict) and one for one in stated):
+    if (
+        not isinstance(stated, list)
+        or len(stated) != count
+        or not all(isinstance(outputs, dict) and outputs for outputs in stated)
+    ):
         raise NoSuchModel(f"{file}: must be a list of {count} objects, one per recording: output name → numbers")
-    if not all(isinstance(values, list) for one in stated for values in one.values()):
+    if not all(isinstance(values, list) for outputs in stated for values in outputs.values()):
         raise NoSuchModel(f"{file}: each output must be a list of numbers")
-    unknown = {name for one in stated for name in one} - set(contract.outputs)
+    unknown = {name for outputs in stated for name in outputs} - set(contract.outputs)
     if unknown:
         raise NoSuchModel(f"{file}: {sorted(unknown)} are not among the contract's outputs, {list(contract.outputs)}")
     return stated
@@ -112,7 +124,7 @@ def _vector(meta: Path, wanted: Wanted, contract: ModelContract) -> dict[str, An
     if len(cut) > _LARGE_BYTES:
         raise NoSuchModel(f"{meta}: {len(cut)} bytes are too many for a contract; use fewer with --samples")
     metadata = orjson.loads(header)
-    for field in _OF_A_FILE:
+    for field in _WHOLE_FILE_FIELDS:
         metadata["global"].pop(field, None)
     metadata["captures"] = [{**capture, "core:sample_start": 0} for capture in metadata.get("captures", [])[:1]]
     metadata.pop("annotations", None)
@@ -126,12 +138,12 @@ def _vector(meta: Path, wanted: Wanted, contract: ModelContract) -> dict[str, An
         "atol": _ATOL,
     }
     if contract.uncertainty.unit == "m":
-        vector["tolerances"] = {contract.uncertainty.output: _OF_METRES | stated}
+        vector["tolerances"] = {contract.uncertainty.output: _METRE_TOLERANCES | stated}
     return vector | stated
 
 
 def _cut(body: bytes, recording: JobDataset, samples: int | None) -> bytes:
-    """Cut out the first sample to locate."""
+    """Return the bytes of the recording's first sample range, truncated to `samples` IQ samples if given."""
     assert recording.datatype is not None, "SigMF recordings have a datatype"
     frame = recording.datatype.sample_bytes * recording.channels
     start, count = recording.ranges[0]
@@ -163,7 +175,7 @@ def _explain(meta: Path, golden: Golden, got: Mapping[str, Any], *, given: bool,
 
 
 def _deviation(got: list[Any], expected: list[Any], tolerance: Tolerance) -> float:
-    """In units of the tolerance; infinite where the outputs cannot be compared."""
+    """Return the deviation as a multiple of the tolerance, or infinity if the outputs cannot be compared."""
     try:
         values, wanted = np.asarray(got, np.float64), np.asarray(expected, np.float64)
     except (ValueError, TypeError):
@@ -178,7 +190,7 @@ def _brief(values: list[Any]) -> str:
 
 
 def work(order: Line, tell: Tell) -> None:
-    """Run in the child process: send a line per vector."""
+    """Run the model on each golden vector in the child process, and send the outputs to the parent."""
     contract = ModelContract.model_validate(order["contract"])
     try:
         session = OnnxSession(Path(order["model"]), SessionOptions())

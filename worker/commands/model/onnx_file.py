@@ -1,6 +1,6 @@
-"""Read the structure of an ONNX file without loading it, and put weights from other files into it.
+"""Inspect an ONNX file without ONNX Runtime, and embed external weights into it.
 
-Reading comes before loading, because ONNX Runtime reads external files when it loads a model.
+Files are inspected first because ONNX Runtime would open any external files that a model refers to.
 """
 
 from collections.abc import Iterator
@@ -22,10 +22,10 @@ class OnnxFile:
     """The structure of an ONNX file.
 
     Attributes:
-        opset: of the standard operators; None if not given.
-        external: names of tensors in other files, each with its file.
-        operators: the kinds of its nodes.
-        has_float16: whether it has weights or casts of that type.
+        opset: opset version of the standard operators, or None if the file specifies none.
+        external: the name and file of each tensor that is stored externally.
+        operators: the operator types that the graph uses.
+        has_float16: whether the graph has float16 weights or casts.
     """
 
     inputs: list[Tensor]
@@ -62,7 +62,7 @@ def read_onnx(path: Path) -> OnnxFile:
     return OnnxFile(
         ir_version=model.ir_version,
         producer=model.producer_name,
-        opset=next((one.version for one in model.opset_import if one.domain in _DEFAULT_DOMAINS), None),
+        opset=next((opset.version for opset in model.opset_import if opset.domain in _DEFAULT_DOMAINS), None),
         inputs=[_tensor(value) for value in model.graph.input if value.name not in weights],
         outputs=[_tensor(value) for value in model.graph.output],
         metadata={entry.key: entry.value for entry in model.metadata_props},
@@ -73,7 +73,9 @@ def read_onnx(path: Path) -> OnnxFile:
 
 
 def embed_weights(model: Path, whole: Path) -> None:
-    """Write a model as one file. onnx reads weights only from the model's folder and below.
+    """Write a copy of `model` to `whole` with its external weights embedded.
+
+    The weight files must be in the model's folder or a subfolder.
 
     Raises:
         ValueError: a file of weights is missing, damaged or elsewhere, or the result exceeds 2 GiB.
@@ -111,7 +113,7 @@ def _dtype(elem_type: int) -> str:
 
 
 def _parts(message: Message) -> Iterator[Message]:
-    """Every message of a model, also in nested graphs, functions and sparse tensors."""
+    """Yield every protobuf message in a model, descending into nested graphs, functions and sparse tensors."""
     yield message
     if isinstance(message, onnx.TensorProto):
         return

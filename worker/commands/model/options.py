@@ -67,7 +67,7 @@ class Target:
     force: Annotated[bool, option("--force", "Replace the output if it exists.")] = False
 
     def check(self) -> None:
-        """Refuse to replace an existing file without --force, and a path that cannot be a file."""
+        """Check that the output path is usable, and that an existing file is overwritten only with --force."""
         if self.output is None:
             return
         if self.output.is_dir():

@@ -30,15 +30,15 @@ from worker.rollout.registry.database import NoRegistry
 
 @dataclass(frozen=True, slots=True)
 class Registration:
-    """A model to register.
+    """Options for registering a model.
 
     Attributes:
         model: a path, or a model in MLflow, such as `models:/NAME/1` or `runs:/RUN/model`.
-        alias: to point to the new version; None = none.
-        if_empty: do nothing if the registered model has a version.
-        max_batch: largest batch of the checks; None = no checks.
-        limits: of the child process that runs the model.
-        amqp_url: of the workers that prove the version, if it replaces production.
+        alias: alias to assign to the new version, if any.
+        if_empty: whether to do nothing if the registered model already has a version.
+        max_batch: largest batch size to check, or None to skip the checks.
+        limits: resource limits of the child process that runs the model.
+        amqp_url: broker of the workers that validate the version before it replaces production.
     """
 
     model: str
@@ -57,7 +57,7 @@ def register_model(wanted: Registration, console: Console) -> bool:
     """Register a model unless a check fails, and print the next step.
 
     Returns:
-        Whether it was registered and has its alias, or was not needed.
+        True if the model was registered and got its alias, or was skipped because of `if_empty`.
 
     Raises:
         NoSuchModel, ModelRejected, Unavailable: it cannot be registered.
@@ -100,7 +100,7 @@ def _has_production(registry: Registry) -> bool:
 
 
 def _promote(version: str, wanted: Registration, console: Console) -> bool:
-    """Replace production like `heimdall ctl promote`. If no worker can be asked, a proof on this machine counts."""
+    """Promote the new version as `heimdall ctl promote` does. If no worker is reachable, rely on local validation."""
     rollouts = Rollouts(wanted.tracking_uri, wanted.name)
     order = Order(f"promote {version}", "reload", wanted.name, promotion=rollouts.promotion(version))
     try:
@@ -131,7 +131,7 @@ async def _promote_with_workers(url: str, order: Order) -> OrderStatus:
 
 
 def _refusal(registry: Registry, version: str, limits: ChildLimits) -> str | None:
-    """Why a worker with the most lenient settings would refuse a version; None if it would not."""
+    """Validate a version with the most lenient worker settings. Return the reason for rejection, or None."""
     from worker.rollout.loading import LoadOptions  # noqa: PLC0415 - imports ONNX Runtime
     from worker.rollout.proof import prove_in_child  # noqa: PLC0415
 
@@ -147,7 +147,7 @@ def _refusal(registry: Registry, version: str, limits: ChildLimits) -> str | Non
 def _passes(found: Candidate, wanted: Registration, console: Console) -> bool:
     if wanted.max_batch is None:
         return True
-    # As a file: what the registry says of a version that is registered again does not matter.
+    # Check only the file. When a version is registered again, its old registry entry is irrelevant.
     report = examine_in_child(replace(found, version=None), wanted.max_batch, wanted.limits)
     show(report, console)
     if not report.passed:
@@ -157,7 +157,7 @@ def _passes(found: Candidate, wanted: Registration, console: Console) -> bool:
 
 def _next(wanted: Registration, version: str) -> str:
     if wanted.alias is None:
-        # Without its name, the version of that number of another model would be promoted.
+        # Without --name, the command would promote a version of the default model.
         name = "" if wanted.name == DEFAULT_NAME else f" --name {wanted.name}"
         return (
             f"It has no alias, so workers do not use it yet. To serve it, run `heimdall ctl promote {version}{name}`."

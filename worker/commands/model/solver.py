@@ -32,7 +32,7 @@ class PropagationChoice(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class SolverOptions:
-    """How the variant differs from the built-in model; None = it does not."""
+    """Options that customise the built-in model. An option left as None keeps the built-in behaviour."""
 
     bands: Annotated[
         list[str] | None, _signal("--bands LOW,HIGH", "Hertz from the centre frequency, without carriers; repeatable.")

@@ -1,4 +1,4 @@
-"""Compute a worker's rates and percentiles from two readings of its `/metrics`. Pure."""
+"""Compute a worker's rates and percentiles from two scrapes of its `/metrics` endpoint."""
 
 from collections.abc import Mapping
 from dataclasses import dataclass
@@ -24,21 +24,21 @@ class Reading:
     samples: Mapping[str, Mapping[Labels, float]]
 
     def total(self, name: str, **labels: str) -> float:
-        """Sum of the series with these labels; 0 if there are none."""
+        """Return the sum of a metric's series that have these labels, or 0 if there are none."""
         wanted = labels.items()
         return sum(value for found, value in self.samples.get(name, {}).items() if wanted <= dict(found).items())
 
     def labels(self, name: str) -> list[dict[str, str]]:
-        """Labels of the series that are not 0."""
+        """Return the labels of each non-zero series of a metric."""
         return [dict(found) for found, value in self.samples.get(name, {}).items() if value]
 
     def buckets(self, name: str) -> dict[float, float]:
-        """Upper bound → count, summed over a histogram's series."""
-        found: dict[float, float] = {}
+        """Return a histogram's cumulative counts by upper bound, summed over all its series."""
+        counts: dict[float, float] = {}
         for labels, value in self.samples.get(f"{name}_bucket", {}).items():
             bound = float(dict(labels)["le"])
-            found[bound] = found.get(bound, 0.0) + value
-        return found
+            counts[bound] = counts.get(bound, 0.0) + value
+        return counts
 
 
 def read_metrics(text: str, at: float) -> Reading:
@@ -58,12 +58,12 @@ def read_metrics(text: str, at: float) -> Reading:
 
 @dataclass(frozen=True, slots=True)
 class WorkerRates:
-    """Figures of a worker between two readings.
+    """A worker's throughput and latency between two scrapes.
 
     Attributes:
-        name: of the worker; None if unknown, or if it has several processes.
-        serving: role → version.
-        p95_ms: 95th percentile from delivery to result; None without results.
+        name: the worker's name, or None if it is unknown or the worker has several processes.
+        serving: the version served in each role.
+        p95_ms: 95th percentile of the time from delivery to result, or None if there were no results.
     """
 
     name: str | None
@@ -76,7 +76,7 @@ class WorkerRates:
 
 
 def figures(before: Reading, after: Reading) -> WorkerRates:
-    """Compute the figures between two readings. After a restart, counters start from zero."""
+    """Compute a worker's rates and latency between two scrapes, allowing for counter resets."""
     seconds = max(after.at - before.at, 1e-9)
     quantile = histogram_quantile(P95, _grown(before, after, "heimdall_job_seconds"))
     names = after.labels("heimdall_worker_info")
@@ -98,8 +98,8 @@ def histogram_quantile(share: float, buckets: Mapping[float, float]) -> float | 
     """Estimate a quantile by linear interpolation within its bucket, like Prometheus.
 
     Args:
-        share: 0..1.
-        buckets: upper bound → cumulative count.
+        share: the quantile, between 0 and 1.
+        buckets: cumulative counts keyed by upper bound.
 
     Returns:
         None if the histogram is empty; the largest finite bound if the value exceeds it.

@@ -30,7 +30,7 @@ _TIMEOUT_S: Final = 5.0
 
 @dataclass(frozen=True, slots=True)
 class QueueFigures:
-    """A queue; None = unknown.
+    """Statistics of one queue. Unknown values are None.
 
     Attributes:
         present: whether the queue exists.
@@ -50,13 +50,13 @@ class QueueFigures:
 
 @dataclass(frozen=True, slots=True)
 class WorkerFigures:
-    """A worker.
+    """The state and statistics of one worker.
 
     Attributes:
-        name: its instance name, or the URL of its HTTP server.
-        state: as reported.
-        serving: role → version.
-        measured: from its `/metrics`; None if not available.
+        name: the worker's instance name, or the URL of its HTTP server.
+        state: the state that the worker reported.
+        serving: the version served in each role.
+        measured: rates from the worker's `/metrics` endpoint, or None if unavailable.
     """
 
     name: str
@@ -67,7 +67,7 @@ class WorkerFigures:
 
 @dataclass(frozen=True, slots=True)
 class View:
-    """All queues and workers at one time.
+    """A snapshot of all queues and workers.
 
     Attributes:
         problems: what could not be read, and why.
@@ -80,7 +80,7 @@ class View:
     rollbacks: Sequence[Rollback] = ()
 
     def document(self) -> dict[str, Any]:
-        """The JSON document of `--json`."""
+        """Return the snapshot as the JSON document that `--json` prints."""
         return {
             "queues": [_fields(queue) for queue in self.queues],
             "workers": [
@@ -105,10 +105,10 @@ def _fields(queue: QueueFigures) -> dict[str, Any]:
 
 
 class Sources:
-    """Reads all sources.
+    """Collects snapshots from the broker, its management API and the workers.
 
     Args:
-        management_url: of the broker's HTTP API with user and password, without `/api`; None = do not use it.
+        management_url: URL of the management API, with credentials and without `/api`. If None, the API is not used.
     """
 
     def __init__(
@@ -166,7 +166,7 @@ class Sources:
         return False
 
     async def _declare(self, name: str) -> QueueFigures:
-        """Query a queue by a passive declaration, on its own channel, because a refusal closes it."""
+        """Query a queue with a passive declaration. A separate channel is used, because an error closes the channel."""
         try:
             async with self._connection.channel() as channel:
                 answer = (await channel.declare_queue(name, passive=True, timeout=_TIMEOUT_S)).declaration_result
@@ -177,18 +177,18 @@ class Sources:
             return QueueFigures(name, present=False)
 
     async def _ask_management(self, http: aiohttp.ClientSession, url: str, queue: QueueFigures) -> QueueFigures:
-        """Add what AMQP does not provide. Figures from AMQP take precedence, because they are newer."""
+        """Complete a queue's statistics from the management API. Values from AMQP are fresher, and are kept."""
         async with get(http, url, f"/api/queues/{quote(self._vhost, safe='')}/{queue.name}") as answer:
             if answer.status == HTTPStatus.NOT_FOUND:  # If AMQP knows the queue, the API has not noticed it yet.
                 return queue if queue.ready is not None else replace(queue, present=False)
             answer.raise_for_status()
-            found = await answer.json()
-        stats = found.get("message_stats", {})
+            details = await answer.json()
+        stats = details.get("message_stats", {})
         return replace(
             queue,
-            ready=found.get("messages_ready") if queue.ready is None else queue.ready,
-            consumers=found.get("consumers") if queue.consumers is None else queue.consumers,
-            unacked=found.get("messages_unacknowledged"),
+            ready=details.get("messages_ready") if queue.ready is None else queue.ready,
+            consumers=details.get("consumers") if queue.consumers is None else queue.consumers,
+            unacked=details.get("messages_unacknowledged"),
             in_per_s=stats.get("publish_details", {}).get("rate"),
             out_per_s=stats.get("ack_details", {}).get("rate"),
         )
@@ -207,10 +207,12 @@ class Sources:
         return answers
 
     async def _measure(self, http: aiohttp.ClientSession, problems: list[str]) -> dict[str, WorkerRates]:
-        found = await asyncio.gather(*(self._measure_one(http, url) for url in self._worker_urls))
+        results = await asyncio.gather(*(self._measure_one(http, url) for url in self._worker_urls))
         names = [without_password(URL(url)) for url in self._worker_urls]
-        problems += [f"{name}: {result}" for name, result in zip(names, found, strict=True) if isinstance(result, str)]
-        return {name: result for name, result in zip(names, found, strict=True) if isinstance(result, WorkerRates)}
+        problems += [
+            f"{name}: {result}" for name, result in zip(names, results, strict=True) if isinstance(result, str)
+        ]
+        return {name: result for name, result in zip(names, results, strict=True) if isinstance(result, WorkerRates)}
 
     async def _measure_one(self, http: aiohttp.ClientSession, url: str) -> WorkerRates | str:
         try:
@@ -227,13 +229,13 @@ class Sources:
 
 def _joined(answered: dict[str, CommandReply], measured: dict[str, WorkerRates]) -> list[WorkerFigures]:
     """Merge replies and measurements into one row per worker."""
-    by_name = {found.name: found for found in measured.values() if found.name is not None}
+    by_name = {rates.name: rates for rates in measured.values() if rates.name is not None}
     rows = [
         WorkerFigures(name, reply.state, parts_of(reply), by_name.get(name)) for name, reply in sorted(answered.items())
     ]
-    others = [(url, found) for url, found in measured.items() if found.name is None or found.name not in answered]
+    others = [(url, rates) for url, rates in measured.items() if rates.name is None or rates.name not in answered]
     rows += [
-        WorkerFigures(found.name or url, "takes jobs" if found.consuming else "takes none", dict(found.serving), found)
-        for url, found in sorted(others)
+        WorkerFigures(rates.name or url, "takes jobs" if rates.consuming else "takes none", dict(rates.serving), rates)
+        for url, rates in sorted(others)
     ]
     return rows

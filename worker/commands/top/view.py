@@ -21,7 +21,7 @@ def render(view: View, width: int | None = None) -> RenderableType:
     """Format queues, workers and problems, without wrapping or cutting lines.
 
     Args:
-        width: of the terminal; if rows do not fit, names get their own line. None = no limit.
+        width: terminal width, or None for no limit. If the rows do not fit, worker names get their own line.
     """
     parts: list[RenderableType] = [*_queues(view.queues), _line("")]
     parts += _workers(view.workers, width) if view.workers else [_line("no worker answers", "bold red")]
@@ -73,8 +73,8 @@ def _coloured(workers: Sequence[WorkerFigures], lines: Sequence[str], *, head: b
 
 
 def _worker(worker: WorkerFigures) -> list[str]:
-    found = worker.measured
-    numbers = (found.jobs_per_s, found.errors_per_s, found.p95_ms, found.in_flight) if found else (None,) * 4
+    rates = worker.measured
+    numbers = (rates.jobs_per_s, rates.errors_per_s, rates.p95_ms, rates.in_flight) if rates else (None,) * 4
     return [printable(worker.name), *map(_number, numbers), printable(listed(worker.serving)), printable(worker.state)]
 
 

@@ -1,4 +1,4 @@
-"""Checks of a model's answers to synthetic recordings: valid, plausible, and the same in any batch."""
+"""Check that a model's outputs for synthetic recordings are valid, plausible and independent of batching."""
 
 from dataclasses import dataclass
 from itertools import compress
@@ -33,18 +33,18 @@ _WIDENING: Final = 0.01
 _NARROWEST_M: Final = 1.0
 _WIDEST_M: Final = 500_000.0
 _EARTH_M: Final = 2.6e6
-"""The sigma whose 95 % ellipse, 2 x 2.45 sigmas long, is as long as the Earth's diameter of 12,742 km."""
+"""Sigma above which the 95 % ellipse (2 x 2.45 sigmas long) exceeds the Earth's diameter of 12,742 km."""
 _FINE_M: Final = 2.0
-"""Steps of single precision in absolute degrees stay below this."""
+"""Position resolution that is always acceptable. Latitudes and longitudes in float32 are finer than this."""
 # Rounding to steps adds an error of step/√12: at these steps, in sigmas, the true sigma is 1 % and 15 % larger.
 _NOTICEABLE_STEP: Final = 0.5
 _HARMFUL_STEP: Final = 2.0
 
 
 def check_answers(model: Model, file: OnnxFile, max_batch: int, report: Report) -> None:
-    """Run silence, noise and tones with the fewest to the most receivers; each must give a fix.
+    """Check that the model returns valid fixes for silence, noise and tones, over its range of receiver counts.
 
-    A model that needs a common signal may refuse those that have none.
+    A model that needs a common signal may reject recordings that have none.
     """
     batch, refused = batch_of(model, synthetic_recordings(model.contract, _RECORDINGS))
     if len(batch):
@@ -183,7 +183,7 @@ def _check_uncertainty(contract: ModelContract, runs: list[Estimates], report: R
 
 
 def _likely_cause(contract: ModelContract, *, too_large: bool) -> str:
-    """Which field of the contract may explain sigmas that are too large, or too small."""
+    """Return a hint about which contract field may be making the sigmas too large or too small."""
     position, uncertainty = contract.position, contract.uncertainty
     scaled = uncertainty.unit is None and position.scale != (1, 1)
     in_metres = not scaled and (uncertainty.unit or position.unit) == "m"
@@ -197,7 +197,7 @@ def _likely_cause(contract: ModelContract, *, too_large: bool) -> str:
 
 
 def _check_resolution(model: Model, file: OnnxFile, runs: list[tuple[Outputs, Estimates]], report: Report) -> None:
-    """Compare the distance between the positions that the output can hold with the sigma along the same axis."""
+    """Check that the quantisation step of the position output is small compared with the reported sigma."""
     position = model.contract.position
     raw = np.concatenate([outputs[position.output].reshape(-1, 2)[_valid(fixes)] for outputs, fixes in runs])
     located = [fix for _, fixes in runs for fix in compress(fixes.items, _valid(fixes))]
@@ -217,7 +217,8 @@ def _check_resolution(model: Model, file: OnnxFile, runs: list[tuple[Outputs, Es
     if step_m <= max(_FINE_M, _NOTICEABLE_STEP * sigma_m):
         report.ok(RESOLUTION, found, step_m=step_m, sigma_m=sigma_m)
         return
-    (report.fail if step_m > _HARMFUL_STEP * sigma_m else report.warn)(
+    add_finding = report.fail if step_m > _HARMFUL_STEP * sigma_m else report.warn
+    add_finding(
         RESOLUTION,
         f"{found}: the ellipses omit this rounding",
         "keep the last layers and the output in float32, or give positions relative to an origin (delta_deg, enu_m)",
@@ -228,7 +229,7 @@ def _check_resolution(model: Model, file: OnnxFile, runs: list[tuple[Outputs, Es
 
 def _check_batch(model: Model, batch: Batch, together: Estimates, remedy: str, report: Report) -> None:
     """Check that an item gets the same answer alone and in a batch."""
-    found = _Differences(np.zeros(len(batch)), np.zeros(len(batch)), np.zeros(len(batch)), [])
+    differences = _Differences(np.zeros(len(batch)), np.zeros(len(batch)), np.zeros(len(batch)), [])
     for row, label in enumerate(batch.labels):
         try:
             _, alone = run_batch(model, batch.part([row]))
@@ -236,12 +237,12 @@ def _check_batch(model: Model, batch: Batch, together: Estimates, remedy: str, r
             report.fail(BATCH, f"{label} runs in a batch of {len(batch)}, but not alone: {error}", remedy)
             return
         if (alone.faults[0] is None) != (together.faults[row] is None):
-            found.fix_or_none.append(label)
+            differences.fix_or_none.append(label)
         elif alone.faults[0] is None:
-            found.shift_m[row], found.shift_sigmas[row], found.widening[row] = _difference(
+            differences.shift_m[row], differences.shift_sigmas[row], differences.widening[row] = _difference(
                 together.items[row], alone.items[0]
             )
-    _judge_batch(batch, found, remedy, report)
+    _judge_batch(batch, differences, remedy, report)
 
 
 _BATCH_REMEDY: Final = (
@@ -259,8 +260,8 @@ class _Differences:
     """Differences between an item's answers alone and in a batch.
 
     Attributes:
-        shift_m: of the positions, metres, (B,).
-        shift_sigmas: the same in sigmas along its direction, (B,).
+        shift_m: distance between the two positions in metres, (B,).
+        shift_sigmas: that distance in units of the sigma along its direction, (B,).
         widening: relative change of the larger sigma, (B,).
         fix_or_none: labels of items that get a fix only alone, or only in a batch.
     """
@@ -296,7 +297,7 @@ def _judge_batch(batch: Batch, differences: _Differences, remedy: str, report: R
 
 
 def _difference(together: Estimate, alone: Estimate) -> tuple[float, float, float]:
-    """Distance between two fixes in metres and in sigmas, and the larger relative change of their sigmas."""
+    """Return the distance between two fixes in metres and in sigmas, and the largest relative change in sigma."""
     shift = np.array(
         wgs84_to_enu(together.latitude_deg, together.longitude_deg, alone.latitude_deg, alone.longitude_deg)
     )

@@ -1,4 +1,4 @@
-"""`heimdall model check`: whether a model can serve, and if not, why."""
+"""Run the checks of `heimdall model check` in a child process, and print the report."""
 
 import sys
 from dataclasses import asdict

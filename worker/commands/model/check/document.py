@@ -1,4 +1,4 @@
-"""Find and validate a contract document; report every error with its place."""
+"""Find and validate a model's contract, and report every error with its JSON path."""
 
 from collections.abc import Callable, Sequence
 from pathlib import Path
@@ -12,7 +12,7 @@ from worker.commands.model.check.report import Report
 
 CHECK: Final = "contract"
 OPEN_QUESTIONS: Final = "open_questions"
-"""Key of the card that holds a draft's open questions: place → question."""
+"""Key in the contract's model card under which a draft lists its open questions by JSON path."""
 
 _PAGE: Final = "docs/model-contract.md"
 _MISSING: Final = "Field required"
@@ -29,7 +29,7 @@ _ALTERNATIVES: Final[dict[str, Callable[[Any, str], bool]]] = {
 
 
 def read_document(inside: dict[str, str], beside: Path | None, report: Report) -> tuple[ModelContract, bytes] | None:
-    """Read the contract and its text. If there is no valid one, report why and return None.
+    """Return the parsed contract and its raw text. If it is missing or invalid, report why and return None.
 
     Args:
         inside: metadata of the model file.
@@ -83,7 +83,10 @@ def _validate(document: dict[str, Any], where: str, report: Report) -> ModelCont
 
 
 def _report(document: dict[str, Any], error: ValidationError, report: Report) -> None:
-    """Report one finding per open question, even if it concerns several places, and one per other error."""
+    """Add a contract's validation errors to the report.
+
+    Unfilled values that belong to the same open question of a draft are merged into one finding.
+    """
     questions = _questions(document.get("card"))
     open_: dict[str, list[str]] = {}
     for place, (wrong, value) in _errors(document, error).items():
@@ -102,7 +105,7 @@ def _questions(card: Any) -> dict[str, str]:
 
 
 def _question(questions: dict[str, str], place: str) -> str:
-    """The place whose question covers this one: itself or a parent; itself if there is no question."""
+    """Return the closest JSON path at or above `place` that has an open question, or else `place` itself."""
     holder = place
     while holder and holder not in questions:
         holder = holder.rpartition("/")[0]
@@ -110,23 +113,25 @@ def _question(questions: dict[str, str], place: str) -> str:
 
 
 def _errors(document: dict[str, Any], error: ValidationError) -> dict[str, tuple[str, Any]]:
-    """Place → its error and its value."""
-    found: dict[str, tuple[str, Any]] = {}
+    """Return the error message and the offending value for each invalid JSON path."""
+    errors: dict[str, tuple[str, Any]] = {}
     implausible: dict[str, tuple[str, Any]] = {}
-    for one in error.errors(include_url=False):
-        parts, plausible = _place(document, one["loc"])
+    for details in error.errors(include_url=False):
+        parts, plausible = _place(document, details["loc"])
         place = "/".join(map(str, parts)) or "the whole"
-        (found if plausible else implausible).setdefault(
-            place, (one["msg"].removeprefix("Value error, "), one["input"])
-        )
+        target = errors if plausible else implausible
+        target.setdefault(place, (details["msg"].removeprefix("Value error, "), details["input"]))
     # A value that matches no alternative at all must still be reported.
-    return found | {place: wrong for place, wrong in implausible.items() if not any(f.startswith(place) for f in found)}
+    return errors | {
+        place: wrong for place, wrong in implausible.items() if not any(f.startswith(place) for f in errors)
+    }
 
 
 def _place(document: dict[str, Any], parts: Sequence[int | str]) -> tuple[list[int | str], bool]:
-    """Translate pydantic's location into the document's keys, and tell whether the alternative in it is plausible.
+    """Convert a pydantic error location into a JSON path, and return it with a plausibility flag.
 
-    For an implausible alternative, the place is that of the value itself.
+    For a union field, pydantic reports errors for every member type. The flag is False if the value was clearly not
+    meant as the member type in this location. The path then ends at the union field.
     """
     place: list[int | str] = []
     node: Any = document

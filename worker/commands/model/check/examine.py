@@ -1,4 +1,4 @@
-"""All checks of a model, in the order of their dependencies. Writes and downloads nothing."""
+"""Run all model checks in dependency order, on files that are already available locally."""
 
 import shutil
 import sys
@@ -113,10 +113,10 @@ def _check_version(record: VersionRecord, digest: str, report: Report, *, embedd
 
 
 def _check_graph(file: OnnxFile, contract: ModelContract, report: Report) -> None:
-    different = list(differences(file.inputs, file.outputs, contract))
-    for one in different:
-        report.fail("graph", one.found, one.remedy)
-    if not different:
+    mismatches = list(differences(file.inputs, file.outputs, contract))
+    for mismatch in mismatches:
+        report.fail("graph", mismatch.found, mismatch.remedy)
+    if not mismatches:
         report.ok("graph", f"takes {names(file.inputs)} and gives {names(file.outputs)}, as in the contract")
 
 
@@ -161,11 +161,11 @@ def _check_features(contract: ModelContract, report: Report) -> bool:
 
 
 def _time(model: Model, max_batch: int, report: Report, begin: Callable[[str], None]) -> None:
-    """Measure the features, and a run of every batch size that a worker warms up."""
-    made = synthetic_recordings(model.contract, max_batch)
+    """Time the feature computation, and inference at each batch size that a worker warms up."""
+    recordings = synthetic_recordings(model.contract, max_batch)
     started = time.perf_counter()
-    batch, _ = batch_of(model, made)
-    features_ms = (time.perf_counter() - started) * 1e3 / len(made)
+    batch, _ = batch_of(model, recordings)
+    features_ms = (time.perf_counter() - started) * 1e3 / len(recordings)
     if not len(batch):
         return
     runs: dict[int, float] = {}
@@ -218,7 +218,7 @@ def _as_a_worker(candidate: Candidate, contract: bytes, max_batch: int, report: 
 
 
 def work(order: Line, tell: Tell) -> None:
-    """Run in the child process: send a line per started check and per finding."""
+    """Run the checks in the child process, and report each check's start and each finding to the parent."""
     version = VersionRecord(**order["version"]) if order["version"] else None
     contract = Path(order["contract"]) if order["contract"] else None
     report = Report(order["name"], on_finding=lambda finding: tell({"finding": asdict(finding)}))

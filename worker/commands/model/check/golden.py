@@ -1,4 +1,4 @@
-"""Checks of golden vectors: the deviation of the model's outputs, and whether the tolerance is meaningful."""
+"""Check that a model reproduces its golden vectors, and that their tolerances are tight enough."""
 
 from collections.abc import Iterator
 from contextlib import suppress
@@ -39,7 +39,7 @@ def check_golden(model: Model, report: Report) -> None:
 
 
 def golden_answers(model: Model) -> Iterator[tuple[Outputs, Estimates]]:
-    """The model's answer to each golden recording that can be run; `check_golden` reports the others."""
+    """Yield the model's outputs and fix for each golden recording, skipping recordings that fail to run."""
     for golden in model.contract.golden:
         with suppress(JobError, RuntimeError, ValueError, TypeError, KeyError):
             if (item := model.reproduce(golden)[2]) is not None:
@@ -95,7 +95,10 @@ def _judge(deviations: dict[str, float], golden: Golden, where: str, report: Rep
 
 
 def _deviation(got: NDArray[np.generic], name: str, golden: Golden, where: str, report: Report) -> float | None:
-    """Largest |got - expected| in units of the tolerance. If they cannot be compared, report why and return None."""
+    """Return the largest deviation from the expected output, as a multiple of the tolerance.
+
+    If the arrays cannot be compared, report why and return None.
+    """
     try:
         wanted = np.asarray(golden.expected[name], dtype=np.float64)
     except (ValueError, TypeError):
@@ -131,7 +134,10 @@ def _check_place(model: Model, recording: Batch, where: str, report: Report) -> 
 
 
 def _check_tolerance(model: Model, golden: Golden, where: str, report: Report) -> None:
-    """Warn of tolerances that prove nothing; a relative one on absolute degrees easily means kilometres."""
+    """Warn if a golden vector's position tolerance is too loose to catch errors.
+
+    A relative tolerance on latitude and longitude easily amounts to kilometres.
+    """
     position = model.contract.position
     if position.output not in golden.expected:
         report.warn(CHECK, f"{where} expects no {position.output}: so the position is not tested", "add it to expected")
@@ -148,6 +154,6 @@ def _check_tolerance(model: Model, golden: Golden, where: str, report: Report) -
 
 
 def _unit_m(model: Model) -> float:
-    """Metres per unit of the scaled position, to a few percent."""
+    """Return the approximate length in metres of one unit of the model's position frame."""
     in_metres = model.contract.position.frame == "enu_m"
     return 1.0 if in_metres else float(metres_per_degree(_MIDDLE_LATITUDE_DEG)[0])

@@ -12,7 +12,7 @@ from heimdall.commands.common.tables import print_whole
 from heimdall.doctor.finding import Finding, State
 
 STATUS: Final = {State.WELL: "ok", State.NOTE: "warn", State.WRONG: "fail", State.SKIPPED: "skip"}
-"""The report's word for each state."""
+"""Label that the report shows for each state of a finding."""
 _PART: Final = "model"
 _STYLES: Final = {State.WELL: "green", State.NOTE: "yellow", State.WRONG: "bold red", State.SKIPPED: "dim"}
 _DIGEST_SHOWN: Final = 19  # "sha256:" and twelve digits
@@ -20,11 +20,11 @@ _DIGEST_SHOWN: Final = 19  # "sha256:" and twelve digits
 
 @dataclass(slots=True)
 class Report:
-    """All findings on a model.
+    """The findings of all checks on one model.
 
     Attributes:
-        model: as the user named it.
-        facts: of the file: bytes, digest, opset.
+        model: the model's name as the user gave it.
+        facts: properties of the file, such as its size, digest and opset.
         on_finding: called with each new finding.
     """
 
@@ -55,7 +55,7 @@ class Report:
         self.add(Finding(_PART, check, State.SKIPPED, found))
 
     def count(self, state: State) -> int:
-        """Number of findings in a state."""
+        """Return the number of findings with the given state."""
         return sum(finding.state is state for finding in self.findings)
 
     @property
@@ -64,7 +64,7 @@ class Report:
         return not self.count(State.WRONG)
 
     def document(self) -> dict[str, Any]:
-        """The JSON document of `--json`."""
+        """Return the report as the JSON document that `--json` prints."""
         checks = [
             {"check": f.what, "status": STATUS[f.state], "found": f.found}
             | ({"remedy": f.cure} if f.cure else {})

@@ -1,4 +1,4 @@
-"""Synthetic recordings (silence, noise, tones; fewest to most receivers), run in batches as a worker would."""
+"""Generate synthetic recordings, such as silence, noise and tones, and run a model on them in batches."""
 
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -22,7 +22,7 @@ from heimdall.wire.geo import Point, Receiver
 
 KINDS: Final = ("silence", "noise", "tone", "loud noise")
 TRANSMISSION: Final = "transmission"
-"""A band-limited signal that all receivers hear, for contracts that measure times of arrival."""
+"""Label of the synthetic signal that is common to all receivers, used to test time-of-arrival models."""
 _SEED: Final = 20
 _RATE_HZ: Final = 48_000.0
 _FREQUENCY_HZ: Final = 145.5e6
@@ -30,7 +30,7 @@ _FULL_SCALE_DBM: Final = -60.0
 _ANYWHERE: Final = (45.07, 7.69)
 _RADIUS_DEG: Final = 0.2
 _CLOCKS_NS: Final = (0.0, 1e6)
-"""Standard deviations of the receivers' clocks: one is exact, the others log-uniform up to this."""
+"""Smallest and largest standard deviation of the synthetic receivers' clock errors, in nanoseconds."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -42,9 +42,10 @@ class SyntheticRecording:
 
 
 def synthetic_recordings(contract: ModelContract, count: int) -> list[SyntheticRecording]:
-    """Generate recordings of equal length, the same ones on every call.
+    """Generate a deterministic list of test recordings of equal length.
 
-    The first cover every kind with the fewest and the most receivers; the others vary both.
+    The list starts with every signal kind at the minimum and the maximum number of receivers. The remaining recordings
+    have a random number of receivers.
     """
     kinds = KINDS if contract.timing is None else (TRANSMISSION, *KINDS)
     network = _network(contract)
@@ -59,7 +60,7 @@ def synthetic_recordings(contract: ModelContract, count: int) -> list[SyntheticR
 
 
 def _length(contract: ModelContract, network: list[Receiver]) -> int:
-    """The fewest samples that the model accepts from any of these receivers, with the worst clocks."""
+    """Return the shortest recording length that the model accepts, assuming worst-case clock errors."""
     rate = _rate(contract)
     worst = [receiver.model_copy(update={"time_sigma_ns": _CLOCKS_NS[1]}) for receiver in network]
     timed = required_samples(contract.timing, rate, worst, _FREQUENCY_HZ) if contract.timing else 0
@@ -114,7 +115,7 @@ def _some(network: list[Receiver], number: int, rng: np.random.Generator) -> lis
 
 
 def _network(contract: ModelContract) -> list[Receiver]:
-    """The contract's receivers if it names them, otherwise a ring in its area."""
+    """Return the receivers listed in the contract, or else a ring of synthetic receivers inside its area."""
     named = slot_receivers(contract.receivers)
     if named:
         return [receiver.model_copy(update={"full_scale_dbm": _FULL_SCALE_DBM}) for receiver in named]
@@ -133,14 +134,14 @@ def _network(contract: ModelContract) -> list[Receiver]:
 
 
 def _known_ids(contract: ModelContract) -> list[str] | None:
-    """Ids that every table contains; None if any id is accepted."""
+    """Return the receiver IDs that appear in all of the contract's ID tables, or None if any ID is accepted."""
     tables = [bound.known for bound in contract.inputs.values() if isinstance(bound, ReceiverIdsInput)]
     known = [table for table in tables if table is not None]
     return [name for name in known[0] if all(name in table for table in known)] if known else None
 
 
 def _middle(contract: ModelContract) -> tuple[float, float, float]:
-    """Latitude and longitude of the ring's centre, and its radius in degrees."""
+    """Return the centre latitude, centre longitude and radius of the synthetic receiver ring, in degrees."""
     if contract.area is not None:
         area = shape(contract.area) if isinstance(contract.area, dict) else box(*contract.area)
         west, south, east, north = area.bounds
@@ -158,11 +159,11 @@ def _rate(contract: ModelContract) -> float:
 
 @dataclass(frozen=True, slots=True)
 class Batch:
-    """Items that run together.
+    """The input tensors of several recordings that run through the model together.
 
     Attributes:
         labels: names of the items in the report.
-        tensors: in canonical axis order.
+        tensors: the model inputs, in canonical axis order.
         origins: origin of relative positions, per item.
         unheard: labels of the items in which no receiver has a signal, if the contract defines this.
     """
@@ -173,7 +174,7 @@ class Batch:
     unheard: frozenset[str] = frozenset()
 
     def part(self, rows: Sequence[int]) -> "Batch":
-        """A batch of some of the items."""
+        """Return a new batch that contains only the given rows."""
         tensors = {name: tensor[list(rows)] for name, tensor in self.tensors.items()}
         labels, origins = tuple(self.labels[row] for row in rows), tuple(self.origins[row] for row in rows)
         return Batch(labels, tensors, origins, self.unheard)
@@ -183,14 +184,18 @@ class Batch:
 
 
 def batch_of(model: Model, recordings: Sequence[SyntheticRecording]) -> tuple[Batch, list[tuple[str, JobError]]]:
-    """Compute the features of recordings of equal length. Returns them, and those that a worker would refuse."""
+    """Compute the features of recordings of equal length.
+
+    Returns:
+        The batch, and the label and error of each recording that a worker would reject.
+    """
     items, refused = [], []
-    for made in recordings:
+    for synthetic in recordings:
         try:
-            model.admission.check(made.recording)
-            items.append((made.label, model.item(made.recording)))
+            model.admission.check(synthetic.recording)
+            items.append((synthetic.label, model.item(synthetic.recording)))
         except JobError as error:
-            refused.append((made.label, error))
+            refused.append((synthetic.label, error))
     longest = max((item.capture.samples.shape[1] for _, item in items), default=model.contract.required_samples)
     tensors = model.plan.allocate(len(items), longest)
     computed = []
@@ -206,7 +211,7 @@ def batch_of(model: Model, recordings: Sequence[SyntheticRecording]) -> tuple[Ba
 
 
 def run_batch(model: Model, batch: Batch, limit: int | None = None) -> tuple[Outputs, Estimates]:
-    """Run a batch, in runs of up to `limit` items, and read its outputs.
+    """Run the model on a batch, at most `limit` items at a time, and return the raw outputs and the fixes.
 
     Raises:
         RuntimeError: the graph failed.

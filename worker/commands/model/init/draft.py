@@ -1,7 +1,7 @@
-"""Draft a contract from the graph: known values are filled in, the others are null and have a question.
+"""Draft a model contract from an ONNX graph.
 
-The questions are kept in the draft's card, by place. `heimdall model check` shows them for missing values, and repeats
-the others until they are removed.
+Values that the graph does not reveal are null or guessed, and each has a question for the user. The questions are
+stored in the draft's model card, keyed by JSON path. `heimdall model check` reports them until they are removed.
 """
 
 import re
@@ -36,11 +36,11 @@ from worker.commands.model.onnx_file import OnnxFile
 
 @dataclass(frozen=True, slots=True)
 class Draft:
-    """A drafted contract.
+    """A draft contract and its open questions.
 
     Attributes:
-        missing: place → question, for values that are null.
-        unsure: place → question, for values that were guessed.
+        missing: questions about values that are null, keyed by JSON path.
+        unsure: questions about values that were guessed, keyed by JSON path.
     """
 
     document: Document
@@ -49,15 +49,15 @@ class Draft:
 
 
 def draft(file: OnnxFile, known: Mapping[str, Any] | None = None, stated: Stated | None = None) -> Draft:
-    """Draft the contract of a graph.
+    """Draft the contract for an ONNX graph.
 
     Args:
         file: structure of the ONNX file.
-        known: a draft for models of this kind, whose values are used.
-        stated: takes precedence over both.
+        known: an existing draft for models of this kind, used as a template.
+        stated: values from the command line, which override the graph and the template.
 
     Raises:
-        NoSuchModel: what is stated has no place in the draft.
+        NoSuchModel: a preset or value from the command line matches no field of the draft.
     """
     position = guess_position(file.outputs)
     elsewhere = rows_elsewhere(file.inputs)
@@ -119,7 +119,7 @@ def _receivers(rows: list[Size]) -> Guess:
 
 
 def _sorted(document: Document, questions: Questions) -> Draft:
-    """Separate questions on missing values from those on guessed ones."""
+    """Build the `Draft`, splitting its questions into missing values and guessed values."""
     missing = {
         place: text
         for place, text in questions.items()
@@ -131,7 +131,7 @@ def _sorted(document: Document, questions: Questions) -> Draft:
 
 
 def _asks(document: Document, place: str) -> bool:
-    """Whether a question is still open; not if the graph fixes the size."""
+    """Return whether the question at this JSON path is still open. An input length that is set needs no answer."""
     return not (place.endswith("/length") and isinstance(value_at(document, place), int))
 
 
@@ -145,7 +145,7 @@ def _is_null(item: Any) -> bool:
 
 
 def draft_contract(found: Candidate, like: Path | None, stated: Stated) -> tuple[OnnxFile, Draft]:
-    """Read a model's graph, and draft its contract; `like` is the file of the `known` values of `draft`.
+    """Read a model's graph and draft its contract, using the draft file `like` as a template if given.
 
     Raises:
         NoSuchModel: the model or the draft cannot be read, or stated values make a contract that is not valid.

@@ -1,7 +1,6 @@
-"""Guess from the graph the feature of each input, and the meaning of each output.
+"""Guess the meaning of an ONNX graph's inputs and outputs from their names, shapes and types.
 
-A value that the graph does not show is null, with a question that describes it. A guessed value is filled in, with a
-question whether it is right.
+An unknown value is left null, with a question for the user. A guessed value is filled in, with a request to confirm it.
 """
 
 from dataclasses import dataclass
@@ -39,7 +38,7 @@ _KINDS: Final = (
     ("sigma", ("sigma", "std")),
 )
 _REGRESSION: Final = "variable"
-"""How skl2onnx names the output of a regression, which is no variance."""
+"""Name that skl2onnx gives to a regression output. It contains "var", but must not be taken for a variance."""
 _POSITION: Final = ("position", "location", "coord", "latlon", "xy", "offset")
 _UNCERTAINTY: Final = ("uncert", "cov", *(word for _, words in _KINDS for word in words))
 _CONFIDENCE: Final = ("conf", "prob", "score")
@@ -47,14 +46,14 @@ _CONFIDENCE: Final = ("conf", "prob", "score")
 
 @dataclass(slots=True)
 class Guess:
-    """A drafted part of a contract, and its open questions: place within the part → question."""
+    """A drafted section of a contract, with its open questions keyed by relative JSON path."""
 
     document: Document
     questions: Questions
 
 
 def guess_input(tensor: Tensor, rows: int | None) -> Guess:
-    """Draft the binding of an input.
+    """Draft the contract entry for one input tensor.
 
     Args:
         rows: size of the receiver axis according to the other inputs; None if unknown.
@@ -82,13 +81,13 @@ def guess_input(tensor: Tensor, rows: int | None) -> Guess:
 
 
 def rows_elsewhere(inputs: list[Tensor]) -> int | None:
-    """Size of the receiver axis, from inputs with no other axis than that and the batch."""
+    """Return the size of the receiver axis as given by inputs of shape (batch, receiver), or None."""
     sizes = {tensor.shape[1] for tensor in inputs if tensor.shape is not None and len(tensor.shape) == _PER_RECEIVER}
     return next((size for size in sizes if isinstance(size, int)), None)
 
 
 def receiver_rows(tensor: Tensor, guess: Guess) -> Size:
-    """Size of an input's receiver axis; 1 if it has none, None if unknown."""
+    """Return the size of an input's receiver axis. The result is 1 without such an axis, and None if unknown."""
     axes = guess.document.get("axes") or []
     if "receiver" not in axes:
         return 1 if axes else None
@@ -215,12 +214,12 @@ def _fixed(tensor: Tensor, axes: list[str], axis: str) -> int | None:
 
 
 def has_any(name: str, words: tuple[str, ...]) -> bool:
-    """Whether a name contains one of the words."""
+    """Return whether the lower-cased name contains any of the words."""
     return any(word in name.lower() for word in words)
 
 
 def guess_position(outputs: list[Tensor]) -> Guess:
-    """Draft how to read the position."""
+    """Draft the contract's `position` section from the graph's outputs."""
     pairs = [tensor for tensor in outputs if _components(tensor) in {None, _PAIR}]
     named = [tensor for tensor in pairs if _named(tensor, _POSITION)]
     rest = [tensor for tensor in pairs if not _named(tensor, _UNCERTAINTY)]
@@ -243,7 +242,7 @@ def guess_position(outputs: list[Tensor]) -> Guess:
 
 
 def guess_uncertainty(outputs: list[Tensor], position: str | None) -> Guess:
-    """Draft how to read the uncertainty, given the name of the position's output."""
+    """Draft the contract's `uncertainty` section. `position` names the output already taken for the position."""
     others = [tensor for tensor in outputs if tensor.name != position]
     named = [tensor for tensor in others if _named(tensor, _UNCERTAINTY)]
     # Exporters name outputs after their last operator, unless they are told otherwise.
@@ -267,7 +266,7 @@ def guess_uncertainty(outputs: list[Tensor], position: str | None) -> Guess:
 
 
 def guess_confidence(outputs: list[Tensor]) -> Document | None:
-    """Guess which output is a confidence."""
+    """Draft the contract's `confidence` section, or return None if no output looks like a confidence."""
     chosen = next((tensor for tensor in outputs if _named(tensor, _CONFIDENCE)), None)
     return {"output": chosen.name} if chosen else None
 

@@ -1,4 +1,4 @@
-"""Complete the draft of a graph with the values of an existing draft.
+"""Fill in a new draft contract from an existing draft that serves as a template (`--like`).
 
 Inputs and outputs are matched by name or, if an exporter renamed them, by feature. Types and sizes from the graph take
 precedence.
@@ -13,17 +13,17 @@ from worker.commands.model.init.guesses import Document, Questions
 
 _READ: Final = ("position", "uncertainty")
 _FIXED: Final = ("dtype", "n_mels", "length")
-"""Values of an input that the graph shows if they are fixed."""
+"""Input fields for which a value fixed by the graph overrides the template."""
 _ABSENT: Final = object()
 
 
 def apply_known_values(document: Document, questions: Questions, known: Mapping[str, Any], outputs: list[str]) -> None:
-    """Fill in a graph's draft, and update its questions, from an existing draft.
+    """Copy values and questions from a template into a draft contract, in place.
 
     Args:
-        document: the graph's draft.
-        questions: its open questions, place → question.
-        known: a contract with null for values that differ between trainings, and questions on them in its card.
+        document: the draft made from the graph.
+        questions: the draft's open questions, keyed by JSON path.
+        known: the template. Values that depend on the training run are null, with questions in its model card.
         outputs: names of the graph's outputs.
     """
     names = _matched(document["inputs"], known.get("inputs", {}))
@@ -45,7 +45,7 @@ def apply_known_values(document: Document, questions: Questions, known: Mapping[
 
 
 def _matched(drafted: Document, known: Document) -> dict[str, str]:
-    """Name in the graph → name in the existing draft."""
+    """Map each input name in the graph to the matching input name in the template."""
     names = {name: name for name in drafted if name in known}
     for name in drafted:
         feature = drafted[name].get("feature")
@@ -82,7 +82,7 @@ def _receivers(drafted: Document, known: Document | None) -> Document:
 
 
 def is_draft(known: Any) -> bool:
-    """Whether a document has the structure of a contract."""
+    """Return whether a JSON value has the basic structure of a contract."""
     if not isinstance(known, dict):
         return False
     parts = ("inputs", "position", "uncertainty", "receivers", "card")
@@ -95,7 +95,7 @@ def is_draft(known: Any) -> bool:
 
 
 def value_at(document: Document, place: str, default: Any = None) -> Any:
-    """The value at a place such as `receivers/slots/0/id`, or the default if the document has no such place.
+    """Return the value at a JSON path such as `receivers/slots/0/id`, or `default` if the path does not exist.
 
     Names of inputs may contain slashes, such as `serving/iq:0`.
     """

@@ -1,4 +1,4 @@
-"""What the user states on the command line (a preset, a recording, single values), and what follows from it."""
+"""Apply `--preset`, `--recording` and `--set` to a draft contract, and derive the values that they imply."""
 
 from collections.abc import Iterator, Mapping
 from copy import deepcopy
@@ -18,13 +18,13 @@ from worker.commands.model.inputs import NoSuchModel
 
 
 class Preset(StrEnum):
-    """The library whose default spectrogram training used, with one call per receiver."""
+    """A library whose default mel spectrogram was used in training, computed separately for each receiver."""
 
     LIBROSA = "librosa"
     TORCHAUDIO = "torchaudio"
 
 
-_OF_BOTH: Final = {
+_COMMON_DEFAULTS: Final = {
     "window": "hann",
     "sides": "one",
     "fmin": 0,
@@ -36,24 +36,27 @@ _OF_BOTH: Final = {
 }
 _PRESETS: Final[dict[Preset, Document]] = {
     # feature.melspectrogram and power_to_db, from librosa 0.10 on.
-    Preset.LIBROSA: _OF_BOTH
+    Preset.LIBROSA: _COMMON_DEFAULTS
     | {"n_fft": 2048, "hop": 512, "boundary": "centre_zeros", "mel_scale": "slaney", "filter_norm": "slaney"}
     | {"peak": {"of": "receiver", "top_db": 80, "subtract": False}},
     # transforms.MelSpectrogram and AmplitudeToDB. Its hop is half of n_fft, whatever that is.
-    Preset.TORCHAUDIO: _OF_BOTH
+    Preset.TORCHAUDIO: _COMMON_DEFAULTS
     | {"n_fft": 400, "boundary": "centre_reflect", "mel_scale": "htk", "filter_norm": "none", "peak": None},
 }
-_WITHOUT_PLACES: Final = {"log_mel", "iq", "receiver_mask"}
-"""Features that do not tell where a receiver is. A model with no others has learnt that by row."""
+_WITHOUT_POSITIONS: Final = {"log_mel", "iq", "receiver_mask"}
+"""Features that carry no receiver position.
+
+A model that uses only these features must have been trained with a fixed receiver in each input row.
+"""
 
 
 @dataclass(frozen=True, slots=True)
 class Stated:
-    """What the user knows of the training.
+    """Facts about the model's training that the user gave on the command line.
 
     Attributes:
-        recording: one like those of the training.
-        values: place → value; the place of an input's field may omit `inputs/NAME/`.
+        recording: a recording representative of the training data.
+        values: contract values keyed by JSON path. The path of an input's field may omit `inputs/NAME/`.
     """
 
     preset: Preset | None = None
@@ -62,7 +65,10 @@ class Stated:
 
 
 def parse_value(text: str) -> tuple[str, Any]:
-    """Read `PLACE=VALUE`. The value is JSON, a word, or a list of them with commas."""
+    """Parse a `--set` argument into a JSON path and a value.
+
+    The value may be JSON, a bare word, or a comma-separated list.
+    """
     place, _, value = (part.strip() for part in text.partition("="))
     if not place or not value:
         raise NoSuchModel(f"--set {text!r}: it must be PLACE=VALUE, such as n_fft=512")
@@ -77,10 +83,10 @@ def _parsed(text: str) -> Any:
 
 
 def apply_stated(document: Document, questions: Questions, stated: Stated) -> None:
-    """Fill in a draft, and drop the questions that are answered or no longer matter.
+    """Write the command-line values into a draft, and remove the questions that they answer or make irrelevant.
 
     Raises:
-        NoSuchModel: the preset or a value has no place in the draft.
+        NoSuchModel: the preset or a value matches no field of the draft.
     """
     features = {f"inputs/{name}": str(bound.get("feature")) for name, bound in document["inputs"].items()}
     mels = [place for place, feature in features.items() if feature == "log_mel"]
@@ -121,13 +127,13 @@ def _of_preset(document: Document, mels: list[str], preset: Preset) -> Iterator[
 
 def _of_recording(document: Document, features: set[str], recording: JobDataset) -> Iterator[tuple[str, Any]]:
     yield "sample_rate", recording.sample_rate
-    if features <= _WITHOUT_PLACES and len(recording.receivers) == value_at(document, "receivers/set/max"):
-        slots = [one.model_dump(mode="json", include={"id", "geolocation"}) for one in recording.receivers]
+    if features <= _WITHOUT_POSITIONS and len(recording.receivers) == value_at(document, "receivers/set/max"):
+        slots = [receiver.model_dump(mode="json", include={"id", "geolocation"}) for receiver in recording.receivers]
         yield "receivers/slots", slots
 
 
 def _places(document: Document, features: Mapping[str, str], key: str) -> list[str]:
-    """A place of the contract, or else that field of every input that has it."""
+    """Expand a `--set` key into full JSON paths. A bare input field matches every input that has that field."""
     first = key.partition("/")[0]
     if first in ModelContract.model_fields:
         return [key]
@@ -137,11 +143,16 @@ def _places(document: Document, features: Mapping[str, str], key: str) -> list[s
         if first in (LogMelInput.model_fields if feature == "log_mel" else value_at(document, place))
     ]:
         return places
-    raise NoSuchModel(f"--set {key}: no input has this field; others need their whole place, like uncertainty/unit")
+    raise NoSuchModel(
+        f"--set {key}: no input has this field; give the full path of any other field, such as uncertainty/unit"
+    )
 
 
 def _implied(document: Document, mels: list[str], preset: Preset | None, *, masked: bool) -> Iterator[tuple[str, Any]]:
-    """Answers that follow from the graph and from other answers, including those before. None = it does not follow."""
+    """Yield (JSON path, value) pairs that can be derived from the draft, with None where nothing can be derived.
+
+    The caller must apply each pair before requesting the next, because later values depend on earlier ones.
+    """
     known = partial(value_at, document)
     slots = known("receivers/slots")
     rows = len(slots) if isinstance(slots, list) else known("receivers/set/max")

@@ -34,82 +34,41 @@ TYPED := heimdall worker schemas client deploy.local docs bench
 C_SOURCES := $(wildcard heimdall/dsp/kernels/src/*.[ch])
 UV_COMPILE := $(BIN)/uv pip compile --generate-hashes --no-emit-index-url --universal --python-version 3.11 --quiet
 
-.PHONY: help
-help: ## List the targets
-	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / { printf "  make %-12s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
-
-# --- Run ---------------------------------------------------------------------------------------------------------------
+# --- Try it -----------------------------------------------------------------------------------------------------------
 
 # The package has the model of the default network; the others are examples.
 NETWORK_NAME = $(or $(NETWORK),torino)
 DEMO_timing = $(if $(filter torino,$(NETWORK_NAME)),,--model examples/models/$(NETWORK_NAME)-timing.onnx)
 DEMO_power = --model examples/models/$(NETWORK_NAME).onnx --no-echoes
+DEMO_builtin = --model heimdall/solver/builtin.onnx
+# `anywhere` is the earlier name of `builtin`.
+IS_BUILTIN = $(filter builtin anywhere,$(MODEL))
 
 .PHONY: demo
-demo: ## Locate 60 transmitters through a real broker and worker; map in out/demo (NETWORK=northwest, MODEL=power)
-	@$(if $(filter timing power,$(MODEL)),,$(error MODEL=$(MODEL): it must be timing or power))
+demo: ## Locate 60 transmitters through a real broker and worker; map in out/demo (NETWORK=northwest, MODEL=builtin|power)
+	@$(if $(filter timing power builtin,$(MODEL)),,$(error MODEL=$(MODEL): it must be timing, power or builtin))
 	@option=$$(sh deploy/local/servers.sh $(VENV)) && $(MAKE) -s $(RUNNABLE) && \
 		exec $(BIN)/heimdall demo $(NETWORK_NAME) $(DEMO_$(MODEL)) $$option
 
 .PHONY: run
-run: $(RUNNABLE) ## Run `heimdall up` with the demo model until Ctrl-C, and keep nothing (MODEL=anywhere: the built-in one)
-	@$(if $(filter anywhere,$(MODEL)),,echo "a recording for the demo model: examples/scene.sigmf-meta")
-	@$(BIN)/heimdall up --temporary --model $(if $(filter anywhere,$(MODEL)),builtin,examples/models/torino.onnx)
+run: $(RUNNABLE) ## Run `heimdall up` with the demo model until Ctrl-C, and keep nothing (MODEL=builtin)
+	@$(if $(IS_BUILTIN),,echo "a recording for the demo model: examples/scene.sigmf-meta")
+	@$(BIN)/heimdall up --temporary --model $(if $(IS_BUILTIN),builtin,examples/models/torino.onnx)
 
 .PHONY: map
-map: $(READY) ## Watch simulated moving transmitters on `heimdall map` until Ctrl-C (NETWORK=northwest, MODEL=power)
+map: $(READY) ## Watch simulated moving transmitters on `heimdall map` until Ctrl-C (NETWORK=northwest, MODEL=builtin|power)
 	@$(PYTHON_IN_VENV) -m examples.map.demo $(NETWORK) --model $(MODEL)
 
-# A shared disk can stall for longer than what is measured, so servers keep their files in memory if 4 GiB are free.
-IN_MEMORY = $(shell test -w /dev/shm && df -Pk /dev/shm | awk 'END { exit $$4 < 4194304 }' && echo /dev/shm || echo $${TMPDIR:-/tmp})
-
-.PHONY: swaps
-swaps: $(READY) ## Change the model 50 times under load on two workers; ends with a line of figures (SWAPS=50)
-	@TMPDIR=$(IN_MEMORY) $(PYTHON_IN_VENV) -m bench.swaps --swaps $(SWAPS)
-
-.PHONY: bench
-bench: $(READY) ## Compare the worker with a plain script and its peers; report in out/bench (QUICK=1 BENCH_ARGS=…)
-	@TMPDIR=$(IN_MEMORY) $(PYTHON_IN_VENV) -m bench $(if $(QUICK),--quick) $(BENCH_ARGS)
-
-.PHONY: bench-quick
-bench-quick: ## Compare it with the plain script only, in under 5 minutes
-	@$(MAKE) bench QUICK=1
-
-.PHONY: chaos
-chaos: $(READY) ## Break brokers, Redis, networks and workers under load; account for every job (QUICK=1: one minute)
-	@$(PYTHON_IN_VENV) -m tests.chaos $(if $(QUICK),--quick) $(CHAOS_ARGS)
-
-.PHONY: fuzz
-fuzz: $(READY) ## Fuzz every parser of untrusted input (MINUTES=0.5 per target)
-	@$(PYTHON_IN_VENV) -m tests.fuzz --minutes-per-target $(MINUTES)
+.PHONY: kiwi
+kiwi: $(READY) ## Locate DCF77 from recordings of three KiwiSDRs; map in out/kiwi (HEIMDALL_DATA, or DATA=FILE)
+	@$(PYTHON_IN_VENV) -m examples.kiwi $(if $(DATA),--data "$(DATA)")
 
 .PHONY: docs
 docs: $(READY) ## Build the documentation as a site in out/docs/site; a broken link fails
 	@$(PYTHON_IN_VENV) -m docs.site
 	@echo "docs: out/docs/site/index.html"
 
-.PHONY: figures
-figures: $(READY) ## Measure the documentation's figures again; says first how long each part takes (PARTS="map powder")
-	@TMPDIR=$(IN_MEMORY) $(PYTHON_IN_VENV) -m docs.figures $(PARTS)
-
-.PHONY: kiwi
-kiwi: $(READY) ## Locate DCF77 from recordings of three KiwiSDRs; map in out/kiwi (HEIMDALL_DATA, or DATA=FILE)
-	@$(PYTHON_IN_VENV) -m examples.kiwi $(if $(DATA),--data "$(DATA)")
-
-.PHONY: train
-train: $(READY) .venv-train/.ready ## Train the demo model again (PyTorch, in .venv-train; NETWORK=northwest)
-	@.venv-train/bin/python -m examples.training.train --network $(or $(NETWORK),torino) $(if $(STEPS),--steps $(STEPS))
-	@$(PYTHON_IN_VENV) -m examples.training.familiar --network $(or $(NETWORK),torino) $(if $(FAMILIAR_JOBS),--jobs $(FAMILIAR_JOBS))
-
-.PHONY: powder
-powder: $(READY) ## Evaluate models on measured powers; report in out/powder (HEIMDALL_DATA, or DATA=FILE)
-	@$(PYTHON_IN_VENV) -m examples.powder $(if $(DATA),--data "$(DATA)")
-
-.PHONY: powder-train
-powder-train: $(READY) ## Train the models of `make powder` again (numpy, minutes)
-	@OPENBLAS_NUM_THREADS=1 $(PYTHON_IN_VENV) -m examples.powder.train
-
-# --- Check -------------------------------------------------------------------------------------------------------------
+# --- Test -------------------------------------------------------------------------------------------------------------
 
 # One process more than there are cores, because tests also wait for servers. Each further one imports everything again.
 WORKERS ?= $(shell expr $$(nproc) + 1)
@@ -127,22 +86,21 @@ test: $(READY) ## Run lint, types, import contracts and all quick tests, on real
 test-slow: $(READY) ## Run the slow tests: faults, load, the browser, installation, benchmarks, deployment, examples
 	@$(PYTEST) -n $(SLOW_WORKERS) --dist loadfile --no-loadscope-reorder -m slow $(PYTEST_ARGS)
 
-.PHONY: test-numpy
-test-numpy: $(READY) ## Run the quick tests of signal processing again, without the compiled kernels
-	@HEIMDALL_KERNELS=numpy $(PYTEST) -n $(WORKERS) --dist loadfile -m "not slow" tests/unit/dsp tests/unit/band tests/promises $(PYTEST_ARGS)
-
 .PHONY: test-failed
 test-failed: $(READY) ## Run the tests that failed last, one at a time
 	@$(PYTEST) --lf --last-failed-no-failures none $(PYTEST_ARGS)
 
-.PHONY: amqp10
-amqp10: $(READY) ## Run the tests with a real AMQP 1.0 client, compiled first (needs RabbitMQ 4, gcc, Python headers)
-	@$(BIN)/pip install --quiet --disable-pip-version-check --group amqp10
-	@$(BIN)/pytest -q tests/acceptance/test_amqp10.py tests/integration/test_dead_aside.py $(PYTEST_ARGS)
+.PHONY: unit
+unit: $(READY) ## Run the unit tests
+	@$(PYTEST) -n $(WORKERS) --dist loadfile tests/unit $(PYTEST_ARGS)
 
-.PHONY: torch
-torch: venv-torch ## Run the tests that need PyTorch
-	@$(BIN)/pytest -q tests/unit/examples/test_training.py tests/acceptance/test_from_pytorch.py $(PYTEST_ARGS)
+.PHONY: integration
+integration: $(READY) ## Run the tests on real servers and processes
+	@$(PYTEST) -n $(WORKERS) --dist loadfile tests/contract tests/golden tests/integration tests/acceptance $(PYTEST_ARGS)
+
+.PHONY: test-numpy
+test-numpy: $(READY) ## Run the quick tests of signal processing again, without the compiled kernels
+	@HEIMDALL_KERNELS=numpy $(PYTEST) -n $(WORKERS) --dist loadfile -m "not slow" tests/unit/dsp tests/unit/band tests/promises $(PYTEST_ARGS)
 
 .PHONY: coverage
 coverage: ## Report what the tests with COVERAGE=1 covered; fails below 90 % of lines or branches
@@ -168,13 +126,24 @@ imports: $(READY) ## Check that imports run one way, with import-linter
 	@$(BIN)/lint-imports > $(VENV)/imports.log || { cat $(VENV)/imports.log; exit 1; }
 	@echo "imports: clean"
 
-.PHONY: unit
-unit: $(READY) ## Run the unit tests
-	@$(PYTEST) -n $(WORKERS) --dist loadfile tests/unit $(PYTEST_ARGS)
+# --- Test faults and other platforms ----------------------------------------------------------------------------------
 
-.PHONY: audit
-audit: $(READY) ## Check locks, unsafe code and known vulnerabilities; bill of materials in out/sbom (AUDIT=--offline)
-	@$(PYTHON_IN_VENV) -m deploy.local.audit $(AUDIT)
+.PHONY: chaos
+chaos: $(READY) ## Break brokers, Redis, networks and workers under load; account for every job (QUICK=1: one minute)
+	@$(PYTHON_IN_VENV) -m tests.chaos $(if $(QUICK),--quick) $(CHAOS_ARGS)
+
+.PHONY: fuzz
+fuzz: $(READY) ## Fuzz every parser of untrusted input (MINUTES=0.5 per target)
+	@$(PYTHON_IN_VENV) -m tests.fuzz --minutes-per-target $(MINUTES)
+
+.PHONY: amqp10
+amqp10: $(READY) ## Run the tests with a real AMQP 1.0 client, compiled first (needs RabbitMQ 4, gcc, Python headers)
+	@$(BIN)/pip install --quiet --disable-pip-version-check --group amqp10
+	@$(BIN)/pytest -q tests/acceptance/test_amqp10.py tests/integration/test_dead_aside.py $(PYTEST_ARGS)
+
+.PHONY: torch
+torch: venv-torch ## Run the tests that need PyTorch
+	@$(BIN)/pytest -q tests/unit/examples/test_training.py tests/acceptance/test_from_pytorch.py $(PYTEST_ARGS)
 
 .PHONY: image
 image: $(READY) ## Build and try deploy/Dockerfile without a container engine, as root (TARGET=mlflow)
@@ -188,21 +157,59 @@ matrix: $(READY) ## Run demo, tests and cluster faults on Debian 12, 13 and 14, 
 windows: $(READY) ## Run the client's tests in Python for Windows, with Wine, as root on Debian (needs micromamba)
 	@$(PYTHON_IN_VENV) -m deploy.local.windows
 
+# --- Measure ----------------------------------------------------------------------------------------------------------
+
+# A shared disk can stall for longer than what is measured, so servers keep their files in memory if 4 GiB are free.
+IN_MEMORY = $(shell test -w /dev/shm && df -Pk /dev/shm | awk 'END { exit $$4 < 4194304 }' && echo /dev/shm || echo $${TMPDIR:-/tmp})
+
+.PHONY: swaps
+swaps: $(READY) ## Change the model 50 times under load on two workers; ends with a line of figures (SWAPS=50)
+	@TMPDIR=$(IN_MEMORY) $(PYTHON_IN_VENV) -m bench.swaps --swaps $(SWAPS)
+
+.PHONY: bench
+bench: $(READY) ## Compare the worker with a plain script and its peers; report in out/bench (QUICK=1 BENCH_ARGS=…)
+	@TMPDIR=$(IN_MEMORY) $(PYTHON_IN_VENV) -m bench $(if $(QUICK),--quick) $(BENCH_ARGS)
+
+.PHONY: bench-quick
+bench-quick: ## Compare the worker with the plain script only, in under 5 minutes
+	@$(MAKE) bench QUICK=1
+
+.PHONY: figures
+figures: $(READY) ## Measure the documentation's figures again; says first how long each part takes (PARTS="map powder")
+	@TMPDIR=$(IN_MEMORY) $(PYTHON_IN_VENV) -m docs.figures $(PARTS)
+
+.PHONY: powder
+powder: $(READY) ## Evaluate models on measured powers; report in out/powder (HEIMDALL_DATA, or DATA=FILE)
+	@$(PYTHON_IN_VENV) -m examples.powder $(if $(DATA),--data "$(DATA)")
+
+# --- Train the example models -----------------------------------------------------------------------------------------
+
+.PHONY: train
+train: $(READY) .venv-train/.ready ## Train the demo model again (PyTorch, in .venv-train; NETWORK=northwest)
+	@.venv-train/bin/python -m examples.training.train --network $(or $(NETWORK),torino) $(if $(STEPS),--steps $(STEPS))
+	@$(PYTHON_IN_VENV) -m examples.training.familiar --network $(or $(NETWORK),torino) $(if $(FAMILIAR_JOBS),--jobs $(FAMILIAR_JOBS))
+
+.PHONY: powder-train
+powder-train: $(READY) ## Train the models of `make powder` again (numpy, minutes)
+	@OPENBLAS_NUM_THREADS=1 $(PYTHON_IN_VENV) -m examples.powder.train
+
+# --- Release ----------------------------------------------------------------------------------------------------------
+
+.PHONY: audit
+audit: $(READY) ## Check locks, unsafe code and known vulnerabilities; bill of materials in out/sbom (AUDIT=--offline)
+	@$(PYTHON_IN_VENV) -m deploy.local.audit $(AUDIT)
+
 .PHONY: record-release
 record-release: $(READY) ## Record what a release offers and answers, for the tests of the promises (COMMIT=HEAD)
 	@$(PYTHON_IN_VENV) -m tests.promises.record $(COMMIT)
 
-.PHONY: integration
-integration: $(READY) ## Run the tests on real servers and processes
-	@$(PYTEST) -n $(WORKERS) --dist loadfile tests/contract tests/golden tests/integration tests/acceptance $(PYTEST_ARGS)
-
-# --- Set up ------------------------------------------------------------------------------------------------------------
+# --- Set up -----------------------------------------------------------------------------------------------------------
 
 .PHONY: venv
 venv: $(READY) ## Create the virtual environment from requirements/dev.lock
 
 .PHONY: venv-torch
-venv-torch: $(READY) ## Add PyTorch and its ONNX exporter to it (1.3 GB)
+venv-torch: $(READY) ## Add PyTorch and its ONNX exporter to .venv (1.3 GB)
 	@$(BIN)/pip install --quiet --disable-pip-version-check -r requirements/train.txt onnxscript
 
 # The lock is complete. Without --no-deps, pip 23 ignores it for packages that require `name[extra]`, and refuses the whole
@@ -241,3 +248,8 @@ lock: $(READY) ## Update every lock file
 clean: ## Remove environments, caches and out/
 	@rm -rf .venv .venv-train out .coverage .coverage.* .mypy_cache .ruff_cache .pytest_cache .hypothesis .import_linter_cache
 	@find . -name __pycache__ -type d -prune -exec rm -rf {} +
+
+.PHONY: help
+help: ## List the targets
+	@awk -F ':.*## ' '/^# --- / { gsub(/^# --- | -+$$/, ""); printf "\n%s\n", $$0 } \
+		/^[a-z0-9-]+:.*## / { printf "  make %-15s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)

@@ -13,15 +13,15 @@ from heimdall.demo.locating import locate_all
 from heimdall.demo.run import WITH_ECHOES
 from heimdall.simulation.network import NETWORKS
 from heimdall.simulation.simulator import Conditions
+from heimdall.solver import BUILTIN
 from worker.rollout.registry.client import Registry
 
 __all__ = ["CONDITIONS", "MODELS", "ModelKind", "locate_all", "register_demo_model", "source_of"]
 
 MODELS: Final = Path(__file__).parent / "models"
 MODEL_NAME: Final = "heimdall"
-ModelKind = Literal["timing", "power"]
-_SUFFIXES: Final[dict[ModelKind, str]] = {"timing": "-timing", "power": ""}
-CONDITIONS: Final[dict[ModelKind, Conditions]] = {"timing": WITH_ECHOES, "power": Conditions()}
+ModelKind = Literal["timing", "power", "builtin"]
+CONDITIONS: Final[dict[ModelKind, Conditions]] = {"timing": WITH_ECHOES, "power": Conditions(), "builtin": WITH_ECHOES}
 """Conditions of the simulated scenes per model; the power model was trained without echoes."""
 
 
@@ -39,7 +39,12 @@ def register_demo_model(
     Returns:
         The version.
     """
-    return int(Registry(tracking_uri, name).register(MODELS / f"{network}{_SUFFIXES[kind]}.onnx"))
+    return int(Registry(tracking_uri, name).register(_model_file(network, kind)))
+
+
+def _model_file(network: str, kind: ModelKind) -> Path:
+    files = {"timing": MODELS / f"{network}-timing.onnx", "power": MODELS / f"{network}.onnx", "builtin": BUILTIN}
+    return files[kind]
 
 
 def source_of(kind: ModelKind) -> str:
@@ -51,12 +56,12 @@ def main(argv: Sequence[str] | None = None) -> None:
     """Run `heimdall demo`, which also gets all further options."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("network", nargs="?", default="torino", choices=sorted(NETWORKS))
-    parser.add_argument("--model", choices=list(_SUFFIXES), default="timing")
+    parser.add_argument("--model", choices=list(CONDITIONS), default="timing")
     parser.add_argument("--jobs", default="60")
     parser.add_argument("--seed", default="1")
     given, further = parser.parse_known_args(argv)
-    model = MODELS / f"{given.network}{_SUFFIXES[given.model]}.onnx"
-    echoes = "--echoes" if given.model == "timing" else "--no-echoes"
+    model = _model_file(given.network, given.model)
+    echoes = "--no-echoes" if given.model == "power" else "--echoes"
     app(["demo", given.network, f"--model={model}", echoes, f"--jobs={given.jobs}", f"--seed={given.seed}", *further])
 
 

@@ -17,12 +17,10 @@ from worker.tls import explain
 
 log = structlog.get_logger(__name__)
 
-tolerate_bad_content()
-
 HEARTBEAT_S: Final = 10
 STEP_TIMEOUT_S: Final = 15.0
 CLOSE_TIMEOUT_S: Final = 3.0
-"""After this, a connection is aborted. It is shorter than the part of the grace period reserved for closing."""
+"""How long a connection may take to close before it is aborted. This must fit into the shutdown grace period."""
 LOST: Final = (aiormq.exceptions.AMQPError, ConnectionError, OSError, TimeoutError, RuntimeError)
 """Exceptions that aio-pika and aiormq raise when a channel or connection is lost."""
 
@@ -30,15 +28,15 @@ Opened = TypeVar("Opened")
 
 
 def unavailable(url: str, error: BaseException) -> Unavailable:
-    """The error for a session that cannot be opened because of one of `LOST`. It contains no secrets."""
+    """Convert a connection error to `Unavailable`, with a message that contains no credentials."""
     return Unavailable(f"RabbitMQ at {_where(url)}: {explain(error, encrypted=_encrypted(url))}")
 
 
 async def on_next_node(urls: deque[str], attempt: Callable[[str], Awaitable[Opened]]) -> Opened:
-    """The result of the first node that is available. The URLs rotate, so that the next call tries that node last.
+    """Call `attempt` with each URL until one succeeds. The URLs rotate, so the next call tries that node last.
 
     Raises:
-        Unavailable: none is, with the reason of each.
+        Unavailable: every node failed. The message lists the reasons.
     """
     reasons = []
     for _ in range(len(urls)):
@@ -59,6 +57,7 @@ async def connect(url: str, name: str) -> StreamConnection:
     Raises:
         One of `LOST`.
     """
+    tolerate_bad_content()  # Not on import: the patch affects every user of pamqp in the process.
     with_heartbeat = URL(url).update_query(heartbeat=HEARTBEAT_S)
     about: FieldTable = {"connection_name": name}
     connection = StreamConnection(with_heartbeat, client_properties=about)

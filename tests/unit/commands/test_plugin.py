@@ -90,3 +90,10 @@ def test_completion_is_offered_once(command: str) -> None:
     assert ran.exit_code == 0
     assert f" {command} [OPTIONS]" in ran.output
     assert "-completion" not in ran.output
+
+
+def test_importing_the_worker_does_not_patch_pamqp() -> None:
+    """A program that only imports the worker keeps pamqp's own decoders."""
+    before = "import pamqp.decode\noriginal = dict(pamqp.decode.METHODS)\nimport worker.service"
+    ran = in_a_new_interpreter(before, [], after="print(pamqp.decode.METHODS == original)")
+    assert ran.stdout == "True\n"

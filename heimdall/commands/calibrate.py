@@ -1,4 +1,4 @@
-"""`heimdall calibrate FILE…`: estimate the receivers' clocks from a transmitter at a known place."""
+"""`heimdall calibrate FILE…`: estimate the receivers' clock errors from a transmitter at a known position."""
 
 import logging
 import re
@@ -52,21 +52,21 @@ Files = Annotated[
 ]
 At = Annotated[
     str | None,
-    option("--at LAT,LON[,ALT]", "Place of the reference; a table of arrivals may state its own."),
+    option("--at LAT,LON[,ALT]", "Position of the reference transmitter, unless --arrivals has it."),
 ]
 Parts = Annotated[
     list[str] | None,
-    option("--part FROM:TO", "Seconds of the recording that hold the reference; repeatable."),
+    option("--part FROM:TO", "Time range in which the reference transmits, in seconds; repeatable."),
 ]
 Captures = Annotated[
-    list[int] | None, option("--capture", "Index of a capture that holds the reference; repeatable.", min=0)
+    list[int] | None, option("--capture N", "Index of a capture that holds the reference; repeatable.", min=0)
 ]
 Out = Annotated[Path, option("--out FILE", "The receivers' table to write, with the clocks.")]
 MaxAge = Annotated[
     float | None,
     option(
         "--max-age SECONDS",
-        "How long before and after the references the table holds; default: 30, or 3600 for clocks on GNSS.",
+        "How long before and after the references the table is valid; default: 30, or 3600 for clocks on GNSS.",
         min=0,
         max=1e8,
     ),
@@ -86,8 +86,8 @@ Gnss = Annotated[bool, option("--gnss", "Trust clocks that seem to follow GNSS n
 app = command_app()
 
 
-class _Heard(NamedTuple):
-    """The references, with the receivers and the typical place and frequency of their transmitters."""
+class _References(NamedTuple):
+    """The measured reference transmissions, their receivers, and a typical transmitter position and frequency."""
 
     receivers: Sequence[Receiver]
     references: list[Reference]
@@ -117,7 +117,7 @@ def calibrate(  # noqa: PLR0913 - a command's options
     described: FileOptions,
     json: p.AsJson = False,
 ) -> None:
-    """Estimate each receiver's clock, for `locate` and `publish` to apply with --receivers."""
+    """Estimate each receiver's clock error, and write a table for the --receivers option of other commands."""
     messages = stderr(soft_wrap=True)
     with reporting_errors(messages), showing_log(messages):
         if bool(files) == (stamps.arrivals is not None):
@@ -128,17 +128,17 @@ def calibrate(  # noqa: PLR0913 - a command's options
         unstated = replace(described, time_sigma=None, height=None, height_sigma=None)
         reading = unstated.reading()
         # The table of an earlier calibration may be given for its positions.
-        reading = replace(reading, receivers=tuple(listed(one, clock=None) for one in reading.receivers))
+        reading = replace(reading, receivers=tuple(listed(receiver, clock=None) for receiver in reading.receivers))
         place = None if at is None else parse_place(at, "--at", frame_of(reading.receivers))
         if files:
-            heard = _of_recordings(files, _readings(reading, part, capture), place)
+            heard = _references_from_recordings(files, _readings(reading, part, capture), place)
         else:
-            heard = _of_arrivals(stamps, unstated, reading, place)
+            heard = _references_from_arrivals(stamps, unstated, reading, place)
         if doubt := out_of_reach(heard.place, heard.receivers, heard.frequency_hz):
             _warn(doubt)
         stated_ns, usual_ns = described.time_sigma_ns(), usual_sigma_ns(heard.receivers)
         sigma_ns = usual_ns if stated_ns is None else stated_ns
-        on_gnss = {one.id for one in heard.receivers if gnss or one.time_sigma_ns is not None}
+        on_gnss = {receiver.id for receiver in heard.receivers if gnss or receiver.time_sigma_ns is not None}
         fitted = fit_clocks(
             heard.references,
             sigma_ns=sigma_ns,
@@ -176,18 +176,20 @@ def _advise_on_gnss(fitted: Mapping[str, FittedClock], on_gnss: Collection[str],
         )
 
 
-def _of_arrivals(stamps: StampOptions, described: FileOptions, reading: ReadOptions, place: Point | None) -> _Heard:
+def _references_from_arrivals(
+    stamps: StampOptions, described: FileOptions, reading: ReadOptions, place: Point | None
+) -> _References:
     assert stamps.arrivals is not None
     given = stamps.given(replace(described, rx=None, receivers=None, propagation=None))
     table = open_arrivals(stamps.arrivals, replace(given, receivers=reading.receivers, is_synchronised=False))
-    heard = _of_table(chain.from_iterable(table.batches()), reading, place)
+    heard = _references_from_table(chain.from_iterable(table.batches()), reading, place)
     for note in table.notes():
         _warn(note)
     return heard
 
 
-def _of_table(table: Iterable[Transmission], reading: ReadOptions, place: Point | None) -> _Heard:
-    """A transmission that is faulty or has no place is left out, unless none remains."""
+def _references_from_table(table: Iterable[Transmission], reading: ReadOptions, place: Point | None) -> _References:
+    """Collect reference transmissions from a table, skipping those that are invalid or have no known position."""
     references, places, faults, unplaced = [], [], [], 0
     omissions = Omissions()
     for transmission in table:
@@ -209,8 +211,8 @@ def _of_table(table: Iterable[Transmission], reading: ReadOptions, place: Point 
         _warn(note)
     if unplaced:
         logger.info("transmissions without a place are left out: %d", unplaced)
-    middle = Point.model_validate({"coordinates": [median_low(one) for one in zip(*places, strict=True)]})
-    return _Heard(reading.receivers, references, middle, reading.center_frequency)
+    middle = Point.model_validate({"coordinates": [median_low(axis) for axis in zip(*places, strict=True)]})
+    return _References(reading.receivers, references, middle, reading.center_frequency)
 
 
 def _readings(reading: ReadOptions, parts: Sequence[str] | None, captures: Sequence[int] | None) -> list[ReadOptions]:
@@ -224,15 +226,17 @@ def _readings(reading: ReadOptions, parts: Sequence[str] | None, captures: Seque
     return [replace(reading, capture=index, window=window) for index in indices for window in windows or [Window()]]
 
 
-def _of_recordings(files: Sequence[str], readings: Sequence[ReadOptions], place: Point | None) -> _Heard:
+def _references_from_recordings(
+    files: Sequence[str], readings: Sequence[ReadOptions], place: Point | None
+) -> _References:
     if place is None:
         raise CaptureError("give the place of the reference: --at LAT,LON[,ALT]")
     receivers: dict[str, Receiver] = {}
     references, faults, frequency_hz = [], [], None
-    for loaded in (one for reading in readings for one in load_scenes(files, reading, None)):
+    for loaded in (scene for reading in readings for scene in load_scenes(files, reading, None)):
         log_notes(logger, loaded.notes)
         frequency_hz = loaded.capture.center_frequency
-        receivers |= {one.id: one for one in loaded.capture.receivers}
+        receivers |= {receiver.id: receiver for receiver in loaded.capture.receivers}
         try:
             references += from_capture(loaded.capture, place)
         except CaptureError as error:
@@ -243,17 +247,17 @@ def _of_recordings(files: Sequence[str], readings: Sequence[ReadOptions], place:
     for fault in faults:
         log_skipped(logger, "recordings", fault)
     known = readings[0].receivers or list(receivers.values())
-    return _Heard(known, references, place, frequency_hz, has_skipped_recordings=bool(faults))
+    return _References(known, references, place, frequency_hz, has_skipped_recordings=bool(faults))
 
 
 def _are_channels(files: Sequence[str], reading: ReadOptions) -> bool:
-    """Whether the receivers are the channels of a file, which needs a row of the table for each."""
+    """Return whether the receivers are channels of one file. If so, the output table needs a row for every channel."""
     return STDIN in files or (bool(files) and not is_one_scene([Path(file) for file in expanded(files)], reading))
 
 
 def _write(out: Path, receivers: Sequence[Receiver], fitted: Mapping[str, FittedClock], *, are_channels: bool) -> None:
-    """A receiver without a calibration stays in use only if its clock can be taken to follow GNSS."""
-    any_gnss = not all(one.free_running for one in fitted.values())
+    """Write the calibrated receiver table. An uncalibrated receiver stays usable only if it seems GNSS-disciplined."""
+    any_gnss = not all(fit.free_running for fit in fitted.values())
     kept, clocks = [], {name: found.clock for name, found in fitted.items() if found.clock}
     for receiver in receivers:
         found = fitted.get(receiver.id)
@@ -276,15 +280,15 @@ def _report(fitted: Mapping[str, FittedClock], *, json: bool) -> None:
     rows = [
         {
             "receiver": name,
-            "clock": "free" if one.free_running else "gnss",
-            "references": one.references,
-            "offset_ns": round(one.clock.offset_ns, 2),
-            "drift_ppm": round(one.clock.drift_ppm, 4),
-            "residual_ns": round(one.residual_ns, 2),
-            "wander_ppb": round(one.wander_ppb, 3),
+            "clock": "free" if fit.free_running else "gnss",
+            "references": fit.references,
+            "offset_ns": round(fit.clock.offset_ns, 2),
+            "drift_ppm": round(fit.clock.drift_ppm, 4),
+            "residual_ns": round(fit.residual_ns, 2),
+            "wander_ppb": round(fit.wander_ppb, 3),
         }
-        for name, one in fitted.items()
-        if one.clock
+        for name, fit in fitted.items()
+        if fit.clock
     ]
     if json:
         typer.echo(b"\n".join(map(orjson.dumps, rows)))

@@ -38,7 +38,7 @@ def demo(  # noqa: PLR0913 - a command's options
         Path | None,
         typer.Option(metavar="FILE.onnx", help="Model with a contract. Default: one that uses times of arrival."),
     ] = None,
-    echoes: Annotated[bool, typer.Option(help="Simulate an echo at each receiver.")] = True,
+    echoes: Annotated[bool, typer.Option(metavar="", help="Simulate multipath at each receiver.")] = True,
     jobs: Annotated[int, typer.Option(min=1, max=10_000, metavar="N", help="Number of transmitters.")] = 60,
     seed: Annotated[int, typer.Option(min=0, metavar="N", help="The same seed gives the same scenes.")] = 1,
     out: Annotated[Path, typer.Option(metavar="FOLDER", help="Where GeoJSON and map are written.")] = Path("out/demo"),

@@ -24,11 +24,11 @@ _WORKER: Final = "worker"
 OfClient = Annotated[bool, option("--client", "Check what a client needs, instead of a worker.")]
 Url = Annotated[
     str,
-    option("--amqp-url --url", f"With --client: {URL_HELP}", envvar="HEIMDALL_AMQP_URL"),
+    option("--amqp-url --url URL", f"With --client: {URL_HELP}", envvar="HEIMDALL_AMQP_URL"),
 ]
 RedisUrl = Annotated[
     str | None,
-    option("--redis-url", "URL of the workers' Redis, with --client.", envvar="HEIMDALL_REDIS_URL"),
+    option("--redis-url URL", "URL of the workers' Redis, with --client.", envvar="HEIMDALL_REDIS_URL"),
 ]
 OperatorUrl = Annotated[
     str | None,
@@ -46,7 +46,7 @@ ManagementUrl = Annotated[
     ),
 ]
 RoutingKey = Annotated[str, option("--routing-key KEY", f"With --client: {ROUTING_KEY_HELP}")]
-Timeout = Annotated[float, option("--timeout", "Time limit for a reply, with --client, seconds.", min=0.1)]
+Timeout = Annotated[float, option("--timeout SECONDS", "Time limit for a reply, with --client, seconds.", min=0.1)]
 Only = Annotated[
     list[str] | None,
     option("--only PART", "Component to check, such as redis; repeatable. Not with --client."),

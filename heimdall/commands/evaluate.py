@@ -40,8 +40,8 @@ FailIf = Annotated[
     option("--fail-if CONDITION", 'Exit with 1 if true, such as "coverage90<0.8"; repeatable.'),
 ]
 Out = Annotated[Path | None, option("--out DIR", "Folder for report.json and plots.")]
-Timeout = Annotated[float, option("--timeout", "Time limit per recording, seconds.", min=0.1)]
-Concurrency = Annotated[int, option("--concurrency", "Number of concurrent jobs.", min=1, max=256)]
+Timeout = Annotated[float, option("--timeout SECONDS", "Time limit per recording, seconds.", min=0.1)]
+Concurrency = Annotated[int, option("--concurrency N", "Number of concurrent jobs.", min=1, max=256)]
 
 
 app = command_app()
@@ -66,16 +66,16 @@ def evaluate_command(  # noqa: PLR0913 - a command's options
     messages = stderr(soft_wrap=True)
     with reporting_errors(messages):
         gates = [parse_gate(text, METRICS) for text in fail_if or []]
-        _make(out)
+        _create_output_folder(out)
         earlier = [scene for path in datasets if path.is_file() for scene in read_report(path)]
-        labelled = [one for path in datasets if not path.is_file() for one in find_labelled(path)]
+        labelled = [recording for path in datasets if not path.is_file() for recording in find_labelled(path)]
         evaluation = evaluate([*earlier, *_ask(backend, labelled, timeout, concurrency, messages)])
         if out is not None:
             _write(evaluation, [str(path) for path in datasets], out, messages)
     raise typer.Exit(_print(evaluation, [str(path) for path in datasets], gates, messages, json=json))
 
 
-def _make(out: Path | None) -> None:
+def _create_output_folder(out: Path | None) -> None:
     """Check that the report can be written before sending the first job."""
     try:
         if out is not None:

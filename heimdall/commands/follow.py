@@ -38,7 +38,7 @@ ROWS_PER_HEADER: Final = 40
 
 
 class _Events(Report):
-    """Reports events, and counts them. Text is a table, and JSON is the events themselves."""
+    """Prints and counts events: as table rows in text mode, and in full with `--json`."""
 
     def __init__(self, options: OutputOptions, messages: Console) -> None:
         writing = replace(options.writing(), is_live=True, form="events" if options.json else options.form)
@@ -62,7 +62,7 @@ class _Events(Report):
         self._messages.print(failure_row(self._event), style="red", soft_wrap=True)
 
     def _print_answers(self, entries: Sequence[Entry]) -> None:
-        found = next((one for one in entries if isinstance(one, Found)), None)
+        found = next((entry for entry in entries if isinstance(entry, Found)), None)
         if self._as_json:
             marks = {"marks": found.mark_members()} if found and found.marks else {}
             write_out(orjson.dumps(self._event.model_dump(mode="json") | marks) + b"\n")
@@ -96,8 +96,8 @@ app = command_app()
 def follow_command(
     *,
     url: p.Url = p.DEFAULT_URL,
-    session: Annotated[str | None, p.broker("--session", "Only fixes and failures of this session.")] = None,
-    count: Annotated[int | None, _flow("--count", "Exit after this many results.", min=1)] = None,
+    session: Annotated[str | None, p.broker("--session ID", "Only fixes and failures of this session.")] = None,
+    count: Annotated[int | None, _flow("--count N", "Exit after this many results.", min=1)] = None,
     timeout: Annotated[float | None, _flow("--timeout SECONDS", "Exit after this time.", min=0.1)] = None,
     output: OutputOptions,
 ) -> None:

@@ -15,8 +15,8 @@ COLUMNS = ("FORMAT", "FILES", "THE FILE STATES", "NEEDS")
 def formats() -> None:
     """List the supported formats, the metadata in each, and the options and packages it needs."""
     rows = [
-        (one.name, one.files, one.metadata, "" if one.extra is None else f'pip install ".[{one.extra}]"')
-        for one in FORMATS
+        (entry.name, entry.files, entry.metadata, "" if entry.extra is None else f'pip install ".[{entry.extra}]"')
+        for entry in FORMATS
     ]
     print_table(stdout(), COLUMNS, rows)
     typer.echo("Options supply what a file does not state: --rate --freq --datatype --time --rx.", err=True)

@@ -28,15 +28,15 @@ _limit: Final = p.panel("Limits")
 _LOCAL_FILE: Final = "null"
 """The origin of a page that was opened from a file."""
 
-Redis = Annotated[str, option("--redis-url --redis", "URL of the workers' Redis.", envvar="HEIMDALL_REDIS_URL")]
+Redis = Annotated[str, option("--redis-url --redis URL", "URL of the workers' Redis.", envvar="HEIMDALL_REDIS_URL")]
 RoutingKey = Annotated[str, option("--routing-key KEY", p.ROUTING_KEY_HELP, envvar="HEIMDALL_GATEWAY_ROUTING_KEY")]
 Host = Annotated[
     str,
-    option("--host", "Address to listen on; any but loopback requires tokens.", envvar="HEIMDALL_GATEWAY_HOST"),
+    option("--host HOST", "Address to listen on; any but loopback requires tokens.", envvar="HEIMDALL_GATEWAY_HOST"),
 ]
 Port = Annotated[
     int,
-    option("--port", "Port to listen on; 0 = any free port.", envvar="HEIMDALL_GATEWAY_PORT", min=0, max=65535),
+    option("--port PORT", "Port to listen on; 0 = any free port.", envvar="HEIMDALL_GATEWAY_PORT", min=0, max=65535),
 ]
 TokensFile = Annotated[
     Path | None,
@@ -45,7 +45,7 @@ TokensFile = Annotated[
 TokensText = Annotated[str | None, typer.Option(envvar="HEIMDALL_GATEWAY_TOKENS", hidden=True, show_default=False)]
 WorkerUrl = Annotated[
     str | None,
-    option("--worker-url", "Ask this worker for /model/*, instead of Redis.", envvar="HEIMDALL_GATEWAY_WORKER_URL"),
+    option("--worker-url URL", "Ask this worker for /model/*, instead of Redis.", envvar="HEIMDALL_GATEWAY_WORKER_URL"),
 ]
 Origins = Annotated[
     list[str] | None,
@@ -57,7 +57,7 @@ Origins = Annotated[
 ]
 Timeout = Annotated[
     float,
-    option("--timeout", "Time limit for a reply, seconds.", envvar="HEIMDALL_GATEWAY_TIMEOUT_S", min=1, max=60),
+    option("--timeout SECONDS", "Time limit for a reply, seconds.", envvar="HEIMDALL_GATEWAY_TIMEOUT_S", min=1, max=60),
 ]
 MaxBody = Annotated[
     int,
@@ -135,7 +135,7 @@ def gateway(  # noqa: PLR0913 - a command's options
             routing_key=check_routing_key(routing_key),
             worker_url=_worker_url(worker_url),
             tokens=None if text is None else read_tokens(text, url),
-            origins=tuple(_origin(one.strip()) for given in cors_origin or () for one in given.split(",")),
+            origins=tuple(_origin(origin.strip()) for given in cors_origin or () for origin in given.split(",")),
             timeout_s=timeout,
             limits=GatewayLimits(
                 body_bytes=max_body_bytes, connections=max_connections, receive_s=receive_timeout, idle_s=keep_alive
@@ -151,7 +151,7 @@ def gateway(  # noqa: PLR0913 - a command's options
 
 
 def _origin(url: str) -> str:
-    """The origin of a web page as browsers state it: in lower case, without a path and the usual port."""
+    """Normalise a URL to the origin that a browser sends: lower case, without a path or a default port."""
     try:
         return url if url == _LOCAL_FILE else str(URL(url).origin())
     except ValueError:

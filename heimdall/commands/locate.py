@@ -55,21 +55,21 @@ _ONE_SESSION: Final = (
     "followers and the live map take all these sources for one, because of --session; without it, each is its own"
 )
 _REMEMBERED: Final = 20_000
-"""Files and groups that a watch keeps in memory as done: more than a day of five receivers and files of 30 s."""
-_watching: Final = p.panel("Receivers that are running")
+"""How many finished files and groups `--watch` remembers. With five receivers and 30 s files, this lasts over a day."""
+_watching: Final = p.panel("Watch a folder")
 
 
 @dataclass(frozen=True, slots=True)
 class PartOptions:
     """The options that choose the parts of the recordings, and how they are sent."""
 
-    capture: Annotated[int | None, p.part("--capture", "Index of the capture in a recording with several.", min=0)] = (
-        None
-    )
+    capture: Annotated[
+        int | None, p.part("--capture N", "Index of the capture in a recording with several.", min=0)
+    ] = None
     each_capture: Annotated[bool, p.part("--each-capture", "Locate every capture, not only the longest.")] = False
-    start: Annotated[float, p.part("--start", "Seconds to skip.", min=0)] = 0.0
-    duration: Annotated[float | None, p.part("--duration", "Seconds to locate.")] = None
-    samples: Annotated[int | None, p.part("--samples", "Samples per channel, instead of --duration.", min=1)] = None
+    start: Annotated[float, p.part("--start SECONDS", "Seconds to skip.", min=0)] = 0.0
+    duration: Annotated[float | None, p.part("--duration SECONDS", "Seconds to locate.")] = None
+    samples: Annotated[int | None, p.part("--samples N", "Samples per channel, instead of --duration.", min=1)] = None
     resample: p.Resample = None
     ci16: p.Compact = False
     window_ms: p.WindowMs = None
@@ -84,7 +84,7 @@ class PartOptions:
 
 @dataclass(frozen=True, slots=True)
 class WatchOptions:
-    """The options for folders into which receivers write."""
+    """The options for watching folders into which receivers write their recordings."""
 
     watch: Annotated[
         bool,
@@ -93,7 +93,7 @@ class WatchOptions:
         ),
     ] = False
     together: Annotated[bool, typer.Option("--together", hidden=True)] = False
-    """As for `publish`. Here the files are always combined."""
+    """Accepted for symmetry with `publish`. It has no effect, because `locate` always combines files."""
     wait: Annotated[float, _watching("--wait SECONDS", "Time to wait for missing receivers.", min=0)] = WAIT_S
     journal: Annotated[
         Path | None, _watching("--journal FILE", "Record the located groups in this file; a restart skips them.")
@@ -105,27 +105,34 @@ app = command_app()
 
 @app.command(
     epilog="Exit codes: 0 all located; 1 answered with an error; 2 wrong input, not sent; 3 no answer from the "
-    "broker or the worker. Example: heimdall locate --local --receivers receivers.csv --map fix.html a.wav b.wav c.wav",
+    "broker or the worker.",
 )
 @grouped
 def locate(  # noqa: PLR0913 - a command's options
     files: p.Files = None,
     *,
+    described: FileOptions,
+    within: p.Within = None,
+    output: OutputOptions,
+    part: PartOptions,
     stamps: StampOptions,
+    band: BandOptions,
+    watching: WatchOptions,
     backend: BackendOptions,
     confidence: p.Confidence = None,
     session: p.Session = None,
     truth: p.Truth = None,
-    within: p.Within = None,
     timeout: p.Timeout = DEFAULT_TIMEOUT_S,
     job_id: p.JobId = None,
-    described: FileOptions,
-    part: PartOptions,
-    band: BandOptions,
-    watching: WatchOptions,
-    output: OutputOptions,
 ) -> None:
-    """Locate the transmitter. Files that several receivers recorded at the same time give one fix."""
+    """Locate a transmitter from simultaneous recordings of three or more receivers.
+
+    To try it without any server, give each receiver's file and a table of their positions:
+
+    heimdall locate --local --receivers receivers.csv --map fix.html a.wav b.wav c.wav
+
+    Without --local, the job is sent to workers through RabbitMQ. For timestamps instead of IQ, see --arrivals.
+    """
     messages = stderr()
     options: JobOptions = {"session_id": session, "confidence": confidence or None, "timeout": timeout}
     options |= {"truth": truth, "within": within}
@@ -143,7 +150,7 @@ def locate(  # noqa: PLR0913 - a command's options
         if stamps.arrivals is not None:
             given = stamps.given(described)
             output.check(receivers=given.receivers)
-            review = Review(by_option=all(one.time_sigma_ns is None for one in given.receivers))
+            review = Review(by_option=all(receiver.time_sigma_ns is None for receiver in given.receivers))
             raise typer.Exit(run.stamps(Stamps(stamps.arrivals, given, job_id), review))
         reading = part.reading(described)
         output.check(files or [], None if watching.watch and not reading.receivers else reading.receivers)
@@ -157,7 +164,7 @@ def locate(  # noqa: PLR0913 - a command's options
 
 @dataclass(frozen=True, slots=True)
 class _Run:
-    """Joins the steps for each kind of input. Each method returns the exit code."""
+    """Runs `locate` for each kind of input. Each public method returns the exit code."""
 
     backend: BackendOptions
     options: JobOptions
@@ -172,17 +179,22 @@ class _Run:
             kept, counts = usable(found, partial(count_windows, window_s=window_s))
             windows = (window for recording in kept for window in windows_of(recording, window_s, named=len(found) > 1))
             return _exit_code(self._locate(batches_of(windows), sum(counts)), unusable=len(found) - len(kept))
-        found = [self._sendable(one) for one in found]  # All are checked before the first is sent.
+        found = [self._sendable(recording) for recording in found]  # All are checked before the first is sent.
         if not any(isinstance(recording.job, Capture) for recording in found):
             job_of(found[0])  # Raises its error. Beside others, a recording outside the calibration fails alone.
         report = self._locate([found], len(found))
-        single = all(isinstance(one.job, Capture) and one.job.num_channels == 1 for one in found)
-        if found[1:] and single and not recordings.reading.receivers and report.causes == {ErrorCode.RECEIVER_MISMATCH}:
+        single = all(isinstance(recording.job, Capture) and recording.job.num_channels == 1 for recording in found)
+        if (
+            len(found) > 1
+            and single
+            and not recordings.reading.receivers
+            and report.causes == {ErrorCode.RECEIVER_MISMATCH}
+        ):
             self.messages.print(_NO_RECEIVERS, soft_wrap=True)
         return report.exit_code
 
     def folders(self, recordings: Recordings, watching: WatchOptions, band: BandOptions) -> ExitCode:
-        """Ctrl-C is the normal end, and a scene without a fix is no failure."""
+        """Locate new recordings in watched folders until Ctrl-C. Recordings without a fix do not fail the command."""
         with Journal(watching.journal, remembered=_REMEMBERED) as journal, suppress(KeyboardInterrupt):
             if band.all_transmitters:
                 monitor = Monitor(self.options, band.min_snr_db, journal)
@@ -195,8 +207,10 @@ class _Run:
         try:
             return self._locate(stamps.batches(), stamps.count, review).exit_code
         finally:
-            is_mixed = len(stamps.sources) > 1 and self.options["session_id"] and not self.backend.is_local
-            for note in (*stamps.notes(), *review.notes(), *[_ONE_SESSION] * bool(is_mixed)):
+            notes = [*stamps.notes(), *review.notes()]
+            if len(stamps.sources) > 1 and self.options["session_id"] and not self.backend.is_local:
+                notes.append(_ONE_SESSION)
+            for note in notes:
                 self.messages.print(f"warning: {note}", soft_wrap=True)
 
     def transmitters(self, recordings: Recordings, band: BandOptions) -> ExitCode:
@@ -205,11 +219,14 @@ class _Run:
         outcomes, lines = [], []
         with self.backend.opened(self.options["timeout"]) as backend:
             for recording, search in zip(kept, searches, strict=True):
-                prefix = f"{recording.name}: " if found[1:] else ""
+                prefix = f"{recording.name}: " if len(found) > 1 else ""
                 with progress_bar(self.messages, "searching", 1) as advance:
                     searched = search.run(backend, advance, prefix)
-                outcomes += [*searched.outcomes, *([Outcome(recording, searched.error)] if searched.error else [])]
-                lines += [] if searched.error else [prefix + line for line in searched.summary()]
+                outcomes += searched.outcomes
+                if searched.error:
+                    outcomes.append(Outcome(recording, searched.error))
+                else:
+                    lines += [prefix + line for line in searched.summary()]
         with self._report(len(outcomes)) as report:
             report.add(outcomes)
         for line in lines:
@@ -230,20 +247,22 @@ class _Run:
                 report.add(monitor.search(recording, backend))
 
     def _batches(self, watched: Iterable[Transmission]) -> Iterator[Sequence[Transmission]]:
-        for one in watched:
+        for recording in watched:
             try:
-                yield from batches_of([one] if self._window_s is None else windows_of(one, self._window_s, named=True))
+                yield from batches_of(
+                    [recording] if self._window_s is None else windows_of(recording, self._window_s, named=True)
+                )
             except CaptureError as error:
                 log_skipped(logger, "recordings", error)
 
-    def _sendable(self, one: Transmission) -> Transmission:
-        one = prepared(one, ci16=self.part.ci16)
+    def _sendable(self, recording: Transmission) -> Transmission:
+        recording = prepared(recording, ci16=self.part.ci16)
         try:
-            if isinstance(one.job, Capture) and not self.backend.is_local:
-                make_job(one.job, user_id=None)
+            if isinstance(recording.job, Capture) and not self.backend.is_local:
+                make_job(recording.job, user_id=None)
         except CaptureError as error:
-            raise CaptureError(f"{one.name}: {error}") from None
-        return one
+            raise CaptureError(f"{recording.name}: {error}") from None
+        return recording
 
     def _report(self, count: int | None, *, is_table: bool = False) -> Report:
         writing = replace(self.output.writing(), is_live=count is None, is_table=is_table)
@@ -272,5 +291,5 @@ class _Run:
 
 
 def _exit_code(report: Report, *, unusable: int) -> ExitCode:
-    """An unusable recording is wrong input, even if the others have been located."""
+    """Return the report's exit code, or at least `USAGE` if any recording was unusable."""
     return max(report.exit_code, ExitCode.USAGE) if unusable else report.exit_code

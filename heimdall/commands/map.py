@@ -21,9 +21,9 @@ _EXTRA: Final = ".[map]"
 _DEFAULT_PORT: Final = 8080
 _LIMITS: Final = MapLimits()
 
-Url = Annotated[str, option("--amqp-url --url --amqp", URL_HELP, envvar="HEIMDALL_AMQP_URL")]
-Host = Annotated[str, option("--host", "Address to listen on. The page has no login: see docs/map.md.")]
-Port = Annotated[int, option("--port", "Port to listen on; 0 = any free port.", min=0, max=65535)]
+Url = Annotated[str, option("--amqp-url --url --amqp URL", URL_HELP, envvar="HEIMDALL_AMQP_URL")]
+Host = Annotated[str, option("--host HOST", "Address to listen on. The page has no login: see docs/map.md.")]
+Port = Annotated[int, option("--port PORT", "Port to listen on; 0 = any free port.", min=0, max=65535)]
 Keep = Annotated[int, option("--keep N", "Number of fixes to keep per session.", min=1, max=2000)]
 Forget = Annotated[
     float,
@@ -79,7 +79,7 @@ def map_command(  # noqa: PLR0913 - a command's options
 
 
 def _host(name: str) -> str:
-    """The host name in the address of a page, as browsers state it."""
+    """Normalise an `--allow-host` value to the host name that a browser sends."""
     try:
         host = URL(name if "://" in name else f"//{name}").raw_host or ""
     except ValueError:

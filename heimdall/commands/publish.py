@@ -63,7 +63,7 @@ class FlowOptions:
     ask: Annotated[
         float, _flow("--ask SECONDS", "Time to wait for a worker's reply to the first window; 0 = do not wait.", min=0)
     ] = DEFAULT_ASK_S
-    outstanding: Annotated[int, _flow("--outstanding", "Maximum number of unconfirmed jobs.", min=1, max=1000)] = (
+    outstanding: Annotated[int, _flow("--outstanding N", "Maximum number of unconfirmed jobs.", min=1, max=1000)] = (
         DEFAULT_OUTSTANDING
     )
     patience: Annotated[
@@ -97,11 +97,11 @@ class FlowOptions:
 
 
 class _PublishCommand(typer.core.TyperCommand):
-    """Reads a small `--rate` beside `--sample-rate` by its former meaning; they are two names of one option."""
+    """Keeps old command lines working: beside `--sample-rate`, a small `--rate` means `--windows-per-s`."""
 
     def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
         options = args[: args.index("--")] if "--" in args else args
-        names = [one.partition("=")[0] for one in options]
+        names = [option.partition("=")[0] for option in options]
         if "--rate" in names and "--sample-rate" in names and "--windows-per-s" not in names:
             index = names.index("--rate")
             _, equals, value = args[index].partition("=")
@@ -132,7 +132,7 @@ def publish(  # noqa: PLR0913 - a command's options
     *,
     confidence: p.Confidence = None,
     session: Annotated[
-        str | None, p.broker("--session", "Groups the fixes of one source; default: the file name.")
+        str | None, p.broker("--session ID", "Groups the fixes of one source; default: the file name.")
     ] = None,
     truth: p.Truth = None,
     within: p.Within = None,
@@ -180,7 +180,7 @@ def publish(  # noqa: PLR0913 - a command's options
 
 
 def _meant_as_windows(rate: str) -> bool:
-    """Whether `--rate` is the old name of `--windows-per-s`; prints a warning."""
+    """Return whether `--rate` is so small that it must mean `--windows-per-s`, and print a warning if so."""
     if not is_window_rate(parse_rate(rate, "--rate")):
         return False
     warn(f"--rate {rate} is read as --windows-per-s {rate}, its former meaning; --rate is now the sample rate")
@@ -272,12 +272,12 @@ async def _publish(
 async def _watched(
     paths: Sequence[Path], reading: ReadOptions, flow: FlowOptions, journal: Journal
 ) -> AsyncIterator[Source]:
-    """The recordings of the folders as they become complete, for ever."""
+    """Watch folders for ever, and yield each recording once it is complete."""
     logger.info("watching %s; Ctrl-C ends", ", ".join(map(str, paths)))
     folders = [WatchedFolder(path, reading, SETTLED_S) for path in paths]
     together = SceneWatcher(paths, reading, journal, wait_s=flow.wait) if flow.together else None
     while True:
-        scenes = together.look() if together else (scene for one in folders for scene in one.look().values())
+        scenes = together.look() if together else (scene for folder in folders for scene in folder.look().values())
         while scene := await asyncio.to_thread(next, scenes, ()):
             for source in scene:
                 yield source

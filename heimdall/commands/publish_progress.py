@@ -77,16 +77,16 @@ class Progress:
             note = f"{source.name}: the last {left_s:.3g} s do not fill a window: skipped"
             log_notes(logger, [LeftOut(note, "partial windows")])
 
-    def confirmed(self, one: Confirmed) -> None:
+    def confirmed(self, confirmation: Confirmed) -> None:
         """Count a confirmed window or emission."""
-        self._done += one.is_window
-        self._jobs += one.job_id is not None
-        if one.session_id is not None:
-            self._sessions[one.session_id] = None
+        self._done += confirmation.is_window
+        self._jobs += confirmation.job_id is not None
+        if confirmation.session_id is not None:
+            self._sessions[confirmation.session_id] = None
         speed = self._done / max(time.monotonic() - self._began, 1e-6)
-        self._bar.update(self._task, completed=self._done, description=one.source, speed=f"{speed:.0f}/s")
-        if self._by_line and one.job_id is not None:
-            typer.echo(orjson.dumps(_line(one)))
+        self._bar.update(self._task, completed=self._done, description=confirmation.source, speed=f"{speed:.0f}/s")
+        if self._by_line and confirmation.job_id is not None:
+            typer.echo(orjson.dumps(_line(confirmation)))
 
     def summarise(self, journal: Path | None, *, interrupted: bool) -> None:
         """Print the summary."""
@@ -104,11 +104,11 @@ class Progress:
             self._messages.print(f"stopped early; {again}", soft_wrap=True)
 
 
-def _line(one: Confirmed) -> dict[str, object]:
+def _line(confirmation: Confirmed) -> dict[str, object]:
     return {
-        "job_id": one.job_id,
-        "session_id": one.session_id,
-        "source": printable(one.source),
-        "start_s": one.stretch.start_ns / NANOSECONDS,
-        "duration_s": one.stretch.duration_s,
+        "job_id": confirmation.job_id,
+        "session_id": confirmation.session_id,
+        "source": printable(confirmation.source),
+        "start_s": confirmation.stretch.start_ns / NANOSECONDS,
+        "duration_s": confirmation.stretch.duration_s,
     }

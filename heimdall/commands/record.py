@@ -1,4 +1,4 @@
-"""`heimdall record`: record KiwiSDRs at the same time, with their GNSS stamps."""
+"""`heimdall record`: record several KiwiSDRs at the same time, with GNSS timestamps."""
 
 import asyncio
 import shlex
@@ -18,7 +18,10 @@ from heimdall.recorder.recording import FEWEST_RECEIVERS, Plan, Recorder, TooFew
 from heimdall.wire.sigmf import MAX_CHANNELS
 
 _FREQUENCIES_HZ: Final = (5e3, 1e11)
-"""Below, the passband would reach past 0 Hz, and the unit was probably forgotten. Converters reach microwaves."""
+"""The range of accepted centre frequencies.
+
+A lower value probably lacks its unit, and would put the passband below 0 Hz. The upper limit allows for downconverters.
+"""
 
 Kiwis = Annotated[
     list[str],
@@ -70,7 +73,7 @@ def record(  # noqa: PLR0913 - a command's options
 
 
 def _frequency_hz(text: str) -> int:
-    """In whole hertz, as the files' names state it."""
+    """Parse `--freq`, rounded to whole hertz because it becomes part of the file names."""
     frequency_hz = parse_quantity(text, "--freq")
     if not _FREQUENCIES_HZ[0] <= frequency_hz <= _FREQUENCIES_HZ[1]:
         raise CaptureError(f"--freq {text}: no KiwiSDR receives {frequency_hz:g} Hz; write it as 77.5k or 9.996M")
@@ -79,7 +82,7 @@ def _frequency_hz(text: str) -> int:
 
 def _addresses(texts: list[str]) -> tuple[Address, ...]:
     addresses = tuple(map(Address.parse, texts))
-    if twice := [one for one in addresses if addresses.count(one) > 1]:
+    if twice := [address for address in addresses if addresses.count(address) > 1]:
         raise CaptureError(f"--kiwi {twice[0]} is given twice")
     if not FEWEST_RECEIVERS <= len(addresses) <= MAX_CHANNELS:
         raise CaptureError(f"a fix needs {FEWEST_RECEIVERS} to {MAX_CHANNELS} receivers: give --kiwi for each")

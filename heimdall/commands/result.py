@@ -44,8 +44,8 @@ def result(
         found = dict(enumerate(asyncio.run(_look_up(redis, jobs, wait))))
         if any(found.values()):
             with Report(output.writing(), messages, verbose=True) as report:
-                report.add([answered(jobs[index], one) for index, one in found.items() if one])
-    if missing := [jobs[index] for index, one in found.items() if one is None]:
+                report.add([answered(jobs[index], outcome) for index, outcome in found.items() if outcome])
+    if missing := [jobs[index] for index, outcome in found.items() if outcome is None]:
         for job in missing:
             why = "the job is unfinished (see --wait), its outcome expired, or the id is wrong"
             messages.print(f"{job}: no outcome is stored: {why}", soft_wrap=True)
@@ -54,10 +54,10 @@ def result(
 
 
 async def _look_up(url: str, jobs: Sequence[str], wait_s: float) -> list[Outcome | None]:
-    places = asyncio.Semaphore(_AT_ONCE)
+    slots = asyncio.Semaphore(_AT_ONCE)
 
     async def get(job: str) -> Outcome | None:
-        async with places:
+        async with slots:
             return await outcomes.get(job, wait_s=wait_s)
 
     async with Outcomes(url) as outcomes:

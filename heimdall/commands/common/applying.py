@@ -1,16 +1,16 @@
-"""Which option applies beside which. None is ignored in silence."""
+"""Rules for combining command-line options, so that no option is silently ignored."""
 
 from collections.abc import Collection, Iterator
 from typing import Final, NamedTuple
 
 
 class Rule(NamedTuple):
-    """Options that need another one, or do not go with it. Names are separated by spaces.
+    """A rule for options that require another option or conflict with one. Names are separated by spaces.
 
     Attributes:
-        needs: any of these.
-        is_harmless: whether a warning is enough, because the answer is still the one that was asked for, or because a
-            release accepted the combination. Scripts pass such options whatever the input.
+        needs: options of which at least one must also be given.
+        is_harmless: whether a violation is only a warning. This applies if the result is unaffected, or if an earlier
+            release accepted the combination, because scripts may rely on that.
     """
 
     commands: str
@@ -53,14 +53,14 @@ RULES: Final = (
 
 
 def objections(command: str, given: Collection[str]) -> Iterator[tuple[str, bool]]:
-    """What is wrong with each given option that would have no effect, and whether that is harmless.
+    """Yield a message for each given option that would have no effect, and whether it is only a warning.
 
-    The first rule against an option decides, so one that is ignored anyway conflicts with no other.
+    Only the first violated rule is reported for each option.
     """
     if "--watch" in given and "--all" in given:  # A monitor always has tracks.
         given = [*given, "--tracks"]
     named: set[str] = set()
-    for rule in (one for one in RULES if command in one.commands.split()):
+    for rule in (rule for rule in RULES if command in rule.commands.split()):
         needs, conflicts = rule.needs.split(), [name for name in rule.not_with.split() if name in given]
         if conflicts:
             where = f"with {conflicts[0]}"

@@ -4,9 +4,9 @@ from collections.abc import AsyncIterator, Iterator
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, contextmanager, nullcontext
 from dataclasses import dataclass
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Final
+from typing import TYPE_CHECKING, Annotated
 
-from heimdall.commands.common.parameters import DEFAULT_URL, RoutingKey, Url, panel
+from heimdall.commands.common.parameters import DEFAULT_URL, RoutingKey, Url, option
 from heimdall.errors import BrokerUnreachable, CaptureError, ModelRejected
 from heimdall.local import load_here
 from heimdall.options import Requester
@@ -16,19 +16,17 @@ from heimdall.wire.job import ROUTING_KEY
 if TYPE_CHECKING:
     from heimdall.client import HeimdallClient
 
-_option: Final = panel("Without a broker")
-
 
 @dataclass(frozen=True, slots=True)
 class BackendOptions:
-    """The options that choose it."""
+    """The options that choose between local computation and remote workers."""
 
     url: Url = DEFAULT_URL
     routing_key: RoutingKey = ROUTING_KEY
-    local: Annotated[bool, _option("--local", "Locate in this process; needs the extra `local`.")] = False
+    local: Annotated[bool, option("--local", "Locate without a broker; needs the extra `local`.")] = False
     model: Annotated[
         Path | None,
-        _option("--model FILE", "An ONNX model with a contract; default: the built-in one. Implies --local."),
+        option("--model FILE", "An ONNX model with a contract; default: the built-in one. Implies --local."),
     ] = None
 
     @property

@@ -10,7 +10,7 @@ _option: Final = panel("Every transmitter")
 
 @dataclass(frozen=True, slots=True)
 class BandOptions:
-    """Whether to search, and for what."""
+    """The options `--all` and `--min-snr`, which search a band for every transmitter."""
 
     all_transmitters: Annotated[
         bool,

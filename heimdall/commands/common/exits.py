@@ -23,7 +23,7 @@ class ExitCode(IntEnum):
 
 
 INTERRUPTED: Final = 130
-"""Ctrl-C, the shells' convention."""
+"""The conventional exit code after Ctrl-C."""
 
 
 def exit_code_of(error: HeimdallError) -> ExitCode:
@@ -43,7 +43,7 @@ def command_app(**of_group: Any) -> typer.Typer:
 
 
 def error_exit(command: str, error: object, code: ExitCode) -> typer.Exit:
-    """Print an error of `heimdall COMMAND`; the caller raises the exit."""
+    """Print an error message, and return the `typer.Exit` for the caller to raise."""
     stderr().print(f"heimdall {command}: {error}", soft_wrap=True)
     return typer.Exit(code)
 

@@ -19,40 +19,44 @@ from heimdall.wire.validation import explain
 logger = logging.getLogger(__name__)
 
 _receivers: Final = panel("Receivers")
-_raw: Final = panel("Raw IQ and .npy: what the file does not state")
+_raw: Final = panel("Metadata for raw IQ and .npy")
 _transmitter: Final = panel("What is known of the transmitter")
 _BAND: Final = re.compile(r"(.+?)\s*(?::|\.\.|,|(?<=[\dkKMGz])-)\s*(.+)")
 
 
 @dataclass(frozen=True, slots=True)
 class FileOptions:
-    """What the files do not state themselves, as the user writes it."""
+    """Unparsed command-line options that supply metadata which the recordings lack."""
 
     rx: Annotated[list[str] | None, _receivers("--rx ID=LAT,LON[,ALT]", "A receiver; repeatable, one per channel.")] = (
         None
     )
-    receivers: Annotated[Path | None, _receivers("--receivers FILE", "Receivers: GeoJSON, or a table (CSV).")] = None
+    receivers: Annotated[
+        Path | None, _receivers("--receivers FILE", "CSV with the columns name, latitude and longitude, or GeoJSON.")
+    ] = None
     time_sigma: Annotated[
         str | None,
         _receivers(
-            "--time-sigma DURATION", "Standard deviation of the receivers' clocks, unless they state their own: 100ns."
+            "--time-sigma DURATION",
+            "Standard deviation of the clock error, such as 100ns, for receivers without their own.",
         ),
     ] = None
     rate: Annotated[str | None, _raw("--rate --sample-rate RATE", "Sample rate: 2.4M, 50k.")] = None
     freq: Annotated[str | None, _raw("--freq FREQ", "Centre frequency: 433.92M.")] = None
-    datatype: Annotated[str | None, _raw("--datatype", "cf32_le, ci16_le, cu8, …; default: by suffix.")] = None
+    datatype: Annotated[str | None, _raw("--datatype TYPE", "cf32_le, ci16_le, cu8, …; default: by suffix.")] = None
     channels: Annotated[
-        int | None, _raw("--channels", "Number of interleaved channels; default: one per receiver.", min=1)
+        int | None, _raw("--channels N", "Number of interleaved channels; default: one per receiver.", min=1)
     ] = None
-    time: Annotated[str | None, _raw("--time", "Time of the first sample, RFC 3339, up to nanoseconds.")] = None
+    time: Annotated[str | None, _raw("--time TIME", "Time of the first sample, RFC 3339, up to nanoseconds.")] = None
     bits: Annotated[
-        int | None, _raw("--bits", "Significant bits of integer samples: 12 for sc16_q11; default: all.", min=2, max=32)
+        int | None,
+        _raw("--bits N", "Significant bits of integer samples: 12 for sc16_q11; default: all.", min=2, max=32),
     ] = None
     verify: Annotated[bool, _raw("--verify", "Require valid SHA-512 hashes of SigMF datasets.")] = False
     band: Annotated[
         str | None,
         _transmitter(
-            "--band LOW:HIGH", "Edges of the signal: 145.506M:145.519M, or from the centre: -5k:+5k; default: found."
+            "--band LOW:HIGH", "Edges of the signal: 145.506M:145.519M, or from the centre: -5k:+5k; default: detected."
         ),
     ] = None
     propagation: Annotated[
@@ -64,7 +68,7 @@ class FileOptions:
     height: Annotated[
         str | None,
         _transmitter(
-            "--height LENGTH", "Above the ellipsoid: 10km, 300m. With --propagation sky, of the reflection: 100km."
+            "--height LENGTH", "Height above the ellipsoid, such as 10km. For a sky wave, the reflection height."
         ),
     ] = None
     height_sigma: Annotated[
@@ -94,12 +98,14 @@ class FileOptions:
     def given_receivers(self) -> tuple[Receiver, ...]:
         """Parse `--rx`, or read `--receivers`. Raises CaptureError if they are not valid."""
         receivers = given_receivers(self.rx or [], self.receivers)
-        if self.time_sigma and receivers and all(one.time_sigma_ns is not None for one in receivers):
+        if self.time_sigma and receivers and all(receiver.time_sigma_ns is not None for receiver in receivers):
             logger.warning("warning: --time-sigma has no effect: every receiver's own time_sigma_ns comes first")
         return receivers
 
     def transmitter(self) -> Transmitter | None:
-        """Parse what is known of the transmitter. A band of radio frequencies needs the recording: see `reading`.
+        """Parse the options that describe the transmitter.
+
+        A band in absolute frequencies is handled by `reading` instead, because it depends on the recording.
 
         Raises:
             CaptureError: a value is not valid, or they contradict each other.
@@ -111,7 +117,7 @@ class FileOptions:
             "height_sigma_m": None if self.height is None else self.height_sigma_m(),
         }
         try:
-            return Transmitter.model_validate(stated) if any(one is not None for one in stated.values()) else None
+            return Transmitter.model_validate(stated) if any(value is not None for value in stated.values()) else None
         except ValidationError as error:
             text = explain(error).replace("height_sigma_m", "--height-sigma").replace("height_m", "--height")
             raise CaptureError(re.sub(r"^propagation", "--propagation", text)) from None
@@ -121,7 +127,7 @@ class FileOptions:
         return None if self.freq is None else parse_quantity(self.freq, "--freq")
 
     def height_sigma_m(self) -> float | None:
-        """Parse `--height-sigma` alone, for heights that a table states."""
+        """Parse `--height-sigma` by itself, for use with heights that come from a table."""
         return _metres(self.height_sigma, "--height-sigma")
 
     def _band_is_relative(self) -> bool:

@@ -1,4 +1,4 @@
-"""Ctrl-C and SIGTERM, by which systemd, Docker and `timeout` end a command. Both leave whole outputs."""
+"""Handle Ctrl-C and SIGTERM so that a command's output files stay complete."""
 
 import signal
 import threading
@@ -21,7 +21,7 @@ def _handling(number: int, handler: Callable[[int, FrameType | None], None]) -> 
 
 @contextmanager
 def terminating_as_ctrl_c() -> Iterator[None]:
-    """Let SIGTERM do whatever Ctrl-C does at that moment; also in a shell's background, where Ctrl-C is ignored."""
+    """Treat SIGTERM like Ctrl-C within the block. This also works in background jobs, which ignore Ctrl-C."""
 
     def interrupt(number: int, frame: FrameType | None) -> None:
         handler = signal.getsignal(signal.SIGINT)
@@ -33,7 +33,7 @@ def terminating_as_ctrl_c() -> Iterator[None]:
 
 @contextmanager
 def uninterrupted() -> Iterator[None]:
-    """Put Ctrl-C off until the block has ended, so that no output is cut short. A second one acts at once."""
+    """Defer Ctrl-C until the block has ended, so that no output is truncated. A second Ctrl-C acts at once."""
     pending: list[int] = []
 
     def put_off(number: int, _: FrameType | None) -> None:

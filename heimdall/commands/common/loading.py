@@ -18,7 +18,6 @@ import typer
 import typer.core
 import typer.main
 
-from heimdall.commands.common.help_types import show_plain_types
 from heimdall.commands.common.interrupts import terminating_as_ctrl_c
 from heimdall.commands.common.messages import write_utf8
 from heimdall.commands.common.spellings import warn_of_old
@@ -42,7 +41,7 @@ PLUGINS: Final = "heimdall.commands"
 ARGUMENTS: Final = "heimdall.arguments"
 """Key of the command and its arguments in the context's `meta`."""
 _OBJECTS_PER_COLLECTION: Final = 50_000
-"""New objects after which Python looks for cycles. At its default of 700, it searches the libraries again and again."""
+"""Garbage collection threshold. At Python's default of 700, imports trigger many useless collections."""
 _COMPLETION: Final = ("install_completion", "show_completion")
 
 
@@ -60,7 +59,6 @@ class LazyCommands(typer.core.TyperGroup):
     def main(self, *args: Any, **options: Any) -> Any:
         """Run the command line."""
         write_utf8()
-        show_plain_types()
         with naming_flags(), _lean_process(), terminating_as_ctrl_c(), _reporting_a_full_disk():
             return super().main(*args, **options)
 
@@ -69,7 +67,7 @@ class LazyCommands(typer.core.TyperGroup):
         return list(self._sources)
 
     def get_command(self, ctx: Any, cmd_name: str) -> Any:  # noqa: ARG002 - click's signature
-        """A command for the list, without importing it."""
+        """Return a placeholder with the command's summary for `--help`, without importing the command."""
         source = self._sources.get(cmd_name)
         return None if source is None else typer.core.TyperCommand(cmd_name, help=_summary(source))
 
@@ -99,7 +97,7 @@ class LazyCommands(typer.core.TyperGroup):
 
 @contextmanager
 def _lean_process() -> Iterator[None]:
-    """Spare a command the work that Python and numpy do for nothing: a third of a short one's time."""
+    """Limit OpenBLAS threads and garbage collection, which saves a third of a short command's time."""
     # Our matrices are small, and each idle thread of OpenBLAS spins for a tenth of a second.
     if "numpy" not in sys.modules:
         os.environ.setdefault("OPENBLAS_NUM_THREADS", "1")
@@ -114,7 +112,7 @@ def _lean_process() -> Iterator[None]:
 
 @contextmanager
 def _reporting_a_full_disk() -> Iterator[None]:
-    """Commands name the files that they cannot write themselves, so what is left is their standard output."""
+    """Turn a full disk into an error message and exit code 2. This mainly concerns redirected standard output."""
     try:
         yield
     except OSError as error:

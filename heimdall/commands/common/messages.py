@@ -1,4 +1,4 @@
-"""The consoles of the commands, and the client's log messages on them."""
+"""Console output for the commands: results, log messages and progress bars."""
 
 import io
 import logging
@@ -35,7 +35,7 @@ def stderr(*, soft_wrap: bool = False) -> Console:
 
 
 def write_out(data: bytes) -> None:
-    """Write UTF-8 to standard output at once; to a file or pipe byte for byte."""
+    """Write UTF-8 data to standard output immediately. Files and pipes get the bytes unchanged."""
     if isinstance(sys.stdout, FileProxy) or sys.stdout.isatty():
         sys.stdout.write(data.decode().replace("\r\n", "\n"))
     else:
@@ -58,7 +58,10 @@ def _console(*, stderr: bool, soft_wrap: bool) -> Console:
 
 @contextmanager
 def showing_log(console: Console, *, verbose: bool = False) -> Iterator[None]:
-    """Show the client's log lines on the console; routine ones only if `verbose`. End with what was left out."""
+    """Show the library's log messages on the console, and finish with a summary of skipped input.
+
+    Debug messages appear only if `verbose` is set.
+    """
     handler = _Messages(console)
     logger = logging.getLogger("heimdall")
     logger.addHandler(handler)
@@ -74,7 +77,7 @@ def showing_log(console: Console, *, verbose: bool = False) -> Iterator[None]:
 
 @contextmanager
 def progress_bar(console: Console, label: str, total: int) -> Iterator[Callable[[float], None]]:
-    """Show a bar on a terminal while the block runs. It gets a function to set how much of `total` is done."""
+    """Show a progress bar on a terminal. Yields a function that sets how much of `total` is done."""
     columns = (TextColumn(label), BarColumn(), TaskProgressColumn(), TimeElapsedColumn())
     shown = console.is_terminal
     # Results for the same terminal must appear above the bar; those for a file must stay out of it.

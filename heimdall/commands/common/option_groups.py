@@ -14,14 +14,15 @@ from heimdall.commands.common.messages import stderr
 
 
 def grouped(command: Callable[..., None]) -> Callable[..., None]:
-    """Let parameters of a command be dataclasses, whose fields are options.
+    """Decorate a command so that it can take groups of options as dataclasses.
 
-    Typer makes one option from each parameter. It sees the fields in place of such a parameter. Options that do not
-    apply beside each other are refused before the command begins.
+    Typer sees each dataclass field as a separate option. Incompatible options are rejected before the command starts.
     """
     parameters = signature(command).parameters.values()
-    groups: dict[str, Any] = {one.name: one.annotation for one in parameters if is_dataclass(one.annotation)}
-    options = [option for one in parameters for option in _options(one)]
+    groups: dict[str, Any] = {
+        parameter.name: parameter.annotation for parameter in parameters if is_dataclass(parameter.annotation)
+    }
+    options = [option for parameter in parameters for option in _options(parameter)]
     options.append(Parameter("context", Parameter.KEYWORD_ONLY, annotation=typer.Context))
 
     @wraps(command)
@@ -36,14 +37,16 @@ def grouped(command: Callable[..., None]) -> Callable[..., None]:
 
 
 def _check(command: str, context: typer.Context) -> None:
-    sources = {one.opts[0]: context.get_parameter_source(one.name or "") for one in context.command.params}
+    sources = {option.opts[0]: context.get_parameter_source(option.name or "") for option in context.command.params}
     typed = [name for name, source in sources.items() if source and source.name == "COMMANDLINE"]
     found = list(objections(command, typed))
     refused = [text for text, is_harmless in found if not is_harmless]
-    for text in refused or (f"warning: {text}" for text, _ in found):
-        stderr().print(f"heimdall: {text}" if refused else text, soft_wrap=True)
     if refused:
+        for text in refused:
+            stderr().print(f"heimdall: {text}", soft_wrap=True)
         raise typer.Exit(ExitCode.USAGE)
+    for text, _ in found:
+        stderr().print(f"warning: {text}", soft_wrap=True)
 
 
 def _options(parameter: Parameter) -> Iterator[Parameter]:

@@ -16,7 +16,7 @@ from heimdall.steps.write import EXPORTS, Writing
 from heimdall.wire.geo import Receiver
 
 _PLAIN_MARK: Final = re.compile(f".+={MAY_BE_METRES.pattern}")
-"""What may be local metres."""
+"""Matches a `--mark` value whose coordinates could be local metres."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -27,7 +27,7 @@ class OutputOptions:
     mark: Annotated[
         list[str] | None,
         p.output(
-            "--mark NAME=LAT,LON", "A known site, in the receivers' degrees or metres, to compare with; repeatable."
+            "--mark NAME=LAT,LON", "A known position to compare each fix with (X,Y for local metres); repeatable."
         ),
     ] = None
     csv: Annotated[bool, p.output("--csv", "Print a table for a spreadsheet, pandas or QGIS.")] = False
@@ -40,7 +40,7 @@ class OutputOptions:
         DEFAULT_STALE_S
     )
     tracks: Annotated[
-        bool, p.output("--tracks", "Add the track of each source: a steady position, speed and course.")
+        bool, p.output("--tracks", "Add the track of each source: smoothed position, speed and course.")
     ] = False
     shared_error: Annotated[
         float,
@@ -55,7 +55,7 @@ class OutputOptions:
 
     @property
     def form(self) -> str:
-        """What standard output gets: `text`, `json`, or the name of an export.
+        """The format of standard output: `text`, `json`, or the name of an export format.
 
         Raises:
             CaptureError: several were chosen.
@@ -71,7 +71,7 @@ class OutputOptions:
         return self.json or self.geojson or self.geojson_seq
 
     def writing(self) -> Writing:
-        """What the writer takes."""
+        """Convert these options to the settings of a `Writer`."""
         return Writing(
             form=self.form,
             export=ExportOptions(self.tracks, (), self.stale, begins_a_file()),
@@ -81,11 +81,11 @@ class OutputOptions:
         )
 
     def check(self, files: Sequence[str] = (), receivers: Sequence[Receiver] | None = None) -> None:
-        """Raise CaptureError if they contradict each other, or the page could not be written.
+        """Raise CaptureError if the output options conflict, or the path of the HTML report is unusable.
 
         Args:
-            files: the command's arguments, among which a file that was meant for the output would be.
-            receivers: whose frame is that of the marks; None if only the first fix will tell.
+            files: the positional arguments, which are checked for an output file given by mistake.
+            receivers: the receivers, which define the coordinate frame of `--mark`, or None if they are not known yet.
         """
         form = self.form
         if meant := [name for name in files if name.lower().endswith(f".{form}") and not Path(name).exists()]:

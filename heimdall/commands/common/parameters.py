@@ -7,11 +7,14 @@ import typer
 
 
 def panel(title: str | None) -> Callable[..., Any]:
-    """A function that declares options in a panel of `--help`, from their names with a metavar, and their help."""
+    """Return a function that declares options in the `--help` panel with this title.
+
+    That function takes a usage such as `"--map FILE"`, and the help text. A usage without a metavar is for a switch.
+    """
 
     def declare(usage: str, words: str, **more: Any) -> Any:
-        names = [one for one in usage.split() if one.startswith("-")]
-        metavar = next((one for one in usage.split() if one not in names), None)
+        names = [word for word in usage.split() if word.startswith("-")]
+        metavar = next((word for word in usage.split() if word not in names), "")
         return typer.Option(*names, help=words, metavar=metavar, rich_help_panel=title, **more)
 
     return declare
@@ -41,22 +44,22 @@ Files = Annotated[
     list[str] | None,
     typer.Argument(
         metavar="FILE",
-        help="WAV (KiwiSDR, SDR#, …), SigMF, .npy, raw IQ and all that `heimdall formats` lists; - for stdin.",
+        help="WAV (KiwiSDR, SDR#, …), SigMF, .npy, raw IQ or another of `heimdall formats`; - for stdin.",
     ),
 ]
 URL_HELP = "URL of RabbitMQ; for a cluster several, separated by spaces."
-Url = Annotated[str, broker("--amqp-url --url", URL_HELP, envvar="HEIMDALL_AMQP_URL")]
+Url = Annotated[str, broker("--amqp-url --url URL", URL_HELP, envvar="HEIMDALL_AMQP_URL")]
 ROUTING_KEY_HELP = "The HEIMDALL_ROUTING_KEY of the workers to ask, such as localize.vhf for a second model."
 RoutingKey = Annotated[str, broker("--routing-key KEY", ROUTING_KEY_HELP)]
 Confidence = Annotated[
-    list[float] | None, broker("--confidence", "Confidence level of an ellipse, such as 0.95; repeatable.")
+    list[float] | None, broker("--confidence LEVEL", "Confidence level of an ellipse, such as 0.95; repeatable.")
 ]
-Session = Annotated[str | None, broker("--session", "Groups the fixes of one source.")]
+Session = Annotated[str | None, broker("--session ID", "Groups the fixes of one source.")]
 Truth = Annotated[
     str | None,
     broker(
         "--truth LAT,LON",
-        "Where the transmitter really is, in the receivers' degrees or metres: for the workers. "
+        "Ground truth on which the workers score their models (X,Y for local metres). "
         "Append ,sigma=50m if it is uncertain.",
     ),
 ]
@@ -64,11 +67,11 @@ Within = Annotated[
     str | None,
     panel("What is known of the transmitter")(
         "--within [LAT,LON,]RADIUS",
-        "Where it can be: 7m around the receivers' middle, or around a place in their degrees or metres.",
+        "A circle that contains the transmitter, such as 5km; default centre: that of the receivers.",
     ),
 ]
-Timeout = Annotated[float, broker("--timeout", "Time limit per file, seconds.", min=0.1)]
-JobId = Annotated[str | None, broker("--job-id", "Id of the job; repeat one to get its stored outcome.")]
+Timeout = Annotated[float, broker("--timeout SECONDS", "Time limit per file, seconds.", min=0.1)]
+JobId = Annotated[str | None, broker("--job-id ID", "Id of the job; repeat one to get its stored outcome.")]
 Resample = Annotated[
     str | None,
     part("--resample RATE", "Resample to this rate; default: the recording's, or the one that the model needs."),
@@ -78,8 +81,8 @@ AsJson = Annotated[bool, output("--json", "Print a line of JSON per result.")]
 Verbose = Annotated[bool, output("--verbose -v", "Also show routine notes, timings and digests.")]
 
 WindowMs = Annotated[
-    float | None, windows("--window-ms", "Length of a window, which becomes a job; default: the whole file.")
+    float | None, windows("--window-ms MS", "Length of a window, which becomes a job; default: the whole file.")
 ]
 
 
-RedisUrl = Annotated[str, broker("--redis-url --redis", "URL of the workers' Redis.", envvar="HEIMDALL_REDIS_URL")]
+RedisUrl = Annotated[str, broker("--redis-url --redis URL", "URL of the workers' Redis.", envvar="HEIMDALL_REDIS_URL")]

@@ -21,17 +21,17 @@ _WIDEST_NAME: Final = 32
 
 
 class Report:
-    """Reports outcomes as they become ready. What has been located is also completed after Ctrl-C or an error.
+    """Prints outcomes as they become ready. The output is finalised even after Ctrl-C or an error.
 
     Args:
-        writing: what to write; the form `text` is printed here.
+        writing: the output settings.
         messages: where errors go.
         verbose: print every fix in full, with timings and digests.
         count: number of outcomes, if it is known.
 
     Attributes:
-        exit_code: the worst so far.
-        causes: of the errors so far, and None if there was a fix.
+        exit_code: the highest exit code so far.
+        causes: the error causes seen so far. The set also contains None if any job succeeded.
     """
 
     def __init__(self, writing: Writing, messages: Console, *, verbose: bool, count: int | None = None) -> None:
@@ -53,43 +53,47 @@ class Report:
 
     @uninterrupted()
     def add(self, outcomes: Sequence[Outcome]) -> None:
-        """Report the next outcomes. Only then is a watched input done, and only if it was answered."""
-        for one in outcomes:
-            if one.error is None:
+        """Print the next outcomes, then mark the answered inputs of a watched folder as done."""
+        for outcome in outcomes:
+            if outcome.error is None:
                 self.causes.add(None)
             else:
-                self._print_error(one.transmission.name, one.error)
-                self.causes.add(format_cause(one.error.problem) if isinstance(one.error, LocalizationError) else "")
-                self.exit_code = max(self.exit_code, exit_code_of(one.error))
+                self._print_error(outcome.transmission.name, outcome.error)
+                self.causes.add(
+                    format_cause(outcome.error.problem) if isinstance(outcome.error, LocalizationError) else ""
+                )
+                self.exit_code = max(self.exit_code, exit_code_of(outcome.error))
         entries = zip(outcomes, self._writer.add(outcomes), strict=True)
-        self._print_answers([entry for one, of_one in entries if one.error is None for entry in of_one])
-        for one in outcomes:
-            if one.transmission.receipt and isinstance(one.error, LocalizationError | None):
-                one.transmission.receipt.replace_one(0)
+        self._print_answers(
+            [entry for outcome, its_entries in entries if outcome.error is None for entry in its_entries]
+        )
+        for outcome in outcomes:
+            if outcome.transmission.receipt and isinstance(outcome.error, LocalizationError | None):
+                outcome.transmission.receipt.replace_one(0)
 
     def _print_answers(self, entries: Sequence[Entry]) -> None:
         if not (self._is_text and entries):
             return
         if self._verbose or self._count == len(entries) == 1:
-            for one in entries:
-                self._print(describe_entry(one, verbose=self._verbose))
+            for entry in entries:
+                self._print(describe_entry(entry, verbose=self._verbose))
             return
-        widths = (min(len(one.label), _WIDEST_NAME) for one in entries if isinstance(one, Found))
+        widths = (min(len(entry.label), _WIDEST_NAME) for entry in entries if isinstance(entry, Found))
         self._name_width = max([self._name_width, *widths])
-        lines = [entry_line(one, self._name_width) for one in entries]
+        lines = [entry_line(entry, self._name_width) for entry in entries]
         if self._text.is_terminal:
             self._print(Text("\n").join(lines))
         else:
             write_out("".join(f"{line.plain}\n" for line in lines).encode())
 
     def _print(self, text: RenderableType) -> None:
-        """By `write_out`, because a console of its own would write into the progress bar."""
+        """Print through `write_out`, so that the text does not garble the progress bar."""
         with self._text.capture() as captured:
             self._text.print(text, soft_wrap=True)
         write_out(captured.get().encode())
 
     def _print_error(self, name: str, error: HeimdallError) -> None:
-        """The first error of each cause is explained in full, and the others get a line."""
+        """Print an error: in full the first time its cause occurs, and as one line after that."""
         if isinstance(error, LocalizationError) and format_cause(error.problem) in self.causes and not self._verbose:
             self._messages.print(entry_line(Failed(name, error.problem)), soft_wrap=True)
         else:

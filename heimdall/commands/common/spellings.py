@@ -19,7 +19,7 @@ _LARGEST_WINDOW_RATE: Final = 1000.0
 def warn_of_old(arguments: Sequence[str]) -> None:
     """Warn of old option names among a command's arguments."""
     options = arguments[: arguments.index("--")] if "--" in arguments else arguments
-    for name in dict.fromkeys(one.partition("=")[0] for one in options):
+    for name in dict.fromkeys(option.partition("=")[0] for option in options):
         if name in OLD:
             warn(f"{name} is deprecated: use {OLD[name]}")
 

@@ -1,4 +1,4 @@
-"""Options that name and describe time stamps, for `locate` and `calibrate`."""
+"""Options for timestamp input, shared by `locate` and `calibrate`."""
 
 from dataclasses import dataclass
 from pathlib import Path
@@ -9,12 +9,12 @@ from heimdall.commands.common.parameters import panel
 from heimdall.quantities import parse_quantity
 from heimdall.stamps.rows import Given
 
-_option: Final = panel("Time stamps")
+_option: Final = panel("Timestamps instead of IQ")
 
 
 @dataclass(frozen=True, slots=True)
 class StampOptions:
-    """The options that name and describe time stamps."""
+    """The options that name a table of timestamps and describe its units."""
 
     arrivals: Annotated[
         Path | None,
@@ -28,11 +28,11 @@ class StampOptions:
         str | None, _option("--tick-rate RATE", "Ticks per second of a column arrival_ticks: 12M, 63.8976G.")
     ] = None
     counter_period: Annotated[
-        str | None, _option("--counter-period PERIOD", "After which the stamps start again from 0: 40bit, 1s.")
+        str | None, _option("--counter-period PERIOD", "Period after which the timestamps wrap to 0: 40bit, 1s.")
     ] = None
 
     def given(self, described: FileOptions) -> Given:
-        """What these options and the others state.
+        """Parse the options that apply to a table of timestamps, including those in `described`.
 
         Raises:
             CaptureError: a value is not valid.

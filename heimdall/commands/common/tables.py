@@ -17,8 +17,7 @@ def print_table(console: Console, columns: Sequence[str], rows: Sequence[Sequenc
     """Print rows of text below the names of their columns, one line each.
 
     Args:
-        console: to print on; column names are dim on a terminal.
-        rows: with one cell per column.
+        rows: the rows, each with one cell per column.
         right: names of right-aligned columns, separated by spaces.
     """
     head, *lines = aligned([columns, *rows], [column in right.split() for column in columns])
@@ -28,7 +27,7 @@ def print_table(console: Console, columns: Sequence[str], rows: Sequence[Sequenc
 
 
 def print_whole(console: Console, *parts: RenderableType) -> None:
-    """Print parts that are folded to the width of a terminal, but not in a file or a pipe."""
+    """Print Rich renderables, wrapping their lines only if the output is a terminal."""
     if console.is_terminal:
         console.print(*parts, sep="\n")
         return
@@ -43,7 +42,7 @@ def aligned(rows: Sequence[Sequence[str]], right: Sequence[bool]) -> list[str]:
     """Format rows as lines with aligned columns.
 
     Args:
-        rows: of equal length.
+        rows: the rows, which must have the same number of cells.
         right: whether each column is right-aligned.
     """
     widths = [max(map(cell_len, column)) for column in zip(*rows, strict=True)]

@@ -1,4 +1,4 @@
-"""How commands find the user's running `heimdall up`: a state file, which counts only while `up` holds a lock."""
+"""Discover a running `heimdall up` through its state file, which is valid only while `up` holds a lock."""
 
 import json
 import os
@@ -13,7 +13,7 @@ LOCK: Final = "lock"
 _BROKER: Final = "HEIMDALL_AMQP_URL"
 _BROKER_OPTIONS: Final = ("--amqp-url", "--url", "--amqp")
 _WORKER_ALIASES: Final = ("RABBITMQ_URL", "RABBITMQ_HOST")
-"""These name a broker for `heimdall doctor` too, which reads the environment as a worker does."""
+"""Further variables that name a broker. They matter only for `heimdall doctor`, which reads a worker's settings."""
 
 
 def directory() -> Path:
@@ -24,7 +24,7 @@ def directory() -> Path:
 
 
 def running_variables() -> dict[str, str]:
-    """The variables that lead to the user's `up`; none unless it is running and ready."""
+    """Return the environment variables for reaching a running `heimdall up`, or an empty dict if none is ready."""
     try:
         folder = directory()
         variables = json.loads((folder / STATE).read_bytes())["variables"]
@@ -34,9 +34,9 @@ def running_variables() -> dict[str, str]:
 
 
 def defaults(arguments: Sequence[str], environment: Mapping[str, str]) -> dict[str, str]:
-    """The variables of a running `up` that a command line and its environment leave unset.
+    """Return the connection settings of a running `heimdall up`, for the variables that the user has not set.
 
-    There are none if another broker is named: its workers have another Redis and another registry.
+    The result is empty if the user names another broker, because its workers use a different Redis and registry.
     """
     variables = running_variables()
     named = _broker_named(arguments, environment)

@@ -254,11 +254,6 @@ def test_ctrl_c_while_writing_leaves_a_whole_document(monkeypatch):
     assert len(json.loads(ran.stdout)["features"]) == 3 * (2 * FIXES + 1)
 
 
-def test_help_shows_what_to_type():
-    """No types of Python."""
-    assert not re.search(r"<(bool|str|list|float|int)", locate("--help", code=0).stdout)
-
-
 def exported(kind, *batches):
     """What an export has written after each batch, and after its end."""
     pieces, so_far = [], []

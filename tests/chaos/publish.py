@@ -7,7 +7,8 @@ from pathlib import Path
 from typing import Any, Final
 
 from docs.markers import release, replaced
-from tests.chaos.report import overview, read_row, summary
+from tests.chaos.report import read_row, summary
+from tests.chaos.scenarios import SCENARIOS
 
 PAGE: Final = Path("docs/reliability.md")
 REPORT: Final = Path("out/chaos/report.json")
@@ -28,9 +29,17 @@ def section(reports: Sequence[dict[str, Any]]) -> str:
     rows = [row for _, row in sorted({row.number: row for row in runs}.items())]
     repeated = ", ".join(map(str, sorted({row.number for row in runs if not row.clean and row not in rows})))
     remark = f"Repeated after a failure: {repeated}.\n\n" if repeated else ""
+    if failed := [str(row.number) for row in rows if not row.clean]:
+        remark += f"**Failed: {', '.join(failed)}.**\n\n"
     made = f"Measured with {release()}; the scenarios took {sum(row.took_s for row in rows) / 60:.0f} minutes in total:"
     commands = "\n".join(f"$ {report['command']}" for report in reports)
-    return f"{made}\n\n```text\n{commands}\n{summary(rows)}\n```\n\n{remark}{overview(rows)}"
+    return f"{made}\n\n```text\n{commands}\n{summary(rows)}\n```\n\n{remark}{scenario_table()}"
+
+
+def scenario_table() -> str:
+    """Format every scenario's fault and expected behaviour as a Markdown table."""
+    rows = [f"| {number} | {scenario.name} | {scenario.expected} |\n" for number, scenario in SCENARIOS.items()]
+    return "| | fault | what must hold |\n|--:|---|---|\n" + "".join(rows)
 
 
 def main(argv: Sequence[str] | None = None) -> int:

@@ -133,11 +133,6 @@ def table(rows: Sequence[Row]) -> str:
     return f"{first}\n{_markdown(('', 'check', 'measured', 'bound'), bounds)}"
 
 
-def overview(rows: Sequence[Row]) -> str:
-    """One line for each scenario. Only a failure is marked."""
-    return "".join(f"{row.number}. {_cell(row.name)}{'' if row.clean else ': **failed**'}\n" for row in rows)
-
-
 def _counts(found: Row) -> Sequence[object]:
     again = "-" if found.re_inferred is None else found.re_inferred
     recovery = "-" if found.recovery_s is None else f"{found.recovery_s:.1f}"

@@ -44,59 +44,169 @@ class Scenario:
 
 
 SCENARIOS: Final[dict[int, Scenario]] = {
-    1: Scenario("kill -9 of workers at random", "re-inference at most prefetch times kills", crashes.kills_at_random),
-    2: Scenario("a kill at each point between receive and ack", "the promised row", crashes.kills_at_each_point),
-    3: Scenario("rolling SIGTERM", "no re-inference, exit 0 in the grace period", crashes.rolling_replacement),
-    4: Scenario("a worker frozen (SIGSTOP)", "others take over", crashes.frozen_worker),
-    5: Scenario("the broker frozen (SIGSTOP)", "noticed, consuming soon after", broker_faults.frozen_broker),
-    6: Scenario("the broker restarted and killed", "consuming again", broker_faults.restarted_broker),
-    7: Scenario("all connections closed", "descriptors and tasks flat", broker_faults.closed_connections),
-    8: Scenario("packets dropped, reset, 1 Mbit/s", "consuming again", network_faults.bad_network),
-    9: Scenario("cuts at every byte of publish and ack", "consuming again", network_faults.cut_at_every_byte),
-    10: Scenario("the broker's memory alarm", "memory flat", broker_faults.memory_alarm),
-    11: Scenario("the queue deleted and made again", "jobs in it apart, others rerouted", broker_faults.deleted_queue),
+    1: Scenario(
+        "Workers are killed at random (SIGKILL)",
+        "Each kill causes at most one prefetch of repeated inferences",
+        crashes.kills_at_random,
+    ),
+    2: Scenario(
+        "A worker is killed at each point from delivery to acknowledgement",
+        "Inferences and replies match the table of crash points",
+        crashes.kills_at_each_point,
+    ),
+    3: Scenario(
+        "Workers are replaced one by one (SIGTERM)",
+        "No inference is repeated, and each exits with 0 within the grace period",
+        crashes.rolling_replacement,
+    ),
+    4: Scenario("A worker freezes (SIGSTOP)", "The other workers take over its jobs", crashes.frozen_worker),
+    5: Scenario(
+        "The broker freezes (SIGSTOP)",
+        "Workers notice, and consume again soon after it resumes",
+        broker_faults.frozen_broker,
+    ),
+    6: Scenario("The broker is restarted, and killed", "Workers consume again", broker_faults.restarted_broker),
+    7: Scenario(
+        "The broker closes all connections repeatedly",
+        "No file descriptors or tasks leak",
+        broker_faults.closed_connections,
+    ),
+    8: Scenario(
+        "The network drops packets, resets connections, or slows to 1 Mbit/s",
+        "Workers consume again",
+        network_faults.bad_network,
+    ),
+    9: Scenario(
+        "The connection is cut at each byte of a publish and an acknowledgement",
+        "Workers consume again",
+        network_faults.cut_at_every_byte,
+    ),
+    10: Scenario("The broker raises its memory alarm", "The workers' memory does not grow", broker_faults.memory_alarm),
+    11: Scenario(
+        "The job queue is deleted and declared again",
+        "Only the jobs in the deleted queue are lost",
+        broker_faults.deleted_queue,
+    ),
     12: Scenario(
-        "Redis stopped, frozen, full, slow, emptied", "consumption pauses, no cross-talk", store_faults.redis_away
+        "Redis is stopped, frozen, full, slow or emptied",
+        "Consumption pauses, and no job gets another's result",
+        store_faults.redis_away,
     ),
-    13: Scenario("one job that crashes the process", "it alone in the dead-letter queue", crashes.deadly_job),
-    14: Scenario("no reply queue, requester gone", "acked, counted, no loop", replies.nobody_listens),
-    15: Scenario("the registry down at start and reload", "what served last serves", registry_faults.registry_down),
-    16: Scenario("the clock jumps", "nothing changes", clock.clock_jumps),
-    17: Scenario("no disk for the model's download", "what serves goes on, with the reason", registry_faults.disk_full),
-    18: Scenario("the leader of a quorum queue killed", "a new leader, consuming again", cluster_faults.killed_leader),
-    19: Scenario("wrong password, CA, host name; no TLS", "never ready, a clear message", access.wrong_access),
-    20: Scenario("the queue filled to its limit", "publishers refused, not replies", broker_faults.full_queue),
-    21: Scenario("soak at 70 % load, mixed jobs", "memory, tasks and latency as before", soak.soak),
+    13: Scenario("A poison message crashes the worker", "Only that job is dead-lettered", crashes.deadly_job),
+    14: Scenario(
+        "The reply queue or the client is gone",
+        "The job is acknowledged and counted, and is not redelivered",
+        replies.nobody_listens,
+    ),
+    15: Scenario(
+        "The registry is down at start-up and at a reload",
+        "The last known model version serves",
+        registry_faults.registry_down,
+    ),
+    16: Scenario("The system clock jumps", "Jobs are unaffected", clock.clock_jumps),
+    17: Scenario(
+        "The disk is full during a model download",
+        "The current version keeps serving, and the cause is reported",
+        registry_faults.disk_full,
+    ),
+    18: Scenario(
+        "The leader of a quorum queue is killed",
+        "A new leader is elected, and workers consume again",
+        cluster_faults.killed_leader,
+    ),
+    19: Scenario(
+        "The password, CA or host name is wrong, or TLS is missing",
+        "The worker never becomes ready, and logs the cause",
+        access.wrong_access,
+    ),
+    20: Scenario(
+        "The job queue reaches its size limit",
+        "New jobs are rejected, but replies still flow",
+        broker_faults.full_queue,
+    ),
+    21: Scenario(
+        "Mixed jobs run at 70 % load for a long time (soak test)",
+        "Memory, task count and latency stay level",
+        soak.soak,
+    ),
     22: Scenario(
-        "jobs that want all memory, reconnects", "memory within its budget, nobody lost", hostile.everything_at_once
+        "Jobs demand all memory while connections break", "Memory stays within its budget", hostile.everything_at_once
     ),
-    23: Scenario("small jobs among jobs of minutes", "a bounded wait", hostile.neighbours_of_large_jobs),
-    24: Scenario("answers that would fill Redis", "Redis lives, neighbours are served", hostile.fills_the_store),
-    25: Scenario("a Redis that becomes a replica", "noticed, taking jobs again", failover.primary_becomes_replica),
-    26: Scenario("a fail-over that loses writes", "no job lost, no cross-talk", failover.failover_with_lost_writes),
-    27: Scenario("a Redis that evicts", "refused, with the reason", failover.evicting_store),
-    28: Scenario("a slow Redis at 500 jobs/s", "slower, nothing else", failover.slow_store_at_full_load),
-    29: Scenario("the broker's consumer_timeout", "no job ends by the delivery limit", limits.consumer_timeout),
-    30: Scenario("no right to publish any more", "no job ends by the delivery limit", limits.may_not_publish),
-    31: Scenario("frames of 8 KiB, wide dead letters", "shed, each gets through", limits.small_frames),
-    32: Scenario("five workers start at once", "all serve the same", versions.cold_start_of_five),
-    33: Scenario("production's version deleted", "what serves goes on", versions.deleted_version),
-    34: Scenario("a file that changes between downloads", "refused by its digest", versions.changed_artifact),
-    35: Scenario("no disk for the kept roll-out", "a start serves, and says so", versions.kept_disk_full),
-    36: Scenario("100,000 jobs, no two alike", "memory and metrics flat", hostile.no_two_alike),
-    37: Scenario("proofs without end, of 100 GB", "refused in bounded time", versions.deadly_proofs),
-    38: Scenario("SIGTERM while starting", "exit 0", surroundings.ended_while_starting),
-    39: Scenario("a collector of traces that never answers", "exit in the grace period", surroundings.silent_collector),
-    40: Scenario("the exchange of events deleted", "made again, nothing lost", broker_faults.deleted_exchange),
-    41: Scenario("a hostile publisher with a shipped login", "others are served, servers within limits", siege.siege),
-    42: Scenario("an artifact of 3 GB", "refused, memory flat", versions.huge_artifact),
-    43: Scenario("workers of two releases together", "the same bytes from both", releases.two_releases),
-    44: Scenario("Sentinel: the primary killed", "every job answered", redis_groups.sentinel_primary_killed),
-    45: Scenario("Sentinel: the primary frozen", "every job answered", redis_groups.sentinel_primary_frozen),
-    46: Scenario("Sentinel: a planned failover", "under 2 s of stored results lost", redis_groups.planned_failover),
-    47: Scenario("Redis Cluster: a primary killed", "every job answered", redis_groups.cluster_primary_killed),
-    48: Scenario("Redis Cluster: slots moved to a new primary", "no stored result lost", redis_groups.slots_moved),
-    49: Scenario("each of three brokers killed", "jobs and promotions go on", lost_brokers.each_broker_killed),
+    23: Scenario(
+        "Small jobs arrive among jobs that take minutes",
+        "The small jobs' wait is bounded",
+        hostile.neighbours_of_large_jobs,
+    ),
+    24: Scenario(
+        "One publisher's results would fill Redis",
+        "Redis stays writable, and other publishers are served",
+        hostile.fills_the_store,
+    ),
+    25: Scenario(
+        "The Redis primary is demoted to a replica",
+        "Workers notice, and consume again",
+        failover.primary_becomes_replica,
+    ),
+    26: Scenario("A Redis failover loses writes", "No job gets another's result", failover.failover_with_lost_writes),
+    27: Scenario(
+        "Redis is configured to evict keys", "Workers refuse to use it, and log the cause", failover.evicting_store
+    ),
+    28: Scenario("Redis is slow at 500 jobs/s", "Jobs take longer, but none fails", failover.slow_store_at_full_load),
+    29: Scenario("The broker's consumer_timeout expires", "No job reaches the delivery limit", limits.consumer_timeout),
+    30: Scenario(
+        "The worker loses its permission to publish", "No job reaches the delivery limit", limits.may_not_publish
+    ),
+    31: Scenario(
+        "A dead letter's headers exceed a frame size of 8 KiB", "Headers are dropped until it fits", limits.small_frames
+    ),
+    32: Scenario("Five workers start at once", "All serve the same version", versions.cold_start_of_five),
+    33: Scenario(
+        "The production version is deleted from the registry",
+        "The loaded version keeps serving",
+        versions.deleted_version,
+    ),
+    34: Scenario("A model file changes between downloads", "The digest check rejects it", versions.changed_artifact),
+    35: Scenario(
+        "The disk of the state directory is full",
+        "A starting worker still serves, and logs the problem",
+        versions.kept_disk_full,
+    ),
+    36: Scenario(
+        "100,000 jobs arrive that all differ", "Memory and the number of metric series stay level", hostile.no_two_alike
+    ),
+    37: Scenario(
+        "A model hangs or demands 100 GB during validation", "It is rejected in bounded time", versions.deadly_proofs
+    ),
+    38: Scenario("SIGTERM arrives during start-up", "The worker exits with 0", surroundings.ended_while_starting),
+    39: Scenario(
+        "The trace collector never answers", "The worker exits within the grace period", surroundings.silent_collector
+    ),
+    40: Scenario("The events exchange is deleted", "Workers declare it again", broker_faults.deleted_exchange),
+    41: Scenario(
+        "A publisher with valid credentials is hostile",
+        "Other publishers are served, and servers stay within their limits",
+        siege.siege,
+    ),
+    42: Scenario(
+        "A model artifact is 3 GB in size", "It is rejected, and memory does not grow", versions.huge_artifact
+    ),
+    43: Scenario(
+        "Workers of two releases share a queue",
+        "Both return the same bytes for a stored outcome",
+        releases.two_releases,
+    ),
+    44: Scenario("Sentinel: the primary is killed", "Every job is answered", redis_groups.sentinel_primary_killed),
+    45: Scenario("Sentinel: the primary freezes", "Every job is answered", redis_groups.sentinel_primary_frozen),
+    46: Scenario(
+        "Sentinel: an operator starts a failover",
+        "Less than 2 s of stored results are lost",
+        redis_groups.planned_failover,
+    ),
+    47: Scenario("Redis Cluster: a primary is killed", "Every job is answered", redis_groups.cluster_primary_killed),
+    48: Scenario("Redis Cluster: slots move to a new primary", "No stored result is lost", redis_groups.slots_moved),
+    49: Scenario(
+        "Each of three brokers is killed in turn", "Jobs and promotions continue", lost_brokers.each_broker_killed
+    ),
 }
 
 QUICK: Final = (1, 2, 5, 7, 12, 14)

@@ -10,7 +10,7 @@ import pytest
 
 from docs.markers import release
 from tests.chaos import report
-from tests.chaos.publish import section
+from tests.chaos.publish import PAGE, scenario_table, section
 from tests.chaos.report import Row, finished, row, summary, table, write
 from tests.chaos.world import Check, Scale
 
@@ -108,3 +108,13 @@ def test_a_repeat_does_not_hide_a_failure() -> None:
     text = section([part(1) | {"scenarios": [asdict(changed(lost=1))]}, part(1)])
     assert "scenarios=1 confirmed=100 lost=0" in text
     assert "Repeated after a failure: 1." in text
+
+
+def test_failed_scenario_is_named_in_the_manual() -> None:
+    """A scenario that lost a job is listed as failed."""
+    assert "**Failed: 1.**" in section([part(1) | {"scenarios": [asdict(changed(lost=1))]}, part(2)])
+
+
+def test_manual_lists_every_scenario() -> None:
+    """The table in docs/reliability.md matches the scenarios in the code."""
+    assert scenario_table() in (Path(__file__).parents[3] / PAGE).read_text(encoding="utf-8")

@@ -1,7 +1,8 @@
 """Compile the optional C kernels whenever a wheel or an editable installation is built.
 
-A failure leaves the package to numpy. `HEIMDALL_KERNELS=compiled` makes it an error, and `HEIMDALL_KERNELS=numpy` skips
-the compiler. `CC` and `CFLAGS` apply as usual. `python hatch_build.py` compiles into the checkout.
+If compilation fails, the package is installed with its numpy implementation. `HEIMDALL_KERNELS=compiled` makes such a
+failure an error, and `HEIMDALL_KERNELS=numpy` skips compilation. `CC` and `CFLAGS` apply as usual.
+`python hatch_build.py` compiles into the checkout.
 """
 
 import os
@@ -24,14 +25,14 @@ PACKAGE: Final = "heimdall/dsp/kernels"
 FOLDER: Final = Path(__file__).parent / PACKAGE
 _X86_BUILDS: Final = {"avx2": ["-mavx2", "-mfma"]} if platform.machine() == "x86_64" else {}
 BUILDS: Final[dict[str, list[str]]] = {"portable": [], **_X86_BUILDS}
-"""Each is a module of its own, and `heimdall.dsp.kernels` imports the one that suits the processor."""
+"""Compiler flags for each build variant. `heimdall.dsp.kernels` imports the variant that suits the processor."""
 
 # -ffast-math is ruled out, because the checks for NaN must stay.
 _FLAGS: Final = ["-std=gnu11", "-O3", "-fno-math-errno", "-fno-trapping-math", "-fno-signed-zeros"]
 _WARNINGS: Final = ["-Wall", "-Wextra", "-Wshadow"]
 _LIBRARY_FLAGS: Final = ["-shared", "-fPIC", "-fvisibility=hidden"]
 _PLAIN_COMPLEX_PRODUCTS: Final = "-fcx-limited-range"
-"""Multiplies as numpy does, without special cases for infinity. Clang has it only from version 18."""
+"""Compiler flag for complex multiplication without special cases for infinity, as in numpy. Clang needs version 18."""
 
 
 class BuildFailed(Exception):
@@ -101,7 +102,7 @@ def _run(command: list[str]) -> None:
 
 
 class KernelsHook(BuildHookInterface):  # type: ignore[type-arg]  # Its parameters differ between versions.
-    """Adds the kernels to a wheel, which then belongs to one platform, but to every Python from 3.11."""
+    """Build hook that adds the compiled kernels to a wheel, and tags it for this platform and Python 3.11 or later."""
 
     def initialize(self, version: str, build_data: dict[str, Any]) -> None:
         """Compile before hatchling collects the files."""

@@ -41,7 +41,7 @@ def table(measured: Measured) -> str:
     """The worker's figures, and its throughput over each peer's."""
     peers = list(dict.fromkeys(name for turns in measured.values() for name in _peers(turns)))
     costs = ["worker's CPU per job, µs", "RabbitMQ's CPU per job, µs"]
-    rows = [["workload", "jobs/s", *costs, *(f"over {name}" for name in peers)]]
+    rows = [["workload", "jobs/s", *costs, *(f"speed-up over {name}" for name in peers)]]
     for workload, turns in measured.items():
         own = turns[WORKER]
         medians = [f"{np.median(own[figure]):,.0f}" for figure in ("jobs_per_s", "cpu_us", "broker_cpu_us")]
@@ -73,9 +73,9 @@ def _under_load(turns: Turns) -> Iterator[tuple[str, Estimate]]:
     own = turns[WORKER]
     yield "p95 at 70 % load, ms", estimate(own["p95_ms"])
     for name in _peers(turns):
-        yield f"p95 over {name}'s", estimate(own["p95_ms"], turns[name]["p95_ms"])
+        yield f"p95 relative to {name}", estimate(own["p95_ms"], turns[name]["p95_ms"])
     for prefix, cores in {"": "all share the cores", OWN_CORES: "the worker has half of the cores to itself"}.items():
-        text = f"jobs/s at 120 % load over the peak, if {cores}"
+        text = f"throughput at 120 % load relative to the peak, if {cores}"
         if f"{prefix}peak_jobs_per_s" in own:
             yield text, estimate(own[f"{prefix}overloaded_jobs_per_s"], own[f"{prefix}peak_jobs_per_s"])
 

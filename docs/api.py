@@ -34,12 +34,13 @@ _OPENING: Final = """# The Python API
 
 This page describes everything that `heimdall` exports. [Call workers from Python](python.md) shows the clients in use.
 
-The examples run in a clone of the project, after `import asyncio, os, heimdall`. Those with a client need a worker with
-the built-in model, and the variables that `heimdall up` prints. In the tables, null is Python's `None`.
+The examples run in a clone of the project, after `import asyncio, os, heimdall`. Examples that use a client also need
+a worker with the built-in model, and the environment variables that `heimdall up` prints.
+In the tables, null is Python's `None`.
 """
-_MENTIONED: Final = """## Types that these mention
+_MENTIONED: Final = """## Other types
 
-You get these as parts of results, or meet them in signatures. They are not exported, so their modules may change.
+These types appear in results and in signatures. They are not exported, so their modules may change.
 """
 
 
@@ -52,7 +53,7 @@ class Field(NamedTuple):
 
 
 def api_page() -> str:
-    """The Markdown of the page."""
+    """Return the API reference as Markdown."""
     page, parts = _Page(), [_OPENING]
     for title, names in SECTIONS.items():
         parts.append(f"## {title}\n")
@@ -76,7 +77,7 @@ class _Page:
         self.mentioned: set[str] = set()
 
     def entry(self, path: str, heading: str, *, is_exported: bool) -> Iterator[str]:
-        """The entry of a function, class or type alias. Of an internal class, it has only the docstring."""
+        """Yield the Markdown for a function, class or type alias. An internal class gets only its docstring."""
         self.described.add(path)
         source, value = _source(path), pkgutil.resolve_name(path)
         if not source.is_class:
@@ -127,7 +128,7 @@ class _Page:
         return "\n".join(["| field | type | meaning |", "|---|---|---|", *rows, ""]) if rows else ""
 
     def _type(self, annotation: Any) -> str:
-        """A type as Markdown, without pydantic's constraints, and with links to our own classes."""
+        """Format a type annotation as Markdown, with links to our own classes and without pydantic's constraints."""
         origin, arguments = typing.get_origin(annotation), typing.get_args(annotation)
         if origin is Annotated:
             return self._type(arguments[0])
@@ -165,7 +166,7 @@ def _fields(kind: type) -> Iterator[Field]:
 
 
 def _described_attributes(kind: type) -> dict[str, str]:
-    """The section `Attributes` in the docstrings of a class and its bases."""
+    """Parse the `Attributes` sections in the docstrings of a class and its bases."""
     source = _source(_path(kind))
     return {
         attribute.name: attribute.description

@@ -51,7 +51,7 @@ _DEAD_HEADERS: Final = {
 
 
 def asyncapi_file() -> tuple[str, str]:
-    """Path, from the project's root, and text of the document."""
+    """Return the AsyncAPI document's path, relative to the project root, and its text."""
     text = yaml.safe_dump(_document(), sort_keys=False, allow_unicode=True, width=110)
     return _PATH, _HEAD + text
 
@@ -92,7 +92,7 @@ def _channels() -> Document:
             "Publish with `mandatory`. Another registered model is another routing key, localize.<model>. "
             f"Jobs that no queue takes go to {UNROUTED}.",
         ),
-        "inference": _queue(_QUEUE, ["jobSigmf", "jobJson"], "Jobs that wait; full, it refuses publishers."),
+        "inference": _queue(_QUEUE, ["jobSigmf", "jobJson"], "Waiting jobs. A full queue rejects new ones."),
         "replies": {
             "address": None,
             "description": "The job's reply_to, through the default exchange.",
@@ -111,7 +111,7 @@ def _channels() -> Document:
             "messages": _refs(["controlReply"]),
         },
         "dead": _exchange(DEAD, "direct", DEAD_ROUTING_KEY, ["deadLetter"], "Jobs that failed, for a person to read."),
-        "deadLetters": _queue(DEAD, ["deadLetter"], "Bounded: full, it drops the oldest."),
+        "deadLetters": _queue(DEAD, ["deadLetter"], "Failed jobs. A full queue drops the oldest."),
         "unrouted": _queue(UNROUTED, ["jobSigmf", "jobJson"], "Jobs whose routing key no deployment serves."),
     }
 
@@ -119,7 +119,7 @@ def _channels() -> Document:
 def _control() -> Document:
     prefix = control.ALL_WORKERS.split(".")[0]
     channel = _exchange(
-        control.EXCHANGE, "topic", f"{prefix}.{{target}}", ["controlCommand"], "Each worker hears on its own queue."
+        control.EXCHANGE, "topic", f"{prefix}.{{target}}", ["controlCommand"], "Each worker has its own queue."
     )
     target = {"description": "`all`, or the instance of one worker.", "default": control.ALL_WORKERS.split(".")[1]}
     return channel | {"parameters": {"target": target}}
@@ -137,8 +137,8 @@ def _operations() -> Document:
                 "channel": _ref("channels", "replies"),
             },
         },
-        "tellComplete": _send("complete", "Tell of a position.", mandatory=False, deliveryMode=1),
-        "tellFailed": _send("failed", "Tell of a failure.", mandatory=False, deliveryMode=1),
+        "tellComplete": _send("complete", "Announce a position.", mandatory=False, deliveryMode=1),
+        "tellFailed": _send("failed", "Announce a failure.", mandatory=False, deliveryMode=1),
         "deadLetter": _send("dead", "Keep a job that failed.", mandatory=True, deliveryMode=2),
         "obey": {
             "action": "receive",

@@ -1,6 +1,7 @@
-"""`make figures`: measure the figures and pictures of the documentation again, all or some parts of them.
+"""`make figures`: repeat the measurements and redraw the pictures in the manual.
 
-Each part runs the commands that its page names. How long it took, and on which commit, is kept in docs/figures.json.
+The work is divided into parts, which can be run separately. docs/figures.json records each part's last duration and
+commit.
 """
 
 import argparse
@@ -25,8 +26,8 @@ class Part:
     """Figures that are measured together.
 
     Attributes:
-        page: that shows them; None if they are only printed.
-        modules: run one after the other by `python -m`, with their arguments.
+        page: the manual page that shows the figures, or None if they are only printed.
+        modules: the modules to run with `python -m`, in order and with their arguments.
     """
 
     page: str | None
@@ -62,7 +63,7 @@ PARTS: Final = {
 
 
 def main(argv: Sequence[str] | None = None, run: Callable[[str], bool] | None = None) -> int:
-    """Announce the parts with their durations, then run them. The exit code is 1 if one failed."""
+    """Print how long each requested part takes, then run them. Returns exit code 1 if any fails."""
     parser = argparse.ArgumentParser(prog="python -m docs.figures", description=__doc__)
     parser.add_argument("parts", nargs="*", metavar="PART", help=f"any of {', '.join(PARTS)}; default: all")
     names = parser.parse_args(argv).parts or list(PARTS)
@@ -77,7 +78,7 @@ def main(argv: Sequence[str] | None = None, run: Callable[[str], bool] | None = 
 
 
 def announcement(name: str, last: dict[str, Any] | None) -> str:
-    """One line on a part: how long it takes, and which commit its present figures are of."""
+    """Format a line with a part's expected duration and the commit on which it last ran."""
     took = f"{last['minutes']} min" if last else "duration not known yet"
     commit = f", last run on {last['commit']}" if last and last["commit"] else ""
     return f"{name:12} {took}{commit}: {PARTS[name].page or 'printed only'}"

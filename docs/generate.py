@@ -21,7 +21,7 @@ _SHOWN_LINES: Final = 20
 
 
 def generated_files() -> Iterator[tuple[str, str]]:
-    """Path, from the project's root, and text of each generated file."""
+    """Yield each generated file's path, relative to the project root, and its text."""
     yield from chain(schema_files(), [asyncapi_file()], page_files())
 
 
@@ -33,12 +33,12 @@ def write(root: Path = ROOT) -> None:
 
 
 def drift(root: Path = ROOT) -> list[str]:
-    """The beginning of the differences in each outdated file."""
+    """Return a shortened diff for each generated file that is out of date."""
     return [found for path, text in generated_files() if (found := _difference(root, path, text))]
 
 
 def main(arguments: list[str] | None = None) -> int:
-    """Write or check; the exit code."""
+    """Write the generated files, or check them with `--check`. Returns the exit code."""
     parser = argparse.ArgumentParser(prog="python -m docs.generate", description="Generate schemas and pages.")
     parser.add_argument("--check", action="store_true", help="write nothing; fail where a file differs")
     if not parser.parse_args(arguments).check:

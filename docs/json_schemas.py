@@ -23,7 +23,7 @@ Document = dict[str, Any]
 
 
 def _unchanged(_: Document) -> None:
-    """Nothing to add."""
+    """Leave a schema as pydantic generated it."""
 
 
 def _without_openapi(node: Any) -> Any:
@@ -40,7 +40,7 @@ def _one_kind_of_iq(schema: Document) -> None:
 
 
 def _transport_form(schema: Document) -> None:
-    """Fields that describe files: absent, or with an empty value (null, false, 0 or empty)."""
+    """Restrict the SigMF schema for use in messages: fields that describe files must be absent or empty."""
     nothing = {"enum": [None, False, 0, ""], "description": "Describes a file; a message carries the dataset alone."}
     definitions = schema["$defs"]
     definitions["SigmfGlobal"]["properties"]["core:offset"]["const"] = 0
@@ -55,8 +55,8 @@ class WireSchema:
 
     Attributes:
         name: file name without `.schema.json`.
-        title: what it describes.
-        model: it is made from.
+        title: the title of the schema.
+        model: the pydantic model from which the schema is generated.
         complete: adds rules that the model checks in code, but JSON Schema can express.
     """
 
@@ -68,13 +68,13 @@ class WireSchema:
     def document(self) -> Document:
         """The schema, with the field names used in messages."""
         if isinstance(self.model, TypeAdapter):
-            made = self.model.json_schema(by_alias=True)
+            schema = self.model.json_schema(by_alias=True)
         else:
-            made = self.model.model_json_schema(by_alias=True)
-        self.complete(made)
-        made.pop("title", None)
+            schema = self.model.model_json_schema(by_alias=True)
+        self.complete(schema)
+        schema.pop("title", None)
         comment = "Generated from the pydantic models by `python -m docs.generate`; do not edit."
-        plain: Document = _without_openapi(made)
+        plain: Document = _without_openapi(schema)
         head = {"$schema": DIALECT, "$id": ID_PREFIX + self.name, "$comment": comment, "title": self.title}
         return head | plain
 
@@ -97,7 +97,7 @@ SCHEMAS: Final = (
 
 
 def schema_files() -> Iterator[tuple[str, str]]:
-    """Path, from the project's root, and text of each schema file."""
+    """Yield each schema file's path, relative to the project root, and its text."""
     for schema in SCHEMAS:
         text = json.dumps(schema.document(), indent=2)  # Escaped, because patterns contain invisible characters.
         yield f"schemas/{schema.name}.schema.json", text + "\n"

@@ -5,7 +5,7 @@ from pathlib import Path
 
 
 def release() -> str:
-    """The version of this checkout, by which pages name what was measured."""
+    """Return the project's version, which the manual quotes beside measured results."""
     project = tomllib.loads((Path(__file__).parents[1] / "pyproject.toml").read_text("utf-8"))["project"]
     return str(project["version"])
 

@@ -23,7 +23,7 @@ from heimdall.commands.common.loading import LazyCommands
 
 ROOT: Final = Path(__file__).resolve().parent.parent
 SOURCE: Final = ROOT / "out/docs/source"
-"""As in mkdocs.yml."""
+"""The folder from which the site is built. It must match `docs_dir` in mkdocs.yml."""
 _LINK: Final = re.compile(r"\]\((?!https?:|mailto:)([^)#\s]+)")
 
 

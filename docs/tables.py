@@ -30,9 +30,10 @@ LABELS: Final = {
     "outcome": "`result`, `error`",
     "code": "the codes of [errors.md](errors.md)",
     "error_type": "the codes of [errors.md](errors.md)",
-    "version": "versions of the registered model that serve; a series is removed when its version retires",
+    "version": "the model versions being served; a series is removed when its version retires",
     "stage": ", ".join(f"`{stage}`" for stage in STAGES),
-    "level": "`front`, `row`",
+    "level": "`front`: cached by the job's body and metadata, so a hit skips feature extraction and inference; "
+    "`row`: cached by the model's input tensors, so a hit skips only inference",
     "result": "cache: `hit`, `miss`; commands: `done`, `refused`; swaps: `succeeded`, `failed`; "
     "shadow: `compared`, `failed`, `dropped`; truth: `scored`, `no_fix`, `repeated`, `invalid`, `dropped`, `failed`; "
     "kept: `kept`, `over_memory`, `over_quota`, `failed`",
@@ -58,8 +59,12 @@ programs, use `code`; the texts may change.
 **To try again, use a new `message_id`.** Under the same id, the job gets the same error again.
 
 The job is kept as a [dead letter](dead-letters.md), except after {answered}. An error is `retriable` if the same
-input may succeed later. These are {retriable}.
+input may succeed later, which applies to {retriable}.
 """
+
+_REASONS_HEAD: Final = """\
+An error may also have a `reason`, which is more specific than its code. Later releases may add codes and reasons, so
+your program should accept unknown ones."""
 
 _CONFIGURATION_HEAD: Final = """\
 # Configuration
@@ -76,8 +81,8 @@ Some values depend on each other:
 
 - `HEIMDALL_PREFETCH_COUNT` must be at least 4 x `HEIMDALL_MAX_BATCH_SIZE`.
 - (`HEIMDALL_PREFETCH_COUNT` + 4 x `HEIMDALL_MAX_BATCH_SIZE`) x `HEIMDALL_MAX_BODY_BYTES` must not exceed
-  `HEIMDALL_MEMORY_BUDGET_BYTES`. If `HEIMDALL_CLAIM_SOURCES` is set, add 5 x `HEIMDALL_CLAIM_MEMORY_BYTES` to the
-  former.
+  `HEIMDALL_MEMORY_BUDGET_BYTES`. If `HEIMDALL_CLAIM_SOURCES` is set, add 5 x `HEIMDALL_CLAIM_MEMORY_BYTES` to that
+  product.
 - With several processes, `HEIMDALL_PROCESSES` x `HEIMDALL_MEMORY_BUDGET_BYTES` plus 512 MiB must not exceed the memory
   of the machine, or the limit of its cgroup.
 - If `HEIMDALL_CLAIM_SOURCES` is set, `HEIMDALL_CLAIM_MAX_BYTES` must not exceed `HEIMDALL_CLAIM_MEMORY_BYTES`, and
@@ -100,13 +105,16 @@ _ALIASES_HEAD: Final = """
 
 ## Variable names of the Heimdall system
 
-The worker also accepts the variables of existing Heimdall deployments, if the setting above is not set.
-`MLFLOW_MODEL_STAGE` may only be `Production`: a worker serves the alias `production`, or that stage without an alias.
+For existing Heimdall deployments, the worker also accepts the variables below. If both names are set, the
+`HEIMDALL_` variable wins.
+
+`MLFLOW_MODEL_STAGE` may only be `Production`. A worker serves the version with the alias `production`, and falls back
+to the `Production` stage if that alias does not exist.
 """
 
 
 def page_files() -> Iterator[tuple[str, str]]:
-    """Path, from the project's root, and text of each generated page."""
+    """Yield each generated page's path, relative to the project root, and its text."""
     yield "docs/errors.md", _page(_ERRORS_HEAD.format(**_error_words()), _errors())
     yield "docs/configuration.md", _page(_CONFIGURATION_HEAD, _settings() + _ALIASES_HEAD + _aliases())
     yield "docs/metrics.md", _page(_METRICS_HEAD, _metrics())
@@ -136,7 +144,7 @@ def _errors() -> str:
     return "\n\n".join(
         [
             _table(("code", "title", "what to do"), rows),
-            "A problem may have a `reason`, which is more exact than its code. Accept unknown codes and reasons.",
+            _REASONS_HEAD,
             _table(("reason", "code", "title", "what to do"), reasons),
         ]
     )
@@ -186,7 +194,8 @@ def _plain(value: Any) -> str:
 def _allowed(schema: dict[str, Any]) -> str:
     if "const" in schema:
         return f"`{schema['const']}`"
-    if all(choices := [_allowed(choice) for choice in schema.get("anyOf", ())]) and choices:
+    choices = [_allowed(choice) for choice in schema.get("anyOf", ())]
+    if choices and all(choices):
         return "; ".join(choices)
     if "enum" in schema:
         return ", ".join(f"`{value}`" for value in schema["enum"])
@@ -208,7 +217,7 @@ def _metrics() -> str:
             "## Worker metrics\n",
             _table(head, own),
             "\n## Metrics for existing Heimdall dashboards\n",
-            "Some of the same figures under the names that these dashboards use. Latencies are in milliseconds.\n",
+            "These repeat some of the metrics above under their older names. Latencies are in milliseconds.\n",
             _table(head, others),
             "\n## Labels\n",
             _table(("label", "values"), ((f"`{label}`", LABELS[label]) for label in used)),

@@ -30,5 +30,5 @@ def test_a_peer_that_is_ahead_is_shown():
     turns = {"heimdall": {"p95_ms": [120] * 3}, "a": {"p95_ms": [100] * 3}, "at-x": {}}
     assert load_table({"timing": turns}).splitlines()[2:] == [
         "| p95 at 70 % load, ms | 120 (120 to 120) |",
-        "| p95 over a's | 1.20 (1.20 to 1.20) |",
+        "| p95 relative to a | 1.20 (1.20 to 1.20) |",
     ]

@@ -65,28 +65,32 @@ nav:
       - Call workers from Python: docs/python.md
       - Handle errors and retries: docs/retries.md
       - Test your application: docs/testing.md
-      - Time stamps instead of IQ: docs/arrivals.md
+      - Timestamps instead of IQ: docs/arrivals.md
       - Receivers without GPS: docs/clocks.md
       - Tracks: docs/tracks.md
       - Every transmitter in a band: docs/band.md
-      - Receivers that are running: docs/live.md
+      - Live receivers: docs/live.md
+      - Diagnose a bad fix: docs/bad-fix.md
       - Deploy: docs/deployment.md
       - Scaling and high availability: docs/scaling.md
+      - Tune batching: docs/batching.md
       - Operate: docs/operations.md
       - Roll out a model: docs/rollout.md
       - Dead letters: docs/dead-letters.md
       - Runbook: docs/runbook.md
-      - Logins and permissions: docs/permissions.md
-      - Use the answers: docs/outputs.md
+      - Users and permissions: docs/permissions.md
+      - Output formats: docs/outputs.md
       - Watch the map: docs/map.md
       - Evaluate a model: docs/evaluation.md
       - Beacons and retraining: docs/beacons.md
       - Real data: docs/data.md
       - Contribute: CONTRIBUTING.md
+      - Add a file reader: docs/new-reader.md
+      - Cut a release: docs/releasing.md
       - Report a vulnerability: SECURITY.md
   - Reference:
       - File formats: docs/formats.md
-      - The wire: docs/wire.md
+      - The wire protocol: docs/wire.md
       - The gateway: docs/gateway.md
       - SigMF extension: schemas/heimdall.sigmf-ext.md
       - The built-in model: docs/builtin-model.md
@@ -97,6 +101,7 @@ nav:
       - Errors: docs/errors.md
       - Metrics: docs/metrics.md
       - Compatibility: docs/compatibility.md
+      - Glossary: docs/glossary.md
       - Changes: CHANGELOG.md
   - Explanation:
       - Methods: docs/methods.md

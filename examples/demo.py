@@ -49,7 +49,7 @@ def _model_file(network: str, kind: ModelKind) -> Path:
 
 def source_of(kind: ModelKind) -> str:
     """Describe the origin of the fixes, for the picture."""
-    return f"from times of arrival, {CONDITIONS[kind]}" if kind == "timing" else "from received powers"
+    return "from received powers" if kind == "power" else f"from times of arrival, {CONDITIONS[kind]}"
 
 
 def main(argv: Sequence[str] | None = None) -> None:

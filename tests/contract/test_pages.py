@@ -78,3 +78,10 @@ def anchors(file: Path) -> set[str]:
     """Compute the link anchors of a page's headings."""
     headings = re.findall(r"^#+ (.+)$", file.read_text(encoding="utf-8"), re.MULTILINE)
     return {re.sub(r"[^a-z0-9 -]", "", heading.lower()).replace(" ", "-") for heading in headings}
+
+
+def test_architecture_names_every_top_level_module() -> None:
+    """docs/architecture.md mentions each module at the root of the library and of the worker."""
+    page = (ROOT / "docs/architecture.md").read_text(encoding="utf-8")
+    modules = [file.name for package in ("heimdall", "worker") for file in (ROOT / package).glob("[a-z]*.py")]
+    assert [name for name in modules if f"`{name}`" not in page] == []

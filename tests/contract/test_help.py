@@ -1,0 +1,59 @@
+"""`heimdall COMMAND --help` and `make help` tell a newcomer what to type."""
+
+import re
+import subprocess
+
+import pytest
+import typer.main
+from typer.testing import CliRunner
+
+from heimdall.cli import app
+from tests.contract.examples import ROOT
+
+COMMANDS = typer.main.get_command(app)
+
+
+def visible_options(command):
+    """Yield the options of a command and its subcommands that appear in `--help`."""
+    yield from (option for option in command.params if option.param_type_name == "option" and not option.hidden)
+    for subcommand in getattr(command, "commands", {}).values():
+        yield from visible_options(subcommand)
+
+
+def make(*arguments):
+    """Run make in the project's root."""
+    return subprocess.run(["make", *arguments], cwd=ROOT, capture_output=True, text=True, check=False)
+
+
+@pytest.mark.parametrize("name", COMMANDS.list_commands(None))
+def test_options_show_a_metavar_instead_of_a_python_type(name):
+    """An option that takes a value has a metavar. A switch has an empty one, or typer would print `<bool>`."""
+    for option in visible_options(COMMANDS.load(name)):
+        assert option.metavar is not None, option.opts
+        assert (option.metavar == "") == option.is_flag, option.opts
+
+
+def test_locate_help_shows_an_example_and_basic_options_first():
+    """The example and the options for a first local run come before the broker's options."""
+    text = CliRunner().invoke(app, ["locate", "--help"], env={"COLUMNS": "200"}).stdout
+    in_order = ["heimdall locate --local --receivers", "Arguments", "--time-sigma", "--csv", "--amqp-url"]
+    assert sorted(in_order, key=text.index) == in_order
+
+
+def test_make_help_lists_every_target_under_a_heading():
+    """`make help` starts with the group for newcomers, and omits no target."""
+    text = make("help").stdout
+    targets = re.findall(r"^\.PHONY: (\S+)", (ROOT / "Makefile").read_text(encoding="utf-8"), re.MULTILINE)
+    assert re.findall(r"^  make (\S+)", text, re.MULTILINE) == targets
+    assert text.lstrip().startswith("Try it\n  make demo")
+
+
+@pytest.mark.parametrize("model", ["builtin", "anywhere"])
+def test_make_run_accepts_both_names_of_the_built_in_model(model):
+    """`MODEL=builtin` and its older name `anywhere` both start the built-in model."""
+    assert "--model builtin" in make("--dry-run", "run", f"MODEL={model}").stdout
+
+
+def test_make_demo_rejects_an_unknown_model():
+    """A misspelt `MODEL` stops `make demo` with a message that lists the valid names."""
+    assert "timing, power or builtin" in make("--dry-run", "demo", "MODEL=bultin").stderr

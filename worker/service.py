@@ -1,4 +1,4 @@
-"""One worker process: connects the parts, runs their tasks, and stops them in order."""
+"""The top level of a worker process: wire up the components, run their tasks, and shut them down in order."""
 
 import asyncio
 import signal
@@ -47,17 +47,21 @@ from worker.telemetry.sums import snapshot
 log = structlog.get_logger(__name__)
 
 RESERVE_S: Final = 5.0
-"""Part of the grace period that is reserved for closing connections."""
+"""Seconds of the shutdown grace period that are reserved for closing connections."""
 _MEMORY_INTERVAL_S: Final = 5.0
 _CANCEL_AGAIN_S: Final = CLOSE_TIMEOUT_S
-"""Not earlier, because another cancellation would cut the closing of a session short."""
+"""Interval at which tasks that ignore cancellation are cancelled again.
+
+A shorter interval could interrupt an AMQP session while it is closing.
+"""
 
 
 class Service:
-    """One worker process.
+    """One worker process, which consumes jobs from RabbitMQ and replies with their outcomes.
 
     Args:
-        address: address of its HTTP server if it is one of several processes whose pages are merged.
+        address: Unix socket for the HTTP server, if this process is one of several behind a shared front end. If None,
+            the server listens on the configured host and port.
     """
 
     def __init__(self, settings: Settings, address: str | None = None) -> None:
@@ -65,19 +69,21 @@ class Service:
         self._address = address
         self._metrics = metrics = Metrics()
         self._performance = Performance()
-        self._readiness = Readiness(before_first=tune_memory)  # A full collection would delay a job.
-        self._models = Models(self._on_retired, self._on_serving)
-        self._store = build_store(settings, metrics, self._on_store)
+        # Tuning runs a full garbage collection, so do it before the first job arrives.
+        self._readiness = Readiness(before_first=tune_memory)
+        self._models = Models(self._on_model_retired, self._on_models_changed)
+        self._store = build_store(settings, metrics, self._on_redis_status)
         self._pages = ServedModelPages(self._models, self._performance, metrics)
         board = FleetBoard(self._store.commands, settings.model_name)
         self._shared_pages = SharedPages(self._pages, self._store, board, settings.routing_key)
         self._swapper = build_swapper(settings, self._models, metrics, self._readiness.on_registry)
         self._relay = RollbackRelay(board, self._swapper, self._models, self._readiness)
-        shadow = Shadow(metrics, compute_limits(settings), lambda: self._intake.waiting > 0)
+        # `_intake` is created below. The lambda is first called once jobs are running.
+        shadow = Shadow(metrics, compute_limits(settings), under_load=lambda: self._intake.waiting > 0)
         fault_check = FaultCheck(self._swapper.load_previous, compute_limits(settings))
-        self._monitor = VersionMonitor(self._fail, fault_check.evidence, shadow, metrics)
-        self._shares = Shares(self._store, settings.publisher_share, settings.result_ttl_s)
-        settler = build_settler(settings, self._store, self._shares, metrics, self._performance)
+        self._monitor = VersionMonitor(self._roll_back, fault_check.evidence, shadow, metrics)
+        self._quotas = Shares(self._store, settings.publisher_share, settings.result_ttl_s)
+        settler = build_settler(settings, self._store, self._quotas, metrics, self._performance)
         self._feedback = build_feedback(settings, self._models, self._store, self._monitor, metrics, self._performance)
         self._pipeline = build_pipeline(
             settings, self._models, self._store, settler, self._monitor, metrics, self._feedback.offer
@@ -87,7 +93,7 @@ class Service:
             session_opener(settings),
             self._readiness.flow,
             self._intake.take,
-            on_open=self._on_open,
+            on_open=self._on_session_opened,
             prefetch_count=settings.prefetch_count,
         )
         self._operations = Operations(
@@ -99,10 +105,10 @@ class Service:
         self._beat = LoopBeat(metrics.loop_lag)
         self._stopping = asyncio.Event()
         self._reloads: set[asyncio.Task[None]] = set()
-        self._show_state()
+        self._register_gauges()
 
     async def run(self) -> int:
-        """Serve until SIGTERM or SIGINT, then drain.
+        """Process jobs until SIGTERM or SIGINT arrives, then shut down gracefully.
 
         Returns:
             The exit code: 0 after a drain, 1 if a task of the worker itself failed.
@@ -111,40 +117,46 @@ class Service:
             SettingRefused: the HTTP server cannot listen on its address.
         """
         http = await self._start_http()
-        async with AsyncExitStack() as closing:  # Closes from the last part to the first, also if one of them raises.
+        async with AsyncExitStack() as closing:  # Closes in reverse order, even if a component raises.
             closing.enter_context(giving_way(self._can_progress))
             closing.callback(self._intake.close)
             closing.callback(self._pipeline.close)
-            for part in (self._monitor, self._control, self._store, self._shares, http, self._feedback):
-                closing.push_async_callback(part.close)
+            for component in (self._monitor, self._control, self._store, self._quotas, http, self._feedback):
+                closing.push_async_callback(component.close)
             closing.push_async_callback(self._intake.cancel)
             failed = await self._serve(closing)
         log.info("service.stopped", failed=failed)
         return 1 if failed else 0
 
     def stop(self) -> None:
-        """Start to drain. Further calls have no effect."""
+        """Begin a graceful shutdown. Further calls have no effect."""
         if not self._stopping.is_set():
             log.info("service.stopping", held=self._broker.held)
         self._stopping.set()
 
     async def _serve(self, closing: AsyncExitStack) -> bool:
-        """Run the tasks until one fails or the worker has drained; `closing` ends them. Returns whether one failed."""
+        """Run the background tasks until a task fails or a requested shutdown has drained the jobs.
+
+        The tasks are cancelled when `closing` exits.
+
+        Returns:
+            Whether a task failed.
+        """
         self._handle_signals()
-        tasks = {self._task(step) for step in self._steps()}
+        tasks = {self._start_task(coroutine) for coroutine in self._background_loops()}
         stop = asyncio.ensure_future(self._stopping.wait())
         closing.push_async_callback(lambda: cancel_all({stop, *tasks, *self._reloads}, _CANCEL_AGAIN_S))
         closing.callback(self._swapper.close)
         await asyncio.wait({stop, *tasks}, return_when=asyncio.FIRST_COMPLETED)
         if not any(task.done() for task in tasks):
             await self._drain()
-        return _log_ended(tasks)
+        return _log_failed_tasks(tasks)
 
-    def _steps(self) -> list[Coroutine[Any, Any, None]]:
+    def _background_loops(self) -> list[Coroutine[Any, Any, None]]:
         return [
             self._beat.run(),
             self._store.watch(),
-            self._watch_memory(),
+            self._watch_redis_memory(),
             self._shared_pages.run(),
             self._follow_registry(),
             self._relay.exchange_notices(),
@@ -155,20 +167,20 @@ class Service:
         ]
 
     @staticmethod
-    def _task(step: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
-        return asyncio.create_task(step, name=getattr(step, "__qualname__", "task"))
+    def _start_task(coroutine: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
+        return asyncio.create_task(coroutine, name=getattr(coroutine, "__qualname__", "task"))
 
     async def _follow_registry(self) -> None:
         await self._swapper.first(self._settings.registry_poll_s)
         await self._swapper.poll(self._settings.registry_poll_s)
 
-    async def _watch_memory(self) -> None:
+    async def _watch_redis_memory(self) -> None:
         while True:
-            self._metrics.up_redis_memory.set(await self._shares.maintain())
+            self._metrics.up_redis_memory.set(await self._quotas.maintain())
             await asyncio.sleep(_MEMORY_INTERVAL_S)
 
     async def _drain(self) -> None:
-        """Stop consuming, finish held jobs, and release those that cannot finish in time."""
+        """Stop consuming and wait for the jobs in progress. If the grace period runs out, requeue the waiting jobs."""
         self._readiness.on_stopping()
         try:
             async with asyncio.timeout(max(0.0, self._settings.grace_s - RESERVE_S)):
@@ -176,35 +188,35 @@ class Service:
         except TimeoutError:
             log.warning("drain.unfinished", waiting=self._intake.release(), batches=self._intake.in_flight)
 
-    async def _on_open(self, session: AmqpSession) -> None:
+    async def _on_session_opened(self, session: AmqpSession) -> None:
         self._metrics.connects.inc()
         self._intake.drop_lost()
         await self._control.listen(session)
 
-    async def _fail(self, version: ModelVersion, reason: str) -> None:
-        """Handle a faulty version. If it is production, no jobs are taken until another version serves."""
+    async def _roll_back(self, version: ModelVersion, reason: str) -> None:
+        """Roll back a faulty version. If it is in production, pause consumption until it has been replaced."""
         rollout = self._models.current
         if rollout is not None and rollout.primary is version:
             self._readiness.on_production_failed()
         await self._swapper.fail(version, reason)
 
-    def _on_store(self, up: bool) -> None:  # noqa: FBT001 - the only argument of a callback
+    def _on_redis_status(self, up: bool) -> None:  # noqa: FBT001 - the only argument of a callback
         self._shared_pages.refresh()
         self._readiness.on_store(up)
 
-    def _on_serving(self) -> None:
-        """Called when the serving versions have changed."""
+    def _on_models_changed(self) -> None:
+        """Update readiness, metrics and the shared model information after the serving versions have changed."""
         rollout = self._models.current
         assert rollout is not None
         self._shared_pages.refresh()
         if not self._swapper.at_fault:  # Otherwise only a canary or shadow was removed.
             self._readiness.on_serving()
-        parts = [(version.record.name, version.label, version.record.alias) for version in rollout.versions]
+        labels = [(version.record.name, version.label, version.record.alias) for version in rollout.versions]
         primary = rollout.primary
         self._metrics.running_on(primary.model.session.providers, len(primary.missing_providers))
-        self._metrics.serving(parts, primary.model.contract.card.get("accuracy_m"))
+        self._metrics.serving(labels, primary.model.contract.card.get("accuracy_m"))
 
-    def _on_retired(self, version: ModelVersion) -> None:
+    def _on_model_retired(self, version: ModelVersion) -> None:
         self._monitor.forget(version)
         return_memory_soon()
         rollout = self._models.current
@@ -214,23 +226,23 @@ class Service:
             self._performance.retire(version.label)
 
     def _can_progress(self) -> bool:
-        """Whether jobs are held, and no external problem that a restart would not solve is delaying them."""
+        """Return whether the worker has jobs in progress and everything that it needs to finish them."""
         return self._readiness.can_compute and self._broker.connected and self._broker.held > 0
 
-    def _troubles(self) -> dict[str, str]:
-        """Last error of each dependency that can prevent the worker from taking jobs."""
+    def _last_errors(self) -> dict[str, str]:
+        """Return the last error of each dependency, keyed by the readiness blocker that it explains."""
         return {
             OBSTACLES["model"]: self._swapper.trouble,
             OBSTACLES["store"]: self._store.trouble,
             DISCONNECTED: self._broker.trouble,
         }
 
-    def _show_state(self) -> None:
+    def _register_gauges(self) -> None:
         metrics = self._metrics
         count_dropped_lines(metrics.log_dropped.inc)
         metrics.worker.labels(self._settings.instance).set(1)
         metrics.store_up.set_function(lambda: float(self._store.up))
-        metrics.result_lifetime.set_function(self._shares.lifetimes.shortest_s)
+        metrics.result_lifetime.set_function(self._quotas.lifetimes.shortest_s)
         metrics.result_ttl.set(self._settings.result_ttl_s)
         metrics.in_flight.set_function(lambda: self._broker.held)
         metrics.up_active.set_function(lambda: self._broker.held)
@@ -239,8 +251,8 @@ class Service:
 
     def _handle_signals(self) -> None:
         loop = asyncio.get_running_loop()
-        for number in (signal.SIGTERM, signal.SIGINT):
-            loop.add_signal_handler(number, self.stop)
+        for signal_number in (signal.SIGTERM, signal.SIGINT):
+            loop.add_signal_handler(signal_number, self.stop)
         loop.add_signal_handler(signal.SIGHUP, self._reload_on_signal)
 
     def _reload_on_signal(self) -> None:
@@ -253,7 +265,7 @@ class Service:
         task.add_done_callback(self._reloads.discard)
 
     def _progress_at(self) -> float:
-        """When held jobs last made progress, or could make some again after an outage, monotonic seconds."""
+        """Return the monotonic time at which a job last made progress or an outage last ended."""
         return max(self._intake.progress_at, self._pipeline.progress_at, self._readiness.cleared_at)
 
     def _probes(self) -> Probes:
@@ -262,7 +274,7 @@ class Service:
             progress_at=self._progress_at,
             busy=self._can_progress,
             obstacles=self._operations.obstacles,
-            troubles=self._troubles,
+            troubles=self._last_errors,
             started=lambda: self._readiness.started,
             live_timeout_s=self._settings.live_timeout_s,
         )
@@ -270,22 +282,25 @@ class Service:
     async def _start_http(self) -> HttpServer:
         settings = self._settings
         probes = self._probes()
-        pages = self._pages.by_path()
+        endpoints = self._pages.by_path()
         if self._address is None:
-            server = HttpServer(self._metrics, probes, pages)
+            server = HttpServer(self._metrics, probes, endpoints)
             await server.start(settings.http_host, settings.http_port)
         else:
-            shares: Pages = {
+            internal_endpoints: Pages = {
                 SNAPSHOT: lambda: snapshot(self._metrics.registry),
                 FIGURES: self._performance.document,
             }
-            server = HttpServer(self._metrics, probes, pages | shares)
+            server = HttpServer(self._metrics, probes, endpoints | internal_endpoints)
             await server.start_privately(self._address)
         return server
 
 
-def _log_ended(tasks: Iterable[asyncio.Task[None]]) -> bool:
-    """Log the tasks that have ended, which none does by itself. Returns whether there are any."""
+def _log_failed_tasks(tasks: Iterable[asyncio.Task[None]]) -> bool:
+    """Log each background task that has ended, and return whether any has.
+
+    The tasks are meant to run for ever, so ending is always a failure.
+    """
     ended = [task for task in tasks if task.done()]
     for task in ended:
         error = asyncio.CancelledError("by a library") if task.cancelled() else task.exception()

@@ -1,7 +1,7 @@
-"""TLS to RabbitMQ and Redis: check the options in their URLs, and explain failed connections.
+"""Validate the TLS options in RabbitMQ and Redis URLs, and explain TLS connection failures.
 
-The libraries read certificates from parameters of the URL. Some parameters disable the verification of the server, and
-a plain scheme ignores the others; both would look like secure TLS without being it.
+The client libraries read TLS options from URL parameters. Some parameters disable server verification, and certificate
+parameters are silently ignored with a non-TLS scheme. Both cases look secure but are not, so they are rejected.
 """
 
 import ssl
@@ -16,10 +16,10 @@ _FILES: Final = ("cafile", "certfile", "keyfile", "ssl_ca_certs", "ssl_certfile"
 _DIRECTORIES: Final = ("capath", "ssl_ca_path")
 _ENCRYPTED: Final = ("amqps", "rediss")
 _ALERTS: Final = range(0x20100, 0x20300)
-"""Sizes that an AMQP reader finds in a TLS alert (RFC 8446, section 6).
+"""Frame sizes that result when a TLS alert (RFC 8446, section 6) is misread as an AMQP frame header.
 
-An alert is 15 03 vv 00 02, level, description, where a frame has type, channel and size. No real frame is this large:
-RabbitMQ's default limit is 131072 octets.
+An alert consists of 15 03 vv 00 02, a level and a description, and its last four bytes land in the size field. No real
+frame is that large, since RabbitMQ's default limit is 131072 octets.
 """
 
 
@@ -55,7 +55,7 @@ def explain(error: BaseException, *, encrypted: bool) -> str:
 
 
 def _causes(error: BaseException) -> Iterator[BaseException]:
-    """The error and its causes, the innermost first."""
+    """Return an exception and its chain of causes, root cause first."""
     chain = [error]
     while (cause := chain[-1].__cause__ or chain[-1].__context__) is not None and cause not in chain:
         chain.append(cause)
@@ -78,6 +78,6 @@ def _meaning(error: BaseException, *, encrypted: bool) -> str:
 
 
 def _is_alert(error: BaseException) -> bool:
-    """Whether an incomplete AMQP frame was a TLS alert, which RabbitMQ 4 sends to a plain client."""
+    """Return whether a truncated AMQP frame was really a TLS alert, which RabbitMQ 4 sends to non-TLS clients."""
     end_octet = 1
     return isinstance(error, IncompleteReadError) and (error.expected or 0) - end_octet in _ALERTS

@@ -42,8 +42,8 @@ from worker.amqp.stream import StreamConnection
 
 log = structlog.get_logger(__name__)
 
-_TRANSIENT, _PERSISTENT = 1, 2
-"""AMQP delivery modes of transient and of persistent messages."""
+DELIVERY_MODE: Final = {False: 1, True: 2}
+"""AMQP delivery mode, keyed by whether the message is persistent."""
 
 # Property flags: AMQP 0-9-1, section 4.2.6.1. Confirms are a RabbitMQ extension: a tag, and the bit `multiple`.
 _CONFIRM: Final = struct.Struct(">4xQB")
@@ -258,7 +258,7 @@ def _header(publication: Publication, message_id: str | None) -> bytes:
     if publication.headers:
         flags |= _HEADERS
         properties += field_table(dict(publication.headers))
-    properties += (_PERSISTENT if publication.persistent else _TRANSIENT).to_bytes()
+    properties += DELIVERY_MODE[publication.persistent].to_bytes()
     if publication.correlation_id:
         flags |= _CORRELATION_ID
         properties += _short(publication.correlation_id)
@@ -315,7 +315,7 @@ async def _accepts(channel: AbstractChannel, publication: Publication) -> bool:
         content_type=publication.content_type,
         content_encoding=publication.content_encoding,
         correlation_id=publication.correlation_id,
-        delivery_mode=_PERSISTENT if publication.persistent else _TRANSIENT,
+        delivery_mode=DELIVERY_MODE[publication.persistent],
         headers=dict(publication.headers) or None,
     )
     try:

@@ -50,7 +50,7 @@ class VersionMonitor:
         self._metrics = metrics
         self._canary_watches: dict[ModelVersion, CanaryWatch] = {}
         self._production_watches: dict[ModelVersion, ProductionWatch] = {}
-        self._rollbacks: dict[ModelVersion, asyncio.Task[None]] = {}
+        self._failing: dict[ModelVersion, asyncio.Task[None]] = {}
 
     async def judge_production(self, jobs: Sequence[ComputedJob], rollout: Rollout[ModelVersion]) -> None:
         """Record production's failures in a batch, and start a rollback if the model turns out to be faulty.
@@ -114,10 +114,10 @@ class VersionMonitor:
 
     def begin_to_fail(self, version: ModelVersion, reason: str) -> None:
         """Start rolling back a version in the background, unless its rollback is already in progress."""
-        if version not in self._rollbacks:
+        if version not in self._failing:
             task = asyncio.ensure_future(self._fail(version, reason))
-            self._rollbacks[version] = task
-            task.add_done_callback(lambda _: self._rollbacks.pop(version, None))
+            self._failing[version] = task
+            task.add_done_callback(lambda _: self._failing.pop(version, None))
 
     def forget(self, version: ModelVersion) -> None:
         """Discard the failure statistics of a retired version."""
@@ -126,9 +126,9 @@ class VersionMonitor:
 
     async def close(self) -> None:
         """Cancel running rollbacks, and close the shadow."""
-        for task in self._rollbacks.values():
+        for task in self._failing.values():
             task.cancel()
-        await asyncio.gather(*self._rollbacks.values(), return_exceptions=True)
+        await asyncio.gather(*self._failing.values(), return_exceptions=True)
         await self._shadow.close()
 
 

@@ -51,7 +51,7 @@ class Front:
             return self._sums.render({name: Snapshot(**share) for name, share in snapshots.items()})
 
     async def live(self) -> list[str]:
-        """Return the liveness problems of all processes. Dead processes are ignored, as the supervisor restarts them."""
+        """Return the liveness problems of all running processes. The supervisor restarts dead processes anyway."""
         responses = await self._ask_all("/health/live")
         silent = [f"{name}: no answer within {ANSWER_S:g} s" for name, answer in responses.items() if answer is _SILENT]
         return silent + _problems(responses)

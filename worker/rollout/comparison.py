@@ -1,15 +1,17 @@
-"""Decide from jobs with a known position whether a canary is clearly worse than production. Pure.
+"""Sequential tests that use ground truth to decide whether a canary is clearly worse than production.
 
-Each check is a bet against the canary. A pair of fixes multiplies its capital by 1 + stake * score, where the score of
-a canary that is as good as production has a mean of at most 0. The capital then ever grows by a factor of `ODDS` with a
-probability of at most 1 / `ODDS`, however often it is looked at (Ville's inequality; Ramdas, Grünwald, Vovk and Shafer,
-Statistical Science 38, 2023). Scores only count events, so heavy tails do not matter.
+Each of the four checks accumulates an e-value. A pair of fixes multiplies it by 1 + stake * score, where the score has
+a mean of at most 0 if the canary is as good as production. The probability that the e-value ever reaches `ODDS` is then
+at most 1 / `ODDS`, however often it is inspected (Ville's inequality; Ramdas, Grünwald, Vovk and Shafer, Statistical
+Science 38, 2023). Scores only count events, so heavy-tailed errors do not matter.
 
-A beacon repeats much of its error in every job, and either model may be unlucky with it. So three checks take one pair
-per place. The fourth takes all pairs, and counts only errors that are too large to be such bad luck: those beyond the
-99 % ellipse, or beyond the 80 % ellipse where production's fixes scatter, so that little of their error can be lasting.
+Much of the error for a fixed beacon is a bias that repeats in every job, and that may favour either model by chance.
+Three checks therefore use only one pair per position. The fourth uses all pairs, but counts only errors too large to be
+such a bias: errors outside the 99 % ellipse. If production's fixes scatter, which shows that the bias is small, the 80
+% ellipse is used instead.
 
-A verdict also needs the totals that it quotes to point the same way. That only delays it, so the bound still holds.
+A canary is rejected only if the totals quoted in the reason also support the finding. This condition can only delay a
+rejection, so the bound still holds.
 """
 
 import math
@@ -18,27 +20,45 @@ from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
 ODDS: Final = 1000
-"""With four checks, 0.4 % of false alarms."""
+"""E-value at which a check rejects the canary. With four checks, the false-alarm rate is at most 0.4 %."""
 PLACES: Final = 256
-"""The number of places that are remembered."""
+"""Maximum number of distinct transmitter positions that are remembered."""
 CLEARLY: Final = 2.0
-"""A smaller factor between errors, or between ellipses, is left to the operator's judgement."""
+"""Factor by which the canary's error or ellipse must exceed production's to count as clearly worse.
+
+Smaller differences are left to the operator's judgement.
+"""
 _LARGER_MEAN: Final = 1.25
-"""A mean error up to this factor of production's is not called clearly larger."""
+"""Factor by which the canary's mean error must exceed production's before it is reported as larger."""
 _MORE_MISSES: Final = 0.1
-"""So is an ellipse that misses the truth in up to this share of places more than production's."""
+"""Tolerated shortfall of the canary's ellipse coverage relative to production's, as a fraction of positions."""
 _TOLERATED: Final = 0.3
-"""Share of gross errors. Independent fixes of equal models stay below it in simulation, whatever their ellipses."""
+"""Tolerated fraction of gross errors.
+
+In simulation, independent fixes from equally good models stay below this fraction, whatever their ellipses.
+"""
 _FAR_BEYOND: Final = 4.0**2
-"""If production's ellipse misses too, a gross error is four times as far, which adds little even with heavy tails."""
-# The squared Mahalanobis distance of an honest fix stays below -2 ln(1 - p) with probability p.
+"""Ratio of squared Mahalanobis distances that defines a gross error when production's ellipse also misses.
+
+The canary must then be four times as far off, which adds few false alarms even with heavy tails.
+"""
+# The squared Mahalanobis distance of a calibrated fix stays below -2 ln(1 - p) with probability p.
 _ELLIPSE_20, _ELLIPSE_80, _ELLIPSE_95, _ELLIPSE_99 = (-2 * math.log1p(-p) for p in (0.2, 0.8, 0.95, 0.99))
 _SCATTER_SIGMAS: Final = 1.2
-"""Independent fixes are this far apart in 70 % of cases; if nine tenths of their variance are lasting, in 3 %."""
+"""Distance in sigmas between successive fixes of one beacon above which they count as scattered.
+
+Independent fixes exceed it 70 % of the time. If a constant bias makes up 90 % of the variance, only 3 % do.
+"""
 
 
 class Score(NamedTuple):
-    """A fix against the truth: its distance, the squared Mahalanobis distance, and the ellipse's mean radius."""
+    """The accuracy of one fix relative to the ground truth.
+
+    Attributes:
+        error_m: distance from the true position.
+        squared: squared Mahalanobis distance from the true position.
+        sigma_m: mean radius of the 1-sigma ellipse.
+    """
 
     error_m: float
     squared: float
@@ -46,19 +66,19 @@ class Score(NamedTuple):
 
     @property
     def covered(self) -> bool:
-        """Whether the 95 % ellipse holds the truth."""
+        """Whether the 95 % ellipse contains the true position."""
         return self.squared <= _ELLIPSE_95
 
 
 class Pair(NamedTuple):
-    """The two fixes of one sample.
+    """The scores of production and the canary on the same sample.
 
     Attributes:
-        place_m: the truth, in Cartesian coordinates.
-        crossed: the squared Mahalanobis distance of the canary's fix, by production's ellipse.
-        offset_m: of the truth from production's fix, east and north.
-        truth_sigma_m: the standard deviation of the ground truth along each axis. The ellipses include it.
-        scatters: whether that offset is far from the last one at this place; set by `Comparison`.
+        place_m: the true position, in Cartesian coordinates.
+        crossed: squared Mahalanobis distance of the canary's fix, computed with production's covariance.
+        offset_m: east and north offset of the true position from production's fix.
+        truth_sigma_m: standard deviation of the ground truth along each axis. The ellipses include it.
+        scatters: whether `offset_m` is far from the previous offset at this position. Set by `Comparison`.
     """
 
     place_m: tuple[float, ...]
@@ -71,30 +91,33 @@ class Pair(NamedTuple):
 
 
 def _errors_m(pair: Pair) -> tuple[float, float]:
-    """The errors of canary and production. Those within the ground truth's own 95 % circle cannot be told apart."""
+    """Return the canary's and production's errors, each floored at the ground truth's own 95 % radius."""
     floor_m = math.sqrt(_ELLIPSE_95) * pair.truth_sigma_m
     return max(pair.canary.error_m, floor_m), max(pair.production.error_m, floor_m)
 
 
 def _larger_error(pair: Pair) -> float:
-    ours, theirs = _errors_m(pair)
-    return (ours > CLEARLY * theirs) - (ours < theirs)
+    canary_m, production_m = _errors_m(pair)
+    if canary_m > CLEARLY * production_m:
+        return 1
+    return -1 if canary_m < production_m else 0
 
 
-def _too_small(pair: Pair) -> float:
-    return pair.production.covered - pair.canary.covered - _MORE_MISSES
+def _ellipse_too_small(pair: Pair) -> float:
+    return int(pair.production.covered) - int(pair.canary.covered) - _MORE_MISSES
 
 
-def _too_large(pair: Pair) -> float:
+def _ellipse_too_large(pair: Pair) -> float:
     return 1 if pair.canary.sigma_m > CLEARLY * pair.production.sigma_m and pair.canary.squared < _ELLIPSE_20 else -1
 
 
 def _gross_error(pair: Pair) -> float:
-    ours, theirs = _errors_m(pair)
-    squared = max(pair.canary.squared, pair.crossed) if ours > theirs else pair.canary.squared
+    canary_m, production_m = _errors_m(pair)
+    squared = max(pair.canary.squared, pair.crossed) if canary_m > production_m else pair.canary.squared
     beyond = pair.production.squared * (CLEARLY if pair.production.covered else _FAR_BEYOND)
     ellipse = _ELLIPSE_80 if pair.scatters else _ELLIPSE_99
-    return (squared > max(ellipse, beyond)) - _TOLERATED
+    is_gross = squared > max(ellipse, beyond)
+    return int(is_gross) - _TOLERATED
 
 
 def _errs_more(totals: "Comparison") -> bool:
@@ -106,13 +129,17 @@ def _covers_less(totals: "Comparison") -> bool:
 
 
 def _covers_less_without_erring_less(totals: "Comparison") -> bool:
-    """A far more accurate model also leaves its ellipse in every fix, if one beacon's position is a little off."""
+    """Return whether the canary has lower coverage than production without being far more accurate.
+
+    A far more accurate canary is exempt, because its small ellipses would always miss a beacon whose surveyed position
+    is slightly off.
+    """
     return _covers_less(totals) and CLEARLY * totals.errors_m[0] >= totals.errors_m[1]
 
 
 class _Check(NamedTuple):
     score: Callable[[Pair], float]
-    stake: float  # Near the one that grows fastest if the fixes are shifted by three times the median error.
+    stake: float  # Chosen for near-optimal e-value growth if the fixes are shifted by three times the median error.
     per_place: bool
     findings: Mapping[str, Callable[["Comparison"], bool]]  # The first one that the totals support is reported.
 
@@ -120,13 +147,13 @@ class _Check(NamedTuple):
 _CHECKS: Final = (
     _Check(_larger_error, 0.7, per_place=True, findings={"its error was more than twice production's": _errs_more}),
     _Check(
-        _too_small,
+        _ellipse_too_small,
         0.7,
         per_place=True,
         findings={"its 95 % ellipse missed the truth and production's did not": _covers_less},
     ),
     _Check(
-        _too_large,
+        _ellipse_too_large,
         0.6,
         per_place=True,
         findings={"its ellipse was far larger than its error and than production's": lambda _: True},
@@ -145,12 +172,14 @@ _CHECKS: Final = (
 
 @dataclass(slots=True)
 class Comparison:
-    """The evidence against one canary, in plain values that workers share as JSON.
+    """Running state of the sequential tests for one canary, which workers share as JSON.
 
     Attributes:
-        known_m: the latest places, each with production's last offset there.
-        capital, losses: for each check, the logarithm of its capital, and its number of positive scores.
-        errors_m, covered: sums over all pairs, for the canary and for production.
+        known_m: the most recently added true positions, each with production's last offset there.
+        capital: the logarithm of each check's e-value.
+        losses: the number of pairs that counted against the canary in each check.
+        errors_m: summed errors of the canary and of production.
+        covered: number of 95 % ellipses that contained the true position, for the canary and for production.
     """
 
     pairs: int = 0
@@ -162,15 +191,16 @@ class Comparison:
     covered: list[int] = field(default_factory=lambda: [0, 0])
 
     def observe(self, pair: Pair) -> str | None:
-        """Record a pair. Returns the reason if the canary has failed, else None."""
-        # Places that the models cannot tell apart are one. The radius treats both alike, so it favours neither.
+        """Update the tests with one pair of fixes. Return the reason if the canary is rejected, or else None."""
+        # Merge positions that neither model can resolve. The radius is symmetric, so it favours neither model.
         radius_m = min(pair.canary.error_m, pair.production.error_m)
-        known = next((one for one in self.known_m if math.dist(pair.place_m, one[0]) <= radius_m), None)
+        known = next((entry for entry in self.known_m if math.dist(pair.place_m, entry[0]) <= radius_m), None)
         if known is None:
             self.known_m = [[pair.place_m, pair.offset_m], *self.known_m[: PLACES - 1]]
             self.places += 1
         else:
-            moved_m, known[1] = math.dist(pair.offset_m, known[1]), pair.offset_m
+            moved_m = math.dist(pair.offset_m, known[1])
+            known[1] = pair.offset_m
             pair = pair._replace(scatters=moved_m > _SCATTER_SIGMAS * pair.production.sigma_m)
         self.pairs += 1
         for side, fix in enumerate((pair.canary, pair.production)):
@@ -180,9 +210,12 @@ class Comparison:
             if known is None or not check.per_place:
                 score = check.score(pair)
                 self.capital[index] += math.log1p(check.stake * score)
-                self.losses[index] += score > 0
-            if self.capital[index] >= math.log(ODDS) and (reason := self._reason(check, self.losses[index])):
-                return reason
+                if score > 0:
+                    self.losses[index] += 1
+            if self.capital[index] >= math.log(ODDS):
+                reason = self._reason(check, self.losses[index])
+                if reason:
+                    return reason
         return None
 
     def _reason(self, check: _Check, losses: int) -> str | None:
@@ -190,8 +223,9 @@ class Comparison:
         if finding is None:
             return None
         count = f"at {losses} of {self.places} places" if check.per_place else f"in {losses} of {self.pairs} fixes"
-        ours_m, theirs_m = (round(total / self.pairs, 1) for total in self.errors_m)
+        canary_m, production_m = (round(total / self.pairs, 1) for total in self.errors_m)
         return (
-            f"{finding} {count}; over {self.pairs} fixes with a truth, its mean error is {ours_m} m "
-            f"(production: {theirs_m} m), and its 95 % ellipse held {self.covered[0]} (production: {self.covered[1]})"
+            f"{finding} {count}; over {self.pairs} fixes with a truth, its mean error is {canary_m} m "
+            f"(production: {production_m} m), and its 95 % ellipse held "
+            f"{self.covered[0]} (production: {self.covered[1]})"
         )

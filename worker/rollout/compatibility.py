@@ -1,6 +1,6 @@
-"""Find the jobs that production's contract accepts and another one refuses. Pure.
+"""Compare two model contracts to find the kinds of job that production accepts but a new version would reject.
 
-The rules are those of `heimdall.model.admission`, applied to a whole contract in place of one job.
+The rules mirror `heimdall.model.admission`, but apply to a whole contract instead of a single job.
 """
 
 from collections.abc import Iterator
@@ -13,7 +13,7 @@ from heimdall.model.contract.receivers import slot_receivers
 
 
 def newly_refused(old: ModelContract, new: ModelContract) -> list[str]:
-    """Describe each kind of job that the old contract accepts and the new one refuses."""
+    """Describe each kind of job that the old contract accepts and the new contract rejects."""
     return [kind for rule in (_receivers, _positions, _rate, _length, _metadata, _arrivals) for kind in rule(old, new)]
 
 
@@ -30,7 +30,7 @@ def _receivers(old: ModelContract, new: ModelContract) -> Iterator[str]:
 
 
 def _known_ids(contract: ModelContract) -> set[str] | None:
-    """The receivers that a job may name; None if it may name any."""
+    """Return the receiver IDs that the contract accepts, or None if it accepts any ID."""
     tables = [bound.known for bound in contract.inputs.values() if isinstance(bound, ReceiverIdsInput)]
     limits = [set(table) for table in tables if table is not None]
     if slots := slot_receivers(contract.receivers):
@@ -42,7 +42,8 @@ def _positions(old: ModelContract, new: ModelContract) -> Iterator[str]:
     before = {receiver.id: receiver.geolocation for receiver in slot_receivers(old.receivers)}
     for receiver in slot_receivers(new.receivers):
         was, now = before.get(receiver.id, receiver.geolocation), receiver.geolocation
-        if (moved_m := distance_m(was.latitude, was.longitude, now.latitude, now.longitude)) > SLOT_TOLERANCE_M:
+        moved_m = distance_m(was.latitude, was.longitude, now.latitude, now.longitude)
+        if moved_m > SLOT_TOLERANCE_M:
             yield f"jobs with the receiver {receiver.id}, which it expects {moved_m:.0f} m from its present position"
     if new.area is not None and new.area != old.area:
         area = Area(new.area)

@@ -1,4 +1,4 @@
-"""Rollbacks that a worker knows of before the registry does."""
+"""Track rollbacks that are not yet recorded in the model registry."""
 
 import asyncio
 from collections.abc import Mapping
@@ -16,15 +16,15 @@ log = structlog.get_logger(__name__)
 
 
 def rollback_now(version: str, reason: str) -> Rollback:
-    """The record of a rollback that happens now."""
+    """Return a rollback record with the current time."""
     return Rollback(version=version, at=f"{datetime.now(UTC):%Y-%m-%dT%H:%M:%SZ}", reason=reason)
 
 
 class FailedVersions:
-    """Failed versions that may not be marked in the registry yet.
+    """Failed model versions that may not be tagged as failed in the registry yet.
 
     Args:
-        registry: takes the marks.
+        registry: the registry in which the versions are tagged.
     """
 
     def __init__(self, registry: RegistryProcess) -> None:
@@ -32,31 +32,34 @@ class FailedVersions:
         self._unmarked: dict[str, Rollback] = {}
         self._unannounced: dict[str, Rollback] = {}
         self.reported: dict[str, Rollback] = {}
-        """Rollbacks by other workers, which also mark them."""
+        """Rollbacks announced by other workers, keyed by version. Those workers update the registry themselves."""
 
     @property
     def pending(self) -> dict[str, Rollback]:
-        """The rollbacks of this worker and of others, by version."""
+        """All rollbacks that the registry may not show yet, from this worker and other workers, keyed by version."""
         return self.reported | self._unmarked
 
     def note(self, reasons: Mapping[str, str]) -> None:
-        """Add versions that have failed here, to be marked and announced."""
+        """Record versions that failed on this worker, to be tagged in the registry and announced to the fleet."""
         rollbacks = {version: rollback_now(version, reason) for version, reason in reasons.items()}
         self._unmarked |= rollbacks
         self._unannounced |= rollbacks
 
     def reason(self, version: str) -> str | None:
-        """Why a version failed; None if it did not, or if that is left to the registry."""
+        """Return the reason for a version's pending rollback, or None if it has no pending rollback."""
         rollback = self.pending.get(version)
         return None if rollback is None else rollback.reason
 
     def to_announce(self) -> list[Rollback]:
-        """What other workers must be told: each rollback once, and then for as long as the registry lacks its mark."""
+        """Return the rollbacks to announce to other workers.
+
+        Each rollback is returned at least once, and then repeatedly until it is recorded in the registry.
+        """
         due, self._unannounced = self._unannounced | self._unmarked, {}
         return list(due.values())
 
     async def mark(self) -> None:
-        """Mark the versions in the registry; those it does not accept are retried at the next call."""
+        """Tag the failed versions in the registry. If tagging fails, it is retried at the next call."""
         for version, rollback in list(self._unmarked.items()):
             try:
                 await asyncio.to_thread(self._registry.mark_failed, version, rollback.reason, rollback.at)
@@ -68,7 +71,7 @@ class FailedVersions:
             self._unmarked.pop(version, None)
 
     def marked(self, view: RegistryView) -> RegistryView:
-        """The registry's view, with the marks that are missing there."""
+        """Return a copy of the registry snapshot in which all pending rollbacks are tagged as failed."""
         records = dict(view.records)
         for version, rollback in self.pending.items():
             if version in records:

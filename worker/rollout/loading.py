@@ -1,7 +1,12 @@
-"""Load and prove a downloaded version. Blocking: run it in a thread.
+"""Load and validate a downloaded model version. All calls block, so run them in a thread.
 
-Each of these steps may refuse it: digest → contract → session → graph against contract → golden vectors one by
-one → warm-up → golden vectors together.
+Any of these steps can reject the version:
+
+1. Verify the file's digest.
+2. Parse the contract, create the ONNX session, and compare the graph with the contract.
+3. Run each golden vector alone.
+4. Warm up the batch sizes.
+5. Run the golden vectors together in batches.
 """
 
 import hashlib
@@ -23,20 +28,20 @@ from worker.rollout.versions import ModelVersion
 
 _TIMED_RUNS: Final = 8
 _TIMING_S: Final = 0.1
-"""No further run is timed after this, so that slow models load as fast as they can."""
+"""Time budget for measuring a model's inference speed, so that slow models do not take long to load."""
 _ONE_THREAD: Final = SessionOptions()
 _LIMITS: Final = ChildLimits(cpu_s=120.0, data_bytes=4 * 1024**3)
 
 
 @dataclass(frozen=True, slots=True)
 class LoadOptions:
-    """Options for proving, loading and running versions.
+    """Options for validating, loading and running model versions.
 
     Attributes:
-        max_batch_size: largest run that jobs will cause.
-        require_golden: refuse a contract without golden vectors.
-        session: providers and threads.
-        proof: limits of the child process that proves a version.
+        max_batch_size: the largest batch that the worker will run.
+        require_golden: whether to reject a contract without golden vectors.
+        session: ONNX Runtime's execution providers and thread count.
+        proof: resource limits of the child process that validates a version.
     """
 
     max_batch_size: int
@@ -46,11 +51,11 @@ class LoadOptions:
 
 
 def load_version(directory: Path, record: VersionRecord, options: LoadOptions) -> ModelVersion:
-    """Load, prove and warm up one version.
+    """Load, validate and warm up a model version in this process.
 
     Args:
-        directory: with `model.onnx` and optionally `contract.json`.
-        options: the limits of the child process are ignored here.
+        directory: folder that contains `model.onnx` and optionally `contract.json`.
+        options: how to load the version. `options.proof` is not used here.
 
     Raises:
         ModelRejected: a step failed; the message says which, and why.
@@ -83,12 +88,14 @@ def load_version(directory: Path, record: VersionRecord, options: LoadOptions) -
 
 
 def batch_buckets(max_batch_size: int) -> list[int]:
-    """Batch sizes to warm up: the powers of two, and the largest."""
+    """Return the batch sizes to warm up: the powers of two below `max_batch_size`, and that size itself."""
     return sorted({min(1 << power, max_batch_size) for power in range(max_batch_size.bit_length() + 1)})
 
 
 def warm_up(model: Model, max_batch_size: int) -> None:
-    """Run every batch size once, so that the first jobs need not wait for allocations. Then time the largest.
+    """Run the model on batches of increasing size, then measure the time that a full batch takes.
+
+    The warm-up saves the first jobs from waiting for memory allocation.
 
     Raises:
         ModelRejected: the graph fails on a batch.
@@ -105,7 +112,7 @@ def warm_up(model: Model, max_batch_size: int) -> None:
 
 
 def _fastest_run_s(model: Model, tensors: Tensors) -> float:
-    """Time several runs, because under load each may have to wait for a core or for the interpreter lock."""
+    """Return the shortest time of several runs. Under load, any single run may wait for a core or the GIL."""
     durations: list[float] = []
     while len(durations) < _TIMED_RUNS and sum(durations) < _TIMING_S:
         started = time.perf_counter()

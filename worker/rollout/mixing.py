@@ -1,7 +1,7 @@
 """Check that a model computes each item of a batch independently of the others.
 
 A graph exported for a fixed batch of one, in training mode, or with dynamic quantisation runs on larger batches without
-an error, but mixes the jobs in its answers. Running golden vectors one by one does not show this.
+an error, but its jobs affect each other. Running golden vectors one by one does not show this.
 """
 
 from collections.abc import Iterable, Iterator
@@ -28,7 +28,7 @@ def check_independence(model: Model, feeds: Iterable[Tensors], max_batch_size: i
 
     Args:
         feeds: inputs of golden vectors in the graph's axis order, each with one or more items.
-        max_batch_size: largest run that jobs will cause.
+        max_batch_size: the largest batch that the worker will run.
 
     Raises:
         ModelRejected: an item's output depends on the other items.
@@ -37,7 +37,7 @@ def check_independence(model: Model, feeds: Iterable[Tensors], max_batch_size: i
     sizes = sorted({size for size in (2, 3, max_batch_size) if 1 < size <= max_batch_size})
     items = [item for feed in feeds for item in _items(model, feed)]
     for _, alike in groupby(sorted(items, key=_shapes), key=_shapes):
-        rows = [row for item in alike for row in (item, _disturbed(item, rng))]
+        rows = [row for item in alike for row in (item, _perturbed(item, rng))]
         alone = [_run(model, [row], 1)[0] for row in rows]
         for size in sizes:
             order = [int(row) % len(rows) for row in rng.permutation(size)]
@@ -51,7 +51,7 @@ def _batch_axis(model: Model, name: str) -> int:
 
 
 def _items(model: Model, feed: Tensors) -> Iterator[Tensors]:
-    """Split a feed into items, each with a batch axis of length one."""
+    """Split batched input tensors into single items, each with a batch axis of length one."""
     count = min(values.shape[_batch_axis(model, name)] for name, values in feed.items())
     for row in range(count):
         yield {name: np.take(values, [row], _batch_axis(model, name)) for name, values in feed.items()}
@@ -61,8 +61,8 @@ def _shapes(item: Tensors) -> tuple[tuple[str, tuple[int, ...]], ...]:
     return tuple((name, values.shape) for name, values in sorted(item.items()))
 
 
-def _disturbed(item: Tensors, rng: np.random.Generator) -> Tensors:
-    """Make a different item of the same shape, so that mixing shows."""
+def _perturbed(item: Tensors, rng: np.random.Generator) -> Tensors:
+    """Return a noisy copy of an item. Leakage between batch items is detectable only if the items differ."""
     return {
         name: (np.multiply(values, 0.9) + 0.1 * rng.standard_normal(values.shape)).astype(values.dtype)
         if np.issubdtype(values.dtype, np.floating)
@@ -83,12 +83,12 @@ def _run(model: Model, items: list[Tensors], size: int) -> list[Outputs]:
     return [{name: values[row] for name, values in outputs.items()} for row in range(size)]
 
 
-def _compare(model: Model, alone: Outputs, among: Outputs, size: int) -> None:
+def _compare(model: Model, alone: Outputs, batched: Outputs, size: int) -> None:
     for name, values in alone.items():
-        expected, got = np.asarray(values, np.float64), np.asarray(among[name], np.float64)
+        expected, got = np.asarray(values, np.float64), np.asarray(batched[name], np.float64)
         if not np.isfinite(expected).all():
-            continue  # A disturbed item may have no valid output.
-        excess = np.abs(got - expected) / _allowed(model, name, expected)
+            continue  # A perturbed item may have no valid output.
+        excess = np.abs(got - expected) / _tolerance(model, name, expected)
         if not np.all(excess <= 1.0):  # NaN must fail, too.
             raise ModelRejected(
                 f"the model mixes the items of a batch: output {name!r} of a golden vector's item is "
@@ -98,7 +98,7 @@ def _compare(model: Model, alone: Outputs, among: Outputs, size: int) -> None:
             )
 
 
-def _allowed(model: Model, name: str, expected: NDArray[np.float64]) -> NDArray[np.float64]:
+def _tolerance(model: Model, name: str, expected: NDArray[np.float64]) -> NDArray[np.float64]:
     position = model.contract.position
     if name != position.output:
         return _CHANGE * np.abs(expected) + 1e-4

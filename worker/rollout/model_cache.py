@@ -29,17 +29,17 @@ log = structlog.get_logger(__name__)
 
 _ROLLOUT: Final = "rollout.json"
 _FORMAT_VERSION: Final = 1
-"""Of `rollout.json`; one without the member `format_version` has version 1."""
+"""Format version of `rollout.json`. A file without the field `format_version` has version 1."""
 _VIEW: Final = "registry.json"
 _CONTRACT_DIGEST: Final = "contract.sha256"
-"""The registry has only the digest of the model."""
+"""File that stores the digest of a cached contract, since the registry records only the model's digest."""
 _SHOWN: Final = 300
 _PRIVATE: Final = 0o700
 _KEPT_S: Final = 86_400.0
 
 
 def kept_view(directory: Path | None, name: str) -> Path | None:
-    """The file for the registry's last view, beside the models that a `ModelCache` keeps; None = keep nothing."""
+    """Return the path of the cached registry snapshot, or None if there is no state directory."""
     home = _home(directory, name)
     return home / _VIEW if home else None
 
@@ -49,10 +49,10 @@ def _home(directory: Path | None, name: str) -> Path | None:
 
 
 class ModelCache:
-    """Files of versions; each is downloaded once.
+    """On-disk cache of model files, so that each version is downloaded only once.
 
     Args:
-        directory: to keep them in; None = keep nothing.
+        directory: the state directory, or None to disable caching.
     """
 
     def __init__(self, registry: RegistryProcess, directory: Path | None, name: str) -> None:
@@ -61,55 +61,55 @@ class ModelCache:
 
     @contextmanager
     def files(self, record: VersionRecord) -> Iterator[Path]:
-        """Provide a directory with the files of a version, from disk or downloaded.
+        """Yield a directory with a version's files, downloading them unless they are cached.
 
         Raises:
             ModelRejected, Unavailable: see `Registry.download`.
             OSError: the disk does not accept the download.
         """
-        kept = self._place(record)
-        if kept is not None and _exists(kept):
-            if _holds(kept, record):
-                yield kept
+        cached = self._cache_path(record)
+        if cached is not None and _exists(cached):
+            if _is_intact(cached, record):
+                yield cached
                 return
-            shutil.rmtree(kept, ignore_errors=True)  # Damaged on this disk, which is no fault of the version.
+            shutil.rmtree(cached, ignore_errors=True)  # Damaged on this disk, which is no fault of the version.
         with self._registry.download(record) as directory:
             yield directory
-            if kept is not None:
-                self._keep(directory, kept)
+            if cached is not None:
+                self._keep(directory, cached)
 
     def remember(self, rollout: Rollout[VersionRecord]) -> None:
-        """Record the roll-out that serves, and delete the files of other versions after a day.
+        """Save the current rollout, and delete cached files of other versions that are over a day old.
 
         Raises:
-            OSError: the disk takes no files.
+            OSError: the state directory is not writable.
         """
         if self._home is None:
             return
         self._home.mkdir(_PRIVATE, parents=True, exist_ok=True)
         content = orjson.dumps(asdict(rollout) | {"format_version": _FORMAT_VERSION})
         write_whole(self._home / _ROLLOUT, content, mode=0o600)
-        used = {self._place(record) for record in rollout.versions}
+        used = {self._cache_path(record) for record in rollout.versions}
         for directory in self._home.iterdir():
             # Another worker that shares this disk may be about to load a new version.
             if directory.is_dir() and directory not in used and _age_s(directory) > _KEPT_S:
                 shutil.rmtree(directory, ignore_errors=True)
 
     def confirm(self) -> None:
-        """Record that the registry has just named the remembered roll-out."""
+        """Update the saved rollout's timestamp, to record that it still matches the registry."""
         if self._home is not None:
             with suppress(OSError):  # Then it only seems older than it is.
                 os.utime(self._home / _ROLLOUT)
 
     def confirmed_within(self, age_s: float) -> bool:
-        """Whether the registry named the remembered roll-out no longer ago than this."""
+        """Return whether the saved rollout was confirmed against the registry in the last `age_s` seconds."""
         return self._home is not None and 0 < _age_s(self._home / _ROLLOUT) <= age_s
 
     def last_known(self) -> Rollout[VersionRecord]:
-        """The roll-out that served last. The digests of its files are checked when they are loaded.
+        """Return the saved rollout that served last. Its files are verified later, when they are loaded.
 
         Raises:
-            Unavailable: there is no record of one.
+            Unavailable: no readable rollout is saved.
         """
         if self._home is None:
             raise Unavailable("no last-known roll-out is kept: HEIMDALL_STATE_DIR is not set")
@@ -127,7 +127,7 @@ class ModelCache:
         except (OSError, ValueError, TypeError, LookupError) as error:
             raise Unavailable(f"no last-known roll-out: {type(error).__name__}: {error}") from error
 
-    def _place(self, record: VersionRecord) -> Path | None:
+    def _cache_path(self, record: VersionRecord) -> Path | None:
         if self._home is None or record.digest is None:
             return None
         # The digest does not cover a contract beside the model, so each version has its own directory.
@@ -135,29 +135,29 @@ class ModelCache:
         return self._home / f"sha256-{key}"
 
     @staticmethod
-    def _keep(directory: Path, place: Path) -> None:
-        """Keep files for the next start. If the disk does not accept them, the version serves all the same."""
+    def _keep(directory: Path, destination: Path) -> None:
+        """Copy downloaded files into the cache. A failure is only logged, because the version can still serve."""
         staging = None
         try:
-            place.parent.mkdir(_PRIVATE, parents=True, exist_ok=True)
-            staging = Path(tempfile.mkdtemp(dir=place.parent))
+            destination.parent.mkdir(_PRIVATE, parents=True, exist_ok=True)
+            staging = Path(tempfile.mkdtemp(dir=destination.parent))
             shutil.copytree(directory, staging, dirs_exist_ok=True)
             if (directory / CONTRACT_NAME).exists():
                 (staging / _CONTRACT_DIGEST).write_text(file_digest(directory / CONTRACT_NAME), "utf-8")
-            staging.rename(place)
+            staging.rename(destination)
         except (OSError, shutil.Error) as error:
             if staging is not None:
                 shutil.rmtree(staging, ignore_errors=True)
-            if not _exists(place):  # Otherwise another worker on this disk has stored them.
+            if not _exists(destination):  # Otherwise another worker on this disk has stored them.
                 first = error.args[0][0][2] if isinstance(error, shutil.Error) else str(error)
                 log.warning("model.not_kept", error=first[:_SHOWN])
 
 
-def _holds(directory: Path, record: VersionRecord) -> bool:
-    """Whether the model's file, and the contract beside it, exist and are undamaged."""
-    noted = directory / _CONTRACT_DIGEST  # Not written by earlier releases.
+def _is_intact(directory: Path, record: VersionRecord) -> bool:
+    """Return whether the cached model and contract exist and match their digests."""
+    digest_file = directory / _CONTRACT_DIGEST  # Not written by earlier releases.
     try:
-        if noted.exists() and noted.read_bytes() != file_digest(directory / CONTRACT_NAME).encode():
+        if digest_file.exists() and digest_file.read_bytes() != file_digest(directory / CONTRACT_NAME).encode():
             return False
         return file_digest(directory / MODEL_NAME) == record.digest
     except OSError:
@@ -165,7 +165,7 @@ def _holds(directory: Path, record: VersionRecord) -> bool:
 
 
 def _exists(directory: Path) -> bool:
-    """Whether a directory exists and may be looked at."""
+    """Return whether a directory exists and is accessible."""
     try:
         return directory.is_dir()
     except OSError:  # No permission, or a network drive that is gone.
@@ -173,7 +173,7 @@ def _exists(directory: Path) -> bool:
 
 
 def _age_s(path: Path) -> float:
-    """Seconds since the last modification; 0 if unknown, as when another worker on this disk has just removed it."""
+    """Return the seconds since a path was modified, or 0 if unknown (another worker may have just removed it)."""
     try:
         return time.time() - path.stat().st_mtime
     except OSError:

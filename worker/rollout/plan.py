@@ -1,4 +1,4 @@
-"""Decide which model version serves which job, identically on all workers. Pure."""
+"""Decide which model version serves which job. The decision is deterministic, so all workers agree."""
 
 import hashlib
 from collections.abc import Mapping
@@ -16,21 +16,27 @@ CANARY: Final = "canary"
 SHADOW: Final = "shadow"
 
 WEIGHT_TAG: Final = "heimdall.canary_weight"
-"""On the canary's version: its share of sessions, percent."""
+"""Tag on the canary version that gives the percentage of sessions routed to it."""
 PREVIOUS_TAG: Final = "heimdall.previous"
-"""On production's version: the version that served before it."""
+"""Tag on the production version that names its predecessor."""
 SERVED_TAG: Final = "heimdall.served"
-"""On a version that has served as production: a number that grows with each such version."""
+"""Tag on each version that has been in production. Its value is a sequence number, highest for the latest."""
 FAILED_TAG: Final = "heimdall.failed"
-"""On a version that was rolled back: the reason."""
+"""Tag that marks a version as rolled back. Its value is the reason."""
 ROLLBACK_TAG: Final = "heimdall.rollback.v1"
-"""Beside `FAILED_TAG`: a `Rollback` as JSON, with the time. Workers write no other tags than these two."""
+"""Tag that accompanies `FAILED_TAG` with the full `Rollback` record as JSON, including the time.
+
+These are the only two tags that workers write.
+"""
 SOURCE_TAG: Final = "heimdall.source"
-"""On a version that was made from a model in MLflow: its address."""
+"""Tag that holds the URI of the MLflow model from which a version was registered."""
 TRAINING_RUN_TAG: Final = "heimdall.training_run"
-"""On such a version: the run that logged the model. The version's own run only holds its files and metrics."""
+"""Tag that holds the ID of the MLflow run that logged the source model.
+
+The version's own run is created at registration, and holds only its files and metrics.
+"""
 PAUSED_TAG: Final = "heimdall.paused"
-"""On the registered model: no worker takes jobs; the value names who paused the fleet, and why."""
+"""Tag on the registered model that pauses all workers. Its value says who paused the fleet and why."""
 
 _BUCKETS: Final = 10_000
 _ALL: Final = 100.0
@@ -52,16 +58,16 @@ class Rollout(Generic[Version]):
     shadow: Version | None = None
 
     def choose(self, key: str) -> Version:
-        """The version for a session id (or job id); constant as long as the roll-out does not change."""
+        """Return the version that serves a session ID or job ID. Within a rollout, the choice is deterministic."""
         if self.canary is not None and share_of(key) < self.canary_weight:
             return self.canary
         return self.primary
 
     @property
     def parts(self) -> dict[str, Version]:
-        """Role → version, for the roles that are taken."""
-        played = {PRODUCTION: self.primary, CANARY: self.canary, SHADOW: self.shadow}
-        return {part: version for part, version in played.items() if version is not None}
+        """The version in each role (production, canary, shadow), omitting empty roles."""
+        by_role = {PRODUCTION: self.primary, CANARY: self.canary, SHADOW: self.shadow}
+        return {role: version for role, version in by_role.items() if version is not None}
 
     @property
     def versions(self) -> tuple[Version, ...]:
@@ -70,20 +76,20 @@ class Rollout(Generic[Version]):
 
 
 def share_of(key: str) -> float:
-    """Hash a key to 0..100, the same in every process and on every machine."""
+    """Hash a key to a number in [0, 100). The result is the same in every process and on every machine."""
     digest = hashlib.sha256(key.encode()).digest()
     return int.from_bytes(digest[:8], "big") % _BUCKETS * 100.0 / _BUCKETS
 
 
 @dataclass(frozen=True, slots=True)
 class VersionRecord:
-    """A version's registry entry.
+    """A model version's entry in the registry.
 
     Attributes:
-        digest: `sha256:…` of `model.onnx`, from the tag `heimdall.digest`.
-        alias: its role; `production` also if the registry uses the stage Production.
-        created_ms: Unix time, milliseconds.
-        metrics: of its training run, shown at `/model/info`.
+        digest: `sha256:…` digest of `model.onnx`, from the tag `heimdall.digest`.
+        alias: the version's role. MLflow's stage Production also counts as `production`.
+        created_ms: creation time in Unix milliseconds.
+        metrics: metrics of the training run, shown at `/model/info`.
     """
 
     name: str
@@ -98,23 +104,26 @@ class VersionRecord:
 
     @property
     def failed(self) -> bool:
-        """Whether it was rolled back."""
+        """Whether the version was rolled back."""
         return FAILED_TAG in self.tags
 
     @property
     def training_run(self) -> str | None:
-        """The run that trained it, if known. The own run of a version that Heimdall has registered trained nothing."""
+        """ID of the MLflow run that trained the version, if known.
+
+        For a version registered by Heimdall, `run_id` is only the upload run, so the ID is taken from a tag.
+        """
         return self.tags.get(TRAINING_RUN_TAG) or (None if self.digest else self.run_id)
 
 
 @dataclass(frozen=True, slots=True)
 class RegistryView:
-    """The registry's content at one time.
+    """A snapshot of the model registry.
 
     Attributes:
-        aliases: role → version.
-        records: version → entry, for every version that an alias or a tag `heimdall.previous` names.
-        paused: who paused the fleet and why, or None.
+        aliases: the version in each role.
+        records: the entry of each version that an alias or the tag `heimdall.previous` refers to.
+        paused: who paused the fleet and why, or None if it is not paused.
     """
 
     aliases: Mapping[str, str]
@@ -131,21 +140,21 @@ def plan_rollout(view: RegistryView) -> Rollout[VersionRecord]:
         ModelRejected: no version can serve as production.
     """
     primary = _primary(view)
-    canary, shadow = _part(view, CANARY, primary), _part(view, SHADOW, primary)
+    canary, shadow = _version_in_role(view, CANARY, primary), _version_in_role(view, SHADOW, primary)
     weight = _weight(canary) if canary else 0.0
     return Rollout(primary, canary if weight else None, weight, shadow)
 
 
 def planned_parts(view: RegistryView) -> dict[str, str]:
-    """Role → version according to the registry; empty if no version can serve."""
+    """Return the version that should serve in each role, or an empty dict if no version can serve."""
     try:
-        return {part: record.version for part, record in plan_rollout(view).parts.items()}
+        return {role: record.version for role, record in plan_rollout(view).parts.items()}
     except ModelRejected:
         return {}
 
 
 def rollback_of(version: str, tags: Mapping[str, str]) -> Rollback | None:
-    """When and why a version was rolled back, according to its tags; None if it is not marked as failed."""
+    """Read a version's rollback record from its tags. Return None if it is not marked as failed."""
     if FAILED_TAG not in tags:
         return None
     with suppress(ValueError):
@@ -156,20 +165,20 @@ def rollback_of(version: str, tags: Mapping[str, str]) -> Rollback | None:
 
 
 def rollbacks_in(view: RegistryView) -> list[Rollback]:
-    """The versions that have an alias, but were rolled back."""
-    named = [record for version, record in view.records.items() if version in view.aliases.values()]
-    return [rollback for record in named if (rollback := rollback_of(record.version, record.tags))]
+    """Return the rollback records of the failed versions that still have an alias."""
+    aliased = [record for version, record in view.records.items() if version in view.aliases.values()]
+    return [rollback for record in aliased if (rollback := rollback_of(record.version, record.tags))]
 
 
 def version_before(view: RegistryView) -> VersionRecord | None:
-    """The version that served before the current production, from its tag; None if it has failed or is unknown."""
+    """Return the predecessor of the production version, or None if it is unknown or has failed."""
     production = view.records.get(view.aliases.get(PRODUCTION, ""))
     previous = view.records.get(production.tags.get(PREVIOUS_TAG, "")) if production is not None else None
     return None if previous is None or previous.failed else replace(previous, alias=PRODUCTION)
 
 
 def describe(rollout: Rollout[VersionRecord]) -> str:
-    """List the versions and their roles."""
+    """Describe a rollout as text, such as `production 3, canary 4 at 10 %`."""
     parts = [f"production {rollout.primary.version}"]
     if rollout.canary is not None:
         parts.append(f"canary {rollout.canary.version} at {rollout.canary_weight:g} %")
@@ -193,7 +202,7 @@ def _primary(view: RegistryView) -> VersionRecord:
     return previous
 
 
-def _part(view: RegistryView, alias: str, primary: VersionRecord) -> VersionRecord | None:
+def _version_in_role(view: RegistryView, alias: str, primary: VersionRecord) -> VersionRecord | None:
     record = view.records.get(view.aliases.get(alias, ""))
     if record is None or record.failed or record.version == primary.version:
         return None
@@ -201,7 +210,7 @@ def _part(view: RegistryView, alias: str, primary: VersionRecord) -> VersionReco
 
 
 def _weight(canary: VersionRecord) -> float:
-    """The canary's share; 0 if the tag is missing or not a number from 0 to 100."""
+    """Return the canary's percentage of sessions, or 0 if its tag is missing or not a number from 0 to 100."""
     try:
         weight = float(canary.tags.get(WEIGHT_TAG, "0"))
     except ValueError:

@@ -1,4 +1,4 @@
-"""Prove a model version in a child process first, where a crash or a hang does no harm."""
+"""Validate a model version in a child process before loading it, so that a crash or hang cannot harm the worker."""
 
 from contextlib import suppress
 from dataclasses import asdict
@@ -20,15 +20,15 @@ _MARKER: Final = "proven"
 
 
 def prove_in_child(directory: Path, record: VersionRecord, options: LoadOptions) -> None:
-    """Load, check and run a version in a child process: digest, contract, graph, golden vectors, largest batch.
+    """Validate a version in a child process by loading it and running its golden vectors and a full batch.
 
     Args:
-        directory: with the version's files.
-        options: for loading it, with the limits of the child.
+        directory: folder that contains the version's files.
+        options: how to load the version, including the child's resource limits.
 
     Raises:
         ModelRejected: a check failed, the child crashed, or it exceeded a limit.
-        Unavailable: the proof was cancelled, or a file cannot be read.
+        Unavailable: validation was cancelled, or a file cannot be read.
         OSError: no child can be started.
     """
     order = {
@@ -42,31 +42,34 @@ def prove_in_child(directory: Path, record: VersionRecord, options: LoadOptions)
     ended = run_child(__name__, order, options.proof)
     if ended.death is not None:
         raise ModelRejected(f"the model {ended.death}")
-    for reason in ended.lines:
-        raise ModelRejected(reason["rejected"]) if "rejected" in reason else Unavailable(reason["unavailable"])
+    if ended.lines:  # The child reports only failures.
+        failure = ended.lines[0]
+        if "rejected" in failure:
+            raise ModelRejected(failure["rejected"])
+        raise Unavailable(failure["unavailable"])
 
 
 def load_proven(directory: Path, record: VersionRecord, options: LoadOptions) -> ModelVersion:
-    """Prove a version in a child process, then load it here.
+    """Validate a version in a child process, then load it into this process.
 
-    The proof is recorded beside the version's files. It is not repeated on the same processor with the same runtime and
-    options.
+    Success is recorded in a marker file. The child process is then skipped as long as the CPU, runtime and options stay
+    the same, which saves half a second at start-up.
 
     Raises:
-        ModelRejected: it must not serve; the message says why.
-        Unavailable, OSError: it cannot be proven or loaded now.
+        ModelRejected: the version is invalid. The message says why.
+        Unavailable, OSError: the version cannot be validated or loaded at the moment.
     """
     marker, conditions = directory / _MARKER, _conditions(options)
     if not (marker.is_file() and marker.read_text("utf-8") == conditions):
         prove_in_child(directory, record, options)
     version = load_version(directory, record, options)
-    with suppress(OSError):  # Then the next start proves the version again.
+    with suppress(OSError):  # Then the next start validates the version again.
         marker.write_text(conditions, "utf-8")
     return version
 
 
 def _conditions(options: LoadOptions) -> str:
-    """Describe the processor, runtime and options that a proof holds for. Skipping it saves half a second at start."""
+    """Return a string that identifies the CPU, runtime and options under which a version is validated."""
     processor = Path("/proc/cpuinfo")
     described = processor.read_text("utf-8", "replace").partition("\n\n")[0] if processor.is_file() else ""
     flags = [line for line in described.splitlines() if line.startswith(("model name", "flags", "Features"))]
@@ -74,7 +77,7 @@ def _conditions(options: LoadOptions) -> str:
 
 
 def work(order: Line, tell: Tell) -> None:
-    """Run in the child process: send the reason if the version is refused, or cannot be read."""
+    """Load the version in the child process, and report any rejection or read error to the parent."""
     session = SessionOptions(tuple(order["providers"]), fallback=order["fallback"])
     options = LoadOptions(order["max_batch_size"], order["require_golden"], session)
     try:

@@ -1,4 +1,4 @@
-"""Keep the versions that serve in line with the registry, one change at a time.
+"""Hot-swap the serving model versions to match the registry, one change at a time.
 
 If a change fails, the previous versions keep serving.
 """
@@ -33,7 +33,7 @@ from worker.telemetry.metrics import Metrics
 log = structlog.get_logger(__name__)
 
 Refused = list[tuple[VersionRecord, HeimdallError]]
-"""Versions that cannot serve, with the reason."""
+"""Versions that could not be loaded, each with its error."""
 
 MAX_BACKOFF_S: Final = 30.0
 _SPREAD: Final = (0.5, 1.5)
@@ -41,11 +41,11 @@ _SPREAD: Final = (0.5, 1.5)
 
 
 class Installer:
-    """Changes the versions that serve. One call at a time.
+    """Loads the versions of a planned rollout and puts them into service. Calls must not overlap.
 
     Args:
-        models: holds the versions that serve.
-        failures: versions that must not return.
+        models: holds the serving versions.
+        failures: failed versions, which must not be installed again.
     """
 
     def __init__(self, source: VersionSource, models: Models, failures: FailedVersions) -> None:
@@ -54,27 +54,32 @@ class Installer:
         self._failures = failures
         self._remembered: Rollout[VersionRecord] | None = None
         self.at_fault = False
-        """Whether production has failed, and no other roll-out was installed since. The next may be equal to it."""
+        """Whether production has failed and no rollout has been installed since.
+
+        While this is set, even an unchanged rollout is installed afresh.
+        """
 
     async def install(self, plan: Rollout[VersionRecord]) -> Refused:
-        """Load new versions, and let them serve.
+        """Load the versions of a planned rollout, and make them the serving versions.
 
         Returns:
-            The canary and shadow that cannot serve, with the reason.
+            Any canary or shadow that failed to load, with its error.
 
         Raises:
             ModelRejected, Unavailable: production cannot be loaded; see `VersionSource.version`.
-            OSError: the disk does not accept the record. The versions serve.
+            OSError: the rollout cannot be saved to disk. The versions are serving nevertheless.
         """
         failed: Refused = []
         primary = await self._source.version(plan.primary, self._models.current)
-        optional = [await self._optional(plan.canary, failed), await self._optional(plan.shadow, failed)]
-        # Loading takes up to minutes. A version that failed meanwhile would return with a plan made before.
+        optional = [await self._load_optional(plan.canary, failed), await self._load_optional(plan.shadow, failed)]
+        # Loading can take minutes. The plan must not reinstate a version that has failed in the meantime.
         if (reason := self._failures.reason(primary.label)) is not None:
             raise ModelRejected(f"version {primary.label} of production failed during the change: {reason}")
-        if self.at_fault:  # If the same version gets another chance, its old failures no longer count.
+        if self.at_fault:  # Failures are counted per object, so a copy gives a retried version a clean record.
             primary = replace(primary)
-        canary, shadow = (one if one and self._failures.reason(one.label) is None else None for one in optional)
+        canary, shadow = (
+            version if version and self._failures.reason(version.label) is None else None for version in optional
+        )
         rollout = Rollout(primary, canary, plan.canary_weight if canary else 0.0, shadow)
         served = Rollout(
             plan.primary, plan.canary if canary else None, rollout.canary_weight, plan.shadow if shadow else None
@@ -87,7 +92,10 @@ class Installer:
         return failed
 
     async def install_last_known(self, *, otherwise: VersionRecord | None = None) -> None:
-        """At start, install what served last, or else one other version, because those of the registry cannot serve."""
+        """Install a fallback at start-up, when the registry's versions cannot be served.
+
+        The last saved rollout is tried first, and then the version `otherwise`.
+        """
         for plan in (await self._last_known(), Rollout(otherwise) if otherwise else None):
             if plan is None:
                 continue
@@ -102,22 +110,30 @@ class Installer:
                 return
 
     def drop(self, version: ModelVersion) -> None:
-        """Stop serving a failed canary or shadow. Failed production stays until the next roll-out is installed."""
+        """Remove a failed canary or shadow from service.
+
+        A failed production version is only flagged, and stays in place until the next rollout is installed.
+        """
         self._models.drop(version)
         current = self._models.current
-        self.at_fault = self.at_fault or (current is not None and current.primary is version)
+        if current is not None and current.primary is version:
+            self.at_fault = True
 
-    async def _optional(self, record: VersionRecord | None, failed: Refused) -> ModelVersion | None:
-        """Load a canary or shadow; a failure does not affect production."""
+    async def _load_optional(self, record: VersionRecord | None, failed: Refused) -> ModelVersion | None:
+        """Load a canary or shadow version. On failure, append the error to `failed` and return None."""
+        if record is None:
+            return None
         try:
-            return None if record is None else await self._source.version(record, self._models.current)
+            return await self._source.version(record, self._models.current)
         except HeimdallError as error:
-            assert record is not None
             failed.append((record, error))
             return None
 
     async def _remember(self, served: Rollout[VersionRecord]) -> None:
-        """Keep a record of what serves, also if it is older: the disk may have been full, or a canary has failed."""
+        """Save the serving rollout to disk if it differs from the last one saved.
+
+        This can happen without a swap, after an earlier write failed or a canary was dropped.
+        """
         if self._remembered != served:
             await asyncio.to_thread(self._source.cache.remember, served)
             self._remembered = served
@@ -131,11 +147,11 @@ class Installer:
 
 
 class Swapper:
-    """Changes the versions that serve.
+    """Keeps the serving model versions in sync with the registry, and carries out rollbacks.
 
     Args:
-        models: holds the versions that serve.
-        on_changed: called after each look at the registry with who paused the fleet, or None.
+        models: holds the serving versions.
+        on_changed: called after each registry poll with who paused the fleet, or None if it is not paused.
     """
 
     def __init__(
@@ -151,39 +167,40 @@ class Swapper:
         self._installer = Installer(source, models, self.failures)
         self._metrics = metrics
         self._on_changed = on_changed
-        self._one_at_a_time = asyncio.Lock()
+        self._lock = asyncio.Lock()
         self._named: dict[str, str] | None = None
         self._rolled_back: dict[str, Rollback] = {}
         self._previous: VersionRecord | None = None
-        self._restart_s = 0.0
+        self._restart_window_s = 0.0
         self.trouble = ""
-        """Why the last look at the registry failed; empty if it succeeded."""
+        """Error message of the last synchronisation with the registry, or an empty string if it succeeded."""
 
     @property
     def named(self) -> dict[str, str] | None:
-        """Role → version named by the registry at the last look; None before the first."""
+        """The version that the registry assigned to each role at the last poll. None before the first poll."""
         return self._named
 
     @property
     def rollbacks(self) -> list[Rollback]:
-        """The versions that have an alias, but were rolled back."""
+        """The rollback records of the failed versions that still have an alias."""
         return list((self.failures.pending | self._rolled_back).values())
 
     @property
     def at_fault(self) -> bool:
-        """Whether production has failed, and nothing has taken its place."""
+        """Whether the production version has failed and has not been replaced yet."""
         return self._installer.at_fault
 
     def close(self) -> None:
-        """Cancel waiting registry calls and proofs."""
+        """Cancel any registry calls and model validations in progress."""
         self._source.close()
 
     async def first(self, interval: float = 0.0) -> None:
-        """Load the first versions, retrying until one serves. Uses the last known roll-out if the registry is down.
+        """Load the initial model versions, retrying until a version is serving.
 
-        It also does if the registry names no production, but did at the last poll; they are `interval` seconds apart.
+        The last saved rollout is used if the registry is down. It is also used if the production alias has vanished
+        within the last 1.5 polling intervals. `interval` is the polling interval in seconds.
         """
-        self._restart_s = _SPREAD[1] * interval
+        self._restart_window_s = _SPREAD[1] * interval
         wait = wait_random_exponential(multiplier=1.0, max=MAX_BACKOFF_S)
         await AsyncRetrying(wait=wait, retry=retry_if_result(lambda serves: not serves))(self._try_first)
 
@@ -192,7 +209,7 @@ class Swapper:
             await self.sync()
         except Unavailable:
             if self._models.current is None:  # Otherwise it is loaded; only writing the state file failed.
-                async with self._one_at_a_time:
+                async with self._lock:
                     await self._stay_paused()
                     await self._installer.install_last_known()
         except ModelRejected:
@@ -200,12 +217,15 @@ class Swapper:
         return self._models.current is not None
 
     async def _stay_paused(self) -> None:
-        """Keep to the fleet's last known pause while the registry has not answered since the start."""
-        if self._named is None and (seen := await asyncio.to_thread(self._source.registry.last_view)) is not None:
-            self._on_changed(seen.paused)
+        """Apply the fleet's cached pause state if the registry has been unreachable since start-up."""
+        if self._named is not None:
+            return
+        cached_view = await asyncio.to_thread(self._source.registry.last_view)
+        if cached_view is not None:
+            self._on_changed(cached_view.paused)
 
     async def poll(self, interval: float) -> None:
-        """Read the registry regularly, so that a worker that missed a command converges, too."""
+        """Poll the registry until cancelled, so that the worker catches up even if it misses a `reload` command."""
         while True:
             await asyncio.sleep(random.uniform(*_SPREAD) * interval)  # noqa: S311 - no secret
             try:
@@ -214,7 +234,7 @@ class Swapper:
                 continue  # Logged; the current versions keep serving.
 
     async def sync(self, expect: str | None = None, *, again: bool = True) -> str:
-        """Read the registry, and serve the versions it names.
+        """Read the registry, and switch to the versions that it specifies.
 
         Args:
             expect: the production version that the caller expects.
@@ -224,15 +244,15 @@ class Swapper:
             A description of what serves.
 
         Raises:
-            ModelRejected: a version was refused; its predecessor keeps serving, and the other versions changed.
+            ModelRejected: a version was rejected. Its predecessor keeps serving, and the other roles are updated.
             Unavailable: the registry does not answer; the current versions keep serving.
         """
-        async with self._one_at_a_time:
+        async with self._lock:
             if again:
                 self._source.forget_refusals()
                 self.failures.reported.clear()  # An operator may have removed the mark.
             try:
-                done = await self._sync(expect)
+                description = await self._sync(expect)
             except (ModelRejected, Unavailable) as error:
                 self._note_failure(error)
                 log.warning("model.swap_failed", error=str(error))
@@ -247,30 +267,34 @@ class Swapper:
                 raise Unavailable(f"reading the registry failed unexpectedly: {error!r}") from error
             else:
                 self.trouble = ""
-                return done
+                return description
             finally:
                 self._source.release(at_once=again)
-                known = self._named is not None  # Not if the registry has been away since the start.
-                self._metrics.registry_differs.set(known and self._named != _served(self._models.current))
+                registry_seen = self._named is not None  # False if it has been down since start-up.
+                self._metrics.registry_differs.set(
+                    registry_seen and self._named != _versions_by_role(self._models.current)
+                )
 
     async def prove(self, version: str) -> str:
-        """Load a version, and keep it ready for its promotion; what serves stays. See `VersionSource.release`.
+        """Validate and preload a version for an upcoming promotion, without changing the serving versions.
+
+        The version stays loaded until `VersionSource.release` drops it.
 
         Raises:
             ModelRejected: it was refused, or does not exist.
             Unavailable: the registry or its files are not available now.
         """
-        async with self._one_at_a_time:
+        async with self._lock:
             self._source.forget_refusals()
             record = await asyncio.to_thread(self._source.registry.find, version)
             await self._source.prepare(replace(record, alias=PRODUCTION), self._models.current)
         return f"version {version} is proven and ready"
 
     async def load_previous(self) -> ModelVersion | None:
-        """Load the version that would take over from production; None if there is none, or it cannot be loaded."""
+        """Load the version that a rollback would restore. Return None if there is none or it cannot be loaded."""
         if self._previous is None:  # Jobs wait for this answer, so do not queue behind a slow registry for it.
             return None
-        async with self._one_at_a_time:
+        async with self._lock:
             try:
                 return await self._source.prepare(self._previous, self._models.current) if self._previous else None
             except (HeimdallError, OSError) as error:
@@ -279,9 +303,9 @@ class Swapper:
                 return None
 
     async def fail(self, version: ModelVersion, reason: str) -> None:
-        """Mark a version as rolled back, and serve the versions that remain.
+        """Roll back a version: tag it as failed in the registry, and switch to the remaining versions.
 
-        A canary stops serving here at once. If the registry does not answer, it is marked later.
+        A canary stops serving on this worker immediately. If the registry is unreachable, the tag is written later.
         """
         self._installer.drop(version)
         log.error("model.failed", name=version.record.name, version=version.label, reason=reason)
@@ -297,7 +321,7 @@ class Swapper:
         self._metrics.swaps.labels("failed").inc()
 
     async def _mark_failures(self) -> None:
-        self._rolled_back |= self.failures.pending  # They stay visible until the next look shows their marks.
+        self._rolled_back |= self.failures.pending  # Keep reporting them until a poll shows their tags.
         await self.failures.mark()
 
     async def _sync(self, expect: str | None) -> str:
@@ -308,9 +332,9 @@ class Swapper:
         self._named = planned_parts(view) or dict(view.aliases)
         self._previous = version_before(self.failures.marked(view))
         cache = self._source.cache
-        gone = self._models.current is None and view.aliases.get(PRODUCTION) not in view.records
-        if gone and await asyncio.to_thread(cache.confirmed_within, self._restart_s):
-            await self._installer.install_last_known()  # A quick restart serves on, as the running workers do.
+        starting_without_production = self._models.current is None and view.aliases.get(PRODUCTION) not in view.records
+        if starting_without_production and await asyncio.to_thread(cache.confirmed_within, self._restart_window_s):
+            await self._installer.install_last_known()  # After a quick restart, serve what running workers serve.
         plan = plan_rollout(self.failures.marked(view))
         if expect is not None and plan.primary.version != expect:
             raise ModelRejected(f"the registry names version {plan.primary.version} for production, not {expect}")
@@ -318,7 +342,7 @@ class Swapper:
         try:
             failed = await self._installer.install(plan)
         except ModelRejected:
-            if before is None:  # Running workers keep their version; a starting one must not be an outage.
+            if before is None:  # A starting worker has no version to keep, so it needs a fallback.
                 await self._installer.install_last_known(otherwise=version_before(view))
             raise
         await asyncio.to_thread(cache.confirm)
@@ -331,7 +355,7 @@ class Swapper:
         return describe(plan)
 
     async def _raise_refused(self, failed: Refused) -> NoReturn:
-        """Mark a refused canary or shadow, and raise its error. Production serves."""
+        """Raise an error for the canary or shadow that failed to load, after tagging rejected versions as failed."""
         refused = {record.version: str(error) for record, error in failed if isinstance(error, ModelRejected)}
         self.failures.note(refused)
         await self._mark_failures()
@@ -339,5 +363,5 @@ class Swapper:
         raise ModelRejected(text) if refused else Unavailable(text)
 
 
-def _served(rollout: Rollout[ModelVersion] | None) -> dict[str, str] | None:
-    return {part: version.label for part, version in rollout.parts.items()} if rollout else None
+def _versions_by_role(rollout: Rollout[ModelVersion] | None) -> dict[str, str] | None:
+    return {role: version.label for role, version in rollout.parts.items()} if rollout else None

@@ -1,4 +1,4 @@
-"""Decide from failure counts whether a version is at fault and not the jobs. Pure."""
+"""Failure counters that tell a faulty model version apart from bad jobs."""
 
 from collections import deque
 from dataclasses import dataclass, field
@@ -6,22 +6,28 @@ from typing import Final
 
 CANARY_WINDOW: Final = 100
 CANARY_FAILURES: Final = 5
-"""A canary is rolled back if this many of its last 100 items failed, while production could locate them."""
+"""Number of failures among a canary's last 100 samples that triggers its rollback.
+
+Only failures on samples that production could locate are counted.
+"""
 
 MOSTLY: Final = 0.5
 FAULTY_BATCHES: Final = 3
 FAULTY_ITEMS: Final = 8
-"""Production is checked if most items failed in this many batches in a row, and at least this many items in all."""
+"""Thresholds that trigger a fault check of the production model.
+
+Most samples must fail in `FAULTY_BATCHES` consecutive batches, with at least `FAULTY_ITEMS` failures in total.
+"""
 
 
 @dataclass(slots=True)
 class CanaryWatch:
-    """The last items of a canary. Only items that production could locate count as failures, not bad inputs."""
+    """Sliding window of a canary's successes and failures, excluding bad inputs on which production fails too."""
 
     _items: deque[bool] = field(default_factory=lambda: deque(maxlen=CANARY_WINDOW))
 
     def observe(self, items: int, failed: int) -> str | None:
-        """Record the items of a batch.
+        """Record how many samples of a batch the canary processed, and how many of them failed.
 
         Returns:
             The reason if the canary has failed, else None.
@@ -39,7 +45,7 @@ class ProductionWatch:
     """Counts consecutive production batches in which most items failed.
 
     Attributes:
-        evidence: what has shown that the version is at fault for them, and not the jobs.
+        evidence: the fault check's finding, once it has shown that the model caused the failures.
     """
 
     evidence: str | None = None
@@ -47,7 +53,7 @@ class ProductionWatch:
     _failed: int = 0
 
     def observe(self, items: int, failed: int) -> str | None:
-        """Record a batch.
+        """Record how many samples of a batch production processed, and how many of them failed.
 
         Returns:
             The reason if the version may be at fault, else None.

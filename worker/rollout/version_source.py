@@ -1,4 +1,4 @@
-"""Load versions named by the registry, each one once."""
+"""Download and load model versions, reusing any that are already loaded."""
 
 import asyncio
 import time
@@ -21,15 +21,18 @@ from worker.rollout.versions import ModelVersion
 log = structlog.get_logger(__name__)
 
 READY_S: Final = 90.0
-"""How long a prepared version outlasts polls, seconds. Before a promotion, all workers have a minute to prove it."""
+"""Time in seconds for which a validated version stays loaded while it awaits promotion.
+
+It must exceed the minute that a promotion gives all workers to validate the version.
+"""
 
 
 class VersionSource:
-    """Loads versions.
+    """Loads model versions, and remembers which versions were rejected.
 
     Args:
-        registry: names the versions and their roles.
-        load: proves and loads a version from its directory; runs in a thread.
+        registry: the model registry.
+        load: validates and loads a version from its directory. Runs in a thread.
     """
 
     def __init__(
@@ -46,23 +49,23 @@ class VersionSource:
         self._closed = False
 
     def close(self) -> None:
-        """Cancel waiting registry calls and proofs, and start no others."""
+        """Cancel the registry calls and validations in progress, and prevent new ones."""
         self._closed = True
         self.registry.close()
         end_all()
 
     def forget_refusals(self) -> None:
-        """Retry versions that were refused before."""
+        """Forget which versions were rejected, so that the next request tries them again."""
         self._refused.clear()
 
     async def prepare(self, record: VersionRecord, current: Rollout[ModelVersion] | None) -> ModelVersion:
-        """Load a version that will serve soon, and keep it until `release`; see `version`."""
+        """Preload a version that is about to serve, and keep it in memory until `release` is called."""
         self._prepared = await self.version(record, current)
         self._prepared_at = time.monotonic()
         return self._prepared
 
     def release(self, *, at_once: bool = True) -> None:
-        """Drop the prepared version, at once or if it has waited for `READY_S`."""
+        """Drop the preloaded version. If `at_once` is false, drop it only once it is older than `READY_S`."""
         if at_once or time.monotonic() - self._prepared_at > READY_S:
             self._prepared = None
 
@@ -70,10 +73,10 @@ class VersionSource:
         """Return the loaded version of a record, loading it if necessary.
 
         Raises:
-            ModelRejected: it is refused, or was before.
+            ModelRejected: the version fails validation, or has failed it before.
             Unavailable: it cannot be loaded now, and is tried again at the next call.
         """
-        if (loaded := self._loaded(record, current)) is not None:
+        if (loaded := self._find_loaded(record, current)) is not None:
             return loaded
         key = (record.version, record.digest)
         if key in self._refused:
@@ -91,17 +94,17 @@ class VersionSource:
             log.warning("model.provider_missing", version=version.label, missing=missing)
         return version
 
-    def _loaded(self, record: VersionRecord, current: Rollout[ModelVersion] | None) -> ModelVersion | None:
-        """The version in the role of this record, if it is loaded in any role."""
-        same = [
+    def _find_loaded(self, record: VersionRecord, current: Rollout[ModelVersion] | None) -> ModelVersion | None:
+        """Return the already loaded version that matches `record`, relabelled with the record's role, or None."""
+        matches = [
             loaded
             for loaded in (*(current.versions if current else ()), self._prepared)
             if loaded is not None and (loaded.record.version, loaded.digest) == (record.version, record.digest)
         ]
-        for loaded in same:  # Another object would count as a change. Only the plan depends on tags.
+        for loaded in matches:  # Reuse the object if only tags differ, since a new object would count as a swap.
             if replace(loaded.record, tags=record.tags) == record:
                 return loaded
-        return replace(same[0], record=record) if same else None
+        return replace(matches[0], record=record) if matches else None
 
     def _fetch_and_load(self, record: VersionRecord) -> ModelVersion:
         with self.cache.files(record) as directory:

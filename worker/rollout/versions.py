@@ -1,4 +1,4 @@
-"""Loaded model versions, and the immutable reference to those that serve."""
+"""Loaded model versions, and the holder through which they are swapped while batches are running."""
 
 import asyncio
 from collections import Counter
@@ -13,11 +13,11 @@ from worker.rollout.plan import Rollout, VersionRecord
 
 @dataclass(frozen=True, eq=False)
 class ModelVersion:
-    """A loaded, proven and warmed-up version.
+    """A model version that is loaded, validated and warmed up.
 
     Attributes:
         cache_scope: digest of model and contract; part of all cache keys.
-        loaded_ns: Unix time, nanoseconds.
+        loaded_ns: time of loading, in Unix nanoseconds.
     """
 
     record: VersionRecord
@@ -33,11 +33,11 @@ class ModelVersion:
 
     @property
     def missing_providers(self) -> tuple[str, ...]:
-        """Configured providers that the version does not run on."""
+        """The configured ONNX Runtime execution providers that could not be used for this version."""
         return self.model.session.missing_providers
 
     def reference(self) -> dict[str, Any]:
-        """The field `model` of results."""
+        """Return the version's name, number, digest and alias, as given in the `model` field of a result."""
         return {
             "name": self.record.name,
             "version": self.record.version,
@@ -47,7 +47,9 @@ class ModelVersion:
 
 
 class Models:
-    """Holds the current roll-out. Batches lease it; a replaced version retires when its last lease ends.
+    """Holds the serving model versions, and keeps replaced versions alive until running batches finish.
+
+    Each batch takes a lease on the current rollout. A replaced version is retired when its last lease ends.
 
     Args:
         on_retired: called with each version that no batch uses any more.
@@ -69,7 +71,7 @@ class Models:
         return self._current
 
     def replace(self, rollout: Rollout[ModelVersion]) -> None:
-        """Replace the roll-out, from the next lease on."""
+        """Install a new rollout. Batches that are already running keep using the old versions."""
         before, self._current = self._current, rollout
         self._changed.set()
         self._on_replaced()
@@ -77,7 +79,7 @@ class Models:
             self._retire_if_unused(version)
 
     def drop(self, version: ModelVersion) -> None:
-        """Stop serving a version as canary and shadow."""
+        """Remove a version from the canary and shadow roles."""
         current = self._current
         if current is None or version not in (current.canary, current.shadow):
             return
@@ -93,7 +95,7 @@ class Models:
 
     @contextmanager
     def lease(self) -> Iterator[Rollout[ModelVersion]]:
-        """The roll-out for one micro-batch. Its versions stay usable until the lease ends, even if replaced."""
+        """Yield the current rollout, and keep its versions usable during the block even if they are replaced."""
         rollout = self._current
         assert rollout is not None, "the worker does not consume without a model"
         self._leases.update(rollout.versions)

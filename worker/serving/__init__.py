@@ -1,4 +1,4 @@
-"""Keeps `worker.serving.registry`, the first name of `worker.rollout.registry`, importable."""
+"""Compatibility alias that keeps `worker.rollout.registry` importable as `worker.serving.registry`."""
 
 from heimdall.aliases import alias_modules
 

@@ -8,14 +8,14 @@
 | `process`, `ports` | child processes that end with their parent; reserved ports |
 | `service` | a program of this project, such as the worker, as a child process |
 | `stack` | both servers with a registry |
-| `installation` | all that `heimdall up` runs, with data that is kept |
-| `kept` | that data's format, and how it survives upgrades and power cuts |
+| `installation` | everything that `heimdall up` runs, with persistent data |
+| `kept` | the format of the persistent data, and recovery after upgrades and power cuts |
 
 `HEIMDALL_TEST_AMQP_URL` and `HEIMDALL_TEST_REDIS_URL` select servers that are already running, unless the caller
 names a source. They are deliberately not the worker's own settings, so that tests never reach a production
 broker whose address happens to be set in the shell.
 `HEIMDALL_TEST_SERVERS` forces a source: `installed`, `containers` or `conda-forge`.
-`HEIMDALL_TEST_REDIS_PROGRAM` selects another installed program than `redis-server`, such as `valkey-server`.
+`HEIMDALL_TEST_REDIS_PROGRAM` selects an installed program other than `redis-server`, such as `valkey-server`.
 """
 
 from worker.stack.broker import BrokerServer, rabbitmq

@@ -1,4 +1,4 @@
-"""`rabbitmq()`: a running broker, from any source available on this machine."""
+"""Start a local RabbitMQ broker from installed programs, Docker or conda-forge."""
 
 import os
 import re
@@ -19,15 +19,18 @@ from worker.stack.source import Source, choose, last_source, remember
 
 URL_VARIABLE = "HEIMDALL_TEST_AMQP_URL"
 MANAGEMENT_VARIABLE = "HEIMDALL_TEST_MANAGEMENT_URL"
-"""URL of the HTTP API of a broker given by URL. Default: same host and user, port 15672."""
+"""Environment variable with the management API URL of an external test broker.
+
+If it is unset, the broker's host and credentials are used with port 15672.
+"""
 
 IMAGE = "rabbitmq:4.3-management-alpine"
 AMQP_HEADER = b"AMQP\x00\x00\x09\x01"
 PROBE_TIMEOUT_S = 2.0
 ALONE = {"raft.wal_max_size_bytes": "64000000"}
-"""Settings of a node outside a cluster, as in deploy/rabbitmq/rabbitmq.conf, so that benchmarks match deployments."""
+"""Settings for a standalone node. They match deploy/rabbitmq/rabbitmq.conf, so that benchmarks are realistic."""
 _FIRST_DOWNLOADED = "4.2.5"
-"""The version that 0.3.0 took from conda-forge."""
+"""The RabbitMQ version that Heimdall 0.3.0 downloaded from conda-forge."""
 _ALARM = re.compile(r"(disk|memory) resource limit alarm (set|cleared) on node")
 
 
@@ -50,7 +53,7 @@ class BrokerServer(Server):
         return self._management_url
 
     def alarm_changes(self) -> list[tuple[str, bool]]:
-        """The resource, `disk` or `memory`, of each alarm that was raised (True) or cleared since the last call."""
+        """Return the `disk` and `memory` alarm changes since the last call, as (resource, raised) pairs."""
         return [(resource, change == "set") for resource, change in _ALARM.findall(self._controls.news())]
 
     def ctl(self, *arguments: str) -> str:
@@ -77,9 +80,9 @@ def rabbitmq(
         management: enable the HTTP API, which takes about one more second to start.
         config: additional lines of rabbitmq.conf for a private node, e.g. `{"vm_memory_high_watermark.absolute":
             "80MB"}`.
-        home: keeps the queues for the next run; without it, they are deleted.
-        source: of the programs; by default the home's last, or else the first that is available.
-        password: of the user `guest`, instead of `guest`. Kept data has the password of its first start.
+        home: persistent folder for the queues. Without it, they are deleted at the end.
+        source: where to get RabbitMQ. Defaults to the previous run's source, or else the first available source.
+        password: password of the user `guest`. Persistent data keeps the password that it was created with.
 
     Raises:
         NotControllable: there is a `config`, but the broker is given by URL or runs in a container.
@@ -110,7 +113,10 @@ def _external(config: Mapping[str, str], url: str) -> Iterator[BrokerServer]:
 
 
 def _preferred(home: Home | None) -> Source | None:
-    """The last run's source. A folder of format 1 does not name it, but its queues show whether it was conda-forge."""
+    """Return where the previous run got RabbitMQ from, if known.
+
+    Data folders of format 1 do not record the source, so conda-forge is inferred from the queues' RabbitMQ version.
+    """
     if last := last_source(home):
         return last
     kept = kept_queues(home.directory) if home else []
@@ -161,7 +167,10 @@ def _container(config: Mapping[str, str], home: Home | None, password: str | Non
 
 
 def answers(host: str, port: int) -> bool:
-    """Whether a broker starts the AMQP 0-9-1 handshake. Its port is open while it is still booting."""
+    """Return whether a broker responds to the AMQP 0-9-1 handshake.
+
+    An open port is not enough, because the port opens while the broker is still booting.
+    """
     with suppress(OSError), socket.create_connection((host, port), PROBE_TIMEOUT_S) as connection:
         connection.sendall(AMQP_HEADER)
         return connection.recv(1) == b"\x01"  # A method frame: Connection.Start.

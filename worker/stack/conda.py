@@ -24,11 +24,11 @@ _UNQUOTED: Final = {
     },
     "rabbitmq-defaults": {r"^SYS_PREFIX=/.*": 'SYS_PREFIX="$RABBITMQ_HOME/../.."'},
 }
-"""Where RabbitMQ's scripts break on a path with a space, and what mends them."""
+"""Regex replacements that make RabbitMQ's shell scripts work in paths with spaces, keyed by script name."""
 
 
 def programs(package: str) -> Path:
-    """The folder with a package's programs. The first call downloads them, and says so on standard error.
+    """Return the folder with a package's programs. The first call downloads them and prints a notice.
 
     Raises:
         MissingProgram: the package cannot be downloaded.
@@ -44,7 +44,10 @@ def programs(package: str) -> Path:
 
 
 def rabbitmq_scripts(programs: Path) -> Path:
-    """RabbitMQ's own scripts, made to work in any folder. Conda's wrappers break if the cache is moved."""
+    """Patch RabbitMQ's scripts to work in any folder, and return their directory.
+
+    Conda's wrapper scripts are bypassed because they break if the cache is moved.
+    """
     scripts = programs.parent / "lib/rabbitmq/sbin"
     for name, mends in _UNQUOTED.items():
         text = mended = (scripts / name).read_text()
@@ -58,7 +61,11 @@ def rabbitmq_scripts(programs: Path) -> Path:
 
 
 def _install_once(package: str, prefix: Path) -> None:
-    """Download in a child process: after Ctrl-C, rattler's threads would go on writing into the deleted folders."""
+    """Install a package unless another process has already done so.
+
+    The download runs in a child process. Otherwise rattler's threads would keep writing to deleted folders after
+    Ctrl-C.
+    """
     prefix.parent.mkdir(parents=True, exist_ok=True)
     with (prefix.parent / "lock").open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
@@ -85,7 +92,7 @@ def _remove_unfinished(prefix: Path) -> None:
 
 
 def download(package: str, prefix: str) -> None:
-    """Run in the child: install a package, or print the cause and exit with code 1."""
+    """Install a package in the child process. On failure, print the cause and exit with code 1."""
     signal.signal(signal.SIGINT, signal.SIG_IGN)  # The parent ends it.
     try:
         asyncio.run(_install(package, Path(prefix), Path(prefix).with_name("tmp")))

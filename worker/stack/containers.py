@@ -1,4 +1,4 @@
-"""RabbitMQ and Redis as containers, for machines with a Docker engine but without these servers."""
+"""Run RabbitMQ and Redis in Docker containers, on machines where they are not installed."""
 
 import hashlib
 import secrets
@@ -23,7 +23,7 @@ START_TIMEOUT_S = 120.0
 STOP_TIMEOUT_S = 30
 
 _GUARD = "import sys, docker; sys.stdin.read(); docker.from_env().api.remove_container(sys.argv[1], v=True, force=True)"
-"""Waits for the end of its input, a pipe from this process, and then removes a container.
+"""Script for a watchdog process that removes a container when this process closes its pipe or dies.
 
 It replaces testcontainers' reaper, which listens on all interfaces and has Docker's socket mounted.
 """
@@ -31,7 +31,7 @@ It replaces testcontainers' reaper, which listens on all interfaces and has Dock
 
 @cache
 def engine_answers() -> bool:
-    """Whether a Docker engine answers a ping. Checked once per process."""
+    """Return whether a Docker engine responds to a ping. The result is cached."""
     try:
         import docker  # type: ignore[import-untyped]  # noqa: PLC0415 - slow, and of the extra `up`
     except ImportError:
@@ -69,7 +69,7 @@ class ContainerControls(Controls):
         return bool(container.attrs["State"]["Running"])
 
     def news(self) -> str:
-        """What the container has logged since the last call, up to the last whole second."""
+        """Return the container's log output since the last call, up to the last whole second."""
         since, now = self._read_until_s, int(time.time())
         if now <= since:
             return ""
@@ -131,9 +131,10 @@ class ContainerControls(Controls):
 
 
 def volume_name(directory: Path, password: str | None) -> str:
-    """The volume that stands for a server's folder, in which the files would belong to another user.
+    """Return the name of the Docker volume that replaces a server's data folder.
 
-    A volume outlives its folder. With the password in its name, a new folder does not get data that it cannot open.
+    A bind mount is avoided because its files would belong to another user. The name depends on the password, because a
+    volume outlives its folder and a recreated folder must not inherit data with an old password.
     """
     return f"heimdall-{directory.name}-{hashlib.sha256(bytes(directory) + (password or '').encode()).hexdigest()[:12]}"
 
@@ -148,15 +149,15 @@ def running(  # noqa: PLR0913 - half of them are optional
     env: Mapping[str, str] | None = None,
     kept: tuple[str, str] | None = None,
 ) -> Iterator[Controls]:
-    """Run an image until the end of the block. If this process is killed, a guard removes the container.
+    """Run a container during the `with` block. If this process is killed, a watchdog removes the container.
 
     Args:
-        image: name and tag.
-        ports: from ports of the container to ports on 127.0.0.1.
-        answers: whether the server is ready.
-        command: replaces the image's own.
-        env: variables in the container.
-        kept: the name of a volume, and its place in the container.
+        image: the image's name and tag.
+        ports: maps container ports to ports on 127.0.0.1.
+        answers: returns whether the server is ready.
+        command: overrides the image's default command.
+        env: environment variables in the container.
+        kept: the name of a persistent volume, and its mount point in the container.
     """
     from testcontainers.core.config import testcontainers_config  # noqa: PLC0415 - slow, and of the extra `up`
     from testcontainers.core.container import DockerContainer  # noqa: PLC0415 - slow, and of the extra `up`

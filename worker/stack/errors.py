@@ -2,11 +2,11 @@
 
 
 class LocalStackError(Exception):
-    """Base class of these errors; the message says how to solve the problem."""
+    """Base class of errors in running local servers. The message says how to solve the problem."""
 
 
 class MissingProgram(LocalStackError):
-    """A program is missing, and cannot be had here."""
+    """Raised when a required program is not installed and cannot be obtained."""
 
 
 class StartFailed(LocalStackError):
@@ -19,7 +19,7 @@ class StartFailed(LocalStackError):
 
 
 class NotControllable(LocalStackError):
-    """The server was given by URL, or runs in a container: it cannot be stopped, paused or configured as requested."""
+    """Raised when an operation or setting is not supported for an external or containerised server."""
 
 
 class AlreadyRunning(LocalStackError):

@@ -1,4 +1,4 @@
-"""What `heimdall up` runs: servers, registry, worker, gateway and map, with their data in one folder."""
+"""Run the local installation behind `heimdall up`: RabbitMQ, Redis, the registry, a worker, the gateway and map."""
 
 import fcntl
 import json
@@ -31,21 +31,21 @@ from worker.stack.store import redis
 
 _HEIMDALL: Final = (sys.executable, "-P", "-m", "heimdall.cli")
 _SHARED: Final = ("HEIMDALL_AMQP_URL", "HEIMDALL_REDIS_URL", "HEIMDALL_MLFLOW_TRACKING_URI")
-_LOCK_PATIENCE_S: Final = 0.5
-"""Other commands hold the lock for a moment, to see whether it is free."""
+_LOCK_TIMEOUT_S: Final = 0.5
+"""Timeout for acquiring the folder lock. Other commands hold the lock briefly to test whether `up` is running."""
 _STAYS_UP_S: Final = 60.0
-"""A server that ends again sooner after a restart is given up; chosen so that a lasting cause gives no endless loop."""
+"""Minimum time between restarts of a server. A server that dies again sooner is not restarted, to avoid a loop."""
 _FREE: Final = {"disk": "disk space", "memory": "memory"}
 
 
 @dataclass(frozen=True)
 class Installation:
-    """A running installation.
+    """A running local installation.
 
     Attributes:
-        services: worker, gateway and map by these names.
-        version: of the model in production at the start.
-        tell: called with what the user should know.
+        services: the processes, keyed by `worker`, `gateway` and `map`.
+        version: the model version that was in production at start-up.
+        tell: called with messages for the user.
     """
 
     stack: Stack
@@ -56,12 +56,12 @@ class Installation:
 
     @property
     def variables(self) -> dict[str, str]:
-        """The environment variables that lead a program to it."""
+        """The environment variables with which a program connects to this installation."""
         # Without a slash at the end, which is an empty virtual host to clients in some languages.
         return {name: self.stack.worker_env()[name].removesuffix("/") for name in _SHARED}
 
     def check(self) -> None:
-        """Restart a server that has ended, and tell of the broker's alarms.
+        """Restart Redis or RabbitMQ if it has exited, and report changes in the broker's resource alarms.
 
         Raises:
             LocalStackError: a service has ended, or a server does not stay up.
@@ -96,21 +96,21 @@ class Installation:
 def running(
     folder: Path, model: Path | None, *, temporary: bool, source: Source | None, say: Callable[[str], object]
 ) -> Iterator[Installation]:
-    """Run everything until the end of the block, in which the user's other commands find it.
+    """Run a local installation during the `with` block, and write a state file so that commands can find it.
 
     Args:
-        folder: for the data, the logs and the state file.
-        model: to put into production; see `serve_model`.
-        temporary: neither use the folder's data nor keep any.
-        source: of the servers; by default the last run's, or else the first that is available.
-        say: called before each step, and with what the user should know.
+        folder: folder for the data, the logs and the state file.
+        model: model to put into production (see `serve_model`).
+        temporary: whether to start with empty data and discard it afterwards.
+        source: where to get the servers. Defaults to the previous run's source, or else the first available source.
+        say: called with progress messages and notices for the user.
 
     Raises:
         AlreadyRunning: another process uses the folder.
         LocalStackError: something did not start.
     """
     folder.mkdir(mode=0o700, parents=True, exist_ok=True)
-    with _alone(folder), ExitStack() as exits:
+    with _locked(folder), ExitStack() as exits:
         data, ports = folder / "data", _last_ports(folder)
         shutil.rmtree(folder / "temporary", ignore_errors=True)
         if temporary:
@@ -144,7 +144,10 @@ def running(
 
 @contextmanager
 def _opened_registry(stack: Stack, say: Callable[[str], object]) -> Iterator[Registry]:
-    """The registry in the installed MLflow's schema. A new one counts only if the block ends without an error."""
+    """Yield the model registry, migrated to the installed MLflow if necessary.
+
+    If the block fails while a new registry is being created, that registry is discarded at the next start.
+    """
     registry, unfinished = Registry(stack.tracking_uri, MODEL_NAME), stack.directory / "registry.unfinished"
     if unfinished.exists():  # MLflow cannot open a database whose creation was interrupted.
         for file in stack.directory.glob("mlflow.db*"):
@@ -158,9 +161,10 @@ def _opened_registry(stack: Stack, say: Callable[[str], object]) -> Iterator[Reg
 
 
 def serve_model(registry: Registry, model: Path | None, data: Path) -> str:
-    """Put a model into production unless it is there, and return the version in production.
+    """Ensure that a model is in production, and return the production version.
 
-    Without a model, production stays as it is, unless there is none or it is the built-in model of another release.
+    If `model` is None, the current production version is kept. The built-in model is registered instead if production
+    is empty or holds the built-in model of another release.
     """
     last_builtin = data / "builtin.digest"
     production = _production(registry)
@@ -211,10 +215,10 @@ def _start_services(stack: Stack, logs: Path, ports: Mapping[str, int], exits: E
 
 
 @contextmanager
-def _alone(folder: Path) -> Iterator[None]:
-    """Hold the folder's lock, which the system releases however this process ends."""
+def _locked(folder: Path) -> Iterator[None]:
+    """Hold an exclusive lock on the folder. The operating system releases it even if the process crashes."""
     with (folder / LOCK).open("a+") as lock:
-        deadline = time.monotonic() + _LOCK_PATIENCE_S
+        deadline = time.monotonic() + _LOCK_TIMEOUT_S
         while True:
             try:
                 fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
@@ -240,7 +244,7 @@ def _describe_other(folder: Path) -> str:
 
 
 def _last_ports(folder: Path) -> dict[str, int]:
-    """The ports of the last run, so that bookmarks and running clients stay valid."""
+    """Return the previous run's ports, which are reused so that bookmarks and running clients keep working."""
     try:
         return {name: int(port) for name, port in json.loads((folder / "ports.json").read_bytes()).items()}
     except (OSError, ValueError, TypeError, AttributeError):

@@ -14,7 +14,7 @@ from typing import Self
 from worker.stack.errors import LocalStackError
 
 FIRST, LAST = 20_000, 32_000
-"""By default, Linux uses 32768-60999 for outgoing connections."""
+"""Range from which ports are chosen. It lies below Linux's default ephemeral range, 32768-60999."""
 
 ATTEMPTS = 200
 

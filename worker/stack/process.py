@@ -11,7 +11,7 @@ from worker.stack.errors import LocalStackError, StartFailed
 from worker.stack.server import Controls
 
 TAIL_LINES = 60
-"""RabbitMQ reports why it cannot boot about fifty lines before the end of its log."""
+"""Number of log lines shown on failure. RabbitMQ reports a boot error about fifty lines before its log ends."""
 POLL_S = 0.05
 
 _GUARD = 'read -r _; kill -s KILL -- "-$1"'
@@ -19,10 +19,10 @@ _GUARD = 'read -r _; kill -s KILL -- "-$1"'
 
 
 class OwnedProcess:
-    """A command with its environment and log file. It can be restarted after it ended.
+    """A restartable child process with its own environment and log file.
 
-    It leads its own session. A Ctrl-C in the terminal therefore only reaches the parent, which stops its children in
-    order.
+    The process runs in its own session. Ctrl-C in the terminal therefore reaches only the parent, which stops its
+    children in order.
     """
 
     def __init__(self, name: str, argv: Sequence[str], env: Mapping[str, str], log: Path) -> None:
@@ -60,7 +60,7 @@ class OwnedProcess:
         )
 
     def _end_group(self) -> None:
-        """Have the guard kill what is left of the process and its children."""
+        """Tell the watchdog to kill any remaining members of the process group."""
         guard, self._guard = self._guard, None
         if guard is not None:
             guard.communicate(b"\n")
@@ -72,7 +72,7 @@ class OwnedProcess:
 
     @property
     def pid(self) -> int:
-        """Process id, also after the process ended."""
+        """The process ID, which remains available after the process has exited."""
         return self._started().pid
 
     @property
@@ -81,7 +81,7 @@ class OwnedProcess:
         return self._started().poll()
 
     def signal(self, number: signal.Signals) -> None:
-        """Send a signal to the process alone. Does nothing if it has ended."""
+        """Send a signal to the process, but not to its children. Do nothing if it has exited."""
         self._started().send_signal(number)
 
     def wait(self, timeout: float) -> int:
@@ -138,7 +138,7 @@ class OwnedProcess:
 
     @contextmanager
     def serving(self, probe: Callable[[], bool], timeout: float, what: str, *, stop_s: float = 10.0) -> Iterator[None]:
-        """Run the process until the end of the block, which begins once `probe` returns True.
+        """Start the process, wait until `probe` returns True, and stop the process when the `with` block ends.
 
         Raises:
             StartFailed: see `wait_ready`.
@@ -151,7 +151,7 @@ class OwnedProcess:
             self.stop(stop_s)
 
     def log_tail(self, lines: int = TAIL_LINES) -> str:
-        """Return the last lines of the log, below its file name."""
+        """Return the last lines of the log, under a heading with the log's file name."""
         text = self.log.read_text(errors="replace") if self.log.exists() else ""
         return "\n".join([f"--- last lines of {self.log.name} ---", *text.splitlines()[-lines:]])
 
@@ -171,7 +171,7 @@ class OwnedProcess:
 
 
 class SignalledProcess(Controls):
-    """A program that runs as one `OwnedProcess`, which gets its signals."""
+    """Server controls that work by sending signals to a single `OwnedProcess`."""
 
     _process: OwnedProcess
 
@@ -186,11 +186,11 @@ class SignalledProcess(Controls):
         return self._process.running
 
     def news(self) -> str:
-        """What the process has logged since the last call."""
+        """Return the process's log output since the last call."""
         return self._process.news()
 
     def kill(self) -> None:
-        """Send SIGKILL to the process alone, and wait for its end."""
+        """Send SIGKILL to the process, but not to its children, and wait for it to exit."""
         self._process.kill()
 
     def pause(self) -> None:

@@ -26,14 +26,17 @@ TOOL_TIMEOUT_S = 60.0
 LOOPBACK = "127.0.0.1"
 
 SCRIPTS = Path("/usr/lib/rabbitmq/bin")
-"""The packages' commands in /usr/sbin switch to the user rabbitmq. Those in this directory run as the current user."""
+"""Directory of the packaged RabbitMQ scripts that run as the current user.
+
+The wrappers in /usr/sbin would switch to the user rabbitmq.
+"""
 
 PACKAGE = "rabbitmq-server"
 PLUGINS = "rabbitmq_management"
 
 
 def scripts() -> Path | None:
-    """Directory of RabbitMQ's own scripts, or None if it or Erlang is not installed."""
+    """Return the directory of RabbitMQ's scripts, or None if RabbitMQ or Erlang is not installed."""
     if shutil.which("epmd") is None:
         return None
     if (SCRIPTS / "rabbitmq-server").exists():
@@ -51,7 +54,7 @@ class Programs:
 
     @classmethod
     def find(cls, *, download: bool = False) -> Self:
-        """The installed programs. If there are none, or with `download`, those of conda-forge."""
+        """Locate the installed RabbitMQ. Use conda-forge's build if it is not installed or `download` is set."""
         path = os.environ.get("PATH", os.defpath)
         if not download and (installed := scripts()):
             return cls(installed, path)
@@ -60,10 +63,10 @@ class Programs:
 
     @property
     def version(self) -> str:
-        """Such as `4.2.5`.
+        """The RabbitMQ version, such as `4.2.5`.
 
         Raises:
-            LocalStackError: it cannot be found out.
+            LocalStackError: the version cannot be determined.
         """
         for plugin in (self.scripts / PACKAGE).resolve().parents[1].glob("plugins/rabbit-[0-9]*"):
             return plugin.name.removeprefix("rabbit-").removesuffix(".ez")
@@ -82,12 +85,12 @@ class RabbitNode(SignalledProcess):
     `stop`, `kill` and `start` act on the node; epmd runs from the first `start` to `close`.
 
     Args:
-        management: enable the HTTP API.
-        config: further lines of rabbitmq.conf.
-        answers: whether a broker is ready at a host and port.
-        programs: by default the installed ones, or else those of conda-forge.
-        folder: keeps the queues for the next node; without it, `close` deletes them.
-        port: for AMQP, if it is free.
+        management: whether to enable the HTTP API.
+        config: additional settings for rabbitmq.conf.
+        answers: returns whether a broker is ready at a host and port.
+        programs: the RabbitMQ installation to run. Defaults to `Programs.find()`.
+        folder: persistent data folder. Without it, `close` deletes the queues.
+        port: preferred AMQP port, used if it is free.
     """
 
     def __init__(  # noqa: PLR0913 - all by keyword
@@ -122,7 +125,7 @@ class RabbitNode(SignalledProcess):
 
     @property
     def url(self) -> str:
-        """AMQP URL, with the login."""
+        """The AMQP URL, including credentials."""
         return f"amqp://{self._login}@{LOOPBACK}:{self.port}/"
 
     @property
@@ -195,7 +198,7 @@ class RabbitNode(SignalledProcess):
         cookie.chmod(0o400)
 
     def _environment(self) -> dict[str, str]:
-        """The complete environment, so that the configuration of an installed RabbitMQ has no effect."""
+        """Build the node's environment from scratch, so that a system-wide RabbitMQ configuration has no effect."""
         home, port = self._home, {role: str(lease.port) for role, lease in self._leases.items()}
         return {
             "PATH": self._programs.path,

@@ -1,4 +1,4 @@
-"""Operations common to all servers of the stack, whatever their source."""
+"""Common interface for controlling a local Redis or RabbitMQ server, however it was installed."""
 
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
@@ -10,12 +10,12 @@ from worker.stack.errors import NotControllable
 
 @dataclass(frozen=True)
 class Home:
-    """What a server keeps from one run to the next.
+    """The data folder and port that a server reuses from one run to the next.
 
     Attributes:
-        directory: for its data; a container has a volume that is named after it.
-        port: where it listens, if that is free.
-        tell: called with what the user should know about the data.
+        directory: the data folder. A container uses a volume named after it instead.
+        port: preferred port, used if it is free.
+        tell: called with notices for the user about the data.
     """
 
     directory: Path
@@ -24,10 +24,10 @@ class Home:
 
 
 class Controls:
-    """Controls one server. Its data and its port are kept after `stop` and `kill`.
+    """Base class for starting, stopping and pausing a server. Its data and port survive `stop` and `kill`.
 
-    A kind of server overrides what it can do. The rest raises `NotControllable`, as everything does for a server that
-    belongs to somebody else.
+    Subclasses override the operations that they support, and the rest raise `NotControllable`. The base class itself
+    represents an external server.
     """
 
     _reason = "this kind of server cannot do that"
@@ -37,13 +37,17 @@ class Controls:
 
     @classmethod
     def given_by(cls, variable: str, config: Mapping[str, str]) -> Self:
-        """Controls of the server whose URL is in an environment variable. It would ignore a `config`."""
+        """Return the controls for an external server whose URL comes from an environment variable.
+
+        Raises:
+            NotControllable: `config` is not empty. An external server cannot be configured.
+        """
         controls = cls(f"this server comes from {variable} and cannot be controlled; unset it to start a private one")
         return controls._refuse() if config else controls
 
     @property
     def pid(self) -> int:
-        """Process id of the server, in a container the one on the host; changes after a restart."""
+        """The server's process ID as seen from the host. It changes after a restart."""
         self._refuse()
 
     @property
@@ -52,7 +56,7 @@ class Controls:
         return True
 
     def news(self) -> str:
-        """What the server has logged since the last call."""
+        """Return the server's log output since the last call."""
         return ""
 
     def start(self) -> None:
@@ -91,30 +95,30 @@ class Server:
 
     @property
     def pid(self) -> int:
-        """See `Controls`."""
+        """The server's process ID as seen from the host."""
         return self._controls.pid
 
     @property
     def running(self) -> bool:
-        """See `Controls`."""
+        """Whether the server is running or paused."""
         return self._controls.running
 
     def start(self) -> None:
-        """See `Controls`."""
+        """Start a stopped or killed server, and wait until it responds."""
         self._controls.start()
 
     def stop(self) -> None:
-        """See `Controls`."""
+        """Stop the server gracefully."""
         self._controls.stop()
 
     def kill(self) -> None:
-        """See `Controls`."""
+        """Kill the server with SIGKILL."""
         self._controls.kill()
 
     def pause(self) -> None:
-        """See `Controls`."""
+        """Pause the server, so that it keeps its connections open but does not respond."""
         self._controls.pause()
 
     def resume(self) -> None:
-        """See `Controls`."""
+        """Resume a paused server."""
         self._controls.resume()

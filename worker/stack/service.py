@@ -1,4 +1,4 @@
-"""Run a program of this project as a child process, which is ready when its health endpoint reports so."""
+"""Run a Heimdall service as a child process, and wait for its health endpoint to report that it is ready."""
 
 import http.client
 import os
@@ -14,10 +14,10 @@ from worker.stack.ports import PortLease
 from worker.stack.process import OwnedProcess, SignalledProcess
 
 READY_TIMEOUT_S = 300.0
-"""Enough for a slow or busy computer. A process that ended is noticed immediately."""
+"""Timeout for a service to become ready, generous for slow machines. An early exit is detected immediately."""
 PAGE_TIMEOUT_S = 3.0
 WORKER = (sys.executable, "-P", "-m", "worker")
-"""The worker's command. With -P, a file worker.py in the current folder does not take its place."""
+"""Command that starts the worker. `-P` stops a worker.py in the current folder from shadowing the package."""
 
 
 class ServiceProcess(SignalledProcess):
@@ -31,7 +31,7 @@ class ServiceProcess(SignalledProcess):
         port_variable: name of the variable that passes the HTTP port to the program.
         log: file for stdout and stderr; by default a temporary one, deleted by `close`.
         name: name of the process in messages.
-        port: to use if it is free.
+        port: preferred HTTP port, used if it is free.
     """
 
     PORT = "{port}"
@@ -111,7 +111,7 @@ class ServiceProcess(SignalledProcess):
 
 
 def read_page(url: str) -> tuple[int, str]:
-    """Return status and body of a page; status 0 if there is no response."""
+    """Fetch a URL and return the HTTP status and body. The status is 0 if there is no response."""
     where = urlsplit(url)
     connection = http.client.HTTPConnection(where.hostname or "", where.port, timeout=PAGE_TIMEOUT_S)
     try:

@@ -22,7 +22,10 @@ class Source(StrEnum):
 
 
 def choose(package: str, *, installed: bool, forced: Source | None = None, preferred: Source | None = None) -> Source:
-    """The preferred or the first available source, unless the caller or `HEIMDALL_TEST_SERVERS` forces one.
+    """Choose where to get a server from.
+
+    `forced` or `HEIMDALL_TEST_SERVERS` decides if set. Otherwise `preferred` is used if it is available, and failing
+    that the first available source.
 
     Raises:
         MissingProgram: the forced source is not available.
@@ -42,14 +45,17 @@ def choose(package: str, *, installed: bool, forced: Source | None = None, prefe
 
 
 def last_source(home: Home | None) -> Source | None:
-    """The source that a server last started from. It can open the kept data, so it is preferred."""
+    """Return the source used in the previous run, if recorded. That source can open the existing data."""
     with suppress(OSError, ValueError):
         return Source((home.directory / _LAST).read_text()) if home else None
     return None
 
 
 def remember(home: Home | None, source: Source, package: str) -> None:
-    """Note the source that a server has started from, and say so if its data stayed with the last one."""
+    """Record the server's source for the next run.
+
+    After a switch to or from Docker, tell the user where the earlier data remains.
+    """
     if home is None or (last := last_source(home)) is source:
         return
     if last is not None and Source.CONTAINERS in {last, source}:

@@ -1,4 +1,4 @@
-"""`Stack`: a broker, a Redis and a model registry. `serving`: the same with a model and a worker."""
+"""Run RabbitMQ, Redis and a model registry together, optionally with a worker that serves a model."""
 
 import shutil
 import tempfile
@@ -36,7 +36,7 @@ class Stack:
     @classmethod
     @contextmanager
     def running(cls) -> "Iterator[Stack]":
-        """Run all services until the end of the block, and delete their data then."""
+        """Run the services during the `with` block, then delete their data."""
         directory = Path(tempfile.mkdtemp(prefix="heimdall-stack-"))
         try:
             with redis() as store, rabbitmq() as broker:
@@ -50,7 +50,7 @@ class Stack:
         return f"sqlite:///{self.directory}/mlflow.db"
 
     def worker_env(self) -> dict[str, str]:
-        """Settings of a worker that uses this stack."""
+        """Return the environment variables that configure a worker for this stack."""
         return {
             "HEIMDALL_AMQP_URL": self.broker.url,
             "HEIMDALL_REDIS_URL": self.store.url,
@@ -64,7 +64,7 @@ class Stack:
 
 
 def contract_file(model: Path) -> Path | None:
-    """The file beside a model from which its contract is read, if there is one."""
+    """Return the path of the contract file next to a model, or None if the model does not use one."""
     file = model.with_name(CONTRACT_NAME)
     used = file.exists() and read_contract(model, OnnxSession(model, SessionOptions()))[1] == file.read_bytes()
     return file if used else None
@@ -72,10 +72,12 @@ def contract_file(model: Path) -> Path | None:
 
 @contextmanager
 def serving(model: Path) -> Iterator[str]:
-    """Serve a model on a stack of its own, and provide the broker's URL. `heimdall demo` finds this by entry point.
+    """Run a temporary stack and a worker for a model, and yield the broker's URL.
+
+    `heimdall demo` loads this function through an entry point.
 
     Raises:
-        NoServers: RabbitMQ or Redis cannot be had on this machine.
+        NoServers: RabbitMQ or Redis is not available on this machine.
         HeimdallError: something did not start.
     """
     try:

@@ -1,4 +1,4 @@
-"""`redis()`: a running Redis, from any source available on this machine."""
+"""Start a local Redis server from installed programs, Docker or conda-forge."""
 
 import os
 import shutil
@@ -32,11 +32,11 @@ STOP_TIMEOUT_S = 10.0
 PROBE_TIMEOUT_S = 2.0
 
 DATABASES = 512
-"""Enough for each test to have its own database. Empty databases need almost no memory."""
+"""Number of Redis databases, enough for each test to have its own. Empty databases use almost no memory."""
 
 SETTINGS = {"save": "", "appendonly": "no", "maxmemory-policy": "noeviction", "databases": str(DATABASES)}
 KEEPING = {"appendonly": "yes", "aof-use-rdb-preamble": "no"}
-"""Settings of a server with a home. Plain commands in the file can also be read by older versions."""
+"""Settings that make Redis persistent. The RDB preamble is off so that older versions can read the file."""
 
 
 class RedisServer(Server):
@@ -61,9 +61,9 @@ def redis(
     Args:
         config: directives in addition to `SETTINGS` (no persistence, no eviction), e.g. `{"appendonly": "yes"}` to keep
             data after a restart, or `{"maxmemory": "64mb"}`.
-        home: keeps the data for the next run; without it, it is deleted.
-        source: of the program; by default the home's last, or else the first that is available.
-        password: that clients must give; letters and digits.
+        home: persistent folder for the data. Without it, the data is deleted at the end.
+        source: where to get Redis. Defaults to the previous run's source, or else the first available source.
+        password: password that clients must use, made of letters and digits.
 
     Raises:
         NotControllable: there is a `config`, but the server is given by URL.
@@ -161,7 +161,7 @@ class RedisProcess(SignalledProcess):
 
 
 def program() -> str:
-    """Name of the server program."""
+    """Return the name of the Redis server executable."""
     return os.environ.get(PROGRAM_VARIABLE) or PACKAGE
 
 
@@ -171,7 +171,7 @@ def arguments(settings: Mapping[str, str]) -> list[str]:
 
 
 def answers(url: str) -> bool:
-    """Whether a Redis at this URL answers PING."""
+    """Return whether the Redis server at this URL replies to PING."""
     try:
         with redis_client.Redis.from_url(
             url, socket_timeout=PROBE_TIMEOUT_S, socket_connect_timeout=PROBE_TIMEOUT_S

@@ -1,8 +1,12 @@
-"""Cache raw model outputs in two levels. A failure of the cache counts as a miss.
+"""Two-level Redis cache of raw model outputs. A cache failure counts as a miss.
 
-The front level maps body and canonical metadata to a row key, and to what else the features would yield (rows,
-clipping). A hit skips the features. The row level maps model, contract, input tensors and all that decoding reads to
-one row of each output. Results are decoded again from the row.
+The row level stores the model's outputs for one sample. Its key covers the model, the contract, the input tensors and
+everything else needed to decode the outputs. A hit skips inference.
+
+The front level maps a job's body and canonical metadata to a row key, plus the by-products of feature computation
+(receiver assignment and clipping). A hit skips feature computation too.
+
+The final result is always recomputed from the cached outputs.
 """
 
 from collections.abc import Callable, Mapping, Sequence
@@ -30,11 +34,11 @@ _CROWDED: Final = 1 / 3
 
 @dataclass(frozen=True, slots=True)
 class FrontEntry:
-    """What an earlier job with identical input led to.
+    """Cache entry that links a sample's raw input to its cached model output.
 
     Attributes:
         row_key: key of its output row.
-        channels: the channel at each position of the receiver axis; -1 = none.
+        channels: the channel at each position of the receiver axis, or -1 for an empty position.
         clipped: whether the recording was clipped.
         silent: channels without a signal.
     """
@@ -46,18 +50,18 @@ class FrontEntry:
 
 
 def front_key(scope: bytes, body_digest: bytes, description: bytes, sample: tuple[int, int], index: int) -> bytes:
-    """Key of the front level, for one sample of a job."""
+    """Return the cache key for one sample of a job, derived from its raw input."""
     place = orjson.dumps([*sample, index])
     return KEY_PREFIX + b"f:" + blake3(b"\0".join((scope, body_digest, description, place))).digest()
 
 
 def row_key(scope: bytes, tensors_digest: bytes) -> bytes:
-    """Key of the row level."""
+    """Return the cache key for a model output, derived from the input tensors."""
     return KEY_PREFIX + b"r:" + blake3(scope + tensors_digest).digest()
 
 
 class OutputCache:
-    """Both cache levels in Redis.
+    """Redis cache of model outputs, which can be looked up by raw input or by feature tensors.
 
     Args:
         ttl_s: lifetime of an entry, seconds.
@@ -68,15 +72,15 @@ class OutputCache:
         self._ttl_s = ttl_s
 
     async def fronts(self, keys: Sequence[bytes]) -> dict[bytes, FrontEntry]:
-        """Read front entries. Missing ones are left out."""
+        """Look up cache entries by raw-input key. Misses are omitted from the result."""
         return await self._read(keys, _read_front)
 
     async def rows(self, keys: Sequence[bytes]) -> dict[bytes, Row]:
-        """Read output rows. Missing ones are left out."""
+        """Look up cached model outputs. Misses are omitted from the result."""
         return await self._read(keys, _read_row)
 
     async def store(self, fronts: Mapping[bytes, FrontEntry], rows: Mapping[bytes, Row]) -> None:
-        """Store entries of both levels, unless Redis is crowded: the remaining memory is kept for outcomes."""
+        """Write entries to the cache, unless Redis is over a third full. The remaining memory is kept for outcomes."""
         if self._connection.usage > _CROWDED:
             return
         entries = {key: _write_front(entry) for key, entry in fronts.items()}
@@ -90,9 +94,9 @@ class OutputCache:
             return {}
         distinct = list(dict.fromkeys(keys))
         ask = partial(self._connection.commands.get_all, distinct)
-        found: list[Any] | None = await self._connection.attempt(ask)
+        values: list[Any] | None = await self._connection.attempt(ask)
         entries = {}
-        for key, value in zip(distinct, found or (), strict=False):
+        for key, value in zip(distinct, values or (), strict=False):
             if value is not None:
                 try:
                     entries[key] = read(value)

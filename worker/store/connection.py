@@ -35,9 +35,9 @@ log = structlog.get_logger(__name__)
 
 ResultT = TypeVar("ResultT")
 _PROBE_INTERVAL = 0.5
-_KEEPS: Final = "noeviction"
+_NO_EVICTION: Final = "noeviction"
 _NO_CLUSTER: Final = "this is a Redis Cluster: its URL must start with redis+cluster://"
-_CURES: Final[tuple[tuple[type[RedisError] | str, str], ...]] = (
+_REMEDIES: Final[tuple[tuple[type[RedisError] | str, str], ...]] = (
     (AuthenticationError, "correct user and password in HEIMDALL_REDIS_URL, or the login in Redis"),
     ("max number of clients", "raise its maxclients, or close unused connections (see `CLIENT LIST`)"),
     (ClusterError, "the Redis Cluster does not serve all its slots: see `CLUSTER INFO`"),
@@ -48,7 +48,7 @@ _CURES: Final[tuple[tuple[type[RedisError] | str, str], ...]] = (
     (NoPermissionError, "grant the login the permissions of `worker` in deploy/redis/users.acl"),
     (OutOfMemoryError, "Redis is full: raise its maxmemory, or lower HEIMDALL_RESULT_TTL_S"),
 )
-"""Refusals by Redis, as exception type or part of the message, with the remedy."""
+"""Remedies for known Redis errors, which are matched by exception type or by part of the message."""
 
 
 def _is(error: BaseException, refusal: type[RedisError] | str) -> bool:
@@ -56,9 +56,11 @@ def _is(error: BaseException, refusal: type[RedisError] | str) -> bool:
 
 
 def _risk(info: dict[str, Any]) -> tuple[bool, float]:
-    """Orders primaries by their `INFO`: whether one may evict keys, then how full it is."""
+    """Return a sort key that ranks a Redis primary by risk: first whether it evicts keys, then how full it is."""
     limit = info.get("maxmemory", 0)
-    return info.get("maxmemory_policy", _KEEPS) != _KEEPS, info.get("used_memory", 0) / limit if limit else 0.0
+    return info.get("maxmemory_policy", _NO_EVICTION) != _NO_EVICTION, info.get(
+        "used_memory", 0
+    ) / limit if limit else 0.0
 
 
 async def _awaited(call: Callable[[], Awaitable[ResultT]]) -> ResultT:
@@ -84,9 +86,9 @@ class StoreConnection:
         self.commands = client
         self._hold = hold
         self.prove: Callable[[], Awaitable[object]] = partial(client.execute, "PING")
-        """Must succeed before Redis counts as up; otherwise it raises one of `FAILURES`.
+        """Health check that must succeed before Redis counts as up. On failure it raises one of `FAILURES`.
 
-        It should make the calls of normal operation, because an open connection alone proves little.
+        The check should use the same commands as normal operation, because an open connection alone shows little.
         """
         self._failures = failures
         self._on_change = on_change
@@ -132,7 +134,7 @@ class StoreConnection:
             raise Unavailable(f"Redis did not answer for {self._hold:g} s") from error
 
     async def attempt(self, call: Callable[[], Awaitable[ResultT]]) -> ResultT | None:
-        """Call once. Returns None if Redis is down. For optional data such as the cache."""
+        """Make an optional call, such as a cache access, without retrying. Return None if Redis is down or fails."""
         if not self.up:
             return None
         try:
@@ -143,13 +145,13 @@ class StoreConnection:
             return None
 
     async def watch(self) -> None:
-        """Test Redis while it is down, until the test succeeds. Runs until cancelled."""
+        """Probe Redis whenever it is down, and mark it as up once it recovers. Runs until cancelled."""
         while True:
             await self._down.wait()
             try:
                 await self._check()
             except FAILURES as error:
-                self._note_trouble(error)
+                self._record_error(error)
                 log.debug("store.still_away", error=self.trouble)
                 await asyncio.sleep(_PROBE_INTERVAL)
             else:
@@ -164,28 +166,28 @@ class StoreConnection:
         await self.refuse_eviction()
 
     async def refuse_eviction(self) -> None:
-        """Refuse a Redis that may evict keys, because an evicted outcome is lost.
+        """Check that Redis is configured not to evict keys, because an evicted outcome would be lost.
 
         Raises:
             RedisError: its eviction policy is not `noeviction`.
         """
-        policy = (await self._read_memory()).get("maxmemory_policy", _KEEPS)
-        if policy != _KEEPS:
+        policy = (await self._read_memory()).get("maxmemory_policy", _NO_EVICTION)
+        if policy != _NO_EVICTION:
             raise RedisError(
-                f"its maxmemory-policy is {policy}, so it may evict outcomes before they expire: set {_KEEPS}"
+                f"its maxmemory-policy is {policy}, so it may evict outcomes before they expire: set {_NO_EVICTION}"
             )
 
     def explain(self, error: BaseException) -> str:
         """Describe an error, with the remedy if it is known."""
         described = explain(error, encrypted=self.commands.encrypted)
-        cure = next((cure for refusal, cure in _CURES if _is(error, refusal)), "")
-        return f"{described} - {cure}" if cure else described
+        remedy = next((remedy for refusal, remedy in _REMEDIES if _is(error, refusal)), "")
+        return f"{described} - {remedy}" if remedy else described
 
     async def info(self, section: str) -> dict[str, str]:
-        """A section of Redis's `INFO`; empty if the login may not read it, or if the command is renamed.
+        """Return a section of Redis's `INFO`, or an empty dict if the command is forbidden or renamed.
 
-        For a cluster it is that of the fullest primary, with its memory multiplied by the number of primaries: keys are
-        spread evenly, and the cluster is full as soon as one primary is.
+        For a cluster, the section comes from the fullest primary, and its memory values are multiplied by the number of
+        primaries. Keys are spread evenly, so the cluster is full as soon as one primary is.
         """
         try:
             primaries = await self.commands.on_primaries("INFO", section)
@@ -198,26 +200,26 @@ class StoreConnection:
         return {name: str(value) for name, value in (worst | scaled).items()}
 
     async def _read_memory(self) -> dict[str, str]:
-        """Redis's memory usage and policy, as far as known. Updates the limits."""
+        """Return the memory section of `INFO`, and update `max_memory` and `used_memory` from it."""
         if info := await self.info("memory"):
             self.max_memory = int(info.get("maxmemory", 0))
             self.used_memory = int(info.get("used_memory", 0))
         return info
 
     async def memory_bytes(self) -> int:
-        """Memory used by Redis, bytes; 0 if unknown."""
+        """Return the number of bytes that Redis uses, or 0 if unknown."""
         info = await self.attempt(self._read_memory) or {}
-        policy = info.get("maxmemory_policy", _KEEPS)
-        if policy != _KEEPS and not self._warned:
+        policy = info.get("maxmemory_policy", _NO_EVICTION)
+        if policy != _NO_EVICTION and not self._warned:
             self._warned = True
             log.warning("store.evicts", policy=policy)
         return int(info.get("used_memory", 0))
 
     async def close(self) -> None:
-        """Close all connections. One that cannot be closed in time is abandoned."""
+        """Close all connections, abandoning any that do not close in time."""
         await self.commands.close()
 
-    def _note_trouble(self, error: BaseException) -> None:
+    def _record_error(self, error: BaseException) -> None:
         before, self.trouble = self.trouble, self.explain(error)
         if self.trouble != before:
             log.warning("store.down", error=self.trouble)
@@ -225,7 +227,7 @@ class StoreConnection:
     def _on_failure(self, error: BaseException) -> None:
         self._failures.inc()
         if self.up:
-            self._note_trouble(error)
+            self._record_error(error)
             self._down.set()
             self._on_change(False)
 

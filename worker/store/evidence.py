@@ -1,6 +1,6 @@
-"""What all workers know of jobs with a truth: which were counted, and the evidence against a canary.
+"""Canary evaluation state in Redis: which ground-truth jobs were already scored, and the test statistics.
 
-It is shared so that any number of workers, and their restarts, run one test with one rate of false alarms.
+The state is shared so that all workers, across restarts, run a single test with a single false-alarm rate.
 """
 
 from collections.abc import Callable, Sequence
@@ -9,7 +9,7 @@ from typing import Final, TypeVar
 from heimdall.store.client import RedisClient
 
 KEY_PREFIX: Final = "heimdall:truth:1:"
-"""Ends with the version of what is stored."""
+"""Prefix of the Redis keys for canary evaluation. The trailing number is the format version."""
 _EVIDENCE_TTL_S: Final = 7 * 24 * 3600
 _REPLACE: Final = """
 if (redis.call('GET', KEYS[1]) or '') ~= ARGV[1] then return 0 end
@@ -21,7 +21,7 @@ Verdict = TypeVar("Verdict")
 
 
 class EvidenceStore:
-    """The keys in Redis. Methods raise the client's errors.
+    """Reads and updates the shared canary evaluation state. Redis errors are raised to the caller.
 
     Args:
         counted_ttl_s: how long a counted job is remembered, seconds.
@@ -32,13 +32,17 @@ class EvidenceStore:
         self._counted_ttl_s = counted_ttl_s
 
     async def are_new(self, digests: Sequence[str]) -> list[bool]:
-        """Mark digests as counted. Returns for each whether this call was the first."""
+        """Mark job digests as scored, and return for each whether it was previously unseen."""
         keys = [f"{KEY_PREFIX}counted:{digest}" for digest in digests]
         marks = [("SET", key, "", "NX", "EX", self._counted_ttl_s) for key in keys]
         return list(map(bool, await self._commands.pipeline(marks)))
 
     async def update(self, name: str, change: Callable[[bytes], tuple[bytes, Verdict]]) -> Verdict:
-        """Change a value, which is empty at first, and return the change's verdict. Retries if another worker wrote."""
+        """Update a stored value with compare-and-set, retrying if another worker wrote it concurrently.
+
+        `change` takes the old value, initially empty, and returns the new value and a verdict. That verdict is
+        returned.
+        """
         key = f"{KEY_PREFIX}canary:{name}"
         while True:
             before = await self._commands.execute("GET", key) or b""

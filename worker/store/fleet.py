@@ -1,4 +1,4 @@
-"""Short-lived messages between the workers of one registered model: their figures, and notices of rollbacks."""
+"""Short-lived Redis keys through which the workers of one model exchange statistics and rollback notices."""
 
 from collections.abc import Sequence
 from secrets import token_hex
@@ -7,15 +7,18 @@ from typing import Final
 from heimdall.store.client import RedisClient
 
 KEY_PREFIX: Final = "heimdall:probe:fleet:1:"
-"""The worker's user of every release may write `heimdall:probe:*`. Ends with the version of what is stored."""
+"""Prefix of the keys that workers use to communicate. The trailing number is the format version.
+
+The keys are under `heimdall:probe:*` because the Redis ACL of every release lets workers write there.
+"""
 _REPORT_TTL_S: Final = 10
-"""Five reports may be late before a process no longer counts."""
+"""TTL of a process's statistics report. A process drops out of the totals after missing five reports."""
 NOTICE_TTL_S: Final = 5
-"""Long enough for a busy worker to see a notice. Afterwards the registry alone decides again."""
+"""TTL of a rollback notice, long enough for a busy worker to see it. Afterwards only the registry applies."""
 
 
 class FleetBoard:
-    """The keys in Redis, as one process uses them. Methods raise the client's errors."""
+    """Exchanges statistics and rollback notices with other workers. Redis errors are raised to the caller."""
 
     def __init__(self, commands: RedisClient, model_name: str) -> None:
         self._commands = commands
@@ -23,10 +26,10 @@ class FleetBoard:
         self._process = token_hex(8)
 
     async def exchange_reports(self, own: bytes) -> list[bytes]:
-        """Publish this process's report, and return those of all processes, including its own.
+        """Publish this process's report, and return the reports of all processes including this one.
 
-        Workers may not list keys, so they keep a roster. Of two that join at once, one may be left out until its next
-        call.
+        Workers have no permission to list keys, so they maintain a roster. If two processes join at the same time, one
+        may be missing from the roster until its next call.
         """
         roster = f"{self._prefix}processes"
         publish = ("SET", f"{self._prefix}report:{self._process}", own, "EX", _REPORT_TTL_S)
@@ -40,7 +43,7 @@ class FleetBoard:
         await self._commands.execute("SET", f"{self._prefix}rollback:{version}", notice, "EX", NOTICE_TTL_S)
 
     async def notices(self, versions: Sequence[str]) -> list[bytes]:
-        """The notices about any of these versions."""
+        """Return the current rollback notices for the given versions."""
         return list((await self._read("rollback", versions)).values())
 
     async def _read(self, kind: str, names: Sequence[str]) -> dict[str, bytes]:

@@ -8,7 +8,7 @@ import structlog
 log = structlog.get_logger(__name__)
 
 REMEMBERED_S: Final = 60.0
-"""A shortened lifetime is reported for so long after its last use, so that no scrape misses it."""
+"""Time for which a shortened TTL stays in the metrics after its last use, so that no scrape misses it."""
 
 
 class _Shortened(NamedTuple):
@@ -18,19 +18,19 @@ class _Shortened(NamedTuple):
 
 
 class LifetimeReport:
-    """The publishers whose outcomes were recently stored for less than `full_life_s` seconds."""
+    """Tracks the publishers whose outcomes were recently stored with a TTL below `full_life_s` seconds."""
 
     def __init__(self, full_life_s: int) -> None:
         self._full_life_s = full_life_s
         self._publishers: dict[str | None, _Shortened] = {}
 
     def shortest_s(self) -> int:
-        """The lifetime in force for the publisher that is worst off."""
+        """Return the shortest TTL that currently applies to any publisher."""
         entries = list(self._publishers.values())  # A copy, because metrics may be collected in another thread.
         return min((entry.life_s for entry in entries), default=self._full_life_s)
 
     def shortened(self, publisher: str | None, life_s: int, usage: float) -> None:
-        """Record a shortened lifetime. It is logged the first time, and whenever it has halved since."""
+        """Record that a publisher's TTL was shortened. Log it the first time, and again whenever the TTL halves."""
         known = self._publishers.get(publisher)
         if known is not None and life_s > known.logged_life_s / 2:
             self._publishers[publisher] = known._replace(life_s=life_s, at=time.monotonic())
@@ -46,7 +46,7 @@ class LifetimeReport:
         )
 
     def forget_old(self) -> None:
-        """Stop reporting the publishers that have had no shortened lifetime for a while."""
+        """Forget the publishers whose TTL has not been shortened in the last `REMEMBERED_S` seconds."""
         for publisher, entry in list(self._publishers.items()):
             if time.monotonic() - entry.at > REMEMBERED_S:
                 del self._publishers[publisher]

@@ -1,6 +1,6 @@
-"""Outcomes of jobs in Redis, at `heimdall:result:{job_id}`, and the counts of suspect jobs.
+"""Store job outcomes in Redis at `heimdall:result:{job_id}`, and count attempts at suspected poison messages.
 
-If two workers compute the same job, one `SET NX GET EX` decides whose outcome is stored, and both send that one.
+If two workers compute the same job, an atomic `SET NX GET EX` stores the first outcome, and both workers send it.
 """
 
 from collections.abc import Sequence
@@ -15,13 +15,13 @@ from worker.store.connection import StoreConnection
 
 SUSPECT_KEY_PREFIX = "heimdall:suspect:"
 NO_OUTCOME = b""
-"""Replaces a value under a job's key that is not an outcome."""
+"""Placeholder returned when a job's key holds a value of the wrong Redis type."""
 _WRONG_TYPE = "WRONGTYPE"
 _PROOF_TTL_S: Final = 10
 
 
 class OutcomeStore:
-    """Stored outcomes.
+    """Reads and writes job outcomes in Redis.
 
     Unless noted otherwise, methods retry while Redis is down, and raise `Unavailable` if this takes too long.
 
@@ -36,12 +36,12 @@ class OutcomeStore:
         connection.prove = self._prove
 
     async def lookup(self, job_ids: Sequence[str]) -> dict[str, bytes]:
-        """Read the stored outcomes of jobs. Jobs without one are left out."""
+        """Return the stored outcomes by job ID, omitting jobs that have none."""
         if not job_ids:
             return {}
         keys = [RESULT_KEY_PREFIX + job_id for job_id in job_ids]
-        found = await self._connection.call_with_retry(partial(self._connection.commands.get_all, keys))
-        return {job_id: stored for job_id, stored in zip(job_ids, found, strict=True) if stored is not None}
+        values = await self._connection.call_with_retry(partial(self._connection.commands.get_all, keys))
+        return {job_id: stored for job_id, stored in zip(job_ids, values, strict=True) if stored is not None}
 
     async def save(self, outcomes: Sequence[tuple[str, bytes]], lives_s: Sequence[int] = ()) -> list[bytes]:
         """Store outcomes. An outcome that is already stored is kept.
@@ -62,10 +62,10 @@ class OutcomeStore:
         return [new if stored is None else stored for (_, new), stored in zip(outcomes, before, strict=True)]
 
     async def _set_new(self, entries: Sequence[tuple[str, bytes, int]]) -> list[Any]:
-        return [_judged(answer) for answer in await self._connection.commands.set_new(entries)]
+        return [_checked_reply(answer) for answer in await self._connection.commands.set_new(entries)]
 
     async def _prove(self) -> None:
-        """Run the commands of normal operation with test keys; see `StoreConnection.prove`."""
+        """Check Redis's health by running the commands of normal operation on test keys."""
         keys = await self._connection.commands.key_on_each_primary(RESULT_KEY_PREFIX + self._proof)
         await self._set_new([(key, b"", _PROOF_TTL_S) for key in keys])
         await self._connection.commands.get_all(keys)
@@ -74,13 +74,13 @@ class OutcomeStore:
         await self._connection.commands.execute("DEL", suspect)
 
     async def _count(self, key: str, starts: int) -> int:
-        """Add starts to a count, and renew its lifetime. Returns the new count."""
+        """Add `starts` to an attempt counter, renew its TTL, and return the new count."""
         commands = [("INCRBY", key, starts), ("EXPIRE", key, self._ttl_s)]
         count, _ = await self._connection.commands.pipeline(commands, atomic=True)
         return int(count)
 
     async def count_suspect(self, job_id: str) -> int:
-        """Count the start of work on a suspect job.
+        """Record that an attempt at a suspected poison message is starting.
 
         Returns:
             Number of starts, including this one.
@@ -88,19 +88,22 @@ class OutcomeStore:
         return await self._connection.call_with_retry(partial(self._count, SUSPECT_KEY_PREFIX + job_id, 1))
 
     async def clear_suspects(self, job_ids: Sequence[str]) -> None:
-        """Delete the counts of settled jobs. If Redis is down, they expire. Never raises `Unavailable`."""
+        """Delete the attempt counters of finished jobs. If Redis is down, the counters are left to expire."""
         if job_ids:
             deletions = [("DEL", SUSPECT_KEY_PREFIX + job_id) for job_id in job_ids]
             await self._connection.attempt(partial(self._connection.commands.pipeline, deletions))
 
     async def forgive_suspects(self, job_ids: Sequence[str]) -> None:
-        """Decrement the counts of jobs that ended without a crash or an outcome. Never raises `Unavailable`."""
+        """Decrement the attempt counters of jobs that were interrupted without a crash. Redis errors are ignored."""
         for job_id in job_ids:
             await self._connection.attempt(partial(self._count, SUSPECT_KEY_PREFIX + job_id, -1))
 
 
-def _judged(answer: Any) -> Any:
-    """Check one reply. A wrong type only concerns that key; any other error is raised."""
+def _checked_reply(answer: Any) -> Any:
+    """Return one reply from a Redis pipeline, raising it if it is an error.
+
+    A WRONGTYPE error affects only its own key, and becomes `NO_OUTCOME` instead.
+    """
     if isinstance(answer, ResponseError) and str(answer).startswith(_WRONG_TYPE):
         return NO_OUTCOME
     if isinstance(answer, Exception):

@@ -1,23 +1,25 @@
-"""Keep publishers from filling Redis, by shortening the lifetime of their outcomes.
+"""Per-publisher quotas that stop publishers from filling Redis, by shortening the TTL of their outcomes.
 
-Each publisher has a quota, and may borrow memory beyond it while Redis has room. An outcome gets the better of what
-these two columns give it:
+A publisher may exceed its quota while Redis has room. A row of this table applies only when both the publisher's usage
+and Redis's memory use have reached it:
 
-| publisher's level | Redis in use | outcomes |
+| publisher's usage | Redis memory in use | effect on outcomes |
 |---|---|---|
-| up to 1 quota | up to 50 % | live their full time |
-| 1 to 1.5 | 50 to 60 % | live shorter, down to seconds |
-| 1.5 to 2 | 60 to 70 % | live for seconds |
-| above 2 | above 70 % | large results are refused; from 85 %, all results |
+| up to 1 quota | up to 50 % | full TTL |
+| 1 to 1.5 | 50 to 60 % | TTL falls to a few seconds |
+| 1.5 to 2 | 60 to 70 % | TTL of a few seconds |
+| above 2 | above 70 % | large results are rejected, and all results from 85 % |
 
-What lies between 60 and 70 % expires within seconds, so a refused job can soon be retried. Several publishers could
-still fill Redis within their quotas. So quotas shrink above 70 %, which affects the largest publishers first.
+Outcomes stored between 60 and 70 % expire within seconds, so a rejected job can soon be retried. Several publishers
+together could still fill Redis within their quotas. Quotas therefore shrink above 70 %, which affects the largest
+publishers first.
 
-The level is a counter in Redis that all workers share. Stored outcomes add their size, and it decays exponentially,
-with the full lifetime as time constant. At a steady rate, it thus equals the memory that the outcomes occupy.
+A publisher's usage (its "level") is a counter in Redis that all workers share. Each stored outcome adds its size, and
+the counter decays exponentially with the full TTL as its time constant. At a steady rate, it equals the memory that the
+outcomes occupy.
 
-Redis looks for expired keys at random, and among many others may keep one for minutes. An outcome that lives for
-seconds is therefore read once more after it has expired, which frees its memory at once, and taken off the level.
+Redis frees expired keys lazily, which can take minutes, but reading an expired key frees it at once. Outcomes with the
+minimum TTL are therefore read once after they expire, and subtracted from the publisher's usage.
 """
 
 import asyncio
@@ -40,32 +42,38 @@ log = structlog.get_logger(__name__)
 
 KEY_PREFIX: Final = "heimdall:publisher:"
 SHORTEST_LIFE_S: Final = 10
-"""Long enough that a job redelivered after a lost connection finds its outcome."""
+"""Minimum TTL of an outcome, long enough for a job redelivered after a lost connection to find it."""
 SMALL_BYTES: Final = 16_384
-"""Results up to this size are refused last. It is enough for the result of one sample."""
+"""Size up to which a result counts as small and is rejected last. A one-sample result fits."""
 OVERHEAD_BYTES: Final = 300
 """Memory that Redis needs for a key and its entry, without the value."""
 FULL_LIFE_USAGE: Final = 0.5
-"""Fraction of `maxmemory` in use up to which every outcome lives its full time."""
+"""Fraction of `maxmemory` up to which every outcome gets the full TTL."""
 _BORROWING: Final = (FULL_LIFE_USAGE, 0.6)
-"""Fractions in use between which the lifetime in borrowed memory falls. The rest is kept for other publishers."""
+"""Range of Redis memory use over which the TTL of over-quota outcomes falls to the minimum.
+
+Memory above this range is reserved for publishers within their quota.
+"""
 _REFUSES_LARGE: Final = 0.7
 _REFUSES_SMALL: Final = 0.85
-"""Fractions in use above which results are refused. Errors are always stored, and need the remainder."""
+"""Fractions of `maxmemory` above which large and small over-quota results are rejected.
+
+The remaining memory is needed for errors, which are always stored.
+"""
 _SHORTENING: Final = (1.0, 1.5)
-"""Levels between which the lifetime falls, in quotas."""
+"""Range of a publisher's usage, in multiples of its quota, over which the TTL falls to the minimum."""
 _FULL: Final = 2.0
-"""Level above which results may be refused, in quotas."""
+"""Usage, in multiples of the quota, above which a publisher's results may be rejected."""
 _SHRINKING: Final = (_REFUSES_LARGE, 0.8)
-"""Fractions in use between which quotas shrink."""
+"""Range of Redis memory use over which all quotas shrink."""
 _SMALLEST: Final = 0.05
-"""What remains of a quota, so that small publishers are never affected."""
+"""Smallest fraction to which a quota can shrink, so that small publishers are never affected."""
 _CHECK_AFTER: Final = 0.01
-"""Fraction of `maxmemory` that a worker stores before it reads the memory in use again."""
+"""Fraction of `maxmemory` that a worker may write before it queries Redis's memory use again."""
 _MARGIN_S: Final = 1.0
-"""An outcome is read again so long after it has expired."""
+"""Delay after an outcome's expiry before its key is read, which makes Redis free the memory."""
 _CLOSE_S: Final = 1.0
-"""Time limit of the last count, so that a silent Redis does not delay the exit."""
+"""Timeout for the final usage update at shutdown, so that an unresponsive Redis does not delay the exit."""
 _MAX_PUBLISHERS: Final = 10_000
 # ARGV: bytes, lifetime, now. If a worker's clock is up to a minute behind, nothing decays. A later time is from a clock
 # that was ahead: without the correction, nothing would decay until then.
@@ -90,14 +98,14 @@ class Stored(NamedTuple):
 
 
 class _Level(NamedTuple):
-    """A publisher's level in bytes, at a time of the monotonic clock."""
+    """A publisher's usage in bytes, and the monotonic time at which it was recorded."""
 
     filled: float
     at: float
 
 
 class Shares:
-    """The quotas of all publishers. Without a known `maxmemory`, nothing is counted or limited.
+    """Enforces per-publisher storage quotas in Redis. It does nothing unless `maxmemory` is set and readable.
 
     Args:
         share: a publisher's quota, as a fraction of `maxmemory`.
@@ -111,15 +119,15 @@ class Shares:
         self.lifetimes = LifetimeReport(life_s)
         self._levels: dict[str, _Level] = {}
         self._brief: deque[tuple[float, Stored]] = deque()
-        """Outcomes that live for seconds, each with the time at which it has expired."""
+        """Outcomes stored with the minimum TTL, each with the time by which it will have expired."""
         self._admitted_bytes = 0
-        """Size of the results that were admitted, but are not stored yet."""
+        """Total size of the results that passed the quota check but are not stored yet."""
         self._unchecked_bytes = 0
-        """Size of the outcomes that were stored since the memory in use was read."""
+        """Total size of the outcomes stored since Redis's memory use was last queried."""
         self._warned = False
 
     def life_s(self, publisher: str | None) -> int:
-        """Lifetime of this publisher's next outcome, seconds."""
+        """Return the TTL in seconds for this publisher's next outcome."""
         usage = self._usage()
         if usage <= FULL_LIFE_USAGE:
             return self._life_s
@@ -131,7 +139,10 @@ class Shares:
         return round(max(by_quota, borrowed))
 
     def admits(self, publisher: str | None, size: int) -> bool:
-        """Whether a result of this size may be stored. It then counts here until `fill` returns the fleet's count."""
+        """Return whether the publisher may store a result of this size.
+
+        An accepted result is added to the local usage estimate, until `fill` refreshes that estimate from Redis.
+        """
         if not self._connection.max_memory:
             return True
         name, now, usage = publisher or "", time.monotonic(), self._usage()
@@ -144,7 +155,7 @@ class Shares:
         return True
 
     async def fill(self, stored: Sequence[Stored]) -> None:
-        """Count stored outcomes. A failure is logged once, and only makes the counts too low."""
+        """Add stored outcomes to their publishers' usage. A Redis failure is logged once and otherwise ignored."""
         if not self._connection.max_memory or not self._connection.up:
             return
         if len(self._levels) > _MAX_PUBLISHERS:
@@ -163,14 +174,14 @@ class Shares:
             await self._check_memory()
 
     async def maintain(self) -> int:
-        """Free expired outcomes, and return the bytes that Redis then uses; 0 if unknown. Call it every few seconds."""
+        """Free expired outcomes, and return Redis's memory use in bytes (0 if unknown). Call this every few seconds."""
         self.lifetimes.forget_old()
         if self._connection.up:
             self._admitted_bytes = 0  # Some results are never stored, as when another worker was first.
         return await self._check_memory()
 
     async def close(self) -> None:
-        """Leave outcomes that live for seconds to Redis. Otherwise they would stay in the levels."""
+        """Subtract pending short-lived outcomes from their publishers' usage, since no other worker will."""
         if self._connection.up:
             with suppress(TimeoutError):
                 async with asyncio.timeout(_CLOSE_S):
@@ -184,7 +195,7 @@ class Shares:
         return used_bytes
 
     async def _free_expired(self) -> None:
-        """Free the memory of outcomes that lived for seconds, and take them off the levels."""
+        """Make Redis free expired short-lived outcomes, and subtract them from their publishers' usage."""
         now, due = time.monotonic(), []
         while self._connection.up and self._brief and self._brief[0][0] <= now:
             due.append(self._brief.popleft()[1])
@@ -195,7 +206,7 @@ class Shares:
         await self._count(due, -1)
 
     def _usage(self) -> float:
-        """Fraction of `maxmemory` in use, with what this worker has added since it last asked; 0 without a limit."""
+        """Estimate the fraction of `maxmemory` in use, including recent local writes. Return 0 without a limit."""
         limit = self._connection.max_memory
         return (self._connection.used_memory + self._unchecked_bytes + self._admitted_bytes) / limit if limit else 0.0
 
@@ -203,12 +214,12 @@ class Shares:
         return self._share * self._connection.max_memory * max(_SMALLEST, _remaining(usage, *_SHRINKING))
 
     def _filled(self, name: str, now: float) -> float:
-        """A publisher's level in bytes."""
+        """Return a publisher's usage in bytes, decayed to the time `now`."""
         known = self._levels.get(name)
         return 0.0 if known is None else known.filled * math.exp((known.at - now) / self._life_s)
 
     async def _count(self, outcomes: Iterable[Stored], sign: int) -> None:
-        """Add outcomes to the levels in Redis, or take them off if the sign is -1."""
+        """Add the outcomes' sizes to the usage counters in Redis, or subtract them if `sign` is -1."""
         changes: defaultdict[str, int] = defaultdict(int)
         for outcome in outcomes:
             changes[outcome.publisher or ""] += sign * (outcome.size + OVERHEAD_BYTES)
@@ -225,5 +236,5 @@ class Shares:
 
 
 def _remaining(value: float, start: float, end: float) -> float:
-    """1 up to `start`, falling linearly to 0 at `end`."""
+    """Return a linear ramp that is 1 for values up to `start` and 0 from `end` on."""
     return min(1.0, max(0.0, (end - value) / (end - start)))

@@ -16,7 +16,7 @@ import structlog
 log = structlog.get_logger(__name__)
 
 _READER_MS: Final = 100
-"""How long a reader of the log may pause before lines are dropped."""
+"""Time to wait for a blocked standard error before log lines are dropped."""
 # Libraries of which only errors are logged.
 _QUIET = ("aio_pika", "aiormq", "mlflow", "alembic", "urllib3", "aiohttp.access", "git")
 
@@ -66,14 +66,14 @@ def configure(level: str, log_format: str, instance: str) -> None:
 
 
 def count_dropped_lines(count: Callable[[], None]) -> None:
-    """Have `count` called for each line that is dropped because nobody reads standard error."""
+    """Register a callback for each log line that is dropped because standard error is blocked."""
     for handler in logging.getLogger().handlers:
         if isinstance(handler, _DroppingHandler):
             handler.count = count
 
 
 def _may_block() -> bool:
-    """Whether standard error is a pipe, socket or terminal."""
+    """Return whether writes to standard error can block, as with a pipe, socket or terminal."""
     try:
         return not stat.S_ISREG(os.fstat(sys.stderr.fileno()).st_mode)
     except (AttributeError, OSError, ValueError):
@@ -98,7 +98,7 @@ class _DroppingHandler(logging.Handler):
         self._dropped = 0
 
     def emit(self, record: logging.LogRecord) -> None:
-        """Write a line, or drop it. After dropped lines, say how many."""
+        """Write a log line, or drop it if the output is blocked. On recovery, log how many lines were dropped."""
         if self._rest and not self._write(wait_ms=0):
             self._dropped += 1
             self.count()
@@ -113,7 +113,7 @@ class _DroppingHandler(logging.Handler):
         self._write(wait_ms=_READER_MS)
 
     def _write(self, wait_ms: int) -> bool:
-        """Write as much of the rest as the reader takes. Returns whether that is all."""
+        """Write as much buffered output as the reader accepts, and return whether the buffer is now empty."""
         with suppress(OSError):  # The reader has gone.
             while self._rest and self._poll.poll(wait_ms):
                 self._rest = self._rest[os.write(self._descriptor, self._rest[: select.PIPE_BUF]) :]

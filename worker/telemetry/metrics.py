@@ -1,7 +1,8 @@
-"""The catalogue of the worker's metrics, one line each, in base units.
+"""The worker's Prometheus metrics.
 
-Labels have few possible values: never use a job, session or receiver. Series of a model version are removed when it
-retires. The second half repeats some figures under the names that existing dashboards of the Heimdall system use.
+Labels must have low cardinality, so never label by job, session or receiver. A model version's series are removed when
+it is retired. The `heimdall_*` metrics use base units. The attributes that start with `up_` (for "upstream") repeat
+some values under the names that existing dashboards of the Heimdall system use.
 """
 
 import collections
@@ -25,7 +26,7 @@ _FINE_STEPS: Final = (1, 1.1, 1.25, 1.4, 1.6, 1.8, 2, 2.25, 2.5, 2.75, 3, 3.3, 3
 
 
 def _decades(lowest: int, highest: int, steps: Sequence[float] = _STEPS) -> tuple[float, ...]:
-    """Bounds of buckets between two powers of ten."""
+    """Return histogram bucket bounds from 10**lowest to 10**highest."""
     return (*(float(f"{step}e{power}") for power in range(lowest, highest) for step in steps), 10.0**highest)
 
 
@@ -33,7 +34,7 @@ SECONDS: Final = _decades(-4, 2)
 QUEUE_SECONDS: Final = (0.0005, 0.001, 0.002, 0.005, 0.01, 0.02, 0.05, *_decades(-1, 4))
 MILLISECONDS: Final = (0.5, 1.0, 2.0, 5.0, 10.0, 20.0, 50.0, 100.0, 200.0, 500.0, 1000.0, 2000.0, 5000.0, 30_000.0)
 SIZES: Final = (*range(1, 33), 40, 48, 64, 80, 96, 128, 160, 192, 256, 384, 512, 768, 1024)
-"""One bucket for each size up to the default batch, so that a quantile is exact when it is rounded up."""
+"""Histogram buckets for batch sizes. Each size up to 32 has its own bucket, so rounded-up quantiles are exact."""
 SQUARE_METRES: Final = _decades(-2, 11)
 METRES: Final = _decades(-1, 6, _FINE_STEPS)
 SIGMAS: Final = (0.1, 0.3, 1.0, 2.0, 3.0, 5.0, 10.0)
@@ -42,9 +43,10 @@ STAGES: Final = ("queue", "decode", "features", "inference", "geometry", "store"
 
 
 class Histogram(prometheus_client.Histogram):
-    """A Prometheus histogram with a faster method for batches: `observe` takes two locks per observation.
+    """A Prometheus histogram that can record many values at once, avoiding the two locks of each `observe` call.
 
-    prometheus-client has no public way to add several, so pyproject.toml bounds its version, and a test compares both.
+    This relies on private attributes of prometheus-client, so pyproject.toml bounds its version, and a test compares
+    the result with `observe`.
     """
 
     def observe_all(self, amounts: Sequence[float]) -> None:
@@ -60,7 +62,7 @@ class Histogram(prometheus_client.Histogram):
 
 @dataclass(frozen=True, slots=True)
 class _Described:
-    """Definition of a metric, before there is a registry for it."""
+    """Declaration of a metric, from which each `Metrics` instance creates the real metric."""
 
     kind: type[MetricWrapperBase]
     name: str
@@ -92,87 +94,118 @@ class Metrics:
 
     deliveries = counter("heimdall_deliveries", "Jobs delivered by the broker.")
     redeliveries = counter("heimdall_redeliveries", "Deliveries of jobs that had been delivered before.")
-    jobs = counter("heimdall_jobs", "Jobs with a terminal outcome.", "outcome")
+    jobs = counter("heimdall_jobs", "Finished jobs, by outcome (result or error).", "outcome")
     samples = counter("heimdall_samples", "Samples located, by model version.", "version")
-    flags = counter("heimdall_flags", "Flags of located samples.", "flag")
-    errors = counter("heimdall_errors", "Jobs that ended with an error, by code, or by reason if there is one.", "code")
-    repeats = counter("heimdall_repeats", "Jobs answered with a stored outcome.")
+    flags = counter("heimdall_flags", "Quality flags set on located samples.", "flag")
+    errors = counter("heimdall_errors", "Failed jobs, by error reason if there is one, or else by error code.", "code")
+    repeats = counter("heimdall_repeats", "Duplicate jobs answered with their stored outcome.")
     dead_letters = counter("heimdall_dead_letters", "Jobs copied to the dead-letter queue.", "code")
     undeliverable = counter(
-        "heimdall_undeliverable_replies", "Replies that no queue accepted; not known for direct reply-to."
+        "heimdall_undeliverable_replies", "Replies that no queue accepted. Lost direct replies may go undetected."
     )
-    released = counter("heimdall_released", "Jobs returned to the queue unfinished.")
+    released = counter("heimdall_released", "Unfinished jobs that were requeued.")
     batch_size = histogram("heimdall_batch_size", "Jobs per micro-batch.", SIZES)
     run_size = histogram("heimdall_run_size", "Samples per ONNX run.", SIZES)
     runs = counter("heimdall_onnx_runs", "ONNX runs, by model version.", "version")
-    splits = counter("heimdall_batch_splits", "Failed runs that were split to find the item at fault.")
+    splits = counter("heimdall_batch_splits", "Failed ONNX runs that were split to isolate a faulty sample.")
     stage = histogram(
         "heimdall_stage_seconds",
-        "Time per stage of a job; for store and reply, of the jobs settled together; total: as heimdall_job_seconds.",
+        "Time that a job spends in each stage. `store` and `reply` are measured once per group of jobs "
+        "that finish together. `total` equals heimdall_job_seconds.",
         SECONDS,
         "stage",
     )
     job = histogram(
         "heimdall_job_seconds",
-        "Time from delivery until a located job is settled (stored, answered, acknowledged), by version.",
+        "Time from delivery to acknowledgement of a successful job, by model version.",
         SECONDS,
         "version",
     )
     queue_age = histogram(
         "heimdall_queue_age_seconds", "Time from publishing to delivery, for jobs with a timestamp.", QUEUE_SECONDS
     )
-    in_flight = gauge("heimdall_in_flight", "Jobs in progress: delivered and not yet settled.")
-    consuming = gauge("heimdall_consuming", "1 while the worker takes jobs.")
-    cache = counter("heimdall_cache_lookups", "Cache lookups by level (front, row) and result.", "level", "result")
+    in_flight = gauge("heimdall_in_flight", "Jobs that are delivered but not yet acknowledged.")
+    consuming = gauge("heimdall_consuming", "1 while the worker consumes jobs.")
+    cache = counter(
+        "heimdall_cache_lookups",
+        "Cache lookups by result and level (`front`: by raw input, `row`: by features).",
+        "level",
+        "result",
+    )
     loop_lag = histogram("heimdall_event_loop_lag_seconds", "Delay with which the event loop wakes up.", SECONDS)
-    log_dropped = counter("heimdall_log_lines_dropped", "Log lines dropped because nobody read standard error.")
+    log_dropped = counter("heimdall_log_lines_dropped", "Log lines dropped because standard error was blocked.")
     connects = counter("heimdall_broker_connects", "Sessions opened with the broker.")
     store_failures = counter("heimdall_store_failures", "Calls to Redis that failed.")
-    store_up = gauge("heimdall_store_up", "1 while Redis takes writes.")
+    store_up = gauge("heimdall_store_up", "1 while Redis accepts writes.")
     result_lifetime = gauge(
-        "heimdall_result_lifetime_seconds", "How long new outcomes are kept, for the publisher that is worst off."
+        "heimdall_result_lifetime_seconds", "Shortest TTL currently given to any publisher's new outcomes."
     )
-    result_ttl = gauge("heimdall_result_ttl_seconds", "How long outcomes should be kept: HEIMDALL_RESULT_TTL_S.")
+    result_ttl = gauge("heimdall_result_ttl_seconds", "Configured TTL of outcomes (HEIMDALL_RESULT_TTL_S).")
     commands = counter("heimdall_commands", "Control commands by result.", "result")
     swaps = counter("heimdall_model_swaps", "Model loads by result.", "result")
-    registry_differs = gauge("heimdall_registry_differs", "1 while this worker does not serve what the registry names.")
-    rollbacks = counter("heimdall_model_rollbacks", "Versions that failed on jobs, by role.", "alias")
-    failures = counter("heimdall_model_failures", "Samples that a version failed on.", "version")
-    reruns = counter("heimdall_canary_reruns", "Jobs that the canary refused or failed on, and production took over.")
-    shadow_runs = counter("heimdall_shadow_samples", "Samples offered to the shadow, by result.", "result")
+    registry_differs = gauge("heimdall_registry_differs", "1 while the serving versions differ from the registry.")
+    rollbacks = counter("heimdall_model_rollbacks", "Model versions rolled back automatically, by role.", "alias")
+    failures = counter("heimdall_model_failures", "Samples on which the model failed, by version.", "version")
+    reruns = counter("heimdall_canary_reruns", "Jobs retried on production after the canary rejected or failed them.")
+    shadow_runs = counter("heimdall_shadow_samples", "Samples passed to the shadow version, by result.", "result")
     shadow_distance = histogram(
         "heimdall_shadow_distance_meters", "Distance between the shadow's fix and production's.", METRES
     )
-    shadow_mahalanobis = histogram("heimdall_shadow_mahalanobis", "The same distance in sigmas of production.", SIGMAS)
+    shadow_mahalanobis = histogram(
+        "heimdall_shadow_mahalanobis",
+        "Mahalanobis distance between the shadow's fix and production's, using production's covariance.",
+        SIGMAS,
+    )
     ellipse_area = histogram(
         "heimdall_ellipse_area_square_meters",
         "Area of each fix's 1-sigma ellipse, by version.",
         SQUARE_METRES,
         "version",
     )
-    shadow_area = histogram("heimdall_shadow_area_ratio", "Area of the shadow's ellipse over production's.", RATIOS)
-    truth_jobs = counter("heimdall_truth_jobs", "Jobs that state a truth, of trusted publishers.", "result")
-    truth_error = histogram("heimdall_truth_error_meters", "Distance of a fix from its truth.", METRES, "version")
-    truth_covered = counter("heimdall_truth_covered", "Such fixes whose 95 % ellipse holds the truth.", "version")
-    truth_no_fix = counter("heimdall_truth_no_fix", "Samples with a truth that a version did not locate.", "version")
-    truth_ignored = counter("heimdall_truth_ignored", "Jobs whose truth is ignored because of its publisher.", "cause")
-    beacon_fix = gauge(
-        "heimdall_beacon_last_fix_timestamp_seconds", "Unix time of the last fix with a truth.", "publisher"
+    shadow_area = histogram("heimdall_shadow_area_ratio", "Ratio of the shadow's ellipse area to production's.", RATIOS)
+    truth_jobs = counter("heimdall_truth_jobs", "Jobs with ground truth from trusted publishers, by result.", "result")
+    truth_error = histogram(
+        "heimdall_truth_error_meters", "Position error against the ground truth.", METRES, "version"
     )
-    kept = counter("heimdall_kept_jobs", "Jobs chosen for HEIMDALL_KEEP_TO; all but `kept` are dropped.", "result")
-    model = gauge("heimdall_model_info", "1 for each version that serves.", "name", "version", "alias")
-    providers = gauge("heimdall_provider_info", "1 for each ONNX Runtime provider that runs production.", "provider")
-    missing = gauge("heimdall_providers_missing", "Configured providers that production does not run on.")
+    truth_covered = counter("heimdall_truth_covered", "Fixes whose 95 % ellipse contains the ground truth.", "version")
+    truth_no_fix = counter("heimdall_truth_no_fix", "Samples with ground truth that got no fix.", "version")
+    truth_ignored = counter(
+        "heimdall_truth_ignored",
+        "Jobs whose ground truth was ignored because the publisher is unknown or untrusted.",
+        "cause",
+    )
+    beacon_fix = gauge(
+        "heimdall_beacon_last_fix_timestamp_seconds",
+        "Unix time of each publisher's last fix with ground truth.",
+        "publisher",
+    )
+    kept = counter(
+        "heimdall_kept_jobs",
+        "Jobs selected for saving to HEIMDALL_KEEP_TO, by result. Only `kept` means that the job was saved.",
+        "result",
+    )
+    model = gauge("heimdall_model_info", "1 for each serving model version.", "name", "version", "alias")
+    providers = gauge(
+        "heimdall_provider_info", "1 for each execution provider that the production model uses.", "provider"
+    )
+    missing = gauge(
+        "heimdall_providers_missing",
+        "Number of configured execution providers that the production model could not use.",
+    )
     # Not `instance`: Prometheus adds a label of that name with the address it scraped.
-    worker = gauge("heimdall_worker_info", "1, with the name of the worker.", "worker")
+    worker = gauge("heimdall_worker_info", "Always 1. The label gives the worker's name.", "worker")
 
     # `up_` stands for upstream: the names that existing dashboards of the Heimdall system use.
-    up_inference = histogram("inference_latency_ms", "Time from delivery until a located job is settled.", MILLISECONDS)
-    up_preprocessing = histogram("preprocessing_latency_ms", "Decoding and feature computation of a run.", MILLISECONDS)
+    up_inference = histogram(
+        "inference_latency_ms", "Time from delivery to acknowledgement of a successful job.", MILLISECONDS
+    )
+    up_preprocessing = histogram(
+        "preprocessing_latency_ms", "Time to decode a group of jobs and compute its features.", MILLISECONDS
+    )
     up_onnx = histogram("onnx_latency_ms", "Time of an ONNX run.", MILLISECONDS)
     up_cache_hits = counter("cache_hits", "Samples answered from the cache.")
     up_cache_misses = counter("cache_misses", "Samples that had to be computed.")
-    up_cache_hit_rate = gauge("cache_hit_rate", "Share of cache hits since start.")
+    up_cache_hit_rate = gauge("cache_hit_rate", "Cache hit ratio since start-up.")
     up_redis_memory = gauge("redis_memory_bytes", "Memory that Redis uses.")
     up_requests = counter("inference_requests", "Jobs delivered.")
     up_errors = counter("inference_errors", "Jobs that ended with an error.", "error_type")
@@ -180,7 +213,7 @@ class Metrics:
     up_reloads = counter("model_reloads", "Reloads that succeeded.")
     up_loaded = gauge("model_loaded", "1 while a model serves.")
     up_inferences = counter("model_inference_count", "Samples located.")
-    up_accuracy = gauge("model_accuracy_meters", "Accuracy according to the model's card; 0 if it states none.")
+    up_accuracy = gauge("model_accuracy_meters", "Accuracy specified in the model card, or 0 if it has none.")
 
     def __init__(self) -> None:
         self.registry = CollectorRegistry()
@@ -191,7 +224,7 @@ class Metrics:
         self._begin()
 
     def _begin(self) -> None:
-        """Create series that must exist from the start, and look up those that are used for every job."""
+        """Create the series that must exist from the start, and cache the series that every job updates."""
         for code in ErrorCode:  # So that the rate of an error is defined from its first occurrence.
             self.errors.labels(str(code))
             self.dead_letters.labels(str(code))
@@ -215,7 +248,7 @@ class Metrics:
         self._hits = self._misses = 0
 
     def serving(self, parts: Iterable[tuple[str, str, str]], accuracy_m: object) -> None:
-        """Show the serving versions by name, version and alias, and the accuracy stated in production's model card."""
+        """Export the name, version and alias of each serving model, and the accuracy in production's model card."""
         self.model.clear()
         for name, version, alias in parts:
             self.model.labels(name, version, alias).set(1)
@@ -224,7 +257,7 @@ class Metrics:
         self.up_accuracy.set(accuracy_m if isinstance(accuracy_m, int | float) else 0.0)
 
     def running_on(self, providers: Iterable[str], missing: int) -> None:
-        """Show the providers that run production, and the number of configured ones that do not."""
+        """Export the production model's execution providers, and the number of configured providers it lacks."""
         self.providers.clear()
         for provider in providers:
             self.providers.labels(provider).set(1)
@@ -273,7 +306,7 @@ class Metrics:
         self.ellipse_area.labels(version).observe_all(areas_m2)
 
     def scored(self, version: str, errors_m: Sequence[float], covered: int, no_fixes: int) -> None:
-        """Observe samples with a truth: the errors, how many 95 % ellipses contain it, and how many gave no fix."""
+        """Record position errors, 95 % ellipse coverage and missed fixes for samples with ground truth."""
         self.truth_no_fix.labels(version).inc(no_fixes)
         self.truth_error.labels(version).observe_all(errors_m)
         self.truth_covered.labels(version).inc(covered)
@@ -299,5 +332,5 @@ class Metrics:
         return self.samples, self.runs, self.job, self.failures, self.ellipse_area, *of_truth
 
     def render(self) -> bytes:
-        """Metrics in the Prometheus text format."""
+        """Return the metrics in the Prometheus text format."""
         return generate_latest(self.registry)

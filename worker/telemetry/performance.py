@@ -15,7 +15,7 @@ from heimdall.wire.control import Distribution, VersionFigures
 _REMEMBERED: Final = 10_000
 _TRUTHS_REMEMBERED: Final = 1_000
 _BIN_RATIO: Final = 1.02
-"""Values within this factor are sent as their mean: a few hundred numbers then give percentiles to 2 %."""
+"""Ratio between the edges of a logarithmic bin. A few hundred such bins give percentiles accurate to 2 %."""
 
 Scored = tuple[float, bool]
 """A fix's error in metres, and whether its 95 % ellipse contains the ground truth."""
@@ -24,7 +24,7 @@ Summary = dict[str, float | int | None]
 
 @dataclass(slots=True)
 class _Recorded:
-    """See `VersionFigures`."""
+    """Raw counters and recent measurements of one model version, from which `VersionFigures` are built."""
 
     jobs: int = 0
     errors: int = 0
@@ -37,37 +37,37 @@ class _Recorded:
 
 
 class Performance:
-    """The figures of one process, by version."""
+    """Collects one process's job, latency and accuracy statistics for each model version."""
 
     def __init__(self) -> None:
         self._versions: dict[str, _Recorded] = defaultdict(_Recorded)
 
     def count_jobs(self, version: str, *, located: int = 0, errors: int = 0, rescued: int = 0) -> None:
-        """Count jobs that were assigned to a version: it located them, they failed, or production answered them."""
+        """Count jobs assigned to a version. `rescued` counts canary jobs that production had to take over."""
         recorded = self._versions[version]
         recorded.jobs += located + errors + rescued
         recorded.errors += errors
         recorded.rescued += rescued
 
     def record(self, version: str, latencies_s: Iterable[float], samples: int) -> None:
-        """Record located jobs: the time since the delivery of each, and their located samples in total."""
+        """Record the latencies of successful jobs, and the total number of samples that they located."""
         recorded = self._versions[version]
         recorded.latencies_s.extend(latencies_s)
         recorded.samples += samples
 
     def record_truths(self, version: str, fixes: Sequence[Scored], no_fixes: int = 0) -> None:
-        """Record samples with a ground truth: the fixes, and the number of samples that gave none."""
+        """Record the scores of fixes with ground truth, and the number of such samples that got no fix."""
         recorded = self._versions[version]
         recorded.scored.extend(fixes)
         recorded.truth_fixes += len(fixes)
         recorded.truth_no_fixes += no_fixes
 
     def retire(self, version: str) -> None:
-        """Forget a version."""
+        """Discard the statistics of a version that no longer serves."""
         self._versions.pop(version, None)
 
     def figures(self, *, exact: bool = False) -> dict[str, VersionFigures]:
-        """The figures by version. Unless they must be `exact`, similar values are binned to keep messages small."""
+        """Return the statistics of each version. Unless `exact` is set, values are binned to keep messages small."""
         distribution = _unbinned if exact else _binned
         return {
             version: VersionFigures(
@@ -85,16 +85,16 @@ class Performance:
         }
 
     def document(self) -> dict[str, object]:
-        """The exact figures as JSON values, for the process that merges those of one machine."""
+        """Return the unbinned statistics as JSON values, for merging by the HTTP front end."""
         return {version: figures.model_dump() for version, figures in self.figures(exact=True).items()}
 
     def summary(self, version: str) -> Summary:
-        """The summary of this process alone; see `summarise`."""
+        """Summarise a version's counts, latency and accuracy in this process only."""
         return summarise(version, [self.figures(exact=True)])
 
 
 def summarise(version: str, processes: Iterable[Mapping[str, VersionFigures]]) -> Summary:
-    """The counts, latency and accuracy of a version over several processes. What was never measured is None."""
+    """Summarise a version's counts, latency and accuracy over several processes. Unmeasured values are None."""
     parts = [figures[version] for figures in processes if version in figures]
     latencies_ms = _Merged([part.latencies_s for part in parts], scale=1000.0)
     errors_m = _Merged([part.truth_errors_m for part in parts])
@@ -118,7 +118,7 @@ def summarise(version: str, processes: Iterable[Mapping[str, VersionFigures]]) -
 
 
 class _Merged:
-    """Several distributions as one, with each value multiplied by `scale`."""
+    """The union of several distributions, with each value multiplied by `scale`."""
 
     def __init__(self, parts: Sequence[Distribution], scale: float = 1.0) -> None:
         values = scale * np.array([value for part in parts for value in part.values])
@@ -131,7 +131,7 @@ class _Merged:
         return _ratio(float(self._values @ self._counts), self.count)
 
     def percentile(self, percent: float) -> float | None:
-        """Interpolates between neighbours, like `numpy.percentile` on the repeated values."""
+        """Return a linearly interpolated percentile, as `numpy.percentile` would, or None if there are no values."""
         if not self.count:
             return None
         rank = (self.count - 1) * percent / 100

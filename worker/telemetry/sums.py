@@ -1,8 +1,8 @@
-"""Merge the metrics of several processes.
+"""Merge the Prometheus metrics of several processes.
 
-Counters and histograms are summed, including those of processes that have died, and of model versions that only some
-processes still serve. Otherwise a sum would decrease, which Prometheus takes for a restart, and counts everything
-twice. Gauges are merged according to `ACROSS`.
+Counters and histograms are summed. The sums keep the last values from dead processes and from retired model versions,
+because Prometheus would treat a decrease as a counter reset and count everything twice. Gauges are merged as specified
+in `ACROSS`.
 """
 
 import os
@@ -34,7 +34,7 @@ ACROSS: Final[Mapping[str, Callable[[list[float]], float]]] = {
     "process_start_time_seconds": min,
     "process_max_fds": min,
 }
-"""How to merge the values of a gauge; other gauges are added up."""
+"""The function that merges each gauge across processes. Gauges that are not listed are summed."""
 _RATIO: Final = "cache_hit_rate"
 _CREATED: Final = "_created"
 _COUNTED: Final = frozenset({"counter", "histogram"})
@@ -53,7 +53,7 @@ class Snapshot:
 
 
 def snapshot(registry: CollectorRegistry) -> Snapshot:
-    """The current metrics of a registry, without the creation times of series."""
+    """Return a snapshot of a registry's metrics, without the `_created` series."""
     return Snapshot(
         os.getpid(),
         [
@@ -64,7 +64,7 @@ def snapshot(registry: CollectorRegistry) -> Snapshot:
 
 
 class Sums(Collector):
-    """Sums the metrics of processes, and keeps counters that have ended."""
+    """Collector that sums the metrics of several processes, and keeps counters monotonic across restarts."""
 
     def __init__(self) -> None:
         self._counted: dict[str, tuple[int, Counter[Series]]] = {}  # By worker: process id and counters.
@@ -72,10 +72,10 @@ class Sums(Collector):
         self._latest: Sequence[Snapshot] = ()
 
     def render(self, found: Mapping[str, Snapshot]) -> bytes:
-        """Merged metrics in the Prometheus text format.
+        """Merge new snapshots, and return the metrics in the Prometheus text format.
 
         Args:
-            found: snapshot of each worker, later than those before; a worker without one keeps its counters.
+            found: each worker's latest snapshot. A worker that is missing keeps its previous counter values.
         """
         for worker, latest in found.items():
             pid, before = self._counted.get(worker, (latest.pid, Counter()))
@@ -87,7 +87,7 @@ class Sums(Collector):
         return generate_latest(self)
 
     def collect(self) -> Iterable[Metric]:
-        """The merged metrics, for `generate_latest`."""
+        """Return the merged metric families, as the `Collector` interface requires."""
         families: dict[str, Metric] = {}
         values: dict[str, dict[Series, list[float]]] = {}
         for name, kind, text, samples in (family for latest in self._latest for family in latest.families):

@@ -1,11 +1,11 @@
-"""OpenTelemetry traces: a span per job, one per micro-batch with links to its jobs, and a child span per stage.
+"""OpenTelemetry tracing, with a span for each job, each micro-batch and each pipeline stage.
 
-A job's span continues the trace that its publisher names in the header `traceparent` (W3C Trace Context). The batch has
-a trace of its own, because it serves many; its links lead from one to the other.
+A job's span continues the publisher's trace from the `traceparent` header (W3C Trace Context). A batch contains jobs
+from many traces, so it starts its own trace and links to their spans.
 
-Off unless `OTEL_EXPORTER_OTLP_ENDPOINT` or `OTEL_EXPORTER_OTLP_TRACES_ENDPOINT` is set, and with
-`OTEL_TRACES_EXPORTER=none`. If it is off, OpenTelemetry is not imported, and `batch` and `stage` return one shared
-object that does nothing. The SDK's variables (`OTEL_SERVICE_NAME`, `OTEL_TRACES_SAMPLER`, …) have their usual effect.
+Tracing is enabled by `OTEL_EXPORTER_OTLP_ENDPOINT` or `OTEL_EXPORTER_OTLP_TRACES_ENDPOINT`, unless
+`OTEL_TRACES_EXPORTER` is `none`. While it is disabled, OpenTelemetry is not imported, and `batch` and `stage` return a
+shared no-op. The SDK's variables (`OTEL_SERVICE_NAME`, `OTEL_TRACES_SAMPLER`, …) have their usual effect.
 """
 
 import os
@@ -37,7 +37,7 @@ class TracedJob(Protocol):
 
     @property
     def message(self) -> Any:
-        """As the broker delivered it."""
+        """The AMQP message that carried the job."""
 
     @property
     def received(self) -> float:
@@ -49,7 +49,7 @@ class TracedJob(Protocol):
 
 
 class _Spans:
-    """Enabled tracing; created by `configure`."""
+    """Creates the spans while tracing is enabled. `configure` builds the single instance."""
 
     def __init__(self, provider: Any, queue: str) -> None:
         from opentelemetry.trace.propagation.tracecontext import TraceContextTextMapPropagator  # noqa: PLC0415
@@ -66,8 +66,8 @@ class _Spans:
 
     def stage(self, name: str) -> AbstractContextManager[Any]:
         """Open a child span of the current one."""
-        found: AbstractContextManager[Any] = self._tracer.start_as_current_span(name)
-        return found
+        span: AbstractContextManager[Any] = self._tracer.start_as_current_span(name)
+        return span
 
     @contextmanager
     def batch(self, jobs: Sequence[TracedJob], answers: Sequence[Any]) -> Iterator[None]:
@@ -133,7 +133,7 @@ _spans: _Spans | None = None
 
 
 def batch(jobs: Sequence[TracedJob], answers: Sequence[Any] = ()) -> AbstractContextManager[None]:
-    """Trace a whole micro-batch; at the end, the jobs' spans get the outcomes that `answers` then holds."""
+    """Trace a micro-batch. The caller fills `answers` during the block, and they are recorded on exit."""
     return _NOTHING if _spans is None else _spans.batch(jobs, answers)
 
 
@@ -143,13 +143,13 @@ def stage(name: str) -> AbstractContextManager[Any]:
 
 
 def traces_url(environment: Mapping[str, str]) -> str | None:
-    """The URL that traces are sent to; None if tracing is off.
+    """Return the URL that traces are sent to, or None if tracing is disabled.
 
     Raises:
         ValueError: the environment asks for what the worker cannot do. The message names the variable.
     """
-    base, own = (environment.get(name) for name in ENDPOINTS)
-    url = own or (base and f"{base.rstrip('/')}/v1/traces")
+    base, traces_endpoint = (environment.get(name) for name in ENDPOINTS)
+    url = traces_endpoint or (base and f"{base.rstrip('/')}/v1/traces")
     exporters = [name.strip() for name in (environment.get("OTEL_TRACES_EXPORTER") or "otlp").lower().split(",")]
     if not url or "none" in exporters:
         return None
@@ -161,15 +161,16 @@ def traces_url(environment: Mapping[str, str]) -> str | None:
     try:
         parse_url(url)
     except ValueError as error:
-        raise ValueError(f"{ENDPOINTS[bool(own)]} {error}") from None
+        endpoint_variable = ENDPOINTS[1] if traces_endpoint else ENDPOINTS[0]
+        raise ValueError(f"{endpoint_variable} {error}") from None
     return url
 
 
 def configure(instance: str, queue: str) -> None:
-    """Enable tracing if the environment asks for it. Never raises, because a worker works without traces.
+    """Enable tracing if the environment requests it. Errors are only logged, since tracing is optional.
 
     Args:
-        queue: the queue that it takes jobs from.
+        queue: name of the job queue, recorded in the spans.
     """
     global _spans  # noqa: PLW0603 - one per process, like the SDK's provider
     try:

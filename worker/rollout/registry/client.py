@@ -1,8 +1,9 @@
-"""The MLflow registry: roles of versions, and their files. Blocking: run it in a thread.
+"""Client for the MLflow model registry. All calls block, so run them in a thread.
 
-Without an alias `production`, the newest version in the stage `Production` is used. MLflow creates or migrates a
-database even to read it. Here only `register` creates one, so that a mistyped path is noticed, and only `migrate`
-migrates.
+If there is no alias `production`, the newest version in the stage `Production` is used.
+
+MLflow itself creates or migrates a database even when only reading it. In this client, only `register` creates a
+database and only `migrate` migrates it, so a mistyped path causes an error.
 """
 
 import math
@@ -49,17 +50,20 @@ PARTS: Final = (PRODUCTION, CANARY, SHADOW)
 _STAGE: Final = "Production"
 _MAX_TEXT: Final = 300
 _MAX_REASON: Final = 800
-"""Even if JSON escapes every character, a tag stays within the 5,000 characters that every MLflow stores."""
+"""Maximum length of a rollback reason, in characters.
+
+Even if JSON escapes every character, the tag stays within the 5,000 characters that every MLflow version stores.
+"""
 _NOT_READABLE: Final = NOT_THERE | {"PERMISSION_DENIED"}
 
 ResultT = TypeVar("ResultT")
 
 
 class Registry:
-    """One registered model.
+    """Client for one registered model in MLflow.
 
     Args:
-        tracking_uri: of the MLflow server, or `sqlite:///…`.
+        tracking_uri: URL of the MLflow server, or `sqlite:///…`.
     """
 
     def __init__(self, tracking_uri: str, name: str) -> None:
@@ -68,18 +72,18 @@ class Registry:
         self._made: Any = None
 
     def prepare(self) -> None:
-        """Import MLflow, and what a registry of this kind needs, before the first call; what fails here fails there."""
+        """Import MLflow and create its client in advance. Errors are ignored, as the first real call raises them."""
         with suppress(Exception):
             load_mlflow()
             self._ask(self._client)
 
     def absent_file(self) -> Path | None:
-        """The registry's SQLite file or folder if it does not exist yet. None if it does, and for any other."""
+        """Return the path of a local registry that does not exist yet, or None if it exists or is remote."""
         file = Path(url2pathname(urlsplit(self._uri).path)) if self._uri.startswith("file:") else sqlite_file(self._uri)
         return None if file is None or file.exists() else file
 
     def is_empty(self) -> bool:
-        """Whether the model has no version, or does not exist.
+        """Return whether the registered model has no versions or does not exist.
 
         Raises:
             Unavailable: the registry does not answer.
@@ -90,13 +94,13 @@ class Registry:
         """Read the aliases, versions and tags.
 
         Raises:
-            ModelRejected: it answers, but does not have this model.
-            Unavailable: it does not answer.
+            ModelRejected: the registry does not have this model.
+            Unavailable: the registry does not answer.
         """
         return self._ask(self._view)
 
     def mark_failed(self, version: str, reason: str, at: str | None = None) -> None:
-        """Mark a version as rolled back, `at` a time in RFC 3339. Idempotent.
+        """Tag a version as rolled back at the RFC 3339 time `at`. The call is idempotent.
 
         Raises:
             ModelRejected: there is no such version.
@@ -107,7 +111,7 @@ class Registry:
         self._ask(lambda: self._client().set_model_version_tag(self._name, version, FAILED_TAG, reason[:_MAX_TEXT]))
 
     def try_tagging(self, version: str) -> None:
-        """Find out whether this login may mark a version, by writing its digest again. Raises like `mark_failed`."""
+        """Check that the user may set tags, by rewriting a version's digest tag. Raises the errors of `mark_failed`."""
         if (digest := self.find(version=version).digest) is not None:
             self._ask(
                 lambda: self._client().set_model_version_tag(self._name, version, DIGEST_TAG, digest),
@@ -115,9 +119,9 @@ class Registry:
             )
 
     def records(self) -> list[VersionRecord]:
-        """All versions, the newest first, without their roles and metrics. Raises what `view` raises."""
-        newest_first = sorted(self._ask(self._versions), key=lambda found: -int(found.version))
-        return [self._listed(found) for found in newest_first]
+        """Return all versions, newest first, without roles or metrics. Raises the same errors as `view`."""
+        newest_first = sorted(self._ask(self._versions), key=lambda model_version: -int(model_version.version))
+        return [self._listed(model_version) for model_version in newest_first]
 
     def find(self, *, alias: str | None = None, version: str | None = None) -> VersionRecord:
         """Find a version by its number or alias.
@@ -130,7 +134,7 @@ class Registry:
 
     @contextmanager
     def download(self, record: VersionRecord, *, weights: bool = False) -> Iterator[Path]:
-        """Provide a temporary directory with `model.onnx` and, if there is one, `contract.json` of a version.
+        """Download a version, and yield a temporary directory with its `model.onnx` and any `contract.json`.
 
         Args:
             weights: also provide the files beside the model, which may contain its weights.
@@ -156,18 +160,18 @@ class Registry:
 
     @contextmanager
     def download_logged(self, source: str, *, weights: bool = False) -> Iterator[Path]:
-        """Like `download`, for a model that is logged but not registered: `runs:/RUN/PATH` or `models:/MODEL_ID`."""
+        """Download an unregistered model (`runs:/RUN/PATH` or `models:/MODEL_ID`), and yield its directory."""
         with tempfile.TemporaryDirectory(prefix="heimdall-model-") as directory:
             fetch = partial(self._fetch, source, "it", Path(directory), weights=weights)
             self._ask(fetch, f"the files of {source} are not available")
             yield Path(directory)
 
     def run_of_logged(self, source: str) -> str | None:
-        """The training run behind such a source, if it has one. Raises what `find` raises."""
+        """Return the ID of the run that logged a model, if any. Raises the same errors as `find`."""
         return self._ask(lambda: run_of(self._client(), source))
 
     def metrics_of_logged(self, source: str) -> dict[str, float]:
-        """Metrics of a logged model. Raises what `find` raises."""
+        """Return the metrics of a logged model. Raises the same errors as `find`."""
         run_id = self.run_of_logged(source)
         return self._ask(lambda: self._metrics(run_id, source))
 
@@ -204,12 +208,12 @@ class Registry:
         return self._ask(lambda: database.migrate(self._uri), "the migration failed")
 
     def _ask(
-        self, question: Callable[[], ResultT], failing: str = "the registry does not answer", *, creates: bool = False
+        self, request: Callable[[], ResultT], failing: str = "the registry does not answer", *, creates: bool = False
     ) -> ResultT:
         try:
             if not creates:
                 self._refuse_absent()
-            return question()
+            return request()
         except HeimdallError:
             raise
         except Exception as error:
@@ -220,7 +224,7 @@ class Registry:
             raise database.NoRegistry(f"there is no registry: the file {file} does not exist")
 
     def _client(self, *, creates: bool = False) -> Any:
-        """MLflow's client, created on first use."""
+        """Return MLflow's client, creating it on first use."""
         if self._made is None:
             if database.is_database(self._uri) and self.absent_file() is None:
                 database.check_schema(self._uri, may_be_empty=creates)
@@ -236,13 +240,15 @@ class Registry:
         records = {version: self._find(version, alias) for alias, version in reversed(parts.items())}
         production = records.get(parts.get(PRODUCTION, ""))
         previous = production.tags.get(PREVIOUS_TAG) if production is not None else None
-        # Even if production has not failed yet: a worker may know earlier than the registry.
-        if previous is not None and previous not in records and (found := self._find_perhaps(previous)) is not None:
-            records[previous] = found
+        # Always include the predecessor, because a worker may see production fail before the registry shows it.
+        if previous is not None and previous not in records:
+            previous_record = self._find_if_exists(previous)
+            if previous_record is not None:
+                records[previous] = previous_record
         return RegistryView(parts, records, model.tags.get(PAUSED_TAG))
 
     def _staged(self) -> str | None:
-        """The newest version in the stage Production, for registries that use stages."""
+        """Return the newest version in the stage Production, for registries that use stages instead of aliases."""
         staged = [int(version.version) for version in self._versions() if version.current_stage == _STAGE]
         return str(max(staged)) if staged else None
 
@@ -255,8 +261,8 @@ class Registry:
     def _find(self, version: str, alias: str) -> VersionRecord:
         return self._record(self._client().get_model_version(self._name, version), alias)
 
-    def _find_perhaps(self, version: str) -> VersionRecord | None:
-        """Find a version named by a tag; None if it does not exist."""
+    def _find_if_exists(self, version: str) -> VersionRecord | None:
+        """Return a version's record, or None if the version does not exist."""
         try:
             return self._find(version, PRODUCTION)
         except load_mlflow().exceptions.MlflowException as error:
@@ -264,27 +270,30 @@ class Registry:
                 return None
             raise
 
-    def _record(self, found: Any, alias: str) -> VersionRecord:
-        files = self._client().get_model_version_download_uri(self._name, found.version)
+    def _record(self, model_version: Any, alias: str) -> VersionRecord:
+        files = self._client().get_model_version_download_uri(self._name, model_version.version)
         return replace(
-            self._listed(found), alias=alias, source=files, metrics=self._metrics(found.run_id, found.source)
+            self._listed(model_version),
+            alias=alias,
+            source=files,
+            metrics=self._metrics(model_version.run_id, model_version.source),
         )
 
-    def _listed(self, found: Any) -> VersionRecord:
-        """What is known of a version without further requests."""
+    def _listed(self, model_version: Any) -> VersionRecord:
+        """Convert an MLflow model version to a `VersionRecord`, omitting the fields that need further requests."""
         return VersionRecord(
             name=self._name,
-            version=str(found.version),
+            version=str(model_version.version),
             alias="",
-            digest=found.tags.get(DIGEST_TAG),
-            source=found.source,
-            run_id=found.run_id or None,
-            created_ms=int(found.creation_timestamp),
-            tags=dict(found.tags),
+            digest=model_version.tags.get(DIGEST_TAG),
+            source=model_version.source,
+            run_id=model_version.run_id or None,
+            created_ms=int(model_version.creation_timestamp),
+            tags=dict(model_version.tags),
         )
 
     def _metrics(self, run_id: str | None, source: str) -> dict[str, float]:
-        """Metrics of a model; empty if its run was deleted, or if the login may not read it. They are only shown."""
+        """Return a model's metrics for display, or an empty dict if its run is deleted or not readable."""
         try:
             metrics = metrics_of(self._client(), run_id, source)
         except load_mlflow().exceptions.MlflowException as error:
@@ -310,10 +319,10 @@ class Registry:
 
     @file_transfer()
     def _download(self, address: str, directory: str) -> Path:
-        got = load_mlflow().artifacts.download_artifacts(
+        downloaded = load_mlflow().artifacts.download_artifacts(
             artifact_uri=address, dst_path=directory, tracking_uri=self._uri
         )
-        return Path(got)
+        return Path(downloaded)
 
     def _create_experiment(self) -> str:
         file = sqlite_file(self._uri)  # The files go beside it, not into the current directory.
@@ -341,10 +350,10 @@ class Registry:
             self._client().log_metric(run.info.run_id, key, value)
         self._client().set_terminated(run.info.run_id)
         tags = tags | {DIGEST_TAG: file_digest(model)}
-        made = self._client().create_model_version(self._name, run.info.artifact_uri, run.info.run_id, tags=tags)
+        created = self._client().create_model_version(self._name, run.info.artifact_uri, run.info.run_id, tags=tags)
         if alias is not None:
-            self._client().set_registered_model_alias(self._name, alias, made.version)
-        return str(made.version)
+            self._client().set_registered_model_alias(self._name, alias, created.version)
+        return str(created.version)
 
     @file_transfer()
     def _upload(self, run_id: str, directory: str) -> None:
@@ -364,7 +373,7 @@ _registry = lru_cache(maxsize=1)(Registry)
 
 
 def work(order: Line, tell: Tell) -> None:
-    """Run in the child of `RegistryProcess`: call the registry, and send one line with its answer or error."""
+    """Handle one registry call in the child of `RegistryProcess`, and send the result or error to the parent."""
     registry, arguments = _registry(order["tracking_uri"], order["name"]), order["arguments"]
     answer = None
     try:

@@ -1,4 +1,4 @@
-"""The schema of a registry that is opened as a database, without an MLflow server.
+"""Check and migrate the schema of a registry database that is accessed directly, without an MLflow server.
 
 MLflow's client migrates a database as soon as it opens it, even to read, and older clients cannot use it afterwards.
 So the schema is compared with that of the installed MLflow first, and only `migrate` changes it.
@@ -17,16 +17,16 @@ _SCHEMES: Final = ("sqlite", "postgresql", "mysql", "mssql")
 
 
 class NoRegistry(Unavailable):
-    """The file, folder or tables of a registry do not exist yet."""
+    """Raised when the registry's file, folder or tables do not exist yet."""
 
 
 def is_database(uri: str) -> bool:
-    """Whether a tracking URI is that of a database."""
+    """Return whether a tracking URI points to a database."""
     return uri.startswith(_SCHEMES)
 
 
 def check_schema(uri: str, *, may_be_empty: bool) -> None:
-    """Refuse a database that MLflow's client would change by opening it, or cannot read.
+    """Reject a database whose schema does not match the installed MLflow, before MLflow can migrate it.
 
     Raises:
         Unavailable: the message says what to do.
@@ -44,7 +44,7 @@ def migrate(uri: str) -> tuple[bool, Path | None]:
     """Migrate a database to the schema of the installed MLflow.
 
     Returns:
-        Whether it was migrated, and the copy that was made before, if it is an SQLite file.
+        Whether the database was migrated, and the path of its backup if it is an SQLite file.
 
     Raises:
         Unavailable: it is not a registry, or a newer MLflow wrote it.
@@ -92,7 +92,7 @@ def _is_outdated(uri: str, *, may_be_empty: bool) -> bool:
 
 @cache
 def _revisions() -> list[str]:
-    """The schemas that the installed MLflow knows, newest first."""
+    """Return the schema revisions that the installed MLflow knows, newest first."""
     from alembic.script import ScriptDirectory  # noqa: PLC0415
     from mlflow.store import db_migrations  # noqa: PLC0415
 

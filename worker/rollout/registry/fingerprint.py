@@ -1,8 +1,10 @@
-"""Detect changes of the registry without MLflow's client, so that its memory is only needed when there are some.
+"""Detect registry changes cheaply, so that MLflow's memory-hungry client is started only when something changed.
 
-A fingerprint is a hash of two responses of the MLflow server's REST API, or of what SQLite changes in a file with each
-transaction. Other databases and other ways to log in have none: MLflow's client then reads the registry every time.
-The last view is kept with its fingerprint, also on disk, so that a worker's start needs no client either.
+For an MLflow server, the fingerprint is a hash of two REST API responses. For SQLite, it is a hash of the file headers
+that change with each transaction. Other databases and authentication methods have no fingerprint, so MLflow's client
+reads them at every poll.
+
+The last registry snapshot is saved with its fingerprint, so a restarted worker does not need the client either.
 """
 
 import asyncio
@@ -25,15 +27,15 @@ from heimdall.whole_files import write_whole
 from worker.rollout.plan import RegistryView, VersionRecord
 
 FINGERPRINT_S: Final = 2.0
-"""Time limit for both requests together."""
+"""Total timeout for the two REST requests that make up a fingerprint."""
 _SQLITE: Final = "sqlite:///"
 _HEADER: Final = 100
-"""Size of the headers of an SQLite database and of its log's index, bytes. Both have a counter of transactions."""
+"""Number of header bytes hashed from an SQLite database and its WAL index. Both contain a transaction counter."""
 _MAX_VERSIONS: Final = 1000
 
 
 def registry_fingerprint(tracking_uri: str, name: str) -> str | None:
-    """A value that changes with the aliases, tags and versions of a registered model. Blocking.
+    """Return a hash that changes whenever a registered model's aliases, tags or versions change. The call blocks.
 
     Returns:
         None if changes cannot be detected.
@@ -47,25 +49,25 @@ def registry_fingerprint(tracking_uri: str, name: str) -> str | None:
 
 
 class _Loop(asyncio.SelectorEventLoop):
-    """An event loop that resolves names in daemon threads.
+    """An event loop that resolves host names in daemon threads.
 
-    If DNS does not answer, this can take a minute. Neither the time limit nor an exit of the worker may wait for it, as
-    both would for a thread of the usual executor.
+    An unanswered DNS query can block for a minute. With the default executor, it would delay both the timeout and the
+    worker's exit.
     """
 
     async def getaddrinfo(self, *address: Any, **options: Any) -> Any:
-        """See `socket.getaddrinfo`."""
-        found: Future[Any] = Future()
-        found.set_running_or_notify_cancel()  # From now on a cancellation leaves it alone.
+        """Run `socket.getaddrinfo` in a daemon thread."""
+        lookup: Future[Any] = Future()
+        lookup.set_running_or_notify_cancel()  # From now on a cancellation leaves it alone.
 
         def resolve() -> None:
             try:
-                found.set_result(socket.getaddrinfo(*address, **options))
+                lookup.set_result(socket.getaddrinfo(*address, **options))
             except OSError as error:
-                found.set_exception(error)
+                lookup.set_exception(error)
 
         Thread(target=resolve, daemon=True).start()
-        return await asyncio.wrap_future(found)
+        return await asyncio.wrap_future(lookup)
 
 
 def _of_file(link: Path) -> str | None:
@@ -73,16 +75,16 @@ def _of_file(link: Path) -> str | None:
     # With a write-ahead log, only its index changes for certain: transactions may overwrite the log within one tick of
     # the clock that file times are taken from.
     index = path.with_name(f"{path.name}-shm")
-    found = hashlib.sha256()
+    digest = hashlib.sha256()
     try:
         status = path.stat()
-        found.update(repr((status.st_size, status.st_mtime_ns)).encode())
+        digest.update(repr((status.st_size, status.st_mtime_ns)).encode())
         for file in (path, index) if index.exists() else (path,):
             with file.open("rb") as content:
-                found.update(content.read(_HEADER))
+                digest.update(content.read(_HEADER))
     except OSError:  # No such file, or the URI is more than a path.
         return None
-    return found.hexdigest()
+    return digest.hexdigest()
 
 
 async def _of_server(address: str, name: str) -> str | None:
@@ -90,7 +92,7 @@ async def _of_server(address: str, name: str) -> str | None:
         ("registered-models/get", {"name": name}),
         ("model-versions/search", {"filter": f"name='{name}'", "max_results": str(_MAX_VERSIONS)}),
     )
-    found = hashlib.sha256()
+    digest = hashlib.sha256()
     try:
         async with (
             asyncio.timeout(FINGERPRINT_S),
@@ -101,14 +103,14 @@ async def _of_server(address: str, name: str) -> str | None:
                     body = await answer.read()
                 if orjson.loads(body).get("next_page_token"):  # Changes of the other versions would be missed.
                     return None
-                found.update(body)
+                digest.update(body)
     except (aiohttp.ClientError, OSError, TimeoutError, ValueError):
         return None
-    return found.hexdigest()
+    return digest.hexdigest()
 
 
 def _headers(environment: Mapping[str, str]) -> dict[str, str]:
-    """The headers that MLflow's client sends for the same variables: workspace and login."""
+    """Return the workspace and authentication headers that MLflow's client would send in this environment."""
     workspace = environment.get("MLFLOW_WORKSPACE", "").strip()
     headers = {"X-MLFLOW-WORKSPACE": workspace} if workspace else {}
     user, password, token = (environment.get(f"MLFLOW_TRACKING_{part}") for part in ("USERNAME", "PASSWORD", "TOKEN"))
@@ -120,10 +122,10 @@ def _headers(environment: Mapping[str, str]) -> dict[str, str]:
 
 
 class LastView:
-    """The last view of a registry, from this process or another one that uses the same file.
+    """Cache of the latest registry snapshot, optionally shared with other processes through a file.
 
     Args:
-        file: to keep it in; None = keep it in memory only.
+        file: the cache file, or None to cache in memory only.
     """
 
     def __init__(self, file: Path | None) -> None:
@@ -132,7 +134,7 @@ class LastView:
         self._view: RegistryView | None = None
 
     def at(self, fingerprint: str | None) -> RegistryView | None:
-        """Return the view that was read at this fingerprint of the registry; None if it is not known."""
+        """Return the cached snapshot if it matches this fingerprint, or else None."""
         if fingerprint is None:
             return None
         if fingerprint != self._fingerprint:
@@ -140,13 +142,13 @@ class LastView:
         return self._view if fingerprint == self._fingerprint else None
 
     def latest(self) -> RegistryView | None:
-        """Return the last view, however old; None if there is none."""
+        """Return the cached snapshot regardless of its age, or None if there is none."""
         if self._view is None:
             self._read()
         return self._view
 
     def keep(self, fingerprint: str | None, view: RegistryView) -> None:
-        """Replace the view. If the disk does not accept it, it is kept in memory."""
+        """Cache a new snapshot. If the file cannot be written, the snapshot is still kept in memory."""
         self._fingerprint, self._view = fingerprint, view
         if self._file is not None and fingerprint is not None:
             with suppress(OSError):
@@ -164,10 +166,10 @@ class LastView:
 
 
 def parse_view(document: Mapping[str, Any]) -> RegistryView:
-    """Read a view that was written with `dataclasses.asdict`.
+    """Rebuild a `RegistryView` from the output of `dataclasses.asdict`.
 
     Raises:
-        TypeError, LookupError: it is none.
+        TypeError, LookupError: the document has the wrong structure.
     """
     records = {version: VersionRecord(**record) for version, record in document["records"].items()}
     return RegistryView(document["aliases"], records, document["paused"])

@@ -1,4 +1,4 @@
-"""MLflow's library: import it, and translate its errors."""
+"""Import and configure MLflow lazily, and translate its exceptions into the worker's exceptions."""
 
 import gc
 import logging
@@ -13,7 +13,7 @@ from heimdall.errors import ModelRejected
 from worker.errors import Unavailable
 
 NOT_THERE: Final = frozenset({"RESOURCE_DOES_NOT_EXIST", "INVALID_PARAMETER_VALUE"})
-"""Codes of the errors for something that does not exist."""
+"""MLflow error codes that mean "not found"."""
 _MAX_TEXT: Final = 300
 _ALLOW_HOST: Final = (
     " - add the host and port of HEIMDALL_MLFLOW_TRACKING_URI to the MLflow server's --allowed-hosts "
@@ -33,27 +33,30 @@ _ENVIRONMENT: Final = {
     "MLFLOW_ENABLE_PROXY_MULTIPART_UPLOAD": "false",
     "MLFLOW_SUPPRESS_PRINTING_URL_TO_STDOUT": "true",
 }
-"""For MLflow's client. With its defaults, a refused connection takes four minutes, and large files do not go
-through the server but directly to and from its store, such as S3, which a worker may not be able to reach."""
+"""Default environment variables for MLflow's client.
+
+With MLflow's own defaults, a refused connection is retried for four minutes. Large files would also bypass the server
+and go directly to its artifact store, such as S3, which a worker may not be able to reach.
+"""
 
 
 @cache
 def load_mlflow() -> Any:
-    """Import the library on first use, as this takes almost a second."""
+    """Import and return MLflow. The import is deferred because it takes almost a second."""
     for key, value in _ENVIRONMENT.items():
         os.environ.setdefault(key, value)
     try:
         Path.home()
     except RuntimeError:  # The user id has no entry in the system. MLflow requires a home, even if it does not exist.
         os.environ["HOME"] = "/nonexistent"
-    collects = gc.isenabled()
+    gc_was_enabled = gc.isenabled()
     gc.disable()  # Collections would take a tenth of the time and free nothing.
     try:
         import mlflow.artifacts  # noqa: PLC0415
         import mlflow.exceptions  # noqa: PLC0415
         import mlflow.tracking  # noqa: PLC0415
     finally:
-        if collects:
+        if gc_was_enabled:
             gc.enable()
     # Do not report that MLflow creates its tables.
     logging.getLogger("mlflow").setLevel(logging.WARNING)
@@ -62,10 +65,9 @@ def load_mlflow() -> Any:
 
 @contextmanager
 def file_transfer() -> Iterator[None]:
-    """Wait longer for responses, in the whole process.
+    """Raise MLflow's process-wide HTTP timeout during a file upload or download.
 
-    An MLflow server that keeps its files in another store, such as S3, responds only after it has copied a whole file
-    from there, or to there.
+    An MLflow server that proxies an artifact store, such as S3, responds only after it has copied the whole file.
     """
     load_mlflow()  # Sets the default.
     before = os.environ[_TIMEOUT]
@@ -77,7 +79,7 @@ def file_transfer() -> Iterator[None]:
 
 
 def all_pages(search: Callable[..., Any], *arguments: Any) -> Iterator[Any]:
-    """Everything that a search of MLflow's client finds."""
+    """Yield all results of a paginated MLflow search."""
     page = search(*arguments)
     yield from page
     while page.token:
@@ -86,7 +88,7 @@ def all_pages(search: Callable[..., Any], *arguments: Any) -> Iterator[Any]:
 
 
 def sqlite_file(uri: str) -> Path | None:
-    """The file of a registry in SQLite; None for any other registry."""
+    """Return the database file of an SQLite registry, or None for any other registry."""
     if not uri.startswith("sqlite"):
         return None
     from sqlalchemy.engine import make_url  # noqa: PLC0415 - takes half a second; MLflow needs it for such a URI
@@ -98,20 +100,20 @@ def sqlite_file(uri: str) -> Path | None:
 
 
 def translated(error: Exception, failing: str) -> ModelRejected | Unavailable:
-    """The worker's error for one of MLflow, or of the client library of any tracking or artifact store.
+    """Convert an exception from MLflow or a storage library into `ModelRejected` or `Unavailable`.
 
     Args:
-        failing: what the error means if the registry does not refuse.
+        failing: text with which the message of an `Unavailable` error begins.
     """
     if not isinstance(error, load_mlflow().exceptions.MlflowException):
-        return Unavailable(f"{failing}: {_brief(error)}{_cure(error)}")
+        return Unavailable(f"{failing}: {_brief(error)}{_remedy(error)}")
     if error.error_code in NOT_THERE:
         return ModelRejected(f"the registry refuses: {_quoted(error.message)}")
     return Unavailable(f"{failing}: {_brief(error)}{_ALLOW_HOST if 'Invalid Host header' in error.message else ''}")
 
 
-def _cure(error: Exception) -> str:
-    """Add what to install or grant, if the library's error does not say so."""
+def _remedy(error: Exception) -> str:
+    """Return a hint about a missing package or missing credentials to append to an error, or an empty string."""
     if isinstance(error, ImportError | NameError):  # hdfs:// raises NameError for the missing module.
         return " - the client of that store is missing: install it beside MLflow (s3://: the extra s3)"
     if "credential" in f"{type(error).__name__} {error}".lower():
@@ -120,7 +122,7 @@ def _cure(error: Exception) -> str:
 
 
 def _brief(error: Exception) -> str:
-    """Describe the innermost cause; the errors around it only repeat the address."""
+    """Describe an exception's root cause. The exceptions that wrap it only repeat the URL."""
     cause: BaseException = error
     while (inner := cause.__cause__ or cause.__context__) is not None:
         cause = inner
@@ -128,5 +130,5 @@ def _brief(error: Exception) -> str:
 
 
 def _quoted(message: str) -> str:
-    """A library's message on one line, and without the dash that introduces a remedy in the worker's errors."""
+    """Flatten a library's message to one line, and replace " - ", which in worker errors introduces a remedy."""
     return " ".join(message.split()).replace(" - ", ": ")

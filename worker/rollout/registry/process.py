@@ -24,7 +24,7 @@ from worker.rollout.registry.client import Registry
 from worker.rollout.registry.fingerprint import LastView, parse_view, registry_fingerprint
 
 IDLE_S: Final = 10.0
-"""Idle time after which the child is killed, seconds. The steps of a promotion follow each other more quickly."""
+"""Idle time in seconds after which the child is killed. It outlasts the gaps between the steps of a promotion."""
 
 
 class RegistryProcess:
@@ -33,10 +33,10 @@ class RegistryProcess:
     Every call blocks for a limited time: run it in a thread. Calls run one at a time; `close` cancels a waiting one.
 
     Args:
-        tracking_uri: of the MLflow server, or `sqlite:///…`.
-        look_s: time limit for reading the registry or marking a version, seconds.
-        download_s: time limit for a download, seconds.
-        kept: file for the last view, so that a start needs no child while the registry is unchanged; None = no file.
+        tracking_uri: URL of the MLflow server, or `sqlite:///…`.
+        look_s: timeout in seconds for reading the registry or tagging a version.
+        download_s: timeout in seconds for a download.
+        kept: optional cache file for the last snapshot. With it, a restart needs no child if the registry is unchanged.
     """
 
     def __init__(
@@ -45,17 +45,17 @@ class RegistryProcess:
         self._settings = {"tracking_uri": tracking_uri, "name": name}
         self._look_s = look_s
         self._download_s = download_s
-        self._one_at_a_time = threading.Lock()
+        self._lock = threading.Lock()
         self._child: child.Child | None = None
         self._closed = False
         self._requested_at = 0.0
         self._last = LastView(kept)
 
     def view(self) -> RegistryView:
-        """See `Registry.view`. The last view is returned again if the registry has not changed.
+        """Return a snapshot of the registry, reusing the cached snapshot if nothing has changed.
 
         Raises:
-            ModelRejected, Unavailable: as there, or there was no response in time.
+            ModelRejected, Unavailable: the `Registry` method of the same name failed or timed out.
         """
         # Taken before the view, so that a change in between is seen next time.
         fingerprint = registry_fingerprint(self._settings["tracking_uri"], self._settings["name"])
@@ -67,35 +67,35 @@ class RegistryProcess:
         return view
 
     def last_view(self) -> RegistryView | None:
-        """What the registry contained when it last answered; None if unknown. Does not ask it."""
+        """Return the cached snapshot without contacting the registry, or None if there is none."""
         return self._last.latest()
 
     def find(self, version: str) -> VersionRecord:
-        """See `Registry.find`.
+        """Return the record of a model version.
 
         Raises:
-            ModelRejected, Unavailable: as there, or there was no response in time.
+            ModelRejected, Unavailable: the `Registry` method of the same name failed or timed out.
         """
         return VersionRecord(**self._ask("find", self._look_s, version=version))
 
     def mark_failed(self, version: str, reason: str, at: str | None = None) -> None:
-        """See `Registry.mark_failed`.
+        """Tag a version as rolled back.
 
         Raises:
-            ModelRejected, Unavailable: as there, or there was no response in time.
+            ModelRejected, Unavailable: the `Registry` method of the same name failed or timed out.
         """
         self._ask("mark_failed", self._look_s, version=version, reason=reason, at=at)
 
     def try_tagging(self, version: str) -> None:
-        """See `Registry.try_tagging`. Raises like `mark_failed`."""
+        """Check that the user may set tags on a version. Raises the same errors as `mark_failed`."""
         self._ask("try_tagging", self._look_s, version=version)
 
     @contextmanager
     def download(self, record: VersionRecord) -> Iterator[Path]:
-        """See `Registry.download`.
+        """Download a version's files, and yield the temporary directory that holds them.
 
         Raises:
-            ModelRejected, Unavailable: as there, or the download took too long.
+            ModelRejected, Unavailable: `Registry.fetch` failed or timed out.
         """
         directory = Path(tempfile.mkdtemp(prefix="heimdall-model-"))  # Made with the mode 0700.
         try:
@@ -105,23 +105,23 @@ class RegistryProcess:
             shutil.rmtree(directory, ignore_errors=True)
 
     def close(self) -> None:
-        """Kill the child for good. A waiting call and all later ones raise `Unavailable`."""
+        """Kill the child permanently. Any call in progress and all later calls raise `Unavailable`."""
         self._closed = True
         if (running := self._child) is not None:  # Another thread may remove it at the same time.
             running.kill()
 
     def _end_idle_child(self) -> None:
-        with self._one_at_a_time:
+        with self._lock:
             if self._child is not None and time.monotonic() - self._requested_at > IDLE_S:
                 self._child.close()
                 self._child = None
 
     def _ask(self, call: str, limit_s: float, **arguments: Any) -> Any:
-        with self._one_at_a_time:
+        with self._lock:
             if self._closed:
                 raise Unavailable("the worker is stopping: the registry is no longer queried")
             try:
-                answer = self._call(self._started(), call, limit_s, arguments)
+                answer = self._call(self._ensure_child(), call, limit_s, arguments)
             except OSError as error:  # Such as too many open files.
                 raise Unavailable(f"the process that queries the registry cannot be started: {error}") from error
             self._requested_at = time.monotonic()
@@ -139,7 +139,7 @@ class RegistryProcess:
             raise Unavailable(f"the process that queries the registry ended: MLflow's client {ended.death}")
         return ended.lines[0]
 
-    def _started(self) -> child.Child:
+    def _ensure_child(self) -> child.Child:
         if self._child is not None:
             if self._child.alive:
                 return self._child

@@ -1,7 +1,7 @@
-"""Find the files of a version from its source, and check their address.
+"""Resolve a model version's source URI to its files, and check that the URI is safe.
 
-The registry stores a source for each version, and anyone who may write to it could set any address. Files are only
-exchanged with the registry's own server and with object stores: MLflow would send its login to any other web server.
+Anyone with write access to the registry can set a version's source to any address. Files are therefore exchanged only
+with the registry's own server and with object stores, because MLflow would send its credentials to any web server.
 """
 
 import re
@@ -17,16 +17,16 @@ _STORES: Final = frozenset({"abfs", "abfss", "b2", "dbfs", "gs", "hdfs", "r2", "
 _LOCAL: Final = frozenset({"", "file"})
 _PORTS: Final = {"http": 80, "https": 443}
 _PROXY: Final = "mlflow-artifacts"
-"""Files that an MLflow server passes on: the registry's, unless the address has a host."""
+"""URI scheme of artifacts proxied by an MLflow server. Without a host, it refers to the registry's server."""
 _MAX_REFERENCES: Final = 4
 _MODEL_ID: Final = re.compile(r"m-[0-9a-f]{32}")
 
 
 def source_files(client: Any, source: str, tracking_uri: str) -> dict[str, str]:
-    """Address → name of each file of a version, whose source is their folder, or the model's file itself.
+    """Return the names of a version's files, keyed by URI. `source` may be a folder or the model file itself.
 
     Args:
-        client: MLflow's, for the registry.
+        client: the MLflow client for the registry.
 
     Raises:
         ModelRejected: see `check_source`.
@@ -46,16 +46,17 @@ def source_files(client: Any, source: str, tracking_uri: str) -> dict[str, str]:
 
 
 def run_of(client: Any, source: str) -> str | None:
-    """The run that logged `runs:/RUN/PATH` or `models:/MODEL_ID`; None if the model was logged outside a run."""
+    """Return the ID of the run that logged `runs:/RUN/PATH` or `models:/MODEL_ID`, or None if there is no run."""
     scheme, _, path = source.partition(":/")
     name = path.strip("/").partition("/")[0]
     return name if scheme == "runs" else client.get_logged_model(name).source_run_id or None
 
 
 def metrics_of(client: Any, run_id: str | None, source: str) -> dict[str, float]:
-    """The latest metrics of the model at a source.
+    """Return the latest metrics of the model at `source`.
 
-    A run only has the last value of each metric. If it has logged several checkpoints, that may be another one's.
+    A run exposes only the last value of each metric, which may belong to another checkpoint. Metrics attached to
+    checkpoints are therefore taken only from this model.
     """
     run = client.get_run(run_id) if run_id else None
     metrics: dict[str, float] = dict(run.data.metrics) if run else {}
@@ -64,12 +65,12 @@ def metrics_of(client: Any, run_id: str | None, source: str) -> dict[str, float]
     for checkpoint in _logged_models(client, run.info) if run else ():
         for metric in checkpoint.metrics or ():
             metrics.pop(metric.key, None)
-    own = sorted(model.metrics or (), key=attrgetter("step", "timestamp"))
-    return metrics | {metric.key: metric.value for metric in own}
+    model_metrics = sorted(model.metrics or (), key=attrgetter("step", "timestamp"))
+    return metrics | {metric.key: metric.value for metric in model_metrics}
 
 
 def _logged_model_of(client: Any, source: str) -> Any:
-    """The logged model of MLflow 3 that a source names, or in which it names a file; None if there is none."""
+    """Return the MLflow 3 logged model that a source URI points to or into, or None."""
     scheme, _, path = source.partition(":/")
     first, _, rest = path.strip("/").partition("/")
     if scheme == "models" and _MODEL_ID.fullmatch(first):
@@ -86,25 +87,26 @@ def _logged_model_of(client: Any, source: str) -> Any:
 
 
 def _logged_models(client: Any, run: Any, name: str | None = None) -> Iterator[Any]:
-    """The models that a run has logged, or only those of one name; the newest first."""
+    """Yield the models that a run has logged, newest first, optionally filtered by name."""
     logged = all_pages(client.search_logged_models, [run.experiment_id])
     return (model for model in logged if model.source_run_id == run.run_id and name in (None, model.name))
 
 
 def _addresses(client: Any, source: str, references: int) -> Iterator[str]:
-    """Where the files may be, the likeliest first.
+    """Resolve `runs:/` and `models:/` references, and yield the possible artifact URIs, most likely first.
 
-    MLflow would follow `runs:/` and `models:/` itself, but in the registry of its global settings, and to any host.
+    MLflow could resolve these itself, but would use its globally configured registry and follow them to any host.
     """
     scheme, _, path = source.partition(":/")
     if scheme not in {"runs", "models"} or not references:
         yield source
         return
-    for target in (_of_run if scheme == "runs" else _of_model)(client, path.lstrip("/")):
+    resolve = _run_addresses if scheme == "runs" else _model_addresses
+    for target in resolve(client, path.lstrip("/")):
         yield from _addresses(client, target.rstrip("/"), references - 1)
 
 
-def _of_run(client: Any, path: str) -> Iterator[str]:
+def _run_addresses(client: Any, path: str) -> Iterator[str]:
     run_id, _, name = path.partition("/")
     run = client.get_run(run_id).info
     yield f"{run.artifact_uri.rstrip('/')}/{name}"
@@ -114,7 +116,7 @@ def _of_run(client: Any, path: str) -> Iterator[str]:
         yield f"{model.artifact_location.rstrip('/')}/{file}"
 
 
-def _of_model(client: Any, path: str) -> Iterator[str]:
+def _model_addresses(client: Any, path: str) -> Iterator[str]:
     name, _, version = path.partition("/")
     if "@" in name:
         name, _, alias = name.partition("@")
@@ -126,7 +128,7 @@ def _of_model(client: Any, path: str) -> Iterator[str]:
 
 
 def check_source(source: str, tracking_uri: str) -> None:
-    """Refuse a source that is not a store, is on another web server than the registry, or leaves its directory.
+    """Reject a source URI that has an unsupported scheme, points to a foreign web server, or contains `..`.
 
     Raises:
         ModelRejected: names the scheme or host, but not the whole address, which may contain a password.
@@ -140,7 +142,7 @@ def check_source(source: str, tracking_uri: str) -> None:
 
 
 def check_server(source: str, tracking_uri: str) -> None:
-    """Refuse an address on another web server than the registry; see `check_source`."""
+    """Reject a source URI that points to any web server other than the registry's."""
     try:
         address, registry = urlsplit(source), urlsplit(tracking_uri)
         on_web = address.scheme in _PORTS or (address.scheme == _PROXY and address.netloc)

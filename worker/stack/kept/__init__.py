@@ -1,1 +1,1 @@
-"""What `heimdall up` keeps from one run to the next: its folder's format, RabbitMQ's queues and Redis's results."""
+"""Persistent data of `heimdall up`: the data folder's format, RabbitMQ's queues and Redis's results."""

@@ -1,4 +1,4 @@
-"""The format of `up`'s data folder, and the password of its servers.
+"""Manage the format version of the `heimdall up` data folder, and the password of its servers.
 
 | version | marker | password | RabbitMQ's data |
 |---|---|---|---|
@@ -19,9 +19,9 @@ MARKER: Final = "format.json"
 
 
 def open_folder(data: Path) -> str | None:
-    """Create or migrate a data folder, and return the password of its servers; None if they have none.
+    """Create or migrate a data folder, and return its servers' password, or None if they have no password.
 
-    A folder of version 1 stays without a password, because its user's programs have its URLs.
+    A folder of version 1 stays without a password, because the user's programs rely on the existing URLs.
 
     Raises:
         LocalStackError: a later release wrote the folder, or its marker is damaged.
@@ -47,5 +47,5 @@ def open_folder(data: Path) -> str | None:
 
 
 def write_private(file: Path, text: str) -> None:
-    """Write a file that only its owner may read. After a power cut, it has the old text or the new."""
+    """Write a file atomically, with read permission for its owner only."""
     write_whole(file, text.encode(), mode=0o600)

@@ -1,6 +1,6 @@
-"""Repair the servers' files after a power cut, where that loses nothing.
+"""Repair Redis and RabbitMQ files after a power cut, in the cases where no data is lost by doing so.
 
-A file system may leave a new file empty, and zeros where a file had grown but its blocks were not yet written.
+After a power cut, a new file may be empty, and a file that was growing may end in zeros.
 """
 
 import os
@@ -8,11 +8,11 @@ from pathlib import Path
 from typing import Final
 
 _APPENDED: Final = ("appendonlydir/*.incr.aof", "appendonly.aof")
-"""The files that Redis appends to: from version 7, and before."""
+"""Glob patterns of Redis's append-only files, for version 7 onwards and for earlier versions."""
 _WRITE_AHEAD_LOGS: Final = "*/*/*/*.wal"
-"""Below RabbitMQ's data: those of quorum queues, and of its metadata."""
+"""Glob pattern of the quorum queue and metadata write-ahead logs, relative to RabbitMQ's data folder."""
 _LOG_HEADER_BYTES: Final = 5
-"""`RAWA`, and a version from 1."""
+"""Size of a write-ahead log's header: the magic `RAWA` and a non-zero version byte."""
 _BLOCK_BYTES: Final = 1 << 20
 
 
@@ -26,14 +26,14 @@ def trim_zeros(directory: Path) -> None:
 
 
 def remove_empty_logs(data: Path) -> None:
-    """Remove write-ahead logs that end before their header does. They hold nothing, but RabbitMQ would not start."""
+    """Delete write-ahead logs with an incomplete header. They contain no data, but stop RabbitMQ from starting."""
     for file in data.glob(_WRITE_AHEAD_LOGS):
         if _written_bytes(file) < _LOG_HEADER_BYTES:
             file.unlink()
 
 
 def _written_bytes(file: Path) -> int:
-    """The size without the zeros at the end."""
+    """Return a file's size without its trailing zero bytes."""
     with file.open("rb") as opened:
         end = opened.seek(0, os.SEEK_END)
         while end:

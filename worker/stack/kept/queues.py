@@ -1,7 +1,8 @@
-"""Which folder holds RabbitMQ's queues.
+"""Choose the data folder that the current RabbitMQ version can open, upgrading older data if possible.
 
-A release series of RabbitMQ, such as 4.2, opens its own data and upgrades that of some earlier series. It may damage
-any other. So each folder has a file that names the version of its data, and a failed upgrade is undone from a copy.
+A RabbitMQ release series, such as 4.2, can open its own data and upgrade the data of some earlier series. It may
+corrupt other data. Each folder therefore records the version that wrote it, and a failed upgrade is restored from a
+backup.
 """
 
 import re
@@ -20,19 +21,19 @@ from worker.stack.server import Home
 LOG: Final = "rabbitmq.log"
 _VERSION: Final = "version"
 _NAME: Final = re.compile(r"[0-9a-f]{12}")
-"""Of a node's folder. One that the user has renamed is left alone."""
+"""Pattern of the generated names of node data folders. Folders that the user has renamed are ignored."""
 _BEFORE_UPGRADE: Final = "data.before-upgrade"
 _DATA_DIRECTORY: Final = re.compile(r'\bdata_dir =>\s*"(/[ -~]*)/data/heimdall@localhost/')
 _LOSS: Final = "That loses waiting jobs and dead letters, but no results or models."
 _STARTING: Final = re.compile(r"Starting RabbitMQ (\d+\.\d+\S*)")
 _UNKNOWN: Final = "0.0"
-"""Counts as earlier than any version, so that a copy is made before it is opened."""
+"""Placeholder for an unknown RabbitMQ version. It sorts first, so that the data is backed up before use."""
 
 Node = TypeVar("Node")
 
 
 def series(version: str) -> tuple[int, ...]:
-    """Major and minor number of a version."""
+    """Return the major and minor numbers of a version string."""
     return tuple(map(int, re.findall(r"\d+", version)[:2]))
 
 
@@ -45,7 +46,7 @@ class Queues:
 
 
 def kept_queues(directory: Path) -> list[Queues]:
-    """The folders that a node has run in, the last used first."""
+    """Return the existing RabbitMQ data folders, most recently used first."""
     folders = sorted({data.parent for data in directory.glob("*/data*") if _NAME.fullmatch(data.parent.name)})
     folders.sort(key=lambda folder: (folder / LOG if (folder / LOG).exists() else folder).stat().st_mtime, reverse=True)
     return [Queues(folder, _version(folder)) for folder in folders]
@@ -60,21 +61,21 @@ def _version(folder: Path) -> str:
 
 @contextmanager
 def with_queues(home: Home, version: str, node_in: Callable[[Path], AbstractContextManager[Node]]) -> Iterator[Node]:
-    """Run a node with the queues that its version can open, and tell where any others are.
+    """Run a RabbitMQ node on the data that its version can open, and tell the user about unused data folders.
 
     Args:
-        version: of RabbitMQ's programs.
-        node_in: runs a node in a folder.
+        version: the version of RabbitMQ to run.
+        node_in: runs a node in the given folder.
 
     Raises:
         StartFailed: the message says what to do if the data is the cause.
     """
     kept = kept_queues(home.directory)
-    for one in kept:
-        _restore(one.folder)  # After a power cut during an upgrade.
-        write_private(one.folder / _VERSION, one.version)  # A start replaces the log, which may have told it so far.
-    folder = next((one.folder for one in kept if series(one.version) == series(version)), None)
-    earlier = next((one for one in kept if series(one.version) < series(version)), None)
+    for queues in kept:
+        _restore(queues.folder)  # After a power cut during an upgrade.
+        write_private(queues.folder / _VERSION, queues.version)  # The log may be the only record, and is replaced.
+    folder = next((candidate.folder for candidate in kept if series(candidate.version) == series(version)), None)
+    earlier = next((candidate for candidate in kept if series(candidate.version) < series(version)), None)
     with ExitStack() as exits:
         if folder is not None:
             _check_place(folder)
@@ -107,7 +108,11 @@ def _reopened(exits: ExitStack, node: AbstractContextManager[Node], folder: Path
 def _upgraded(
     exits: ExitStack, node: AbstractContextManager[Node], earlier: Queues, version: str
 ) -> tuple[Node, Path] | None:
-    """A node on an earlier version's data, and that data's backup. None if it fails; the data is then as before."""
+    """Back up an older version's data and start the node on it.
+
+    Returns:
+        The node and the backup's path, or None if the node failed to start. In that case the data is restored.
+    """
     folder = earlier.folder
     _check_place(folder)
     shutil.rmtree(folder / "copying", ignore_errors=True)
@@ -130,9 +135,9 @@ def _restore(folder: Path) -> None:
 
 
 def _check_place(folder: Path) -> None:
-    """Refuse a moved or copied folder whose quorum queues have stored their path, as those of RabbitMQ 3.10 do.
+    """Reject a data folder that was moved or copied, if its quorum queues record their original path.
 
-    The node would start, and then close the connection of whoever uses one of them.
+    RabbitMQ 3.10 records that path. The node would start, but disconnect any client that uses such a queue.
     """
     for config in folder.glob("data/*/quorum/*/*/config"):
         found = _DATA_DIRECTORY.search(config.read_text(errors="replace"))

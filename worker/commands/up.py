@@ -54,7 +54,10 @@ Model = Annotated[
 Temporary = Annotated[bool, option("--temporary", "Start with an empty registry, and keep nothing.")]
 Servers = Annotated[
     Source | None,
-    typer.Option(help="Where RabbitMQ and Redis come from. Default: the last run's, or the first that is available."),
+    typer.Option(
+        metavar="installed|containers|conda-forge",
+        help="Where RabbitMQ and Redis come from. Default: the last run's, or the first that is available.",
+    ),
 ]
 
 app = command_app()

@@ -1,4 +1,7 @@
+from unittest.mock import AsyncMock, Mock
+
 import pamqp.commands
+import pamqp.decode
 import pamqp.frame
 import pamqp.header
 import pytest
@@ -6,6 +9,14 @@ import pytest
 from tests.unit.jobs.messages import Message
 from worker.amqp import connect as connecting
 from worker.jobs.delivery import read_delivery
+
+
+@pytest.fixture(autouse=True)
+async def patched_by_connecting(monkeypatch):
+    """Start from pamqp's own string decoder, and let the worker open a mock connection, which patches pamqp."""
+    monkeypatch.setitem(pamqp.decode.METHODS, "shortstr", pamqp.decode.short_str)
+    monkeypatch.setattr(connecting, "StreamConnection", Mock(return_value=AsyncMock()))
+    await connecting.connect("amqp://unused/", "test")
 
 
 def header_frame(**properties):
@@ -22,7 +33,6 @@ def test_a_sound_frame_is_read():
 @pytest.mark.parametrize("name", ["message_id", "correlation_id", "reply_to", "content_type", "user_id"])
 def test_a_property_that_is_no_text_does_not_close_the_connection(name):
     """Otherwise one message would close the connection at each delivery, with all jobs in progress."""
-    assert connecting
     frame = header_frame(**{name: "abc"}).replace(b"\x03abc", b"\x03\xff\xfe\xfd")
     _, _, header = pamqp.frame.unmarshal(frame)
     value = getattr(header.properties, name)

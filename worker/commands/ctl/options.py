@@ -62,7 +62,7 @@ Weight = Annotated[
 ]
 Off = Annotated[bool, option("--off", "Stop it.")]
 Report = Annotated[bool, option("--report", "Follow heimdall.events and print how jobs fared during the promotion.")]
-Reason = Annotated[str, option("--reason", "Recorded in the registry, with your user name.")]
+Reason = Annotated[str, option("--reason TEXT", "Recorded in the registry, with your user name.")]
 Instance = Annotated[
     str | None,
     option("--instance NAME", "Command one worker only; the registry stays as it is.", callback=_instance),
@@ -70,7 +70,7 @@ Instance = Annotated[
 TrackingUri = Annotated[
     str,
     _registry(
-        "--tracking-uri",
+        "--tracking-uri URI",
         "URL of the MLflow server, or of its database: sqlite:///…",
         envvar="HEIMDALL_MLFLOW_TRACKING_URI",
         callback=_registry_uri,
@@ -78,9 +78,9 @@ TrackingUri = Annotated[
 ]
 Name = Annotated[
     str,
-    _registry("--name", "Name of the registered model.", envvar="HEIMDALL_MODEL_NAME", callback=_name),
+    _registry("--name NAME", "Name of the registered model.", envvar="HEIMDALL_MODEL_NAME", callback=_name),
 ]
-Timeout = Annotated[float, option("--timeout", "Time for the fleet to agree, seconds.", min=0.1)]
+Timeout = Annotated[float, option("--timeout SECONDS", "Time for the fleet to agree, seconds.", min=0.1)]
 AsJson = Annotated[bool, option("--json", "Print one JSON object.")]
 
 

@@ -37,16 +37,16 @@ Since = Annotated[
     _which("--since WHEN", "Failed since: an age (90s, 30m, 2h, 7d) or RFC 3339."),
 ]
 All = Annotated[bool, _which("--all", "Every letter.")]
-Limit = Annotated[int, _which("--limit", "Maximum number, oldest first.", min=1)]
-RedisUrl = Annotated[str, option("--redis-url", "Redis with the stored outcomes.", envvar="HEIMDALL_REDIS_URL")]
+Limit = Annotated[int, _which("--limit N", "Maximum number, oldest first.", min=1)]
+RedisUrl = Annotated[str, option("--redis-url URL", "Redis with the stored outcomes.", envvar="HEIMDALL_REDIS_URL")]
 NewId = Annotated[
     bool,
     option("--new-id", "Publish under a new id and as your own; the outcome stored under the old id stays."),
 ]
-RoutingKey = Annotated[str | None, option("--routing-key", "Routing key; default: the job's own, or localize.")]
+RoutingKey = Annotated[str | None, option("--routing-key KEY", "Routing key; default: the job's own, or localize.")]
 Yes = Annotated[bool, option("--yes -y", "Do not ask.")]
 Body = Annotated[str | None, option("--body FILE", "Write the job's body to FILE; - = stdout.")]
-TimeLimit = Annotated[float, option("--timeout", "CPU time limit for the job, seconds.", min=1.0)]
+TimeLimit = Annotated[float, option("--timeout SECONDS", "CPU time limit for the job, seconds.", min=1.0)]
 TryVersion = Annotated[
     str | None,
     option("--version VERSION", "Use this model version instead of the one the job failed on.", callback=check_version),

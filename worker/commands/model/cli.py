@@ -60,7 +60,11 @@ def register(  # noqa: PLR0913 - a command's options
     contract: o.Contract = None,
     name: Name = DEFAULT_NAME,
     alias: Annotated[
-        o.Alias, option("--alias", "Role of the new version; to replace production, workers prove it first.")
+        o.Alias,
+        option(
+            "--alias production|canary|shadow|none",
+            "Role of the new version; to replace production, workers validate it first.",
+        ),
     ] = o.Alias.NONE,
     metric: o.Metrics = None,
     tracking_uri: TrackingUri = DEFAULT_TRACKING_URI,
@@ -120,7 +124,8 @@ def init(  # noqa: PLR0913 - a command's options
     model: o.ModelArgument,
     *,
     preset: Annotated[
-        Preset | None, option("--preset", "Training used this library's default mel spectrogram, in dB.")
+        Preset | None,
+        option("--preset librosa|torchaudio", "Training used this library's default mel spectrogram, in dB."),
     ] = None,
     recording: Annotated[
         Path | None,
@@ -159,7 +164,7 @@ def familiar(  # noqa: PLR0913 - a command's options
     *,
     contract: o.Contract = None,
     false_alarm: Annotated[
-        float, option("--false-alarm", "Share of familiar jobs that may be flagged.", min=1e-4, max=0.5)
+        float, option("--false-alarm NUMBER", "Share of familiar jobs that may be flagged.", min=1e-4, max=0.5)
     ] = 0.01,
     tracking_uri: TrackingUri = DEFAULT_TRACKING_URI,
     target: o.Target,
@@ -188,10 +193,10 @@ def golden(  # noqa: PLR0913 - a command's options
         option("--expected FILE", "JSON list: outputs of your training code, per recording."),
     ] = None,
     samples: Annotated[
-        int | None, option("--samples", "Number of samples to use per receiver; default: all.", min=1)
+        int | None, option("--samples N", "Number of samples to use per receiver; default: all.", min=1)
     ] = None,
-    rtol: Annotated[float | None, option("--rtol", "Relative tolerance.", min=0)] = None,
-    atol: Annotated[float | None, option("--atol", "Absolute tolerance.", min=0)] = None,
+    rtol: Annotated[float | None, option("--rtol NUMBER", "Relative tolerance.", min=0)] = None,
+    atol: Annotated[float | None, option("--atol NUMBER", "Absolute tolerance.", min=0)] = None,
     add: Annotated[bool, option("--add", "Keep the contract's existing vectors.")] = False,
     tracking_uri: TrackingUri = DEFAULT_TRACKING_URI,
     target: o.Target,

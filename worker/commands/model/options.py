@@ -37,7 +37,7 @@ Contract = Annotated[
     Path | None,
     option("--contract FILE", "contract.json; default: the model's own."),
 ]
-MaxBatch = Annotated[int, option("--max-batch", "Largest batch to try.", min=1, max=1024)]
+MaxBatch = Annotated[int, option("--max-batch N", "Largest batch to try.", min=1, max=1024)]
 Metrics = Annotated[
     list[str] | None,
     option("--metric KEY=VALUE", "Metric to record with the version; repeatable."),
@@ -48,10 +48,10 @@ Metrics = Annotated[
 class RunOptions:
     """Limits of the child process that runs the model."""
 
-    time_limit: Annotated[float, option("--time-limit", "CPU time limit for running the model, seconds.", min=1)] = (
-        300.0
-    )
-    memory_mib: Annotated[int, option("--memory-mib", "Memory limit for running the model, MiB.", min=256)] = 4096
+    time_limit: Annotated[
+        float, option("--time-limit SECONDS", "CPU time limit for running the model, seconds.", min=1)
+    ] = 300.0
+    memory_mib: Annotated[int, option("--memory-mib MIB", "Memory limit for running the model, MiB.", min=256)] = 4096
 
     @property
     def limits(self) -> ChildLimits:

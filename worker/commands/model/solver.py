@@ -38,22 +38,24 @@ class SolverOptions:
         list[str] | None, _signal("--bands LOW,HIGH", "Hertz from the centre frequency, without carriers; repeatable.")
     ] = None
     max_lag_ms: Annotated[
-        float | None, _signal("--max-lag-ms", "Largest delay between receivers: 1 ms per 300 km, plus clock errors.")
+        float | None, _signal("--max-lag-ms MS", "Largest delay between receivers: 1 ms per 300 km, plus clock errors.")
     ] = None
     max_offset_hz: Annotated[
-        float | None, _signal("--max-offset-hz", "Largest frequency difference between receivers; 0 with GPS.")
+        float | None, _signal("--max-offset-hz HZ", "Largest frequency difference between receivers; 0 with GPS.")
     ] = None
     weighting: Annotated[
         WeightingChoice | None,
-        _signal("--weighting", "phat: all frequencies count equally; needs both --bands and --max-lag-ms."),
+        _signal("--weighting none|phat", "phat: all frequencies count equally; needs both --bands and --max-lag-ms."),
     ] = None
-    receivers: Annotated[int | None, option("--receivers", "Largest number of receivers.", min=3, max=64)] = None
+    receivers: Annotated[int | None, option("--receivers N", "Largest number of receivers.", min=3, max=64)] = None
     time_sigma_ns: Annotated[
-        float | None, option("--time-sigma-ns", "Clock error (1 sigma) of receivers that state none.")
+        float | None, option("--time-sigma-ns NS", "Clock error (1 sigma) of receivers that state none.")
     ] = None
-    propagation: Annotated[PropagationChoice | None, _transmitter("--propagation", "How the signal travels.")] = None
-    height_m: Annotated[float | None, _transmitter("--height-m", "Height above the ellipsoid.")] = None
-    height_sigma_m: Annotated[float | None, _transmitter("--height-sigma-m", "Its 1 sigma.")] = None
+    propagation: Annotated[
+        PropagationChoice | None, _transmitter("--propagation ground|sky|line_of_sight", "How the signal travels.")
+    ] = None
+    height_m: Annotated[float | None, _transmitter("--height-m METRES", "Height above the ellipsoid.")] = None
+    height_sigma_m: Annotated[float | None, _transmitter("--height-sigma-m METRES", "Its 1 sigma.")] = None
 
     def write(self, file: Path) -> None:
         """Write the model with its contract and golden vectors.

@@ -31,8 +31,8 @@ Management = Annotated[
     str | None,
     option("--management-url URL", "URL of RabbitMQ's HTTP API, http://user:password@host:15672.", callback=check_http),
 ]
-Queue = Annotated[str, option("--queue", "Queue of the jobs.", envvar="HEIMDALL_QUEUE")]
-Interval = Annotated[float, option("--interval", "Seconds between updates.", min=0.2)]
+Queue = Annotated[str, option("--queue NAME", "Queue of the jobs.", envvar="HEIMDALL_QUEUE")]
+Interval = Annotated[float, option("--interval SECONDS", "Seconds between updates.", min=0.2)]
 Once = Annotated[bool, option("--once", "Print one view, measured over one interval, and exit.")]
 AsJson = Annotated[bool, option("--json", "Print each view as a line of JSON.")]
 

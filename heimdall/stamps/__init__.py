@@ -1,1 +1,1 @@
-"""From tables and streams of time stamps to jobs."""
+"""Read tables and streams of arrival timestamps ("stamps"), and turn them into jobs."""

@@ -1,4 +1,4 @@
-"""The columns of a table of arrivals, which docs/arrivals.md describes, and those that describe the transmitter."""
+"""Identify and parse the columns of a table of arrival times. docs/arrivals.md describes the format."""
 
 import logging
 import re
@@ -23,7 +23,7 @@ from heimdall.wire.validation import explain
 logger = logging.getLogger(__name__)
 
 Row = tuple[int, list[str]]
-"""The number of a row's line, and its cells as they are written: at least one for each column."""
+"""A table row: its line number and its unparsed cells. There is at least one cell for each column."""
 
 _NEEDED: Final = ("transmission", "receiver", "arrival_ns")
 _NAMES: Final = ("transmission", "sequence", "time")
@@ -42,13 +42,19 @@ _COLUMNS: Final = {
 _LOCAL_COLUMNS: Final = {name: name for name in ("x_m", "y_m", "z_m")}
 _PLAIN_NUMBER: Final = re.compile(r"-?\d+(?:\.\d+)?", re.ASCII)
 _STRAY_SHARE: Final = 0.2
-"""A column that is faulty in more transmissions than this holds something else. Chosen well above typing errors."""
+"""Fraction of transmissions with invalid values above which a column is assumed to mean something else.
+
+The value is well above the rate of typing errors.
+"""
 _KNOWN_HEIGHTS: Final = 2048
-"""Aircraft report their height in steps of 25 ft, so up to 50,000 ft there are no more."""
+"""Size of the cache of transmitter heights. It covers aircraft altitudes in steps of 25 ft up to 50,000 ft."""
 
 
 class Described(NamedTuple):
-    """What the rows of a transmission say about its transmitter, and why some of their cells were ignored."""
+    """The transmitter's properties and known position, as given in a transmission's rows.
+
+    If some cells were ignored, `fault` gives the reason.
+    """
 
     transmitter: Transmitter | None
     place: Point | None = None
@@ -56,14 +62,14 @@ class Described(NamedTuple):
 
 
 class Columns:
-    """Where a table has which values.
+    """The column layout of a table of arrivals, with methods that parse its cells.
 
     Args:
-        lines: of the table; they are taken up to its header.
-        where: the file, for messages.
-        frame: of receivers in local metres.
-        transmitter: what is stated beside the table.
-        height_sigma_m: of the table's heights; default: that of `transmitter`.
+        lines: the table's lines, which are consumed up to and including the header.
+        where: the file's name, for messages.
+        frame: the receivers' local coordinate frame, if they have one.
+        transmitter: transmitter properties that the user specified outside the table.
+        height_sigma_m: the standard deviation of the table's heights. The default comes from `transmitter`.
 
     Raises:
         CaptureError: there is no header.
@@ -79,19 +85,21 @@ class Columns:
     ) -> None:
         self.header = Header.find(lines, where, _COLUMNS | (_LOCAL_COLUMNS if frame else {}), _NEEDED)
         self.at = {name: index for index, name in enumerate(self.header.fields) if name}
-        """Field → index of its cell."""
+        """Maps each field name to its column index."""
         self.stamp, self._height = self._first_of(STAMP_COLUMNS), self._first_of(_HEIGHTS)
         self.name = next(name for name in _NAMES if name in self.at)
         self.has_pairs = self.stamp.startswith("difference")
-        self.receivers = [self._first_of(("receiver", "serial")), *["other_receiver"] * self.has_pairs]
-        """The fields that name a row's receiver, or its pair."""
+        self.receivers = [self._first_of(("receiver", "serial"))]
+        """The fields that identify a row's receiver, or both receivers if the table holds time differences."""
+        if self.has_pairs:
+            self.receivers.append("other_receiver")
         self._stamp_at, self._is_hexadecimal = self.at[self.stamp], False
         if self.has_pairs and "other_receiver" not in self.at:
             raise CaptureError(f"{where}: {self.stamp} needs the column other_receiver, whose arrival it subtracts")
         self._frame, self._axes = frame, ("x_m", "y_m") if frame else ("latitude", "longitude")
         unused = STAMP_COLUMNS.keys() - {self.stamp}  # Their units must not be checked.
         self.header = replace(self.header, fields=[None if name in unused else name for name in self.header.fields])
-        self._share()
+        self._select_shared_columns()
         self._reads_times = True
         self._stated = Described(transmitter)
         self._with_height = transmitter.model_dump() if transmitter else {}
@@ -99,23 +107,24 @@ class Columns:
         self._at_height = lru_cache(_KNOWN_HEIGHTS)(self._transmitter)
 
     def judge_small_units(self, transmissions: Sequence[Sequence[Row]]) -> None:
-        """Stop reading places and heights in cm or mm, if these rows show that they are not the transmitter's."""
-        while small := [name for name in self._shared if name in self.header.units]:
+        """Disable position and height columns in cm or mm if these rows show that they are not the transmitter's."""
+        while in_small_units := [name for name in self._shared if name in self.header.units]:
             heights = [name for name in self._shared if name == self._height]
-            if self._height in small and self._are_often_faulty(transmissions, heights):
+            if self._height in in_small_units and self._are_often_faulty(transmissions, heights):
                 ignored = heights
-            elif small != heights and self._are_often_faulty(transmissions, self._shared):
-                ignored = [name for name in small if name != self._height]
+            elif in_small_units != heights and self._are_often_faulty(transmissions, self._shared):
+                ignored = [name for name in in_small_units if name != self._height]
             else:
                 return
-            written = ", ".join(printable(self.header.written[self.at.pop(name)]) for name in ignored)
+            indices = [self.at.pop(name) for name in ignored]
+            written = ", ".join(printable(self.header.written[index]) for index in indices)
             logger.warning("%s: columns ignored: %s; they do not describe the transmitter", self.header.where, written)
             if ignored == heights:
                 self._height = self._first_of(_HEIGHTS)
-            self._share()
+            self._select_shared_columns()
 
     def judge_altitude(self, transmissions: Iterable[Sequence[Row]]) -> None:
-        """Stop reading a column `altitude` if a height is stated, or if these rows show that it is the receivers'."""
+        """Disable the `altitude` column if the user specified a height, or if it is not one height per transmission."""
         if self._height != "altitude_m":
             return
         if self._with_height.get("height_m") is not None:
@@ -126,25 +135,25 @@ class Columns:
             return
         logger.warning("%s: the column altitude is ignored: %s", self.header.where, why)
         self._height = ""
-        self._share()
+        self._select_shared_columns()
 
     def judge_base(self, rows: Sequence[Row]) -> None:
-        """Read ticks as hexadecimal from now on, if these rows show that they are."""
+        """Switch to parsing tick counts as hexadecimal if most of these rows require it."""
         if self.stamp.endswith("ticks") and not self._is_hexadecimal:
             self._is_hexadecimal = are_hexadecimal([cells[self._stamp_at] for _, cells in rows])
 
     def stamp_in(self, cells: list[str]) -> Exact | None:
-        """A row's stamp or difference, as `parse_stamp`."""
+        """Parse a row's timestamp or time difference. Return None if the cell is empty."""
         return parse_stamp(
             cells[self._stamp_at], self.stamp, self.header.delimiter, is_hexadecimal=self._is_hexadecimal
         )
 
     def where(self, line: int) -> str:
-        """File and line, for messages."""
+        """Format the file name and a line number for messages."""
         return f"{self.header.where}: line {line}"
 
     def numbers(self, row: Row, names: Sequence[str]) -> dict[str, float]:
-        """The numbers in these fields of a row, as `TableRow.numbers`."""
+        """Parse the named fields of a row as numbers, omitting empty cells."""
         line, cells = row
         numbers = {}
         for name in names:
@@ -157,7 +166,7 @@ class Columns:
         return numbers
 
     def described(self, rows: Sequence[Row]) -> Described:
-        """The transmitter of a transmission; any of its rows may state a value.
+        """Return the transmitter's height and known position. Any row of the transmission may supply each value.
 
         Raises:
             CaptureError: a value is not valid, or the rows disagree.
@@ -165,7 +174,7 @@ class Columns:
         try:
             return self._described(rows, self._shared)
         except CaptureError as error:
-            # Tables have been valid with anything in columns of cm or mm, so these never fail a transmission.
+            # Earlier releases ignored columns in cm or mm, so invalid values there must not fail a transmission.
             in_metres = [name for name in self._shared if name not in self.header.units]
             return self._described(rows, in_metres)._replace(fault=str(error))
 
@@ -193,17 +202,21 @@ class Columns:
             raise CaptureError(f"{self.where(rows[0][0])}: {explain(error)}") from None
 
     def source(self, rows: Sequence[Row]) -> str | None:
-        """The name of a transmission's transmitter, from the first row that has one."""
+        """Return the transmitter's name from the first row with a `source` cell, or None."""
         if (at := self.at.get("source")) is None:
             return None
         return next((printable(name) for _, cells in rows if (name := cells[at].strip())), None)
 
     def time_ns(self, row: Row) -> int | None:
-        """A row's `time`: a date, or seconds from any origin. None if it has none that can be read."""
+        """Parse a row's `time` cell, a date or a number of seconds, into nanoseconds. Return None if it is unusable."""
         line, cells = row
-        if (at := self.at.get("time")) is None or (cell := cells[at].strip()).lower() in NO_VALUE:
+        if "time" not in self.at:
             return None
-        if (time_ns := read_time(cell, self.header.delimiter)) is None and self._reads_times:
+        cell = cells[self.at["time"]].strip()
+        if cell.lower() in NO_VALUE:
+            return None
+        time_ns = read_time(cell, self.header.delimiter)
+        if time_ns is None and self._reads_times:
             self._reads_times = False
             logger.warning(
                 "%s: time: %r is neither seconds nor a date such as 2026-03-04T12:00:00Z; such times are ignored",
@@ -212,8 +225,8 @@ class Columns:
             )
         return time_ns
 
-    def _share(self) -> None:
-        """Find the cells that all rows of a transmission share."""
+    def _select_shared_columns(self) -> None:
+        """Select the columns that describe the transmitter, and so must agree in all rows of a transmission."""
         self._shared = [name for name in (self._height, *self._axes) if name in self.at]
         self._shared_cells = itemgetter(*(self.at[name] for name in self._shared)) if self._shared else None
 
@@ -221,13 +234,13 @@ class Columns:
         at = self.at[self._height]
         differing = {cells[at]: (line, cells) for line, cells in rows}.values()
         try:
-            heights_m = {one for row in differing for one in self.numbers(row, [self._height]).values()}
+            heights_m = {height_m for row in differing for height_m in self.numbers(row, [self._height]).values()}
             return len(list(map(self._at_height, heights_m))) > 1
         except (CaptureError, ValidationError):
             return True
 
     def _first_of(self, names: Iterable[str]) -> str:
-        """Of columns that say the same, the first that the table has; empty if it has none."""
+        """Return the first of these equivalent columns that the table has, or an empty string."""
         used, *unused = [name for name in names if name in self.at] or [""]
         if unused:
             logger.info("%s: columns ignored: %s", self.header.where, ", ".join(unused))

@@ -1,4 +1,4 @@
-"""Stamps as devices count them: in a unit of their own, on counters that may wrap. No digit is lost on the way."""
+"""Parse device timestamps in various units without losing precision, and unwrap counters that overflow."""
 
 import re
 from collections.abc import Sequence
@@ -25,11 +25,11 @@ STAMP_COLUMNS: Final = {
     "difference_s": "a number of seconds such as -0.000012345",
     "difference_m": "a number of metres such as -3.456",
 }
-"""Column → what it holds. Of several, a table's first in this order is used."""
+"""The accepted timestamp columns in order of preference, each with a description for error messages."""
 _UNITS_NS: Final = {"ns": 1, "us": 1_000, "µs": 1_000, "ms": 1_000_000, "s": NANOSECONDS}
 _METRE_NS: Final = NANOSECONDS / Decimal(SPEED_IN_AIR_M_S)
 _DIGITS: Final = 19
-"""Of a 64-bit integer."""
+"""Maximum number of decimal digits in a signed 64-bit integer."""
 _STAMP: Final = re.compile(r"[+-]?\d{1,19}(?:[.,]\d{1,24})?(?:[eE][+-]?\d{1,2})?", re.ASCII)
 _HEXADECIMAL: Final = re.compile(r"(?P<sign>[+-]?)(?P<prefix>0x)?(?P<digits>[\da-f]{1,16})", re.ASCII | re.IGNORECASE)
 _GROUPED: Final = re.compile(
@@ -37,29 +37,38 @@ _GROUPED: Final = re.compile(
     r"(?:(?!(?P=mark))[.,](?P<decimals>\d{1,24}))?"
 )
 NO_VALUE: Final = frozenset({"", "-", "nan", "na", "n/a", "#n/a", "<na>", "null", "none", "\\n"})
-"""What spreadsheets, data frames and databases write into an empty cell."""
+"""Texts that spreadsheets, data frames and databases use for a missing value."""
 _PERIOD: Final = re.compile(r"(\d{1,19}(?:\.\d{1,24})?) ?-?(bits?|ticks|ns|us|µs|ms|s)", re.ASCII)
 _WIDEST_COUNTER_BITS: Final = 63
 FRACTIONS_BELOW_NS: Final = 10**14
-"""Beyond this, a float's steps exceed a hundredth of a nanosecond, and the wire soon takes only integers."""
+"""Timestamps below this limit keep their fractional nanoseconds as floats.
+
+Above it, a float's resolution is worse than 0.01 ns, and the job format soon accepts only integers.
+"""
 _BACKWARDS: Final = Decimal("0.05")
-"""Share of a period by which a transmission may precede the one above it. Chosen to allow for rows slightly out of
-order, and to leave most of the period for pauses."""
+"""Fraction of a counter period by which time may step backwards without being read as a wrap-around.
+
+This tolerates rows that are slightly out of order, and leaves most of the period for gaps between transmissions.
+"""
 _FOLLOWING: Final = Decimal("0.1")
-"""Share of its change that a counter's offset takes on: chosen to follow drift, but not a few absurd stamps."""
+"""Smoothing factor for tracking each counter's offset. It follows drift, but not a few wild timestamps."""
 
 
 def are_hexadecimal(cells: Sequence[str]) -> bool:
-    """Whether most of these cells can only be hexadecimal. A few are mistakes in decimal ones."""
+    """Return whether most cells are valid only as hexadecimal. A minority could be typos in decimal numbers."""
     texts = [text for cell in cells if (text := cell.strip().lstrip("'=").strip('"'))]
-    return 2 * sum(bool(_HEXADECIMAL.fullmatch(one)) and not _STAMP.fullmatch(one) for one in texts) > len(texts)
+    return 2 * sum(bool(_HEXADECIMAL.fullmatch(number)) and not _STAMP.fullmatch(number) for number in texts) > len(
+        texts
+    )
 
 
 def parse_stamp(cell: str, column: str, delimiter: str, *, is_hexadecimal: bool = False) -> Exact | None:
-    """The number in a cell, however a spreadsheet wrote it; None if it is empty. With `0x`, it is always hexadecimal.
+    """Parse a timestamp cell exactly, allowing for spreadsheet formatting. Return None if the cell is empty.
+
+    A number with the prefix `0x` is always read as hexadecimal.
 
     Raises:
-        ValueError: it is no number, or an ambiguous one. The message starts with the column.
+        ValueError: the cell is not a number, or is ambiguous. The message starts with the column name.
     """
     if cell.isdigit() and cell.isascii() and len(cell) <= _DIGITS and not is_hexadecimal:
         return int(cell)
@@ -68,8 +77,9 @@ def parse_stamp(cell: str, column: str, delimiter: str, *, is_hexadecimal: bool 
     if text.lower() in NO_VALUE:
         return None
     number = text.removesuffix(column.partition("_")[2]).rstrip()
-    if (found := _HEXADECIMAL.fullmatch(number)) and (is_hexadecimal or found["prefix"]):
-        return int(found["sign"] + found["digits"], 16)
+    hexadecimal = _HEXADECIMAL.fullmatch(number)
+    if hexadecimal and (is_hexadecimal or hexadecimal["prefix"]):
+        return int(hexadecimal["sign"] + hexadecimal["digits"], 16)
     if is_hexadecimal:
         raise ValueError(f"{column}: {printable(text[:32])!r} is not hexadecimal, as the other stamps are")
     if grouped := _GROUPED.fullmatch(number):
@@ -84,7 +94,10 @@ def parse_stamp(cell: str, column: str, delimiter: str, *, is_hexadecimal: bool 
 
 
 def on_the_wire(stamp_ns: Exact, error_ns: float | None) -> dict[str, float]:
-    """The fields of an `Arrival` with this `time_error_ns`, which takes over a fraction that a float would lose."""
+    """Convert an exact timestamp to the fields of an `Arrival`.
+
+    If a float would lose the fraction, the timestamp is rounded, and `time_error_ns` absorbs the difference.
+    """
     whole = round(stamp_ns)
     if abs(whole) < FRACTIONS_BELOW_NS:
         return {"arrival_ns": whole if whole == stamp_ns else float(stamp_ns)}
@@ -93,10 +106,10 @@ def on_the_wire(stamp_ns: Exact, error_ns: float | None) -> dict[str, float]:
 
 @dataclass(frozen=True, slots=True)
 class Counter:
-    """How a table's stamps count.
+    """The unit and wrap-around period of a table's timestamps.
 
     Attributes:
-        period: after which the counter wraps, in the column's unit; None if it never does.
+        period: the value at which the counter wraps, in the column's unit, or None if it never does.
     """
 
     column: str
@@ -105,7 +118,7 @@ class Counter:
 
     @classmethod
     def of(cls, column: str, tick_rate_hz: float | None, period: str | None, per_metre: int = 1) -> Self:
-        """The counter of a column, as the options `--tick-rate` and `--counter-period` describe it.
+        """Build the counter for a column from the options `--tick-rate` and `--counter-period`.
 
         Raises:
             CaptureError: an option is missing, is not valid, or does not suit the column.
@@ -142,14 +155,14 @@ def _period(text: str, column: str, unit_ns: Exact) -> Decimal:
 
 
 class Unwrapper:
-    """Adds whole periods to the stamps of transmissions that come in the order of their time.
+    """Unwraps the timestamps of overflowing counters. Transmissions must be passed in chronological order.
 
-    Each receiver's counter is followed as an offset from a common time, so it may miss any number of periods while
-    others hear. A pause of all receivers that is longer than a period goes unnoticed; it shifts all stamps alike.
+    Each receiver's counter is tracked as an offset from a common time, so a receiver may be silent for many periods as
+    long as others report. If all are silent for over a period, that goes unnoticed, but shifts all timestamps equally.
 
     Args:
-        ids: of all receivers. The first of them that hears the first transmission sets the time, so that two tables
-            which start in the same period of that counter get the same times.
+        ids: the ids of all receivers. The first of them that detects the first transmission defines the common time.
+            Two tables that start in the same period of that counter therefore get the same times.
     """
 
     def __init__(self, period: Decimal, ids: Sequence[str]) -> None:
@@ -158,21 +171,24 @@ class Unwrapper:
         self._offsets: dict[str, Exact] = {}
 
     def unwrap(self, ids: Sequence[str], stamps: Sequence[Exact]) -> list[Exact]:
-        """The stamps of the next transmission, by these receivers."""
+        """Return the unwrapped timestamps of the next transmission. `ids` names the receiver of each one."""
         if not ids:
             return []
         if self._time is None:
             self._time = stamps[ids.index(min(ids, key=self._ids.index))]
         else:
             ahead = self._time + (Decimal("0.5") - _BACKWARDS) * self._period
-            times = [stamp - self._offsets[one] for one, stamp in zip(ids, stamps, strict=True) if one in self._offsets]
+            times = [
+                stamp - self._offsets[name] for name, stamp in zip(ids, stamps, strict=True) if name in self._offsets
+            ]
             self._time = median_low(self._nearest(time, ahead) for time in times or stamps)
         unwrapped = [
-            self._nearest(stamp, self._time + self._offsets.get(one, 0)) for one, stamp in zip(ids, stamps, strict=True)
+            self._nearest(stamp, self._time + self._offsets.get(name, 0))
+            for name, stamp in zip(ids, stamps, strict=True)
         ]
-        for one, stamp in zip(ids, unwrapped, strict=True):
-            offset = self._offsets.get(one, stamp - self._time)
-            self._offsets[one] = offset + _FOLLOWING * (stamp - self._time - offset)
+        for receiver_id, stamp in zip(ids, unwrapped, strict=True):
+            offset = self._offsets.get(receiver_id, stamp - self._time)
+            self._offsets[receiver_id] = offset + _FOLLOWING * (stamp - self._time - offset)
         return unwrapped
 
     def _nearest(self, stamp: Exact, expected: Exact) -> Exact:

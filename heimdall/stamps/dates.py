@@ -1,4 +1,4 @@
-"""When a transmission was sent, by its stamps. Jobs need no date, but rows, maps and tracks do."""
+"""Derive a transmission's date and time from its timestamps, for use in tables, maps and tracks."""
 
 import time
 from contextlib import suppress
@@ -18,12 +18,12 @@ _LATEST_NS: Final = 2**63
 
 
 def stamp_ns(arrivals: Arrivals) -> int:
-    """The median of the corrected stamps, because one may be absurd."""
-    return median_low([int(one.arrival_ns) - int(one.time_error_ns or 0) for one in arrivals.receivers])
+    """Return the median of the clock-corrected timestamps. The median tolerates a wildly wrong one."""
+    return median_low([int(arrival.arrival_ns) - int(arrival.time_error_ns or 0) for arrival in arrivals.receivers])
 
 
 def date_of(arrivals: Arrivals) -> str | None:
-    """The stated time, or the stamps if they are Unix time; RFC 3339."""
+    """Return the job's capture time in RFC 3339, falling back to its timestamps if they look like Unix time."""
     if arrivals.capture_time is not None:
         return arrivals.capture_time
     stamp = stamp_ns(arrivals)
@@ -31,13 +31,13 @@ def date_of(arrivals: Arrivals) -> str | None:
 
 
 def is_date(time_ns: int) -> bool:
-    """Whether a time is Unix time between the year 2000 and tomorrow."""
+    """Return whether a value is plausible as Unix nanoseconds, between the year 2000 and tomorrow."""
     return _YEAR_2000_NS < time_ns < time.time_ns() + _DAY_NS
 
 
 @lru_cache(maxsize=1024)  # The rows of a transmission often share it.
 def read_time(cell: str, delimiter: str) -> int | None:
-    """Nanoseconds, from a date or from seconds; Unix time may also be in a finer unit. None for anything else."""
+    """Parse a date, a number of seconds, or Unix time in ms, µs or ns. Return nanoseconds, or None on failure."""
     with suppress(ValueError):
         number = parse_stamp(cell, "arrival_s", delimiter) or 0
         as_dates = (round(number * unit_ns) for unit_ns in (10**6, 10**3, 1))

@@ -1,4 +1,4 @@
-"""Which rows of one name are one transmission: those of one source, at one time."""
+"""Split table rows that share a transmission name into separate transmissions, by source and by time."""
 
 import logging
 from collections.abc import Hashable, Iterable, Sequence
@@ -18,16 +18,19 @@ from heimdall.wire.time import NANOSECONDS
 logger = logging.getLogger(__name__)
 
 SAMPLED_ROWS: Final = 10_000
-"""The rule is chosen from about so many rows: enough to meet a fault of one row in a thousand, in under a second."""
+"""Approximate number of rows sampled to choose the grouping rule.
+
+This is enough to see a fault that affects one row in a thousand, and takes under a second.
+"""
 
 
 class Grouping:
-    """Groups rows that have a cell for each column.
+    """Groups the rows of a table into transmissions when transmission names are reused.
 
     Attributes:
-        receiver_in: gives the cell of a row's receiver, or those of its pair.
-        rule: by which the rows of every name are split.
-        ignores_sources: whether the column `source` has turned out not to name transmitters.
+        receiver_in: extracts a row's receiver cell, or both receiver cells for a time difference.
+        rule: the rule by which rows with the same name are split.
+        ignores_sources: whether the `source` column has turned out not to identify transmitters.
     """
 
     def __init__(self, columns: Columns, counter: Counter, network: Network, *, is_synchronised: bool) -> None:
@@ -41,20 +44,20 @@ class Grouping:
 
     @property
     def stamps_start_anew(self) -> bool:
-        """Whether the stamps count within a frame or a second, and so tell no time."""
+        """Whether the timestamps are relative, for example to a frame or a second, and so give no absolute time."""
         return self._columns.has_pairs or self._typical_ns <= NANOSECONDS
 
     def learn(self, rows: Iterable[Row]) -> None:
-        """See from some rows how far the stamps count."""
+        """Update the typical magnitude of the timestamps from a sample of rows."""
         sizes_ns = [abs(stamp_ns) for _, cells in rows if (stamp_ns := self._stamp_ns(cells)) is not None]
         self._typical_ns = max(self._typical_ns, median_low(sizes_ns or [0.0]))
 
     def begin(self, rows: Sequence[Row]) -> None:
-        """Note the first row of each receiver, where these are not the first that are split."""
+        """Record each receiver's first timestamp. Call this if rows are not split from the start of the table."""
         self._heard(rows)
 
     def choose(self, names: Iterable[Sequence[Row]]) -> None:
-        """Choose the rule from the rows of some names."""
+        """Choose the grouping rule from a sample. Each element of `names` holds the rows with one transmission name."""
         self.rule = self._repeats().choose([heard for rows in names if (heard := self._heard(rows))])
         if not (self.rule.by_source or self.ignores_sources):
             logger.warning(
@@ -65,7 +68,7 @@ class Grouping:
         self.ignores_sources = not self.rule.by_source
 
     def split(self, rows: list[Row]) -> list[list[Row]]:
-        """The transmissions among the rows of one name. A row without a timestamp joins the nearest one."""
+        """Split rows with the same name into transmissions. A row without a timestamp joins the nearest one."""
         if self.rule.axis is None and not (self.rule.by_source and self._has_several_sources(rows)):
             return [rows]
         groups = self._repeats().split(self._heard(rows), self.rule)
@@ -74,12 +77,12 @@ class Grouping:
         return distribute(rows, {row.line: number for number, group in enumerate(groups) for row in group})
 
     def is_mixed(self, rows: Sequence[Row]) -> bool:
-        """Whether rows that the rule leaves together may be of several transmissions."""
+        """Return whether a group of rows may still contain more than one transmission."""
         has_repeats = len({self.receiver_in(cells) for _, cells in rows}) < len(rows)
         return (has_repeats or self._has_several_sources(rows)) and self._repeats().is_mixed(self._heard(rows))
 
     def is_late(self, rows: Sequence[Row], answered: Sequence[Row]) -> bool:
-        """Whether rows belong to an answered transmission of their source and name."""
+        """Return whether `rows` are late arrivals of the already processed transmission in `answered`."""
         heard = self._heard(rows)
         return not heard or self._repeats().is_late(heard, self._heard(answered))
 
@@ -105,7 +108,7 @@ class Grouping:
         return fits_one_position([listed[name] for name in stamps_ns], list(stamps_ns.values()))
 
     def _sources(self, rows: Sequence[Row]) -> list[str]:
-        """The source of each row. One that states none has that of the row before."""
+        """Return the normalised `source` of each row. An empty cell inherits the value of the previous row."""
         stated = ["" if self._source_at is None else cells[self._source_at].strip() for _, cells in rows]
         plain = {name: plain_name(name) for name in set(stated)}
         sources, last = [], next(filter(None, stated), "")

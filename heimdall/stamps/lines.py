@@ -1,4 +1,4 @@
-"""The lines of a pipe as they come, and the pauses between them."""
+"""Read lines from a pipe as they arrive, and report the pauses between them."""
 
 import codecs
 import io
@@ -14,35 +14,35 @@ from heimdall.text.tables import refuse_binary
 from heimdall.wire.job import MAX_JSON_BODY_BYTES
 
 LONGEST_LINE: Final = MAX_JSON_BODY_BYTES
-"""Characters; a line may hold any job that the wire takes."""
+"""Maximum length of a line, in characters. It fits the largest JSON job that a worker accepts."""
 _READ_BYTES: Final = 1 << 16
-"""What a pipe holds on Linux."""
+"""Size of each read, equal to the capacity of a pipe on Linux."""
 _READ_AHEAD: Final = 4
-"""Pieces that are read before they are needed; beyond that, the writer has to wait."""
+"""Number of chunks that are read ahead. When they are all pending, the pipe's writer blocks."""
 _TICK_S: Final = 0.1
-"""A silent pipe is reported this often."""
+"""Seconds between the pause events of an idle pipe."""
 
 
 class Piece(NamedTuple):
-    """Bytes from a pipe, perhaps none, and how long they were waited for."""
+    """A chunk of bytes from a pipe, which may be empty, and the time spent waiting for it."""
 
     data: bytes
     waited_s: float = 0.0
 
 
 class Line(NamedTuple):
-    """A line without its end. Its text is None if it is longer than `LONGEST_LINE`."""
+    """A numbered line without its newline. `text` is None if the line is longer than `LONGEST_LINE`."""
 
     number: int
     text: str | None
 
 
 class Pause(NamedTuple):
-    """All lines that have come so far have been given.
+    """An event that signals that all lines received so far have been yielded.
 
     Attributes:
-        clock_s: the time spent waiting since the start. A slow reader does not make it run.
-        within_line: whether a line has begun, so that more is sure to come.
+        clock_s: total time spent waiting for input. Time spent by a slow consumer does not count.
+        within_line: whether a partial line has been received, so that more input is expected.
     """
 
     clock_s: float
@@ -50,7 +50,9 @@ class Pause(NamedTuple):
 
 
 def pieces_of(read: Callable[[int], bytes], where: str) -> Iterator[Piece]:
-    """What `read` returns, until it returns nothing. It runs in a thread, since Windows cannot poll a pipe.
+    """Yield chunks from `read` until the end of input, and empty chunks while it is idle.
+
+    Reading runs in a thread, since Windows cannot poll a pipe.
 
     Raises:
         CaptureError: reading fails.
@@ -81,25 +83,25 @@ def pieces_of(read: Callable[[int], bytes], where: str) -> Iterator[Piece]:
 
 
 def lines_in(pieces: Iterable[Piece], where: str) -> Iterator[Line | Pause]:
-    """The lines of each piece, then a pause. Bytes that are not UTF-8 become U+FFFD.
+    """Yield the complete lines in each chunk, followed by a `Pause`. Invalid UTF-8 becomes U+FFFD.
 
     Raises:
         CaptureError: the pipe starts like a workbook or a compressed file.
     """
     decoder = io.IncrementalNewlineDecoder(codecs.getincrementaldecoder("utf-8-sig")("replace"), translate=True)
-    number, clock_s, begun = 0, 0.0, ""
+    number, clock_s, partial_line = 0, 0.0, ""
     for data, waited_s in pieces:
-        if not number and not begun:
+        if not number and not partial_line:
             refuse_binary(data, where)
-        *complete, begun = (begun + decoder.decode(data)).split("\n")
+        *complete, partial_line = (partial_line + decoder.decode(data)).split("\n")
         for text in complete:
             number += 1
             yield _line(number, text)
-        begun = begun[: LONGEST_LINE + 1]
+        partial_line = partial_line[: LONGEST_LINE + 1]
         clock_s += waited_s
-        yield Pause(clock_s, bool(begun))
-    if begun:
-        yield _line(number + 1, begun)
+        yield Pause(clock_s, bool(partial_line))
+    if partial_line:
+        yield _line(number + 1, partial_line)
 
 
 def _line(number: int, text: str) -> Line:
@@ -107,5 +109,5 @@ def _line(number: int, text: str) -> Line:
 
 
 def too_long(line: Line, where: str) -> CaptureError:
-    """The error of a line without text."""
+    """Return the error for a line that exceeds the maximum length."""
     return CaptureError(f"{where}: line {line.number} has more than {LONGEST_LINE:,} characters")

@@ -1,4 +1,4 @@
-"""A table in a pipe. Its rows are held until their transmission is complete, in bounded memory."""
+"""Read a table of arrivals from a pipe, buffering rows in bounded memory until their transmission is complete."""
 
 from collections import OrderedDict, deque
 from collections.abc import Iterable, Iterator
@@ -17,22 +17,24 @@ from heimdall.transmission import Transmission
 from heimdall.wire.text import printable
 
 _QUIET_S: Final = 1.0
-"""A transmission is complete when none of its rows has come for this long. Chosen to cover the receivers' different
-delays through the internet."""
+"""Seconds without a new row after which a transmission is complete. This covers the receivers' network delays."""
 _HELD_CHARACTERS: Final = 1 << 20
-"""Or when its first row lies this far back, some 25,000 rows. That bounds the memory for a pipe that never pauses.
-Twice as much is gathered first, so that the rows of a recurring name are split only twice."""
+"""Number of characters (about 25,000 rows) after a transmission's first row at which it is closed regardless.
+
+This bounds the memory for a pipe that never pauses. Twice this amount is buffered before closing starts, so that the
+rows of a reused name are split only twice.
+"""
 _REMEMBERED_ROWS: Final = 25_000
-"""Of answered transmissions, by which a late row is known."""
+"""Number of rows from completed transmissions that are kept in order to recognise late rows."""
 _RECENT_NAMES: Final = 100
-"""A rule is chosen from the rows of so many of the latest names, which takes some milliseconds."""
+"""Number of recent transmission names from whose rows the grouping rule is chosen. This takes milliseconds."""
 _CHOICES_PER_ROW: Final = 16
-"""A row takes part in about so many choices at most. That bounds the work if no rule fits."""
+"""Approximate limit on how often a row is used to choose a grouping rule. It bounds the work if no rule fits."""
 _LATE: Final = f"it came more than {_QUIET_S:g} s after the others, when its transmission had been answered"
 
 
 class LiveTable:
-    """Makes transmissions of the lines below a header."""
+    """Assembles transmissions from the data rows of a streamed table."""
 
     def __init__(self, reader: RowReader) -> None:
         self._reader, self._where = reader, reader.header.where
@@ -43,14 +45,14 @@ class LiveTable:
         self._remembered = self._next_choice = 0
 
     def notes(self) -> list[str]:
-        """What has been skipped so far, and why."""
+        """Return summary lines about the rows that have been skipped so far."""
         return self._reader.omissions.notes()
 
     def batches(self, events: Iterable[Line | Pause]) -> Iterator[list[Transmission]]:
-        """The transmissions that are complete at each pause, and the rest at the end."""
-        times: deque[tuple[int, float]] = deque()  # The last line at each pause, with the clock
-        sizes: deque[tuple[int, int]] = deque()  # and with the characters so far.
-        characters = line = quiet = old = 0
+        """Yield batches of the transmissions that are complete at each pause, and the remaining ones at the end."""
+        times: deque[tuple[int, float]] = deque()  # (line number, clock) at each pause.
+        sizes: deque[tuple[int, int]] = deque()  # (line number, characters read) at each pause.
+        characters = line = quiet_line = overdue_line = 0
         for event in events:
             if isinstance(event, Line):
                 characters, line = characters + len(event.text or "") + 1, event.number
@@ -61,11 +63,12 @@ class LiveTable:
                 sizes.append((line, characters))
             if characters - sizes[0][1] > 2 * _HELD_CHARACTERS:
                 while characters - sizes[0][1] > _HELD_CHARACTERS:
-                    old = sizes.popleft()[0]
-            while times and (event.clock_s - times[0][1] >= _QUIET_S or times[0][0] <= old):
-                quiet = times.popleft()[0]
+                    overdue_line = sizes.popleft()[0]
+            while times and (event.clock_s - times[0][1] >= _QUIET_S or times[0][0] <= overdue_line):
+                quiet_line = times.popleft()[0]
             # A writer that buffers its output stops within a line, which probably continues the last transmission.
-            yield from self._close(min(quiet, line - event.within_line), old)
+            last_closable = line - 1 if event.within_line else line
+            yield from self._close(min(quiet_line, last_closable), overdue_line)
         yield from self._close(line, line)
 
     def _hold(self, line: Line) -> None:
@@ -82,17 +85,18 @@ class LiveTable:
         if name is not None:
             self._held.setdefault(name, []).append((line.number, cells))
 
-    def _close(self, quiet: int, old: int) -> Iterator[list[Transmission]]:
-        """The transmissions that end by the line `quiet`, or begin by the line `old`."""
-        reader, last = self._reader, max(quiet, old)
-        if not (due := {name: rows for name, rows in self._held.items() if rows[0][0] <= last}):
+    def _close(self, quiet_line: int, overdue_line: int) -> Iterator[list[Transmission]]:
+        """Yield batches of the buffered transmissions that end by `quiet_line` or start by `overdue_line`."""
+        reader, last = self._reader, max(quiet_line, overdue_line)
+        due = {name: rows for name, rows in self._held.items() if rows[0][0] <= last}
+        if not due:
             return
         reader.learn(list(islice((row for rows in reversed(due.values()) for row in reversed(rows)), SURVEYED)))
         complete = []
         for name, groups in self._split(due).items():
             waiting = []
             for rows in groups:
-                if rows[-1][0] <= quiet or rows[0][0] <= old:
+                if rows[-1][0] <= quiet_line or rows[0][0] <= overdue_line:
                     complete.append((rows, name))
                 else:
                     waiting += rows
@@ -101,10 +105,10 @@ class LiveTable:
                 del self._held[name]
         named = [(name, rows, self._error(rows)) for rows, name in sorted(complete)]
         named = [(name, rows, error) for name, rows, error in named if error or not self._is_late(name, rows)]
-        whole = [rows for _, rows, error in named if not error]
-        reader.columns.judge_small_units(whole)
-        reader.columns.judge_altitude(whole)
-        reader.survey(whole)
+        valid = [rows for _, rows, error in named if not error]
+        reader.columns.judge_small_units(valid)
+        reader.columns.judge_altitude(valid)
+        reader.survey(valid)
         for first in range(0, len(named), BATCH):
             yield [
                 Transmission(printable(name), error) if error else reader.transmission(rows)
@@ -112,10 +116,13 @@ class LiveTable:
             ]
 
     def _split(self, due: dict[str, list[Row]]) -> dict[str, list[list[Row]]]:
-        """The transmissions of each name. A pipe cannot be read ahead, so the rule is chosen anew when it fails."""
+        """Split each name's rows into transmissions, and choose a new grouping rule if the current one fails.
+
+        A pipe cannot be read ahead, so the rule cannot be chosen once in advance.
+        """
         grouping, recent = self._reader.grouping, self._recent
         groups = {name: grouping.split(rows) for name, rows in due.items()}
-        mixed = [due[name] for name, own in groups.items() if any(map(grouping.is_mixed, own))]
+        mixed = [due[name] for name, parts in groups.items() if any(map(grouping.is_mixed, parts))]
         for rows in (*due.values(), *mixed):
             first_line = rows[0][0]
             recent[first_line] = rows
@@ -135,7 +142,7 @@ class LiveTable:
         return errors[0] if errors else None
 
     def _is_late(self, name: str, rows: list[Row]) -> bool:
-        """Count the rows if they are late, and else remember them."""
+        """Return whether the rows belong to a completed transmission. Count them as skipped if so, or remember them."""
         source = None if self._reader.grouping.ignores_sources else self._reader.columns.source(rows)
         answered = self._answered.get((name, source))
         if answered and self._reader.grouping.is_late(rows, answered):

@@ -1,4 +1,4 @@
-"""The receivers that stamps may name."""
+"""Look up the receivers that a table of arrivals refers to, and apply their clock calibration."""
 
 import re
 import unicodedata
@@ -21,46 +21,51 @@ _WHOLE_NUMBER: Final = re.compile(r"^0*(\d+)(?:[.,]0+)?$")
 
 
 class Network:
-    """The receivers of a table, by all their names.
+    """The known receivers, indexed by id and alias.
 
     Args:
-        time_sigma_ns: standard deviation of the clocks of those that state none.
-        where: the stamps' file, for messages.
+        time_sigma_ns: the clock standard deviation of receivers that specify none.
+        where: the name of the arrivals file, for messages.
 
     Raises:
         CaptureError: a receiver is listed twice.
     """
 
     def __init__(self, receivers: Sequence[Receiver], time_sigma_ns: float | None, where: str) -> None:
-        if twice := [name for name, count in Counter(one.id for one in set(receivers)).items() if count > 1]:
+        id_counts = Counter(receiver.id for receiver in set(receivers))
+        if twice := [name for name, count in id_counts.items() if count > 1]:
             raise CaptureError(f"{where}: the receiver {twice[0]!r} is listed twice, with different values")
         self.frame = frame_of(receivers)
-        self.middle = Point(coordinates=centroid([one.geolocation for one in receivers])[::-1]) if receivers else None
-        self._calibration = Calibration(
-            {name: clock for one in receivers if (clock := clock_of(one)) for name in names_of(one)}
+        self.middle = (
+            Point(coordinates=centroid([receiver.geolocation for receiver in receivers])[::-1]) if receivers else None
         )
-        self.by_id: dict[str, Reception] = {one.id: _fields(one.with_time_sigma(time_sigma_ns)) for one in receivers}
-        """The fields that each receiver's arrivals share."""
-        spellings = {(plain_name(name), one.id) for one in receivers for name in names_of(one)}
+        self._calibration = Calibration(
+            {name: clock for receiver in receivers if (clock := clock_of(receiver)) for name in names_of(receiver)}
+        )
+        self.by_id: dict[str, Reception] = {
+            receiver.id: _fields(receiver.with_time_sigma(time_sigma_ns)) for receiver in receivers
+        }
+        """Maps each receiver id to the fields that are copied into all of that receiver's arrivals."""
+        spellings = {(plain_name(name), receiver.id) for receiver in receivers for name in names_of(receiver)}
         counts = Counter(name for name, _ in spellings)
-        self._by_spelling = {name: self.by_id[own] for name, own in spellings if counts[name] == 1}
+        self._by_spelling = {name: self.by_id[receiver_id] for name, receiver_id in spellings if counts[name] == 1}
 
     def find(self, name: str) -> Reception | None:
-        """The fields of the receiver that has this name; None if none has, or several."""
+        """Return the fields of the receiver with this id or alias, or None if it is unknown or ambiguous."""
         return self.by_id.get(name) or self._by_spelling.get(plain_name(name))
 
     def true_ns(self, listed: Reception, stamp_ns: float) -> float:
-        """A receiver's stamp without the errors that are known of its clock."""
+        """Return a receiver's timestamp, corrected for the known errors of its clock."""
         clock = self._calibration.clocks.get(listed["id"])
         return float(stamp_ns - listed.get("time_error_ns", 0.0) - (clock.error_ns(stamp_ns) if clock else 0.0))
 
     def prepared(self, job: Arrivals, ignored: list[IgnoredReceiver]) -> Arrivals:
-        """The job with the receivers' calibrated clocks applied, and with their frame.
+        """Apply the receivers' clock calibration to a job, and attach their local coordinate frame.
 
-        Receivers whose calibration does not hold at its time are moved to `ignored`.
+        Receivers whose calibration is not valid at the job's time are removed, and appended to `ignored`.
 
         Raises:
-            CaptureError: too few would remain.
+            CaptureError: too few receivers would remain.
         """
         try:
             job = self._calibration.correct(job)
@@ -76,5 +81,5 @@ def _fields(receiver: Receiver) -> Reception:
 
 
 def plain_name(name: str) -> str:
-    """A name without what typing and spreadsheets change: capitals, wide letters, a full stop, a number's zeros."""
+    """Normalise a name for matching, ignoring case, full-width letters, a final full stop and redundant zeros."""
     return _WHOLE_NUMBER.sub(r"\1", unicodedata.normalize("NFKC", name).casefold().removesuffix("."))

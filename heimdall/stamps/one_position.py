@@ -1,4 +1,4 @@
-"""Whether one transmitter can have caused a set of timestamps. A rough test for grouping rows, not a fix. Pure."""
+"""Test roughly whether a set of timestamps could come from one transmitter. This is used only to group rows."""
 
 import math
 from collections.abc import Sequence
@@ -12,14 +12,14 @@ from heimdall.stamps.receptions import Reception
 from heimdall.wire.time import NANOSECONDS
 
 _UNKNOWNS: Final = 4
-"""Three coordinates, and the time of transmission."""
+"""Number of unknowns in the fit: three coordinates and the time of transmission."""
 _SIGMAS: Final = 3.0
 _SHARE_OF_SPACING: Final = 0.02
-"""Residuals up to this share of the distance between neighbouring receivers pass, because the sigma may be unstated."""
+"""Minimum residual tolerance, as a fraction of the receiver spacing, since the timing sigma may be unknown."""
 
 
 def fits_one_position(receivers: Sequence[Reception], stamps_ns: Sequence[float]) -> bool:
-    """Whether a least-squares position leaves only noise. False if there are too few receivers to tell."""
+    """Return whether one position explains the timestamps to within noise. With too few receivers, return False."""
     from scipy.optimize import least_squares  # noqa: PLC0415 - slow to import, and few tables need it
 
     if len(receivers) <= _UNKNOWNS:

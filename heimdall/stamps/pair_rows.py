@@ -1,4 +1,4 @@
-"""Read the rows of a transmission that hold differences of pairs, and say which of them were not used."""
+"""Convert rows of pairwise time differences (TDOAs) to per-receiver timestamps, and report unused rows."""
 
 import math
 from collections.abc import Sequence
@@ -17,19 +17,19 @@ from heimdall.wire.result import IgnoredReceiver
 from heimdall.wire.text import printable
 
 MOST_PAIRS: Final = 64 * 64
-"""Rows of one transmission: the whole matrix of as many receivers as a job may have."""
+"""Maximum number of rows per transmission: the full matrix of pairs for the largest allowed number of receivers."""
 Stamped = tuple[Row, str, Exact | None]
-"""A row, the name of a receiver, and its timestamp or difference."""
+"""A parsed row: the row itself, its receiver's name, and its timestamp or time difference."""
 
 
 @dataclass(slots=True)
 class Remarks:
-    """What is noticed while the rows of a transmission are read.
+    """The problems found while reading the rows of one transmission.
 
     Attributes:
-        ignored: the receivers that are left out.
-        unused_pairs: where and why a pair of receivers that are used is left out.
-        doubts: the text of each warning, by its code.
+        ignored: the receivers that were excluded.
+        unused_pairs: a message for each skipped pair whose two receivers are still used.
+        doubts: the warning messages, keyed by warning code.
     """
 
     ignored: list[IgnoredReceiver] = field(default_factory=list)
@@ -39,14 +39,17 @@ class Remarks:
 
 @dataclass(frozen=True, slots=True)
 class PairReader:
-    """Turns differences, which count in `unit_ns`, into timestamps."""
+    """Converts pairwise time differences, in units of `unit_ns` nanoseconds, to per-receiver timestamps."""
 
     columns: Columns
     network: Network
     unit_ns: float
 
     def stamps(self, differences: Sequence[Stamped], remarks: Remarks) -> tuple[list[Stamped], dict[str, float]]:
-        """A timestamp for each receiver, with the first row that names it; and their sigmas in nanoseconds, if any.
+        """Fit one timestamp per receiver to the differences, and return the timestamps and their sigmas.
+
+        Each timestamp comes with the first row that names its receiver. The sigmas are in nanoseconds, and may be
+        absent.
 
         Raises:
             CaptureError: a sigma is not valid, or the receivers are too many.
@@ -62,7 +65,8 @@ class PairReader:
             else:
                 empty.append((row[0], {name, other}))
         fitted = fit_pairs(pairs)
-        for name in (name for name in rows if name not in fitted.stamps):
+        unlinked = [name for name in rows if name not in fitted.stamps]
+        for name in unlinked:
             where, shown = self.columns.where(rows[name][0]), printable(name[:64])
             reason = f"{where}: no difference links {shown!r} to the others"
             remarks.ignored.append(IgnoredReceiver(id=shown, reason=reason))
@@ -76,7 +80,8 @@ class PairReader:
         return [(rows[name], name, stamp) for name, stamp in fitted.stamps.items()], sigmas_ns
 
     def _id(self, name: str) -> str:
-        return str(listed["id"]) if (listed := self.network.find(name)) else name
+        listed = self.network.find(name)
+        return str(listed["id"]) if listed else name
 
     def _pair(self, row: Row, name: str, other: str, difference: Exact) -> Pair:
         sigma_ns = 0.0
@@ -85,9 +90,14 @@ class PairReader:
         if sigma_ns < 0:
             raise CaptureError(f"{self.columns.where(row[0])}: arrival_sigma_ns must not be negative")
         sigma_ns = min(sigma_ns, MAX_SIGMA_NS)
-        own_ns = (self.network.by_id.get(receiver, {}).get("time_sigma_ns", 0.0) for receiver in (name, other))
+        clock_sigmas_ns = (self.network.by_id.get(receiver, {}).get("time_sigma_ns", 0.0) for receiver in (name, other))
         return Pair(
-            name, other, difference, row[0], sigma_ns / self.unit_ns, math.hypot(sigma_ns, *own_ns) / self.unit_ns
+            name,
+            other,
+            difference,
+            row[0],
+            sigma_ns / self.unit_ns,
+            math.hypot(sigma_ns, *clock_sigmas_ns) / self.unit_ns,
         )
 
     def _note_disagreement(self, fitted: Fitted, remarks: Remarks) -> None:
@@ -103,7 +113,7 @@ class PairReader:
                 f"{self._duration(error)} instead of 0, so the ellipse is widened: check their signs and sigmas"
             )
         elif outliers:
-            more = f", as were {len(outliers) - 1} more" if outliers[1:] else ""
+            more = f", as were {len(outliers) - 1} more" if len(outliers) > 1 else ""
             remarks.doubts["pairs_disagree"] = f"{outliers[0]}, and was left out{more}"
 
     def _duration(self, error: float) -> str:

@@ -1,7 +1,8 @@
-"""Timestamps from the differences of pairs of receivers: against one of them, around a ring, or of all pairs. Pure.
+"""Fit per-receiver timestamps to pairwise time differences (TDOAs).
 
-Around any loop of pairs, the differences must add up to zero, whatever the clocks and the transmitter's place. So loops
-are fitted by weighted least squares, and test the pairs. See docs/methods.md, "Pairs".
+The pairs may share one reference receiver, form a ring, or cover all combinations. Around any loop of pairs, the
+differences must sum to zero, regardless of the clocks and the transmitter's position. Redundant pairs are therefore
+fitted by weighted least squares and tested for outliers. See docs/methods.md, "Pairs".
 """
 
 import math
@@ -16,21 +17,25 @@ from heimdall.calibration.variances import Floats, own_variances
 from heimdall.stamps.counters import Exact
 
 _FINER_DIGITS: Final = 3
-"""Decimals that a fitted timestamp has beyond those of the differences."""
+"""Number of extra decimal places that fitted timestamps keep, beyond those of the input differences."""
 _OUTLIER_SIGMAS: Final = 4.5
-"""Noise exceeds this in 7 of a million pairs: in one of 500 transmissions with all pairs of 24 receivers."""
+"""Outlier threshold for a pair, in standard deviations.
+
+Noise exceeds it in 7 of a million pairs, or in one of 500 transmissions with all pairs of 24 receivers.
+"""
 _MOST_OUTLIERS: Final = 32
-"""Bounds the time, since each needs another fit."""
+"""Maximum number of outliers to remove. This bounds the run time, since each removal needs another fit."""
 _ROUNDING: Final = 1e-6
-"""Relative differences below this are those of the arithmetic."""
+"""Relative tolerance below which a difference is treated as floating-point error."""
 
 
 class Pair(NamedTuple):
-    """By how much later one receiver heard a transmission than another. All figures are in the table's unit.
+    """The time of arrival at `receiver` minus the time of arrival at `other`. All values are in the table's unit.
 
     Attributes:
-        sigma: the standard deviation that the row states; 0 if it states none.
-        tolerance: the same with the receivers' own sigmas, which cover multipath; 0 if nothing is stated.
+        sigma: the standard deviation given in the row, or 0.
+        tolerance: `sigma` combined with both receivers' timing sigmas, which cover multipath. It is 0 if all are
+            unknown.
     """
 
     receiver: str
@@ -42,12 +47,13 @@ class Pair(NamedTuple):
 
 
 class Fitted(NamedTuple):
-    """The timestamps that fit some pairs.
+    """Per-receiver timestamps that were fitted to pairwise time differences.
 
     Attributes:
-        sigmas: the standard deviation that the pairs add to each timestamp; empty if they add none.
-        outliers: the pairs that were left out, with how far each is from what the others imply.
-        disputed: likewise the pairs that disagree without a known culprit. The sigmas cover that.
+        sigmas: the uncertainty that the pairs contribute to each timestamp. Empty if they contribute none.
+        outliers: the excluded pairs, each with its deviation from the value that the other pairs imply.
+        disputed: inconsistent pairs among which the faulty one cannot be identified, with their deviations. `sigmas` is
+            widened to cover them.
     """
 
     stamps: dict[str, Exact]
@@ -57,7 +63,7 @@ class Fitted(NamedTuple):
 
 
 def fit_pairs(pairs: Sequence[Pair]) -> Fitted:
-    """Fit the timestamps of the largest set of receivers that the pairs link."""
+    """Fit timestamps for the largest set of receivers that are connected by pairs."""
     stamps = _largest_linked(pairs)
     used = [pair for pair in pairs if pair.receiver in stamps]
     if not any(pair.sigma or _miss(pair, stamps) for pair in used):
@@ -65,7 +71,10 @@ def fit_pairs(pairs: Sequence[Pair]) -> Fitted:
     loops = len(used) - len(stamps) + 1
     fit, outliers = _Fit.of(used, stamps), dict[Pair, float]()
     # Half of the loops must remain to confirm the others.
-    while len(outliers) < min(loops // 2, _MOST_OUTLIERS) and (index := fit.culprit()) is not None:
+    while len(outliers) < min(loops // 2, _MOST_OUTLIERS):
+        index = fit.culprit()
+        if index is None:
+            break
         outliers[used.pop(index)] = float(fit.errors[index])
         fit = _Fit.of(used, stamps)
     disputed = {
@@ -81,13 +90,13 @@ def fit_pairs(pairs: Sequence[Pair]) -> Fitted:
 
 
 class _Fit(NamedTuple):
-    """A weighted fit of P pairs to R receivers.
+    """A weighted least-squares fit of R receiver timestamps to P pairwise differences.
 
     Attributes:
-        design: (P, R), +1 for each pair's receiver and -1 for its other one.
-        gain: (R, P), which turns the pairs' misses into the `shifts` of the timestamps.
-        errors: how far each pair is from what the others imply; 0 if it lies on no loop.
-        scores: the same in standard deviations; 0 if these are unknown.
+        design: shape (P, R), with +1 for each pair's first receiver and -1 for its second.
+        gain: shape (R, P). It maps the pairs' initial residuals to the `shifts` of the timestamps.
+        errors: each pair's deviation from the value that the other pairs imply, or 0 if it is in no loop.
+        scores: the absolute `errors` in standard deviations, or 0 if those are unknown.
     """
 
     design: Floats
@@ -116,14 +125,18 @@ class _Fit(NamedTuple):
         return cls(design, gain, shifts, errors, scores)
 
     def culprit(self) -> int | None:
-        """The worst pair, if it is an outlier. Pairs that lie on the very same loops tie, and none is named."""
+        """Return the index of the worst pair if it is an outlier, otherwise None.
+
+        Pairs that belong to exactly the same loops have equal scores, so neither can be blamed.
+        """
         second, worst = np.sort(self.scores)[-2:]
         return int(self.scores.argmax()) if worst > max(_OUTLIER_SIGMAS, second * (1 + _ROUNDING)) else None
 
     def sigmas(self, variances: Floats) -> Floats:
-        """Independent sigmas of the timestamps, for pairs with these variances.
+        """Propagate the pairs' variances to an independent standard deviation for each timestamp.
 
-        A receiver's noise is the same in all its pairs, so many pairs leave it at least half the variance of its best.
+        A receiver's noise is common to all its pairs and does not average out. Its variance is therefore at least half
+        the variance of its best pair.
         """
         scale = variances.max()
         propagated = scale * own_variances(self.gain * (variances / scale) @ self.gain.T)
@@ -148,7 +161,7 @@ def _largest_linked(pairs: Sequence[Pair]) -> dict[str, Exact]:
 
 
 def _linked(pairs: Sequence[Pair]) -> dict[str, Exact]:
-    """The timestamps of all receivers that a chain links to the first pair, exactly."""
+    """Compute exact timestamps for all receivers connected to the first pair, by summing the differences."""
     stamps: dict[str, Exact] = {pairs[0].other: 0}
     count = 0
     while count < len(stamps):

@@ -1,8 +1,9 @@
-"""Choose the rule that tells apart transmissions of one name, such as sequence numbers that wrap. Pure.
+"""Choose a rule that separates transmissions with the same name, such as a sequence number that wraps.
 
-A receiver hears a transmission once. So where a name is reused, the right rule separates the rows of one receiver, and
-keeps those of different receivers together. A column that has nothing to do with the transmissions separates both kinds
-alike, and one that describes the receivers does the opposite. This holds at any rate of packet loss.
+A receiver detects each transmission once. When a name is reused, the correct rule therefore separates rows from the
+same receiver, and keeps rows from different receivers together. An unrelated column separates both kinds of row equally
+often. A column that describes the receivers separates only rows from different receivers. This holds at any rate of
+packet loss.
 """
 
 import math
@@ -17,32 +18,39 @@ from typing import Final, Literal, NamedTuple, TypeVar
 from heimdall.stamps.receptions import APART_NS
 
 Axis = Literal["stamp_ns", "time_ns", "line", "elapsed_ns"]
-"""A field of `Heard` in which the rows of one transmission may be close."""
+"""A row attribute along which rows can be clustered into transmissions."""
 
 _USUAL_GAPS: Final[dict[Axis, float]] = {"stamp_ns": APART_NS, "time_ns": 1e9}
-"""These are tried first. Loggers on network time agree to a second."""
+"""The first gap threshold to try on each axis. Loggers on network time agree to within a second."""
 _SIGNIFICANT_SIGMAS: Final = 5.0
-"""Some twenty rules are tried, and an unrelated column must not pass by chance."""
+"""Significance that a rule must reach, in sigmas. It is high because about twenty rules are tried."""
 _CUTS_PER_REPEAT, _GAIN_PER_REPEAT, _FIXES_KEPT = 2.0, 0.2, 0.25
-"""The right rule keeps within these even if each of four receivers hears only 40 % of the packets."""
+"""Plausibility limits for a grouping rule.
+
+They are the maximum splits per repeated receiver, the minimum separation gain per repeated receiver, and the minimum
+fraction of fixes kept. The correct rule meets them even if each of four receivers detects only 40 % of the packets.
+"""
 _LAST_RESORT: Final = 1.5
-"""Elapsed time misleads if a receiver has missed the first packet, so it must be better by more than noise makes it."""
+"""Penalty factor on rules that group by elapsed time, which misleads if a receiver missed the first packet."""
 _MOST: Final = 0.8
-"""A share that counts as typical of a table. Chosen to allow for lost and faulty rows."""
+"""Fraction of cases in which a property must hold to be typical of a table. It allows for lost and faulty rows."""
 _FITTED: Final = 9
-"""Names to which a position is fitted. Their majority decides, so a few with multipath do not."""
+"""Number of row groups to which a position is fitted. The majority decides, which tolerates some multipath."""
 _SAME_RECEPTION: Final = 0.05
-"""Two antennas of a receiver differ by less than this share of the crossing time; two transmitters seldom do."""
+"""Largest difference between two timestamps of one reception, as a fraction of the network's crossing time.
+
+Two antennas of one receiver stay below it. Two transmitters rarely do.
+"""
 
 
 class Heard(NamedTuple):
-    """A row with a timestamp.
+    """A table row with a timestamp, reduced to the values needed for grouping.
 
     Attributes:
-        receiver: the receiver's name, or the names of a pair.
-        stamp_ns: the timestamp, without the known errors of its clock.
-        elapsed_ns: the time since the receiver's first timestamp, which clocks of any offset have in common.
-        time_ns: the value of the column `time`, if there is one.
+        receiver: the receiver's name, or both names for a time difference.
+        stamp_ns: the timestamp, corrected for known clock errors.
+        elapsed_ns: the time since the receiver's first timestamp, which does not depend on its clock offset.
+        time_ns: the value of the `time` column, if there is one.
     """
 
     line: int
@@ -54,13 +62,13 @@ class Heard(NamedTuple):
 
 
 Group = Sequence[Heard]
-"""Rows in the order of their lines."""
+"""A group of table rows, sorted by line number."""
 AnyRow = TypeVar("AnyRow", Heard, tuple[int, list[str]])
 
 
 @dataclass(frozen=True, slots=True)
 class Rule:
-    """How the rows of a name are split: by source or not, and then wherever they are over `gap` apart on an axis."""
+    """A rule for splitting rows with the same name: optionally by source, then at gaps above `gap` along `axis`."""
 
     by_source: bool = False
     axis: Axis | None = None
@@ -69,15 +77,15 @@ class Rule:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Repeats:
-    """Chooses and applies rules, knowing what a table's timestamps can tell.
+    """Chooses and applies the rule that splits a table's reused names into separate transmissions.
 
     Attributes:
-        fewest: the number of rows that give a fix.
-        axes: those that the table has, the most reliable first.
-        stamps_run: whether the timestamps neither wrap nor start anew.
-        is_synchronised: whether the clocks agree, so that running timestamps of one transmission are close.
-        crossing_ns: the time that a signal takes across the network.
-        fits_one_position: tells whether one transmitter can have caused the timestamps of some rows.
+        fewest: the minimum number of rows for a fix.
+        axes: the attributes along which this table's rows can be split, most reliable first.
+        stamps_run: whether the timestamps come from running clocks that neither wrap nor restart.
+        is_synchronised: whether the clocks agree, so that the timestamps of one transmission are close together.
+        crossing_ns: the signal's travel time across the network.
+        fits_one_position: tests whether a group's timestamps could come from one transmitter.
     """
 
     fewest: int
@@ -88,7 +96,7 @@ class Repeats:
     fits_one_position: Callable[[Group], bool]
 
     def choose(self, names: Sequence[Group]) -> Rule:
-        """The rule for a table, given the rows of some of its names."""
+        """Return the best rule for a table. Each element of `names` holds the rows with one transmission name."""
         names = self._without_doubles(names)
         of_sources = [part for rows in names for part in _by_source(rows)]
         best, best_sigmas = Rule(), 0.0
@@ -104,18 +112,21 @@ class Repeats:
         return replace(best, by_source=self._are_sources_transmitters(groups, best))
 
     def split(self, rows: Group, rule: Rule) -> Sequence[Group]:
-        """The transmissions among the rows of one name."""
+        """Split rows with the same name into transmissions."""
         groups = _by_source(rows) if rule.by_source else [rows]
         if len(groups) > 1 and self._is_source_misspelt(rows):
             return [rows]
         return [part for group in groups for part in _cut(group, rule)]
 
     def is_mixed(self, rows: Group) -> bool:
-        """Whether rows may be of several transmissions, because a receiver recurs or the sources differ."""
+        """Return whether the rows may span several transmissions, because a receiver repeats or the sources differ."""
         return _count_repeats(self._without_doubles([rows])) > 0 or len(_by_source(rows)) > 1
 
     def is_late(self, rows: Group, answered: Group) -> bool:
-        """Whether rows are the rest of an answered transmission. They are not if only they can give its fix."""
+        """Return whether `rows` are late arrivals of the already processed transmission in `answered`.
+
+        Rows that are enough for a fix are not late if `answered` had too few for one.
+        """
         is_close = self._stamps_agree and any(abs(rows[0].stamp_ns - row.stamp_ns) < APART_NS for row in answered)
         is_new = _receivers(rows).isdisjoint(_receivers(answered))
         if len(rows) < self.fewest:
@@ -130,9 +141,10 @@ class Repeats:
         return len(_receivers(rows)) >= self.fewest
 
     def _without_doubles(self, names: Sequence[Group]) -> Sequence[Group]:
-        """Drop the rows that only repeat a reception, as a second antenna does.
+        """Drop rows that duplicate a reception, for example from a second antenna.
 
-        To drop just some, whose source and time happen to agree, would make these columns look useful.
+        Duplicates are generally dropped all or not at all. Dropping only those whose source and time happen to agree
+        would make those columns look useful for grouping.
         """
         doubles = [pair for rows in names for pair in self._doubles(rows)]
         alike = [(first, row) for first, row in doubles if (first.source, first.time_ns) == (row.source, row.time_ns)]
@@ -146,23 +158,32 @@ class Repeats:
         return [[row for row in rows if row.line not in lines] for rows in names]
 
     def _doubles(self, rows: Group) -> Iterator[tuple[Heard, Heard]]:
-        """Rows of one receiver that follow each other at once."""
+        """Yield pairs of rows from the same receiver that are nearly simultaneous, or else on adjacent lines."""
         last: dict[Hashable, Heard] = {}
-        for row in sorted(rows, key=attrgetter("stamp_ns")) if self.stamps_run else rows:
-            before, last[row.receiver] = last.get(row.receiver), row
-            if before and (
-                row.stamp_ns - before.stamp_ns < APART_NS if self.stamps_run else row.line - before.line == 1
-            ):
-                yield before, row
+        ordered = sorted(rows, key=attrgetter("stamp_ns")) if self.stamps_run else rows
+        for row in ordered:
+            previous = last.get(row.receiver)
+            last[row.receiver] = row
+            if previous is None:
+                continue
+            if self.stamps_run:
+                is_adjacent = row.stamp_ns - previous.stamp_ns < APART_NS
+            else:
+                is_adjacent = row.line - previous.line == 1
+            if is_adjacent:
+                yield previous, row
 
     def _is_source_misspelt(self, rows: Group) -> bool:
-        """Whether the timestamps show one transmission, although a few rows name its source otherwise."""
+        """Return whether the timestamps indicate one transmission, although a few rows name a different source."""
         if not self._stamps_agree or sum(map(self._gives_fix, _by_source(rows))) > 1:
             return False
         return self._are_simultaneous(rows) or (_spread_ns(rows) < APART_NS and not _count_repeats([rows]))
 
     def _are_simultaneous(self, rows: Group) -> bool:
-        """Twice the crossing time leaves room for noise; and a float rounds Unix time."""
+        """Return whether the rows' timestamps are close enough to belong to one transmission.
+
+        The limit is twice the network's crossing time, to allow for noise, plus the float rounding of Unix time.
+        """
         return self._stamps_agree and _spread_ns(rows) <= 2 * self.crossing_ns + math.ulp(rows[0].stamp_ns)
 
     def _candidates(self, names: Sequence[Group], of_sources: Sequence[Group]) -> Iterator[Rule]:
@@ -172,9 +193,9 @@ class Repeats:
             yield from (Rule(by_source=False, axis=axis, gap=gap) for gap in _gaps(names, axis))
 
     def _is_plausible(self, rule: Rule, before: Sequence[Group], after: Sequence[Sequence[Group]]) -> bool:
-        """Whether the parts of the groups can be transmissions at all."""
+        """Return whether the groups that a rule produces could be real transmissions."""
         # One receiver alone may just have logged its rows again.
-        if not any(sum(len(_receivers(part)) > 1 for part in own) > 1 for own in after):
+        if not any(sum(len(_receivers(part)) > 1 for part in subgroups) > 1 for subgroups in after):
             return False
         if rule.axis == "elapsed_ns" and self.is_synchronised:
             agreeing = (part for rows in before for part in _cut(rows, Rule(axis="stamp_ns", gap=APART_NS)))
@@ -184,10 +205,10 @@ class Repeats:
         return fixes >= math.floor(_FIXES_KEPT * sum(map(self._gives_fix, before)))
 
     def _is_supported(self, before: Sequence[Group], after: Sequence[Sequence[Group]]) -> bool:
-        """Whether splitting each group into its parts separates repeated receivers better than chance would.
+        """Return whether a split separates rows from the same receiver better than chance would.
 
-        A few rows allow no statistics. Then the split must remove every repeat, and either the timestamps confirm its
-        parts, or it neither cuts where nothing repeats nor leaves mere fragments.
+        With too few rows for a significance test, the split must remove every repeated receiver. In addition, the
+        timestamps must confirm its parts, or it must avoid needless cuts and small fragments.
         """
         parts = list(chain.from_iterable(after))
         separation, repeats = _separation(before, parts), _count_repeats(before)
@@ -195,15 +216,15 @@ class Repeats:
             return True
         if not repeats or _count_repeats(parts):
             return False
-        cut = [rows for rows, own in zip(before, after, strict=True) if len(own) > 1]
+        cut = [rows for rows, subgroups in zip(before, after, strict=True) if len(subgroups) > 1]
         if all(map(self._are_simultaneous, parts)) and not any(map(self._are_simultaneous, cut)):
             return True
         return len(parts) - len(before) <= _CUTS_PER_REPEAT * repeats and separation.gain >= _GAIN_PER_REPEAT * repeats
 
     def _are_sources_transmitters(self, groups: Sequence[Group], rule: Rule) -> bool:
-        """Whether the column `source` names transmitters. It may also name a logger, a file, or a kind of clock."""
-        after = [[part for own in _by_source(rows) for part in _cut(own, rule)] for rows in groups]
-        mixed = [rows for rows, own in zip(groups, after, strict=True) if len(own) > 1]
+        """Return whether the `source` column identifies transmitters, rather than loggers, files or clock types."""
+        after = [[part for source_rows in _by_source(rows) for part in _cut(source_rows, rule)] for rows in groups]
+        mixed = [rows for rows, subgroups in zip(groups, after, strict=True) if len(subgroups) > 1]
         if self._are_logged_twice(mixed):
             return False
         if self._is_supported(groups, after):
@@ -213,22 +234,27 @@ class Repeats:
         # No receiver recurs if transmitters are out of each other's reach, or seldom have the same number at once.
         links = {(row.receiver, row.source) for rows in mixed for row in rows}
         have_own_receivers = len(links) == len({receiver for receiver, _ in links})
-        if have_own_receivers and _mostly(self._gives_fix(part) for own in after if len(own) > 1 for part in own):
+        if have_own_receivers and _mostly(
+            self._gives_fix(part) for subgroups in after if len(subgroups) > 1 for part in subgroups
+        ):
             return not self._fit_one_position_each(mixed)
-        heard_alone = {own[0][0].source for own in after if len(own) == 1}
-        return _mostly(len(own) == 1 for own in after) and heard_alone >= {source for _, source in links}
+        heard_alone = {subgroups[0][0].source for subgroups in after if len(subgroups) == 1}
+        return _mostly(len(subgroups) == 1 for subgroups in after) and heard_alone >= {source for _, source in links}
 
     def _are_logged_twice(self, mixed: Sequence[Group]) -> bool:
-        """Whether the receivers that recur under another source only repeat their reception."""
+        """Return whether a receiver's rows with different sources are duplicate logs of the same reception."""
         spreads_ns = [
-            _spread_ns(own) for rows in mixed for own in _grouped(rows, "receiver") if len(_by_source(own)) > 1
+            _spread_ns(receiver_rows)
+            for rows in mixed
+            for receiver_rows in _grouped(rows, "receiver")
+            if len(_by_source(receiver_rows)) > 1
         ]
         if not spreads_ns or max(spreads_ns) > _SAME_RECEPTION * self.crossing_ns:
             return False
         if all(sum(map(self._gives_fix, _by_source(rows))) <= 1 for rows in mixed):
             return True
         # Tags that are side by side also give close timestamps, but not equal ones, and at the same receivers.
-        logs_differ = all(len({frozenset(_receivers(own)) for own in _by_source(rows)}) > 1 for rows in mixed)
+        logs_differ = all(len({frozenset(_receivers(part)) for part in _by_source(rows)}) > 1 for rows in mixed)
         return not any(spreads_ns) and logs_differ and self._fit_one_position_each(mixed)
 
     def _fit_one_position_each(self, groups: Sequence[Group]) -> bool:
@@ -237,14 +263,17 @@ class Repeats:
 
 
 class _Separation(NamedTuple):
-    """How many more pairs of one receiver's rows a split separates than chance would, and that in sigmas."""
+    """The number of same-receiver row pairs that a split separates beyond chance, and its significance."""
 
     gain: float
     sigmas: float
 
 
 def _separation(before: Sequence[Group], after: Sequence[Group]) -> _Separation:
-    """A binomial test. By chance, two rows of one receiver stay together as often as two of different receivers."""
+    """Score a split with a binomial test.
+
+    Under the null hypothesis, two rows from the same receiver stay together as often as two from different receivers.
+    """
     (same, different), (same_kept, different_kept) = _count_pairs(before), _count_pairs(after)
     kept_share = different_kept / different if different else 0.0
     gain, sigma = same * kept_share - same_kept, math.sqrt(same * kept_share * (1 - kept_share))
@@ -252,7 +281,7 @@ def _separation(before: Sequence[Group], after: Sequence[Group]) -> _Separation:
 
 
 def _count_pairs(groups: Sequence[Group]) -> tuple[int, int]:
-    """The pairs of rows that share a group: those of one receiver, and those of different receivers."""
+    """Count the pairs of rows within each group. Return the totals for (same receiver, different receivers)."""
     counts = Counter((index, row.receiver) for index, rows in enumerate(groups) for row in rows)
     same = sum(math.comb(count, 2) for count in counts.values())
     return same, sum(math.comb(len(rows), 2) for rows in groups) - same
@@ -263,15 +292,18 @@ def _count_repeats(groups: Sequence[Group]) -> int:
 
 
 def _first_of_each_time(names: Sequence[Group]) -> list[Group]:
-    """One row of each reception, if the rows are out of the order of `time` and all come with a twin; else nothing."""
+    """Deduplicate a table that logs every reception repeatedly and is not sorted by `time`.
+
+    Return the first row of each reception, or an empty list if the table is not of that kind.
+    """
     firsts: list[Group] = []
     for rows in names:
         twins: dict[Hashable, list[Heard]] = {}
         for row in rows:
             twins.setdefault((row.receiver, row.source, row.time_ns), []).append(row)
-        if any(len(own) == 1 for own in twins.values()):
+        if any(len(copies) == 1 for copies in twins.values()):
             return []
-        firsts.append([own[0] for own in twins.values()])
+        firsts.append([copies[0] for copies in twins.values()])
     is_in_order = all(
         first.line < row.line for rows in names for (_, first), (_, row) in pairwise(_along(rows, "time_ns"))
     )
@@ -279,9 +311,9 @@ def _first_of_each_time(names: Sequence[Group]) -> list[Group]:
 
 
 def _gaps(groups: Sequence[Group], axis: Axis) -> list[float]:
-    """The gaps worth trying: half of the distances at which a receiver hears a name again.
+    """Return candidate gap thresholds: half the intervals at which a receiver sees the same name again.
 
-    Of these, the shortest of each cluster is taken, and the lower quartile, which holds despite stray rows.
+    The intervals used are the shortest of each cluster and the lower quartile, which is robust to stray rows.
     """
     distances, least = [], APART_NS if axis in {"stamp_ns", "elapsed_ns"} else 0
     for rows in groups:
@@ -326,7 +358,7 @@ def _cut(rows: Group, rule: Rule) -> Sequence[Group]:
 
 
 def distribute(rows: Sequence[AnyRow], part_of: Mapping[int, int]) -> list[list[AnyRow]]:
-    """Put rows into the parts that their lines have, counted from 0. Any other row joins the nearest line."""
+    """Partition rows by `part_of`, which maps line numbers to parts. Unmapped rows join the nearest mapped line."""
     lines, parts = sorted(part_of), [list[AnyRow]() for _ in range(max(part_of.values()) + 1)]
     for row in rows:
         line = row[0]

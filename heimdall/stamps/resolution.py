@@ -1,4 +1,4 @@
-"""What stamps show before any is located: the step to which they were rounded, and a unit that is not the column's."""
+"""Detect, before locating, that timestamps have been rounded or are in a different unit than declared."""
 
 import logging
 import math
@@ -20,35 +20,34 @@ from heimdall.wire.time import NANOSECONDS
 logger = logging.getLogger(__name__)
 
 Stamps = Mapping[str, Exact]
-"""Of one transmission: receiver's id → stamp, in the column's unit."""
+"""The timestamps of one transmission by receiver id, in the unit of the table's column."""
 
 Listed = Mapping[str, Reception]
-"""Receiver's id → its fields."""
+"""The known receivers' fields, by receiver id."""
 
 SURVEYED: Final = 300
-"""Transmissions that are examined for rounding. Chosen to give each receiver several stamps, within some 10 ms."""
+"""Number of transmissions examined for rounding. It gives several timestamps per receiver, and takes about 10 ms."""
 STEPS_PER_SIGMA: Final = math.sqrt(12)
-"""An error that is spread evenly over a step has the standard deviation step/√12."""
+"""Ratio of a quantisation step to the standard deviation of its uniformly distributed error."""
 _BY_CHANCE: Final = 1e-4
-"""Stamps are taken for rounded if exact ones would look like them more rarely than this. It is lenient, because a wrong
-verdict only widens the ellipses."""
+"""False-alarm probability of the test for rounding. It is lenient, since a false alarm only widens the ellipses."""
 _NEGLIGIBLE: Final = 0.1
-"""A rounding error below this share of the clock's sigma adds less than 0.5 % to it."""
+"""Fraction of the clock's sigma below which rounding error is ignored. It then adds less than 0.5 % to the sigma."""
 _SPREADSHEET_DIGITS: Final = 15
 _UNIX_TIME_S: Final = (1e9, 4e9)
-"""The years 2001 to 2096."""
+"""The range of plausible Unix times in seconds, from the year 2001 to 2096."""
 _COARSER_UNITS: Final = {"arrival_ns": ("microseconds", "arrival_us"), "arrival_us": ("milliseconds", "")}
 _NEXT_UNIT: Final = 1000
 
 
 @dataclass(frozen=True, slots=True)
 class Resolution:
-    """What a sample of the stamps shows.
+    """The rounding and unit problems found in a sample of timestamps.
 
     Attributes:
-        sigma_ns: receiver's id → standard deviation of its rounding, where that matters.
-        note: says so.
-        doubts: the warning about the stamps' unit, by its code.
+        sigma_ns: the standard deviation of the rounding error, for each receiver where it is significant.
+        note: a message for the user about the rounding, if there is any.
+        doubts: a warning about the timestamps' unit, keyed by warning code.
     """
 
     sigma_ns: Mapping[str, float] = field(default_factory=dict)
@@ -57,33 +56,34 @@ class Resolution:
 
 
 def resolution_of(sample: Sequence[Stamps], counter: Counter, listed: Listed, where: str) -> Resolution:
-    """Examine the stamps of some transmissions.
+    """Detect rounding and unit errors in the timestamps of a sample of transmissions.
 
     Raises:
-        CaptureError: their step is longer than a signal takes across the receivers, or they are in another unit.
+        CaptureError: the rounding step exceeds the signal's time to cross the network, or the unit is wrong.
     """
     by_receiver: dict[str, list[Exact]] = {}
     for stamps in sample:
         for name, stamp in stamps.items():
             by_receiver.setdefault(name, []).append(stamp)
-    every = [stamp for own in by_receiver.values() for stamp in own]
-    if not any(every):
+    pooled = [stamp for group in by_receiver.values() for stamp in group]
+    if not any(pooled):
         return Resolution()
     unit_ns = float(counter.unit_ns)
-    step, cause = _step(every)
+    step, cause = _step(pooled)
     step_ns = step * unit_ns
-    # Receivers at one site have no crossing time; that is for the model to say.
+    # Receivers at one site have no crossing time. The model reports that error.
     crossing_ns = crossing_time_ns(listed, by_receiver) or math.inf
     if step_ns > crossing_ns:
         raise CaptureError(
-            f"{where}: {counter.column} has steps of {duration(step_ns)}, such as {max(every)}, and a signal crosses "
+            f"{where}: {counter.column} has steps of {duration(step_ns)}, such as {max(pooled)}, and a signal crosses "
             f"the receivers in {duration(crossing_ns)}: no position is left in it{cause}"
         )
     steps_ns = dict.fromkeys(listed, step_ns)
-    for name, own in by_receiver.items():
-        # Longer steps of one receiver are the transmissions' schedule: differences may be stated against it.
-        if step_ns < (own_ns := _step(own)[0] * unit_ns) < crossing_ns:
-            steps_ns[name] = own_ns
+    for name, receiver_stamps in by_receiver.items():
+        receiver_step_ns = _step(receiver_stamps)[0] * unit_ns
+        # A longer step is the transmission schedule, as seen by a receiver that serves as the time origin.
+        if step_ns < receiver_step_ns < crossing_ns:
+            steps_ns[name] = receiver_step_ns
     coarse = {name: step for name, step in steps_ns.items() if _matters(step, listed[name].get("time_sigma_ns"))}
     return Resolution(
         {name: step / STEPS_PER_SIGMA for name, step in coarse.items()},
@@ -93,80 +93,101 @@ def resolution_of(sample: Sequence[Stamps], counter: Counter, listed: Listed, wh
 
 
 class Rounding:
-    """The rounding of stamps that are jobs already, such as uplinks. What a table's reader has allowed for stays."""
+    """Detects rounded timestamps in finished jobs, such as LoRaWAN uplinks, and widens their sigmas.
+
+    Sigmas that the table reader has already widened are left as they are.
+    """
 
     def __init__(self) -> None:
         self._sample: list[Stamps] = []
         self._listed: dict[str, Reception] = {}
         self._surveyed = 0
-        self._found: Resolution | CaptureError = Resolution()
-        self._said: str | None = None
+        self._resolution: Resolution | CaptureError = Resolution()
+        self._logged_note: str | None = None
 
     @property
     def matters(self) -> bool:
-        """Whether `widened` may do anything."""
-        return isinstance(self._found, CaptureError) or bool(self._found.sigma_ns)
+        """Whether significant rounding has been detected, so that jobs must go through `widened`."""
+        return isinstance(self._resolution, CaptureError) or bool(self._resolution.sigma_ns)
 
     def survey(self, jobs: Iterable[Arrivals]) -> None:
-        """Learn from more jobs."""
+        """Add jobs to the sample, and re-estimate the rounding whenever the sample has doubled."""
         for job in islice(jobs, SURVEYED - len(self._sample)):
-            self._sample.append({one.id: Decimal(repr(one.arrival_ns)) for one in job.receivers})
-            self._listed.update((one.id, vars(one)) for one in job.receivers)
+            self._sample.append({arrival.id: Decimal(repr(arrival.arrival_ns)) for arrival in job.receivers})
+            self._listed.update((arrival.id, vars(arrival)) for arrival in job.receivers)
         if len(self._sample) > 2 * self._surveyed:
             self._surveyed = len(self._sample)
-            try:  # Their unit is the wire's, which leaves no doubt about it.
-                self._found = resolution_of(self._sample, Counter("the stamp", 1, None), self._listed, "rounded stamps")
+            try:  # Jobs are always in nanoseconds, so the unit is not checked.
+                self._resolution = resolution_of(
+                    self._sample, Counter("the stamp", 1, None), self._listed, "rounded stamps"
+                )
             except CaptureError as error:
-                self._found = error
+                self._resolution = error
 
     def widened(self, job: Arrivals) -> Arrivals:
-        """The job, with stamps whose sigmas cover the rounding. Raises CaptureError if that leaves no position."""
-        if isinstance(found := self._found, CaptureError):
-            raise CaptureError(str(found))
-        # A table's sigmas have been through the same arithmetic, but for its last digits.
-        lacking = [1.01 * _allowed_for_ns(one) < found.sigma_ns.get(one.id, 0.0) for one in job.receivers]
+        """Return the job with its arrival sigmas widened to cover the rounding error.
+
+        Raises:
+            CaptureError: the timestamps are too coarse to give a position.
+        """
+        resolution = self._resolution
+        if isinstance(resolution, CaptureError):
+            raise CaptureError(str(resolution))
+        # The 1 % margin avoids widening again a sigma that the table reader computed with slightly different rounding.
+        lacking = [
+            1.01 * _allowed_for_ns(arrival) < resolution.sigma_ns.get(arrival.id, 0.0) for arrival in job.receivers
+        ]
         if not any(lacking):
             return job
-        if found.note not in {None, self._said}:
-            self._said = found.note
-            logger.warning("%s", found.note)
+        if resolution.note not in {None, self._logged_note}:
+            self._logged_note = resolution.note
+            logger.warning("%s", resolution.note)
         arrivals = [
-            one.model_copy(update={"arrival_sigma_ns": math.hypot(one.arrival_sigma_ns or 0.0, found.sigma_ns[one.id])})
+            arrival.model_copy(
+                update={
+                    "arrival_sigma_ns": math.hypot(arrival.arrival_sigma_ns or 0.0, resolution.sigma_ns[arrival.id])
+                }
+            )
             if lacks
-            else one
-            for one, lacks in zip(job.receivers, lacking, strict=True)
+            else arrival
+            for arrival, lacks in zip(job.receivers, lacking, strict=True)
         ]
         return job.model_copy(update={"receivers": arrivals})
 
 
-def _allowed_for_ns(one: Arrival) -> float:
-    """The rounding that a stamp's sigma covers. A whole nanosecond may have its fraction in `time_error_ns`."""
-    has_fraction = one.time_error_ns is not None and abs(one.arrival_ns) >= FRACTIONS_BELOW_NS
-    return max(one.arrival_sigma_ns or 0.0, has_fraction / STEPS_PER_SIGMA)
+def _allowed_for_ns(arrival: Arrival) -> float:
+    """Return the rounding error, as a standard deviation, that an arrival already accounts for.
+
+    Rounding to whole nanoseconds counts as covered if the fraction may be stored in `time_error_ns`.
+    """
+    has_fraction = arrival.time_error_ns is not None and abs(arrival.arrival_ns) >= FRACTIONS_BELOW_NS
+    return max(arrival.arrival_sigma_ns or 0.0, 1 / STEPS_PER_SIGMA if has_fraction else 0.0)
 
 
 def duration(time_ns: float, digits: int = 3) -> str:
-    """A time in the unit that suits it, such as `2.9 µs`."""
+    """Format a duration with a suitable unit, such as `2.9 µs`."""
     rounded_ns = float(f"{time_ns:.{digits}g}")
-    size, unit = next((one for one in ((1e9, "s"), (1e6, "ms"), (1e3, "µs")) if rounded_ns >= one[0]), (1, "ns"))
-    return f"{rounded_ns / size:g} {unit}"
+    for unit_ns, unit in ((1e9, "s"), (1e6, "ms"), (1e3, "µs")):
+        if rounded_ns >= unit_ns:
+            return f"{rounded_ns / unit_ns:g} {unit}"
+    return f"{rounded_ns:g} ns"
 
 
 def crossing_time_ns(listed: Listed, ids: Iterable[str]) -> float:
-    """About the time that a signal takes across these receivers: along the diagonal of the box around them."""
+    """Estimate a signal's travel time across these receivers, from the diagonal of their bounding box."""
     places = np.array(
-        [(at.latitude, at.longitude, at.altitude_m) for at in (listed[one]["geolocation"] for one in ids)]
+        [(at.latitude, at.longitude, at.altitude_m) for at in (listed[name]["geolocation"] for name in ids)]
     )
     return float(np.linalg.norm(np.ptp(earth_centred_m(*places.T), axis=0))) / SPEED_IN_AIR_M_S * NANOSECONDS
 
 
 def _step(stamps: Sequence[Exact]) -> tuple[float, str]:
-    """The step of rounded stamps, in their unit, and what may have rounded them."""
+    """Return the quantisation step of the timestamps, in their unit, and a hint about its likely cause."""
     distinct = {Decimal(stamp) for stamp in stamps if stamp}  # 0 stands for no stamp, or is the origin.
     if not distinct:
         return 0.0, ""
-    last_digit = min(int(one.as_tuple().exponent) for one in distinct)
-    common = math.gcd(*(int(one.scaleb(-last_digit)) for one in distinct))
+    last_digit = min(int(value.as_tuple().exponent) for value in distinct)
+    common = math.gcd(*(int(value.scaleb(-last_digit)) for value in distinct))
     decimal, binary = 10 ** (len(str(common)) - len(str(common).rstrip("0"))), common & -common
     multiple = 1
     for coarser in (max(decimal, binary), common):
@@ -186,18 +207,18 @@ def _step(stamps: Sequence[Exact]) -> tuple[float, str]:
 
 
 def _is_no_chance(ratio: float, count: int) -> bool:
-    """Whether `count` stamps are too many to fall by chance on steps that are `ratio` times as long as their own."""
+    """Return whether `count` timestamps are unlikely to all be multiples of `ratio` steps by chance."""
     return count >= FEWEST_STAMPS and ratio**-count < _BY_CHANCE
 
 
 def _is_float(stamp: Decimal) -> bool:
-    """Whether the nearest float agrees with a stamp in all digits but its final zeros."""
+    """Return whether a timestamp equals the nearest float in all its significant digits."""
     last_digit = int(stamp.normalize().as_tuple().exponent)
     return 2 * abs(Decimal(float(stamp)) - stamp) <= Decimal(1).scaleb(last_digit)
 
 
 def _matters(step_ns: float, clock_sigma_ns: float | None) -> bool:
-    """Without a clock's sigma to compare with, whole nanoseconds count as exact."""
+    """Return whether a rounding step is significant next to the clock's sigma or, without one, above 1 ns."""
     return step_ns / STEPS_PER_SIGMA > _NEGLIGIBLE * clock_sigma_ns if clock_sigma_ns else step_ns > 1
 
 
@@ -214,10 +235,11 @@ def _note(steps_ns: Mapping[str, float], heard: Collection[str], cause: str) -> 
 
 
 def _doubt_about_unit(sample: Sequence[Stamps], counter: Counter, listed: Listed, where: str) -> dict[str, str] | None:
-    """Stamps in the next coarser unit differ by at most a thousandth of the time that a signal takes to cross.
+    """Return a warning if the timestamps seem to be in a unit 1,000 times larger than their column says.
 
-    True stamps do so only for a transmitter that is equally far from all receivers. So the table is refused only if its
-    stamps are also Unix time in that unit.
+    Such timestamps differ by at most a thousandth of the network's crossing time. Correct timestamps do so only if the
+    transmitter is equally far from all receivers. The table is therefore rejected with CaptureError only if its values
+    are also plausible Unix time in the larger unit.
     """
     judged = [stamps for stamps in sample if len(stamps) >= FEWEST_STAMPS]
     if counter.column not in _COARSER_UNITS or not judged:
@@ -226,12 +248,14 @@ def _doubt_about_unit(sample: Sequence[Stamps], counter: Counter, listed: Listed
     close = 0
     for stamps in judged:
         # Twice the crossing time leaves room for noise.
-        close += float(max(stamps.values()) - min(stamps.values())) * unit_ns < 2 * crossing_time_ns(listed, stamps)
+        if float(max(stamps.values()) - min(stamps.values())) * unit_ns < 2 * crossing_time_ns(listed, stamps):
+            close += 1
     if 2 * close <= len(judged):
         return None
     unit, column = _COARSER_UNITS[counter.column]
     doubt = f"the stamps differ far less than the receivers' distances allow: {counter.column} may hold {unit}"
-    doubt += f"; if so, name the column {column}" if column else ""
+    if column:
+        doubt += f"; if so, name the column {column}"
     if _UNIX_TIME_S[0] < float(max(judged[0].values())) * unit_ns / 1e9 < _UNIX_TIME_S[1]:
         raise CaptureError(f"{where}: {doubt}")
     return {"stamp_unit": doubt}

@@ -1,4 +1,4 @@
-"""Turn the rows of a table of arrivals into transmissions. A row is one receiver's stamp of one transmission."""
+"""Convert the rows of an arrivals table to transmissions. Each row holds one receiver's timestamp."""
 
 import logging
 import math
@@ -32,10 +32,10 @@ logger = logging.getLogger(__name__)
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Given:
-    """What the user states beside the stamps. `heimdall.read_arrivals` describes the fields.
+    """The user's options for reading arrivals. See `heimdall.read_arrivals` for most of the fields.
 
     Attributes:
-        is_synchronised: false if the clocks' errors are yet to be found.
+        is_synchronised: false if the clock errors are still unknown, as during calibration.
     """
 
     receivers: Sequence[Receiver]
@@ -49,14 +49,14 @@ class Given:
 
 
 class RowReader:
-    """Reads the rows below a header.
+    """Parses the header of an arrivals table, and converts groups of its rows to transmissions.
 
     Args:
-        lines: of the table; they are taken up to its header.
-        where: the file, for messages.
+        lines: the table's lines, which are consumed up to and including the header.
+        where: the file's name, for messages.
 
     Raises:
-        CaptureError: there is no header, or what is given does not suit it.
+        CaptureError: there is no header, or the options do not fit its columns.
     """
 
     def __init__(self, lines: Iterable[str], where: str, given: Given) -> None:
@@ -83,7 +83,7 @@ class RowReader:
         self.rewind()
 
     def rewind(self) -> None:
-        """Expect the first transmission again."""
+        """Reset the unwrapping of counters, so that the table can be read again from its start."""
         if self._counter.period:
             self._unwrapper = Unwrapper(self._counter.period, list(self._network.by_id))
             period_ns = round(self._counter.period * self._counter.unit_ns)
@@ -91,7 +91,7 @@ class RowReader:
             self._timeline = Timeline(period_ns) if period_ns > NANOSECONDS else None
 
     def name_in(self, line: int, cells: list[str]) -> str | None:
-        """The transmission to which a row belongs; None if it holds no stamp of any. Missing cells are added.
+        """Return the name of a row's transmission, or None if the row should be skipped. Pad short rows in place.
 
         Raises:
             CaptureError: as `Header.row`.
@@ -109,17 +109,17 @@ class RowReader:
         return row.cells.get(self.columns.name) if row else None
 
     def filled(self, cells: list[str]) -> list[str]:
-        """The cells, to which those that a short row lacks are added."""
+        """Pad a short row in place with empty cells, and return it."""
         cells += [""] * (self._width - len(cells))
         return cells
 
     def learn(self, rows: Sequence[Row]) -> None:
-        """See from some rows how stamps are written and how they count, before any are grouped."""
+        """Detect the timestamps' number base and magnitude from sample rows. Call this before grouping."""
         self.columns.judge_base(rows)
         self.grouping.learn(rows)
 
     def survey(self, transmissions: Iterable[Sequence[Row]]) -> None:
-        """Learn the stamps' resolution from the rows of more transmissions, and log it if it is news.
+        """Update the estimate of the timestamps' resolution with more transmissions, and log any change.
 
         Raises:
             CaptureError: as `resolution_of`.
@@ -128,21 +128,19 @@ class RowReader:
         for rows in islice(transmissions, SURVEYED - len(sample)):
             try:
                 receptions, stamps = self._receptions(rows, Remarks())
-            except CaptureError:  # It fails its own transmission.
+            except CaptureError:  # Reported when this transmission is read.
                 continue
-            sample.append({one["id"]: stamp for one, stamp in zip(receptions, stamps, strict=True)})
-        if len(sample) <= 2 * self._surveyed:  # A stream's few more stamps would tell nothing new.
+            sample.append({reception["id"]: stamp for reception, stamp in zip(receptions, stamps, strict=True)})
+        if len(sample) <= 2 * self._surveyed:  # Re-estimate only when the sample has doubled.
             return
         self._surveyed = len(sample)
-        before, self.resolution = (
-            self.resolution,
-            resolution_of(sample, self._counter, self._network.by_id, self._where),
-        )
-        if self.resolution.note not in {None, before.note}:
+        previous_note = self.resolution.note
+        self.resolution = resolution_of(sample, self._counter, self._network.by_id, self._where)
+        if self.resolution.note not in {None, previous_note}:
             logger.warning("%s: %s", self._where, self.resolution.note)
 
     def transmission(self, rows: Sequence[Row]) -> Transmission:
-        """The transmission that has these rows. Counters that wrap need the transmissions in order."""
+        """Build a transmission from its rows. If the counters wrap, call this in chronological order."""
         line, first = rows[0]
         name, source = printable(first[self._name_at].strip()), self.columns.source(rows)
         remarks = Remarks()
@@ -162,17 +160,17 @@ class RowReader:
         time_ns = self._time_ns(rows, job) if "time" in self.columns.at else None
         if time_ns is not None and is_date(time_ns):
             job, time_ns = job.model_copy(update={"capture_time": format_datetime_ns(time_ns)}), None
-        found = Transmission(name, job, place, tuple(ignored), source, self._network.frame)
-        found.middle, found.doubts = self._network.middle, self.resolution.doubts
+        transmission = Transmission(name, job, place, tuple(ignored), source, self._network.frame)
+        transmission.middle, transmission.doubts = self._network.middle, self.resolution.doubts
         if remarks.doubts:
-            found.doubts = {**(found.doubts or {}), **remarks.doubts}
+            transmission.doubts = {**(transmission.doubts or {}), **remarks.doubts}
         for reason in remarks.unused_pairs:
             self.omissions.add("pairs", reason)
-        found.time_s = None if time_ns is None else time_ns / NANOSECONDS
-        return found
+        transmission.time_s = None if time_ns is None else time_ns / NANOSECONDS
+        return transmission
 
     def _time_ns(self, rows: Sequence[Row], job: Arrivals) -> int | None:
-        """When a transmission was sent; None if its timestamps alone tell that, which they do far more finely."""
+        """Return a transmission's time based on the `time` column, or None if its finer timestamps are enough."""
         logged_ns = (time_ns for time_ns in map(self.columns.time_ns, rows) if time_ns is not None)
         if self._timeline is None:
             return next(logged_ns, None) if self.grouping.stamps_start_anew else None
@@ -184,23 +182,26 @@ class RowReader:
         return time_ns
 
     def _receptions(self, rows: Sequence[Row], remarks: Remarks) -> tuple[list[Reception], list[Exact]]:
-        """The receptions, and apart from them their stamps. Rows without a stamp or a known receiver are remarked."""
+        """Parse rows into parallel lists of receptions and raw timestamps.
+
+        Rows without a timestamp or a known receiver are recorded in `remarks`.
+        """
         if len(rows) > self.most_rows:
             raise CaptureError(
                 f"{self.columns.where(rows[0][0])}: its transmission has more than {self.most_rows} rows"
             )
         receptions, stamps = [], []
         by_id, stamp_in, at = self._network.by_id, self.columns.stamp_in, self._receiver_at
-        found = []
+        parsed_rows = []
         for row in rows:
             try:
-                found.append((row, row[1][at].strip(), stamp_in(row[1])))
+                parsed_rows.append((row, row[1][at].strip(), stamp_in(row[1])))
             except ValueError as error:
                 raise CaptureError(f"{self.columns.where(row[0])}: {error}") from None
         sigmas_ns: dict[str, float] = {}
         if self.columns.has_pairs:
-            found, sigmas_ns = self._pairs.stamps(found, remarks)
-        for row, name, stamp in found:
+            parsed_rows, sigmas_ns = self._pairs.stamps(parsed_rows, remarks)
+        for row, name, stamp in parsed_rows:
             listed = by_id.get(name) or self._network.find(name)
             if listed is None or stamp is None:
                 remarks.ignored.append(self._left_out(row[0], listed["id"] if listed else printable(name[:64]), stamp))
@@ -214,14 +215,18 @@ class RowReader:
         return receptions, stamps
 
     def _left_out(self, line: int, name: str, stamp: Exact | None) -> IgnoredReceiver:
-        empty = ["receiver"] * (not name) + [self._counter.column] * (stamp is None)
+        empty = []
+        if not name:
+            empty.append("receiver")
+        if stamp is None:
+            empty.append(self._counter.column)
         why = f"no {' and no '.join(empty)}" if empty else f"the receiver {name!r} is not in the receivers' table"
         return IgnoredReceiver(id=name, reason=f"{self.columns.where(line)}: {why}")
 
     def _set_stamps(self, receptions: Sequence[Reception], stamps: Sequence[Exact]) -> None:
-        """Give each reception its stamp in nanoseconds, and the error of its rounding."""
+        """Store each reception's timestamp in nanoseconds, and add the rounding error to its sigma."""
         unit_ns, rounding_ns = self._counter.unit_ns, self.resolution.sigma_ns
-        unwrapped = self._unwrapper.unwrap([one["id"] for one in receptions], stamps) if self._unwrapper else stamps
+        unwrapped = self._unwrapper.unwrap([entry["id"] for entry in receptions], stamps) if self._unwrapper else stamps
         for index, reception in enumerate(receptions):
             reception["arrival_ns"] = stamp_ns = unwrapped[index] * unit_ns
             sigma_ns = rounding_ns.get(reception["id"], 0.0) if rounding_ns else 0.0

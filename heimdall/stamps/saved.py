@@ -1,4 +1,4 @@
-"""Turn saved JSON into one line for each object, without ever parsing the whole file at once."""
+"""Convert a saved JSON file to one object per line, without parsing the whole file at once."""
 
 import json
 import re
@@ -12,20 +12,24 @@ _BETWEEN_VALUES: Final = re.compile(r"[\s,\[\]]*")
 _LINE_BREAK: Final = re.compile(r"[\r\n]\s*")
 _INDENTED_OR_ARRAY: Final = re.compile(r"\s*(?:\[|\{[^\r\n]*(?<![}\s])[ \t]*[\r\n])")
 _WINDOWS: Final = (1 << 14, 1 << 17, 8 * LONGEST_LINE)
-"""Characters within which a value's end is looked for. The last allows for indenting the longest line."""
+"""Increasing numbers of characters to search for the end of a JSON value. The last fits the largest job, indented."""
 _PIECE: Final = 1 << 20
-"""Characters that are handed on at once."""
+"""Approximate number of characters in each yielded chunk."""
 _DECODER: Final = json.JSONDecoder()
 
 
 def pieces_of_saved(text: str) -> Iterator[Piece]:
-    """The lines of a file that holds an array, as servers' consoles save it, indented objects, or lines of JSON.
+    """Yield a JSON array, a series of indented objects, or JSON Lines as chunks with one object per line.
 
-    From the first fault on, the text is given as it is, so that each of its lines gets an answer or an error.
+    After the first syntax error, the text is passed on unchanged, so that each line gets its own result or error.
     """
     start, lines, size = 0, list[str](), 0
     if _INDENTED_OR_ARRAY.match(text):
-        while end := _end_of_value(text, start := _next_value(text, start)):
+        while True:
+            start = _next_value(text, start)
+            end = _end_of_value(text, start)
+            if end is None:
+                break
             lines.append(_LINE_BREAK.sub("", text[start:end]) + "\n")
             start, size = end, size + end - start
             if size >= _PIECE:

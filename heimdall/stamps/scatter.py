@@ -1,8 +1,8 @@
-"""Learn from fixes how much the stamps scatter, and whether that contradicts their stated sigma.
+"""Estimate the real timing noise from the residuals of fixes, and compare it with the specified sigma.
 
-A transmission with more stamps than unknowns leaves residuals. In units of the stated sigma, their sum of squares is k²
-times a χ² variable, where k is the true sigma over the stated one. The estimate of k caps each sum at its 95 % quantile
-(Huber's "proposal 2"), so a few wild stamps do not decide it.
+A transmission with more timestamps than unknowns leaves residuals. In units of the specified sigma, their sum of
+squares is k² times a χ² variable, where k is the ratio of the true sigma to the specified one. The estimate of k caps
+each sum at its 95 % quantile (Huber's "proposal 2"), so that a few outliers do not dominate.
 """
 
 import math
@@ -22,28 +22,37 @@ from heimdall.wire.result import LocalizationResult
 from heimdall.wire.time import NANOSECONDS
 
 _ALL_OF_FIRST: Final = 60
-"""Later transmissions are sampled ever more thinly: some 350 of 10,000, which give k to about 5 %."""
+"""Number of initial transmissions that are all sampled. Later ones are sampled more and more sparsely.
+
+About 350 of 10,000 are used, which estimates the sigma to about 5 %.
+"""
 _FEWEST_TRANSMISSIONS: Final = 5
-"""Fewer say more about themselves than about the network."""
+"""Minimum number of transmissions for an estimate. Fewer would not be representative of the network."""
 _FEWEST_DEGREES: Final = 0.5
-"""Of freedom. With fewer, the residuals depend more on the assumed height than on the stamps."""
+"""Minimum degrees of freedom for a fix to count. With fewer, its residuals mostly reflect the assumed height."""
 _CULPRIT_SHARE: Final = 0.8
-"""A receiver with this share of all timestamps that were left out is faulty. Too small a sigma spreads them."""
+"""Fraction of all rejected timestamps that marks one receiver as faulty.
+
+A sigma that is too small would spread the rejections over all receivers.
+"""
 _NORMAL_95: Final = 1.645
 _LOST_BY_CAP: Final = 0.1
-"""The mean of a χ² variable falls by this if it is capped at its 95 % quantile: 0.09 for one degree, 0.13 for five."""
+"""Reduction in the mean of a χ² variable capped at its 95 % quantile: 0.09 for 1 degree of freedom, 0.13 for 5."""
 _STANDARD_ERRORS: Final = 4.0
-"""The estimate is tested after each batch, and must not cry wolf in a long run."""
+"""Significance needed for a warning, in standard errors. It is high because the test repeats after every batch."""
 _TOO_SMALL: Final = 1.3
-"""With a sigma that is too small by this factor, a 95 % ellipse holds 83 %."""
+"""Factor by which the specified sigma must be too small for a warning. A 95 % ellipse then has 83 % coverage."""
 _TOO_LARGE: Final = 2.0
-"""A sigma that is too large does less harm; by this factor, an ellipse has four times the area that it needs."""
+"""Factor by which the specified sigma must be too large for a warning.
+
+A large sigma does less harm than a small one. At this factor, an ellipse has four times the necessary area.
+"""
 _STEPS: Final = 100
-"""Of the fixed-point iteration, which starts at the median and gains a digit in a few."""
+"""Maximum number of fixed-point iterations for the sigma ratio. Each digit of accuracy takes a few."""
 
 
 class _Residuals(NamedTuple):
-    """Of one transmission: their sum of squares in stated sigmas, and its degrees of freedom."""
+    """One fix's sum of squared residuals, in units of the specified variance, and its degrees of freedom."""
 
     squares: float
     degrees: float
@@ -59,12 +68,12 @@ class _Sample(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Contradiction:
-    """Stamps that do not scatter as stated.
+    """Evidence that the real timing noise differs from the specified sigma.
 
     Attributes:
-        ratio: of their sigma to the stated one.
-        time_sigma_ns: the clocks' sigma that would fit.
-        transmissions: number of those that show it.
+        ratio: the estimated sigma divided by the specified one.
+        time_sigma_ns: the clock sigma that would match the residuals.
+        transmissions: the number of transmissions behind the estimate.
     """
 
     ratio: float
@@ -81,21 +90,22 @@ class Scatter:
         self._heard: Counter[str] = Counter()
 
     def wants(self, job: Arrivals) -> bool:
-        """Whether this job's result should be added. Ask once for each job."""
+        """Return whether this job's result should be sampled with `add`. Call this exactly once per job."""
         if len(job.receivers) <= FEWEST_STAMPS:
             return False
         self._offered += 1
         return self._offered % (self._offered // _ALL_OF_FIRST + 1) == 0
 
     def add(self, job: Arrivals, result: LocalizationResult) -> None:
-        """Take in a job's residuals. Nothing is learnt from a model that gives none, or from stamps without a sigma."""
+        """Add a fix's residuals to the sample. Fixes without residuals or timing sigmas contribute nothing."""
         variances_ns2 = (
-            np.array([(one.time_sigma_ns or 0.0, one.arrival_sigma_ns or 0.0) for one in job.receivers]) ** 2
+            np.array([(arrival.time_sigma_ns or 0.0, arrival.arrival_sigma_ns or 0.0) for arrival in job.receivers])
+            ** 2
         )
-        measured = {one.id for one in result.arrivals if one.residual_ns is not None}
-        if any(one.time_sigma_ns is None for one in job.receivers) or not variances_ns2.sum(axis=1).all():
+        measured = {arrival.id for arrival in result.arrivals if arrival.residual_ns is not None}
+        if any(arrival.time_sigma_ns is None for arrival in job.receivers) or not variances_ns2.sum(axis=1).all():
             return
-        used = measured.intersection(one.id for one in result.receivers_used)
+        used = measured.intersection(receiver.id for receiver in result.receivers_used)
         if used != measured:
             measured -= _impossible(job, result) - used
         of_all = _residuals(job, result, measured)
@@ -104,55 +114,63 @@ class Scatter:
         self._heard.update(measured)
 
     def contradiction(self) -> Contradiction | None:
-        """What the residuals say against the stated sigma; None if they agree with it, or are too few."""
+        """Return the mismatch between the residuals and the specified sigma, or None if it is not significant."""
         # With too small a sigma, good stamps are left out too. They count, unless their receiver is the usual culprit.
-        left_out = Counter(name for one in self._samples for name in one.left_out)
+        left_out = Counter(name for sample in self._samples for name in sample.left_out)
         most = max(_FEWEST_TRANSMISSIONS, _CULPRIT_SHARE * left_out.total())
         faulty = {name for name, count in left_out.items() if 2 * count > self._heard[name] or count >= most}
-        chosen = [one.of_used if one.left_out & faulty else one.of_all for one in self._samples]
-        chosen = [one for one in chosen if one.degrees >= _FEWEST_DEGREES]
-        if len(chosen) < _FEWEST_TRANSMISSIONS or not (ratio := _ratio(chosen)):
+        chosen = [sample.of_used if sample.left_out & faulty else sample.of_all for sample in self._samples]
+        chosen = [residuals for residuals in chosen if residuals.degrees >= _FEWEST_DEGREES]
+        if len(chosen) < _FEWEST_TRANSMISSIONS:
+            return None
+        ratio = _ratio(chosen)
+        if not ratio:
             return None
         # The logarithm of a sigma from n degrees of freedom has the variance 1/(2n).
-        by_chance = math.exp(_STANDARD_ERRORS / math.sqrt(2 * sum(one.degrees for one in chosen)))
+        by_chance = math.exp(_STANDARD_ERRORS / math.sqrt(2 * sum(residuals.degrees for residuals in chosen)))
         if 1 / max(_TOO_LARGE, by_chance**2) < ratio < max(_TOO_SMALL, by_chance):
             return None
-        clock_ns2 = float(np.median([one.clock_variance_ns2 for one in self._samples]))
-        stamp_ns2 = float(np.median([one.stamp_variance_ns2 for one in self._samples]))
+        clock_ns2 = float(np.median([sample.clock_variance_ns2 for sample in self._samples]))
+        stamp_ns2 = float(np.median([sample.stamp_variance_ns2 for sample in self._samples]))
         fitting_ns2 = ratio**2 * (clock_ns2 + stamp_ns2) - stamp_ns2
         return Contradiction(ratio, math.sqrt(fitting_ns2), len(chosen)) if fitting_ns2 > 0 else None
 
 
 def _impossible(job: Arrivals, result: LocalizationResult) -> set[str]:
-    """The receivers whose timestamps no other position would explain either, as after their counter has restarted."""
+    """Return the receivers whose residuals are too large for any position, for example after a counter reset."""
     crossing_ns = max(separations_m(tuple(job.receivers))) / SPEED_IN_AIR_M_S * NANOSECONDS
     # Moving the transmitter changes a difference of arrivals by at most twice the time between the receivers.
     return {arrival.id for arrival in result.arrivals if abs(arrival.residual_ns or 0.0) > 2 * crossing_ns}
 
 
 def _residuals(job: Arrivals, result: LocalizationResult, ids: Collection[str]) -> _Residuals:
-    """What remains of these receivers' residuals after the best small change of place and time."""
-    receivers = [one for one in job.receivers if one.id in ids]
+    """Return the residuals of the receivers `ids` after a linearised refit of position and transmit time."""
+    receivers = [arrival for arrival in job.receivers if arrival.id in ids]
     if len(receivers) <= FEWEST_STAMPS:
         return _Residuals(0.0, 0.0)
-    residual_ns = {one.id: one.residual_ns for one in result.arrivals}
+    residual_ns = {arrival.id: arrival.residual_ns for arrival in result.arrivals}
     height_m = (result.path.height_m if result.path else None) or 0.0
     places = np.array(
-        [(one.geolocation.latitude, one.geolocation.longitude, one.geolocation.altitude_m) for one in receivers]
+        [
+            (arrival.geolocation.latitude, arrival.geolocation.longitude, arrival.geolocation.altitude_m)
+            for arrival in receivers
+        ]
     )
     fix_m = earth_centred_m(result.position.latitude, result.position.longitude, height_m)
     towards = earth_centred_m(*places.T) - fix_m
     towards /= np.maximum(np.linalg.norm(towards, axis=1, keepdims=True), np.finfo(float).tiny)
     horizontal = np.linalg.svd(fix_m[np.newaxis])[2][1:]  # Two unit vectors at right angles to the vertical.
-    sigma_ns = np.array([math.hypot(one.time_sigma_ns or 0.0, one.arrival_sigma_ns or 0.0) for one in receivers])
+    sigma_ns = np.array(
+        [math.hypot(arrival.time_sigma_ns or 0.0, arrival.arrival_sigma_ns or 0.0) for arrival in receivers]
+    )
     slopes = np.column_stack([towards @ horizontal.T, np.ones(len(receivers))]) / sigma_ns[:, np.newaxis]
-    errors = np.array([residual_ns[one.id] for one in receivers]) / sigma_ns
+    errors = np.array([residual_ns[arrival.id] for arrival in receivers]) / sigma_ns
     remaining = errors - slopes @ np.linalg.lstsq(slopes, errors)[0]
     return _Residuals(float(remaining @ remaining), len(receivers) - FEWEST_STAMPS - _spent_on_height(job, result))
 
 
 def _spent_on_height(job: Arrivals, result: LocalizationResult) -> float:
-    """The share of a degree of freedom that the height took: that by which the stamps reduced its variance."""
+    """Return the degrees of freedom (0 to 1) used to fit the height: the relative reduction of its variance."""
     path = result.path
     if path is None or not path.height_sigma_m or path.propagation == "ground":
         return 0.0

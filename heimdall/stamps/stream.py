@@ -1,4 +1,4 @@
-"""Read arrivals: the rows of a table, or lines of JSON. Those from a pipe are given as they come, in bounded memory."""
+"""Read times of arrival from a CSV table or JSON lines. Input from a pipe is streamed in bounded memory."""
 
 import logging
 import os
@@ -41,20 +41,22 @@ def read_arrivals(  # noqa: PLR0913 - the options of `heimdall locate --arrivals
     """Read a table of times of arrival, as `heimdall locate --arrivals` does.
 
     Args:
-        path: the table (CSV), with the columns `transmission`, `receiver` and `arrival_ns`; or saved uplinks.
-        receivers: all that the table may name, or their table. The clocks of a calibrated table are applied.
-        time_sigma_ns: standard deviation of the clocks of receivers that state none.
-        transmitter: applies to every transmission; the column `height_m` replaces its height.
-        height_sigma_m: standard deviation of the column `height_m`; default: that of `transmitter`.
-        tick_rate_hz: of a column `arrival_ticks`.
-        counter_period: of counters that wrap, such as "40bit" or "1s".
-        center_frequency: hertz; short wave may come by the ionosphere.
+        path: a CSV table with the columns `transmission`, `receiver` and `arrival_ns`, or a JSON file of LoRaWAN
+            uplinks.
+        receivers: the receivers that the table refers to, or the path of a receiver table. Any clock calibration in
+            that table is applied.
+        time_sigma_ns: the clock standard deviation of receivers that specify none.
+        transmitter: the transmitter properties for every transmission. A `height_m` column overrides the height.
+        height_sigma_m: the standard deviation of the `height_m` column. The default comes from `transmitter`.
+        tick_rate_hz: the number of ticks per second, if the table has an `arrival_ticks` column.
+        counter_period: the period of counters that wrap around, such as "40bit" or "1s".
+        center_frequency: the signal's frequency in hertz, which decides whether a sky wave is considered.
 
     Returns:
-        The transmissions in the table's order. The `job` of one with a faulty row is its error.
+        The transmissions in the table's order. If a transmission has an invalid row, its `job` holds the error.
 
     Raises:
-        CaptureError: a table as a whole is not valid.
+        CaptureError: the arrivals table or the receiver table is invalid as a whole.
     """
     given = Given(
         receivers=read_receivers(Path(receivers)) if isinstance(receivers, str | os.PathLike) else receivers,
@@ -66,16 +68,16 @@ def read_arrivals(  # noqa: PLR0913 - the options of `heimdall locate --arrivals
         center_frequency=center_frequency,
     )
     source = open_arrivals(Path(path), given)
-    found = [transmission for batch in source.batches() for transmission in batch]
+    transmissions = [transmission for batch in source.batches() for transmission in batch]
     for note in source.notes():
         logger.warning("%s: %s", path, note)
-    for doubt in next((one.doubts.values() for one in found if one.doubts), ()):
+    for doubt in next((transmission.doubts.values() for transmission in transmissions if transmission.doubts), ()):
         logger.warning("%s: %s", path, doubt)
-    return found
+    return transmissions
 
 
 def open_arrivals(path: Path, given: Given) -> "ArrivalsTable | ArrivalsStream":
-    """Open a file of either kind. Raises CaptureError if it is unreadable, or a table as a whole is not valid."""
+    """Open a CSV or JSON file of arrivals. Raise CaptureError if it is unreadable or invalid as a whole."""
     where = f"--arrivals {path}"
     text = read_text(path, where, TOO_LONG)
     head = list(islice(filter(str.strip, lines_of(text[: 2 * LONGEST_LINE])), 2))
@@ -85,49 +87,49 @@ def open_arrivals(path: Path, given: Given) -> "ArrivalsTable | ArrivalsStream":
 
 
 class ArrivalsStream:
-    """The transmissions in a pipe. Its first lines tell whether it is a table or JSON."""
+    """Reads transmissions from a stream, and detects from its first lines whether it is a table or JSON."""
 
     def __init__(self, pieces: Iterable[Piece], given: Given, where: str = _WHERE) -> None:
         self._events, self._given, self._where = lines_in(pieces, where), given, where
         self._reader: JsonReader | LiveTable | None = None
 
     def notes(self) -> list[str]:
-        """What has been skipped so far, and why."""
+        """Return summary lines about the input that has been skipped so far."""
         return self._reader.notes() if self._reader else []
 
     def batches(self) -> Iterator[list[Transmission]]:
-        """The transmissions that are complete; blocks until there are some.
+        """Yield batches of complete transmissions, blocking until some are available.
 
         Raises:
             CaptureError: the pipe is empty, or the table as a whole is not valid.
         """
-        lines = (one for one in self._events if isinstance(one, Line))
-        filled = (one for one in lines if one.text is None or one.text.strip())
-        if not (head := list(islice(filled, 1))):
+        lines = (event for event in self._events if isinstance(event, Line))
+        non_blank = (line for line in lines if line.text is None or line.text.strip())
+        if not (head := list(islice(non_blank, 1))):
             raise CaptureError(f"{self._where}: it contains no arrivals")
         if head[0].text is None:
             raise too_long(head[0], self._where)
         if head[0].text.count("}") > head[0].text.count("{"):
-            head += islice(filled, 1)  # A pipe may have been joined within a line.
+            head += islice(non_blank, 1)  # The stream may start in the middle of a line.
         if JSON_LINE.match(head[-1].text or ""):
-            if head[1:]:
+            if len(head) > 1:
                 logger.warning("%s: line %d is only the end of one, and is skipped", self._where, head[0].number)
             self._reader = JsonReader(self._where, self._given)
-            yield from _of_json(chain(head[-1:], self._events), self._reader, self._where)
+            yield from _json_batches(chain(head[-1:], self._events), self._reader, self._where)
         else:
-            texts = (one.text or "" for one in chain(head, lines))
+            texts = (line.text or "" for line in chain(head, lines))
             self._reader = LiveTable(RowReader(texts, self._where, self._given))
             yield from self._reader.batches(self._events)
 
 
-def _of_json(events: Iterable[Line | Pause], reader: JsonReader, where: str) -> Iterator[list[Transmission]]:
+def _json_batches(events: Iterable[Line | Pause], reader: JsonReader, where: str) -> Iterator[list[Transmission]]:
     batch: list[Transmission] = []
     for event in events:
         if isinstance(event, Line):
             if event.text is None:
                 batch.append(Transmission(f"line-{event.number}", too_long(event, where)))
-            elif event.text.strip() and (one := reader.transmission(event.number, event.text)):
-                batch.append(one)
+            elif event.text.strip() and (transmission := reader.transmission(event.number, event.text)):
+                batch.append(transmission)
         if batch and (isinstance(event, Pause) or len(batch) == BATCH):
             yield batch
             batch = []

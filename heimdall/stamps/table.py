@@ -1,5 +1,6 @@
-"""A file of arrivals, whose rows may stand in any order."""
+"""Read a CSV file of arrivals whose rows may be in any order."""
 
+import math
 from array import array
 from collections.abc import Iterator
 from itertools import pairwise
@@ -19,11 +20,11 @@ from heimdall.transmission import Transmission
 Numbers = NDArray[np.int32]
 
 BATCH: Final = 256
-"""Transmissions that are read and located together; chosen to share a model's run among many, in a few MB."""
+"""Number of transmissions that are read and located together. They share one model run, and take a few MB."""
 _MOST_TRANSMISSIONS: Final = 5_000_000
-"""Their names take some 130 bytes each while the rows are grouped."""
+"""Maximum number of transmissions in a file. Each name takes about 130 bytes while the rows are grouped."""
 _MOST_OF_A_NAME: Final = 1_000_000
-"""Rows that are split into transmissions at once; they take some 600 bytes each."""
+"""Maximum number of rows with the same name that can be split into transmissions. Each takes about 600 bytes."""
 _HASH_BITS: Final = (1 << 31) - 1
 TOO_LONG: Final = "; pipe a longer one into --arrivals -"
 
@@ -31,7 +32,7 @@ TOO_LONG: Final = "; pipe a longer one into --arrivals -"
 class ArrivalsTable:
     """The transmissions of a file, in the order of their first rows.
 
-    Only the text and an index of its rows are kept. The jobs, which take thirty times as much, are made batch by batch.
+    Only the text and an index of its rows are kept. Jobs take thirty times the memory, so they are built in batches.
 
     Raises:
         CaptureError: the table as a whole is not valid.
@@ -43,7 +44,7 @@ class ArrivalsTable:
         self._reader = RowReader(lines, where, given)
         numbers, last_lines, receivers, sources = self._scan(lines, where)
         self._last_lines = np.append(np.int32(self._reader.header.line), last_lines)
-        """Of the header, and then of each row. A quoted cell may span lines."""
+        """The last line number of the header, then of each row. A row spans lines if a quoted cell does."""
         line_ends = np.cumsum(np.fromiter(map(len, lines_of(self._text)), np.int32), dtype=np.int32)
         self._ends = line_ends[self._last_lines - 1]
         self._index(numbers)
@@ -51,13 +52,14 @@ class ArrivalsTable:
             raise CaptureError(f"{where}: it contains no arrivals")
         self._refuse_open_quote(where)
         named = self._order[self._starts[0] :]
-        self._reader.learn(self._rows_at(named[:: -(-len(named) // SURVEYED)]))
-        if len(shared := _shared_names(numbers, receivers, sources)):
+        self._reader.learn(self._rows_at(named[:: math.ceil(len(named) / SURVEYED)]))
+        shared = _shared_names(numbers, receivers, sources)
+        if len(shared):
             named = np.sort(named)
             firsts = named[np.unique(receivers[named], return_index=True)[1]]
             self._reader.grouping.begin(self._rows_at(np.sort(firsts)[:SURVEYED]))
             self._split(numbers, shared)
-        sample = self._rows(range(0, len(self), -(-len(self) // SURVEYED)))
+        sample = self._rows(range(0, len(self), math.ceil(len(self) / SURVEYED)))
         self._reader.columns.judge_small_units(sample)
         self._reader.columns.judge_altitude(rows for batch in self._batches() for rows in batch)
         self._reader.survey(sample)
@@ -66,11 +68,11 @@ class ArrivalsTable:
         return len(self._starts) - 1
 
     def notes(self) -> list[str]:
-        """What has been left out so far, and why."""
+        """Return summary lines about the rows that have been skipped so far."""
         return self._reader.omissions.notes()
 
     def batches(self) -> Iterator[list[Transmission]]:
-        """The transmissions, some hundred at a time."""
+        """Iterate over the transmissions in batches of up to `BATCH`."""
         self._reader.rewind()
         return (list(map(self._reader.transmission, batch)) for batch in self._batches())
 
@@ -78,9 +80,9 @@ class ArrivalsTable:
         return (self._rows(range(first, min(first + BATCH, len(self)))) for first in range(0, len(self), BATCH))
 
     def _scan(self, lines: Iterator[str], where: str) -> list[Numbers]:
-        """For each row: the number of its name or -1, its last line, and hashes of its receiver and of its source."""
+        """Scan the rows into four arrays: name index (-1 for none), last line, receiver hash and source hash."""
         known: dict[str | None, int] = {None: -1}
-        numbers, last_lines, receivers, sources = found = [array("i") for _ in range(4)]
+        numbers, last_lines, receivers, sources = arrays = [array("i") for _ in range(4)]
         header, name_in, receiver_in = self._reader.header, self._reader.name_in, self._reader.grouping.receiver_in
         source_at = self._reader.columns.at.get("source")
         reader = header.reader(lines)
@@ -93,45 +95,49 @@ class ArrivalsTable:
             last_lines.append(line)
             receivers.append(hash(receiver_in(cells)) & _HASH_BITS)
             sources.append(0 if source_at is None else hash(cells[source_at]) & _HASH_BITS)
-        return [np.frombuffer(one, np.int32) for one in found]
+        return [np.frombuffer(values, np.int32) for values in arrays]
 
     def _index(self, numbers: Numbers) -> None:
         self._order = np.argsort(numbers, kind="stable")
         self._starts = np.cumsum(np.bincount(numbers + 1, minlength=1))
-        """Where each transmission starts in `_order`, after the rows that belong to none; then the end."""
+        """The offset in `_order` of each transmission's first row, then the end. Unnamed rows sort first."""
 
     def _split(self, numbers: Numbers, shared: Numbers) -> None:
-        """Index the transmissions that share names. If some names recur, so may those that other receivers heard."""
+        """Split reused names into separate transmissions, and rebuild the index.
+
+        `shared` lists the names that are visibly reused. A rule that splits at gaps is applied to all names, because
+        reuse is invisible if different receivers detected each transmission.
+        """
         grouping, firsts = self._reader.grouping, np.append(self._order[self._starts[:-1]], -1)[numbers]
         unshared = np.setdiff1d(np.arange(len(self), dtype=np.int32), shared)
         grouping.choose([*self._sample(shared), *self._sample(unshared)])
         for number in range(len(self)) if grouping.rule.axis else shared.tolist():
             for rows in filter(None, grouping.split(self._rows_of_name(number))):
-                own = np.searchsorted(self._last_lines, [line for line, _ in rows]) - 1
-                firsts[own] = own[0]
+                indices = np.searchsorted(self._last_lines, [line for line, _ in rows]) - 1
+                firsts[indices] = indices[0]
         named = numbers >= 0
         renumbered = np.full_like(numbers, -1)
         renumbered[named] = np.unique(firsts[named], return_inverse=True)[1]
         self._index(renumbered)
 
     def _sample(self, numbers: Numbers) -> Iterator[list[Row]]:
-        """The rows of some of these names, from all over the table."""
+        """Return the rows of an evenly spaced sample of the given name indices, grouped by name."""
         count = int(np.diff(self._starts)[numbers].sum())
         return map(self._rows_of_name, numbers[:: count // SAMPLED_ROWS + 1].tolist())
 
     def _rows_of_name(self, number: int) -> list[Row]:
-        """All rows of a name before it is split; none if they are too many for that."""
+        """Return all rows with one name, or an empty list if there are too many to split."""
         indices = self._order[self._starts[number] : self._starts[number + 1]]
         return self._rows_at(indices) if len(indices) <= _MOST_OF_A_NAME else []
 
     def _refuse_open_quote(self, where: str) -> None:
-        """A quote that is never closed has made one cell of the table's rest."""
+        """Raise CaptureError if an unclosed quote has turned the rest of the table into one cell."""
         last_row = self._text[self._ends[-2] :]
         if len(list(parsed(self._reader.header.reader([last_row, ""]), where))) == 1:
             raise CaptureError(f"{where}: line {self._last_lines[-2] + 1}: a quote is not closed")
 
     def _rows(self, numbers: range) -> list[list[Row]]:
-        """The rows of these transmissions; of an overlong one, enough to tell that it is."""
+        """Return the rows of each of these transmissions. An oversized one is cut to one row above the limit."""
         starts = self._starts[numbers]
         counts = np.minimum(self._starts[1:][numbers] - starts, self._reader.most_rows + 1)
         bounds = np.append(0, np.cumsum(counts))
@@ -147,7 +153,7 @@ class ArrivalsTable:
 
 
 def _shared_names(numbers: Numbers, receivers: Numbers, sources: Numbers) -> Numbers:
-    """The numbers of the names that have a receiver twice, or more than one source."""
+    """Return the indices of the transmission names that have a repeated receiver or more than one source."""
     heard = np.sort(numbers.astype(np.int64) << 32 | receivers)
     shared = heard[1:][heard[1:] == heard[:-1]] >> 32
     if sources.any():

@@ -1,22 +1,21 @@
-"""The time of transmissions whose counters wrap, from the column `time` beside them. Pure."""
+"""Reconstruct the times of transmissions by combining wrapping counters with a table's `time` column."""
 
 from typing import Final
 
 from heimdall.stamps.dates import is_date
 
 _LOGGED_WITHIN_NS: Final = 1_500_000_000
-"""A logger's time may be cut to whole seconds, and late by half a second."""
+"""Tolerance of a logger's time, which may be truncated to whole seconds and half a second late."""
 
 
 class Timeline:
-    """Follows the transmissions of a table in order.
+    """Assigns times to a table's transmissions, which must be passed in order.
 
-    The counter is far finer than a logger's time, but does not show a pause of a whole period. So the counter gives the
-    intervals, and the logger gives the origin and the periods that passed unseen.
+    The counter is much finer than the logger's time, but cannot show a gap of a whole period. The counter therefore
+    supplies the intervals, while the logger supplies the origin and any missed periods.
 
     Attributes:
-        is_contradicted: whether the logger's times are plain numbers that do not advance as seconds would. They are
-            ignored from then on.
+        is_contradicted: whether the logger's times have turned out not to be seconds. They are then ignored.
     """
 
     def __init__(self, period_ns: int) -> None:
@@ -25,7 +24,7 @@ class Timeline:
         self.is_contradicted = False
 
     def time_ns(self, stamp_ns: int, logged_ns: int | None) -> int | None:
-        """The time of the next transmission, given its unwrapped timestamp; None until a logger has stated any."""
+        """Return the next transmission's time from its unwrapped timestamp, or None before the first logged time."""
         if self._offset_ns is None:
             self._offset_ns = None if logged_ns is None else logged_ns - stamp_ns
             return logged_ns
@@ -34,7 +33,7 @@ class Timeline:
         return stamp_ns + self._offset_ns
 
     def _unseen_ns(self, ahead_ns: int, *, is_dated: bool) -> int:
-        """The time that the counter has missed, if the logger is so far ahead of it."""
+        """Return how much time the counter has missed, given that the logger is `ahead_ns` ahead of it."""
         if ahead_ns <= _LOGGED_WITHIN_NS:
             return 0
         periods_ns = round(ahead_ns / self._period_ns) * self._period_ns

@@ -1,4 +1,4 @@
-"""Lines of JSON: uplinks of ChirpStack 4 and of The Things Stack, or the wire's own job of arrivals.
+"""Read JSON lines: LoRaWAN uplinks from ChirpStack 4 or The Things Stack, or Heimdall `Arrivals` jobs.
 
 The fields are those of `UplinkRxInfo` in ChirpStack's gw.proto, and of `RxMetadata` in The Things Stack's
 metadata.proto. Both omit what is zero or empty.
@@ -28,14 +28,14 @@ from heimdall.wire.validation import explain
 logger = logging.getLogger(__name__)
 
 JSON_LINE: Final = re.compile(r"\s*(?:[^\s,;{]+/[^\s,;{]*\s+)?(?=\{)")
-"""What may precede a line's object: `mosquitto_sub -v` writes the topic first."""
+"""Matches the start of a JSON line up to its `{`, including the MQTT topic that `mosquitto_sub -v` prints."""
 _DURATION: Final = re.compile(r"\d{1,19}(?:\.(\d{1,9}))?s", re.ASCII)
 _LONGEST_NAME: Final = 64
 _FORWARDER: Final = ("gateway_id", "gateway_eui", "net_id", "tenant_id")
 _WRAPPERS: Final = ("result", "data")
-"""The Things Stack saves an uplink in these: its Storage Integration in the first, and its events in the second."""
+"""Keys under which The Things Stack nests an uplink: `result` in its Storage Integration, `data` in events."""
 _RECENT_EVENTS: Final = 64
-"""Each of its servers may report an uplink in an event of its own. These follow each other closely."""
+"""Number of recent uplinks kept to detect duplicates. Several servers of The Things Stack may report each one."""
 _REPEATED: Final = "another event has reported them already"
 _FEW_GATEWAYS: Final = "fewer than three gateways heard them"
 _RELAYED: Final = "a relay forwarded them, so their stamps tell only where the relay is"
@@ -44,12 +44,12 @@ _ENCRYPTED: Final = "an encrypted fine time stamp"
 _COARSE: Final = "a time stamp in whole milliseconds, in which no position is left"
 _MILLISECOND_NS: Final = NANOSECONDS // 1000
 _FAR_NS: Final = 100_000
-"""A signal needs this long for 30 km, which is about the reach of LoRa."""
+"""The largest plausible difference between two gateways' timestamps. It equals 30 km, about LoRa's range."""
 _NO_PLACE: Final = "no location; state it in the network server, or in --receivers"
 
 
 class _Gateway(NamedTuple):
-    """One antenna's reception: the gateway's names, the nanoseconds within the second, and where it says it is."""
+    """One antenna's reception: the gateway's names, its fine timestamp within the second, and its location."""
 
     names: list[str]
     fine_ns: int | None
@@ -85,7 +85,7 @@ class JsonReader:
         self._coarse: set[str] = set()
 
     def transmission(self, line: int, text: str) -> Transmission | None:
-        """The transmission in a line; None for other events, and for uplinks without three usable stamps."""
+        """Parse one JSON line into a transmission. Return None for other events and for unusable uplinks."""
         name, where = f"line-{line}", f"{self._where}: line {line}"
         try:
             event = _object_in(text, where)
@@ -109,7 +109,7 @@ class JsonReader:
             return Transmission(name, error)
 
     def notes(self) -> list[str]:
-        """What has been skipped, and why."""
+        """Return summary lines about the uplinks and other lines that have been skipped."""
         notes = [
             f"{count:,} of {self._uplinks:,} uplinks were not located: {why}"
             for why, count in self._skipped.most_common()
@@ -117,7 +117,7 @@ class JsonReader:
         return [*notes, f"lines without an uplink: {self._other_events:,}"] if self._other_events else notes
 
     def _is_repeated(self, uplink: _Uplink) -> bool:
-        """Count a saved uplink if it has come before, and else remember it."""
+        """Return whether an uplink duplicates a recent one. Count it as skipped if so, and otherwise remember it."""
         if uplink not in self._recent:
             self._recent.append(uplink)
             return False
@@ -130,7 +130,7 @@ class JsonReader:
             job = Arrivals.model_validate(event)
         except ValidationError as error:
             raise CaptureError(f"{where}: {explain(error)}") from None
-        receivers = [one.with_time_sigma(self._given.time_sigma_ns) for one in job.receivers]
+        receivers = [arrival.with_time_sigma(self._given.time_sigma_ns) for arrival in job.receivers]
         stated = {
             name: getattr(job, name) or getattr(self._given, name) for name in ("transmitter", "center_frequency")
         }
@@ -141,14 +141,14 @@ class JsonReader:
         if len(uplink.gateways) > MOST_ROWS:
             raise CaptureError(f"{where}: more than {MOST_ROWS} receptions")
         receptions, lacking = self._receptions(uplink.gateways)
-        if uplink.is_relayed or len({one["id"] for one in receptions}) < FEWEST_STAMPS:
+        if uplink.is_relayed or len({reception["id"] for reception in receptions}) < FEWEST_STAMPS:
             self._skip(uplink, list(lacking.values()), where)
             return None
         time_ns = _instant_ns(uplink.time)
         # Only the fraction of the second can be trusted. The first stamp takes its second from the server's clock.
         origin_ns = _nearest(receptions[0]["arrival_ns"], time_ns or 0)
-        for one in receptions:
-            one["arrival_ns"] = _nearest(one["arrival_ns"], origin_ns)
+        for reception in receptions:
+            reception["arrival_ns"] = _nearest(reception["arrival_ns"], origin_ns)
         ignored = [IgnoredReceiver(id=gateway, reason=f"it has {what}") for gateway, what in lacking.items()]
         fields = {
             "transmitter": self._given.transmitter,
@@ -160,42 +160,51 @@ class JsonReader:
         return Transmission(name, job, ignored=tuple(ignored), source=uplink.device)
 
     def _receptions(self, gateways: Sequence[_Gateway]) -> tuple[list[Reception], dict[str, str]]:
-        """The usable receptions, and what the other gateways lack. The receivers' table overrides a location."""
+        """Return the usable receptions, and the reason why each other gateway is unusable.
+
+        A position in the receiver table overrides the location that a gateway reports.
+        """
         receptions, lacking = [], {}
-        self._find_coarse([(one.names[0], one.fine_ns) for one in gateways if one.fine_ns is not None])
-        for one in gateways:
-            listed = next(filter(None, map(self._network.find, one.names)), None)
-            name = listed["id"] if listed else one.names[0]
-            if one.fine_ns is None:
-                lacking[name] = _ENCRYPTED if one.encrypted else _NO_STAMP
-            elif one.names[0] in self._coarse and not one.fine_ns % _MILLISECOND_NS:
+        self._find_coarse([(gateway.names[0], gateway.fine_ns) for gateway in gateways if gateway.fine_ns is not None])
+        for gateway in gateways:
+            listed = next(filter(None, map(self._network.find, gateway.names)), None)
+            name = listed["id"] if listed else gateway.names[0]
+            if gateway.fine_ns is None:
+                lacking[name] = _ENCRYPTED if gateway.encrypted else _NO_STAMP
+            elif gateway.names[0] in self._coarse and not gateway.fine_ns % _MILLISECOND_NS:
                 lacking[name] = _COARSE
             elif listed:
-                receptions.append(listed | {"arrival_ns": one.fine_ns})
-            elif place := _place(one.location):
+                receptions.append(listed | {"arrival_ns": gateway.fine_ns})
+            elif place := _place(gateway.location):
                 sigma_ns = self._given.time_sigma_ns
                 receptions.append(
-                    {"id": name, "geolocation": place, "time_sigma_ns": sigma_ns, "arrival_ns": one.fine_ns}
+                    {"id": name, "geolocation": place, "time_sigma_ns": sigma_ns, "arrival_ns": gateway.fine_ns}
                 )
             else:
                 lacking[name] = _NO_PLACE
-        used = {one["id"] for one in receptions}
+        used = {reception["id"] for reception in receptions}
         return receptions, {name: what for name, what in lacking.items() if name not in used}
 
     def _find_coarse(self, stamps: Sequence[tuple[str, int]]) -> None:
-        """One true stamp may be a whole millisecond, but not beside another such, nor far from all the others."""
-        for name, own_ns in (one for one in stamps if not one[1] % _MILLISECOND_NS):
-            others_ns = [_nearest(stamp_ns, own_ns) for other, stamp_ns in stamps if other != name]
-            if not all(one % _MILLISECOND_NS for one in others_ns) or all(
-                abs(one - own_ns) > _FAR_NS for one in others_ns
-            ):
+        """Record the gateways whose timestamps seem to have only millisecond resolution.
+
+        A precise timestamp can be a whole millisecond by chance. It is treated as coarse if another gateway's is also a
+        whole millisecond, or if it is far from all the other timestamps.
+        """
+        for name, stamp_ns in stamps:
+            if stamp_ns % _MILLISECOND_NS:
+                continue
+            others_ns = [_nearest(other_ns, stamp_ns) for other, other_ns in stamps if other != name]
+            another_is_whole = any(other_ns % _MILLISECOND_NS == 0 for other_ns in others_ns)
+            is_isolated = all(abs(other_ns - stamp_ns) > _FAR_NS for other_ns in others_ns)
+            if another_is_whole or is_isolated:
                 self._coarse.add(name)
 
     def _skip(self, uplink: _Uplink, lacking: Sequence[str], where: str) -> None:
         why = _FEW_GATEWAYS
         if uplink.is_relayed:
             why = _RELAYED
-        elif lacking and len({one.names[0] for one in uplink.gateways}) >= FEWEST_STAMPS:
+        elif lacking and len({gateway.names[0] for gateway in uplink.gateways}) >= FEWEST_STAMPS:
             why = f"too many of their gateways have {Counter(lacking).most_common(1)[0][0]}"
         if why not in self._skipped:  # Said at once, because a live stream has no end.
             logger.warning("%s: this uplink and its like are not located: %s", where, why)
@@ -218,12 +227,13 @@ def _chirpstack(event: dict[str, Any]) -> _Uplink | None:
     if not isinstance(receptions, list) or "deviceInfo" not in event:
         return None
     gateways = []
-    for one in receptions:
-        stamp = _DURATION.fullmatch(str(_member(one, "fineTimeSinceGpsEpoch")))
+    for reception in receptions:
+        stamp = _DURATION.fullmatch(str(_member(reception, "fineTimeSinceGpsEpoch")))
         fine_ns = int((stamp[1] or "").ljust(9, "0")) if stamp else None
-        gateways.append(_Gateway(_names(_member(one, "gatewayId")), fine_ns, _member(one, "location")))
+        gateways.append(_Gateway(_names(_member(reception, "gatewayId")), fine_ns, _member(reception, "location")))
     device = _names(_member(event, "deviceInfo", "devEui"))
-    named, is_relayed = [one for one in gateways if one.names], event.get("relayRxInfo") is not None
+    named = [gateway for gateway in gateways if gateway.names]
+    is_relayed = event.get("relayRxInfo") is not None
     return _Uplink(next(iter(device), None), event.get("fCnt"), event.get("time"), named, is_relayed)
 
 
@@ -234,42 +244,45 @@ def _things_stack(event: dict[str, Any]) -> _Uplink | None:
     message = event.get("uplink_message")
     if not isinstance(message, dict):
         return None
-    receptions = listed if isinstance(listed := message.get("rx_metadata"), list) else []
+    metadata = message.get("rx_metadata")
+    receptions = metadata if isinstance(metadata, list) else []
     gateways = []
-    for one, roaming in zip(receptions, _roaming_names(receptions), strict=True):
-        own = (_member(one, "gateway_ids", key) for key in ("gateway_id", "eui"))
-        stamp = str(_member(one, "fine_timestamp"))
+    for reception, roaming in zip(receptions, _roaming_names(receptions), strict=True):
+        gateway_ids = (_member(reception, "gateway_ids", key) for key in ("gateway_id", "eui"))
+        stamp = str(_member(reception, "fine_timestamp"))
         fine_ns = int(stamp) % NANOSECONDS if re.fullmatch(r"[0-9]{1,20}", stamp) else None
-        encrypted = bool(_member(one, "encrypted_fine_timestamp"))
-        gateways.append(_Gateway(roaming or _names(*own), fine_ns, _member(one, "location"), encrypted))
+        encrypted = bool(_member(reception, "encrypted_fine_timestamp"))
+        gateways.append(_Gateway(roaming or _names(*gateway_ids), fine_ns, _member(reception, "location"), encrypted))
     device = _names(*(_member(event, "end_device_ids", key) for key in ("dev_eui", "device_id")))
     time = message.get("received_at") or event.get("received_at")
-    named, is_relayed = [one for one in gateways if one.names], any(_member(one, "relay") for one in receptions)
+    named = [gateway for gateway in gateways if gateway.names]
+    is_relayed = any(_member(reception, "relay") for reception in receptions)
     return _Uplink(next(iter(device), None), message.get("f_cnt"), time, named, is_relayed)
 
 
 def _roaming_names(receptions: Sequence[Any]) -> list[list[str]]:
-    """The names of each gateway of another network, which The Things Stack calls `packetbroker`; none for its own.
+    """Return the names of each reception's roaming gateway, or an empty list for a gateway of the home network.
 
-    An id is unique only within its tenant, and a network may withhold both id and EUI. Then the place is the name.
+    The Things Stack labels all roaming gateways `packetbroker`. A gateway id is unique only within its tenant. If a
+    network withholds both the id and the EUI, the gateway is named after its position.
     """
     owners: dict[str, set[tuple[str, ...]]] = {}
-    stated = []
-    for one in receptions:
-        name, eui, net, tenant = (_names(_member(one, "packet_broker", f"forwarder_{key}")) for key in _FORWARDER)
-        stated.append((name, eui, tenant or net))
-        for own in name or _names(_member(one, "gateway_ids", "gateway_id")):
-            owners.setdefault(own, set()).add((*eui, *net, *tenant))
-    found = []
-    for one, (name, eui, owner) in zip(receptions, stated, strict=True):
+    forwarders = []
+    for reception in receptions:
+        name, eui, net, tenant = (_names(_member(reception, "packet_broker", f"forwarder_{key}")) for key in _FORWARDER)
+        forwarders.append((name, eui, tenant or net))
+        for gateway_id in name or _names(_member(reception, "gateway_ids", "gateway_id")):
+            owners.setdefault(gateway_id, set()).add((*eui, *net, *tenant))
+    names = []
+    for reception, (name, eui, owner) in zip(receptions, forwarders, strict=True):
         if name and len(owners[name[0]]) > 1:
-            found.append(eui + _names("@".join(name + owner)))
-        elif name or eui or _member(one, "packet_broker") is None:
-            found.append(name + eui)
+            names.append(eui + _names("@".join(name + owner)))
+        elif name or eui or _member(reception, "packet_broker") is None:
+            names.append(name + eui)
         else:
-            place = _place(_member(one, "location"))
-            found.append([f"packetbroker@{place.latitude:.5f},{place.longitude:.5f}" if place else "packetbroker"])
-    return found
+            place = _place(_member(reception, "location"))
+            names.append([f"packetbroker@{place.latitude:.5f},{place.longitude:.5f}" if place else "packetbroker"])
+    return names
 
 
 def _member(value: Any, *keys: str) -> Any:
@@ -279,11 +292,11 @@ def _member(value: Any, *keys: str) -> Any:
 
 
 def _names(*values: Any) -> list[str]:
-    return [printable(one[:_LONGEST_NAME])[:_LONGEST_NAME] for one in values if isinstance(one, str) and one]
+    return [printable(value[:_LONGEST_NAME])[:_LONGEST_NAME] for value in values if isinstance(value, str) and value]
 
 
 def _place(location: Any) -> Point | None:
-    """None for an empty location, and for 0° N 0° E, which servers write for an unknown one."""
+    """Parse a gateway's location. Return None if it is invalid, empty or 0° N 0° E, which means "unknown"."""
     coordinates = [_member(location, key) or 0.0 for key in ("longitude", "latitude", "altitude")]
     try:
         return Point.model_validate({"coordinates": coordinates}) if any(coordinates[:2]) else None
@@ -299,5 +312,5 @@ def _instant_ns(time: Any) -> int | None:
 
 
 def _nearest(fraction_ns: int, near_ns: int) -> int:
-    """The time with this fraction of a second that is nearest to another time."""
+    """Return the time nearest to `near_ns` whose fraction of a second is `fraction_ns`."""
     return near_ns + (fraction_ns - near_ns + NANOSECONDS // 2) % NANOSECONDS - NANOSECONDS // 2

@@ -1,5 +1,6 @@
-"""The client's way from input to answer: read, cut, prepare, locate, complete, review, track, write.
+"""The client's processing steps: read, cut, prepare, locate, complete, review, track and write.
 
-Each step is written once, and takes what the one before gives. So the commands, the Python functions and the gateway
-cannot forget one. docs/architecture.md has the picture.
+Each step has its own module. `pipeline` fixes the order of the steps just before and after locating, and is shared by
+the commands, the Python API and the gateway's file uploads. Each caller adds the reading, cutting, tracking and writing
+that it needs. docs/architecture.md has a diagram.
 """

@@ -1,4 +1,4 @@
-"""Add to an answer what only the client knows: the receivers that it left out, frame, date, source and doubts."""
+"""Add client-side information to results: excluded receivers, local position, date, source and warnings."""
 
 import logging
 from collections.abc import Iterable, Mapping
@@ -21,17 +21,19 @@ Result = JobResult | SampleResult
 Answer = Result | HeimdallError | Members
 
 _IF_STATED: Final = ("source", "within")
-_OMITTED: Final = {name: one.default for name, one in LocalizationResult.model_fields.items() if name not in _IF_STATED}
-"""Every key of a result, in its order. Workers omit empty members, but `--json` has always had them."""
+_OMITTED: Final = {
+    name: field.default for name, field in LocalizationResult.model_fields.items() if name not in _IF_STATED
+}
+"""The default of every result field, in order. Workers omit empty fields, but `--json` output includes them."""
 
 
 class Outcome:
     """A transmission with its result or error.
 
     Args:
-        transmission: what was located.
-        answer: the error, the result, or the members of its JSON. These become a result only if it is asked for,
-            because that takes about as long as to locate time stamps.
+        transmission: the input that was located.
+        answer: an error, a result object, or the result as a dict of JSON fields. A dict is parsed only on demand,
+            because parsing takes about as long as locating times of arrival.
     """
 
     __slots__ = ("_answer", "error", "transmission")
@@ -42,7 +44,7 @@ class Outcome:
 
     @property
     def result(self) -> Result:
-        """The result. Raises the error instead, if there is one."""
+        """The parsed result. Accessing it raises the error if the job failed."""
         if isinstance(self._answer, HeimdallError):
             raise copy(self._answer)
         if isinstance(self._answer, dict):
@@ -51,11 +53,11 @@ class Outcome:
 
     @property
     def members(self) -> Members:
-        """The members of a result's JSON; quicker than `result`. `geojson` and geolocations may be encoded already."""
+        """The result as a dict of JSON fields, which avoids parsing it. GeoJSON values may be pre-encoded."""
         return self._answer if isinstance(self._answer, dict) else self.result.model_dump(mode="json")
 
     def rejected(self) -> list[tuple[str, str]]:
-        """Each receiver that the model, and not the client, has left out of a fix, with the reason."""
+        """Return the (id, reason) of each receiver that the model excluded, but not those that the client did."""
         answer = self._answer
         if isinstance(answer, dict):
             fixes = answer.get("predictions", [answer])
@@ -67,47 +69,53 @@ class Outcome:
         return [entry for entry in ignored if entry not in by_client]
 
     def json(self, more: Mapping[str, Any]) -> bytes:
-        """The JSON of a result, with `more` members."""
+        """Serialise the result as JSON, with the extra fields in `more`."""
         members = self.members
         # A parsed sample of a batch has a position too, but lacks keys that have no default.
         is_fix = "position" in members if members is self._answer else isinstance(self._answer, LocalizationResult)
         return encode_members({**(_OMITTED if is_fix else {}), **members, **more})
 
     def doubt(self, doubts: Mapping[str, str]) -> None:
-        """Add warnings, by their codes, to a single fix."""
+        """Add warnings, given as {code: message}, to a single fix, and flag it as `inconsistent`."""
         fix = self.members
         fix["flags"] = list(dict.fromkeys([*fix["flags"], "inconsistent"]))
-        fix["warnings"] = [*fix.get("warnings", ()), *({"code": one, "detail": doubts[one]} for one in doubts)]
+        warnings = [{"code": code, "detail": detail} for code, detail in doubts.items()]
+        fix["warnings"] = [*fix.get("warnings", ()), *warnings]
         self._keep(fix)
 
     def complete(self) -> "Outcome":
-        """Add what the transmission knows. Call it once."""
-        one, job = self.transmission, self.transmission.job
-        frame, date = one.frame or frame_of_job(job), date_of(job) if isinstance(job, Arrivals) else None
-        if self.error or not (frame or date or one.ignored or one.source or one.doubts):
+        """Add the transmission's date, source, excluded receivers, local position and warnings to the result.
+
+        Call this only once. It returns the outcome itself.
+        """
+        transmission, job = self.transmission, self.transmission.job
+        frame = transmission.frame or frame_of_job(job)
+        date = date_of(job) if isinstance(job, Arrivals) else None
+        if self.error or not (frame or date or transmission.ignored or transmission.source or transmission.doubts):
             return self
         members = self.members
         members["capture_time"] = members["capture_time"] or date
-        if one.source is not None:
-            members["source"] = one.source
+        if transmission.source is not None:
+            members["source"] = transmission.source
         for fix in members.get("predictions", [members]):
-            if "position" in fix and one.ignored:
-                fix["receivers_ignored"] = [*fix["receivers_ignored"], *(each.model_dump() for each in one.ignored)]
+            if "position" in fix and transmission.ignored:
+                ignored = [receiver.model_dump() for receiver in transmission.ignored]
+                fix["receivers_ignored"] = [*fix["receivers_ignored"], *ignored]
             if "position" in fix and frame:
                 fix["local_position"] = frame.position_of(fix)
         self._keep(members)
-        if one.doubts:
-            self.doubt(one.doubts)
+        if transmission.doubts:
+            self.doubt(transmission.doubts)
         return self
 
     def _keep(self, members: Members) -> None:
-        """A result stays of its class, such as a transmitter of `--all`."""
+        """Store modified JSON fields in the result. A parsed result is rebuilt with its original class."""
         if not isinstance(self._answer, dict | HeimdallError):
             self._answer = self._answer.model_validate_json(encode_members(members))
 
 
 def count_rejected(outcomes: Iterable[Outcome]) -> None:
-    """Add the receivers that the model has left out of these fixes to a command's last lines."""
+    """Count the receptions that the model excluded from these fixes, for the command's final summary."""
     rejected = [(outcome.transmission.name, *entry) for outcome in outcomes for entry in outcome.rejected()]
     if rejected:
         name, receiver, reason = rejected[0]
@@ -115,6 +123,6 @@ def count_rejected(outcomes: Iterable[Outcome]) -> None:
 
 
 def answered(name: str, answer: Result | Problem) -> Outcome:
-    """The outcome of a job that another program has published. Its session is its source."""
+    """Wrap the reply to another program's job as an `Outcome`, using its session id as the source name."""
     unknown = Transmission(name, HeimdallError("only the answer is known"), source=answer.session_id)
     return Outcome(unknown, LocalizationError(answer) if isinstance(answer, Problem) else answer)

@@ -1,4 +1,4 @@
-"""Cut recordings into windows, such as the fixes of a track, and jobs into the batches that are located together."""
+"""Split recordings into windows that give one fix each, and group jobs into batches."""
 
 import logging
 from collections.abc import Iterable, Iterator, Sequence
@@ -16,14 +16,17 @@ logger = logging.getLogger(__name__)
 _TRACK_WINDOW_S: Final = 1.0
 _LEAST_TRACK_FIXES: Final = 10
 _BATCH_SAMPLES: Final = 1 << 22
-"""Of all receivers, 32 MiB: recordings that are short enough to share a run of the model."""
+"""Total number of IQ samples (32 MiB) at which a batch of recordings is full."""
 _BATCH_RECORDINGS: Final = 32
 
 
 def track_window_s(recordings: Sequence[Transmission]) -> float | None:
-    """The windows that give a lone recording a track of enough fixes; None for several, which are a fix each."""
+    """Return the default window length for tracking within a single recording.
+
+    Return None if there are several recordings, which give one fix each, or if the input needs no splitting.
+    """
     first = recordings[0].job
-    if recordings[1:] or not isinstance(first, Capture) or first.windows:
+    if len(recordings) > 1 or not isinstance(first, Capture) or first.windows:
         return None
     window_s = min(_TRACK_WINDOW_S, first.duration_s / _LEAST_TRACK_FIXES)
     logger.info("a fix for every %.4g ms of the recording; --window-ms sets another length", 1000 * window_s)
@@ -31,35 +34,51 @@ def track_window_s(recordings: Sequence[Transmission]) -> float | None:
 
 
 def count_windows(recording: Transmission, window_s: float) -> int:
-    """The number of a recording's windows. Raises CaptureError if it is shorter than one."""
+    """Return the number of windows in a recording. Raise CaptureError if it is shorter than one window."""
     assert isinstance(recording.job, Capture)
-    if not (count := Windows(window_s).count(covered_s(recording.job))):
+    count = Windows(window_s).count(covered_s(recording.job))
+    if not count:
         raise CaptureError(f"{recording.name}: its {1000 * recording.job.duration_s:g} ms are less than --window-ms")
     return count
 
 
 def windows_of(recording: Transmission, window_s: float, *, named: bool) -> Iterator[Transmission]:
-    """Each window of a recording; with the recording's name before its own if `named`. Raises as `count_windows`."""
+    """Yield each window of a recording as a transmission, named after its start time.
+
+    Args:
+        named: whether to prefix each window's name with the recording's name.
+
+    Raises:
+        CaptureError: the recording is shorter than one window.
+    """
     assert isinstance(recording.job, Capture)
     count = count_windows(recording, window_s)
     if recording.receipt:
         recording.receipt.replace_one(count)
     for index, window in enumerate(cut(recording.job, window_s=window_s)):
         start_s = recording.start_s + index * window_s
-        name = f"{recording.name} " * named + f"at {round(start_s, 4):.10g} s"
+        name = f"at {round(start_s, 4):.10g} s"
+        if named:
+            name = f"{recording.name} {name}"
         job_id = recording.job_id and f"{recording.job_id}-{index}"
         yield replace(recording, name=name, job=window, job_id=job_id, start_s=start_s, reread=None)
 
 
 def batches_of(transmissions: Iterable[Transmission], *, ahead: bool = True) -> Iterator[list[Transmission]]:
-    """Lists of transmissions, in order. Unless `ahead`, a recording ends its list: the next may be long in coming."""
+    """Group transmissions into batches of bounded size, keeping their order.
+
+    Args:
+        ahead: whether to keep reading after a recording. Pass False for live input, where the next recording may take
+            long to arrive.
+    """
     batch: list[Transmission] = []
     samples = 0
-    for one in transmissions:
-        batch.append(one)
-        if isinstance(one.job, Capture):
-            samples += max(one.job.length * one.job.num_channels, _BATCH_SAMPLES // _BATCH_RECORDINGS)
-        if len(batch) == BATCH or samples >= (_BATCH_SAMPLES if ahead else 1):
+    for transmission in transmissions:
+        batch.append(transmission)
+        if isinstance(transmission.job, Capture):
+            samples += max(transmission.job.length * transmission.job.num_channels, _BATCH_SAMPLES // _BATCH_RECORDINGS)
+        is_full = len(batch) == BATCH or samples >= _BATCH_SAMPLES
+        if is_full or (samples > 0 and not ahead):
             yield batch
             batch, samples = [], 0
     if batch:

@@ -1,4 +1,4 @@
-"""Have transmissions located, in this process or by workers. Either way, they are prepared and completed."""
+"""Locate transmissions, either in this process or on workers, with the same steps before and after."""
 
 import asyncio
 from collections.abc import Callable, Iterator, Sequence
@@ -29,17 +29,17 @@ if TYPE_CHECKING:
     from heimdall.locating.file_model import FileModel
 
 Progress = Callable[[float], None]
-"""Called with the fraction of the work that is done."""
+"""A progress callback, which receives the fraction of the work that is done."""
 
 _CONCURRENT_RECORDINGS: Final = 8
 _CONCURRENT_ARRIVALS: Final = 64
 
 
 class Backend(Protocol):
-    """Where jobs are located."""
+    """The interface for locating jobs, implemented by an in-process model and by a connection to workers."""
 
     def answers(self, requests: Sequence[Request], options: JobOptions, progress: Progress) -> Sequence[Answer]:
-        """The answer to each request, in order."""
+        """Locate the requests, and return a result or an error for each, in order."""
 
 
 def locate_batch(
@@ -49,7 +49,9 @@ def locate_batch(
     progress: Progress | None = None,
     review: Review | None = None,
 ) -> list[Outcome]:
-    """The outcome of each transmission, in order. With a `review`, stamps are judged together with those before.
+    """Prepare, locate and complete a batch of transmissions, and return their outcomes in order.
+
+    Pass the same `review` for successive batches to check their timestamps together.
 
     Raises:
         CaptureError: an option is not valid.
@@ -65,17 +67,18 @@ def locate_batch(
 
 @dataclass(frozen=True, slots=True)
 class Here:
-    """A model in this process."""
+    """A backend that locates jobs with a model in this process."""
 
     model: "FileModel"
 
     def answers(self, requests: Sequence[Request], options: JobOptions, progress: Progress) -> Sequence[Answer]:
-        """Locate the jobs together, as far as they have the same headers."""
+        """Locate the requests in batches. If resampling is allowed, retry those with the wrong sample rate."""
         headers = _headers(options)
         answers = self._answers(requests, headers, progress)
         for index, (request, answer) in enumerate(zip(requests, answers, strict=True)):
             if should_resample(request, answer, options):
-                (answers[index],) = self._answers([resampled(request, answer, for_workers=False)], headers, progress)
+                retry = resampled(request, answer, for_workers=False)
+                answers[index] = self._answers([retry], headers, progress)[0]
         return answers
 
     def _answers(self, requests: Sequence[Request], headers: JobHeaders, progress: Progress) -> list[Answer]:
@@ -91,14 +94,17 @@ class Here:
         return cast(JobResult, outcome.result)
 
     async def request(self, capture: Job, **options: Unpack[JobOptions]) -> JobResult:
-        """Stand in for a client, in a program that has nothing else to do meanwhile."""
+        """Locate a job with the interface of `HeimdallClient.request`. This blocks the event loop."""
         await asyncio.sleep(0)  # Ctrl-C cancels a command only where it waits.
         return self.result(capture, options)
 
 
 @dataclass(frozen=True, slots=True)
 class Workers:
-    """A connection to workers. It lives in a thread, and so keeps its heartbeat while the caller waits for input."""
+    """A backend that sends jobs to workers.
+
+    The connection runs in a background thread, so its heartbeats continue while the caller waits for input.
+    """
 
     transport: QueueTransport
     loop: LoopThread
@@ -106,12 +112,12 @@ class Workers:
     @classmethod
     @contextmanager
     def connected(cls, connecting: AbstractAsyncContextManager[Messenger]) -> Iterator["Workers"]:
-        """Keep a connection open while the block runs."""
+        """Yield a backend that stays connected for the duration of the `with` block."""
         with closing(LoopThread()) as loop:
             yield cls(QueueTransport(loop.enter(connecting)), loop)
 
     def answers(self, requests: Sequence[Request], options: JobOptions, progress: Progress) -> Sequence[Answer]:
-        """Send the jobs, several at a time."""
+        """Send the requests concurrently, and return a result or an error for each, in order."""
         return self.loop.run(self._answers(requests, options, progress))
 
     async def _answers(self, requests: Sequence[Request], options: JobOptions, progress: Progress) -> list[Answer]:
@@ -122,10 +128,10 @@ class Workers:
         async def answer(request: Request) -> Answer:
             nonlocal done
             async with slots:
-                found = await self.transport.answer(request, options)
+                reply = await self.transport.answer(request, options)
             done += 1
             progress(done / len(requests))
-            return found
+            return reply
 
         return await asyncio.gather(*map(answer, requests))
 
@@ -135,9 +141,9 @@ def _job_id(transmission: Transmission) -> str:
 
 
 def _headers(options: JobOptions) -> JobHeaders:
-    given = {name: options.get(name) for name in ("session_id", "confidence", "continue_on_error")}
-    given["answer"] = "compact" if options.get("compact") else None
+    headers = {name: options.get(name) for name in ("session_id", "confidence", "continue_on_error")}
+    headers["answer"] = "compact" if options.get("compact") else None
     try:
-        return JobHeaders.model_validate({name: value for name, value in given.items() if value is not None})
+        return JobHeaders.model_validate({name: value for name, value in headers.items() if value is not None})
     except ValidationError as error:
         raise CaptureError(explain(error)) from None

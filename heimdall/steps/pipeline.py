@@ -1,6 +1,7 @@
-"""The order of the steps around the transport, which takes jobs to a model and brings their answers back.
+"""The steps that run before a job is sent to a model (the "transport"), and after its result returns.
 
-Commands, `Locator`, the clients, publishing and the gateway all call these two functions, so none can forget a step.
+The commands, `Locator`, the clients and the gateway's file uploads share `before_transport` and `after_transport`, so
+they all apply these steps in the same order.
 """
 
 from collections.abc import Iterable, Mapping, Sequence
@@ -18,11 +19,11 @@ SHARED_JOB_ID: Final = "job_id names one job: use `locate`, or give each job as 
 
 
 class Request(NamedTuple):
-    """A transmission that is ready for the transport.
+    """A transmission that has been prepared for sending to a model.
 
     Attributes:
-        transmission: its `job` is what to send, or else the error that keeps it from being sent.
-        within: the option of that name, converted from the coordinates of this transmission's receivers.
+        transmission: the transmission. Its `job` is the data to send, or the error that prevents sending.
+        within: the `within` option, converted to geographic coordinates for this transmission's receivers.
     """
 
     transmission: Transmission
@@ -30,19 +31,19 @@ class Request(NamedTuple):
 
     @property
     def error(self) -> HeimdallError | None:
-        """Why it cannot be sent, or None if it can."""
+        """The error that prevents this request from being sent, or None."""
         job = self.transmission.job
         return job if isinstance(job, HeimdallError) else None
 
 
 def with_job_id(given: Locatable, job_id: str | None) -> Transmission:
-    """Make a transmission of a caller's input. A `job_id` replaces the one that it has."""
+    """Convert a caller's input to a `Transmission`, and override its job id if `job_id` is given."""
     transmission = transmission_of(given)
     return transmission if job_id is None else replace(transmission, job_id=job_id)
 
 
 def refuse_shared_job_id(options: Mapping[str, Any]) -> None:
-    """Raise CaptureError if the options of many jobs have a `job_id`."""
+    """Raise CaptureError if options that will be shared by several jobs contain a `job_id`."""
     if options.get("job_id") is not None:
         raise CaptureError(SHARED_JOB_ID)
 
@@ -53,9 +54,9 @@ def before_transport(
     """Apply calibrated clocks, allow for rounded timestamps, and resolve the options that depend on the receivers.
 
     Args:
-        batch: what to locate.
-        options: the `JobOptions` or `PublishOptions` of all its jobs.
-        review: judges timestamps together with those of earlier batches.
+        batch: the inputs to locate.
+        options: the `JobOptions` or `PublishOptions` shared by all jobs in the batch.
+        review: checks the timestamps together with those of earlier batches.
         ci16: whether samples are sent as 16-bit integers.
 
     Raises:
@@ -74,12 +75,12 @@ def before_transport(
 def after_transport(
     requests: Sequence[Request], answers: Iterable[Answer], review: Review | None = None
 ) -> list[Outcome]:
-    """Add to each answer what only the client knows, and check the scatter of timestamps.
+    """Add client-side information to each result, and check the timestamps' scatter against their sigma.
 
     Args:
-        requests: what `before_transport` returned.
-        answers: one for each request without an `error`, in order.
-        review: the same as for `before_transport`.
+        requests: the list that `before_transport` returned.
+        answers: a result or error for each request that was sent (has no `error`), in order.
+        review: the object that was passed to `before_transport`.
     """
     remaining = iter(answers)
     outcomes = [Outcome(request.transmission, request.error or next(remaining)).complete() for request in requests]

@@ -1,4 +1,7 @@
-"""Make what has been cut ready to be located: only now is the time known at which its clocks must be read."""
+"""Prepare inputs for locating: apply clock calibration, and resolve the `within` option.
+
+This step follows windowing, because the clock correction depends on the time of each window.
+"""
 
 from collections.abc import Iterable
 from copy import copy
@@ -18,11 +21,11 @@ from heimdall.wire.job import Arrivals
 from heimdall.wire.transmitter import Within
 
 Locatable = Job | Loaded | Transmission
-"""What can be located: a `Capture`, `Arrivals`, or what `load` and `read_arrivals` return."""
+"""Any input that can be located: a `Capture`, `Arrivals`, or a result of `load` or `read_arrivals`."""
 
 
 def transmission_of(given: Locatable) -> Transmission:
-    """What a caller wants located, in the form that the steps take. Raises TypeError for anything else."""
+    """Convert any locatable input to a `Transmission`. Raise TypeError for other types."""
     if isinstance(given, Transmission):
         return given
     if isinstance(given, Loaded):
@@ -32,35 +35,36 @@ def transmission_of(given: Locatable) -> Transmission:
     return Transmission("", given)
 
 
-def prepared(one: Transmission, *, ci16: bool = False) -> Transmission:
-    """Apply a recording's calibrated clocks; twice is the same as once.
+def prepared(transmission: Transmission, *, ci16: bool = False) -> Transmission:
+    """Apply the receivers' clock calibration to a recording. This is idempotent.
 
-    A receiver whose clock does not hold is left out; if too few remain, that is the recording's error.
-    Stamps need no cutting, so their readers have applied the clocks.
+    A receiver whose calibration has expired is excluded. If too few remain, the returned transmission holds the error.
+    Times of arrival are returned unchanged, because they were corrected when they were read.
 
     Args:
-        one: as it will be located.
-        ci16: send the samples as 16-bit integers.
+        ci16: whether to send the samples as 16-bit integers.
     """
-    if not isinstance(one.job, Capture):
-        return one
-    capture, lapsed = calibrated_channels(one.job)
+    if not isinstance(transmission.job, Capture):
+        return transmission
+    capture, lapsed = calibrated_channels(transmission.job)
     try:
         capture = capture.corrected()
     except CaptureError as error:
-        return replace(one, job=error.with_traceback(None))
-    capture = as_ci16(capture) if ci16 and capture.datatype != "ci16_le" else capture
-    return replace(one, job=capture, ignored=(*one.ignored, *lapsed))
+        return replace(transmission, job=error.with_traceback(None))
+    if ci16 and capture.datatype != "ci16_le":
+        capture = as_ci16(capture)
+    return replace(transmission, job=capture, ignored=(*transmission.ignored, *lapsed))
 
 
-def within_of(given: Circle | None, one: Transmission) -> Within | None:
-    """The option `within` for a transmission, in its receivers' coordinates. Raises CaptureError if it is invalid."""
+def within_of(given: Circle | None, transmission: Transmission) -> Within | None:
+    """Parse the `within` option in the coordinates of a transmission's receivers. Raise CaptureError if invalid."""
     if given is None:
         return None
     what = "--within"
     if not isinstance(given, Within | str):
-        given, what = ",".join(map(str, given)) if isinstance(given, Iterable) else str(given), "within"
-    return _within(given, one.frame or frame_of_job(one.job), one.middle, what)
+        what = "within"
+        given = ",".join(map(str, given)) if isinstance(given, Iterable) else str(given)
+    return _within(given, transmission.frame or frame_of_job(transmission.job), transmission.middle, what)
 
 
 @lru_cache(maxsize=64)
@@ -70,7 +74,7 @@ def _within(given: Within | str, frame: LocalFrame | None, middle: Point | None,
 
 
 def check_within(text: str | None) -> None:
-    """Raise CaptureError if `--within` is no circle, whether the receivers turn out to be in degrees or in metres."""
+    """Raise CaptureError unless the text of `--within` is a valid circle, in either degrees or local metres."""
     if text is None:
         return
     try:
@@ -79,13 +83,15 @@ def check_within(text: str | None) -> None:
         parse_within(text, "--within", None)
 
 
-def job_of(one: Transmission) -> Job:
-    """The job of a transmission that must have one. Raises its error, with the name of its file."""
-    if isinstance(one.job, Capture | Arrivals):
-        return one.job
-    raise named_error(one, one.job)
+def job_of(transmission: Transmission) -> Job:
+    """Return a transmission's capture or arrivals. If it holds an error instead, raise that error."""
+    if isinstance(transmission.job, Capture | Arrivals):
+        return transmission.job
+    raise named_error(transmission, transmission.job)
 
 
-def named_error(one: Transmission, error: HeimdallError) -> HeimdallError:
-    """A copy of an error; one of the input begins with the transmission's name."""
-    return CaptureError(f"{one.name}: {error}") if one.name and isinstance(error, CaptureError) else copy(error)
+def named_error(transmission: Transmission, error: HeimdallError) -> HeimdallError:
+    """Return a copy of an error. The message of a `CaptureError` is prefixed with the transmission's name."""
+    if transmission.name and isinstance(error, CaptureError):
+        return CaptureError(f"{transmission.name}: {error}")
+    return copy(error)

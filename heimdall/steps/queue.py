@@ -1,4 +1,4 @@
-"""The transport to workers: make a request's message, send it through a client, and read the reply."""
+"""Send requests to workers: build each job message, publish it through a client, and parse the reply."""
 
 import asyncio
 import logging
@@ -25,14 +25,14 @@ class Messenger(Protocol):
 
     @property
     def user(self) -> str | None:
-        """The user that jobs state as their publisher."""
+        """The user name that is sent as each job's AMQP `user_id`."""
 
     async def ask(self, job: JobMessage, *, timeout: float, attempt_timeout: float | None = None) -> RawReply:
         """Publish a job, and return the worker's reply."""
 
 
 class QueueTransport:
-    """Has requests answered by workers."""
+    """Sends requests to workers through a client, and parses their replies."""
 
     def __init__(self, messenger: Messenger) -> None:
         self._messenger = messenger
@@ -40,13 +40,16 @@ class QueueTransport:
         self._warned_of: set[str] = set()
 
     def message(self, request: Request, options: Mapping[str, Any], **more: Any) -> JobMessage:
-        """Make the message of a request. `more` goes to `make_job`, whose errors this raises."""
+        """Build the job message for a request. Extra keyword arguments are passed to `make_job`."""
         common = {name: options[name] for name in CommonOptions.__annotations__ if name in options}
         common |= {"job_id": request.transmission.job_id, "within": request.within}
         return make_job(job_of(request.transmission), user_id=self._messenger.user, **common, **more)
 
     async def result(self, request: Request, options: JobOptions) -> JobResult:
-        """Send a request, resampled if need be, and wait for its result. Raises as `HeimdallClient.locate` does."""
+        """Send a request and return its result, retrying at the model's sample rate if that is allowed.
+
+        The errors are those of `HeimdallClient.locate`.
+        """
         timeout = options.get("timeout", DEFAULT_TIMEOUT_S)
         deadline = time.monotonic() + timeout
         try:
@@ -60,7 +63,7 @@ class QueueTransport:
         return await self._ask(request, left_s, options)
 
     async def answer(self, request: Request, options: JobOptions) -> JobResult | HeimdallError:
-        """Like `result`, but an error is returned, so that it fails no other job."""
+        """Send a request, and return its result or its error. The error is not raised, so other jobs continue."""
         try:
             return await self.result(request, options)
         except HeimdallError as error:
@@ -70,11 +73,13 @@ class QueueTransport:
         expires = options.get("expire", True) and math.isfinite(timeout)
         message = self.message(request, options, deadline_ms=int((time.time() + timeout) * 1000) if expires else None)
         reply = await self._messenger.ask(message, timeout=timeout, attempt_timeout=options.get("attempt_timeout"))
-        if request.within is not None and (noted := noting_unused_within(reply)) is not reply:
-            reply = noted
-            if "within" not in self._warned_of:  # `heimdall publish` shows no answers.
+        if request.within is not None:
+            amended = noting_unused_within(reply)
+            # Log the warning too, because `heimdall publish` does not show results.
+            if amended is not reply and "within" not in self._warned_of:
                 self._warned_of.add("within")
                 logger.warning("%s", WITHIN_UNKNOWN)
+            reply = amended
         job = job_of(request.transmission)
         result = read_reply(message.job_id, reply.content_type, reply.body, batch=is_batch(job))
         if unused := [name for name in unused_statements(job, result) if name not in self._warned_of]:
@@ -87,5 +92,5 @@ class QueueTransport:
 
 
 def is_batch(job: object) -> bool:
-    """Whether a job names several samples to locate."""
+    """Return whether a job is a batch: a capture with windows that are located separately."""
     return isinstance(job, Capture) and bool(job.windows)

@@ -1,4 +1,4 @@
-"""Read transmissions: recordings from files or from watched folders, and stamps from a table or a pipe."""
+"""Read the input: recordings from files or watched folders, and times of arrival from a table or a pipe."""
 
 import logging
 import sys
@@ -43,7 +43,7 @@ GivenReceivers = FilePath | Sequence[Receiver]
 
 @dataclass(frozen=True, slots=True)
 class Recordings:
-    """Files or folders of recordings. `limit_bytes` and `each_capture` are those of `load_scenes`."""
+    """Reads recordings from files or folders. See `load_scenes` for `limit_bytes` and `each_capture`."""
 
     files: Sequence[str]
     reading: ReadOptions
@@ -52,14 +52,18 @@ class Recordings:
     each_capture: bool = False
 
     def read(self) -> list[Transmission]:
-        """A transmission for each scene in the files.
+        """Return one transmission for each set of simultaneous recordings in the files.
 
         Raises:
             CaptureError: a file cannot be read.
         """
-        found: list[Transmission] = []
+        transmissions: list[Transmission] = []
         notes: list[str] = []
         at_rate = cache(self._at_rate)
+
+        def read_again(index: int, rate: float) -> Transmission:
+            return at_rate(rate)[index]
+
         try:
             scenes = load_scenes(
                 self.files,
@@ -70,21 +74,23 @@ class Recordings:
             )
             for index, loaded in enumerate(scenes):
                 notes += loaded.notes
-                reread = None if STDIN in self.files else partial(lambda at, rate: at_rate(rate)[at], index)
-                found.append(replace(transmission_of(loaded), job_id=self.job_id, reread=reread))
+                reread = None if STDIN in self.files else partial(read_again, index)
+                transmissions.append(replace(transmission_of(loaded), job_id=self.job_id, reread=reread))
             if self.job_id is None and any(isinstance(note, NotChosen) for note in notes):
                 notes.append("for a fix from every capture, give --each-capture")
         finally:
             log_notes(logger, notes)
-        if self.job_id is not None and len(found) > 1:
+        if self.job_id is not None and len(transmissions) > 1:
             raise CaptureError("--job-id names one job: give one FILE with it")
-        return found
+        return transmissions
 
     def watch(self, journal: Journal, wait_s: float) -> Iterator[Transmission]:
-        """Each scene of the folders that the journal lacks, as it becomes complete, for ever.
+        """Watch the folders forever, and yield each complete set of recordings that is not yet in the journal.
+
+        Recordings that cannot be read are logged and skipped.
 
         Raises:
-            CaptureError: a path is not a folder. A scene that cannot be read is only reported.
+            CaptureError: a path is not a folder.
         """
         folders = [Path(name) for name in expanded(self.files)]
         check_folders(folders)
@@ -113,10 +119,12 @@ class Recordings:
 def usable(
     recordings: Sequence[Transmission], begin: Callable[[Transmission], Value]
 ) -> tuple[list[Transmission], list[Value]]:
-    """The recordings that `begin` accepts, and what it gives for each. The others are reported as left out.
+    """Call `begin` on each recording, and return the recordings for which it succeeded, and its results.
+
+    Recordings for which it raises CaptureError are logged as skipped.
 
     Raises:
-        CaptureError: it accepts none.
+        CaptureError: `begin` failed for every recording.
     """
     accepted, values, errors = [], [], []
     for recording in recordings:
@@ -135,21 +143,23 @@ def usable(
 def read_recording(
     files: Files, receivers: GivenReceivers | None, time_sigma_ns: float | None, reading: ReadOptions | None
 ) -> Transmission:
-    """Read all of the one recording that a program names by its files. Assumptions are logged as warnings.
+    """Read the files of one recording in full. Any assumptions made while reading are logged as warnings.
 
     Raises:
         CaptureError: a file cannot be read, or the files are not one recording.
-        TypeError: `files` are no paths.
+        TypeError: `files` contains something other than paths.
     """
-    named = [files] if isinstance(files, str | PathLike) else list(files) if isinstance(files, Iterable) else [files]
-    for one in named:
-        if not isinstance(one, str | PathLike):
-            raise TypeError(f"give a Capture, Arrivals or the paths of recordings, not {type(one).__name__}")
-    if not named:
+    paths = [files] if isinstance(files, str | PathLike) or not isinstance(files, Iterable) else list(files)
+    for path in paths:
+        if not isinstance(path, str | PathLike):
+            raise TypeError(f"give a Capture, Arrivals or the paths of recordings, not {type(path).__name__}")
+    if not paths:
         raise CaptureError("no files are given")
-    given: dict[str, Any] = {"receivers": receivers, "time_sigma_ns": time_sigma_ns}
-    options = replace(reading or ReadOptions(), **{name: value for name, value in given.items() if value is not None})
-    scenes = load_scenes([Path(one) for one in named], options, limit_bytes=None, as_one=True)
+    overrides: dict[str, Any] = {"receivers": receivers, "time_sigma_ns": time_sigma_ns}
+    options = replace(
+        reading or ReadOptions(), **{name: value for name, value in overrides.items() if value is not None}
+    )
+    scenes = load_scenes([Path(path) for path in paths], options, limit_bytes=None, as_one=True)
     loaded = next(scenes)
     if (other := next(scenes, None)) is not None:
         remedy = "locate each by itself" if options.receivers else "for one file per receiver, give `receivers`"
@@ -160,11 +170,11 @@ def read_recording(
 
 
 class Stamps:
-    """The transmissions of a file, or of standard input for `-`, each with a job id.
+    """Reads times of arrival from a file, or from standard input for `-`, and gives each transmission a job id.
 
     Attributes:
-        count: their number; None if it is known only at the end.
-        sources: the first two that have been read.
+        count: the number of transmissions, or None for a stream.
+        sources: the first two distinct transmitter names that have been read.
 
     Raises:
         CaptureError: the input as a whole, or an option, is not valid.
@@ -176,7 +186,7 @@ class Stamps:
         elif sys.stdin is None:
             raise CaptureError("--arrivals -: standard input is closed")
         else:
-            # Unbuffered, it returns what has come, and holds no lock that would keep Python from ending.
+            # An unbuffered read returns whatever has arrived, and holds no lock that could block Python's exit.
             stdin = getattr(sys.stdin.buffer, "raw", sys.stdin.buffer)
             self._source = ArrivalsStream(pieces_of(stdin.read, "standard input"), given)
         self.count = None if isinstance(self._source, ArrivalsStream) else len(self._source)
@@ -187,15 +197,17 @@ class Stamps:
         self.sources: set[str] = set()
 
     def batches(self) -> Iterator[list[Transmission]]:
-        """In order, in lists that are located together. A stream yields what it has, and blocks for more."""
+        """Iterate over batches of transmissions in order. For a stream, this blocks until more are available."""
         return (list(map(self._numbered, batch)) for batch in self._source.batches())
 
     def notes(self) -> list[str]:
-        """What has been skipped so far, and why."""
+        """Return summary lines about the input that has been skipped so far."""
         return self._source.notes()
 
-    def _numbered(self, one: Transmission) -> Transmission:
-        one.job_id = self._job_id or f"{slug(one.name)}-{self._run}-{next(self._numbers)}"
-        if one.source and len(self.sources) <= 1:
-            self.sources.add(one.source)
-        return as_faulty_row(one, one.job) if isinstance(one.job, CaptureError) else one
+    def _numbered(self, transmission: Transmission) -> Transmission:
+        transmission.job_id = self._job_id or f"{slug(transmission.name)}-{self._run}-{next(self._numbers)}"
+        if transmission.source and len(self.sources) <= 1:
+            self.sources.add(transmission.source)
+        if isinstance(transmission.job, CaptureError):
+            return as_faulty_row(transmission, transmission.job)
+        return transmission

@@ -1,4 +1,4 @@
-"""What to do when a model refuses a recording's sample rate: try once more, at the rate that the refusal names."""
+"""Retry a recording once at the model's sample rate, after the model has rejected the original rate."""
 
 import logging
 from dataclasses import replace
@@ -18,24 +18,24 @@ logger = logging.getLogger(__name__)
 
 
 def wanted_rate(answer: Answer) -> float | None:
-    """The sample rate in hertz that a refusal asks for; None for any other answer."""
+    """Return the rate in hertz that a `sample_rate_mismatch` error asks for, or None for any other answer."""
     if isinstance(answer, LocalizationError) and answer.code is ErrorCode.SAMPLE_RATE_MISMATCH:
         return model_rate(answer.problem)
     return None
 
 
 def should_resample(request: Request, answer: Answer, options: JobOptions) -> bool:
-    """Whether the caller allows resampling, and the answer asks for it."""
+    """Return whether a recording was rejected for its sample rate, and the options allow resampling."""
     is_recording = isinstance(request.transmission.job, Capture)
     return options.get("resample", False) and is_recording and wanted_rate(answer) is not None
 
 
 def resampled(request: Request, refusal: Answer, *, for_workers: bool) -> Request:
-    """The request to send in place of one for which `should_resample` holds.
+    """Return the request at the sample rate that `refusal` asks for. Check `should_resample` first.
 
     Args:
-        for_workers: whether it goes through the queue. Then it must fit into a message, and needs a new job id,
-            because the old id keeps its stored error.
+        for_workers: whether the request goes through the queue. If so, it must fit in a message. It also needs a new
+            job id, because the error stays stored under the old one.
 
     Raises:
         CaptureError: the recording cannot be resampled, or its files cannot be read again.
@@ -47,18 +47,18 @@ def resampled(request: Request, refusal: Answer, *, for_workers: bool) -> Reques
     mismatch = f"the model takes {rate:.12g} S/s, not {capture.sample_rate:.12g}"
     if not for_workers:
         logger.info("%s: resampled", mismatch)
-        again = replace(transmission, job=capture.resampled(rate))
+        retry = replace(transmission, job=capture.resampled(rate))
     elif transmission.reread is not None:  # The reader can choose the best part that fits at the new rate.
         logger.info("%s: %s: sent again", transmission.name, mismatch)
-        again = prepared(transmission.reread(rate), ci16=capture.datatype == "ci16_le")
+        retry = prepared(transmission.reread(rate), ci16=capture.datatype == "ci16_le")
     else:
         logger.info("%s: resampled and sent again", mismatch)
-        again = replace(transmission, job=_fitting(capture, rate), job_id=resampled_id(refusal.problem.job_id))
-    return request._replace(transmission=again)
+        retry = replace(transmission, job=_fitting(capture, rate), job_id=resampled_id(refusal.problem.job_id))
+    return request._replace(transmission=retry)
 
 
 def _fitting(capture: Capture, rate: float) -> Capture:
-    """The capture at another rate, and no larger than it was or than workers accept by default."""
+    """Resample a capture, and shrink it if it exceeds both its original size and the default job size limit."""
     size = capture.length * capture.num_channels * sample_bytes(capture.datatype)
     whole = capture.resampled(rate)
     fitted = fit(whole, max(JOB_BYTES, size))

@@ -1,4 +1,4 @@
-"""Check what only many stamps together can show: that they are rounded, or scatter more than their sigma says."""
+"""Check timestamps across many transmissions for rounding, and for scatter that contradicts their sigma."""
 
 from collections.abc import Iterable
 from dataclasses import replace
@@ -16,20 +16,24 @@ from heimdall.wire.problems import Problem
 from heimdall.wire.result import LocalizationResult
 
 _MISLEADING: Final = 3.0
-"""With a sigma that is too small by this factor, a 95 % ellipse holds 28 %, and every fix is doubted. Chosen so that
-below it, the flag still tells the fixes whose own stamps disagree from the others."""
+"""Factor by which the timing sigma must be too small before every fix gets a warning.
+
+At this factor, a 95 % ellipse has 28 % coverage. Below it, the `inconsistent` flag is still useful for singling out the
+fixes with bad timestamps.
+"""
 
 
-def as_faulty_row(one: Transmission, error: CaptureError) -> Transmission:
-    """A transmission with an error that fails it alone, as if from a worker."""
-    return replace(one, job=LocalizationError(Problem.model_validate(FaultyRow(str(error)).problem(one.job_id))))
+def as_faulty_row(transmission: Transmission, error: CaptureError) -> Transmission:
+    """Mark a transmission as failed, with an error in the same form as a worker's. Other jobs are not affected."""
+    problem = Problem.model_validate(FaultyRow(str(error)).problem(transmission.job_id))
+    return replace(transmission, job=LocalizationError(problem))
 
 
 class Review:
-    """Follows the stamps of one input, batch by batch. Recordings pass unchanged.
+    """Accumulates statistics on the timestamps of one input, batch by batch. Recordings pass through unchanged.
 
     Args:
-        by_option: whether the clocks' sigma is that of `--time-sigma`, which is then the place to correct it.
+        by_option: whether the clock sigma came from `--time-sigma`, so that warnings should name that option.
     """
 
     def __init__(self, *, by_option: bool = False) -> None:
@@ -40,56 +44,66 @@ class Review:
         self._omissions = Omissions()
 
     def before(self, batch: list[Transmission]) -> list[Transmission]:
-        """The transmissions, with the error of rounding in their stamps' sigmas."""
-        self._rounding.survey(one.job for one in batch if isinstance(one.job, Arrivals))
+        """Return the transmissions with any detected rounding error added to the sigmas of their timestamps."""
+        self._rounding.survey(transmission.job for transmission in batch if isinstance(transmission.job, Arrivals))
         return list(map(self._allowing_for_rounding, batch)) if self._rounding.matters else batch
 
     def after(self, outcomes: list[Outcome]) -> list[Outcome]:
-        """Learn from a batch's outcomes, and add the doubt about the sigma to them."""
-        fixes = [one for one in outcomes if one.error is None and isinstance(one.transmission.job, Arrivals)]
+        """Update the scatter estimate from a batch, and add a warning to its fixes if the sigma is far too small."""
+        fixes = [
+            outcome for outcome in outcomes if outcome.error is None and isinstance(outcome.transmission.job, Arrivals)
+        ]
         sampled = False
-        for one in fixes:
-            job = one.transmission.job
+        for outcome in fixes:
+            job = outcome.transmission.job
             assert isinstance(job, Arrivals)
             if self._scatter.wants(job):
-                assert isinstance(one.result, LocalizationResult)
-                self._scatter.add(job, one.result)
+                assert isinstance(outcome.result, LocalizationResult)
+                self._scatter.add(job, outcome.result)
                 sampled = True
         if sampled:
             self._contradiction = self._scatter.contradiction()
         if self._contradiction and self._contradiction.ratio > _MISLEADING:
-            doubt = {"sigma_too_small": self._about_sigma(self._contradiction)}
-            for one in fixes:
-                one.doubt(doubt)
-        self._count(one.transmission for one in outcomes)
+            warnings = {"sigma_too_small": self._sigma_warning(self._contradiction)}
+            for outcome in fixes:
+                outcome.doubt(warnings)
+        self._count(outcome.transmission for outcome in outcomes)
         return outcomes
 
     def notes(self) -> list[str]:
-        """Warnings about the input as a whole."""
+        """Return the warnings that concern the input as a whole."""
         notes = [*self._omissions.notes(), *self._doubts.values()]
-        return [*notes, self._about_sigma(self._contradiction)] if self._contradiction else notes
+        return [*notes, self._sigma_warning(self._contradiction)] if self._contradiction else notes
 
-    def _allowing_for_rounding(self, one: Transmission) -> Transmission:
+    def _allowing_for_rounding(self, transmission: Transmission) -> Transmission:
+        if not isinstance(transmission.job, Arrivals):
+            return transmission
         try:
-            return replace(one, job=self._rounding.widened(one.job)) if isinstance(one.job, Arrivals) else one
+            return replace(transmission, job=self._rounding.widened(transmission.job))
         except CaptureError as error:
-            return as_faulty_row(one, error)
+            return as_faulty_row(transmission, error)
 
     def _count(self, transmissions: Iterable[Transmission]) -> None:
-        for one in transmissions:
-            if one.doubts:
-                self._doubts.update(one.doubts)
-            if one.ignored and isinstance(one.job, Arrivals):
-                first = one.ignored[0]
-                self._omissions.add("receptions", f"{first.id} in {one.name} ({first.reason})", len(one.ignored))
+        for transmission in transmissions:
+            if transmission.doubts:
+                self._doubts.update(transmission.doubts)
+            if transmission.ignored and isinstance(transmission.job, Arrivals):
+                first = transmission.ignored[0]
+                self._omissions.add(
+                    "receptions", f"{first.id} in {transmission.name} ({first.reason})", len(transmission.ignored)
+                )
 
-    def _about_sigma(self, found: Contradiction) -> str:
-        sigma = duration(found.time_sigma_ns, 2)
-        size = f"{found.ratio:.1f} times too small" if found.ratio > 1 else f"{1 / found.ratio:.1f} times too large"
+    def _sigma_warning(self, mismatch: Contradiction) -> str:
+        sigma = duration(mismatch.time_sigma_ns, 2)
+        size = (
+            f"{mismatch.ratio:.1f} times too small"
+            if mismatch.ratio > 1
+            else f"{1 / mismatch.ratio:.1f} times too large"
+        )
         remedy = f"give --time-sigma {sigma.replace(' ', '').replace('µ', 'u')}"
         if not self._by_option:
             remedy = "correct the receivers' time_sigma_ns"
         return (
-            f"the ellipses are {size}: in {found.transmissions} transmissions with a stamp to spare, the stamps "
+            f"the ellipses are {size}: in {mismatch.transmissions} transmissions with a stamp to spare, the stamps "
             f"scatter by about {sigma}; {remedy}"
         )

@@ -1,4 +1,4 @@
-"""Cut a recording into its emissions, have them located, and merge their fixes into transmitters."""
+"""Find all emissions in a recording, locate each one, and merge the fixes into transmitters."""
 
 import logging
 import time
@@ -27,26 +27,31 @@ if TYPE_CHECKING:
 logger = logging.getLogger(__name__)
 
 _NAMED: Final = "transmitter"
-"""Key of the journal, with each number that a transmitter has been given."""
+"""The journal key that records the transmitter numbers that have already been assigned."""
 
 
 class Searched(NamedTuple):
-    """What a search has found: an outcome for each transmitter, and the error that ended it early, if any."""
+    """The result of a search: an outcome for each transmitter, and the error that ended the search early, if any."""
 
     outcomes: list[Outcome]
     transmitters: "Transmitters"
     error: HeimdallError | None
 
     def summary(self) -> Sequence[str]:
-        """Lines about what was found, and what was left out."""
-        found = self.transmitters
-        counted = {0: "no transmitter found", 1: "1 transmitter"}.get(len(found), f"{len(found)} transmitters")
-        reasons = ", ".join(f"{number} {reason}" for reason, number in found.unlocated.items())
-        return [*found.notes, f"{counted}; emissions that gave no fix: {reasons}" if reasons else counted]
+        """Return summary lines about the transmitters found and the emissions that gave no fix."""
+        transmitters = self.transmitters
+        if not transmitters:
+            counted = "no transmitter found"
+        elif len(transmitters) == 1:
+            counted = "1 transmitter"
+        else:
+            counted = f"{len(transmitters)} transmitters"
+        reasons = ", ".join(f"{number} {reason}" for reason, number in transmitters.unlocated.items())
+        return [*transmitters.notes, f"{counted}; emissions that gave no fix: {reasons}" if reasons else counted]
 
 
 class Search:
-    """The search of one recording for every transmitter. The arguments are those of `EmissionJobs`.
+    """Searches one recording for all transmitters. See `EmissionJobs` for the arguments.
 
     Raises:
         CaptureError: the recording or an option does not suit a search.
@@ -74,27 +79,30 @@ class Search:
         prefix: str = "",
         recognise: "Callable[[Transmitters], list[LocatedTransmitter]]" = list,
     ) -> Searched:
-        """Search to the end, or to the first error that is not one emission's own.
+        """Run the search to its end, or until an error occurs that is not specific to one emission.
 
-        `recognise` may rename the transmitters, and `prefix` begins each name.
+        Args:
+            prefix: text to put before each transmitter's name.
+            recognise: may rename the transmitters, for example to match those of earlier recordings.
         """
         error = self._locate(backend, progress or (lambda _: None))
-        found, whole = self._search.transmitters(), prepared(self._recording)
-        named = ((prefix + one.transmitter, one) for one in recognise(found))
-        outcomes = [Outcome(replace(whole, name=name, source=name), one).complete() for name, one in named]
-        found[:] = [one.result for one in outcomes]  # type: ignore[misc]  # Completing keeps their class.
-        return Searched(outcomes, found, error)
+        transmitters, recording = self._search.transmitters(), prepared(self._recording)
+        named = ((prefix + fix.transmitter, fix) for fix in recognise(transmitters))
+        outcomes = [Outcome(replace(recording, name=name, source=name), fix).complete() for name, fix in named]
+        transmitters[:] = [outcome.result for outcome in outcomes]  # type: ignore[misc]  # Completing keeps their class.
+        return Searched(outcomes, transmitters, error)
 
     def _locate(self, backend: Backend, progress: Progress) -> HeimdallError | None:
         has_begun = False
         for emissions in self._search.batches():
             waiting = iter(emissions)
-            jobs = [Transmission(one.emission.job_id, one.capture, job_id=one.emission.job_id) for one in emissions]
-            # The very first goes alone: if no worker answers, one timeout tells so.
-            for batch in batches_of(jobs) if has_begun else (*batches_of(jobs[:1]), *batches_of(jobs[1:])):
+            jobs = [Transmission(job.emission.job_id, job.capture, job_id=job.emission.job_id) for job in emissions]
+            # Send the very first job alone, so that it takes only one timeout to find that no worker is running.
+            batches = batches_of(jobs) if has_begun else (*batches_of(jobs[:1]), *batches_of(jobs[1:]))
+            for batch in batches:
                 has_begun = True
                 outcomes = locate_batch(backend, batch, self._options)
-                errors = [self._search.add(next(waiting), one.error or one.result) for one in outcomes]
+                errors = [self._search.add(next(waiting), outcome.error or outcome.result) for outcome in outcomes]
                 if error := next(filter(None, errors), None):
                     return error
             progress(self._search.searched)
@@ -102,9 +110,9 @@ class Search:
 
 
 class Monitor:
-    """Searches one recording after another, and gives each transmitter a name that lasts.
+    """Searches successive recordings, and keeps each transmitter's name from one recording to the next.
 
-    A restart with the same journal gives new names, and never one of the earlier runs.
+    After a restart with the same journal, transmitters get new names. Old names are never reused.
 
     Raises:
         CaptureError: an option does not suit a search.
@@ -118,7 +126,10 @@ class Monitor:
         self._options, self._min_snr_db, self._roster = options, min_snr_db, Roster(_names(journal))
 
     def search(self, recording: Transmission, backend: Backend) -> list[Outcome]:
-        """The transmitters of the next recording, and the error that ended its search. A faulty one is skipped."""
+        """Search the next recording, and return an outcome per transmitter, plus one for any error that ended it.
+
+        An invalid recording is logged and skipped.
+        """
         date = recording.job.capture_time if isinstance(recording.job, Capture) else None
         start_s = parse_datetime_ns(date) / NANOSECONDS if date else time.time()
         try:
@@ -129,9 +140,12 @@ class Monitor:
             return []
         for outcome in searched.outcomes:
             outcome.transmission.begins_track = outcome.transmission.source in self._roster.returned
-        for line in () if searched.error else searched.summary():
-            logger.info("%s: %s", recording.name, line)
-        outcomes = [*searched.outcomes, *([Outcome(recording, searched.error)] if searched.error else [])]
+        outcomes = list(searched.outcomes)
+        if searched.error:
+            outcomes.append(Outcome(recording, searched.error))
+        else:
+            for line in searched.summary():
+                logger.info("%s: %s", recording.name, line)
         if recording.receipt:
             recording.receipt.replace_one(len(outcomes))
         return outcomes
@@ -146,7 +160,10 @@ def _names(journal: Journal) -> Iterator[str]:
 
 @contextmanager
 def _needing_the_extra() -> Iterator[None]:
-    """Import the search where it begins: other commands need neither its time nor its packages."""
+    """Convert a failed import in the `with` block to advice to install the `local` extra.
+
+    The search modules are imported lazily, so that other commands start faster and work without the extra.
+    """
     try:
         yield
     except ModuleNotFoundError as error:

@@ -1,4 +1,4 @@
-"""Place each fix in time, and add it to the track of its source."""
+"""Assign a time to each fix, and add the fix to its transmitter's track."""
 
 import logging
 import math
@@ -18,13 +18,16 @@ from heimdall.wire.time import NANOSECONDS, format_datetime_ns, later, parse_dat
 logger = logging.getLogger(__name__)
 
 _MOST_TRACKS: Final = 20_000
-"""Twice the aircraft that are in the air at once. Each takes up to 30 kB."""
+"""Maximum number of tracks: twice the number of aircraft in the air at once. Each takes up to 30 kB."""
 _SAME_TUNING: Final = 0.01
-"""Share of the sample rate. Recorders that are set to one frequency state it far more alike."""
+"""Tolerance within which two centre frequencies count as equal, as a fraction of the sample rate."""
 _SAME_TIME_S: Final = 1e-5
-"""Chosen to be shorter than any packet, so that no two transmissions which were both heard follow so closely."""
+"""Interval below which two transmissions count as simultaneous. It is shorter than any real packet."""
 _FEWEST_UNTIMELY, _UNTIMELY_SHARE = 3, 1 / 3
-"""Chosen so that a live stream's few late fixes pass. Of stamps that tell no time, at least half go backwards."""
+"""Minimum number and fraction of out-of-order fixes that cause a warning about the timestamps.
+
+A live stream's few late fixes stay below these limits. If timestamps are unrelated to time, at least half are late.
+"""
 _UNTIMELY: Final = (
     "warning: the tracks may be wrong, because the stamps do not advance: --tracks needs the transmissions in order of "
     "time, and stamps of a running clock or a column time; for a clock that wraps, give --counter-period"
@@ -37,14 +40,14 @@ _UNDATED: Final = (
 )
 
 
-def place_in_time(found: Found, one: Transmission) -> None:
-    """Give a fix without a date the time of its stamps, and one of a recording its part of that."""
-    fix, job = found.fix, one.job
+def place_in_time(found: Found, transmission: Transmission) -> None:
+    """Set a fix's time from its transmission: from the arrival timestamps, or from its offset in the recording."""
+    fix, job = found.fix, transmission.job
     if isinstance(job, Arrivals):
         if not fix.capture_time:
-            found.time_s = stamp_ns(job) / NANOSECONDS if one.time_s is None else one.time_s
+            found.time_s = stamp_ns(job) / NANOSECONDS if transmission.time_s is None else transmission.time_s
     elif isinstance(job, Capture):
-        found.start_s = one.start_s
+        found.start_s = transmission.start_s
         if isinstance(fix, SampleResult) and job.windows:
             offset_s = job.windows[fix.sample].sample_start / job.sample_rate
             found.start_s += offset_s
@@ -56,7 +59,7 @@ def place_in_time(found: Found, one: Transmission) -> None:
 
 
 class _Channel(NamedTuple):
-    """Where recordings were tuned, and the radio frequencies of their signal."""
+    """A radio channel with its own track: the recordings' centre frequency and the signal's absolute band."""
 
     name: str
     tuning_hz: float
@@ -64,10 +67,10 @@ class _Channel(NamedTuple):
 
 
 class Tracking:
-    """The tracks of one input.
+    """Maintains the tracks for one input.
 
-    A fix belongs to its source, or else to its session. Without any of these, the fixes of one frequency are taken for
-    one transmitter's; unless they come from workers, which answer everybody.
+    A fix joins the track of its source or, failing that, of its session. Fixes with neither are assumed to come from
+    one transmitter per frequency. That assumption is not made for other programs' jobs, which get no track.
     """
 
     def __init__(self, shared_error: float) -> None:
@@ -76,55 +79,63 @@ class Tracking:
         self._has_sources = False
         self._last_s = -math.inf
         self._stamped = self._untimely = 0
-        self._said: set[str] = set()
+        self._warned: set[str] = set()
 
     def expect(self, transmissions: list[Transmission]) -> None:
-        """Among transmissions with sources, one that names none has no track."""
-        self._has_sources |= any(one.source is not None for one in transmissions)
+        """Record whether any transmission names its source. If so, fixes without a source will get no track."""
+        self._has_sources |= any(transmission.source is not None for transmission in transmissions)
 
     def follow(self, found: Found, job: object, *, anew: bool = False) -> None:
-        """Give a fix its track, which may begin `anew`. `job` is what was located, if that is known."""
+        """Add a fix to its track, and store the track's new state in `found.track`.
+
+        Args:
+            job: the capture or arrivals behind the fix, if known.
+            anew: whether to discard the existing track and start a new one.
+        """
         if not (found.source or found.fix.session_id):
             if not isinstance(job, Capture | Arrivals):
-                self._say(_NO_SESSION)
+                self._warn_once(_NO_SESSION)
                 return
             found.channel = self._channel_of(found, job) if isinstance(job, Capture) else None
         if self._has_sources and found.source is None:
             return
-        dated = found.fix.capture_time or found.time_s is None
-        if dated and not found.fix.capture_time:
-            self._say(_UNDATED)
-        seen_at = found.fix.capture_time if dated else format_datetime_ns(round((found.time_s or 0.0) * NANOSECONDS))
+        seen_at = found.fix.capture_time
+        if not seen_at:
+            if found.time_s is None:
+                self._warn_once(_UNDATED)
+            else:
+                seen_at = format_datetime_ns(round(found.time_s * NANOSECONDS))
         if anew:
             self._tracks.forget(found.fix.publisher, found.track_name)
         found.track = self._tracks.update(
             found.fix.model_copy(update={"session_id": found.track_name, "capture_time": seen_at})
         )
         if self._tracks.is_crowded:
-            self._say(_CROWDED)
+            self._warn_once(_CROWDED)
         if isinstance(job, Arrivals) and found.track and seen_at:
             self._check_time(parse_datetime_ns(seen_at) / NANOSECONDS, found.track.time_s)
 
     def _channel_of(self, found: Found, capture: Capture) -> str:
         tuning_hz = capture.center_frequency or 0.0
         low, high = (tuning_hz + edge for edge in (found.fix.signal.band_hz if found.fix.signal else (0.0, 0.0)))
-        for one in self._channels:
-            is_tuned_alike = abs(one.tuning_hz - tuning_hz) <= _SAME_TUNING * capture.sample_rate
-            if is_tuned_alike or max(low, one.band_hz[0]) < min(high, one.band_hz[1]):
-                return one.name
+        for channel in self._channels:
+            is_tuned_alike = abs(channel.tuning_hz - tuning_hz) <= _SAME_TUNING * capture.sample_rate
+            if is_tuned_alike or max(low, channel.band_hz[0]) < min(high, channel.band_hz[1]):
+                return channel.name
         name = f"track at {format_frequency(tuning_hz)}" if self._channels else "track"
         self._channels.append(_Channel(name, tuning_hz, (low, high)))
         return name
 
     def _check_time(self, time_s: float, track_time_s: float) -> None:
-        """Warn if many stamps came late, or at the same time as the one before."""
+        """Warn if many fixes are out of order, or have the same time as their predecessor."""
         self._stamped += 1
-        self._untimely += track_time_s > time_s or abs(time_s - self._last_s) < _SAME_TIME_S
+        if track_time_s > time_s or abs(time_s - self._last_s) < _SAME_TIME_S:
+            self._untimely += 1
         self._last_s = time_s
         if self._untimely >= max(_FEWEST_UNTIMELY, _UNTIMELY_SHARE * self._stamped):
-            self._say(_UNTIMELY)
+            self._warn_once(_UNTIMELY)
 
-    def _say(self, warning: str) -> None:
-        if warning not in self._said:
-            self._said.add(warning)
+    def _warn_once(self, warning: str) -> None:
+        if warning not in self._warned:
+            self._warned.add(warning)
             logger.warning("%s", warning)

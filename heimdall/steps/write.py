@@ -1,4 +1,4 @@
-"""Write outcomes as they become ready: as JSON or an export, and on a page."""
+"""Write outcomes as they become ready: as JSON or another export format, and to the HTML report."""
 
 import logging
 import time
@@ -35,26 +35,26 @@ EXPORTS: Final[dict[str, type[Export]]] = {
     "kml": Kml,
     "cot": CotEvents,
 }
-"""By the name of the option that chooses each."""
+"""The export formats, keyed by the name of the command-line option that selects each."""
 _NOT_ON_EARTH: Final = "the receivers have local coordinates: for formats in degrees, their frame lies at 0° N 0° E"
 _PAGE_PAUSE_S: Final = 1.0
 _PAGE_PAUSES: Final = 4.0
-"""A live page rests for so many times as long as it took to draw, which leaves most of a core for locating."""
+"""Pause between updates of a live HTML report, as a multiple of its drawing time. This leaves CPU for locating."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Writing:
-    """What to write.
+    """The output options of a command.
 
     Attributes:
-        form: `json`, the name of an export, or anything else for none of these.
-        export: its `marks` are filled in from those here.
-        marks: known sites as `NAME=LAT,LON`, or in the metres of the first fix's frame.
-        shared_error: of tracks; None = no tracks.
-        page: the file of the map.
-        is_live: whether the input has no known end, so that the page is replaced as results come.
-        is_monitor: whether the page shows each source as it was last heard.
-        is_table: whether each line of JSON names its transmission.
+        form: `json` or the name of an export format. With any other value, the writer prints nothing.
+        export: the options of the export format. Its `marks` are filled in from `marks` below.
+        marks: known sites as `NAME=LAT,LON`, or as `NAME=X,Y` if the fixes have local coordinates.
+        shared_error: the `shared_error` parameter of `Track`, or None to disable tracking.
+        page: the path of the HTML report, if one is wanted.
+        is_live: whether the input has no known end, so that the report is rewritten as results arrive.
+        is_monitor: whether the report shows only the latest detection of each source.
+        is_table: whether each JSON line includes the name of its transmission.
     """
 
     form: str
@@ -68,7 +68,7 @@ class Writing:
 
 
 class Writer:
-    """The one writer of `locate`, `follow` and `result`. `write` takes each piece of the output, in UTF-8."""
+    """Writes the output of the `locate`, `follow` and `result` commands by passing UTF-8 chunks to `write`."""
 
     def __init__(self, writing: Writing, write: Callable[[bytes], object]) -> None:
         self._writing, self._write = writing, write
@@ -77,21 +77,21 @@ class Writer:
         self._export = export(write, replace(writing.export, marks=self._marks)) if export else None
         self._tracking = None if writing.shared_error is None else Tracking(writing.shared_error)
         page = Page(self._marks, is_monitor=writing.is_monitor)
-        self._page = writing.page and _PageFile(writing.page, page, is_live=writing.is_live)
-        # Parsing a result costs a good part of what locating time stamps does, and plain JSON can do without.
-        self._parses = writing.form != "json" or self._tracking or writing.page or writing.marks
+        self._page = _PageFile(writing.page, page, is_live=writing.is_live) if writing.page else None
+        # Plain JSON output skips parsing the results, which is slow compared with locating times of arrival.
+        self._parses = writing.form != "json" or bool(self._tracking or writing.page or writing.marks)
         self._has_fix = False
 
     def add(self, outcomes: Sequence[Outcome]) -> list[list[Entry]]:
-        """Write the next outcomes, and return the entries of each, unless plain JSON is written.
+        """Write outcomes, and return the report entries of each. For plain JSON output, these lists are empty.
 
         Raises:
             CaptureError: a mark does not suit the receivers' frame.
         """
         if self._tracking:
-            self._tracking.expect([one.transmission for one in outcomes])
-        entries_of_each = [self._entries(one) if self._parses else [] for one in outcomes]
-        entries = [entry for of_one in entries_of_each for entry in of_one]
+            self._tracking.expect([outcome.transmission for outcome in outcomes])
+        entries_of_each = [self._entries(outcome) if self._parses else [] for outcome in outcomes]
+        entries = [entry for outcome_entries in entries_of_each for entry in outcome_entries]
         if self._page:
             self._page.add(entries)
         if self._writing.form == "json":
@@ -101,7 +101,7 @@ class Writer:
         return entries_of_each
 
     def finish(self) -> None:
-        """Complete the export, and write the page; also after an interruption.
+        """Finish the export and write the HTML report. Call this even after an interruption.
 
         Raises:
             CaptureError: the page cannot be written.
@@ -114,31 +114,37 @@ class Writer:
                 self._page.finish()
 
     def _entries(self, outcome: Outcome) -> list[Entry]:
-        one = outcome.transmission
+        transmission = outcome.transmission
         if outcome.error:
-            return [Failed(one.name, _problem(outcome.error), one.source)]
-        entries = entries_of(one.name, outcome.result, one.source)
-        for found in entries:
-            if isinstance(found, Found):
+            return [Failed(transmission.name, _problem(outcome.error), transmission.source)]
+        entries = entries_of(transmission.name, outcome.result, transmission.source)
+        for entry in entries:
+            if isinstance(entry, Found):
                 if not self._has_fix:
-                    self._begin(found)
-                found.marks = self._marks
-                place_in_time(found, one)
+                    self._begin(entry)
+                entry.marks = self._marks
+                place_in_time(entry, transmission)
                 if self._tracking:
-                    self._tracking.follow(found, one.job, anew=one.begins_track)
+                    self._tracking.follow(entry, transmission.job, anew=transmission.begins_track)
         return entries
 
     def _begin(self, first: Found) -> None:
-        """The first fix tells whether places are in degrees or in local metres."""
-        self._has_fix, frame = True, frame_of_fix(first.fix)
+        """Parse the marks and warn about suspicious coordinates, once the first fix shows the coordinate system."""
+        self._has_fix = True
+        frame = frame_of_fix(first.fix)
         self._marks += [Mark(*parse_mark(text, frame)) for text in self._writing.marks]
-        if hint := _NOT_ON_EARTH if frame and self._writing.form in EXPORTS.keys() - {"csv"} else swap_hint(first.fix):
+        needs_degrees = self._writing.form in EXPORTS and self._writing.form != "csv"
+        hint = _NOT_ON_EARTH if frame and needs_degrees else swap_hint(first.fix)
+        if hint:
             logger.warning("%s", hint)
 
     def _json_line(self, outcome: Outcome, entries: Sequence[Entry]) -> bytes:
-        """A table gets a line for each transmission, with its name, even if no worker has answered."""
-        one = outcome.transmission
-        more: dict[str, Any] = {"transmission": one.name} if self._writing.is_table else {}
+        """Return an outcome's line of JSON.
+
+        Client-side errors, such as timeouts, get a line only for a table, where every transmission must have one.
+        """
+        transmission = outcome.transmission
+        more: dict[str, Any] = {"transmission": transmission.name} if self._writing.is_table else {}
         if outcome.error is None:
             fixes = [entry for entry in entries if isinstance(entry, Found)]
             if fixes and fixes[-1].track:
@@ -146,14 +152,15 @@ class Writer:
             if fixes and self._marks:
                 more["marks"] = fixes[-1].mark_members()
             return outcome.json(more) + b"\n"
-        if isinstance(outcome.error, LocalizationError) or more:
-            more |= {"source": one.source} if more and one.source is not None else {}
+        if isinstance(outcome.error, LocalizationError) or self._writing.is_table:
+            if self._writing.is_table and transmission.source is not None:
+                more["source"] = transmission.source
             return orjson.dumps(_problem(outcome.error).model_dump(mode="json") | more) + b"\n"
         return b""
 
 
 class _PageFile:
-    """A page and its file. A live one is drawn by a timer, because the caller may be waiting for input."""
+    """Writes the HTML report. A live report is refreshed by a timer, since the caller may be waiting for input."""
 
     def __init__(self, path: Path, page: Page, *, is_live: bool) -> None:
         self._path, self._page, self._is_live = path, page, is_live
@@ -196,7 +203,7 @@ class _PageFile:
 
 
 def _problem(error: HeimdallError) -> Problem:
-    """An error as a worker would report it."""
+    """Convert an error to a problem document, as a worker would report it."""
     if isinstance(error, LocalizationError):
         return error.problem
     kind = MalformedMetadata if isinstance(error, CaptureError) else Expired
